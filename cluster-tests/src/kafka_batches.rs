@@ -3,6 +3,7 @@
 use std::io::{self, Read, Write};
 
 use bytes::{Buf, Bytes, BytesMut};
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{FetchRequest, ProduceRequest, TopicName};
@@ -158,19 +159,7 @@ pub async fn fetch(
 ) -> Vec<(Bytes, RecordSet)> {
     let (mut batches, mut next) = (Vec::new(), 0);
     eventually("the replica serves all records", async || {
-        let partition = FetchPartition::default()
-            .with_fetch_offset(next)
-            .with_partition_max_bytes(16 << 20);
-        let wanted = FetchTopic::default()
-            .with_topic(TopicName(topic.to_owned().into()))
-            .with_partitions(vec![partition]);
-        let request = FetchRequest::default().with_topics(vec![wanted]);
-        let data = call(cluster, node, 11, &request)
-            .responses
-            .remove(0)
-            .partitions
-            .remove(0);
-        for (bytes, set) in decode(data.records.unwrap_or_default()).expect("valid batches") {
+        for (bytes, set) in fetch_once(cluster, node, topic, next).unwrap_or_default() {
             next = set.records.last().expect("no batch is empty").offset + 1;
             batches.push((bytes, set));
         }
@@ -178,4 +167,29 @@ pub async fn fetch(
     })
     .await;
     batches
+}
+
+/// One fetch from the node's own replica of partition 0.
+pub fn fetch_once(
+    cluster: &Cluster,
+    node: u64,
+    topic: &str,
+    offset: i64,
+) -> Result<Vec<(Bytes, RecordSet)>, ResponseError> {
+    let partition = FetchPartition::default()
+        .with_fetch_offset(offset)
+        .with_partition_max_bytes(16 << 20);
+    let wanted = FetchTopic::default()
+        .with_topic(TopicName(topic.to_owned().into()))
+        .with_partitions(vec![partition]);
+    let request = FetchRequest::default()
+        .with_min_bytes(1)
+        .with_max_wait_ms(500)
+        .with_topics(vec![wanted]);
+    let mut response = call(cluster, node, 11, &request);
+    let data = response.responses.remove(0).partitions.remove(0);
+    match ResponseError::try_from_code(data.error_code) {
+        Some(error) => Err(error),
+        None => Ok(decode(data.records.unwrap_or_default()).expect("valid batches")),
+    }
 }

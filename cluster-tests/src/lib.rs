@@ -21,4 +21,5 @@ pub mod load;
 pub mod machine;
 pub mod proxy;
 pub mod readers;
+pub mod seaweed;
 pub mod tamper;

@@ -13,33 +13,52 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
+/// Runs a seed twice. It must pass, with one history.
+fn repeatable_history(args: &[&str]) -> String {
+    let first = sim(args);
+    let history = text(&first.stdout);
+    assert!(first.status.success(), "{history}\n{}", text(&first.stderr));
+    assert_eq!(
+        history,
+        text(&sim(args).stdout),
+        "{args:?} has two histories"
+    );
+    history
+}
+
 #[test]
 fn a_killed_leader_loses_nothing_and_the_same_seed_gives_the_same_history() {
-    // The last two have Kafka clients.
-    for seed in ["1", "2", "8", "16"] {
-        let first = sim(&["--seed", seed]);
-        assert!(
-            first.status.success(),
-            "{}\n{}",
-            text(&first.stdout),
-            text(&first.stderr)
-        );
-        let history = text(&first.stdout);
+    // Both have Kafka clients.
+    for seed in ["8", "16"] {
+        let history = repeatable_history(&["--seed", seed, "--lean"]);
         assert!(history.contains("kill n"), "{history}");
         assert!(history.contains("audit: "), "{history}");
-        let second = sim(&["--seed", seed]);
-        assert_eq!(
-            history,
-            text(&second.stdout),
-            "seed {seed} has two histories"
+    }
+}
+
+#[test]
+fn a_default_seed_compacts_uploads_evicts_reads_the_bucket_and_sweeps() {
+    let history = repeatable_history(&["--seed", "1"]);
+    let audit = String::from_iter(history.lines().filter(|line| line.contains(" audit: ")));
+    for counter in [
+        " passes",
+        " uploads",
+        " evictions",
+        " later reads",
+        " deletes",
+    ] {
+        let before = audit.split_once(counter).map(|(before, _)| before);
+        assert!(
+            before.is_some_and(|text| !text.ends_with(" 0")),
+            "no{counter}: {audit}"
         );
     }
 }
 
 #[test]
 fn different_seeds_give_different_histories() {
-    let one = sim(&["--seed", "11"]);
-    let two = sim(&["--seed", "12"]);
+    let one = sim(&["--seed", "11", "--lean"]);
+    let two = sim(&["--seed", "12", "--lean"]);
     assert_ne!(text(&one.stdout), text(&two.stdout));
 }
 
@@ -69,11 +88,22 @@ fn assert_caught(bug: &str, invariant: &str, first_seed: u64, flags: &[&str]) {
     );
 }
 
+#[test]
+fn an_eviction_before_the_upload_is_caught() {
+    assert_caught("evict-before-upload", "I20", 1, &[]);
+}
+
+#[test]
+fn a_sweep_of_a_pending_object_is_caught() {
+    assert_caught("sweep-pending-object", "I20", 1, &[]);
+}
+
+/// These bugs need no bucket.
 macro_rules! planted_bugs {
     ($($test:ident: $bug:literal by $invariant:literal from seed $seed:literal $(with $flag:literal)?,)+) => {$(
         #[test]
         fn $test() {
-            assert_caught($bug, $invariant, $seed, &[$($flag)?]);
+            assert_caught($bug, $invariant, $seed, &["--lean", $($flag)?]);
         }
     )+};
 }
@@ -112,7 +142,12 @@ planted_bugs! {
 fn an_unverified_transaction_and_a_read_above_the_stable_offset_are_caught() {
     let run = |seed: u64, more: &[&str]| {
         sim(&[
-            &["--transactions", "--seed", seed.to_string().as_str()][..],
+            &[
+                "--lean",
+                "--transactions",
+                "--seed",
+                seed.to_string().as_str(),
+            ][..],
             more,
         ]
         .concat())
@@ -148,7 +183,7 @@ fn the_runner_counts_failures_and_prints_commands_that_replay_them() {
 
 #[test]
 fn a_time_budget_ends_an_open_range() {
-    let run = sim(&["--seeds", "2..", "--seconds", "1"]);
+    let run = sim(&["--seeds", "2..", "--seconds", "1", "--lean"]);
     let report = text(&run.stdout);
     assert!(
         run.status.success() && report.ends_with(" passed, 0 failed\n"),

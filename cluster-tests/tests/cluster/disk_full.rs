@@ -31,16 +31,16 @@ const PROBED: &str = "probed";
 /// Segments that little is written ahead for.
 const SMALL: &[(&str, &str)] = &[("segment_bytes", "64KiB")];
 /// Room for a few rolls, small enough to fill in a moment.
-const DISK_BYTES: u64 = 64 << 20;
+pub const DISK_BYTES: u64 = 64 << 20;
 /// Bytes that the filler takes at a time.
 const PIECE: usize = 64 << 10;
 
 /// The small file systems; gone when dropped, whatever still uses them.
 #[derive(Default)]
-struct Mounts(Vec<PathBuf>);
+pub struct Mounts(Vec<PathBuf>);
 
 impl Mounts {
-    fn add(&mut self, dir: &Path) -> Result<(), String> {
+    pub fn add(&mut self, dir: &Path) -> Result<(), String> {
         std::fs::create_dir_all(dir).map_err(|e| e.to_string())?;
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={DISK_BYTES}"), "tmpfs"])

@@ -38,6 +38,7 @@ mod released;
 mod restored;
 mod retention;
 mod terms;
+mod tiering;
 mod tls;
 mod tour;
 mod transactions;

@@ -2,6 +2,7 @@
 
 use crate::check::Model;
 use crate::history::note;
+use crate::world::bucket::Trouble;
 use crate::world::drive::CAPACITY_BYTES;
 use crate::world::{Host, Link, Machine, Millis, Rng, Stop, World};
 
@@ -33,6 +34,7 @@ pub enum Fault {
         ms: Millis,
     },
     BitFlip,
+    Bucket(Trouble),
 }
 
 /// Which links of a node are cut. Clients still reach it, except with `Clients`.
@@ -168,11 +170,21 @@ impl Fault {
                 let partition = rng.pick(&model.partitions());
                 model.log(&partition).flip_bit(host, rng);
                 let disk = &world.machine(host).drive.disk;
-                match model.histories.get_mut(&partition.id) {
-                    Some(history) => history.flip_bit(host, disk, partition.id, rng),
-                    None => model.transactions.flip_bits(disk, rng),
+                if let Some(history) = model.histories.get_mut(&partition.id) {
+                    history.flip_bit(host, disk, partition.id, rng);
+                }
+                if !model.has_compacted_transactions() {
+                    model.transactions.flip_bits(disk, rng);
                 }
                 later(|_| {})
+            }
+            Self::Bucket(trouble) => {
+                world.bucket.lock().troubles.push((host, trouble));
+                Box::new(move |world| {
+                    let troubles = &mut world.bucket.lock().troubles;
+                    let own = troubles.iter().position(|one| *one == (host, trouble));
+                    troubles.remove(own.expect("it was added"));
+                })
             }
         }
     }

@@ -47,7 +47,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 28] = [
+const BUGS: [(&str, Bug); 30] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -79,6 +79,8 @@ const BUGS: [(&str, Bug); 28] = [
     ("promote-without-files", Bug::PromoteWithoutFiles),
     ("drop-last-marker", Bug::DropLastMarker),
     ("clean-end-stays", Bug::CleanEndStays),
+    ("evict-before-upload", Bug::EvictBeforeUpload),
+    ("sweep-pending-object", Bug::SweepPendingObject),
 ];
 
 /// What a history depends on besides the seed.
@@ -102,9 +104,12 @@ struct Variant {
     /// Run a group in Kafka's consumer protocol in every seed, not only in every twentieth
     #[arg(long, conflicts_with = "compaction")]
     consumer_protocol: bool,
-    /// Compact the topic in every seed, not only in every seventh
+    /// Compact the main topic in every seed, not only in every seventh
     #[arg(long)]
     compaction: bool,
+    /// Tier no topic and add no second kind of topic, so that a seed takes less time
+    #[arg(long)]
+    lean: bool,
 }
 
 impl Variant {
@@ -121,6 +126,7 @@ impl Variant {
                 .then(|| "--consumer-protocol".to_owned()),
         );
         arguments.extend(self.compaction.then(|| "--compaction".to_owned()));
+        arguments.extend(self.lean.then(|| "--lean".to_owned()));
         arguments
     }
 

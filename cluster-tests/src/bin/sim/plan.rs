@@ -10,12 +10,15 @@ use crate::faults::{Cut, Fault, Target};
 use crate::workload::kafka::group::{Protocol, SESSION_TIMEOUT_MS};
 use crate::workload::kafka::producer::MAX_BATCH_BYTES;
 use crate::workload::{Role, operator::Operator, transactions};
+use crate::world::bucket::Trouble;
 use crate::world::{Host, Millis, Rng, Stop};
 
 /// Long enough for Raft groups to go to sleep.
 const IDLE: Millis = 7500;
 /// Long enough for the first pass, so that faults meet a partition with history.
 const BEFORE_FAULTS: Millis = 2000;
+const DELETE_RETENTIONS: [Millis; 2] = [1500, 3000];
+const MAP_BYTES: [usize; 3] = [256, 1024, 64 << 10];
 const DAY_MS: i64 = 86_400_000;
 
 #[derive(Debug, Clone)]
@@ -28,6 +31,38 @@ pub struct Topic {
     pub compression: Option<&'static str>,
     /// Set if the topic is compacted.
     pub delete_retention: Option<Millis>,
+    /// Set if the topic is tiered.
+    pub local_retention: Option<LocalRetention>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct LocalRetention {
+    pub ms: Millis,
+    pub bytes: Option<u64>,
+}
+
+impl LocalRetention {
+    pub const SHORTEST: Self = Self { ms: 0, bytes: None };
+
+    fn draw(rng: &Rng) -> Self {
+        Self {
+            ms: rng.pick(&[0, 0, 1000, 2500]),
+            bytes: rng.pick(&[None, None, Some(0), Some(100 << 10)]),
+        }
+    }
+}
+
+/// How a seed uses the bucket.
+#[derive(Debug, Clone, Copy)]
+pub struct Tiering {
+    /// `tier.cache_bytes`
+    cache_bytes: u64,
+    /// `tier.sweep_interval`
+    sweep_interval: Millis,
+    /// Of the topic of transactions, unless that is compacted.
+    pub transactions: LocalRetention,
+    /// It begins with the liveness phase, which must not need the bucket.
+    pub last_outage: Option<Trouble>,
 }
 
 pub struct Action {
@@ -42,7 +77,11 @@ pub struct Plan {
     /// Machines that an operator may add.
     pub spares: u64,
     pub topics: Vec<Topic>,
+    /// They use the topics of the first one's kind: the compacted ones, or the others.
     pub roles: Vec<Role>,
+    /// They use the topic of the second kind.
+    pub side_roles: Vec<Role>,
+    pub tiering: Option<Tiering>,
     /// How many producers a partition remembers. A run never reaches the default.
     pub max_producers: Option<usize>,
     /// `compaction.map_bytes`
@@ -83,6 +122,18 @@ const FAULTS: &[fn(&Rng) -> Fault] = &[
     |_| Fault::BitFlip,
 ];
 
+const TROUBLES: [Trouble; 9] = [
+    Trouble::Down,
+    Trouble::RefusesCredentials,
+    Trouble::Slow { ms: 150 },
+    Trouble::Slow { ms: 800 },
+    Trouble::Fails,
+    Trouble::Hangs,
+    Trouble::LosesReplies,
+    Trouble::AppliesLate,
+    Trouble::Garbles,
+];
+
 fn power_loss(rng: &Rng) -> Stop {
     Stop::PowerLoss(rng.pick(&[Loss::DropAll, Loss::KeepSome, Loss::Tear]))
 }
@@ -112,6 +163,7 @@ impl Plan {
             max_batch_bytes: None,
             compression: None,
             delete_retention: None,
+            local_retention: None,
         };
         let busy = rng.within(6000..11_000);
         let idle_from = rng.within(1000..busy - 2000);
@@ -121,6 +173,8 @@ impl Plan {
             spares: 0,
             topics: (0..rng.pick(&[1, 1, 2])).map(topic).collect(),
             roles: roles(rng),
+            side_roles: Vec::new(),
+            tiering: None,
             max_producers: None,
             map_bytes: None,
             duration: busy + idle,
@@ -171,12 +225,12 @@ impl Plan {
     /// One compacted topic takes the place of the others. Transactions write to it too, and table readers take the place of the
     /// consumer groups.
     pub fn add_compaction(&mut self, rng: &Rng) {
-        let retention = rng.pick(&[1500, 3000]);
+        let retention = rng.pick(&DELETE_RETENTIONS);
         self.topics.truncate(1);
         let topic = &mut self.topics[0];
         (topic.name, topic.partitions) = (transactions::TOPIC.into(), 2);
         topic.delete_retention = Some(retention);
-        (self.max_producers, self.map_bytes) = (None, Some(rng.pick(&[256, 1024, 64 << 10])));
+        (self.max_producers, self.map_bytes) = (None, Some(rng.pick(&MAP_BYTES)));
         self.roles.retain(|role| {
             let is_replaced = matches!(
                 role,
@@ -222,6 +276,54 @@ impl Plan {
         }
     }
 
+    /// Whether the main clients use a compacted topic.
+    pub fn compacts(&self) -> bool {
+        self.topics[0].delete_retention.is_some()
+    }
+
+    /// Adds a topic with a few clients of its own: a compacted one, unless the main topic is that.
+    pub fn add_side_topic(&mut self, rng: &Rng) {
+        let delete_retention = (!self.compacts()).then(|| rng.pick(&DELETE_RETENTIONS));
+        self.topics.push(Topic {
+            name: "side".into(),
+            partitions: 1,
+            replication: 3,
+            max_batch_bytes: None,
+            compression: None,
+            delete_retention,
+            local_retention: None,
+        });
+        self.map_bytes.get_or_insert(rng.pick(&MAP_BYTES));
+        self.side_roles.push(Role::Producer);
+        self.side_roles
+            .extend(delete_retention.map(|_| Role::TableReader));
+        self.side_roles
+            .extend(rng.one_in(2).then_some(Role::Trimmer));
+    }
+
+    /// Tiers the first topic that is not compacted, and gives the bucket faults.
+    pub fn add_tiering(&mut self, rng: &Rng) {
+        let mut topics = self.topics.iter_mut();
+        let topic = topics.find(|topic| topic.delete_retention.is_none());
+        topic.expect("both kinds exist").local_retention = Some(LocalRetention::draw(rng));
+        let outages = [Trouble::Down, Trouble::RefusesCredentials, Trouble::Hangs];
+        self.tiering = Some(Tiering {
+            cache_bytes: rng.pick(&[64 << 10, 256 << 10, 4 << 20]),
+            sweep_interval: rng.pick(&[200, 1000]),
+            transactions: LocalRetention::draw(rng),
+            last_outage: rng.one_in(3).then(|| rng.pick(&outages)),
+        });
+        let roles = match self.compacts() {
+            true => &mut self.side_roles,
+            false => &mut self.roles,
+        };
+        roles.push(Role::OldReader);
+        roles.extend(rng.one_in(3).then_some(Role::TopicDropper));
+        for _ in 0..rng.within(2..6) {
+            self.add(Fault::Bucket(rng.pick(&TROUBLES)), rng);
+        }
+    }
+
     /// The settings that the workload needs.
     pub fn node_settings(&self) -> Vec<(&'static str, String)> {
         let settings = [
@@ -233,10 +335,21 @@ impl Plan {
             "kafka.consumer_session_timeout",
             format!("{SESSION_TIMEOUT_MS}ms"),
         );
+        let tiering = self.tiering.iter().flat_map(|tiering| {
+            [
+                ("tier.cache_bytes", tiering.cache_bytes.to_string()),
+                (
+                    "tier.sweep_interval",
+                    format!("{}ms", tiering.sweep_interval),
+                ),
+                ("tier.timeout", "2s".into()),
+            ]
+        });
         settings
             .into_iter()
             .filter_map(set)
             .chain([session])
+            .chain(tiering)
             .collect()
     }
 
@@ -273,6 +386,7 @@ impl Plan {
     pub fn add(&mut self, fault: Fault, rng: &Rng) {
         let target = match fault {
             Fault::ClockSkew { .. } | Fault::BitFlip => Target::Node(self.unreliable),
+            Fault::Bucket(_) if !rng.one_in(3) => Target::All,
             _ if rng.one_in(10) => Target::All,
             _ if rng.one_in(2) => Target::Leader,
             _ => Target::Node(Host(1 + rng.within(0..self.nodes))),

@@ -6,14 +6,17 @@ use tokio::task::JoinHandle;
 
 use crate::Variant;
 use crate::check::Invariant::{
-    self, Atomicity, Bounds, CompactionEnds, ConsumerGroups, Convergence, Liveness,
+    self, Atomicity, Bounds, ConsumerGroups, Convergence, HistorySettles, Liveness,
 };
 use crate::check::replicas::Observer;
-use crate::check::{Model, audit, manifests};
+use crate::check::{Log, Model, audit, manifests, objects};
 use crate::faults::{Fault, Undo};
 use crate::history::{note, require};
 use crate::plan::Plan;
-use crate::workload::{Activity, Actor, Role, Shared, admin, tables, transactions, writers};
+use crate::workload::{
+    Activity, Actor, Role, Shared, admin, tables, tiering, transactions, writers,
+};
+use crate::world::bucket::Trouble;
 use crate::world::{Host, Millis, Rng, World, now};
 
 /// How often the replicas are looked at. Replies are checked as they arrive.
@@ -32,6 +35,8 @@ struct Scenario {
     world: World,
     shared: Rc<Shared>,
     observer: Observer,
+    /// Whether the main clients use a compacted topic.
+    compacts: bool,
     rng: Rng,
 }
 
@@ -58,16 +63,29 @@ pub fn run(seed: u64, variant: &Variant) {
     }
     plan.choose_compression(&Rng::new(seed.rotate_left(16)));
     plan.maybe_add_operator(&Rng::new(!seed));
+    let tier_rng = Rng::new(seed.rotate_left(8) ^ 1);
+    if !variant.lean {
+        plan.add_side_topic(&tier_rng);
+        plan.add_tiering(&tier_rng);
+    }
     note!(
-        "{} nodes, {:?}, max_producers {:?}",
+        "{} nodes, {:?}, max_producers {:?}, {:?}",
         plan.nodes,
         plan.topics,
-        plan.max_producers
+        plan.max_producers,
+        plan.tiering
     );
     let mut scenario = Scenario {
-        world: World::new(plan.nodes, plan.spares, &plan.node_settings(), &rng),
+        world: World::new(
+            plan.nodes,
+            plan.spares,
+            &plan.node_settings(),
+            &rng,
+            &tier_rng,
+        ),
         shared: Rc::default(),
         observer: Observer::default(),
+        compacts,
         rng,
     };
     scenario.set_up(&plan);
@@ -75,12 +93,13 @@ pub fn run(seed: u64, variant: &Variant) {
         machine.drive.disk.ignore_syncs(variant.break_sync);
     }
     let (endless, finite): (Vec<Role>, _) = plan.roles.iter().partition(|role| role.is_endless());
-    let (endless, finite) = (
-        scenario.start_clients(&endless),
-        scenario.start_clients(&finite),
-    );
+    let endless = scenario.start_clients(&endless, compacts);
+    let mut finite = scenario.start_clients(&finite, compacts);
+    finite.extend(scenario.start_clients(&plan.side_roles, !compacts));
     scenario.inject_faults(&plan);
+    scenario.set_bucket_outage(plan.tiering.and_then(|tiering| tiering.last_outage));
     scenario.recover(&finite);
+    scenario.set_bucket_outage(None);
     if plan.has_role(Role::is_group_member) {
         scenario.wait(ConsumerGroups, now() + PATIENCE, audit::unmet_delivery);
     }
@@ -91,8 +110,11 @@ pub fn run(seed: u64, variant: &Variant) {
         scenario.join(Atomicity, now() + PATIENCE, &[audit], "a transaction hangs");
     }
     endless.iter().for_each(Task::abort);
-    if scenario.is_compacted() {
+    if compacts || !variant.lean {
         scenario.finish_compaction();
+    }
+    if !variant.lean {
+        scenario.finish_tiering();
     }
     scenario.audit();
     // The process is about to exit, and nodes are not to be dropped outside of a crash.
@@ -101,11 +123,12 @@ pub fn run(seed: u64, variant: &Variant) {
 
 impl Scenario {
     fn actor(&self) -> Actor {
-        Actor::new(&self.world, &self.shared, self.rng.fork())
+        self.actor_for(self.compacts)
     }
 
-    fn is_compacted(&self) -> bool {
-        self.shared.model.borrow().is_compacted()
+    /// A client of the compacted topics, or of the others.
+    fn actor_for(&self, is_compacted: bool) -> Actor {
+        Actor::new(&self.world, &self.shared, is_compacted, self.rng.fork())
     }
 
     fn advance(&mut self) {
@@ -145,6 +168,10 @@ impl Scenario {
 
     fn set_up(&mut self, plan: &Plan) {
         self.wait(Liveness, PATIENCE, audit::unmet_readiness);
+        if plan.tiering.is_some() {
+            let task = self.world.spawn_client(tiering::set_up(self.actor()));
+            self.join(Liveness, PATIENCE, &[task], "the bucket was not set");
+        }
         for topic in &plan.topics {
             let disks = self
                 .world
@@ -160,18 +187,22 @@ impl Scenario {
             let task = self.world.spawn_client(create);
             self.join(Liveness, PATIENCE, &[task], "the topic was not created");
         }
-        if self.is_compacted() {
+        if self.compacts {
             let model = &mut *self.shared.model.borrow_mut();
-            model.transactions.raft_groups = model.logs.keys().copied().collect();
+            let partitions = model.partitions_with(Log::is_compacted);
+            model.transactions.raft_groups = partitions.iter().map(|one| one.id).collect();
         } else if plan.has_role(Role::is_transactor) {
-            let task = self.world.spawn_client(transactions::set_up(self.actor()));
+            let local_retention = plan.tiering.map(|tiering| tiering.transactions);
+            let task = self
+                .world
+                .spawn_client(transactions::set_up(self.actor(), local_retention));
             self.join(Liveness, PATIENCE, &[task], "the topic was not created");
         }
     }
 
-    fn start_clients(&self, roles: &[Role]) -> Vec<Task> {
+    fn start_clients(&self, roles: &[Role], is_compacted: bool) -> Vec<Task> {
         let start = |role: &Role| {
-            let actor = self.actor();
+            let actor = self.actor_for(is_compacted);
             note!("{actor} is a {role:?}");
             self.world.spawn_client(role.run(actor))
         };
@@ -205,6 +236,16 @@ impl Scenario {
         }
     }
 
+    fn set_bucket_outage(&self, outage: Option<Trouble>) {
+        let hosts = self.world.nodes().into_iter();
+        let troubles = Vec::from_iter(hosts.filter_map(|host| Some((host, outage?))));
+        let mut store = self.world.bucket.lock();
+        if store.troubles != troubles {
+            note!("the bucket's outage is {outage:?}");
+            store.troubles = troubles;
+        }
+    }
+
     fn set_activity(&self, activity: Activity) {
         if self.shared.activity.replace(activity) != activity {
             note!("the workload is {activity:?}");
@@ -221,8 +262,14 @@ impl Scenario {
         note!("leaders after {} ms", now() - healed);
         let partitions = self.shared.model.borrow().partitions();
         let probe = |partition| {
+            let is_compacted = self
+                .shared
+                .model
+                .borrow_mut()
+                .log(&partition)
+                .is_compacted();
             self.world
-                .spawn_client(writers::probe(self.actor(), partition))
+                .spawn_client(writers::probe(self.actor_for(is_compacted), partition))
         };
         let probes: Vec<_> = partitions.into_iter().map(probe).collect();
         self.join(
@@ -248,33 +295,40 @@ impl Scenario {
         note!("caught up after {} ms", now() - healed);
     }
 
-    fn wait_for_compaction(&mut self) {
+    fn wait_for_history(&mut self) {
         let began = now();
-        self.wait(
-            CompactionEnds,
-            began + PATIENCE,
-            manifests::unmet_compaction,
-        );
-        note!("compacted after {} ms", now() - began);
+        self.wait(HistorySettles, began + PATIENCE, manifests::unmet_history);
+        note!("history has settled after {} ms", now() - began);
     }
 
     fn finish_compaction(&mut self) {
-        self.wait_for_compaction();
-        let write = self
-            .world
-            .spawn_client(writers::insert_new_keys(self.actor()));
+        self.wait_for_history();
+        if self.compacts {
+            let write = self
+                .world
+                .spawn_client(writers::insert_new_keys(self.actor()));
+            self.join(
+                Liveness,
+                now() + PATIENCE,
+                &[write],
+                "a compacted partition accepts no write",
+            );
+            self.wait_for_history();
+        }
+        self.read_to_the_end(tables::read_to_the_end(self.actor_for(true)));
+    }
+
+    /// History has settled, so every record comes from the bucket.
+    fn finish_tiering(&mut self) {
+        self.read_to_the_end(tiering::read_to_the_end(self.actor_for(false)));
+        self.wait(HistorySettles, now() + PATIENCE, objects::unmet_sweep);
+        self.shared.model.borrow().objects.report(&self.world);
+    }
+
+    fn read_to_the_end(&mut self, reader: impl Future<Output = ()> + 'static) {
+        let read = self.world.spawn_client(reader);
         self.join(
-            Liveness,
-            now() + PATIENCE,
-            &[write],
-            "a compacted partition accepts no write",
-        );
-        self.wait_for_compaction();
-        let read = self
-            .world
-            .spawn_client(tables::read_to_the_end(self.actor()));
-        self.join(
-            CompactionEnds,
+            HistorySettles,
             now() + PATIENCE,
             &[read],
             "a reader does not reach the end",

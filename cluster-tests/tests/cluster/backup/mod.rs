@@ -10,7 +10,6 @@ mod incremental;
 mod one_topic;
 mod refusals;
 mod rights;
-mod seaweed;
 mod under_load;
 
 use std::path::{Path, PathBuf};

@@ -9,8 +9,9 @@ use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
 use imprint_cluster_tests::load::{Load, Pace};
+use imprint_cluster_tests::seaweed::Seaweed;
 
-use super::{Shell, add_megabytes, chunks, number, seaweed::Seaweed, stored};
+use super::{Shell, add_megabytes, chunks, number, stored};
 
 /// Four chunks.
 const BULK_MEGABYTES: u64 = 26;
@@ -34,7 +35,8 @@ async fn s3_keeps_everything_acknowledged_before_the_backup() {
     let (s3, mut shell) = (Seaweed::start().await, Shell::new());
     shell.env = s3.env();
     let cluster = survive(&shell, "s3://backups/a/b", &|dir| {
-        s3.has_chunk(&format!("a/b/{dir}"))
+        let objects = s3.objects(&format!("a/b/{dir}/"));
+        objects.iter().any(|name| name.ends_with(".batches"))
     })
     .await;
     shell.expect(&cluster, "backup s3://backups/a/b/", 1, "another cluster");

@@ -129,7 +129,7 @@ pub fn unmet_delivery(_: &World, model: &Model) -> Option<String> {
     let log = model
         .logs
         .values()
-        .find(|log| log.first_undelivered() < log.end())?;
+        .find(|log| !log.is_compacted() && log.first_undelivered() < log.end())?;
     Some(format!(
         "{}: offset {} was not delivered",
         log.partition,

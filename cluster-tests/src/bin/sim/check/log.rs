@@ -41,6 +41,7 @@ pub struct Log {
     pub voters: BTreeMap<Host, SimDisk>,
     /// The copies that a committed batch has at least. During a move, a majority of the smallest voter set.
     pub quorum: usize,
+    pub is_tiered: bool,
     pub batches: Vec<StampedBatch>,
     /// The end of what clients have had acknowledged or have read.
     pub seen: u64,
@@ -76,6 +77,7 @@ impl Log {
             partition,
             quorum: voters.len() / 2 + 1,
             voters,
+            is_tiered: false,
             batches: Vec::new(),
             trim_requested: 0,
             trim_acknowledged: 0,
@@ -105,6 +107,26 @@ impl Log {
     /// The highest commit point that anybody has claimed.
     pub fn end(&self) -> u64 {
         self.batches.last().map_or(0, StampedBatch::next_offset)
+    }
+
+    /// The batch that holds a committed offset.
+    pub(super) fn batch_at(&self, offset: u64) -> &StampedBatch {
+        let is_before = |batch: &StampedBatch| batch.next_offset() <= offset;
+        &self.batches[self.batches.partition_point(is_before)]
+    }
+
+    /// The server time of a committed offset, and the first offset that has reached it.
+    pub fn first_with_server_time_of(&self, offset: u64) -> (u64, u64) {
+        let time_us = self.batch_at(offset).base_timestamp();
+        let first = self
+            .batches
+            .iter()
+            .find(|batch| batch.base_timestamp() >= time_us);
+        (time_us, first.map_or(offset, StampedBatch::base_offset))
+    }
+
+    pub fn record_times(&self) -> &[i64] {
+        &self.messages.times_ms
     }
 
     /// The end of what had been acknowledged by `time`.
@@ -276,10 +298,7 @@ impl Log {
                 offsets.end <= commit,
                 "{partition}: read {offsets:?} above the commit point {commit}"
             );
-            let at = self
-                .batches
-                .partition_point(|batch| batch.next_offset() <= next);
-            let stored = &self.batches[at];
+            let stored = self.batch_at(next);
             require!(
                 OneValuePerOffset,
                 *stored == batch || stored.expand(next).next() == Some(Ok(batch)),

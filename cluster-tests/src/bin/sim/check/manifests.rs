@@ -1,4 +1,4 @@
-//! Follows the manifests and the history files of compacted partitions (I17, I19, I20, I21).
+//! Follows the manifests and the history files of compacted and tiered partitions (I17, I19, I20, I21).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -13,7 +13,9 @@ use imprint_raft::journal::history::{DIR_NAME, FileRef, Manifest, Row, is_manife
 use imprint_raft::statelog::LogPos;
 use sha2::{Digest, Sha256};
 
-use super::Invariant::{Integrity, Manifests, OnlyObsoleteRemoved, RaftSafety, ReplicatedHistory};
+use super::Invariant::{
+    Integrity, Manifests, OneValuePerOffset, OnlyObsoleteRemoved, RaftSafety, ReplicatedHistory,
+};
 use super::{Log, Model, Partition};
 use crate::history::{note, require, violated};
 use crate::world::drive::group_dir;
@@ -37,6 +39,8 @@ pub struct History {
     damaged: BTreeSet<Host>,
     adoptions: usize,
     passes: usize,
+    /// Files of rows that a node had, and has dropped.
+    evictions: usize,
 }
 
 fn history_dir(raft_group: u64) -> PathBuf {
@@ -55,7 +59,8 @@ fn named_files<'a>(rows: impl Iterator<Item = &'a Row>) -> BTreeMap<String, File
 }
 
 pub fn observe(world: &World, model: &mut Model) {
-    for (id, log) in model.logs.iter_mut().filter(|(_, log)| log.is_compacted()) {
+    let logs = model.logs.iter_mut();
+    for (id, log) in logs.filter(|(_, log)| log.is_compacted() || log.is_tiered) {
         let history = model.histories.entry(*id).or_default();
         let replicas = replicas(world, *id);
         for (host, replica) in &replicas {
@@ -117,13 +122,16 @@ impl History {
             self.newest
         );
         log.claim_committed(end, RaftSafety);
-        if !rows.is_empty() {
+        if !rows.is_empty() && log.is_compacted() {
             log.claim_stable(end, OnlyObsoleteRemoved, &format!("history up to {end}"));
         }
         self.adoptions += usize::from(!rows.is_empty() && end > self.newest.end());
         self.passes += usize::from(clean_end > self.newest.clean_end());
         if (&manifest.rows, clean_end) != (&self.newest.rows, self.newest.clean_end()) {
-            note!("{partition} has the rows {rows:?} from {log_start}, clean up to {clean_end}");
+            let uploaded = manifest.rows.iter().filter(|row| row.is_uploaded()).count();
+            note!(
+                "{partition} has the rows {rows:?} from {log_start}, clean up to {clean_end}, {uploaded} uploaded"
+            );
         }
         self.newest = manifest;
     }
@@ -145,6 +153,10 @@ impl History {
             }
         });
         if is_open {
+            let is_evicted = |name: &&String| {
+                name.ends_with(".seg") && self.newest.has_uploads() && wanted.contains_key(*name)
+            };
+            self.evictions += before.difference(&found).filter(is_evicted).count();
             before.clear();
         }
         before.extend(found);
@@ -162,7 +174,7 @@ impl History {
                 has_new = true;
             }
         }
-        if has_new && has_all {
+        if has_new && has_all && log.is_compacted() {
             log.records().require_removal_order(log.trim_requested);
         }
     }
@@ -180,7 +192,15 @@ impl History {
                 "{partition}: {witness} has offset {} in place of {covered}",
                 batch.base_offset()
             );
+            require!(
+                OneValuePerOffset,
+                log.is_compacted() || batch == *log.batch_at(covered),
+                "{partition}: {witness} has another batch at offset {covered}"
+            );
             covered = batch.next_offset();
+            if !log.is_compacted() {
+                continue;
+            }
             let records = log.records_mut();
             for record in records.pieces(&batch).iter().flat_map(records_of) {
                 records.require_same(&record, witness);
@@ -193,8 +213,15 @@ impl History {
             covered == row.to,
             "{partition}: {witness} ends at {covered}"
         );
-        log.records_mut()
-            .removed(next..row.to, self.quiet_at, witness);
+        if log.is_compacted() {
+            log.records_mut()
+                .removed(next..row.to, self.quiet_at, witness);
+        }
+    }
+
+    /// The rows whose only copies are on the replicas.
+    fn local_rows(&self) -> impl Iterator<Item = &Row> {
+        self.newest.rows.iter().filter(|row| !row.is_uploaded())
     }
 
     /// Only a leader that has the newest manifest knows the voters that belong to it.
@@ -203,7 +230,7 @@ impl History {
             return;
         }
         for voters in leader.replication_progress().voter_sets {
-            for (name, _) in self.newest.rows.iter().flat_map(Row::files) {
+            for (name, _) in self.local_rows().flat_map(Row::files) {
                 let hosts = voters.iter().map(|voter| Host(voter.0));
                 let counts =
                     |host: &Host| self.damaged.contains(host) || self.synced[host].contains(&name);
@@ -236,11 +263,13 @@ impl History {
 
     fn unmet_files(&self, host: Host, disk: &SimDisk, raft_group: u64) -> Option<String> {
         let dir = history_dir(raft_group);
-        let mut named = named_files(self.newest.rows.iter());
+        let mut named = named_files(self.local_rows());
         for path in disk.files().iter().filter(|path| path.starts_with(&dir)) {
             let name = path.file_name()?.to_str()?;
             if !is_manifest_file(name) && named.remove(name).is_none() {
-                return Some(format!("{host} keeps {name}, which no row names"));
+                return Some(format!(
+                    "{host} keeps {name}, which is uploaded or which no row names"
+                ));
             }
         }
         let (missing, _) = named.first_key_value()?;
@@ -253,11 +282,14 @@ impl History {
         if newest.pending.is_some() || newest.end().max(start) < log.end() {
             return Some(format!("the log ends at {}, with {newest:?}", log.end()));
         }
-        if !newest.rows.is_empty() && newest.clean_end() < newest.end() {
+        if log.is_tiered {
+            if let Some(row) = self.local_rows().next() {
+                return Some(format!("the row {:?} is not uploaded", row.offsets()));
+            }
+        } else if !newest.rows.is_empty() && newest.clean_end() < newest.end() {
             let (clean, end) = (newest.clean_end(), newest.end());
             return Some(format!("history ends at {end}, and is clean up to {clean}"));
-        }
-        if let Some(offset) = log.records().first_leftover(start) {
+        } else if let Some(offset) = log.records().first_leftover(start) {
             return Some(format!("offset {offset} is still there"));
         }
         replicas(world, id).iter().find_map(|(host, replica)| {
@@ -269,10 +301,10 @@ impl History {
         })
     }
 
-    /// At the end: every voter has synced every file.
+    /// At the end: every voter has synced every file that is not uploaded.
     pub fn audit(&self, log: &Log) {
         let partition = &log.partition;
-        for (name, _) in self.newest.rows.iter().flat_map(Row::files) {
+        for (name, _) in self.local_rows().flat_map(Row::files) {
             for (host, disk) in &log.voters {
                 let stored = disk.durable_contents(&history_dir(partition.id).join(&name));
                 let invariant = match self.damaged.contains(host) {
@@ -289,6 +321,10 @@ impl History {
                 );
             }
         }
+        if log.is_tiered {
+            let (adoptions, evictions) = (self.adoptions, self.evictions);
+            return note!("audit: {partition} had {adoptions} adoptions and {evictions} evictions");
+        }
         let (removed, expired) = log.records().removed_counts();
         note!(
             "audit: {partition} had {} adoptions and {} passes, which removed {removed} of {} records, {expired} as expired tombstones",
@@ -299,8 +335,8 @@ impl History {
     }
 }
 
-/// Without writes, everything is adopted and compacted, and each replica has exactly the files of the rows.
-pub fn unmet_compaction(world: &World, model: &Model) -> Option<String> {
+/// Without writes, everything is adopted, and then compacted or uploaded. Each replica has exactly the files that are not uploaded.
+pub fn unmet_history(world: &World, model: &Model) -> Option<String> {
     model.histories.iter().find_map(|(id, history)| {
         let log = &model.logs[id];
         Some(format!("{}: {}", log.partition, history.unmet(world, log)?))

@@ -33,6 +33,8 @@ pub struct Messages {
     sent: Vec<Sent>,
     /// By offset.
     stored: Vec<MessageId>,
+    /// The timestamps that Kafka clients see, by offset. Only on a topic without transactions.
+    pub times_ms: Vec<i64>,
     /// Each client's last acknowledged message and its offset.
     last_acknowledged: BTreeMap<usize, (MessageId, u64)>,
     pub producers: Producers,
@@ -45,6 +47,7 @@ impl Messages {
             is_keyed,
             sent: Vec::new(),
             stored: Vec::new(),
+            times_ms: Vec::new(),
             last_acknowledged: BTreeMap::new(),
             producers: Producers::new(max_producers),
         }
@@ -124,6 +127,8 @@ impl Messages {
             let piece = piece.unwrap_or_else(|error| violated!(Integrity, "{partition}: {error}"));
             for record in records_of(&piece) {
                 self.store(partition, body(&record), producer);
+                self.times_ms
+                    .push((record.origin_timestamp_us / 1000) as i64);
             }
         }
         require!(

@@ -8,6 +8,7 @@ pub mod groups;
 mod log;
 pub mod manifests;
 mod messages;
+pub mod objects;
 mod placement;
 mod producers;
 pub mod records;
@@ -46,7 +47,7 @@ pub enum Invariant {
     Tables,
     Manifests,
     ReplicatedHistory,
-    CompactionEnds,
+    HistorySettles,
     KafkaErrors,
 }
 
@@ -74,7 +75,7 @@ impl fmt::Display for Invariant {
             Self::Tables => "I18 (tables)",
             Self::Manifests => "I19 (manifests)",
             Self::ReplicatedHistory => "I20 (replicated history)",
-            Self::CompactionEnds => "I21 (compaction ends)",
+            Self::HistorySettles => "I21 (history settles)",
             Self::KafkaErrors => "I22 (Kafka errors)",
         })
     }
@@ -84,8 +85,9 @@ impl fmt::Display for Invariant {
 pub struct Model {
     /// By partition id.
     pub logs: BTreeMap<u64, Log>,
-    /// Of the compacted partitions, by id.
+    /// Of the compacted and the tiered partitions, by id.
     pub histories: BTreeMap<u64, manifests::History>,
+    pub objects: objects::Objects,
     pub transactions: transactions::Ledger,
     pub group: groups::KafkaGroup,
     /// The machines that an operator has seen as members, and those whose removal was requested.
@@ -98,22 +100,29 @@ pub struct Model {
 }
 
 impl Model {
-    /// In a seed with compaction, every partition is compacted.
-    pub fn is_compacted(&self) -> bool {
-        self.logs.values().any(Log::is_compacted)
+    /// Whether transactions share a compacted topic with the other clients.
+    pub fn has_compacted_transactions(&self) -> bool {
+        let mut raft_groups = self.transactions.raft_groups.iter();
+        raft_groups.any(|id| self.logs.contains_key(id))
     }
 
     pub fn partitions(&self) -> Vec<Partition> {
-        self.logs
-            .values()
-            .map(|log| log.partition.clone())
-            .collect()
+        self.partitions_with(|_| true)
+    }
+
+    pub fn tiered_partitions(&self) -> Vec<Partition> {
+        self.partitions_with(|log| log.is_tiered)
+    }
+
+    pub fn partitions_with(&self, is_wanted: impl Fn(&Log) -> bool) -> Vec<Partition> {
+        let logs = self.logs.values().filter(|log| is_wanted(log));
+        logs.map(|log| log.partition.clone()).collect()
     }
 
     pub fn log(&mut self, partition: &Partition) -> &mut Log {
         self.logs
             .get_mut(&partition.id)
-            .expect("topics are never deleted")
+            .expect("the plan's topics are never deleted")
     }
 
     pub fn log_named(&mut self, topic: &str, index: u32) -> &mut Log {

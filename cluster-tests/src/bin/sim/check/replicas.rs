@@ -69,6 +69,7 @@ pub struct Observer {
 
 impl Observer {
     pub fn observe(&mut self, world: &World, model: &mut Model) {
+        model.objects.observe(world);
         manifests::observe(world, model);
         for (machine, node) in world.started() {
             check_bounds(machine, node);

@@ -213,7 +213,7 @@ impl Ledger {
 impl Model {
     /// Compares the ledger with the markers of the committed log, by which I17 and I18 judge reads. Fails while any is missing.
     pub fn audit_compacted_transactions(&mut self) -> Result<(), String> {
-        for log in self.logs.values() {
+        for log in self.logs.values().filter(|log| log.is_compacted()) {
             let witness = format!("the committed log of {}", log.partition);
             if let Some(offset) = log.records().first_open() {
                 return Err(format!("{witness} has an open transaction at {offset}"));

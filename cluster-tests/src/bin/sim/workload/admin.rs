@@ -1,6 +1,6 @@
 //! What an operator does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use imprint_client::{NewTopic, Position, TrimTopic};
 use imprint_raft::disk::SimDisk;
@@ -9,7 +9,7 @@ use super::{Actor, DEADLINE, sleep};
 use crate::check::Invariant::{DenseOffsets, Liveness};
 use crate::check::{Log, Partition};
 use crate::history::{note, require, violated};
-use crate::plan::Topic;
+use crate::plan::{LocalRetention, Topic};
 use crate::world::Host;
 
 /// Nothing expires in a run, unless a node trusts a wrong clock.
@@ -22,6 +22,24 @@ const COMPACTED: [(&str, &str); 3] = [
     ("transactions", "true"),
 ];
 
+/// The settings of every topic, and those that tier it.
+pub fn settings(local: Option<LocalRetention>) -> HashMap<String, String> {
+    let mut settings = Vec::from(SETTINGS.map(|(key, value)| (key, value.to_owned())));
+    if let Some(LocalRetention { ms, bytes }) = local {
+        settings.extend([
+            ("tiered", "true".into()),
+            ("local_retention_ms", ms.to_string()),
+        ]);
+        // Compressed messages would never fill a segment.
+        settings.push(("segment_ms", "700".into()));
+        settings.extend(bytes.map(|bytes| ("local_retention_bytes", bytes.to_string())));
+    }
+    settings
+        .into_iter()
+        .map(|(key, value)| (key.into(), value))
+        .collect()
+}
+
 pub async fn create_topic(
     actor: Actor,
     topic: Topic,
@@ -32,9 +50,7 @@ pub async fn create_topic(
         name: topic.name,
         partitions: topic.partitions,
         replication: topic.replication,
-        settings: SETTINGS
-            .map(|(key, value)| (key.into(), value.into()))
-            .into(),
+        settings: settings(topic.local_retention),
     };
     if let Some(bytes) = topic.max_batch_bytes {
         new.settings
@@ -44,7 +60,7 @@ pub async fn create_topic(
         new.settings
             .insert("compression".into(), compression.into());
     }
-    let delete_retention = topic.delete_retention;
+    let (delete_retention, is_tiered) = (topic.delete_retention, topic.local_retention.is_some());
     if let Some(time) = delete_retention {
         new.settings
             .extend(COMPACTED.map(|(key, value)| (key.into(), value.into())));
@@ -64,17 +80,20 @@ pub async fn create_topic(
         let hosts = created.replicas.iter().map(|replica| Host(replica.node_id));
         let voters: BTreeMap<_, _> = hosts.map(|host| (host, disks[&host].clone())).collect();
         note!("{partition} is Raft group {id} on {:?}", voters.keys());
-        let log = Log::new(partition, voters, max_producers, delete_retention);
+        let mut log = Log::new(partition, voters, max_producers, delete_retention);
+        log.is_tiered = is_tiered;
         actor.model().logs.insert(id, log);
     }
 }
 
-/// Trims close to the end, so that a replica that was away needs a snapshot. Leaves more of a compacted topic.
+/// Trims close to the end, so that a replica that was away needs a snapshot. Leaves more of a compacted topic, and often of a
+/// tiered one.
 pub async fn trim(actor: &Actor) {
-    let spared = if actor.is_compacted() { 40 } else { 0 };
     while actor.next_turn(300..2000).await {
         let partition = actor.any_partition();
-        let keep = actor.rng.pick(&[0, 3, 30]) + spared;
+        let is_tiered = actor.log(&partition).is_tiered;
+        let spares = actor.is_compacted() || is_tiered && !actor.rng.one_in(3);
+        let keep = actor.rng.pick(&[0, 3, 30]) + if spares { 40 } else { 0 };
         let before = actor.log(&partition).seen.saturating_sub(keep);
         raise(&mut actor.log(&partition).trim_requested, before);
         note!("{actor} {partition} trim before {before}");

@@ -29,7 +29,7 @@ pub async fn member(actor: &Actor) {
 }
 
 async fn session(actor: &Actor) -> Result<(), GroupError> {
-    let partitions = actor.model().partitions();
+    let partitions = actor.partitions();
     let mut topics: Vec<&str> = partitions
         .iter()
         .map(|partition| &*partition.topic)

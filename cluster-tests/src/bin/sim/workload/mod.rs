@@ -6,6 +6,7 @@ pub mod kafka;
 pub mod operator;
 mod readers;
 pub mod tables;
+pub mod tiering;
 pub mod transactions;
 pub mod writers;
 
@@ -45,6 +46,10 @@ pub enum Role {
     TableReader,
     /// Reads aborted records while compaction removes them.
     AbortReader,
+    /// Reads old offsets and times of a tiered topic.
+    OldReader,
+    /// Deletes topics that have objects in the bucket.
+    TopicDropper,
     GroupMember,
     /// Commits offsets, valid or not, and watches the committed offsets.
     Committer,
@@ -71,6 +76,8 @@ impl Role {
             Self::Consumer => readers::consume(&actor).await,
             Self::TableReader => Box::pin(tables::build(&actor)).await,
             Self::AbortReader => Box::pin(tables::read_aborted(&actor)).await,
+            Self::OldReader => Box::pin(tiering::read_old(&actor)).await,
+            Self::TopicDropper => Box::pin(tiering::drop_topics(&actor)).await,
             Self::GroupMember => consumer_groups::member(&actor).await,
             Self::Committer => consumer_groups::commit(&actor).await,
             Self::Operator(operator) => operator.run(&actor).await,
@@ -118,6 +125,8 @@ pub struct Shared {
 
 pub struct Actor {
     id: usize,
+    /// It uses only the compacted topics, or only the others.
+    is_compacted: bool,
     client: Client,
     nodes: Vec<Host>,
     rng: Rng,
@@ -136,7 +145,7 @@ async fn sleep(ms: Millis) {
 }
 
 impl Actor {
-    pub fn new(world: &World, shared: &Rc<Shared>, rng: Rng) -> Self {
+    pub fn new(world: &World, shared: &Rc<Shared>, is_compacted: bool, rng: Rng) -> Self {
         let options = ClientOptions {
             deadline: DEADLINE,
             ambient: Arc::new(rng.fork()),
@@ -153,6 +162,7 @@ impl Actor {
         };
         Self {
             id: shared.actors.replace(shared.actors.get() + 1),
+            is_compacted,
             client: Client::connect_with(&servers, options, Arc::new(interface))
                 .expect("valid addresses"),
             nodes: world.nodes(),
@@ -200,7 +210,7 @@ impl Actor {
     }
 
     fn is_compacted(&self) -> bool {
-        self.model().is_compacted()
+        self.is_compacted
     }
 
     fn content<'a>(&self, body: &'a [u8]) -> Content<'a> {
@@ -210,7 +220,12 @@ impl Actor {
         }
     }
 
+    fn partitions(&self) -> Vec<Partition> {
+        self.model()
+            .partitions_with(|log| log.is_compacted() == self.is_compacted)
+    }
+
     fn any_partition(&self) -> Partition {
-        self.rng.pick(&self.model().partitions())
+        self.rng.pick(&self.partitions())
     }
 }

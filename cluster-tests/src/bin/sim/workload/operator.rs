@@ -37,7 +37,8 @@ impl Operator {
     }
 
     async fn act(self, actor: &Actor) -> Result<(), ClientError> {
-        let (admin, rng, partition) = (actor.client.admin(), &actor.rng, actor.any_partition());
+        let (admin, rng) = (actor.client.admin(), &actor.rng);
+        let partition = rng.pick(&actor.model().partitions());
         let members = members(actor).await?;
         let active = members.iter().filter(|member| member.state == "active");
         let mut nodes: Vec<u64> = active.map(|member| member.node_id).collect();

@@ -98,7 +98,7 @@ pub async fn read_aborted(actor: &Actor) {
 
 /// Returns once each kind of reader has got from the start to the end of each partition, which is fully compacted.
 pub async fn read_to_the_end(actor: Actor) {
-    let partitions = actor.model().partitions();
+    let partitions = actor.partitions();
     for partition in partitions {
         let end = actor.log(&partition).end();
         for kind in KINDS {

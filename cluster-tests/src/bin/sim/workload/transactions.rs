@@ -14,10 +14,11 @@ use imprint_client::{
 };
 use imprint_proto::batch::ProducerStamp;
 
-use super::{Actor, DEADLINE, sleep};
+use super::{Actor, DEADLINE, admin, sleep};
 use crate::check::Invariant::Liveness;
 use crate::check::transactions::{Ledger, TransactionId};
 use crate::history::{note, violated};
+use crate::plan::LocalRetention;
 
 pub const TOPIC: &str = "x";
 const PARTITIONS: [u32; 2] = [0, 1];
@@ -50,15 +51,14 @@ struct Workload<'a> {
     requests: RefCell<Vec<Request>>,
 }
 
-pub async fn set_up(actor: Actor) {
-    let settings = [("segment_bytes", "64KiB"), ("transactions", "true")];
+pub async fn set_up(actor: Actor, local_retention: Option<LocalRetention>) {
+    let mut settings = admin::settings(local_retention);
+    settings.insert("transactions".into(), "true".into());
     let topic = NewTopic {
         name: TOPIC.into(),
         partitions: 2,
         replication: 3,
-        settings: settings
-            .map(|(key, value)| (key.into(), value.into()))
-            .into(),
+        settings,
     };
     let created = actor.client.admin().create_topic(topic).await;
     let topic = created

@@ -18,6 +18,7 @@ use imprint_raft::seams::Entropy;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 
+use super::bucket::Access;
 use super::drive::{DATA_DIR, Drive};
 use super::process::{Process, running_host, set_running_host};
 use super::seams::SimClock;
@@ -81,6 +82,7 @@ pub struct Machine {
     config: NodeConfig,
     settings: Settings,
     interface: Interface,
+    bucket: Arc<Access>,
     rng: Rng,
     running: Option<Running>,
     /// How many faults keep the process down, and how many keep it frozen.
@@ -132,11 +134,12 @@ async fn serve(
     config: NodeConfig,
     settings: Settings,
     seams: Seams,
+    bucket: Arc<Access>,
     started: oneshot::Sender<Internals>,
     sigterm: Arc<Notify>,
 ) {
     let failed = |error: &NodeError| exited(&with_causes(error));
-    let node = match Node::start_with(config, settings, seams).await {
+    let node = match Node::start_with_bucket(config, settings, seams, bucket).await {
         Ok(node) => node,
         Err(error) => return failed(&error),
     };
@@ -155,6 +158,7 @@ async fn serve(
 impl Machine {
     pub(super) fn new(
         interface: Interface,
+        bucket: Access,
         seeds: &[Host],
         planned: &[(&str, String)],
         rng: Rng,
@@ -175,6 +179,7 @@ impl Machine {
             config: config(interface.host, seeds),
             settings: settings(interface.host, planned),
             interface,
+            bucket: Arc::new(bucket),
             rng,
             running: None,
             stops: 0,
@@ -303,6 +308,7 @@ impl Machine {
             self.config.clone(),
             self.settings.clone(),
             seams,
+            Arc::clone(&self.bucket),
             tell_started,
             Arc::clone(&sigterm),
         );

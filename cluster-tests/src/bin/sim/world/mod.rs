@@ -3,6 +3,7 @@
 //! Time moves in steps. In a step each process runs alone up to the step's end; packets move between steps. A step ends
 //! when the next packet or disk job is due, so idle time is cheap.
 
+pub mod bucket;
 pub mod drive;
 mod machine;
 mod net;
@@ -56,11 +57,19 @@ impl fmt::Debug for Host {
 pub struct World {
     pub machines: Vec<Machine>,
     pub network: Arc<Mutex<Network>>,
+    pub bucket: Arc<Mutex<bucket::Store>>,
     clients: Process,
 }
 
 impl World {
-    pub fn new(founders: u64, spares: u64, settings: &[(&str, String)], rng: &Rng) -> Self {
+    pub fn new(
+        founders: u64,
+        spares: u64,
+        settings: &[(&str, String)],
+        rng: &Rng,
+        bucket_rng: &Rng,
+    ) -> Self {
+        let bucket = Arc::default();
         let network = Arc::new(Mutex::new(Network::new(rng.fork())));
         let hosts: Vec<Host> = (1..=founders + spares).map(Host).collect();
         let machine = |&host: &Host| {
@@ -72,11 +81,23 @@ impl World {
                 seeds.retain(|seed| *seed != host);
                 network.lock().power_on(host);
             }
-            Machine::new(Interface { host, network }, &seeds, settings, rng.fork())
+            let access = bucket::Access {
+                host,
+                store: Arc::clone(&bucket),
+                rng: bucket_rng.fork(),
+            };
+            Machine::new(
+                Interface { host, network },
+                access,
+                &seeds,
+                settings,
+                rng.fork(),
+            )
         };
         Self {
             machines: hosts.iter().map(machine).collect(),
             network,
+            bucket,
             clients: Process::new(),
         }
     }
@@ -110,6 +131,7 @@ impl World {
     }
 
     pub fn step(&mut self) {
+        self.bucket.lock().apply_late_requests();
         let next_packet = self.network.lock().deliver();
         let jobs = self.machines.iter().filter_map(Machine::next_disk_job);
         let next = jobs.chain(next_packet).min();

@@ -38,11 +38,13 @@ pub enum Isolation {
     Committed = 1,
 }
 
-/// The timestamps that ask ListOffsets for a log's bounds.
+/// What ListOffsets is asked for.
 #[derive(Clone, Copy)]
 pub enum Bound {
-    Earliest = -2,
-    Latest = -1,
+    Earliest,
+    Latest,
+    /// The first record whose timestamp is at least this.
+    Time(i64),
 }
 
 pub enum Fetched {
@@ -179,7 +181,11 @@ impl Client<'_> {
         let wanted = ListOffsetsPartition::default()
             .with_partition_index(partition.index as i32)
             .with_current_leader_epoch(route.epoch)
-            .with_timestamp(bound as i64);
+            .with_timestamp(match bound {
+                Bound::Earliest => -2,
+                Bound::Latest => -1,
+                Bound::Time(ms) => ms,
+            });
         let topic = ListOffsetsTopic::default()
             .with_name(topic_name(&partition.topic))
             .with_partitions(vec![wanted]);
@@ -192,6 +198,35 @@ impl Client<'_> {
             })
             .await?;
         Some(response.topics[0].partitions[0].offset as u64)
+    }
+
+    /// Searches for the timestamp of the record at `offset`, which a client has seen.
+    pub async fn seek_record_time(&mut self, partition: &Partition, offset: u64) -> Option<()> {
+        let (actor, route) = (self.actor, self.route(partition).await?);
+        let time_ms = actor.log(partition).record_times()[offset as usize];
+        let found = self
+            .list_offset(partition, &route, Bound::Time(time_ms))
+            .await?;
+        note!(
+            "{actor} {partition} has {time_ms} ms at offset {}",
+            found as i64
+        );
+        let mut log = actor.log(partition);
+        // -1 says that there is none.
+        let is_found = found != u64::MAX;
+        if is_found {
+            log.claim_committed(found + 1, CommittedOnly);
+        }
+        let reaches = |offset: u64| log.record_times()[offset as usize] >= time_ms;
+        let mut passed = log.trim_requested..if is_found { found } else { offset + 1 };
+        require!(
+            DenseOffsets,
+            (!is_found || reaches(found)) && !passed.any(reaches),
+            "{partition}: {} lists offset {} for the time {time_ms} of offset {offset}",
+            route.leader,
+            found as i64
+        );
+        Some(())
     }
 
     async fn end_of_epoch(

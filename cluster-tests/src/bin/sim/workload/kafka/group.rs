@@ -155,7 +155,7 @@ impl Member<'_> {
     }
 
     async fn join(&mut self) -> Result<JoinGroupResponse, ResponseError> {
-        let partitions = self.actor.model().partitions();
+        let partitions = self.actor.partitions();
         let mut topics: Vec<_> = partitions.iter().map(|one| text(&one.topic)).collect();
         topics.dedup();
         let subscription = ConsumerProtocolSubscription::default().with_topics(topics);
@@ -189,9 +189,9 @@ impl Member<'_> {
         if joined.leader != self.id || joined.skip_assignment {
             return Vec::new();
         }
-        let mut model = self.actor.model();
+        let (partitions, mut model) = (self.actor.partitions(), self.actor.model());
         let mut assignments = vec![ConsumerProtocolAssignment::default(); joined.members.len()];
-        for partition in model.partitions() {
+        for partition in partitions {
             let owner = &mut assignments[self.actor.rng.index(joined.members.len())];
             owner.assigned_partitions.push(
                 TopicPartition::default()

@@ -62,7 +62,7 @@ impl Member<'_> {
 
     /// The names of all topics, by id.
     async fn topic_ids(&mut self) -> BTreeMap<u128, String> {
-        let (partitions, mut topics) = (self.actor.model().partitions(), BTreeMap::new());
+        let (partitions, mut topics) = (self.actor.partitions(), BTreeMap::new());
         for partition in partitions {
             let route = loop {
                 match self.client.route(&partition).await {

@@ -156,7 +156,9 @@ impl Mutation for RecoverFrom {
         moves.active.clear();
         moves.moved = self.replicas.keys().copied().collect();
         moves.revision += 1;
-        state.restart_epochs(|partition| !self.replicas.contains_key(&partition));
+        let restarts = |partition| !self.replicas.contains_key(&partition);
+        state.restart_epochs(restarts);
+        state.restart_restored(restarts);
         let all = state
             .partitions()
             .map(|(_, partition)| partition.partition_id)

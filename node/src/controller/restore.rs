@@ -93,6 +93,12 @@ impl RestoreRecord {
         }
     }
 
+    /// The offset up to which a topic restore fills a partition, or has filled it.
+    pub fn end_of(&self, topic: &TopicRecord, index: u32) -> Option<u64> {
+        let partition = topic.partitions.get(index as usize)?;
+        self.ends.get(&partition.partition_id).copied()
+    }
+
     fn begin_at(&mut self, partition_id: u64, first_offset: u64) {
         if first_offset > 0 {
             self.first_offsets.insert(partition_id, first_offset);
@@ -170,6 +176,21 @@ impl ControllerState {
         for partition in &topic.partitions {
             restore.ends.remove(&partition.partition_id);
             restore.first_offsets.remove(&partition.partition_id);
+        }
+    }
+
+    /// For the partitions that get an empty log in a forced recovery. Those of an unfinished restore are filled again.
+    pub(super) fn restart_restored(&mut self, restarts: impl Fn(u64) -> bool) {
+        let restore = Arc::make_mut(&mut self.sections.restore);
+        let finished = self
+            .topics
+            .values()
+            .filter(|topic| !restore.sources.contains_key(&topic.topic_id));
+        for partition in finished
+            .flat_map(|topic| &topic.partitions)
+            .filter(|one| restarts(one.partition_id))
+        {
+            restore.ends.remove(&partition.partition_id);
         }
     }
 

@@ -1,13 +1,16 @@
 //! `imprint restore --topic` into a cluster that is in use.
 
 use std::path::Path;
+use std::time::Duration;
 
-use imprint_client::{Isolation, PollOptions, Position};
-use imprint_cluster_tests::cluster::Cluster;
+use imprint_client::v1::{self, log_service_client::LogServiceClient};
+use imprint_client::{Isolation, PollOptions, Position, TransactionalProducer};
+use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::fixture::{
     consumer_protocol, packed, restored_topic,
     transactions::{self, store},
 };
+use imprint_cluster_tests::load::batch_of;
 use imprint_cluster_tests::tamper::copy_dir;
 use imprint_proto::batch::{HEADER_LEN, batches_in};
 
@@ -37,6 +40,20 @@ async fn committed(cluster: &Cluster, group: &str, topic: &str) -> Option<u64> {
     offsets
         .find(|one| one.topic == topic)
         .map(|one| one.next_offset)
+}
+
+/// Uses up the lower producer ids.
+async fn producer_with_id(cluster: &Cluster, wanted: u64) -> TransactionalProducer {
+    let calls = cluster.client().transactions();
+    for name in (0..=wanted).map(|n| n.to_string()) {
+        let given = calls.init(&name, Duration::from_secs(60)).await.unwrap();
+        if given.producer_id == wanted {
+            let producer = transactions::start(cluster, &name).await;
+            assert_eq!(calls.describe(&name).await.unwrap().producer_id, wanted);
+            return producer;
+        }
+    }
+    panic!("producer id {wanted} was skipped");
 }
 
 fn copy_fixture(shell: &Shell, name: &str) {
@@ -93,13 +110,9 @@ async fn a_deleted_topic_comes_back_with_its_records_settings_and_offsets() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_clusters_producer_ids_mean_nothing_to_live_transactions() {
-    let producer_id = async |cluster: &Cluster, id| {
-        let described = cluster.client().transactions().describe(id).await;
-        described.unwrap().producer_id
-    };
     let (shell, old) = (Shell::new(), start(1, &[]).await);
     shell.run(&old, "topic create t --set transactions=true");
-    let mut producer = transactions::start(&old, "old").await;
+    let mut producer = producer_with_id(&old, 100).await;
     for _ in 0..2 {
         store(&mut producer, "t", "aborted").await;
         producer.abort().await.unwrap();
@@ -108,13 +121,11 @@ async fn another_clusters_producer_ids_mean_nothing_to_live_transactions() {
     }
     store(&mut producer, "t", "open").await;
     shell.run(&old, "backup vault");
-    let old_id = producer_id(&old, "old").await;
     drop((producer, old));
 
     let mut cluster = start(1, &[]).await;
     shell.run(&cluster, "topic create live --set transactions=true");
-    let mut producer = transactions::start(&cluster, "live").await;
-    assert_eq!(producer_id(&cluster, "live").await, old_id);
+    let mut producer = producer_with_id(&cluster, 100).await;
     store(&mut producer, "live", "across").await;
     shell.run(&cluster, "restore vault --topic t");
     shell.run(&cluster, "restore vault --topic t --as idle");
@@ -225,14 +236,22 @@ async fn an_interrupted_restore_closes_only_its_topic_and_is_continued_or_remove
         drop(restore.until("the topic exists", begun).await);
     }
 
-    std::fs::write(shell.path("input"), "early\n").unwrap();
-    for line in ["produce u --file input", "consume u -e"] {
-        shell.expect(
-            &cluster,
-            &format!("{line} --timeout 1s"),
-            4,
-            "is being restored",
-        );
+    let address = format!("http://{}", cluster.servers()[0]);
+    let mut log = LogServiceClient::connect(address).await.unwrap();
+    let send = v1::SendRequest {
+        topic: "u".into(),
+        batch: batch_of(b"early").into_bytes(),
+        ..Default::default()
+    };
+    let poll = v1::PollRequest {
+        topic: "u".into(),
+        ..Default::default()
+    };
+    for refusal in [
+        log.send(send).await.unwrap_err(),
+        log.poll(poll).await.unwrap_err(),
+    ] {
+        assert!(refusal.message().contains("is being restored"), "{refusal}");
     }
     shell.expect(
         &cluster,
@@ -274,6 +293,39 @@ async fn topics_of_formats_1_and_2_are_restored() {
     let client = cluster.client().with_isolation(Isolation::Committed);
     let reply = client.poll("ledger-again", 0, Position::First, PollOptions::default());
     assert_eq!(reply.await.unwrap().aborted.len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tiered_topic_is_restored_without_a_bucket() {
+    let (shell, old) = (Shell::new(), start(1, &[]).await);
+    let bucket = shell.path("bucket");
+    std::fs::create_dir(&bucket).unwrap();
+    shell.run(&old, &format!("cluster tiering {}", bucket.display()));
+    shell.run(
+        &old,
+        "topic create t --set tiered=true --set segment_bytes=1MiB --set local_retention_bytes=0",
+    );
+    add_megabytes(&old, "t", 3).await;
+    eventually("a segment is only in the bucket", async || {
+        let described = shell.json(&old, "topic describe t");
+        described["partitions"][0]["replicas"][0]["history"]["local_start_offset"].as_u64()
+            > Some(0)
+    })
+    .await;
+    shell.run(&old, "backup vault");
+    let before = contents(&old, "t").await;
+    drop(old);
+
+    let cluster = start(1, &[]).await;
+    for (flags, name) in [("", "t"), ("--topic t --as u", "u")] {
+        shell.expect(
+            &cluster,
+            &format!("restore vault {flags}"),
+            0,
+            "has no bucket",
+        );
+        assert!(contents(&cluster, name).await == before, "other contents");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -60,7 +60,7 @@ async fn the_backup_right_takes_a_whole_backup_and_changes_nothing() {
         "acl grant nightly admin --cluster",
     ] {
         let line = format!("{line} --token-file nightly");
-        shell.expect(&cluster, &line, 1, "lacks the");
+        shell.expect(&cluster, &line, 1, "PERMISSION_DENIED");
     }
     shell.run(
         &cluster,

@@ -16,6 +16,7 @@ use crate::{
         output::{self, Table},
         time, units,
     },
+    controller::settings::TopicSettings,
     failure::Reason,
     retention::{Retention, format::size},
 };
@@ -95,6 +96,7 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
     let verified = verify(&store, &manifest, u64::MAX).await?;
     check_batch_limit(context, verified.largest_batch).await?;
     let mut warnings = warnings(&manifest, &plan, &verified);
+    warnings.extend(tiering_warning(context, &manifest).await?);
     for warning in &warnings {
         output::say(&format!("warning: {warning}"));
     }
@@ -268,14 +270,44 @@ async fn check_takes_packed(backups: &Backups, backup_id: &str) -> Result<(), Cl
     )))
 }
 
-/// Refuses what cannot fit however it is placed.
+fn is_tiered(topic: &Topic) -> bool {
+    TopicSettings::of(&topic.settings).tiered
+}
+
+/// A warning if the backup has tiered topics, and the cluster would not upload them.
+pub(super) async fn tiering_warning(
+    context: &Context,
+    manifest: &Manifest,
+) -> Result<Option<String>, CliError> {
+    let count = manifest
+        .topics
+        .iter()
+        .filter(|topic| is_tiered(topic))
+        .count();
+    if count == 0 {
+        return Ok(None);
+    }
+    let tiering = context.admin().tiering().await?;
+    let (why, remedy) = match (tiering.url.is_empty(), tiering.paused) {
+        (true, _) => ("this cluster has no bucket", "URL"),
+        (false, true) => ("uploads are paused", "--resume"),
+        (false, false) => return Ok(None),
+    };
+    Ok(Some(format!(
+        "{count} topic(s) are tiered, and {why}: all their data stays on the nodes' disks until you run `imprint cluster tiering {remedy}`"
+    )))
+}
+
+/// Refuses what cannot fit however it is placed. A tiered topic that is uploaded while it fills does not count.
 pub(super) async fn check_space(
     context: &Context,
     manifest: &Manifest,
     nodes: u32,
 ) -> Result<(), CliError> {
+    let uploads = tiering_warning(context, manifest).await?.is_none();
     let replicas = manifest
         .partitions()
+        .filter(|(topic, ..)| !(uploads && is_tiered(topic)))
         .map(|(topic, _, one)| one.bytes() * u64::from(topic.replication.min(nodes)));
     let needed: u64 = replicas.sum();
     let disks = context

@@ -4,7 +4,7 @@ use super::{
     fill::Fill,
     format::{BackupId, Manifest, Topic},
     meter::Meter,
-    restore::{check_batch_limit, check_space, to_wire, topic_warnings},
+    restore::{check_batch_limit, check_space, tiering_warning, to_wire, topic_warnings},
     store::Store,
     summary,
     verify::{Verified, verify},
@@ -94,6 +94,7 @@ pub async fn run(
         ));
     }
     warnings.extend(topic_warnings(&manifest, plan.max_replication, &verified));
+    warnings.extend(tiering_warning(context, &manifest).await?);
     for warning in &warnings {
         output::say(&format!("warning: {warning}"));
     }

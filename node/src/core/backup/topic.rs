@@ -62,9 +62,9 @@ impl Backups<'_> {
         let look = |state: &ControllerState| state.restored_topic(&name, topic_id);
         let topic = self.router.look_up(context, look).await?;
         let state = self.node.controller();
-        let ends = (0..).zip(&topic.partitions).filter_map(|(index, one)| {
-            Some((index, *state.sections.restore.ends.get(&one.partition_id)?))
-        });
+        let indexes = (0..).take(topic.partitions.len());
+        let ends = indexes
+            .filter_map(|index| Some((index, state.sections.restore.end_of(&topic, index)?)));
         let checks: Vec<_> = ends
             .map(|(index, end)| self.check_full(&name, topic_id, index, end, context))
             .collect();

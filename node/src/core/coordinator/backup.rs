@@ -109,10 +109,7 @@ impl Coordinator {
         let look = |state: &ControllerState| state.filling_topic(restore, &topic, last);
         let topic = self.router.look_up(context, look).await?;
         let state = self.node.controller();
-        let end_of = |index: u32| {
-            let id = topic.partitions.get(index as usize)?.partition_id;
-            state.sections.restore.ends.get(&id).copied()
-        };
+        let end_of = |index| state.sections.restore.end_of(&topic, index);
         let offsets = offsets.into_iter().map(|one| NewOffset {
             partition: one.partition,
             next_offset: one

@@ -338,6 +338,9 @@ impl Search<'_> {
 
     fn read_markers(&mut self, at: usize, log: &Survivor, since_us: u64) -> io::Result<()> {
         let is_groups = self.kept(at).topic.name == GROUPS_TOPIC;
+        // The markers of a topic restore are no evidence, since their producer ids may be another cluster's.
+        let (kept, restore) = (self.kept(at), &self.recovery.state.sections.restore);
+        let restored_end = restore.ends.get(&kept.group().0).copied().unwrap_or(0);
         let mut histories = self.histories.lock();
         let mut last_numbers = BTreeMap::new();
         let scanned = log.scan(log.offset_for_time(since_us), &mut |batch| {
@@ -351,6 +354,7 @@ impl Search<'_> {
                     }
                 }
             } else if let Some(marker) = batch.marker().filter(|marker| marker.number != FORCED)
+                && batch.base_offset() >= restored_end
                 && let Some(history) = histories.get_mut(&marker.producer_id)
             {
                 let first = log.batch_at(marker.first_offset);

@@ -133,8 +133,9 @@ impl Duty for Evict {
     async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, String> {
         let (core, topic) = (visit.core, TopicSettings::of(&visit.topic.settings));
         // While paused, another cluster may delete the objects, and a local copy is worth keeping.
-        let may_evict = writable_prefix(&core.controller(), &core.node.tiering).is_ok();
-        if let Some(history) = visit.replica.history().filter(|_| may_evict) {
+        let prefix = writable_prefix(&core.controller(), &core.node.tiering).map(str::to_owned);
+        if let Some((history, prefix)) = visit.replica.history().zip(prefix.ok()) {
+            let room = core.parts.room.own();
             let now = core.retention.now(core.parts.clock.as_ref());
             let age_us = topic
                 .local_retention_ms
@@ -143,6 +144,11 @@ impl Duty for Evict {
             let keep = LocalRetention {
                 before_us: age_us.map(|age_us| now.us.saturating_sub(age_us)),
                 bytes: topic.local_retention_bytes.own(),
+                // Stay a soft floor above the soft floor, at which writes are refused.
+                shortfall_bytes: room
+                    .spare_bytes()
+                    .map_or(0, |spare| room.soft_bytes.saturating_sub(spare)),
+                prefix,
             };
             history
                 .evict(keep)

@@ -282,9 +282,12 @@ impl Directory {
         let has_space = self.journal.io().space.level() == SpaceLevel::Enough;
         let mut inventory = self.inventory.lock();
         let manifest = self.journal.manifest();
-        let files = || manifest.named_rows().flat_map(Row::files);
+        let files = inventory
+            .unevicted_rows(&manifest, &names)
+            .into_iter()
+            .flat_map(Row::files);
         let (named, hashes): (BTreeSet<_>, BTreeSet<_>) =
-            files().map(|(name, file)| (name, file.hash)).unzip();
+            files.map(|(name, file)| (name, file.hash)).unzip();
         inventory.intact.retain(|file| hashes.contains(file));
         inventory.damaged.retain(|file| hashes.contains(file));
         names.retain(|name| {
@@ -329,6 +332,22 @@ fn leading_number(name: &str) -> Option<u64> {
 }
 
 impl Inventory {
+    /// The named rows, without the uploaded ones that have no file here or among `names`. Those may be tens of thousands.
+    fn unevicted_rows<'a>(&self, manifest: &'a Manifest, names: &[String]) -> Vec<&'a Row> {
+        let listed: BTreeSet<u64> = names
+            .iter()
+            .filter_map(|name| leading_number(name))
+            .collect();
+        let is_here = |row: &Row| {
+            listed.contains(&row.from)
+                || self.exists(row.segment.hash)
+                || self.exists(row.index.hash)
+        };
+        let rows = manifest.named_rows();
+        rows.filter(|row| !row.is_uploaded() || is_here(row))
+            .collect()
+    }
+
     fn exists(&self, file: FileHash) -> bool {
         self.intact.contains(&file) || self.damaged.contains(&file)
     }
@@ -379,7 +398,8 @@ impl Directory {
         };
         let manifest = self.journal.manifest();
         let mut found = Vec::new();
-        for (name, file) in manifest.named_rows().flat_map(Row::files) {
+        let rows = self.inventory.lock().unevicted_rows(&manifest, &names);
+        for (name, file) in rows.into_iter().flat_map(Row::files) {
             if names.binary_search(&name).is_err() {
                 self.forget_vanished(&name, file.hash);
             } else if !self.has(file.hash) && !self.is_damaged(file.hash) {

@@ -18,12 +18,12 @@ use crate::journal::RollSettings;
 use crate::journal::history::{FileBuilder, FileHash, Row, Step, is_manifest_file};
 use crate::meta::MemMeta;
 
-const GROUP: u64 = 5;
+pub(super) const GROUP: u64 = 5;
 
-type Replicas = BTreeMap<u64, Arc<Group>>;
+pub(super) type Replicas = BTreeMap<u64, Arc<Group>>;
 
 /// Eight messages fill a segment.
-async fn write(replicas: &Replicas, count: u64) {
+pub(super) async fn write(replicas: &Replicas, count: u64) {
     for n in 0..count {
         let (leading, batch) = (leader(replicas), batch(GROUP, &[n as u8; 7_700]));
         let proposed = leading.propose(batch, None, deadline()).await;
@@ -31,11 +31,11 @@ async fn write(replicas: &Replicas, count: u64) {
     }
 }
 
-fn term(group: &Group) -> u64 {
+pub(super) fn term(group: &Group) -> u64 {
     group.leader_term().expect("it leads")
 }
 
-async fn adopt(replicas: &Replicas) -> usize {
+pub(super) async fn adopt(replicas: &Replicas) -> usize {
     let leading = leader(replicas);
     let journal = leading.journal();
     until("the leader has synced its log", || {
@@ -47,13 +47,41 @@ async fn adopt(replicas: &Replicas) -> usize {
 }
 
 /// Three replicas with three rows of history.
-async fn with_history(config: GroupsConfig) -> (TestCluster, Replicas) {
+pub(super) async fn with_history(config: GroupsConfig) -> (TestCluster, Replicas) {
     let cluster = TestCluster::start(3, config).await;
     let replicas = cluster.open_group(GROUP).await;
     write(&replicas, 28).await;
     assert_eq!(adopt(&replicas).await, 3);
     until_equal(&replicas).await;
     (cluster, replicas)
+}
+
+/// Three voters, and a fourth replica that is not a member yet.
+pub(super) async fn with_spare_replica() -> (TestCluster, Replicas) {
+    let cluster = TestCluster::start(4, GroupsConfig::default()).await;
+    let mut replicas = Replicas::new();
+    for id in 1..=4 {
+        let mut spec = cluster.spec(GROUP, id);
+        match id {
+            4 => spec.bootstrap_delay = None,
+            _ => drop(spec.members.remove(&104)),
+        }
+        let opened = cluster.nodes[&id].groups.open_group(spec).await;
+        replicas.insert(id, opened.expect("a new replica"));
+    }
+    replicas[&1].wait_leader(deadline()).await.expect("elected");
+    until("one leads", || replicas.values().any(|g| g.is_leader())).await;
+    (cluster, replicas)
+}
+
+/// The goal that exactly `replicas` vote.
+pub(super) fn voters(replicas: &Replicas) -> Goal {
+    let mut goal = Goal::default();
+    for node_id in replicas.keys().copied() {
+        let address = String::new();
+        goal.add_voter(100 + node_id, ReplicaNode { node_id, address });
+    }
+    goal
 }
 
 /// Builds a step that joins all rows into one file.
@@ -74,14 +102,14 @@ async fn merge(group: &Group) -> (Step, Scratch) {
     (Step::compact(&rows, built.row), scratch)
 }
 
-async fn run_merge(group: &Arc<Group>) -> Result<(), StepError> {
+pub(super) async fn run_merge(group: &Arc<Group>) -> Result<(), StepError> {
     let (step, built) = merge(group).await;
     let step = group.run_history_step(term(group), step, Some(built), || true);
     step.await.map(drop)
 }
 
 /// The names in `history/` apart from the manifest's, each with the hash of its contents.
-fn files(group: &Group) -> BTreeMap<String, FileHash> {
+pub(super) fn files(group: &Group) -> BTreeMap<String, FileHash> {
     let entries = std::fs::read_dir(group.journal().history_dir()).into_iter();
     let file = |entry: std::fs::DirEntry| {
         let hash = Sha256::digest(std::fs::read(entry.path()).ok()?);
@@ -92,7 +120,7 @@ fn files(group: &Group) -> BTreeMap<String, FileHash> {
 }
 
 /// Waits until all have one manifest with nothing pending, exactly its files, and no segments below it.
-async fn until_equal(replicas: &Replicas) {
+pub(super) async fn until_equal(replicas: &Replicas) {
     until("all replicas have the same history", || {
         let manifests = replicas.values().map(|group| group.journal().manifest());
         let newest = manifests.max_by_key(|m| m.last).expect("replicas");
@@ -110,20 +138,20 @@ async fn until_equal(replicas: &Replicas) {
     .await;
 }
 
-fn follower(replicas: &Replicas) -> (u64, Arc<Group>) {
+pub(super) fn follower(replicas: &Replicas) -> (u64, Arc<Group>) {
     let (id, group) = replicas.iter().find(|(_, g)| !g.is_leader()).expect("two");
     (*id, Arc::clone(group))
 }
 
-fn first_row(group: &Group) -> Row {
+pub(super) fn first_row(group: &Group) -> Row {
     group.journal().manifest().rows[0].clone()
 }
 
-fn path(group: &Group, name: String) -> PathBuf {
+pub(super) fn path(group: &Group, name: String) -> PathBuf {
     group.journal().history_dir().join(name)
 }
 
-fn flip_bit(path: PathBuf, at: u64) {
+pub(super) fn flip_bit(path: PathBuf, at: u64) {
     let file = std::fs::File::options().read(true).write(true).open(path);
     let (file, mut byte) = (file.expect("it exists"), [0]);
     file.read_exact_at(&mut byte, at).expect("within the file");
@@ -277,19 +305,7 @@ async fn a_replica_does_not_report_an_adoption_that_its_segment_contradicts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_is_promoted_only_once_it_has_the_files() {
-    let cluster = TestCluster::start(4, GroupsConfig::default()).await;
-    let mut replicas = Replicas::new();
-    for id in 1..=4 {
-        let mut spec = cluster.spec(GROUP, id);
-        match id {
-            4 => spec.bootstrap_delay = None,
-            _ => drop(spec.members.remove(&104)),
-        }
-        let opened = cluster.nodes[&id].groups.open_group(spec).await;
-        replicas.insert(id, opened.expect("a new replica"));
-    }
-    replicas[&1].wait_leader(deadline()).await.expect("elected");
-    until("one leads", || replicas.values().any(|g| g.is_leader())).await;
+    let (cluster, mut replicas) = with_spare_replica().await;
     write(&replicas, 28).await;
     assert_eq!(adopt(&replicas).await, 3);
     let (leading, (gone, _)) = (leader(&replicas), follower(&replicas));
@@ -298,11 +314,7 @@ async fn a_learner_is_promoted_only_once_it_has_the_files() {
     })
     .await;
     replicas.remove(&gone);
-    let mut goal = Goal::default();
-    for node_id in replicas.keys().copied() {
-        let address = String::new();
-        goal.add_voter(100 + node_id, ReplicaNode { node_id, address });
-    }
+    let goal = voters(&replicas);
     let set_throttle = |rate| {
         let nodes = cluster.nodes.values();
         nodes.for_each(|node| node.groups.set_move_throttle(rate));

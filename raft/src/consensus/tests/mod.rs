@@ -23,4 +23,5 @@ mod snapshots;
 mod states;
 mod suspect;
 mod terms;
+mod tier;
 mod trims;

@@ -47,6 +47,11 @@ impl ObjectId {
 }
 
 impl Row {
+    /// Whether the row is uploaded, but not under `prefix`.
+    pub(crate) fn is_under_other_prefix(&self, prefix: &str) -> bool {
+        self.object.as_ref().is_some_and(|id| id.prefix != prefix)
+    }
+
     /// In the order of [`Row::files`]; `None` unless the row is uploaded.
     pub fn object_names(&self, group: u64) -> Option<[String; 2]> {
         Some(self.object.as_ref()?.names(group, self))

@@ -131,7 +131,7 @@ imprint_proto::envelope! {
 imprint_proto::envelope_union! {
     /// A control entry of history.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub(crate) enum HistoryEntry: version 0, compat 0 {
+    pub(crate) enum HistoryEntry: version 1, compat 0 {
         1 => Prepare(Step),
         2 => Commit(Commit),
     }

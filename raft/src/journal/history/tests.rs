@@ -115,6 +115,28 @@ fn a_compaction_swaps_rows_only_at_its_commit_and_gives_them_its_generation() {
 }
 
 #[test]
+fn an_upload_names_its_objects_from_its_prepare_and_each_row_keeps_its_prefix() {
+    let mut log = Log::of_three_rows();
+    let id = log.prepare(Step::upload(&log.manifest.rows[..2], "old"));
+    let pending = log.manifest.named_objects(GROUP);
+    assert_eq!(
+        (pending.len(), log.manifest.has_uploads()),
+        (3, false),
+        "the rows share an index"
+    );
+    assert!(log.commit(id));
+    assert_eq!(log.manifest.named_objects(GROUP), pending);
+
+    assert!(log.run(Step::upload(&log.manifest.rows[1..], "new")));
+    let name = |row: &Row| row.object_names(GROUP).unwrap()[0].clone();
+    let expected = [("old", 2, "01"), ("new", 4, "02"), ("new", 4, "03")]
+        .map(|(prefix, index, hash)| format!("{prefix}/5/0-{index}-{}.seg", hash.repeat(32)));
+    assert_eq!(Vec::from_iter(log.manifest.rows.iter().map(name)), expected);
+    assert_eq!(log.offsets(), [(0, 10), (10, 20), (20, 30)]);
+    assert!(!log.run(Step::upload(&log.manifest.rows, &"p".repeat(65))));
+}
+
+#[test]
 fn a_commit_is_void_after_a_cancellation_a_trimmed_input_or_a_new_term() {
     let interruptions: [fn(&mut Log); 4] = [
         |log| _ = log.prepare(Step::cancel()),
@@ -182,6 +204,10 @@ fn a_full_manifest_refuses_adoption_but_not_compaction_and_fits_in_a_snapshot() 
     let end = MAX_ROWS as u64;
     let compacted = |from| Row {
         generation: Some(LogPos::default()),
+        object: Some(super::ObjectId {
+            prefix: "p".repeat(super::MAX_PREFIX_BYTES),
+            prepare: LogPos::default(),
+        }),
         ..row(from, from + 1, 1)
     };
     let manifest = Manifest {

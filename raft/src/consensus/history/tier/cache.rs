@@ -276,3 +276,75 @@ impl Cache {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    /// Room for four ranges.
+    fn cache() -> Arc<Cache> {
+        let config = TierConfig {
+            cache_bytes: 400,
+            ..TierConfig::default()
+        };
+        Arc::new(Cache::new(&config, Arc::default()))
+    }
+
+    fn key(n: u64) -> Key {
+        Key {
+            file: FileHash::default(),
+            start: n * 100,
+            end: (n + 1) * 100,
+        }
+    }
+
+    fn hang(cache: &Arc<Cache>, n: u64, need: Need) -> Option<Slot> {
+        cache.get_or_load(key(n), need, 0, || std::future::pending().boxed())
+    }
+
+    async fn finish(cache: &Arc<Cache>, n: u64, outcome: Outcome) -> Outcome {
+        let slot = cache.get_or_load(key(n), Need::Reader, 0, || async { outcome }.boxed());
+        cache.note_need(key(n), None);
+        slot.expect("there is room").outcome().await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn loads_in_flight_are_shared_and_count_against_the_capacity() {
+        let cache = cache();
+        let started = |need| (0..9).filter(|n| hang(&cache, *n, need).is_some()).count();
+        assert_eq!(started(Need::ReadAhead), 2);
+        assert_eq!(started(Need::Overdue), 4);
+        assert_eq!((cache.bytes(), cache.counts.lock().cache_misses), (400, 4));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_range_that_is_not_read_to_its_end_is_kept_for_a_moment() {
+        let cache = cache();
+        for n in 0..4 {
+            finish(&cache, n, Ok((Bytes::new(), None)))
+                .await
+                .expect("loaded");
+        }
+        assert!(hang(&cache, 4, Need::Reader).is_none());
+        cache.note_read(key(2), key(2).end);
+        assert!(hang(&cache, 4, Need::Reader).is_some());
+        assert!(hang(&cache, 5, Need::Reader).is_none());
+        tokio::time::sleep(KEPT_FROM_READERS).await;
+        assert!(hang(&cache, 5, Need::Reader).is_some());
+        assert_eq!(cache.bytes(), 400);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failure_waits_for_its_reader_and_is_then_forgotten() {
+        let cache = cache();
+        let (failed, loaded) = (Err("down".to_owned()), Ok((Bytes::new(), None)));
+        assert_eq!(finish(&cache, 0, failed.clone()).await, failed);
+        tokio::time::sleep(2 * FAILURE_KEPT).await;
+        assert_eq!(finish(&cache, 0, loaded.clone()).await, failed);
+        cache.note_read(key(0), 1);
+        tokio::time::sleep(FAILURE_KEPT).await;
+        assert_eq!(finish(&cache, 0, loaded.clone()).await, loaded);
+    }
+}

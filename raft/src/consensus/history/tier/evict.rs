@@ -12,12 +12,17 @@ use crate::journal::history::Row;
 use crate::planted::Bug;
 
 /// What a replica keeps on its disk. The default is everything.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LocalRetention {
     /// A row goes once its last server time is below this.
     pub before_us: Option<u64>,
     /// A row goes if at least this much of the log stays on the disk.
     pub bytes: Option<u64>,
+    /// Rows go, whatever their age, until this much is freed. It lets a node act before its disk is low.
+    pub shortfall_bytes: u64,
+    /// The prefix of new objects. A row under another one goes only if the disk is low: the cluster of which this one is a copy
+    /// may delete its objects.
+    pub prefix: String,
 }
 
 impl Group {
@@ -33,11 +38,16 @@ impl Group {
             if bytes == 0 || !row.is_uploaded() && !Bug::EvictBeforeUpload.is_planted() {
                 continue;
             }
+            let is_low = self.journal.io().space.level() != SpaceLevel::Enough;
+            if row.is_under_other_prefix(&keep.prefix) && !is_low {
+                continue;
+            }
             let is_due = keep.before_us.is_some_and(|time| row.last_stamp_us < time)
                 || keep
                     .bytes
                     .is_some_and(|kept| local.saturating_sub(freed + bytes) >= kept)
-                || self.journal.io().space.level() != SpaceLevel::Enough;
+                || freed < keep.shortfall_bytes
+                || is_low;
             if !is_due {
                 break;
             }

@@ -145,7 +145,9 @@ impl NodeTier {
 pub(super) struct ReplicaTier {
     /// By file and upload.
     faults: Mutex<BTreeMap<(FileHash, LogPos), repair::Fault>>,
-    /// The files of bad objects that the peers have not been told of.
+    /// The files whose objects a peer has asked to be checked.
+    to_check: Mutex<BTreeSet<FileHash>>,
+    /// The files whose objects have turned out bad, or good again, and of which the peers have not been told.
     unreported: Mutex<BTreeSet<FileHash>>,
     pub repair_wake: Arc<Notify>,
     /// Why the last repair failed; empty if it did not.

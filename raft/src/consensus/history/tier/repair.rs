@@ -36,7 +36,7 @@ pub(super) enum Fault {
     Missing,
     /// Some of its bytes failed a check, which may have been the network's fault.
     Suspect,
-    /// It has another hash. Only [`Group::verify_row`] reads it whole again.
+    /// It has another hash. It is read whole again only if an operator or a peer asks.
     Altered,
 }
 
@@ -97,38 +97,44 @@ impl Group {
         if before == fault || (before, fault) == (Some(Fault::Altered), Some(Fault::Suspect)) {
             return;
         }
-        let key = (object.file.hash, object.prepare);
+        let (key, was_bad) = ((object.file.hash, object.prepare), self.is_bad(object));
         match fault {
-            Some(fault) => {
-                tier.faults.lock().insert(key, fault);
-                if fault != Fault::Suspect {
-                    tier.unreported.lock().insert(object.file.hash);
-                }
-                tracing::error!(
-                    group = self.id,
-                    object = object.name,
-                    ?fault,
-                    "an object in the bucket fails a check"
-                );
-            }
+            Some(fault) => drop(tier.faults.lock().insert(key, fault)),
             None => {
                 tier.faults.lock().remove(&key);
                 self.history.directory.forget_lost(object.file.hash);
             }
         }
+        if self.is_bad(object) {
+            tracing::error!(
+                group = self.id,
+                object = object.name,
+                ?fault,
+                "an object in the bucket is bad"
+            );
+        }
+        if self.is_bad(object) != was_bad {
+            tier.unreported.lock().insert(object.file.hash);
+        }
         tier.repair_wake.notify_one();
     }
 
-    /// A peer has found the object of `file` bad. Has it checked.
+    /// A peer has found the object of `file` bad, or good again. Has it checked.
     pub(in crate::consensus::history) fn suspect_object(&self, file: FileHash) {
         let manifest = self.journal.manifest();
-        let row = manifest
-            .rows
-            .iter()
-            .find(|row| row.segment.hash == file || row.index.hash == file);
-        let object = row.and_then(|row| Object::of_file(self.id, row, file));
-        if let Some(object) = object.filter(|object| self.fault(object).is_none()) {
-            self.set_fault(&object, Some(Fault::Suspect));
+        let mut rows = manifest.rows.iter();
+        let row = rows.find(|row| row.segment.hash == file || row.index.hash == file);
+        let Some(object) = row.and_then(|row| Object::of_file(self.id, row, file)) else {
+            return;
+        };
+        match self.fault(&object) {
+            None => self.set_fault(&object, Some(Fault::Suspect)),
+            Some(Fault::Altered) => {
+                self.history.tier.to_check.lock().insert(file);
+                self.history.tier.repair_wake.notify_one();
+            }
+            // These are checked anyway.
+            Some(Fault::Missing | Fault::Suspect) => {}
         }
     }
 
@@ -166,8 +172,8 @@ impl Group {
         Ok(bad)
     }
 
-    /// Has the peers check the objects that were found bad, so that the leader and whoever has a copy act on it.
-    async fn report_bad_objects(&self) {
+    /// Has the peers check the objects whose state has changed, so that the leader and whoever has a copy act on it.
+    async fn report_objects(&self) {
         let files = std::mem::take(&mut *self.history.tier.unreported.lock());
         for file in files {
             for peer in self.history_sources() {
@@ -222,7 +228,7 @@ impl Group {
             }
         }
         self.forget_replaced_objects();
-        self.report_bad_objects().await;
+        self.report_objects().await;
         let error = failures.into_iter().next().unwrap_or_default();
         let before = std::mem::replace(&mut *tier.repair_error.lock(), error.clone());
         if before != error && !error.is_empty() {
@@ -251,9 +257,12 @@ impl Group {
     async fn repair_row(&self, row: &Row) -> Result<(), String> {
         let (mut objects, directory) = (Object::of_row(self.id, row), &self.history.directory);
         for object in &objects {
-            if matches!(self.fault(object), Some(Fault::Missing | Fault::Suspect)) {
-                // If the bucket does not answer, the fault stays, and the next pass asks again.
-                let _ = self.verify_object(object).await;
+            let (to_check, file) = (&self.history.tier.to_check, object.file.hash);
+            let is_due = matches!(self.fault(object), Some(Fault::Missing | Fault::Suspect))
+                || to_check.lock().contains(&file);
+            // If the bucket does not answer, the next pass asks again.
+            if is_due && self.verify_object(object).await.is_ok() {
+                to_check.lock().remove(&file);
             }
         }
         let needs_upload = objects.iter().any(|object| self.is_bad(object));

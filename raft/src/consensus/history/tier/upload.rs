@@ -35,7 +35,7 @@ impl Group {
             let what = format!("the prefix {prefix:?} must have 1 to {MAX_PREFIX_BYTES} bytes");
             return Err(TierError::Local(what));
         }
-        if self.rows_to_upload().is_empty() {
+        if self.rows_to_upload(prefix).is_empty() {
             return Ok(0);
         }
         let _permit = self.history.node.tier.upload_permits.acquire().await;
@@ -44,7 +44,7 @@ impl Group {
         store.probe(&object_dir(prefix, self.id)).await?;
         let _only_step = self.history.step_lock.lock().await;
         self.check_still_wanted(term, &is_wanted)?;
-        let rows = self.rows_to_upload();
+        let rows = self.rows_to_upload(prefix);
         if rows.is_empty() {
             return Ok(0);
         }
@@ -77,10 +77,12 @@ impl Group {
         }
     }
 
-    /// The first neighbouring rows that are here, and whose objects are bad or do not exist yet.
-    fn rows_to_upload(&self) -> Vec<Row> {
+    /// The first neighbouring rows that are here, and have no good objects under `prefix`.
+    fn rows_to_upload(&self, prefix: &str) -> Vec<Row> {
         let is_due = |row: &&Row| {
-            (!row.is_uploaded() || !self.bad_objects(row).is_empty())
+            (!row.is_uploaded()
+                || row.is_under_other_prefix(prefix)
+                || !self.bad_objects(row).is_empty())
                 && self.history.directory.has_row(row)
         };
         let (manifest, mut bytes) = (self.journal.manifest(), 0);

@@ -260,7 +260,8 @@ pub trait Replica: Send + Sync {
     fn segments(&self) -> Vec<SegmentSummary>;
     /// First offset of the segment that is written; `None` before the first message.
     fn active_segment(&self) -> Option<u64>;
-    /// Server time of the batch that holds this offset, microseconds; `None` if it isn't there.
+    /// Server time of the batch that holds this offset, microseconds; `None` if it isn't there. An estimate inside a file that
+    /// is only in the bucket.
     async fn stamp_at(&self, offset: u64) -> Result<Option<u64>, ReadError>;
     /// Where segments end, at the log's end.
     fn roll_settings(&self) -> RollSettings;

@@ -112,6 +112,16 @@ impl dyn Replica + '_ {
         self.history().and_then(generation).map_or(0, |id| id.index)
     }
 
+    /// The newest compaction that wrote one of the files. Adoptions and uploads do not change it.
+    pub(crate) fn last_generation(&self) -> Option<LogPos> {
+        let manifest = self.history()?.manifest();
+        manifest
+            .rows
+            .iter()
+            .filter_map(|row| row.generation)
+            .max_by_key(|id| id.index)
+    }
+
     /// Changes whenever files enter history or are replaced. Reads between which it has not changed saw the same records.
     pub(crate) fn history_version(&self) -> Option<LogPos> {
         self.history()?.manifest().last_committed

@@ -383,15 +383,13 @@ impl Replica for RaftReplica {
     }
 
     async fn stamp_at(&self, offset: u64) -> Result<Option<u64>, ReadError> {
-        // Retention asks for these two, and must not wait for the bucket.
+        // Retention and the lag of consumer groups must not wait for the bucket.
         let manifest = self.journal().manifest();
-        match manifest
-            .row_at(offset)
-            .filter(|row| row.is_uploaded() && offset >= manifest.log_start)
+        if let Some(row) = manifest.row_at(offset)
+            && row.is_uploaded()
+            && (manifest.log_start..self.group.tier_status().local_start).contains(&offset)
         {
-            Some(row) if offset == row.from => return Ok(Some(row.first_stamp_us)),
-            Some(row) if offset == row.to - 1 => return Ok(Some(row.last_stamp_us)),
-            _ => {}
+            return Ok(Some(history::estimate_stamp(row, offset)));
         }
         match self.log().read(offset, u64::MAX, 1).await {
             Ok(read) => Ok(read.batches.first().map(|batch| batch.base_timestamp())),

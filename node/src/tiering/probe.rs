@@ -11,6 +11,8 @@ use tokio::time::{Instant, timeout_at};
 
 /// Beside the prefixes of all clusters. The name of a probe begins with its cluster's id.
 pub(crate) const DIRECTORY: &str = "imprint-probe";
+/// In [`DIRECTORY`]. In a shared directory it stays behind as an empty one, once all nodes have passed the proof.
+pub(crate) const SHARED_MARK: &str = "shared";
 const CONTENT: &[u8] = b"Imprint checks its access to this bucket.\n";
 
 envelope! {
@@ -51,6 +53,18 @@ impl Prober<'_> {
             true => Err("still finds an object that it has deleted".to_owned()),
             false => Ok(()),
         }
+    }
+
+    /// Leaves [`SHARED_MARK`] behind.
+    pub async fn mark_shared(&self, probe: &BucketProbe) -> Result<(), String> {
+        let name = format!("{SHARED_MARK}/{}", probe.shared);
+        self.write(&name).await?;
+        self.delete(&name).await
+    }
+
+    /// Lists the cluster's own objects, which a shared directory allows only if it has [`SHARED_MARK`].
+    pub async fn list_own(&self, prefix: &str) -> Result<(), String> {
+        self.step("list", self.bucket.list(prefix)).await.map(drop)
     }
 
     async fn read_and_list(&self, name: &str) -> Result<(), String> {

@@ -170,16 +170,16 @@ impl Client {
     }
 
     /// An empty mount point would take uploads that no other node sees, and report every object as missing. The proof of
-    /// access leaves its directory behind, which tells the two apart.
+    /// access leaves a mark behind, which tells the two apart.
     async fn check_mounted(&self, path: &Path) -> Result<(), BucketError> {
         let is_probe = path.as_ref().starts_with(probe::DIRECTORY);
         let Some(root) = self.directory.as_ref().filter(|_| !is_probe) else {
             return Ok(());
         };
-        let mark = root.join(probe::DIRECTORY);
+        let mark = root.join(probe::path(probe::SHARED_MARK));
         tokio::fs::metadata(&mark).await.map(drop).map_err(|error| {
             unavailable(format!(
-                "{}: {error}; is the shared directory mounted? `imprint cluster tiering URL` creates this again",
+                "{}: {error}; mount the shared directory, or if it is mounted, create this empty directory again",
                 mark.display()
             ))
         })
@@ -312,7 +312,7 @@ mod tests {
 
     fn directory() -> (tempfile::TempDir, ObjectBucket) {
         let dir = tempfile::tempdir().unwrap();
-        fs::create_dir(dir.path().join(probe::DIRECTORY)).unwrap();
+        fs::create_dir_all(dir.path().join(probe::path(probe::SHARED_MARK))).unwrap();
         let bucket = ObjectBucket::new(dir.path().to_str().unwrap(), &Settings::default());
         (dir, bucket)
     }

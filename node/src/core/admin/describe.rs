@@ -18,11 +18,6 @@ use imprint_proto::{
     v1,
 };
 use imprint_raft::disk::SpaceLevel;
-use std::time::Duration;
-use tokio::time::timeout;
-
-/// How long a description waits for the time of the oldest message, if a trim has cut into an object.
-const BUCKET_PATIENCE: Duration = Duration::from_millis(300);
 
 impl Admin {
     /// Every replica of a topic's partitions.
@@ -164,13 +159,9 @@ impl Admin {
 
     async fn details(&self, group: GroupId, replica: &dyn Replica) -> ReplicaDetails {
         let log = replica.offsets();
-        let oldest = replica.stamp_at(log.start);
-        let oldest_us = match log.start {
-            start if start >= log.commit => Ok(None),
-            start if start < replica.local_start() => {
-                timeout(BUCKET_PATIENCE, oldest).await.unwrap_or(Ok(None))
-            }
-            _ => oldest.await,
+        let oldest_us = match log.start < log.commit {
+            true => replica.stamp_at(log.start).await,
+            false => Ok(None),
         };
         let state = self.node.controller();
         let mut partitions = state.partitions();

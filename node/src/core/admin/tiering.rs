@@ -117,7 +117,13 @@ impl Admin {
         .await;
         let deleted = prober().delete(&probe.shared).await;
         proofs.into_iter().collect::<Result<(), _>>()?;
-        deleted.map_err(|problem| no_access(own, &problem))
+        deleted.map_err(|problem| no_access(own, &problem))?;
+        // Later the mark must be there already: every node may have an empty mount point.
+        if !state.sections.tiering.is_fixed() {
+            let marked = prober().mark_shared(&probe).await;
+            marked.map_err(|problem| no_access(own, &problem))?;
+        }
+        Ok(())
     }
 
     async fn probe_at(
@@ -162,6 +168,11 @@ impl Admin {
             bucket: bucket.as_ref(),
             deadline: context.deadline - context.left() / 10,
         };
+        let state = self.node.controller();
+        if state.sections.tiering.is_fixed() {
+            let listed = prober.list_own(&state.sections.tiering.prefix).await;
+            listed.map_err(|problem| no_access(own, &problem))?;
+        }
         let proved = prober.prove(probe, own).await;
         proved.map_err(|problem| no_access(own, &problem))
     }

@@ -120,7 +120,7 @@ impl Fetch {
             held = want.wait_for_budget(budget.take_when_free(claim)).await?;
             held.settle(memory);
             let again = replica.read(offset, below, want.max_bytes).await;
-            read = again.map_err(|error| failed_read(error, replica))?;
+            read = again.map_err(|error| failed_read(error, replica, offset))?;
             plan = match Plan::of(&read, want)? {
                 Some(plan) => plan,
                 None => {

@@ -65,7 +65,7 @@ pub(super) async fn complete(
         return Ok(Vec::new());
     };
     let aborted = replica.aborted(offset..last.next_offset()).await;
-    let mut aborted = aborted.map_err(|error| failed_read(error, replica))?;
+    let mut aborted = aborted.map_err(|error| failed_read(error, replica, offset))?;
     if is_history && !Bug::RangeOutlivesMarker.is_planted() {
         retain_with_data(&mut aborted, &batches);
     }

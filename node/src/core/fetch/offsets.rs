@@ -141,8 +141,8 @@ impl Fetch {
     async fn time_here(&self, found: &Found, timestamp_us: u64) -> Result<v1::TimeOffset, Failure> {
         let replica = self.node.open_replica(found.group())?;
         let offset = replica.offset_for_time(timestamp_us).await;
-        let offset = offset.map_err(|error| read_failure_at(replica.as_ref(), error))?;
         let log = replica.offsets();
+        let offset = offset.map_err(|error| read_failure_at(replica.as_ref(), log.start, error))?;
         Ok(v1::TimeOffset {
             partition: found.index,
             offset: offset.clamp(log.start, log.commit.max(log.start)),

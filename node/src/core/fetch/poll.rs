@@ -549,7 +549,7 @@ impl Fetch {
             }
         }
         let reserve = |bytes| want.wait_for_budget(budget.take_when_free(bytes));
-        let failed = |error| failed_read(error, replica);
+        let failed = |error| failed_read(error, replica, offset);
         let mut held = reserve(want.max_bytes).await?;
         let read = replica.read_at_most(offset, below, want.max_bytes).await;
         let read = match read.map_err(failed)? {
@@ -624,12 +624,12 @@ impl Wanted {
     }
 }
 
-pub(super) fn failed_read(error: ReadError, replica: &dyn Replica) -> Failure {
+pub(super) fn failed_read(error: ReadError, replica: &dyn Replica, from: u64) -> Failure {
     match error {
         ReadError::BelowStart { offset, start } => {
             out_of_range(offset, start, replica.offsets().end)
         }
-        error => read_failure_at(replica, error),
+        error => read_failure_at(replica, from, error),
     }
 }
 

@@ -48,8 +48,8 @@ struct Span {
 /// One partition's spans.
 #[derive(Default)]
 struct Index {
-    /// The spans are valid for this version of history: a compaction may remove the records with their highest timestamps.
-    history_version: Option<LogPos>,
+    /// The spans are valid until the next compaction, which may remove the records with their highest timestamps.
+    generation: Option<LogPos>,
     spans: Vec<Span>,
 }
 
@@ -74,35 +74,37 @@ impl Fetch {
         context: &CallContext,
     ) -> Result<Option<Located>, Failure> {
         let index = self.times.of(hosted.found.group());
-        let mut index = index.lock().await;
+        let log = Log {
+            fetch: self,
+            hosted,
+            context,
+        };
         loop {
-            let version = hosted.replica.history_version();
-            if std::mem::replace(&mut index.history_version, version) != version {
+            let mut index = index.lock().await;
+            let generation = hosted.replica.last_generation();
+            if std::mem::replace(&mut index.generation, generation) != generation {
                 index.spans.clear();
             }
-            let found = self.search_spans(&mut index.spans, hosted, search, context);
-            let found = found.await?;
-            if hosted.replica.history_version() == version {
+            let span = Self::find_span(&mut index.spans, &log, search).await?;
+            // The scan may wait for the bucket, which must not delay searches for later times.
+            drop(index);
+            let found = match span {
+                Some((offsets, target)) => log.scan(offsets, Some(target)).await?.1,
+                None => None,
+            };
+            if hosted.replica.last_generation() == generation {
                 return Ok(found);
             }
         }
     }
 
-    async fn search_spans(
-        &self,
+    /// Extends `spans` as far as needed. Returns the offsets of the first that has the target time, and that time.
+    async fn find_span(
         spans: &mut Vec<Span>,
-        hosted: &Hosted,
+        log: &Log<'_>,
         search: Search,
-        context: &CallContext,
-    ) -> Result<Option<Located>, Failure> {
-        let (log, bounds) = (
-            Log {
-                fetch: self,
-                hosted,
-                context,
-            },
-            hosted.replica.offsets(),
-        );
+    ) -> Result<Option<(Range<u64>, i64)>, Failure> {
+        let bounds = log.hosted.replica.offsets();
         spans.retain(|span| span.offsets.end > bounds.start);
         if let Some(first) = spans.first_mut()
             && first.offsets.start < bounds.start
@@ -127,10 +129,8 @@ impl Fetch {
             let (span, _) = log.read(indexed..bounds.commit, None).await?;
             push(spans, span);
         };
-        match spans.iter().position(|span| span.max_timestamp >= target) {
-            Some(at) => Ok(log.scan(spans[at].offsets.clone(), Some(target)).await?.1),
-            None => Ok(None),
-        }
+        let span = spans.iter().find(|span| span.max_timestamp >= target);
+        Ok(span.map(|span| (span.offsets.clone(), target)))
     }
 }
 

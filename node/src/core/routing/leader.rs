@@ -373,10 +373,11 @@ pub(crate) fn read_failure(error: ReadError) -> Failure {
     }
 }
 
-/// As [`read_failure`], but a history file that no replica can serve just now calls for a retry.
-pub(crate) fn read_failure_at(replica: &dyn Replica, error: ReadError) -> Failure {
+/// As [`read_failure`], for a read from offset `from` on: a history file that neither a replica nor the bucket can serve just
+/// now calls for a retry.
+pub(crate) fn read_failure_at(replica: &dyn Replica, from: u64, error: ReadError) -> Failure {
     match error {
-        ReadError::Io(_) if replica.offsets().start < replica.local_start() => {
+        ReadError::Io(_) if from < replica.local_start() => {
             crate::failure::Subreason::BucketUnavailable.failure(error.to_string())
         }
         ReadError::Io(_) if replica.history_version().is_some() => {

@@ -38,7 +38,7 @@ pub(crate) async fn resolve(
         Some(At::Last(count)) => Ok(commit.saturating_sub(count).max(start)),
         Some(At::TimestampUs(time)) => {
             let offset = replica.offset_for_time(time).await;
-            let offset = offset.map_err(|error| read_failure_at(replica, error))?;
+            let offset = offset.map_err(|error| read_failure_at(replica, start, error))?;
             Ok(offset.clamp(start, commit.max(start)))
         }
     }

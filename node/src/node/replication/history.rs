@@ -113,3 +113,10 @@ impl History for RaftReplica {
         self.group.remote_wait(offset)
     }
 }
+
+/// The server time at `offset` if the row's messages came at a steady rate. It is exact at both ends.
+pub(super) fn estimate_stamp(row: &Row, offset: u64) -> u64 {
+    let (before, all) = (offset - row.from, (row.to - 1 - row.from).max(1));
+    let span_us = row.last_stamp_us.saturating_sub(row.first_stamp_us);
+    row.first_stamp_us + (u128::from(span_us) * u128::from(before) / u128::from(all)) as u64
+}

@@ -24,12 +24,11 @@ impl Visit<'_> {
         Some((history, history.leader_term()?, prefix.to_owned()))
     }
 
-    /// Whether steps may still run, by the newest state.
-    fn wants_upload(&self, prefix: &str) -> bool {
+    /// Whether the newest state has the topic, and wants its segments uploaded.
+    fn is_tiered(&self) -> bool {
         let state = self.core.controller();
         let topic = state.topics.get(&self.topic.name);
         topic.is_some_and(|now| now.topic_id == self.topic.topic_id && wants_uploads(now))
-            && writable_prefix(&state, &self.core.node.tiering) == Ok(prefix)
     }
 }
 
@@ -68,17 +67,22 @@ impl Upload {
 
     /// Returns whether it uploaded anything.
     async fn attempt(&mut self, visit: &Visit<'_>) -> Result<bool, String> {
-        let Some((history, term, prefix)) = visit
-            .as_leader()
-            .filter(|(.., prefix)| visit.wants_upload(prefix))
-        else {
+        let Some((history, term, prefix)) = visit.as_leader() else {
             return Ok(false);
         };
-        let (roll, is_wanted) = (self.roll(visit), || visit.wants_upload(&prefix));
-        let (replica, settings) = (visit.replica.as_ref(), &visit.topic.settings);
+        let (core, replica, settings) = (visit.core, visit.replica.as_ref(), &visit.topic.settings);
+        let may_write =
+            || writable_prefix(&core.controller(), &core.node.tiering) == Ok(prefix.as_str());
+        // A bad object is replaced even if uploads are turned off.
+        let repairs = !history.tier_status().bad_objects.is_empty();
+        let is_wanted = || may_write() && (repairs || visit.is_tiered());
+        if !is_wanted() {
+            return Ok(false);
+        }
+        let (roll, adopts) = (self.roll(visit), || may_write() && visit.is_tiered());
         let adopted = self
             .adoption
-            .run(visit.core, replica, settings, |_| roll, &is_wanted)
+            .run(core, replica, settings, |_| roll, &adopts)
             .await;
         // Uploads free the disk space that adoption may lack.
         match (history.upload(term, &prefix, &is_wanted).await, adopted) {

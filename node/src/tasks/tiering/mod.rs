@@ -15,18 +15,14 @@ use crate::{
     tiering::{probe, writable_prefix},
 };
 use duties::{Evict, Sweep, Upload};
+use imprint_proto::ids::GroupId;
 use imprint_raft::{
     bucket::{Bucket, BucketError},
     consensus::{Groups, history::TierConfig},
     disk::Io,
 };
 use patrol::{RETRY_AFTER_MAX, VISIT_EVERY, patrol};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,13 +101,7 @@ async fn sweep_deleted(core: &Core, groups: &Groups) {
             sleep(VISIT_EVERY).await;
             continue;
         };
-        // Ids are never reused, and one that this state has not given out may belong to a partition that it does not know yet.
-        let existing = BTreeSet::from_iter(
-            state
-                .partitions()
-                .map(|(_, partition)| partition.partition_id),
-        );
-        let is_deleted = |group| group < state.next_partition_id() && !existing.contains(&group);
+        let is_deleted = |group| state.was_deleted(GroupId(group));
         let mut pause = interval;
         if let Err(error) = groups.sweep_deleted(prefix, interval, is_deleted).await {
             tracing::warn!(%error, "could not delete the objects of deleted partitions; retrying");

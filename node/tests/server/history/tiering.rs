@@ -245,8 +245,19 @@ async fn an_outage_delays_only_remote_reads_and_a_lost_object_is_named() {
         "{lagging:?}"
     );
     assert_eq!(lagging.remote_bytes, evicted.remote_bytes);
+    let prove = format!("cluster tiering {}", cluster.bucket().display());
+    assert!(cluster.imprint(&prove).unwrap_err().contains("mounted"));
+    assert!(!cluster.bucket().join("imprint-probe/shared").exists());
     assert_eq!(objects(&cluster.bucket()), BTreeSet::new());
+    // A group's position and lag need no record.
+    cluster.imprint("group seek late t --to 1 --yes").unwrap();
+    let group = cluster.json("group describe late").to_string();
+    assert!(
+        group.contains(&format!("\"lag_messages\":{}", lagging.end_offset - 1)),
+        "{group}"
+    );
 
+    fs::remove_dir_all(cluster.bucket()).unwrap();
     fs::rename(&away, cluster.bucket()).unwrap();
     cluster.tier_all().await;
     assert!(read(&cluster.client, "t").await == committed);

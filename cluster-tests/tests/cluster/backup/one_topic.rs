@@ -261,6 +261,14 @@ async fn an_interrupted_restore_closes_only_its_topic_and_is_continued_or_remove
     );
     shell.run(&cluster, "consume t --group g -n 1 -f %o");
     shell.expect(&cluster, "backup second", 0, "\"u\" is being restored");
+    shell.expect(
+        &cluster,
+        "backup second --keep 1",
+        0,
+        "--keep deleted nothing",
+    );
+    let grown = admin.add_partitions("u", 2, false).await.unwrap_err();
+    assert!(grown.to_string().contains("is being restored"), "{grown}");
     shell.run(&cluster, "topic delete unwanted --yes");
 
     let mut restore = shell.start(&cluster, "restore vault --topic t --as u");

@@ -88,8 +88,10 @@ pub async fn run(context: &Context, args: BackupArgs) -> Result<(), CliError> {
         encoded.map_err(|error| CliError::Fault(format!("the backup is invalid: {error}")))?;
     store.put(&id.path(), bytes.into()).await?;
     let deleted = match args.keep {
-        Some(keep) => prune(&store, stored, keep as usize).await?,
-        None => 0,
+        Some(keep) if may_prune(&context.client).await => {
+            prune(&store, stored, keep as usize).await?
+        }
+        _ => 0,
     };
 
     let (mut value, text) = summary(id, &manifest);
@@ -102,6 +104,19 @@ pub async fn run(context: &Context, args: BackupArgs) -> Result<(), CliError> {
             size(deleted)
         )
     })
+}
+
+/// A topic that is being restored is in no new backup, so an old one may hold its only copy.
+async fn may_prune(client: &Client) -> bool {
+    let why = match client.backups().checkpoint_with_compaction().await {
+        Ok(now) => match now.restoring_topics.first() {
+            Some(name) => format!("the restore of topic {name:?} may need an older backup"),
+            None => return true,
+        },
+        Err(error) => format!("could not ask whether a topic is being restored: {error}"),
+    };
+    output::say(&format!("warning: --keep deleted nothing: {why}"));
+    false
 }
 
 /// The newest backup must sort last, even if the cluster's clock was set back.

@@ -305,11 +305,13 @@ pub(super) async fn check_space(
     nodes: u32,
 ) -> Result<(), CliError> {
     let uploads = tiering_warning(context, manifest).await?.is_none();
-    let replicas = manifest
-        .partitions()
-        .filter(|(topic, ..)| !(uploads && is_tiered(topic)))
-        .map(|(topic, _, one)| one.bytes() * u64::from(topic.replication.min(nodes)));
-    let needed: u64 = replicas.sum();
+    let (mut one_copy, mut needed) = (0, 0);
+    for (topic, _, partition) in manifest.partitions() {
+        if !(uploads && is_tiered(topic)) {
+            one_copy += partition.bytes();
+            needed += partition.bytes() * u64::from(topic.replication.min(nodes));
+        }
+    }
     let disks = context
         .admin()
         .status()
@@ -319,11 +321,12 @@ pub(super) async fn check_space(
         .map(|node| node.disk);
     let free = disks.map(|disk| {
         let disk = disk.filter(|disk| disk.total_bytes > 0)?;
-        Some(disk.free_bytes.saturating_sub(disk.soft_floor_bytes))
+        // A node has at most one replica of each partition.
+        Some(one_copy.min(disk.free_bytes.saturating_sub(disk.soft_floor_bytes)))
     });
     match free.sum::<Option<u64>>() {
         Some(free) if free < needed => Err(CliError::Unusable(format!(
-            "the replicas need {}, and the nodes have {} of disk space; nothing was changed",
+            "the replicas need {}, and the nodes have {} of disk space for them; nothing was changed",
             size(needed),
             size(free)
         ))),

@@ -57,6 +57,8 @@ impl Admin {
             .await?;
         self.router.catch_up_with_controller(context).await?;
         let before = self.router.find_topic(&request.topic, context).await?;
+        let state = self.node.controller();
+        state.sections.restore.check_filled(&before)?;
         let (previous_total, total) = (before.partitions.len() as u32, request.total);
         if total <= previous_total {
             let problem = format!(

@@ -122,14 +122,20 @@ fn decompress(bytes: &[u8], codec: Compression) -> io::Result<Vec<u8>> {
     Ok(plain)
 }
 
-/// For versions without tagged fields.
-fn call<R: Request>(cluster: &Cluster, node: u64, version: i16, request: &R) -> R::Response {
-    let mut body = Vec::new();
+pub(crate) fn call<R: Request>(
+    cluster: &Cluster,
+    node: u64,
+    version: i16,
+    request: &R,
+) -> R::Response {
+    // The headers of a flexible version end with a count of tagged fields, which is 0.
+    let tags = usize::from(R::header_version(version) > 1);
+    let mut body = vec![0; tags];
     request
         .encode(&mut body, version)
         .expect("fields of this version");
-    let mut response = kafka_group::request(cluster, node, [R::KEY, version], &body);
-    R::Response::decode(&mut response, version).expect("a response")
+    let response = kafka_group::request(cluster, node, [R::KEY, version], &body);
+    R::Response::decode(&mut response.slice(tags..), version).expect("a response")
 }
 
 /// Appends a batch to partition 0.

@@ -233,17 +233,12 @@ async fn an_outage_delays_only_remote_reads_and_a_lost_object_is_named() {
         let status = cluster.nodes[&partition.leader_node]
             .core()
             .status("default");
-        status
-            .problems
-            .concat()
-            .contains("cannot upload")
-            .then_some(partition)
+        // The description is older than the status, and may be from before the segment was closed.
+        let is_reported = status.problems.concat().contains("cannot upload");
+        (is_reported && partition.upload_lag_bytes > 0).then_some(partition)
     })
     .await;
-    assert!(
-        lagging.upload_lag_bytes > 0 && lagging.bytes > 0,
-        "{lagging:?}"
-    );
+    assert!(lagging.bytes > 0, "{lagging:?}");
     assert_eq!(lagging.remote_bytes, evicted.remote_bytes);
     let prove = format!("cluster tiering {}", cluster.bucket().display());
     assert!(cluster.imprint(&prove).unwrap_err().contains("mounted"));

@@ -1,7 +1,6 @@
 //! `imprint restore --topic` into a cluster that is in use.
 
 use std::path::Path;
-use std::time::Duration;
 
 use imprint_client::v1::{self, log_service_client::LogServiceClient};
 use imprint_client::{Isolation, PollOptions, Position, TransactionalProducer};
@@ -42,18 +41,11 @@ async fn committed(cluster: &Cluster, group: &str, topic: &str) -> Option<u64> {
         .map(|one| one.next_offset)
 }
 
-/// Uses up the lower producer ids.
-async fn producer_with_id(cluster: &Cluster, wanted: u64) -> TransactionalProducer {
-    let calls = cluster.client().transactions();
-    for name in (0..=wanted).map(|n| n.to_string()) {
-        let given = calls.init(&name, Duration::from_secs(60)).await.unwrap();
-        if given.producer_id == wanted {
-            let producer = transactions::start(cluster, &name).await;
-            assert_eq!(calls.describe(&name).await.unwrap().producer_id, wanted);
-            return producer;
-        }
-    }
-    panic!("producer id {wanted} was skipped");
+/// A transactional id gets the same producer id in every new cluster. Returns that too.
+async fn first_producer(cluster: &Cluster) -> (TransactionalProducer, u64) {
+    let producer = transactions::start(cluster, "same").await;
+    let described = cluster.client().transactions().describe("same").await;
+    (producer, described.unwrap().producer_id)
 }
 
 fn copy_fixture(shell: &Shell, name: &str) {
@@ -112,7 +104,7 @@ async fn a_deleted_topic_comes_back_with_its_records_settings_and_offsets() {
 async fn another_clusters_producer_ids_mean_nothing_to_live_transactions() {
     let (shell, old) = (Shell::new(), start(1, &[]).await);
     shell.run(&old, "topic create t --set transactions=true");
-    let mut producer = producer_with_id(&old, 100).await;
+    let (mut producer, old_id) = first_producer(&old).await;
     for _ in 0..2 {
         store(&mut producer, "t", "aborted").await;
         producer.abort().await.unwrap();
@@ -125,7 +117,8 @@ async fn another_clusters_producer_ids_mean_nothing_to_live_transactions() {
 
     let mut cluster = start(1, &[]).await;
     shell.run(&cluster, "topic create live --set transactions=true");
-    let mut producer = producer_with_id(&cluster, 100).await;
+    let (mut producer, new_id) = first_producer(&cluster).await;
+    assert_eq!(new_id, old_id);
     store(&mut producer, "live", "across").await;
     shell.run(&cluster, "restore vault --topic t");
     shell.run(&cluster, "restore vault --topic t --as idle");

@@ -43,7 +43,7 @@ fn a_default_seed_compacts_uploads_evicts_reads_the_bucket_and_sweeps() {
     for counter in [
         " passes",
         " uploads",
-        " evictions",
+        " evicted",
         " later reads",
         " deletes",
     ] {

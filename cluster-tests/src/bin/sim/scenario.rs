@@ -202,7 +202,11 @@ impl Scenario {
 
     fn start_clients(&self, roles: &[Role], is_compacted: bool) -> Vec<Task> {
         let start = |role: &Role| {
-            let actor = self.actor_for(is_compacted);
+            let mut actor = self.actor_for(is_compacted);
+            // At full speed, a compacted side topic would cost more than the main ones.
+            if is_compacted && !self.compacts && *role != Role::Trimmer {
+                actor.slowness = 3;
+            }
             note!("{actor} is a {role:?}");
             self.world.spawn_client(role.run(actor))
         };
@@ -315,21 +319,23 @@ impl Scenario {
             );
             self.wait_for_history();
         }
-        self.read_to_the_end(tables::read_to_the_end(self.actor_for(true)));
+        self.read_to_the_end(tables::read_to_the_end(self.actor_for(true)), PATIENCE);
     }
 
     /// History has settled, so every record comes from the bucket.
     fn finish_tiering(&mut self) {
-        self.read_to_the_end(tiering::read_to_the_end(self.actor_for(false)));
+        // Up to five replicas and a Kafka consumer read in turn, with ranges as small as 16 KiB.
+        let readers = tiering::read_to_the_end(self.actor_for(false));
+        self.read_to_the_end(readers, 6 * PATIENCE);
         self.wait(HistorySettles, now() + PATIENCE, objects::unmet_sweep);
         self.shared.model.borrow().objects.report(&self.world);
     }
 
-    fn read_to_the_end(&mut self, reader: impl Future<Output = ()> + 'static) {
+    fn read_to_the_end(&mut self, reader: impl Future<Output = ()> + 'static, within: Millis) {
         let read = self.world.spawn_client(reader);
         self.join(
             HistorySettles,
-            now() + PATIENCE,
+            now() + within,
             &[read],
             "a reader does not reach the end",
         );

@@ -50,10 +50,11 @@ pub fn unmet_readiness(world: &World, model: &Model) -> Option<String> {
     unmet_start(world, model).or(unready)
 }
 
-/// Every Raft group has a leader that a majority follows.
+/// Every Raft group has a leader that a majority follows. A node that was away may still have a replica of a deleted topic.
 pub fn unmet_leaders(world: &World, model: &Model) -> Option<String> {
     replicas(world, model)
         .into_iter()
+        .filter(|(id, _)| !model.deleted.contains(id))
         .find_map(|(id, replicas)| {
             let is_followed = |leader: &Group| {
                 let view = |replica: &Group| (replica.epoch(), replica.leader());

@@ -39,8 +39,6 @@ pub struct History {
     damaged: BTreeSet<Host>,
     adoptions: usize,
     passes: usize,
-    /// Files of rows that a node had, and has dropped.
-    evictions: usize,
 }
 
 fn history_dir(raft_group: u64) -> PathBuf {
@@ -153,10 +151,6 @@ impl History {
             }
         });
         if is_open {
-            let is_evicted = |name: &&String| {
-                name.ends_with(".seg") && self.newest.has_uploads() && wanted.contains_key(*name)
-            };
-            self.evictions += before.difference(&found).filter(is_evicted).count();
             before.clear();
         }
         before.extend(found);
@@ -322,8 +316,7 @@ impl History {
             }
         }
         if log.is_tiered {
-            let (adoptions, evictions) = (self.adoptions, self.evictions);
-            return note!("audit: {partition} had {adoptions} adoptions and {evictions} evictions");
+            return note!("audit: {partition} had {} adoptions", self.adoptions);
         }
         let (removed, expired) = log.records().removed_counts();
         note!(

@@ -97,6 +97,10 @@ pub struct Model {
     registered: BTreeSet<Host>,
     removed: BTreeSet<Host>,
     controller_commit: u64,
+    /// The Raft groups of deleted topics.
+    deleted: BTreeSet<u64>,
+    /// Those of all other topics.
+    existing: BTreeSet<u64>,
 }
 
 impl Model {

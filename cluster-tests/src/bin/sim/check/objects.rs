@@ -84,7 +84,10 @@ impl Objects {
     }
 
     pub fn report(&self, world: &World) {
-        let store = world.bucket.lock();
+        let (store, nodes) = (world.bucket.lock(), world.started());
+        let evicted = nodes.map(|(_, node)| node.groups.tier_counts().evicted_bytes);
+        let evicted: u64 = evicted.sum();
+        note!("audit: the running nodes have {evicted} evicted bytes");
         note!(
             "audit: the bucket had {} uploads, {} later reads, {} deletes and {} failures",
             self.uploaded.len() / 2,

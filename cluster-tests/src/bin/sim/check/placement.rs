@@ -37,6 +37,10 @@ impl Model {
                 .iter()
                 .filter(|host| !state.nodes.contains_key(&NodeId(host.0)));
             self.removed = gone.copied().collect();
+            let existing = state.partitions().map(|(_, one)| one.partition_id);
+            let before = std::mem::replace(&mut self.existing, existing.collect());
+            self.deleted.extend(before);
+            self.deleted.retain(|id| !self.existing.contains(id));
             self.follow_replicas(world, &state);
         }
         for machine in &mut world.machines {

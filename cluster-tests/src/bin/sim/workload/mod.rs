@@ -127,6 +127,8 @@ pub struct Actor {
     id: usize,
     /// It uses only the compacted topics, or only the others.
     is_compacted: bool,
+    /// Its pauses are this many times as long.
+    pub slowness: u64,
     client: Client,
     nodes: Vec<Host>,
     rng: Rng,
@@ -163,6 +165,7 @@ impl Actor {
         Self {
             id: shared.actors.replace(shared.actors.get() + 1),
             is_compacted,
+            slowness: 1,
             client: Client::connect_with(&servers, options, Arc::new(interface))
                 .expect("valid addresses"),
             nodes: world.nodes(),
@@ -174,7 +177,7 @@ impl Actor {
 
     /// Waits for a random time, and through an idle period. False once the workload is over.
     async fn next_turn(&self, pause: Range<Millis>) -> bool {
-        sleep(self.rng.within(pause)).await;
+        sleep(self.rng.within(pause) * self.slowness).await;
         while self.shared.activity.get() == Activity::Idle {
             sleep(100).await;
         }

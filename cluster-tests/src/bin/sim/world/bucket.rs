@@ -16,6 +16,8 @@ use crate::history::{note, require};
 
 /// Of a request, and of its reply.
 const LATENCY: Range<Millis> = 1..15;
+/// A put may take up to this much longer, so that sweeps, trims and elections fall within an upload.
+const PUT_TIMES: [Millis; 2] = [20, 700];
 /// How long after its failure a late request takes effect.
 const LATE_BY: Range<Millis> = 100..4000;
 
@@ -173,6 +175,8 @@ impl Bucket for Access {
             self.host,
             bytes.len()
         );
+        let time = self.rng.within(0..self.rng.pick(&PUT_TIMES));
+        tokio::time::sleep(Duration::from_millis(time)).await;
         let change = Change::Put(name.to_owned(), self.garbled(trouble, bytes));
         self.request(trouble, Some(change), |_| ()).await
     }

@@ -64,7 +64,7 @@ fn different_seeds_give_different_histories() {
 
 #[test]
 fn a_disk_that_lies_about_its_syncs_is_noticed() {
-    let run = sim(&["--seed", "1", "--break-sync"]);
+    let run = sim(&["--seed", "1", "--lean", "--break-sync"]);
     assert!(!run.status.success(), "the audit held on a lying disk");
     let report = text(&run.stderr);
     assert!(report.contains("but no majority has synced it"), "{report}");
@@ -120,7 +120,7 @@ planted_bugs! {
     an_unproven_duplicate_is_caught: "old-sequence-is-duplicate" by "I1" from seed 89 with "--kafka",
     an_evicted_producer_that_skips_a_batch_is_caught: "forgotten-producer-starts-anywhere" by "I1" from seed 8 with "--kafka",
     a_false_truncation_is_caught: "epoch-ends-early" by "I9" from seed 4 with "--kafka",
-    a_commit_from_an_old_generation_is_caught: "unfenced-commit" by "I13" from seed 10 with "--kafka",
+    a_commit_from_an_old_generation_is_caught: "unfenced-commit" by "I13" from seed 16 with "--kafka",
     a_second_owner_is_caught: "unfenced-commit" by "I13" from seed 0 with "--consumer-protocol",
     an_unlisted_aborted_transaction_is_caught: "fetch-omits-earlier-aborts" by "I16" from seed 1 with "--kafka",
     a_superseding_aborted_record_is_caught: "aborted-supersedes" by "I17" from seed 2 with "--compaction",

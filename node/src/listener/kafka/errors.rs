@@ -208,6 +208,7 @@ mod tests {
                 Subreason::TransactionalIdNotFound => 49,
                 Subreason::TransactionsDisabled | Subreason::TransactionLimit => 44,
                 Subreason::Unauthenticated | Subreason::PermissionDenied => 31,
+                Subreason::BucketUnavailable => 56,
                 _ => code(&Failure::new(subreason.base(), "")),
             };
             assert_eq!(code(&subreason.failure("")), expected, "{subreason:?}");

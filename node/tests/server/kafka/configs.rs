@@ -376,6 +376,21 @@ async fn a_forgotten_throttle_yields_to_a_native_one_and_is_not_backed_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn deleting_remote_storage_enable_removes_an_explicit_false() {
+    let (_broker, mut wire) = with_topic().await;
+    let name = "remote.storage.enable";
+    let default = describe(&mut wire, T, name).await.config_source;
+    for value in [Some("false"), None] {
+        assert_eq!(
+            alter(&mut wire, T, &[(name, value)]).await,
+            (0, String::new())
+        );
+        let source = describe(&mut wire, T, name).await.config_source;
+        assert_eq!(source == default, value.is_none());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn mirroring_a_compacted_topic_of_imprint_leaves_compaction_on() {
     let (_broker, mut wire) = with_topic().await;
     let name = "imprint.compaction";

@@ -95,7 +95,9 @@ impl<'a> Translation<'a> {
                     .or_else(|failure| excuse(self.core, name, failure))?,
                 (None, None) => change.unset.push(config.key()),
                 // MirrorMaker deletes what reads as a default, which must stop neither compaction nor uploads.
-                (None, Some(row)) if [COMPACTION.name, TIERED.name].contains(&row.name) => {}
+                (None, Some(row)) if row.name == COMPACTION.name => {}
+                (None, Some(row))
+                    if row.name == TIERED.name && TopicSettings::of(current).tiered => {}
                 // Kafka's default is what a new topic gets.
                 (None, Some(row)) => match row.initial {
                     Some(initial) => _ = change.set.insert(row.name.to_owned(), initial.to_owned()),

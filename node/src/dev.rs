@@ -18,12 +18,11 @@ use network::NetworkArgs;
 use secure::Secured;
 use std::{
     io::{self, Write},
-    net::TcpListener,
     path::{Path, PathBuf},
     process::ExitCode,
     sync::Arc,
 };
-use tokio::time::Instant;
+use tokio::{net::TcpSocket, time::Instant};
 
 /// Flags of `imprint dev`.
 #[derive(Debug, Clone, clap::Args)]
@@ -79,14 +78,22 @@ pub fn ports(nodes: u16, ephemeral: bool) -> io::Result<Vec<Ports>> {
         };
         return Ok((0..nodes).map(at).collect());
     }
-    // All are held until the last one is chosen, so that none is given out twice.
-    let held: Vec<TcpListener> = (0..3 * nodes)
-        .map(|_| TcpListener::bind(("127.0.0.1", 0)))
-        .collect::<io::Result<_>>()?;
+    let bind = |_| {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(([127, 0, 0, 1], 0).into())?;
+        Ok(socket)
+    };
+    let held: Vec<TcpSocket> = (0..3 * nodes).map(bind).collect::<io::Result<_>>()?;
     let free: Vec<u16> = held
         .iter()
-        .map(|listener| listener.local_addr().map(|address| address.port()))
+        .map(|socket| socket.local_addr().map(|address| address.port()))
         .collect::<io::Result<_>>()?;
+    // Linux lets a node listen beside a socket that is only bound, and gives the port to nobody who asks for any. So the ports stay
+    // reserved for the life of the process, also while a node is down.
+    if cfg!(target_os = "linux") {
+        std::mem::forget(held);
+    }
     Ok(free
         .chunks_exact(3)
         .map(|three| Ports {

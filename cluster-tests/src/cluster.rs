@@ -327,6 +327,8 @@ impl Cluster {
             )
             .env("IMPRINT_ADVERTISE_PEER", advertised)
             .env("IMPRINT_LISTEN_HTTP", &node.http)
+            // A busy test machine stalls a sync for over a second now and then, which would move leaders in any test.
+            .env("IMPRINT_STORAGE_SLOW_SYNC", "15s")
             .envs(tls)
             .envs(settings)
             .stdin(Stdio::null())

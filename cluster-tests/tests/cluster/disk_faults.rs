@@ -51,7 +51,7 @@ impl Drop for Fault {
 }
 
 async fn start() -> (Cluster, v1::Topic, Load) {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_with(&[("IMPRINT_STORAGE_SLOW_SYNC", "1s")]).await;
     let topic = cluster
         .create_topic(TOPIC, &[("segment_bytes", "64KiB")])
         .await;

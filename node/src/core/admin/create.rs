@@ -6,7 +6,6 @@ use crate::{
     controller::{
         Answer, Command, ControllerState, TopicRecord, Verdict,
         assignment::{self, Assignments, CreateAssignedTopic},
-        mutation::Mutation,
         redundancy,
     },
     core::{
@@ -17,7 +16,6 @@ use crate::{
     failure::Failure,
     request_context::CallContext,
 };
-use bytes::Bytes;
 use imprint_proto::{ids::NodeId, v1};
 use std::{sync::Arc, time::Duration};
 
@@ -109,7 +107,10 @@ impl Admin {
                 create,
                 assignments,
             };
-            let reply = self.mutate_or_preview(create, dry_run, context).await?;
+            let reply = self
+                .control
+                .mutate_or_preview(create, dry_run, context)
+                .await?;
             Answer::decode(reply).map_err(Failure::outcome_unknown)?
         } else if dry_run {
             ControllerState::clone(&self.node.controller()).apply(Command::CreateTopic(create))
@@ -124,22 +125,6 @@ impl Admin {
             tracing::warn!("{warning}");
         }
         Ok(Arc::new(topic))
-    }
-
-    /// A dry run applies the mutation to a copy of the state.
-    pub(super) async fn mutate_or_preview<M: Mutation>(
-        &self,
-        mutation: M,
-        dry_run: bool,
-        context: &CallContext,
-    ) -> Result<Bytes, Failure> {
-        if !dry_run {
-            return self.control.mutate(mutation, context).await;
-        }
-        Box::pin(self.control.need_feature(M::FEATURE, context)).await?;
-        let mut state = ControllerState::clone(&self.node.controller());
-        self.control.down_nodes().apply(&mut state)?;
-        mutation.apply(&mut state)
     }
 
     /// Refuses a partition whose nodes are all down. The controller refuses those that it does not know.

@@ -77,11 +77,15 @@ impl Admin {
             if !dry_run {
                 self.control.prepare_placement(context).await?;
             }
-            self.mutate_or_preview(add, dry_run, context).await?
+            self.control
+                .mutate_or_preview(add, dry_run, context)
+                .await?
         } else {
             self.check_some_alive(&assignments)?;
             let add = AddAssignedPartitions { add, assignments };
-            self.mutate_or_preview(add, dry_run, context).await?
+            self.control
+                .mutate_or_preview(add, dry_run, context)
+                .await?
         };
         let topic = envelope::decode(reply).map_err(Failure::outcome_unknown)?;
         Ok((topic, previous_total))

@@ -4,14 +4,12 @@ use super::Backups;
 use crate::{
     controller::{
         ControllerState,
-        mutation::Mutation,
         restore::topic::{BeginTopicRestore, FinishTopicRestore},
         settings,
     },
     core::routing::query::QUESTIONS_AT_A_TIME,
     failure::{Failure, Subreason},
     request_context::CallContext,
-    version::TOPIC_RESTORE,
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_proto::v1;
@@ -25,6 +23,9 @@ impl Backups<'_> {
     ) -> Result<v1::BeginTopicRestoreResponse, Failure> {
         let topic = request.topic.unwrap_or_default();
         let mut given = topic.settings.into_iter().collect();
+        let most = self.node.batch_sizes.ceiling.bytes;
+        settings::check_batch_bytes("settings", &given, most)
+            .map_err(|refusal| Failure::invalid(&refusal.field, refusal.problem))?;
         settings::write_out_roll(&mut given, self.segment_bytes);
         let partitions = topic.partitions.iter();
         let begin = BeginTopicRestore {
@@ -38,18 +39,17 @@ impl Backups<'_> {
         };
         self.node.check_formed()?;
         self.control.wait_all_registered(context).await?;
-        Box::pin(self.control.need_feature(TOPIC_RESTORE, context)).await?;
         for feature in settings::features(&begin.settings, &[]) {
             Box::pin(self.control.need_feature(feature, context)).await?;
         }
         self.router.catch_up_with_controller(context).await?;
-        let mut reply = begin
-            .clone()
-            .apply(&mut self.node.controller().as_ref().clone())?;
         if !request.dry_run {
             Box::pin(self.control.prepare_placement(context)).await?;
-            reply = self.control.mutate(begin, context).await?;
         }
+        let reply = self
+            .control
+            .mutate_or_preview(begin, request.dry_run, context)
+            .await?;
         v1::BeginTopicRestoreResponse::decode(reply).map_err(Failure::internal)
     }
 

@@ -14,7 +14,9 @@ use super::{
 };
 use crate::{
     backend::Replica,
-    controller::{Answer, Command, TopicRecord, Verdict, batch_for, mutation::Mutation},
+    controller::{
+        Answer, Command, ControllerState, TopicRecord, Verdict, batch_for, mutation::Mutation,
+    },
     failure::{Failure, Reason},
     forward::{ForwardReply, internal::Op},
     request_context::CallContext,
@@ -80,6 +82,22 @@ impl Control {
         context: &CallContext,
     ) -> Result<Bytes, Failure> {
         Box::pin(self.mutate_encoded(M::FEATURE, mutation.to_command(), context)).await
+    }
+
+    /// A dry run applies the mutation to a copy of the state.
+    pub(crate) async fn mutate_or_preview<M: Mutation>(
+        &self,
+        mutation: M,
+        dry_run: bool,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
+        if !dry_run {
+            return self.mutate(mutation, context).await;
+        }
+        Box::pin(self.need_feature(M::FEATURE, context)).await?;
+        let mut state = ControllerState::clone(&self.node.controller());
+        self.down_nodes().apply(&mut state)?;
+        mutation.apply(&mut state)
     }
 
     pub(super) async fn mutate_encoded(

@@ -117,6 +117,10 @@ impl Seaweed {
         self.dir().join("tls/ca.crt")
     }
 
+    pub fn pid(&self) -> u32 {
+        self.process.id()
+    }
+
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }

@@ -3,6 +3,8 @@
 //!
 //! The log has `TIER_BENCH_MIB` (default 640), which is five times `tier.cache_bytes`.
 
+use std::path::Path;
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -81,9 +83,13 @@ async fn long_bench_remote_read() {
         let line = format!("bench end-to-end --topic tail --at {node} --warm-up 1 --seconds 5");
         run(&cluster, &line)["latency_us"]["p99"].as_f64().unwrap() / 1000.0
     };
-    let (before, during) = (tail(), alongside(tail, || _ = read()));
-    // The server and its client take processors too.
-    let control = alongside(tail, || _ = download());
+    // The server and the bulk reader would have machines of their own, so they get only the processor time that the nodes leave.
+    for task in std::fs::read_dir(format!("/proc/{}/task", s3.pid())).unwrap() {
+        lower_priority(&task.unwrap().path());
+    }
+    let before = tail();
+    let during = alongside(tail, || at_low_priority(read));
+    let control = alongside(tail, || at_low_priority(download));
     println!(
         "tail p99: {before:.2} ms before, {during:.2} ms during remote reads ({:.2} times), {control:.2} ms during plain downloads",
         during / before
@@ -99,6 +105,25 @@ fn alongside(measure: impl FnOnce() -> f64 + Send, mut other: impl FnMut()) -> f
         }
         measuring.join().unwrap()
     })
+}
+
+/// `task` is a thread's directory in `/proc`. The thread may have ended.
+fn lower_priority(task: &Path) {
+    let mut renice = Command::new("renice");
+    let renice = renice
+        .args(["-n", "19", "-p"])
+        .arg(task.file_name().unwrap());
+    renice.output().unwrap();
+}
+
+/// The commands that `work` starts inherit the priority of its thread.
+fn at_low_priority(work: impl FnOnce() -> f64 + Send) {
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            lower_priority(&std::fs::read_link("/proc/thread-self").unwrap());
+            work()
+        });
+    });
 }
 
 /// Without the pages of the program and of mapped files.

@@ -1,21 +1,168 @@
-//! Changes the configs of brokers and consumer groups, which only Kafka clients set.
+//! Reads the configs of groups, and changes those of groups and brokers.
 
 use super::{
     Core,
     access::{Need, Rule, rules::whole},
+    local::LocalNode,
 };
 use crate::{
     access::{Principal, Resource, Right},
-    controller::configs::ChangeConfigs,
+    config::{Settings, keys},
+    controller::{
+        ControllerState,
+        configs::{
+            ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, Definition,
+            GROUP, HEARTBEAT_INTERVAL, ISOLATION_LEVEL, LOCK_DURATION, MAX_IN_FLIGHT, RENEW,
+            SESSION_TIMEOUT, SHARE_HEARTBEAT_INTERVAL, SHARE_SESSION_TIMEOUT, SHARE_START,
+            ShareStart,
+        },
+        mutation::Mutation,
+    },
     failure::Failure,
     request_context::CallContext,
 };
+use std::{collections::BTreeMap, time::Duration};
+
+/// The configs that are in force for a share group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ShareConfigs {
+    pub session_timeout: Duration,
+    pub heartbeat_interval: Duration,
+    pub lock_duration: Duration,
+    pub delivery_limit: u16,
+    /// Per partition.
+    pub max_in_flight: u32,
+    pub start: ShareStart,
+    pub read_committed: bool,
+    pub renew: bool,
+    /// It may not exist.
+    pub dead_letter_topic: Option<String>,
+    /// False: a dead letter has only headers.
+    pub dead_letter_copies: bool,
+}
+
+/// One group's own configs, and the node's defaults for the others.
+#[derive(Clone, Copy)]
+pub(crate) struct GroupConfigs<'a> {
+    own: Option<&'a BTreeMap<String, String>>,
+    node: &'a Settings,
+}
+
+impl<'a> GroupConfigs<'a> {
+    pub fn of(state: &'a ControllerState, node: &'a Settings, group: &str) -> Self {
+        let own = state.sections.configs.groups.get(group);
+        Self { own, node }
+    }
+
+    pub fn known(name: &str) -> Result<&'static Definition, Failure> {
+        Definition::find(GROUP, name).ok_or_else(|| {
+            let allowed = Vec::from_iter(GROUP.iter().map(|config| config.name)).join(", ");
+            let problem = format!("{name:?} cannot be set on a group; allowed: {allowed}");
+            Failure::invalid("configs", problem)
+        })
+    }
+
+    pub fn own(self, config: &Definition) -> Option<&'a str> {
+        self.own?.get(config.name).map(String::as_str)
+    }
+
+    pub fn default_of(node: &Settings, config: &Definition) -> String {
+        let number = || node_default(node, config).to_string();
+        config.default.map_or_else(number, str::to_owned)
+    }
+
+    /// The session timeout and the heartbeat interval, by their configs.
+    pub fn timeouts(self, session: &Definition, interval: &Definition) -> (Duration, Duration) {
+        let session = self.duration(session);
+        (session, self.duration(interval).min(session / 2))
+    }
+
+    fn text(self, config: &Definition) -> &'a str {
+        self.own(config).or(config.default).unwrap_or_default()
+    }
+
+    fn number(self, config: &Definition) -> u64 {
+        let own = self.own(config).and_then(|text| text.parse().ok());
+        own.unwrap_or_else(|| node_default(self.node, config))
+    }
+
+    fn duration(self, config: &Definition) -> Duration {
+        Duration::from_millis(self.number(config))
+    }
+
+    /// Checks the configs against each other.
+    pub fn check(self) -> Result<(), Failure> {
+        for (session, interval) in [
+            (&SESSION_TIMEOUT, &HEARTBEAT_INTERVAL),
+            (&SHARE_SESSION_TIMEOUT, &SHARE_HEARTBEAT_INTERVAL),
+        ] {
+            let (session_ms, interval_ms) = (self.number(session), self.number(interval));
+            if interval_ms >= session_ms && self.own(session).or(self.own(interval)).is_some() {
+                let problem = format!(
+                    "{} is {interval_ms}, which is not below {}, {session_ms}",
+                    interval.name, session.name
+                );
+                return Err(Failure::invalid("configs", problem));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The node setting behind a config that has no default of its own.
+fn node_default(node: &Settings, config: &Definition) -> u64 {
+    let key = match config.name {
+        name if name == DELIVERY_LIMIT.name => return node.get(keys::QUEUES_DELIVERY_LIMIT),
+        name if name == MAX_IN_FLIGHT.name => return node.get(keys::QUEUES_MAX_IN_FLIGHT),
+        name if name == LOCK_DURATION.name => keys::QUEUES_LOCK_DURATION,
+        name if name == SHARE_SESSION_TIMEOUT.name => keys::QUEUES_SESSION_TIMEOUT,
+        name if name == SHARE_HEARTBEAT_INTERVAL.name => keys::QUEUES_HEARTBEAT_INTERVAL,
+        name if name == SESSION_TIMEOUT.name => keys::KAFKA_CONSUMER_SESSION_TIMEOUT,
+        name if name == HEARTBEAT_INTERVAL.name => keys::KAFKA_CONSUMER_HEARTBEAT_INTERVAL,
+        _ => return 0,
+    };
+    node.get(key).as_millis() as u64
+}
+
+impl LocalNode {
+    pub(crate) fn share_configs(&self, group: &str) -> ShareConfigs {
+        let state = self.controller();
+        let configs = GroupConfigs::of(&state, &self.settings, group);
+        let (session_timeout, heartbeat_interval) =
+            configs.timeouts(&SHARE_SESSION_TIMEOUT, &SHARE_HEARTBEAT_INTERVAL);
+        let topic = configs.text(&DEAD_LETTER_TOPIC);
+        ShareConfigs {
+            session_timeout,
+            heartbeat_interval,
+            lock_duration: configs.duration(&LOCK_DURATION),
+            delivery_limit: configs.number(&DELIVERY_LIMIT) as u16,
+            max_in_flight: configs.number(&MAX_IN_FLIGHT) as u32,
+            start: ShareStart::parse(configs.text(&SHARE_START)).unwrap_or(ShareStart::Latest),
+            read_committed: configs.text(&ISOLATION_LEVEL) == "read_committed",
+            renew: configs.text(&RENEW) == "true",
+            dead_letter_topic: (!topic.is_empty()).then(|| topic.to_owned()),
+            dead_letter_copies: configs.text(&DEAD_LETTER_COPIES) == "true",
+        }
+    }
+}
+
+impl ChangeConfigs {
+    /// The topics that it names for dead letters. The server writes them on the caller's behalf.
+    pub(crate) fn dead_letter_topics(&self) -> impl Iterator<Item = &str> {
+        let groups = self.groups.values();
+        let named = groups.filter_map(|own| own.get(DEAD_LETTER_TOPIC.name)?.as_deref());
+        named.filter(|topic| !topic.is_empty())
+    }
+}
 
 impl Rule for ChangeConfigs {
     fn needs(&self, _: &Principal) -> Vec<Need<'_>> {
         let brokers = self.brokers.keys().map(|_| Resource::Cluster);
         let resources = brokers.chain(self.groups.keys().map(|name| Resource::Group(name)));
-        Vec::from_iter(resources.map(|resource| (Right::AlterConfigs, resource)))
+        let written = self.dead_letter_topics();
+        let written = written.map(|topic| (Right::Write, Resource::Topic(topic)));
+        let altered = resources.map(|resource| (Right::AlterConfigs, resource));
+        altered.chain(written).collect()
     }
 
     fn actions(&self) -> Vec<String> {
@@ -24,6 +171,27 @@ impl Rule for ChangeConfigs {
 }
 
 impl Core {
+    /// Sets a group's configs, or deletes those without a value.
+    pub(crate) async fn change_group_configs(
+        &self,
+        group: &str,
+        mut edits: BTreeMap<String, Option<String>>,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        super::coordinator::any_group(group)?;
+        for (name, value) in &mut edits {
+            *value = GroupConfigs::known(name)?.check_edit(value.as_deref())?;
+        }
+        let change = ChangeConfigs {
+            groups: [(group.to_owned(), edits)].into(),
+            ..ChangeConfigs::default()
+        };
+        let mut after = self.controller().as_ref().clone();
+        change.clone().apply(&mut after)?;
+        GroupConfigs::of(&after, &self.node.settings, group).check()?;
+        self.change_configs(change, context).await
+    }
+
     /// Checks the caller's rights, and audits the change.
     pub(crate) async fn change_configs(
         &self,

@@ -17,7 +17,7 @@ mod admin;
 mod backup;
 pub(crate) mod batch_size;
 pub(crate) mod calls;
-mod configs;
+pub(crate) mod configs;
 mod control;
 pub(crate) mod coordinator;
 mod disk_guard;

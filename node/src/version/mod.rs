@@ -113,6 +113,8 @@ pub(crate) const COMPACTION: &str = "compaction";
 pub(crate) const TIERING: &str = "tiering";
 /// New partitions may be assigned to nodes by hand, and an operator's choice of leader is kept.
 pub(crate) const KAFKA_ADMIN: &str = "kafka-admin";
+/// Groups may be share groups (KIP-932), and partitions have delivery state for them.
+pub(crate) const SHARE_GROUPS: &str = "share-groups";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -253,6 +255,12 @@ pub const FEATURES: &[Feature] = &[
         since: 4,
         always: true,
         about: "Kafka's consumer group protocol, in which the coordinator assigns",
+    },
+    Feature {
+        name: SHARE_GROUPS,
+        since: 4,
+        always: true,
+        about: "share groups: work queues with an acknowledgement per message",
     },
     Feature {
         name: TIERING,

@@ -175,6 +175,19 @@ keys! {
     GROUPS_MAX_SERIES: u64 = "groups.max_series", integer(0, 1_000_000), "10000",
         "Series of each consumer group metric, per partition of @groups. Groups with members come first, then the most recently active.";
 
+    QUEUES_LOCK_DURATION: Duration = "queues.lock_duration", duration(SECOND, 3600 * SECOND), "30s",
+        "How long a member of a share group holds a message before it is delivered again. This and the next four are defaults, which a group's configs override; use the same on every node.";
+    QUEUES_DELIVERY_LIMIT: u64 = "queues.delivery_limit", integer(2, 25), "5",
+        "Deliveries of one message to a share group.";
+    QUEUES_MAX_IN_FLIGHT: u64 = "queues.max_in_flight", integer(100, 10_000), "2000",
+        "Messages of one partition that a share group has in flight.";
+    QUEUES_SESSION_TIMEOUT: Duration = "queues.session_timeout", duration(SECOND, 1800 * SECOND), "45s",
+        "A member of a share group is removed after this long without a heartbeat.";
+    QUEUES_HEARTBEAT_INTERVAL: Duration = "queues.heartbeat_interval", duration(100 * MS, 60 * SECOND), "5s",
+        "How often such a member sends a heartbeat; at most half its session timeout.";
+    QUEUES_MAX_MEMBERS: u64 = "queues.max_members", integer(1, 1000), "200",
+        "Members of one share group. groups.max_members applies too.";
+
     TRANSACTIONS_MAX_TIMEOUT: Duration = "transactions.max_timeout", duration(60 * SECOND, 7 * 24 * 3600 * SECOND), "1h",
         "Longest transaction timeout that a producer may ask for.";
     TRANSACTIONS_FORGET_AFTER: Duration = "transactions.forget_after", duration(60 * SECOND, 3650 * 24 * 3600 * SECOND), "7d",

@@ -1,6 +1,10 @@
 //! What the tables say about one of Kafka's configs, and how its values are checked.
 
-use crate::controller::settings::{Row, Settings};
+use super::ShareStart;
+use crate::{
+    controller::settings::{Row, Settings, check_name},
+    failure::Failure,
+};
 
 /// Kafka's limit too.
 const MAX_VALUE_BYTES: usize = i16::MAX as usize;
@@ -65,6 +69,12 @@ impl Definition {
         self.values.canonical(value)
     }
 
+    /// As [`Self::check`], for a request that sets a broker's or a group's config, or deletes it with `None`.
+    pub fn check_edit(&self, value: Option<&str>) -> Result<Option<String>, Failure> {
+        let value = value.map(|value| self.check(value)).transpose();
+        value.map_err(|problem| Failure::invalid(&format!("configs.{}", self.name), problem))
+    }
+
     /// Its name among a topic's settings.
     pub fn key(&self) -> String {
         format!("{PREFIX}{}", self.name)
@@ -93,6 +103,10 @@ pub(crate) enum Values {
     Replicas,
     /// Of Kafka, such as `2.8-IV1`.
     Version,
+    /// See [`ShareStart`].
+    Start,
+    /// A topic's name, or empty.
+    Topic,
 }
 
 impl Values {
@@ -139,6 +153,11 @@ impl Values {
                 ((1..=16).contains(&value.len()) && value.bytes().all(is_allowed))
                     .then(|| value.to_owned())
             }
+            Self::Start => ShareStart::parse(value).map(|_| value.to_owned()),
+            Self::Topic => {
+                let is_topic = check_name(value).is_ok() && !value.starts_with("__");
+                (value.is_empty() || is_topic).then(|| value.to_owned())
+            }
             Self::Replicas => {
                 let is_id = |id: &str| id.bytes().all(|byte| byte.is_ascii_digit());
                 let is_replica = |item: &&str| {
@@ -161,6 +180,8 @@ impl Values {
             Self::Choice(choices) => choices.join(" or "),
             Self::List(choices) => format!("a list of {}", choices.join(" and ")),
             Self::Version => "a version such as 3.0-IV1".to_owned(),
+            Self::Start => "latest, earliest or by_duration:PnDTnHnMn.nS".to_owned(),
+            Self::Topic => "a topic name that does not start with __, or none".to_owned(),
             Self::Replicas => "* or a list of PARTITION:BROKER".to_owned(),
         }
     }

@@ -6,16 +6,18 @@
 //! Those of brokers and groups are a section of the controller's state.
 
 mod definition;
+mod share_start;
 mod table;
 
 pub(crate) use definition::{Definition, PREFIX, Values, items};
+pub(crate) use share_start::ShareStart;
 pub(crate) use table::*;
 
 use super::{ControllerState, mutation::Mutation, settings::Settings};
 use crate::{failure::Failure, version::KAFKA_CONFIGS};
 use bytes::Bytes;
 use imprint_proto::{envelope, ids::NodeId};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Names and values of all groups' configs: some 20,000 groups. A restore needs them in one command.
 const MAX_GROUPS_BYTES: usize = 2 << 20;
@@ -81,13 +83,6 @@ fn change(resources: &mut BTreeMap<String, Settings>, changes: Changes) {
 }
 
 impl ConfigsRecord {
-    /// The session timeout and heartbeat interval that a consumer group has of its own.
-    pub fn timeouts_of(&self, group: &str) -> (Option<Duration>, Option<Duration>) {
-        let of = |name| self.groups.get(group)?.get(name)?.parse().ok();
-        let of = |name| of(name).map(Duration::from_millis);
-        (of(SESSION_TIMEOUT.name), of(HEARTBEAT_INTERVAL.name))
-    }
-
     /// The command that restores the groups' configs, if there are any. Those of brokers belong to this cluster's nodes.
     pub fn for_backup(&self) -> Option<ChangeConfigs> {
         let set = |(name, value): (&String, &String)| (name.clone(), Some(value.clone()));

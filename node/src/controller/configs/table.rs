@@ -97,7 +97,7 @@ pub(crate) const TOPIC: &[Definition] = &[
     Definition::of(&COMPRESSION, Choice(COMPRESSION.kind.choices())).like("compression.type"),
     config("compression.zstd.level", Int(-131_072, 22), LEVELS).or("3").like("compression.zstd.level"),
     Definition::of(&DELETE_RETENTION_MS, Long(0)).like("log.cleaner.delete.retention.ms"),
-    config("errors.deadletterqueue.group.enable", Boolean, "No effect in Imprint: it has no share groups.").or("false"),
+    config("errors.deadletterqueue.group.enable", Boolean, "No effect in Imprint: a share group may use any topic that the user who names it may write.").or("false"),
     config("file.delete.delay.ms", Long(0), FILES).or("60000").like("log.segment.delete.delay.ms"),
     config("flush.messages", Long(1), SYNCS).or(NO_LIMIT).like("log.flush.interval.messages"),
     config("flush.ms", Long(0), SYNCS).or(NO_LIMIT).like("log.flush.interval.ms"),
@@ -171,7 +171,93 @@ pub(crate) const SESSION_TIMEOUT: Definition = config(
 )
 .like("group.consumer.session.timeout.ms");
 
-pub(crate) const GROUP: &[Definition] = &[HEARTBEAT_INTERVAL, SESSION_TIMEOUT];
+pub(crate) const DEAD_LETTER_COPIES: Definition = config(
+    "errors.deadletterqueue.copy.record.enable",
+    Boolean,
+    "Whether a dead letter has the key and value of its message, besides the headers that name its origin.",
+)
+.or("false");
+
+pub(crate) const DEAD_LETTER_TOPIC: Definition = config(
+    "errors.deadletterqueue.topic.name",
+    Values::Topic,
+    "The topic for a share group's rejected and exhausted messages. Naming it needs the right to write it.",
+)
+.or("");
+
+pub(crate) const SHARE_START: Definition = config(
+    "share.auto.offset.reset",
+    Values::Start,
+    "Where a share group starts in a partition that it has not read yet.",
+)
+.or("latest");
+
+pub(crate) const DELIVERY_LIMIT: Definition = config(
+    "share.delivery.count.limit",
+    Int(2, 25),
+    "Deliveries of one message to a share group.",
+)
+.like("group.share.delivery.count.limit");
+
+pub(crate) const SHARE_HEARTBEAT_INTERVAL: Definition = config(
+    "share.heartbeat.interval.ms",
+    HEARTBEAT_INTERVAL.values,
+    "Time between the heartbeats of a member of a share group.",
+)
+.like("group.share.heartbeat.interval.ms");
+
+pub(crate) const ISOLATION_LEVEL: Definition = config(
+    "share.isolation.level",
+    Choice(&["read_committed", "read_uncommitted"]),
+    "Whether a share group gets the messages of open and aborted transactions.",
+)
+.or("read_uncommitted");
+
+pub(crate) const MAX_IN_FLIGHT: Definition = config(
+    "share.partition.max.record.locks",
+    Int(100, 10_000),
+    "Messages of one partition that a share group has in flight.",
+)
+.like("group.share.partition.max.record.locks");
+
+pub(crate) const LOCK_DURATION: Definition = config(
+    "share.record.lock.duration.ms",
+    Int(1_000, 3_600_000),
+    "How long a member of a share group holds a message before it is delivered again.",
+)
+.like("group.share.record.lock.duration.ms");
+
+pub(crate) const RENEW: Definition = config(
+    "share.renew.acknowledge.enable",
+    Boolean,
+    "Whether a member of a share group may renew its lock on a message.",
+)
+.or("true");
+
+pub(crate) const SHARE_SESSION_TIMEOUT: Definition = config(
+    "share.session.timeout.ms",
+    SESSION_TIMEOUT.values,
+    "A member of a share group is removed after this time without a heartbeat.",
+)
+.like("group.share.session.timeout.ms");
+
+/// Those without a default here have it in a node setting.
+#[rustfmt::skip]
+pub(crate) const GROUP: &[Definition] = &[
+    HEARTBEAT_INTERVAL,
+    SESSION_TIMEOUT,
+    DEAD_LETTER_COPIES,
+    DEAD_LETTER_TOPIC,
+    config("share.assignment.interval.ms", int(0), "No effect in Imprint: it assigns at once.").or("0").like("group.share.assignment.interval.ms"),
+    SHARE_START,
+    DELIVERY_LIMIT,
+    SHARE_HEARTBEAT_INTERVAL,
+    ISOLATION_LEVEL,
+    MAX_IN_FLIGHT,
+    LOCK_DURATION,
+    RENEW,
+    SHARE_SESSION_TIMEOUT,
+];
 
 #[cfg(test)]
 mod tests {

@@ -6,12 +6,15 @@ use super::{
     members::facts,
 };
 use crate::{
-    config::keys,
     consumer_groups::{
         GroupsState,
         consumer::{ConsumerHeartbeat, JOIN, Partition},
     },
-    controller::ControllerState,
+    controller::{
+        ControllerState,
+        configs::{HEARTBEAT_INTERVAL, SESSION_TIMEOUT},
+    },
+    core::configs::GroupConfigs,
     failure::{Failure, Reason},
     pattern::Pattern,
     request_context::CallContext,
@@ -146,11 +149,9 @@ impl Coordinator {
 
     /// The session timeout and the heartbeat interval of a group's members.
     fn consumer_timeouts(&self, group: &str) -> (Duration, Duration) {
-        let settings = &self.node.settings;
-        let (session, interval) = self.node.controller().sections.configs.timeouts_of(group);
-        let session = session.unwrap_or(settings.get(keys::KAFKA_CONSUMER_SESSION_TIMEOUT));
-        let interval = interval.unwrap_or(settings.get(keys::KAFKA_CONSUMER_HEARTBEAT_INTERVAL));
-        (session, interval.min(session / 2))
+        let state = self.node.controller();
+        let configs = GroupConfigs::of(&state, &self.node.settings, group);
+        configs.timeouts(&SESSION_TIMEOUT, &HEARTBEAT_INTERVAL)
     }
 }
 

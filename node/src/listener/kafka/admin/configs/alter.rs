@@ -1,13 +1,14 @@
 //! AlterConfigs and IncrementalAlterConfigs.
 
-use super::{Edits, Target, broker, find_topic, group};
+use super::{Edits, Target, broker, find_topic};
 use crate::{
-    access::Right,
+    access::{Resource, Right},
     controller::{
         configs::{self, ChangeConfigs, Changes, Definition},
         mutation::Mutation,
         settings::Settings,
     },
+    core::configs::GroupConfigs,
     failure::Failure,
     listener::kafka::{
         Call,
@@ -193,14 +194,17 @@ impl<'a> Alter<'a> {
                 broker::check(core, &command.brokers)?;
             }
             Target::Group(name) => {
-                command.groups = checked(name, asked, configs::GROUP, group::known)?;
+                command.groups = checked(name, asked, configs::GROUP, GroupConfigs::known)?;
+                for topic in command.dead_letter_topics() {
+                    self.call.require(Right::Write, Resource::Topic(topic))?;
+                }
             }
         }
         let before = core.controller();
         let mut after = before.as_ref().clone();
         command.clone().apply(&mut after)?;
         if kind == super::GROUP {
-            group::check(core, &after, name)?;
+            GroupConfigs::of(&after, &core.node.settings, name).check()?;
         }
         // kafka-reassign-partitions deletes throttles that it never set, at any logical version.
         let is_needless =
@@ -264,10 +268,7 @@ fn checked(
         |_, failure| Err(failure),
     )?;
     let changes = edits.into_iter().map(|(name, value)| {
-        let config = known(name)?;
-        let value = value.map(|value| config.check(&value)).transpose();
-        let value =
-            value.map_err(|problem| Failure::invalid(&format!("configs.{name}"), problem))?;
+        let value = known(name)?.check_edit(value.as_deref())?;
         Ok((name.to_owned(), value))
     });
     let changes = changes.collect::<Result<_, Failure>>()?;

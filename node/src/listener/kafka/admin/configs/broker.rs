@@ -1,12 +1,13 @@
 //! The configs of a broker: the few that can be set, the defaults of topics, and node settings under Kafka's names.
 
-use super::{Config, Source, Type, group};
+use super::{Config, Source, Type};
 use crate::{
     config::keys,
     consumer_groups::GROUPS_PARTITIONS,
-    controller::configs::{BROKER, Changes, Definition, TOPIC},
+    controller::configs::{BROKER, Changes, Definition, GROUP, TOPIC},
     core::{
         Core,
+        configs::GroupConfigs,
         coordinator::{MAX_METADATA_BYTES, SESSION_MS},
     },
     failure::Failure,
@@ -58,7 +59,14 @@ pub(super) fn describe(core: &Core, name: &str) -> Result<Vec<Config>, Failure> 
     }
     let mut all = dynamic(core, &[(name, Source::Broker), ("", Source::AllBrokers)]);
     let replication = core.controller().nodes.len().min(3) as u32;
-    all.extend(topic_defaults(core, replication));
+    let translation = Translation::new(core);
+    all.extend(defaults(TOPIC, |one| {
+        translation.default_of(one, replication)
+    }));
+    let node = &core.node.settings;
+    all.extend(defaults(GROUP, |one| {
+        Some(GroupConfigs::default_of(node, one))
+    }));
     all.extend(identity(core));
     all.extend(facts(core, replication));
     all.sort_by_key(|config| config.name);
@@ -81,19 +89,15 @@ fn dynamic(core: &Core, sources: &[(&str, Source)]) -> Vec<Config> {
     described.filter(Config::is_listed).collect()
 }
 
-fn topic_defaults(core: &Core, replication: u32) -> Vec<Config> {
-    let translation = Translation::new(core);
-    let described = TOPIC.iter().filter_map(|definition| {
+/// The broker configs that show the defaults of topics or groups.
+fn defaults(table: &[Definition], value: impl Fn(&Definition) -> Option<String>) -> Vec<Config> {
+    let described = table.iter().filter_map(|definition| {
         let mut config = Config {
             name: definition.synonym?,
             read_only: true,
             ..Config::of(definition)
         };
-        config.add(
-            config.name,
-            translation.default_of(definition, replication),
-            Source::Default,
-        );
+        config.add(config.name, value(definition), Source::Default);
         Some(config)
     });
     described.collect()
@@ -142,24 +146,24 @@ fn facts(core: &Core, replication: u32) -> Vec<Config> {
     use Type::{Boolean, Int, Long};
     const FIXED: &str = "Fixed in Imprint.";
     const REPLICAS: &str = "Three, or one per node in a smaller cluster.";
-    const GROUP: &str = "The default for groups with the consumer protocol.";
     let fact = |name, kind, value: &dyn ToString, documentation| {
         let mut config = read_only(name, kind, documentation);
         config.add(name, Some(value.to_string()), Source::Default);
         config
     };
-    let (node, (session, heartbeat)) = (&core.node.settings, group::defaults(core));
+    let node = &core.node.settings;
     vec![
         fact("auto.create.topics.enable", Boolean, &node.get(keys::KAFKA_AUTO_CREATE_TOPICS), "The node setting kafka.auto_create_topics."),
         fact("connections.max.idle.ms", Long, &node.get(keys::KAFKA_IDLE_TIMEOUT).as_millis(), "The node setting kafka.idle_timeout."),
         fact("default.replication.factor", Int, &replication, REPLICAS),
         fact("delete.topic.enable", Boolean, &true, FIXED),
-        fact("group.consumer.heartbeat.interval.ms", Int, &heartbeat.as_millis(), GROUP),
-        fact("group.consumer.session.timeout.ms", Int, &session.as_millis(), GROUP),
+        fact("errors.deadletterqueue.auto.create.topics.enable", Boolean, &false, FIXED),
+        fact("errors.deadletterqueue.topic.name.prefix", Type::String, &"", FIXED),
         fact("group.initial.rebalance.delay.ms", Int, &node.get(keys::KAFKA_INITIAL_REBALANCE_DELAY).as_millis(), "The node setting kafka.initial_rebalance_delay."),
         fact("group.max.session.timeout.ms", Int, SESSION_MS.end(), FIXED),
         fact("group.max.size", Int, &node.get(keys::GROUPS_MAX_MEMBERS), "The node setting groups.max_members."),
         fact("group.min.session.timeout.ms", Int, SESSION_MS.start(), FIXED),
+        fact("group.share.max.size", Int, &node.get(keys::QUEUES_MAX_MEMBERS), "The node setting queues.max_members."),
         fact("log.retention.check.interval.ms", Long, &node.get(keys::STORAGE_RETENTION_CHECK).as_millis(), "The node setting storage.retention_check."),
         fact("log.retention.hours", Int, &-1, "Retention is unlimited unless a topic sets it."),
         fact("num.partitions", Int, &node.get(keys::KAFKA_DEFAULT_PARTITIONS), "The node setting kafka.default_partitions."),

@@ -115,7 +115,7 @@ impl Config {
             Values::Int(..) | Values::GzipLevel => Type::Int,
             Values::Long(_) => Type::Long,
             Values::Ratio => Type::Double,
-            Values::Choice(_) | Values::Version => Type::String,
+            Values::Choice(_) | Values::Version | Values::Start | Values::Topic => Type::String,
             Values::List(_) | Values::Replicas => Type::List,
         };
         Self {

@@ -38,8 +38,9 @@
 //! | store messages and consumer offsets atomically | [`Client::transactional_producer`] |
 //! | read partitions of your choice | [`Client::consumer`] |
 //! | consume in a consumer group, with committed offsets | [`Client::group_consumer`], module [`group`] |
+//! | take jobs from a work queue, and acknowledge each | [`Client::worker`], module [`queue`] |
 //! | look up offsets by time or epoch | [`Client::offsets`], [`Client::offsets_for_time`], [`Client::offset_for_epoch`] |
-//! | administer topics and groups | [`Client::admin`], [`Client::groups`] |
+//! | administer topics, groups and queues | [`Client::admin`], [`Client::groups`], [`Client::queues`] |
 //! | send and read batches yourself | [`Client::send`], [`Client::poll`] |
 //!
 //! What this crate must not know: files, Raft, the internal protocol between nodes. It sees the
@@ -70,6 +71,7 @@ mod partition;
 mod partitioner;
 mod pool;
 mod producer;
+pub mod queue;
 mod reading;
 mod retry;
 mod routes;
@@ -105,6 +107,7 @@ pub use producer::{
     Delivered, Delivery, Guarantee, KEY_HEADER, NewMessage, ProduceError, Producer, ProducerOptions,
 };
 pub use producer::{TransactionOptions, TransactionalProducer};
+pub use queue::{AckError, Job, Queues, Verdict, Worker, WorkerOptions};
 pub use security::{Credentials, Security, Tls};
 pub use tls::TlsError;
 pub use trace::{BadTraceparent, TRACEPARENT_HEADER, TRACESTATE_HEADER, TraceContext, TraceSource};

@@ -144,9 +144,7 @@ impl Client {
             None => None,
         };
         let starts = StartResolver::new(self, topics, options.start).await?;
-        let ambient = &self.options().ambient;
-        let id = u128::from(ambient.random_u64()) << 64 | u128::from(ambient.random_u64());
-        let member_id = format!("{id:032x}");
+        let member_id = new_member_id(self);
         let session_ms = options.session_timeout.as_millis();
         let busy = Arc::<HandlingSince>::default();
         let groups = self.groups();
@@ -210,11 +208,17 @@ impl Client {
 }
 
 /// The default member name: the program's name and process id.
-fn default_member_name() -> String {
+pub(crate) fn default_member_name() -> String {
     let program = std::env::current_exe().ok();
     let program = program.as_ref().and_then(|path| path.file_name());
     let program = program.map(|name| name.to_string_lossy().into_owned());
     format!("{} {}", program.unwrap_or_default(), std::process::id())
+}
+
+pub(crate) fn new_member_id(client: &Client) -> String {
+    let ambient = &client.options().ambient;
+    let id = u128::from(ambient.random_u64()) << 64 | u128::from(ambient.random_u64());
+    format!("{id:032x}")
 }
 
 impl GroupConsumer {

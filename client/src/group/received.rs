@@ -5,9 +5,12 @@
 use crate::consumer::{FetchPermit, Fetched, Record, records_of};
 use crate::partition::TopicPartition;
 use bytes::Bytes;
+use imprint_proto::batch::{HeaderValue, UserHeader, user_headers};
+use imprint_proto::v1;
 use std::collections::VecDeque;
 
-/// A message delivered by a [`GroupConsumer`](crate::GroupConsumer). It keeps its whole batch in memory.
+/// A message delivered by a [`GroupConsumer`](crate::GroupConsumer) or a [`Worker`](crate::Worker). It keeps its whole batch in
+/// memory.
 #[derive(Debug, Clone)]
 pub struct Received {
     /// The topic and partition that hold the message.
@@ -22,7 +25,7 @@ pub struct Received {
     pub payload: Bytes,
     /// The delivery count as far as this member knows: 1 at first, higher after a failure.
     pub deliveries: u32,
-    /// The group's generation in which this member owned the partition.
+    /// The group's generation in which this member owned the partition; 0 in a queue.
     pub generation: u64,
     id: u128,
     /// The offset to commit after this message. For the last message of a reply, it skips trailing markers, aborted
@@ -32,6 +35,31 @@ pub struct Received {
 }
 
 impl Received {
+    pub(crate) fn from_queue(message: v1::QueueMessage) -> Received {
+        let field =
+            |kind: u32, data| HeaderValue::Other(user_headers::HeaderKind(kind as u8), data);
+        let mut headers = Vec::new();
+        for header in &message.headers {
+            let header = UserHeader {
+                key: field(header.key_kind, &header.key),
+                value: field(header.value_kind, &header.value),
+            };
+            user_headers::encode_into(&[header], &mut headers);
+        }
+        Received {
+            partition: TopicPartition::new(&message.topic, message.partition),
+            offset: message.offset,
+            timestamp_us: message.timestamp_us,
+            origin_timestamp_us: message.origin_timestamp_us,
+            deliveries: message.deliveries,
+            generation: 0,
+            id: message.id[..].try_into().map_or(0, u128::from_le_bytes),
+            next_offset: message.offset + 1,
+            headers: headers.into(),
+            payload: message.payload,
+        }
+    }
+
     /// Borrows the message as a [`Record`].
     pub fn record(&self) -> Record<'_> {
         Record {

@@ -202,6 +202,7 @@ impl GroupService for Service {
             members: groups.members.len() as u32,
             partitions: groups.committed.len() as u32,
             generation: groups.generation,
+            queue: false,
         };
         Ok(Response::new(v1::ListGroupsResponse {
             groups: vec![summary],

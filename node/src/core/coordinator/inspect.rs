@@ -78,6 +78,7 @@ impl Coordinator {
                     members: u32::try_from(group.member_count()).unwrap_or(u32::MAX),
                     partitions: u32::try_from(partitions).unwrap_or(u32::MAX),
                     generation: group.current_generation(),
+                    ..v1::GroupSummary::default()
                 }
             });
             groups.collect()

@@ -1,0 +1,229 @@
+//! The queue RPCs, used both by operators and by workers. Any node serves them.
+
+use crate::client::Client;
+use crate::error::{ClientError, Outcome};
+use crate::group::SeekGroup;
+use crate::options::{ClientOptions, RetryUnknown};
+use crate::retry::{self, Repeat};
+use crate::routes::Want;
+use crate::unary::{Policy, call};
+use imprint_proto::v1;
+use imprint_proto::v1::queue_service_client::QueueServiceClient as Service;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use thiserror::Error;
+use tokio::time::{Instant, sleep};
+
+const MESSAGE_NOT_HELD: &str = "MESSAGE_NOT_HELD";
+
+/// Why an acknowledgement was not confirmed. The worker can go on: at worst the message is delivered again.
+#[derive(Debug, Clone, Error)]
+#[non_exhaustive]
+pub enum AckError {
+    /// The worker does not hold the message, usually because its lock expired. Nothing changed.
+    #[error("this worker does not hold the message")]
+    NotHeld,
+    /// A reply was lost, so the acknowledgement may have taken effect.
+    #[error("the acknowledgement may or may not have taken effect")]
+    Unknown(#[source] ClientError),
+    /// The call failed, and nothing changed.
+    #[error(transparent)]
+    Failed(ClientError),
+}
+
+/// Administers work queues, and makes the single calls of a worker. To process messages, use [`Client::worker`].
+/// [`Groups`](crate::Groups) lists and deletes queues.
+#[derive(Debug, Clone)]
+pub struct Queues {
+    client: Client,
+    /// The node that led the partition of the last received message; 0 if unknown.
+    leader: Arc<AtomicU64>,
+}
+
+impl Client {
+    /// Returns a handle for administering work queues.
+    pub fn queues(&self) -> Queues {
+        Queues {
+            client: self.clone(),
+            leader: Arc::default(),
+        }
+    }
+}
+
+impl Queues {
+    /// A queue's workers, settings, backlog, messages in flight and redeliveries.
+    ///
+    /// # Errors
+    /// `GROUP_NOT_FOUND`, also for a consumer group, or one of the [common errors](ClientError#common-errors).
+    pub async fn describe(&self, group: &str) -> Result<v1::QueueDescription, ClientError> {
+        let request = v1::DescribeQueueRequest {
+            group: group.to_owned(),
+        };
+        call!(self.client, Service.describe(request), self.policy()).await
+    }
+
+    /// Changes the settings that are set, and returns all. The queue need not exist yet.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` for a value out of range, or another of the [common errors](ClientError#common-errors).
+    pub async fn configure(
+        &self,
+        group: &str,
+        settings: v1::QueueSettings,
+    ) -> Result<v1::QueueSettings, ClientError> {
+        self.change_settings(v1::ConfigureQueueRequest {
+            group: group.to_owned(),
+            settings: Some(settings),
+            replace: false,
+        })
+        .await
+    }
+
+    /// As [`Queues::configure`], but the settings that are not set return to their defaults.
+    ///
+    /// # Errors
+    /// As [`Queues::configure`].
+    pub async fn replace_settings(
+        &self,
+        group: &str,
+        settings: v1::QueueSettings,
+    ) -> Result<v1::QueueSettings, ClientError> {
+        self.change_settings(v1::ConfigureQueueRequest {
+            group: group.to_owned(),
+            settings: Some(settings),
+            replace: true,
+        })
+        .await
+    }
+
+    /// Restarts delivery at a position and forgets delivery counts. Creates the queue if needed.
+    ///
+    /// # Errors
+    /// `GROUP_HAS_MEMBERS`, `TOPIC_NOT_FOUND`, or one of the [common errors](ClientError#common-errors). Also check each result's
+    /// `reason`: a refused partition does not fail the call.
+    pub async fn reset(&self, seek: SeekGroup) -> Result<Vec<v1::SeekResult>, ClientError> {
+        let request = v1::ResetQueueRequest {
+            group: seek.group,
+            topic: seek.topic,
+            partitions: seek.partitions,
+            to: Some(seek.to.into()),
+            dry_run: seek.dry_run,
+        };
+        let reply = call!(self.client, Service.reset(request), self.policy()).await?;
+        Ok(reply.results)
+    }
+
+    /// Adds a worker, or keeps its session alive.
+    ///
+    /// # Errors
+    /// As [`Client::worker`].
+    pub async fn join(
+        &self,
+        worker: v1::QueueWorker,
+    ) -> Result<v1::JoinQueueResponse, ClientError> {
+        let request = v1::JoinQueueRequest {
+            worker: Some(worker),
+        };
+        call!(self.client, Service.join(request)).await
+    }
+
+    /// Joins, then locks and returns messages. Nothing renews their locks.
+    ///
+    /// # Errors
+    /// As [`Client::worker`]. The messages of a lost reply are delivered again when their locks expire.
+    pub async fn receive(
+        &self,
+        request: v1::ReceiveRequest,
+    ) -> Result<v1::ReceiveResponse, ClientError> {
+        let policy = Policy {
+            wait: Duration::from_millis(request.max_wait_ms.into()),
+            ..self.policy()
+        };
+        let reply = call!(self.client, Service.receive(request), policy).await?;
+        if let Some(leader) = &reply.leader {
+            self.leader.store(leader.node_id, Ordering::Relaxed);
+            self.client.learn_node(leader.node_id, &leader.address);
+        }
+        Ok(reply)
+    }
+
+    /// Accepts, releases, rejects or renews messages of one partition: all of them, or none.
+    ///
+    /// # Errors
+    /// See [`AckError`].
+    pub async fn acknowledge(&self, request: v1::AcknowledgeRequest) -> Result<(), AckError> {
+        self.send_acknowledgement(request).await.map(drop)
+    }
+
+    /// Releases a worker's messages and ends its session.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
+    pub async fn leave(&self, worker: v1::QueueWorker) -> Result<(), ClientError> {
+        let request = v1::LeaveQueueRequest {
+            worker: Some(worker),
+        };
+        call!(self.client, Service.leave(request)).await.map(drop)
+    }
+
+    /// Retries after a lost reply, since the first attempt may not have arrived. If it did, the worker no longer holds the
+    /// messages, so that refusal leaves the outcome unknown.
+    pub(super) async fn send_acknowledgement(
+        &self,
+        request: v1::AcknowledgeRequest,
+    ) -> Result<v1::AcknowledgeResponse, AckError> {
+        let deadline = Instant::now() + self.options().deadline;
+        let (mut lost_reply, mut round) = (None, 0);
+        loop {
+            let policy = Policy {
+                repeat: match request.action() {
+                    v1::QueueAction::Renew => Repeat::Harmless,
+                    _ => Repeat::Writes(RetryUnknown::No),
+                },
+                ..self.policy()
+            };
+            let error = match call!(self.client, Service.acknowledge(request.clone()), policy).await
+            {
+                Ok(reply) => return Ok(reply),
+                Err(error) => error,
+            };
+            let is_not_held = error.reason() == Some(MESSAGE_NOT_HELD);
+            if is_not_held || error.outcome() != Outcome::Unknown {
+                return Err(match lost_reply {
+                    Some(lost) => AckError::Unknown(lost),
+                    None if is_not_held => AckError::NotHeld,
+                    None => AckError::Failed(error),
+                });
+            }
+            let pause = retry::pause(self.options(), round, None);
+            if Instant::now() + pause >= deadline {
+                return Err(AckError::Unknown(error));
+            }
+            (lost_reply, round) = (Some(error), round + 1);
+            sleep(pause).await;
+        }
+    }
+
+    pub(super) fn options(&self) -> &ClientOptions {
+        self.client.options()
+    }
+
+    async fn change_settings(
+        &self,
+        request: v1::ConfigureQueueRequest,
+    ) -> Result<v1::QueueSettings, ClientError> {
+        call!(self.client, Service.configure(request)).await
+    }
+
+    fn policy(&self) -> Policy {
+        let want = match self.leader.load(Ordering::Relaxed) {
+            0 => Want::Any,
+            node => Want::Node(node),
+        };
+        Policy {
+            want,
+            ..Policy::idempotent().large_replies(&self.client)
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! A message that a worker holds.
+
+use super::calls::AckError;
+use super::locks::{Claim, Locks};
+use crate::group::Received;
+use imprint_proto::v1;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+/// What became of a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// As [`Job::accept`].
+    Accept,
+    /// As [`Job::release`].
+    Release,
+    /// As [`Job::reject`].
+    Reject,
+}
+
+impl From<Verdict> for v1::QueueAction {
+    fn from(verdict: Verdict) -> Self {
+        match verdict {
+            Verdict::Accept => Self::Accept,
+            Verdict::Release => Self::Release,
+            Verdict::Reject => Self::Reject,
+        }
+    }
+}
+
+/// A message that is locked for this worker. It dereferences to the [`Received`] message.
+///
+/// The lock is renewed in the background, up to [`max_handling`](crate::WorkerOptions::max_handling). A job that is dropped, for
+/// example by `?` or a panic, is released.
+#[derive(Debug)]
+#[must_use = "a job that is dropped is released, and counts as a failed delivery"]
+pub struct Job {
+    message: Received,
+    claim: Claim,
+    /// When the lock expires. Closed once it is gone.
+    expiry: watch::Receiver<Instant>,
+    locks: Arc<Locks>,
+}
+
+impl Job {
+    pub(super) fn new(
+        locks: &Arc<Locks>,
+        message: v1::QueueMessage,
+        lock_time: Duration,
+        max_handling: Duration,
+    ) -> Job {
+        let topic_id = message.topic_id;
+        let message = Received::from_queue(message);
+        let (claim, expiry) = locks.insert(&message, topic_id, lock_time, max_handling);
+        Job {
+            message,
+            claim,
+            expiry,
+            locks: Arc::clone(locks),
+        }
+    }
+
+    /// The message is processed. After `Ok`, it is never delivered again.
+    ///
+    /// # Errors
+    /// See [`AckError`]. The message may be delivered again.
+    pub async fn accept(self) -> Result<(), AckError> {
+        self.finish(Verdict::Accept).await
+    }
+
+    /// Returns the message to the queue for another attempt. At the queue's delivery limit it is dead-lettered instead.
+    ///
+    /// # Errors
+    /// See [`AckError`]. The message returns anyway when its lock expires.
+    pub async fn release(self) -> Result<(), AckError> {
+        self.finish(Verdict::Release).await
+    }
+
+    /// Holds the message for `delay` and then releases it, in the background: a back-off that delays no other job. Closing the
+    /// worker releases it early.
+    pub fn release_after(self, delay: Duration) {
+        self.locks.abandon(&self.claim, delay);
+    }
+
+    /// The message can never be processed. It goes to the queue's dead-letter topic, or is dropped if there is none.
+    ///
+    /// # Errors
+    /// See [`AckError`]. The message may be delivered again.
+    pub async fn reject(self) -> Result<(), AckError> {
+        self.finish(Verdict::Reject).await
+    }
+
+    /// Completes when another worker may get the message: the lock was not renewed in time, `max_handling` has passed, or the
+    /// worker was closed. Select on it to stop a long job.
+    pub async fn lost(&self) {
+        let mut expiry = self.expiry.clone();
+        loop {
+            let at = *expiry.borrow_and_update();
+            if !matches!(timeout_at(at, expiry.changed()).await, Ok(Ok(()))) {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        self.expiry.has_changed().is_ok()
+    }
+
+    /// The jobs may be of different workers.
+    pub(super) async fn finish_all(jobs: &[Job], verdict: Verdict) -> Vec<Result<(), AckError>> {
+        let mut results = Vec::new();
+        for jobs in Vec::from_iter(jobs.chunk_by(|a, b| Arc::ptr_eq(&a.locks, &b.locks))) {
+            let claims = jobs.iter().map(|job| job.claim.clone()).collect();
+            results.extend(jobs[0].locks.finish(claims, verdict.into()).await);
+        }
+        results
+    }
+
+    async fn finish(self, verdict: Verdict) -> Result<(), AckError> {
+        let results = Job::finish_all(&[self], verdict).await;
+        results.into_iter().collect()
+    }
+}
+
+impl Deref for Job {
+    type Target = Received;
+
+    fn deref(&self) -> &Received {
+        &self.message
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        self.locks.abandon(&self.claim, Duration::ZERO);
+    }
+}

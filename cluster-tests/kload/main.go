@@ -19,7 +19,7 @@ import (
 var (
 	rounds = flag.Int("rounds", 3, "measured rounds")
 	length = flag.Duration("length", 4*time.Second, "least duration of a timed workload, and of reading")
-	scale  = flag.Float64("scale", 1, "factor on the number of records that a bulk or compaction workload writes")
+	scale  = flag.Float64("scale", 1, "factor on the number of records that a bulk, queue or compaction workload writes")
 	warmUp = flag.Duration("warm-up", 10*time.Minute, "longest warm-up of each cluster; 0 for none")
 	synced = flag.Bool("synced", false, "create topics with flush.messages=1")
 

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// A workload runs once on a topic of its own. Only the bulk and compaction ones use scale.
+// A workload runs once on a topic of its own. Only the bulk, queue and compaction ones use scale.
 type workload func(c cluster, scale float64) figures
 
 var workloads = map[string]workload{
@@ -25,6 +25,9 @@ var workloads = map[string]workload{
 	"json-zstd":   bulk(8e6, events, kgo.ZstdCompression()),
 	"steady-100":  steady(100, 5000),
 	"steady-1000": steady(1000, 500),
+
+	"queue":         queue(2e6),
+	"queue-singles": queue(1e4, kgo.ShareMaxRecords(1), kgo.ShareMaxRecordsStrict()),
 
 	"compact-large":   keyedLog{records: 2e6, keys: 1e6, valueBytes: 1024}.compaction,
 	"compact-small":   keyedLog{records: 16e6, keys: 1e6, valueBytes: 100}.compaction,

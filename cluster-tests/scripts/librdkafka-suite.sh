@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Runs librdkafka's C test suite, and prints each test's result. See docs/librdkafka.md.
 #
-# usage: librdkafka-suite.sh [-p classic|consumer] [-j JOBS] [-o DIR] IMPRINT|kafka [NUMBER...]
-#   -p  the group protocol; default: classic
+# usage: librdkafka-suite.sh [-p classic|consumer|share] [-j JOBS] [-o DIR] IMPRINT|kafka [NUMBER...]
+#   -p  the group protocol; default: classic. `share` selects the tests of share groups, and the others leave them out
 #   -j  tests at a time, each with a new cluster of three nodes; default: 8
 #   -o  for the logs; default: target/scripts/librdkafka
-# `kafka` runs Apache Kafka instead. The default is every test that uses a cluster, except those of share groups.
+# `kafka` runs Apache Kafka instead. The default is every test that uses a cluster.
 # Each job uses 12 ports, from PORT up.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
@@ -22,7 +22,7 @@ while getopts p:j:o: option; do
 done
 shift $((OPTIND - 1))
 (($#)) || die "name Imprint's binary, or kafka"
-[[ $protocol == classic || $protocol == consumer ]] || die "no protocol $protocol; there are: classic consumer"
+[[ $protocol =~ ^(classic|consumer|share)$ ]] || die "no protocol $protocol; there are: classic consumer share"
 server=$1
 [[ $server == kafka ]] || server=$(realpath -e "$server")
 shift
@@ -48,8 +48,8 @@ echo 'java:' >Makefile
 
 # The chosen tests in the runner's table, each as SCENARIO-NAME.
 tests=$(sed -n '/^struct test tests\[\]/,/^ *{NULL}};/p' "$suite/tests/test.c" | tr -d '\n' | sed 's/_TEST(/\n/g' |
-  awk -F , -v numbers="^($numbers)" '
-    !/^0/ || $1 !~ numbers || $1 ~ /share|mock/ || /TEST_F_(LOCAL|MANUAL|KNOWN_ISSUE[^_])/ { next }
+  awk -F , -v numbers="^($numbers)" -v protocol="$protocol" '
+    !/^0/ || $1 !~ numbers || ($1 ~ /share/) != (protocol == "share") || $1 ~ /mock/ || /TEST_F_(LOCAL|MANUAL|KNOWN_ISSUE[^_])/ { next }
     { print (/noautocreate/ ? "noautocreate-" : "default-") $1 }')
 [[ -n $tests ]] || die "no such test: $*"
 
@@ -91,6 +91,7 @@ sasl.mechanism.inter.broker.protocol=PLAIN
 listener.name.controller.plain.sasl.jaas.config=$login
 listener.name.peer.plain.sasl.jaas.config=$login
 log.cleaner.dedupe.buffer.size=8388608
+group.share.min.record.lock.duration.ms=1000
 EOF
   java/run-class.sh kafka.tools.StorageTool format -t aW1wcmludC1iZW5jaG1hcg -c "$file"
   exec java/run-class.sh kafka.Kafka "$file"
@@ -115,7 +116,9 @@ run_test() {
     "$server" --server "$(addresses 0)" cluster wait-ready
   fi
   printf 'bootstrap.servers=%s\ntest.timeout.multiplier=2\n' "$(addresses 3)" >"$run.conf"
-  BROKERS=$(addresses 3) KAFKA_PATH=$work RDKAFKA_TEST_CONF=$run.conf TEST_KAFKA_VERSION=4.0.0 TESTS=${run#*-} \
+  local version=4.0.0
+  [[ $protocol != share ]] || version=4.2.0 protocol=consumer
+  BROKERS=$(addresses 3) KAFKA_PATH=$work RDKAFKA_TEST_CONF=$run.conf TEST_KAFKA_VERSION=$version TESTS=${run#*-} \
     TEST_CONSUMER_GROUP_PROTOCOL=$protocol timeout 1500 "$suite/build/tests/test-runner" -L -p1 -s "${run%-*}"
 }
 

@@ -15,6 +15,8 @@ mod pack;
 mod pieces;
 mod render;
 pub mod requests;
+#[doc(hidden)]
+pub mod share;
 mod stored;
 mod stream;
 mod verbatim;

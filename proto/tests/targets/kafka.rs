@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use imprint_proto::batch::{StampedBatch, user_headers};
-use imprint_proto::kafka::{ImportOptions, RecordBatch, render, requests};
+use imprint_proto::kafka::{ImportOptions, RecordBatch, render, requests, share::V2};
 use imprint_proto::limits::BatchLimits;
-use kafka_protocol::messages::{self, RequestHeader};
+use kafka_protocol::messages::{self, *};
 use kafka_protocol::protocol::{Decodable, Encodable, Request};
 
 pub const LIMIT: u64 = 1 << 16;
@@ -19,14 +19,17 @@ pub fn request(input: &[u8]) -> Option<Vec<u8>> {
     );
     let header = RequestHeader::decode(&mut bytes, header_version).ok()?;
     header.encode(&mut out, header_version).ok()?;
+    type ShareFetchRequest = V2<messages::ShareFetchRequest>;
+    type ShareAcknowledgeRequest = V2<messages::ShareAcknowledgeRequest>;
     macro_rules! recode {
         ($($request:ident)*) => {$(
-            if header.request_api_key == messages::$request::KEY {
-                let request = messages::$request::decode(&mut bytes, version).ok()?;
+            if header.request_api_key == $request::KEY {
+                let request = $request::decode(&mut bytes, version).ok()?;
                 request.encode(&mut out, version).ok()?;
             }
         )*};
     }
+    recode! { ShareFetchRequest ShareAcknowledgeRequest }
     recode! {
         ApiVersionsRequest MetadataRequest DescribeClusterRequest FindCoordinatorRequest ProduceRequest FetchRequest
         ListOffsetsRequest OffsetForLeaderEpochRequest InitProducerIdRequest JoinGroupRequest SyncGroupRequest

@@ -15,6 +15,7 @@ mod json_copy;
 mod operator_tools;
 mod round_trip;
 mod secured;
+mod share_consumer;
 pub mod sizes;
 pub mod support;
 mod tools;

@@ -54,10 +54,24 @@ struct Slot {
 }
 
 /// A partition's record batches.
-struct Records {
+pub(super) struct Records {
     epochs: Epochs,
     fetch_version: i16,
     out: Pieces,
+}
+
+impl Records {
+    pub fn new(call: &Call, found: &Found, fetch_version: i16) -> Self {
+        Self {
+            epochs: Epochs::of(&call.core, found),
+            fetch_version,
+            out: Pieces::default(),
+        }
+    }
+
+    pub fn finish(self) -> Frame {
+        self.out.finish()
+    }
 }
 
 impl Sink for Records {
@@ -195,12 +209,12 @@ async fn open_all(call: &Call, request: &FetchRequest, partitions: &[Wanted]) ->
     slots
 }
 
-fn sibling_of(found: &Found, index: i32) -> Option<Found> {
+pub(super) fn sibling_of(found: &Found, index: i32) -> Option<Found> {
     let (topic, index) = (Arc::clone(&found.topic), u32::try_from(index).ok()?);
     ((index as usize) < topic.partitions.len()).then_some(Found { topic, index })
 }
 
-fn read_error(topic: &TopicRef, failure: &Failure) -> ResponseError {
+pub(super) fn read_error(topic: &TopicRef, failure: &Failure) -> ResponseError {
     match topic.is_unknown_id(failure) {
         true => ResponseError::UnknownTopicId,
         false => errors::read_error(failure),
@@ -225,11 +239,7 @@ async fn open(
         .core
         .follower_in_rack(&hosted, &request.rack_id, offset, is_reachable, context)
         .await;
-    let records = Records {
-        epochs: Epochs::of(&call.core, &hosted.found),
-        fetch_version: call.version,
-        out: Pieces::default(),
-    };
+    let records = Records::new(call, &hosted.found, call.version);
     let max_bytes = byte_count(wanted.max_bytes);
     let isolation = isolation(request.isolation_level);
     let cursor = Cursor::new(hosted, offset, max_bytes, isolation, records);
@@ -310,5 +320,5 @@ fn respond(
         .with_aborted_transactions(Some(aborted.collect()))
         .with_log_start_offset(log.start as i64)
         .with_preferred_read_replica(redirect.map_or((-1).into(), broker_id));
-    Ok((data, cursor.sink.out.finish()))
+    Ok((data, cursor.sink.finish()))
 }

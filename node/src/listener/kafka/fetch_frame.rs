@@ -14,8 +14,8 @@ const FLEXIBLE: i16 = 12;
 const MIN_PIECE_BYTES: usize = 4096;
 
 /// A response, with its records apart from it.
-pub(super) struct Fetched {
-    pub response: FetchResponse,
+pub(super) struct Fetched<R = FetchResponse> {
+    pub response: R,
     /// For each partition of the response, in order.
     pub records: Vec<Frame>,
 }
@@ -46,6 +46,12 @@ impl Pieces {
     pub fn finish(mut self) -> Frame {
         self.close_tail();
         self.closed
+    }
+
+    /// As a whole response, which starts with its size.
+    pub fn finish_with_size(self) -> Frame {
+        let size = Bytes::copy_from_slice(&(self.bytes() as u32).to_be_bytes());
+        [size].into_iter().chain(self.finish()).collect()
     }
 
     fn close_tail(&mut self) {
@@ -96,8 +102,7 @@ pub(super) fn encode(
     out.pieces.tail.truncate(start);
     out.write(&response.with_node_endpoints(endpoints))?;
     out.pieces.tail.drain(start..start + tags_at);
-    let size = Bytes::copy_from_slice(&(out.pieces.bytes() as u32).to_be_bytes());
-    Ok([size].into_iter().chain(out.pieces.finish()).collect())
+    Ok(out.pieces.finish_with_size())
 }
 
 struct Encoder {

@@ -317,11 +317,11 @@ impl Cache {
 }
 
 /// Ids and epochs wrap to 1.
-fn successor(number: i32) -> i32 {
+pub(super) fn successor(number: i32) -> i32 {
     number.checked_add(1).unwrap_or(1)
 }
 
-fn user_of(call: &Call) -> Option<Arc<str>> {
+pub(super) fn user_of(call: &Call) -> Option<Arc<str>> {
     Some(call.connection.caller.lock().principal().login?.user)
 }
 

@@ -13,4 +13,10 @@ pub(super) const APIS: &[Api] = &[
     api(ApiKey::ListOffsets, 1, 10, &[I32, Since(2, &I8), Structs(&[Str, Structs(&[I32, Since(4, &I32), I64])]), Since(10, &I32)]),
     api(ApiKey::OffsetForLeaderEpoch, 2, 4, &[Since(3, &I32), Structs(&[Str, Structs(&[I32, I32, I32])])]),
     api(ApiKey::DeleteRecords, 0, 2, &[Structs(&[Str, Structs(&[I32, I64])]), I32]),
+    api(ApiKey::ShareFetch, 1, 2, &[Str, Str, I32, I32, I32, I32, I32, I32, Since(2, &I8), Since(2, &I8), ACKNOWLEDGEMENTS,
+        Structs(&[UUID, List(&I32)])]),
+    api(ApiKey::ShareAcknowledge, 1, 2, &[Str, Str, I32, Since(2, &I8), ACKNOWLEDGEMENTS]),
 ];
+
+/// By topic and partition. The types are a list of bytes, which costs no more when decoded.
+const ACKNOWLEDGEMENTS: Field = Structs(&[UUID, Structs(&[I32, Structs(&[I64, I64, Blob])])]);

@@ -1,0 +1,104 @@
+package main
+
+import (
+	"context"
+	"log"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+const workers = 16
+
+// queue writes a backlog of 100-byte records to one partition, in batches of Java's default size. The members of a share group
+// then accept them all. The time runs from their first poll until the last acceptance is confirmed.
+func queue(records float64, opts ...kgo.Opt) workload {
+	return func(c cluster, scale float64) figures {
+		n, pool := max(int(records*scale), 1), random(100)
+		topic, drop := c.topic(1)
+		defer drop()
+		writer := c.client(kgo.ProducerLinger(5*time.Millisecond), kgo.ProducerBatchMaxBytes(16<<10))
+		defer writer.Close()
+		// The topic has one record already.
+		for i := range n - 1 {
+			writer.Produce(ctx, &kgo.Record{Topic: topic, Value: pool[i%len(pool)]}, mustDeliver)
+		}
+		must(writer.Flush(ctx))
+		startAtEarliest(writer, topic)
+
+		// Like Java's consumer, a member fetches only when it polls.
+		common := []kgo.Opt{kgo.ShareGroup(topic), kgo.ConsumeTopics(topic), kgo.MaxConcurrentFetches(0), kgo.FetchMaxWait(100 * time.Millisecond),
+			kgo.ShareAckCallback(func(_ *kgo.Client, results kgo.ShareAckResults) { must(results.Error()) })}
+		var members [workers]*kgo.Client
+		for i := range members {
+			members[i] = c.client(append(common, opts...)...)
+		}
+		defer inParallel(workers, func(i int) { members[i].Close() })
+		awaitAssignments(writer, topic)
+
+		f := figures{}
+		f["server memory growth MiB"] = float64(c.memoryGrowth(func() {
+			c.measure(f, "", func() int { acceptAll(members, n); return n }, 0)
+		})) / (1 << 20)
+		return f
+	}
+}
+
+// acceptAll fails if a record is delivered twice.
+func acceptAll(members [workers]*kgo.Client, n int) {
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	delivered := make([]atomic.Bool, n)
+	var count atomic.Int64
+	inParallel(workers, func(i int) {
+		for running.Err() == nil {
+			fetches := members[i].PollFetches(running)
+			if running.Err() == nil {
+				must(fetches.Err())
+			}
+			fetches.EachRecord(func(r *kgo.Record) {
+				if delivered[r.Offset].Swap(true) {
+					log.Fatalf("offset %d came again", r.Offset)
+				}
+			})
+			members[i].MarkAcks(kgo.AckAccept)
+			if count.Add(int64(fetches.NumRecords())) == int64(n) {
+				stop()
+			}
+		}
+		must(members[i].FlushAcks(ctx))
+	})
+}
+
+func startAtEarliest(client *kgo.Client, group string) {
+	request := kmsg.NewPtrIncrementalAlterConfigsRequest()
+	request.Resources = []kmsg.IncrementalAlterConfigsRequestResource{{
+		ResourceType: kmsg.ConfigResourceTypeGroupConfig,
+		ResourceName: group,
+		Configs:      []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "share.auto.offset.reset", Value: kmsg.StringPtr("earliest")}},
+	}}
+	response, err := request.RequestWith(ctx, client)
+	must(err)
+	if code := response.Resources[0].ErrorCode; code != 0 {
+		log.Fatalf("setting share.auto.offset.reset: error %d", code)
+	}
+}
+
+func awaitAssignments(client *kgo.Client, group string) {
+	for end := time.Now().Add(2 * time.Minute); ; time.Sleep(200 * time.Millisecond) {
+		groups, err := kadm.NewClient(client).DescribeShareGroups(ctx, group)
+		assigned := 0
+		for _, member := range groups[group].Members {
+			assigned += len(member.Assignment)
+		}
+		if assigned == workers {
+			return
+		}
+		if time.Now().After(end) {
+			log.Fatalf("%d of %d members have the partition; last error: %v", assigned, workers, err)
+		}
+	}
+}

@@ -67,7 +67,7 @@ pub(super) fn known(name: &str) -> Result<&'static Definition, Failure> {
 /// Translates for this node, whose limits and defaults matter.
 pub(super) struct Translation<'a> {
     core: &'a Core,
-    /// What a new topic stores even when the user has set nothing.
+    /// What a topic stores even when the user has set nothing.
     implicit: Settings,
 }
 
@@ -80,6 +80,8 @@ impl<'a> Translation<'a> {
         });
         // Kafka refuses this name, so it must not look like an override to a tool that copies configs.
         implicit.insert(COMPACTION.name.to_owned(), true.to_string());
+        // This stays behind when the config is deleted, to mark a topic that may have objects.
+        implicit.insert(TIERED.name.to_owned(), false.to_string());
         Self { core, implicit }
     }
 

@@ -107,6 +107,7 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<consumer_groups::classic::ClassicGroup>(),
         Kind::of::<consumer_groups::consumer::ConsumerHeartbeat>(),
         Kind::of::<consumer_groups::consumer::RevocationTimeout>(),
+        Kind::of::<consumer_groups::consumer::MakeShareGroup>(),
         Kind::of::<consumer_groups::consumer::Subscription>(),
         Kind::of::<consumer_groups::consumer::ConsumerMember>(),
         Kind::of::<consumer_groups::consumer::ConsumerGroup>(),

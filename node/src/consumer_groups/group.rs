@@ -177,7 +177,7 @@ impl Group {
 
     /// True when there is nothing worth keeping.
     pub(super) fn is_empty(&self) -> bool {
-        self.member_count() == 0 && self.topics.is_empty()
+        self.member_count() == 0 && self.topics.is_empty() && !self.is_share()
     }
 
     /// What it takes in memory, about.

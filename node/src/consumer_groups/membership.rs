@@ -12,6 +12,8 @@ pub(crate) enum Protocol {
     Classic,
     /// KIP-848.
     Consumer,
+    /// KIP-932.
+    Share,
 }
 
 /// A commit that asks to be accepted. Any client may send one, whichever protocol the members use.
@@ -83,6 +85,11 @@ impl Group {
     /// Whether members of another protocol keep this one's from joining.
     pub(super) fn excludes(&self, protocol: Protocol) -> bool {
         self.member_count() > 0 && self.membership().protocol() != protocol
+    }
+
+    /// It stays one until it is deleted, also without members.
+    pub(crate) fn is_share(&self) -> bool {
+        self.consumer.is_share
     }
 
     /// Forgets what other protocols left, before a native member joins.

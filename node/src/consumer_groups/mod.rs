@@ -12,7 +12,7 @@
 //! memory only; a new coordinator gives every member a fresh session.
 //!
 //! A group is its committed offsets (`offsets`) and the members of one protocol (`membership`): `native`, described below, or
-//! Kafka's `classic` or `consumer`.
+//! Kafka's `classic` or `consumer`. A share group (`consumer::share`) has members and no offsets.
 //!
 //! # How is a partition reassigned?
 //!

@@ -143,6 +143,7 @@ impl Group {
 impl GroupsState {
     /// Whether the group's members allow a commit. A group that does not exist has none.
     pub(super) fn fence(&self, group: &str, committer: Committer<'_>) -> Result<(), Refusal> {
+        self.check_not_share(group, Reason::GroupNotFound)?;
         let none = Group::default();
         self.group(group)
             .unwrap_or(&none)

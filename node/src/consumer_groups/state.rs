@@ -230,6 +230,7 @@ impl GroupsState {
     }
 
     fn check_join(&self, join: &JoinGroup) -> Result<(), Refusal> {
+        self.check_not_share(&join.group, Reason::GroupHasMembers)?;
         let bounds = self.bounds;
         let none = Group::default();
         let group = self.existing_or_allowed(&join.group)?.unwrap_or(&none);
@@ -309,6 +310,7 @@ impl GroupsState {
     }
 
     pub(super) fn committer(&self, commit: &CommitOffsets) -> Result<By, Refusal> {
+        self.check_not_share(&commit.group, Reason::GroupNotFound)?;
         match (commit.member_id.as_str(), commit.seek) {
             ("", true) => Ok(By::Seeker),
             ("", false) => Ok(By::Outsider),
@@ -328,7 +330,10 @@ impl GroupsState {
         group: &str,
         topics: &[super::TopicFacts],
     ) -> Result<(), Refusal> {
-        match self.mixed_group(group) {
+        match self
+            .group(group)
+            .filter(|one| !one.consumer.members.is_empty())
+        {
             Some(_) => self.check_growth(group, topics, 0),
             None => Ok(()),
         }

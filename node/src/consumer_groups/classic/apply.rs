@@ -55,6 +55,7 @@ impl GroupsState {
     }
 
     fn classic_join(&mut self, join: &ClassicJoin, stamp_us: u64) -> Result<(), Refusal> {
+        self.check_not_share(&join.group, Reason::GroupHasMembers)?;
         if self.mixed_group(&join.group).is_some() {
             return self.mixed_join(join, stamp_us);
         }
@@ -144,6 +145,9 @@ impl GroupsState {
     }
 
     fn delete_offsets(&mut self, delete: &DeleteOffsets) -> Answer {
+        if let Err(refusal) = self.check_not_share(&delete.group, Reason::GroupNotFound) {
+            return Answer::new(Err(refusal));
+        }
         let answer = self.change(&delete.group, |group| {
             if !group.classic.members.is_empty() && !group.classic.has_consumers() {
                 let text = "the group has members whose subscriptions are unknown";

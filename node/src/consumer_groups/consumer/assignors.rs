@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const DEFAULT_ASSIGNOR: &str = "uniform";
 const RANGE: &str = "range";
+/// The only one of share groups.
+pub(super) const SIMPLE: &str = "simple";
 pub(crate) const ASSIGNORS: [&str; 2] = [DEFAULT_ASSIGNOR, RANGE];
 
 /// A topic with its subscribers, each by its position among the members.
@@ -37,6 +39,7 @@ pub(super) fn assign(
     });
     let assigned = match group.assignor() {
         RANGE => range(&members, topics),
+        SIMPLE => simple(&members, topics),
         _ => uniform(&members, topics),
     };
     let mut targets = vec![BTreeSet::new(); members.len()];
@@ -68,7 +71,7 @@ fn range(
     assigned
 }
 
-/// Balanced and sticky. Topics with the same subscribers count as one, which keeps a subscription to many topics cheap.
+/// Balanced and sticky.
 fn uniform(
     members: &[&ConsumerMember],
     topics: impl Iterator<Item = Subscribed>,
@@ -78,6 +81,47 @@ fn uniform(
         owners.extend(member.owned().map(|partition| (*partition, at)));
         targets.extend(member.target.iter().map(|partition| (*partition, at)));
     }
+    balance(
+        members.len(),
+        topics,
+        |_, _| 1,
+        |partition, _| {
+            (
+                owners.get(partition).copied(),
+                targets.get(partition).copied(),
+            )
+        },
+    )
+}
+
+/// As [`uniform`], but each partition goes to as many members as it takes for every member to have one.
+fn simple(
+    members: &[&ConsumerMember],
+    topics: impl Iterator<Item = Subscribed>,
+) -> Vec<(Partition, usize)> {
+    let mut sharers = BTreeMap::<Partition, Vec<usize>>::new();
+    for (at, member) in members.iter().enumerate() {
+        for partition in &member.target {
+            sharers.entry(*partition).or_default().push(at);
+        }
+    }
+    let copies = |subscribers: usize, partitions: usize| subscribers.div_ceil(partitions.max(1));
+    balance(members.len(), topics, copies, |partition, copy| {
+        let sharer = sharers.get(partition).and_then(|all| all.get(copy));
+        (sharer.copied(), sharer.copied())
+    })
+}
+
+/// Topics with the same subscribers count as one, which keeps a subscription to many topics cheap.
+///
+/// `copies` says how often each of their partitions is given out, from the numbers of subscribers and partitions. `held` gives
+/// the member that owns a copy, and the one whose target has it.
+fn balance(
+    members: usize,
+    topics: impl Iterator<Item = Subscribed>,
+    copies: impl Fn(usize, usize) -> usize,
+    held: impl Fn(&Partition, usize) -> (Option<usize>, Option<usize>),
+) -> Vec<(Partition, usize)> {
     let mut by_subscribers = BTreeMap::<Vec<usize>, Vec<Partition>>::new();
     for topic in topics {
         let partitions = (0..topic.partitions).map(|index| (topic.topic_id, index));
@@ -88,15 +132,16 @@ fn uniform(
     for (topic, (subscribers, mut alike)) in by_subscribers.into_iter().enumerate() {
         // A member gives up its last partitions first. This order spreads them over the topics.
         alike.sort_by_key(|&(topic_id, index)| (index, topic_id));
-        pieces.extend(alike.iter().map(|partition| Piece {
-            topic,
-            owner: owners.get(partition).copied(),
-            next: targets.get(partition).copied(),
-        }));
+        for copy in 0..copies(subscribers.len(), alike.len()) {
+            pieces.extend(alike.iter().map(|partition| {
+                let (owner, next) = held(partition, copy);
+                Piece { topic, owner, next }
+            }));
+            partitions.extend(&alike);
+        }
         readers.push(subscribers);
-        partitions.extend(alike);
     }
-    share_out(&readers, members.len(), &mut pieces);
+    share_out(&readers, members, &mut pieces);
     let assigned = partitions.into_iter().zip(pieces);
     assigned
         .filter_map(|(partition, piece)| Some((partition, piece.next?)))

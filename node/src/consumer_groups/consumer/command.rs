@@ -1,6 +1,6 @@
 //! The commands of the consumer protocol. They are proposed only while the feature `consumer-protocol` is active.
 
-use super::Partition;
+use super::{MakeShareGroup, Partition};
 use crate::{
     consumer_groups::{GroupsState, Refusal, TopicFacts},
     controller::command::{CommandError, CommandRecord, encode_command},
@@ -11,7 +11,8 @@ use std::{collections::BTreeSet, ops::RangeInclusive};
 
 const HEARTBEAT: u32 = 40;
 const TIMEOUT: u32 = 41;
-pub(crate) const KINDS: RangeInclusive<u32> = HEARTBEAT..=TIMEOUT;
+pub(super) const MAKE_SHARE_GROUP: u32 = 42;
+pub(crate) const KINDS: RangeInclusive<u32> = HEARTBEAT..=MAKE_SHARE_GROUP;
 
 /// The epoch with which a member joins or rejoins. It then owns nothing.
 pub(crate) const JOIN: i32 = 0;
@@ -22,7 +23,7 @@ pub(crate) const STATIC_LEAVE: i32 = -2;
 envelope! {
     /// A member's heartbeat. `None` means unchanged, or the default in a join.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub(crate) struct ConsumerHeartbeat: version 0, compat 0 {
+    pub(crate) struct ConsumerHeartbeat: version 1, compat 0 {
         group: String,
         member_id: String,
         epoch: i32,
@@ -42,6 +43,9 @@ envelope! {
         owned: Option<BTreeSet<Partition>>,
         /// Those of `topics` and `matched` that exist.
         facts: Vec<TopicFacts>,
+        /// Set in a share group's heartbeat, and only with the feature `share-groups`: how many members the group may have.
+        #[since(1)]
+        max_share_members: Option<u32> = None,
     }
 }
 
@@ -59,6 +63,10 @@ envelope! {
 impl ConsumerHeartbeat {
     pub fn encode(&self) -> Bytes {
         encode_command(HEARTBEAT, self)
+    }
+
+    pub fn is_share(&self) -> bool {
+        self.max_share_members.is_some()
     }
 
     pub fn leaves(&self) -> bool {
@@ -81,6 +89,10 @@ impl GroupsState {
     ) -> Result<Result<(), Refusal>, CommandError> {
         if kind == HEARTBEAT {
             return Ok(self.consumer_heartbeat(&envelope::decode(body)?, stamp_us));
+        }
+        if kind == MAKE_SHARE_GROUP {
+            let MakeShareGroup { group } = envelope::decode(body)?;
+            return Ok(self.make_share_group(&group, stamp_us));
         }
         self.time_out_revocation(&envelope::decode(body)?, stamp_us);
         Ok(Ok(()))

@@ -76,7 +76,7 @@ impl Group {
         Ok(ConsumerGroup {
             epoch,
             members,
-            topics: Vec::new(),
+            ..ConsumerGroup::default()
         })
     }
 

@@ -45,13 +45,16 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub(crate) struct ConsumerGroup: version 0, compat 0 {
+    pub(crate) struct ConsumerGroup: version 1, compat 0 {
         /// 0 unless the group's latest members used this protocol.
         epoch: i32,
         /// By member id.
         members: BTreeMap<String, ConsumerMember>,
         /// The id and partition count of each topic that the targets cover.
         topics: Vec<(u64, u32)>,
+        /// False until the feature `share-groups` is active.
+        #[since(1)]
+        is_share: bool = false,
     }
 }
 
@@ -113,6 +116,9 @@ impl ConsumerGroup {
 
     /// The one that most members prefer.
     pub fn assignor(&self) -> &str {
+        if self.is_share {
+            return assignors::SIMPLE;
+        }
         let mut votes = BTreeMap::<&str, usize>::new();
         for member in self.members.values() {
             *votes.entry(&member.subscription.assignor).or_default() += 1;
@@ -157,7 +163,7 @@ impl ConsumerGroup {
     pub(super) fn free_for(&self, id: &str, member: &ConsumerMember) -> BTreeSet<Partition> {
         let mut free = member.target.clone();
         free.retain(|partition| !member.assigned.contains_key(partition));
-        if !free.is_empty() {
+        if !free.is_empty() && !self.is_share {
             let others = self.members.iter().filter(|(other, _)| *other != id);
             for partition in others.flat_map(|(_, other)| other.owned()) {
                 free.remove(partition);

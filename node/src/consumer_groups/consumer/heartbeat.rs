@@ -44,7 +44,8 @@ pub(super) struct Discovered {
 impl GroupsState {
     /// The group, if its latest members used the consumer protocol.
     pub(crate) fn consumer_group(&self, name: &str) -> Option<&Group> {
-        self.group(name).filter(|group| !group.consumer.is_unused())
+        let group = self.group(name);
+        group.filter(|group| group.membership().protocol() == Protocol::Consumer)
     }
 
     pub(crate) fn consumer_member(
@@ -72,7 +73,7 @@ impl GroupsState {
     /// Whether applying the heartbeat would change anything.
     pub(crate) fn is_changed_by(&self, beat: &ConsumerHeartbeat) -> Result<bool, Refusal> {
         let mut member = self.accept(beat)?.member;
-        let Some(group) = self.consumer_group(&beat.group).filter(|_| !beat.leaves()) else {
+        let Some(group) = self.group(&beat.group).filter(|_| !beat.leaves()) else {
             return Ok(true);
         };
         let (group, id) = (&group.consumer, &beat.member_id);
@@ -96,6 +97,7 @@ impl GroupsState {
             if let Some(upgraded) = upgraded {
                 group.consumer = upgraded;
             }
+            group.consumer.is_share = beat.is_share();
             group.active_us = stamp_us;
             match beat.epoch {
                 LEAVE => {
@@ -136,10 +138,14 @@ impl GroupsState {
     }
 
     fn accept(&self, beat: &ConsumerHeartbeat) -> Result<Accepted, Refusal> {
+        match beat.max_share_members {
+            Some(most) => self.check_share_heartbeat(beat, most as usize)?,
+            None => self.check_not_share(&beat.group, Reason::GroupNotFound)?,
+        }
         let none = Group::default();
         let group = self.group(&beat.group).unwrap_or(&none);
         let members = match group.membership().protocol() {
-            _ if beat.epoch != JOIN || !group.excludes(Protocol::Consumer) => {
+            _ if beat.epoch != JOIN || beat.is_share() || !group.excludes(Protocol::Consumer) => {
                 Cow::Borrowed(&group.consumer)
             }
             Protocol::Classic => {

@@ -20,7 +20,7 @@ use bytes::Bytes;
 impl GroupsState {
     /// The group, if it uses the consumer protocol and has members.
     pub(crate) fn mixed_group(&self, name: &str) -> Option<&Group> {
-        let group = self.group(name);
+        let group = self.consumer_group(name);
         group.filter(|group| !group.consumer.members.is_empty())
     }
 

@@ -11,8 +11,10 @@
 //! The first such member converts a classic group of consumers (`convert`). Its classic members stay, and catch up by
 //! rejoining (`mixed`). The group turns classic again when only they are left.
 //!
+//! Share groups (`share`) have the same members, epochs and heartbeats.
+//!
 //! Invariants:
-//! * A partition is assigned to, or being revoked from, one member at most.
+//! * A partition is assigned to, or being revoked from, one member at most, except in a share group.
 //! * The targets are those of the group epoch. No member's epoch is above it.
 //! * A member at the group epoch is assigned only partitions of its target.
 
@@ -23,9 +25,11 @@ mod group;
 mod heartbeat;
 mod mixed;
 mod protocol;
+mod share;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use assignors::{ASSIGNORS, DEFAULT_ASSIGNOR};
 pub(crate) use command::{ConsumerHeartbeat, JOIN, KINDS, LEAVE, RevocationTimeout, STATIC_LEAVE};
 pub(crate) use group::{ConsumerGroup, ConsumerMember, Partition, Subscription};
+pub(crate) use share::MakeShareGroup;

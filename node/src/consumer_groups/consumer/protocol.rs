@@ -20,7 +20,10 @@ pub(super) const PARTITION_BYTES: u64 = 80;
 
 impl Membership for ConsumerGroup {
     fn protocol(&self) -> Protocol {
-        Protocol::Consumer
+        match self.is_share {
+            true => Protocol::Share,
+            false => Protocol::Consumer,
+        }
     }
 
     fn generation(&self) -> u64 {
@@ -65,7 +68,7 @@ impl Membership for ConsumerGroup {
     fn fence(&self, committer: Committer<'_>) -> Result<(), Refusal> {
         let is_empty = self.members.is_empty();
         match committer {
-            Committer::Native(..) if is_empty => Ok(()),
+            Committer::Native(..) if is_empty && !self.is_share => Ok(()),
             Committer::Native(..) => Err(has_kafka_members()),
             Committer::Kafka(commit) | Committer::KafkaTransaction(commit)
                 if is_empty && commit.member.generation < 0 =>
@@ -90,14 +93,17 @@ impl Membership for ConsumerGroup {
     }
 
     fn summary(&self) -> Summary<'_> {
-        let is_stable = self.members.values().all(|one| self.is_reconciled(one));
+        let is_stable = self.is_share || self.members.values().all(|one| self.is_reconciled(one));
         Summary {
             state: match (self.members.is_empty(), is_stable) {
                 (true, _) => "Empty",
                 (false, true) => "Stable",
                 (false, false) => "Reconciling",
             },
-            protocol_type: consumer_protocol::PROTOCOL_TYPE,
+            protocol_type: match self.is_share {
+                true => "share",
+                false => consumer_protocol::PROTOCOL_TYPE,
+            },
             assignor: self.assignor(),
         }
     }

@@ -51,7 +51,8 @@ impl Coordinator {
     ) -> Result<v1::ExportOffsetsResponse, Failure> {
         coordinator.confirm(context.deadline).await?;
         let groups = coordinator.shard.read(|state| {
-            let groups = state.groups().iter().map(|(name, group)| v1::BackupGroup {
+            let groups = state.groups().iter().filter(|(_, group)| !group.is_share());
+            let groups = groups.map(|(name, group)| v1::BackupGroup {
                 name: name.clone(),
                 topics: group
                     .topics

@@ -48,6 +48,10 @@ calls! {
     List(v1::ListGroupsRequest) = 9;
     Export(v1::ExportOffsetsRequest) = 10;
     Restore(v1::RestoreOffsetsRequest) = 11;
+    JoinShare(v1::JoinGroupRequest) = 12;
+    LeaveShare(v1::LeaveGroupRequest) = 13;
+    MakeShare(String) = 14;
+    CheckIdleShare(String) = 15;
 }
 
 impl GroupCall {

@@ -90,6 +90,18 @@ pub(super) fn join(request: &v1::JoinGroupRequest) -> Result<(), Failure> {
     session(session_ms(request))
 }
 
+/// Native workers may join a share group that Kafka clients have named.
+pub(super) fn share_member(group: &str, member: &str) -> Result<(), Failure> {
+    any_group(group)?;
+    within("member_id", member.len(), 1..=MAX_ID_BYTES)
+}
+
+pub(super) fn share_join(request: &v1::JoinGroupRequest) -> Result<(), Failure> {
+    share_member(&request.group, &request.member_id)?;
+    within("client", request.client.len(), 0..=MAX_CLIENT_BYTES)?;
+    count("topics", request.topics.len(), 1, MAX_TOPICS)
+}
+
 fn session(session: u32) -> Result<(), Failure> {
     if !SESSION_MS.contains(&session) {
         let (least, most) = SESSION_MS.into_inner();

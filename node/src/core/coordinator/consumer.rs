@@ -1,4 +1,4 @@
-//! Heartbeats of Kafka's consumer protocol. As with classic groups, only the coordinator serves them.
+//! Heartbeats of Kafka's consumer protocol and of share groups. As with classic groups, only the coordinator serves them.
 
 use super::{
     Coordinator, check,
@@ -18,7 +18,7 @@ use crate::{
     failure::{Failure, Reason},
     pattern::Pattern,
     request_context::CallContext,
-    version::CONSUMER_PROTOCOL,
+    version::{CONSUMER_PROTOCOL, SHARE_GROUPS},
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -34,6 +34,12 @@ pub(crate) struct Reconciled {
     pub is_news: bool,
 }
 
+impl Reconciled {
+    pub fn interval_ms(&self) -> i32 {
+        self.interval.as_millis().try_into().unwrap_or(i32::MAX)
+    }
+}
+
 impl Coordinator {
     /// Fills in the heartbeat's session timeout, matched topics and facts. `may_describe` decides which topics a pattern covers.
     pub async fn consumer_heartbeat(
@@ -44,9 +50,13 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<Reconciled, Failure> {
         check::consumer_heartbeat(&beat)?;
-        Box::pin(self.control.need_feature(CONSUMER_PROTOCOL, context)).await?;
+        let feature = match beat.is_share() {
+            true => SHARE_GROUPS,
+            false => CONSUMER_PROTOCOL,
+        };
+        Box::pin(self.control.need_feature(feature, context)).await?;
         let coordinator = self.local_coordinator(&beat.group, context).await?;
-        let (session, interval) = self.consumer_timeouts(&beat.group);
+        let (session, interval) = self.member_timeouts(&beat);
         beat.session_timeout_ms = u32::try_from(session.as_millis()).unwrap_or(u32::MAX);
         if beat.leaves() {
             write_if_changed(&coordinator, &beat, context).await?;
@@ -148,9 +158,13 @@ impl Coordinator {
     }
 
     /// The session timeout and the heartbeat interval of a group's members.
-    fn consumer_timeouts(&self, group: &str) -> (Duration, Duration) {
+    fn member_timeouts(&self, beat: &ConsumerHeartbeat) -> (Duration, Duration) {
+        if beat.is_share() {
+            let configs = self.node.share_configs(&beat.group);
+            return (configs.session_timeout, configs.heartbeat_interval);
+        }
         let state = self.node.controller();
-        let configs = GroupConfigs::of(&state, &self.node.settings, group);
+        let configs = GroupConfigs::of(&state, &self.node.settings, &beat.group);
         configs.timeouts(&SESSION_TIMEOUT, &HEARTBEAT_INTERVAL)
     }
 }

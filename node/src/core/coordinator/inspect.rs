@@ -138,13 +138,17 @@ impl Coordinator {
                 description.kafka_state = summary.state.to_owned();
                 description.kafka_protocol = summary.assignor.to_owned();
             }
-            Some((description, topic_ids))
+            Some((description, topic_ids, group.is_share()))
         });
-        let (mut description, topic_ids) = described.ok_or_else(|| no_group(name))?;
+        let (mut description, topic_ids, is_share) = described.ok_or_else(|| no_group(name))?;
         if let Some(sessions) = coordinator.shard.sessions.lock().as_ref() {
             for member in &mut description.members {
                 member.last_heartbeat_ms = sessions.silence_ms(name, &member.member_id, now_ms);
             }
+        }
+        // Its backlog is in its delivery state.
+        if is_share {
+            return Ok(description);
         }
         let asks = topic_ids
             .into_iter()

@@ -64,7 +64,8 @@ async fn measure_once(service: &Coordinator, coordinator: &GroupCoordinator) {
 /// The groups at each position, for the first `max` partitions of groups, and how many partitions are omitted.
 fn positions(state: &GroupsState, max: usize) -> (BTreeMap<Position, Vec<Arc<str>>>, usize) {
     let (mut positions, mut total) = (BTreeMap::<_, Vec<_>>::new(), 0);
-    for (name, group) in state.groups_by_activity() {
+    let groups = state.groups_by_activity().into_iter();
+    for (name, group) in groups.filter(|(_, group)| !group.is_share()) {
         let mut shared_name = None;
         for (topic, known, partition, slot) in group.slots().take(max.saturating_sub(total)) {
             let position = Position {

@@ -6,7 +6,7 @@
 //!
 //! A request is validated where it arrives and served by the leader of the `@groups` partition that stores the consumer
 //! group. `leader` confirms leadership; `members`, `offsets` and `inspect` serve requests; `driver` does the periodic
-//! work. `consumer` and the `classic` modules serve Kafka clients.
+//! work. `consumer` and the `classic` modules serve Kafka clients, and `share` the members of share groups.
 //!
 //! Every request except Delete is idempotent, so an unknown outcome is retried until the deadline.
 
@@ -23,10 +23,13 @@ mod leader;
 mod members;
 mod offsets;
 mod pending;
+mod share;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use check::{MAX_METADATA_BYTES, SESSION_MS, any_group};
+pub(crate) use consumer::Reconciled;
+pub(crate) use share::{ShareAssignment, ShareWorker};
 
 use super::{
     Base,
@@ -407,6 +410,12 @@ impl Coordinator {
             GroupCall::Export(_) => encode(self.export_here(&coordinator, context).await),
             GroupCall::Restore(request) => {
                 encode(self.restore_here(&coordinator, request, context).await)
+            }
+            GroupCall::JoinShare(request) => encode(self.join_share_here(request, context).await),
+            GroupCall::LeaveShare(request) => encode(self.leave_share_here(request, context).await),
+            GroupCall::MakeShare(group) => encode(coordinator.make_share(group, context).await),
+            GroupCall::CheckIdleShare(group) => {
+                encode(coordinator.check_idle_share(&group, context).await)
             }
             GroupCall::List(request) => {
                 encode(self.list_here(&coordinator, &request, context).await)

@@ -71,6 +71,8 @@ handlers! {
     LeaveGroup => groups::leave,
     ConsumerGroupHeartbeat => groups::consumer::heartbeat,
     ConsumerGroupDescribe => groups::consumer::describe,
+    ShareGroupHeartbeat => groups::share::heartbeat,
+    ShareGroupDescribe => groups::share::describe,
     OffsetCommit => groups::commit_offsets,
     OffsetFetch => groups::fetch_offsets,
     OffsetDelete => groups::delete_offsets,

@@ -17,10 +17,12 @@ use kafka_protocol::{
     },
 };
 
-/// Each is at level 1 while Imprint's feature is active, and else at 0. `transaction.version` 2 would make producers use another protocol.
-const FEATURES: [(&str, &str); 2] = [
-    ("group.version", version::CONSUMER_PROTOCOL),
-    ("transaction.version", version::TRANSACTIONS),
+/// Each is at its level while Imprint's feature is active, and else at 0. `transaction.version` 2 would make producers use another protocol.
+const FEATURES: [(&str, i16, &str); 3] = [
+    ("group.version", 1, version::CONSUMER_PROTOCOL),
+    // Level 2 has dead letters.
+    ("share.version", 2, version::SHARE_GROUPS),
+    ("transaction.version", 1, version::TRANSACTIONS),
 ];
 
 pub(crate) fn with_features(call: &Call, mut response: ApiVersionsResponse) -> ApiVersionsResponse {
@@ -29,19 +31,19 @@ pub(crate) fn with_features(call: &Call, mut response: ApiVersionsResponse) -> A
     }
     let state = call.core.controller();
     response.finalized_features_epoch = state.versions.active().into();
-    for (name, feature) in FEATURES {
+    for (name, level, feature) in FEATURES {
         // Clients that send version 3 reject a range that starts at 0.
         if call.version >= 4 {
             let supported = SupportedFeatureKey::default().with_name(name.into());
             response
                 .supported_features
-                .push(supported.with_max_version(1));
+                .push(supported.with_max_version(level));
         }
         if state.versions.is_on(feature) {
             let finalized = FinalizedFeatureKey::default()
                 .with_name(name.into())
-                .with_min_version_level(1)
-                .with_max_version_level(1);
+                .with_min_version_level(level)
+                .with_max_version_level(level);
             response.finalized_features.push(finalized);
         }
     }
@@ -84,8 +86,10 @@ pub(crate) async fn update(call: &Call, request: UpdateFeaturesRequest) -> Updat
 fn check(call: &Call, update: &FeatureUpdateKey) -> Result<(), Failure> {
     let (name, wanted) = (update.feature.as_str(), update.max_version_level);
     let state = call.core.controller();
-    let is_on = |(known, feature): &(&str, &str)| *known == name && state.versions.is_on(feature);
-    match i16::from(FEATURES.iter().any(is_on)) {
+    let mut features = FEATURES.into_iter();
+    let active =
+        features.find(|(known, _, feature)| *known == name && state.versions.is_on(feature));
+    match active.map_or(0, |(_, level, _)| level) {
         level if level == wanted => Ok(()),
         level => Err(Failure::invalid(
             "feature_updates",

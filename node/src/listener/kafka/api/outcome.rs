@@ -51,6 +51,8 @@ outcomes! {
     ApiVersionsResponse: error_code;
     ConsumerGroupDescribeResponse: groups/error_code;
     ConsumerGroupHeartbeatResponse: error_code;
+    ShareGroupDescribeResponse: groups/error_code;
+    ShareGroupHeartbeatResponse: error_code;
     CreateAclsResponse: results/error_code;
     CreatePartitionsResponse: results/error_code;
     CreateTopicsResponse: topics/error_code;

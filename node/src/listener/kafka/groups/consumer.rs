@@ -14,7 +14,7 @@ use kafka_protocol::{
     ResponseError,
     messages::{
         ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest,
-        ConsumerGroupHeartbeatResponse, TopicName,
+        ConsumerGroupHeartbeatResponse, GroupId, TopicName,
         consumer_group_describe_response::{self as described, DescribedGroup},
         consumer_group_heartbeat_response::{Assignment, TopicPartitions},
     },
@@ -31,17 +31,20 @@ pub(crate) async fn heartbeat(
 ) -> ConsumerGroupHeartbeatResponse {
     let response = Box::pin(try_heartbeat(call, request)).await;
     response.unwrap_or_else(|failure| {
-        let error = match (failure.reason, failure.invalid_argument()) {
-            (_, Some(Argument::Assignor)) => ResponseError::UnsupportedAssignor.code(),
-            (_, Some(Argument::Pattern)) => ResponseError::InvalidRegularExpression.code(),
-            (Reason::StaleGeneration, _) => ResponseError::FencedMemberEpoch.code(),
-            (Reason::GroupHasMembers, _) => ResponseError::UnreleasedInstanceId.code(),
-            _ => errors::coordinator_code(&failure),
-        };
         ConsumerGroupHeartbeatResponse::default()
-            .with_error_code(error)
+            .with_error_code(heartbeat_error(&failure))
             .with_error_message(errors::message(&failure))
     })
+}
+
+pub(super) fn heartbeat_error(failure: &Failure) -> i16 {
+    match (failure.reason, failure.invalid_argument()) {
+        (_, Some(Argument::Assignor)) => ResponseError::UnsupportedAssignor.code(),
+        (_, Some(Argument::Pattern)) => ResponseError::InvalidRegularExpression.code(),
+        (Reason::StaleGeneration, _) => ResponseError::FencedMemberEpoch.code(),
+        (Reason::GroupHasMembers, _) => ResponseError::UnreleasedInstanceId.code(),
+        _ => errors::coordinator_code(failure),
+    }
 }
 
 async fn try_heartbeat(
@@ -84,13 +87,12 @@ async fn try_heartbeat(
     Ok(ConsumerGroupHeartbeatResponse::default()
         .with_member_id(Some(request.member_id))
         .with_member_epoch(member.epoch)
-        .with_heartbeat_interval_ms(member.interval.as_millis().try_into().unwrap_or(i32::MAX))
+        .with_heartbeat_interval_ms(member.interval_ms())
         .with_assignment(assignment))
 }
 
 /// Which fields a heartbeat with its epoch must have. The coordinator checks their sizes.
 fn check(request: &ConsumerGroupHeartbeatRequest) -> Result<(), Failure> {
-    let is_blank = |text: Option<&StrBytes>| text.is_some_and(|text| text.trim().is_empty());
     let (epoch, joins) = (request.member_epoch, request.member_epoch == JOIN);
     let owned = request.topic_partitions.as_ref();
     let subscribes =
@@ -122,6 +124,10 @@ fn check(request: &ConsumerGroupHeartbeatRequest) -> Result<(), Failure> {
     Err(Failure::invalid(field, problem))
 }
 
+pub(super) fn is_blank(text: Option<&StrBytes>) -> bool {
+    text.is_some_and(|text| text.trim().is_empty())
+}
+
 fn command(call: &Call, request: &ConsumerGroupHeartbeatRequest) -> ConsumerHeartbeat {
     let string = |text: &Option<StrBytes>| text.as_deref().map(str::to_owned);
     let topics = request.subscribed_topic_names.as_ref();
@@ -151,7 +157,7 @@ fn command(call: &Call, request: &ConsumerGroupHeartbeatRequest) -> ConsumerHear
     }
 }
 
-fn by_topic(sorted: &[Partition]) -> impl Iterator<Item = (u64, Vec<i32>)> {
+pub(super) fn by_topic(sorted: &[Partition]) -> impl Iterator<Item = (u64, Vec<i32>)> {
     sorted.chunk_by(|a, b| a.0 == b.0).map(|of_topic| {
         let indexes = of_topic.iter().map(|(_, index)| index.cast_signed());
         (of_topic[0].0, indexes.collect())
@@ -160,45 +166,65 @@ fn by_topic(sorted: &[Partition]) -> impl Iterator<Item = (u64, Vec<i32>)> {
 
 pub(crate) async fn describe(
     call: &Call,
-    mut request: ConsumerGroupDescribeRequest,
+    request: ConsumerGroupDescribeRequest,
 ) -> ConsumerGroupDescribeResponse {
-    let (context, mut groups) = (call.context(), Vec::new());
-    let mut seen = BTreeSet::new();
-    request.group_ids.retain(|name| seen.insert(name.clone()));
+    let find = |state: &GroupsState, name: &str| {
+        let group = state.consumer_group(name).ok_or_else(|| {
+            let message = format!("there is no group {name:?} that uses the consumer protocol");
+            Failure::new(Reason::GroupNotFound, message)
+        })?;
+        check_topics(call, group).map(|()| described(call, group))
+    };
     let asked = request.include_authorized_operations;
-    for name in request.group_ids {
-        let found = async {
-            let read = |state: &GroupsState| Some(described(call, state.consumer_group(&name)?));
-            let coordinator = call.group(Right::Describe, &name)?;
-            let group = coordinator.read_state(&name, &context, read).await?;
-            let group = group.ok_or_else(|| {
-                let message = format!("there is no group {name:?} that uses the consumer protocol");
-                Failure::new(Reason::GroupNotFound, message)
-            })?;
-            let members = group.members.iter();
-            let assignments = members.flat_map(|one| [&one.assignment, &one.target_assignment]);
-            let topics = assignments.flat_map(|assignment| &assignment.topic_partitions);
-            let topics = BTreeSet::from_iter(topics.map(|topic| topic.topic_name.as_str()));
-            let sees_topics = topics.iter().all(|one| call.sees(Resource::Topic(one)));
-            Ok(match sees_topics {
-                true => {
-                    group.with_authorized_operations(call.operations(asked, Resource::Group(&name)))
-                }
-                false => DescribedGroup::default()
-                    .with_error_code(ResponseError::TopicAuthorizationFailed.code())
-                    .with_error_message(Some(
-                        "the group reads topics that the user may not describe".into(),
-                    )),
-            })
-        };
-        let group = found.await.unwrap_or_else(|failure: Failure| {
-            DescribedGroup::default()
+    let found = describe_each(call, request.group_ids, find).await;
+    let groups = found.into_iter().map(|(name, group)| {
+        let group = match group {
+            Ok(group) => {
+                group.with_authorized_operations(call.operations(asked, Resource::Group(&name)))
+            }
+            Err(failure) => DescribedGroup::default()
                 .with_error_code(error_code(&failure))
-                .with_error_message(errors::message(&failure))
-        });
-        groups.push(group.with_group_id(name));
+                .with_error_message(errors::message(&failure)),
+        };
+        group.with_group_id(name)
+    });
+    ConsumerGroupDescribeResponse::default().with_groups(groups.collect())
+}
+
+/// Reads each named group once, if the user may describe it.
+pub(super) async fn describe_each<T>(
+    call: &Call,
+    mut names: Vec<GroupId>,
+    find: impl Fn(&GroupsState, &str) -> Result<T, Failure>,
+) -> Vec<(GroupId, Result<T, Failure>)> {
+    let (context, mut seen, mut groups) = (call.context(), BTreeSet::new(), Vec::new());
+    names.retain(|name| seen.insert(name.clone()));
+    for name in names {
+        let found = match call.group(Right::Describe, &name) {
+            Ok(coordinator) => {
+                let read = coordinator.read_state(&name, &context, |state| find(state, &name));
+                read.await.flatten()
+            }
+            Err(failure) => Err(failure),
+        };
+        groups.push((name, found));
     }
-    ConsumerGroupDescribeResponse::default().with_groups(groups)
+    groups
+}
+
+/// Fails if the group reads a topic that the user may not describe, without naming it.
+pub(super) fn check_topics(call: &Call, group: &Group) -> Result<(), Failure> {
+    let members = group.consumer.members.values();
+    let partitions = members.flat_map(|member| member.owned().chain(&member.target));
+    let ids = BTreeSet::from_iter(partitions.map(|(topic_id, _)| *topic_id));
+    let names = group.topic_names();
+    let mut read = ids.iter().filter_map(|id| names.get(id));
+    read.try_for_each(|topic| call.require(Right::Describe, Resource::Topic(topic)))
+        .map_err(|mut failure| {
+            "the group reads topics that the user may not describe"
+                .clone_into(&mut failure.message);
+            failure
+        })
 }
 
 fn described(call: &Call, group: &Group) -> DescribedGroup {

@@ -33,6 +33,7 @@ pub(crate) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsR
         let (state, protocol_type) = (summary.state, summary.protocol_type);
         let group_type = match group.membership().protocol() {
             Protocol::Consumer => "consumer",
+            Protocol::Share => "share",
             Protocol::Classic | Protocol::Native => "classic",
         };
         let is_wanted = (states.is_empty() || states.contains(&state.to_lowercase()))

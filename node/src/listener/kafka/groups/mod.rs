@@ -1,10 +1,11 @@
-//! Kafka's consumer group APIs. The rules are in `consumer_groups`; this module translates.
+//! Kafka's APIs for consumer groups and share groups. The rules are in `consumer_groups`; this module translates.
 
 pub(super) mod consumer;
 mod find;
 mod inspect;
 mod members;
 mod offsets;
+pub(super) mod share;
 
 pub(super) use find::find_coordinator;
 pub(super) use inspect::{delete, describe, list};

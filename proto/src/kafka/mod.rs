@@ -17,6 +17,7 @@ mod render;
 pub mod requests;
 #[doc(hidden)]
 pub mod share;
+pub mod share_offsets;
 mod stored;
 mod stream;
 mod verbatim;

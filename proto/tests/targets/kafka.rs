@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use imprint_proto::batch::{StampedBatch, user_headers};
+use imprint_proto::kafka::share_offsets::WithLags;
 use imprint_proto::kafka::{ImportOptions, RecordBatch, render, requests, share::V2};
 use imprint_proto::limits::BatchLimits;
 use kafka_protocol::messages::{self, *};
@@ -21,6 +22,7 @@ pub fn request(input: &[u8]) -> Option<Vec<u8>> {
     header.encode(&mut out, header_version).ok()?;
     type ShareFetchRequest = V2<messages::ShareFetchRequest>;
     type ShareAcknowledgeRequest = V2<messages::ShareAcknowledgeRequest>;
+    type DescribeShareGroupOffsetsRequest = WithLags<messages::DescribeShareGroupOffsetsRequest>;
     macro_rules! recode {
         ($($request:ident)*) => {$(
             if header.request_api_key == $request::KEY {
@@ -44,6 +46,8 @@ pub fn request(input: &[u8]) -> Option<Vec<u8>> {
         ElectLeadersRequest DescribeLogDirsRequest DescribeTopicPartitionsRequest DescribeQuorumRequest
         UpdateFeaturesRequest DescribeUserScramCredentialsRequest AlterUserScramCredentialsRequest
         DescribeClientQuotasRequest AlterClientQuotasRequest WriteTxnMarkersRequest ListConfigResourcesRequest
+        ShareGroupHeartbeatRequest ShareGroupDescribeRequest DescribeShareGroupOffsetsRequest
+        AlterShareGroupOffsetsRequest DeleteShareGroupOffsetsRequest
     }
     Some(out)
 }

@@ -1,5 +1,6 @@
 //! Kafka's command-line tools, by the classes that its shell scripts start.
 
+use imprint_client::WorkerOptions;
 use imprint_cluster_tests::cluster::Cluster;
 
 use super::support::{cluster_with, committed, read_natively, run, tool};
@@ -7,6 +8,8 @@ use super::support::{cluster_with, committed, read_natively, run, tool};
 const TOPICS: &str = "org.apache.kafka.tools.TopicCommand";
 const CONFIGS: &str = "org.apache.kafka.tools.ConfigCommand";
 pub const GROUPS: &str = "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand";
+const SHARE_GROUPS: &str = "org.apache.kafka.tools.consumer.group.ShareGroupCommand";
+const SHARE_CONSUMER: &str = "org.apache.kafka.tools.consumer.ConsoleShareConsumer";
 const PRODUCER: &str = "org.apache.kafka.tools.ConsoleProducer";
 pub const CONSUMER: &str = "org.apache.kafka.tools.consumer.ConsoleConsumer";
 
@@ -87,5 +90,53 @@ async fn the_console_consumer_follows_an_offset_reset() {
         &output(cluster, GROUPS, "--delete --group app/1").await,
         "was successful",
     );
+    assert_eq!(cluster.client().groups().list().await.expect("a list"), []);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Java"]
+async fn kafka_share_groups_and_kafka_configs_manage_a_share_group() {
+    let cluster = &cluster_with("other").await;
+    cluster.create_topic("t", &[]).await;
+    let mut produce = tool(cluster, &format!("{PRODUCER} --topic t"));
+    run(&mut produce, "a\nb\nc\nd\n").await;
+    let share = async |arguments: &str| output(cluster, SHARE_GROUPS, arguments).await;
+
+    let start = "share.auto.offset.reset=earliest";
+    output(
+        cluster,
+        CONFIGS,
+        &format!("--alter --group jobs --add-config {start}"),
+    )
+    .await;
+    assert_has(
+        &output(cluster, CONFIGS, "--describe --group jobs").await,
+        start,
+    );
+    let consume = "--topic t --group jobs --max-messages 4";
+    assert_eq!(output(cluster, SHARE_CONSUMER, consume).await, "a b c d");
+    assert_has(&share("--list --state").await, "jobs Empty");
+    // Partition, start offset and lag.
+    assert_has(
+        &share("--describe --group jobs --offsets").await,
+        "jobs t 0 4 0",
+    );
+    share("--reset-offsets --group jobs --topic t --to-earliest --execute").await;
+    assert_has(&share("--describe --group jobs").await, "jobs t 0 0 4");
+
+    let options = WorkerOptions::default();
+    let worker = cluster.client().worker("jobs", &["t"], options).await;
+    let worker = worker.expect("a worker");
+    assert_has(&share("--describe --group jobs --state").await, "Stable 1");
+    let members = share("--describe --group jobs --members").await;
+    assert_has(&members, worker.member_id());
+    assert_has(&members, "t:0");
+    worker.close().await.expect("closed");
+
+    assert_has(
+        &share("--delete-offsets --group jobs --topic t").await,
+        "t Successful",
+    );
+    assert_has(&share("--delete --group jobs").await, "was successful");
     assert_eq!(cluster.client().groups().list().await.expect("a list"), []);
 }

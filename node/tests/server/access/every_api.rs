@@ -5,6 +5,7 @@ use super::{Need, Secured, X};
 use crate::kafka::{Wire, batch, fetch_request, produce_request, record};
 use bytes::Bytes;
 use futures_util::future::join_all;
+use imprint_proto::kafka::share_offsets::WithLags;
 use imprint_proto::v1::{
     AclResource::{self, Cluster, Group, Topic, TransactionalId},
     AclRight::{Admin, Create, Describe, Read, Write},
@@ -134,6 +135,21 @@ fn cases(key: ApiKey, version: i16, id: uuid::Uuid) -> Vec<Case> {
             (r.group_id, r.subscribed_topic_names) = (x(), Some(vec![x()]));
         }),
         ApiKey::ConsumerGroupDescribe => case!(ConsumerGroupDescribeRequest, [(Describe, Group)], |r| r.group_ids.push(x())),
+        ApiKey::ShareGroupHeartbeat => case!(ShareGroupHeartbeatRequest, [(Read, Group), (Describe, Topic)], |r| {
+            (r.group_id, r.subscribed_topic_names) = (x(), Some(vec![x()]));
+        }),
+        ApiKey::ShareGroupDescribe => case!(ShareGroupDescribeRequest, [(Describe, Group)], |r| r.group_ids.push(x())),
+        ApiKey::DescribeShareGroupOffsets => vec![Case::new::<WithLags<m::DescribeShareGroupOffsetsRequest>>(version, &[(Describe, Group), (Describe, Topic)], |r| {
+            one(&mut r.v0.groups).group_id = x();
+            partition!(r.v0.groups[0].topics.insert(Vec::new()), topic_name, partitions);
+        })],
+        ApiKey::AlterShareGroupOffsets => case!(AlterShareGroupOffsetsRequest, [(Read, Group), (Read, Topic)], |r| {
+            r.group_id = x();
+            partition!(&mut r.topics, topic_name, partitions);
+        }),
+        ApiKey::DeleteShareGroupOffsets => case!(DeleteShareGroupOffsetsRequest, [(Admin, Group), (Read, Topic)], |r| {
+            (r.group_id, one(&mut r.topics).topic_name) = (x(), x());
+        }),
         ApiKey::OffsetCommit => case!(OffsetCommitRequest, [(Read, Group), (Read, Topic)], |r| {
             r.group_id = x();
             partition!(&mut r.topics, name, partitions);
@@ -187,6 +203,12 @@ fn cases(key: ApiKey, version: i16, id: uuid::Uuid) -> Vec<Case> {
             case!(IncrementalAlterConfigsRequest, [(Admin, Topic)], |r| { one(&mut r.resources).resource_type = 2; r.resources[0].resource_name = x() }),
             case!(IncrementalAlterConfigsRequest, [(Admin, Cluster)], |r| one(&mut r.resources).resource_type = 4),
             case!(IncrementalAlterConfigsRequest, [(Admin, Group)], |r| { one(&mut r.resources).resource_type = 32; r.resources[0].resource_name = x() }),
+            case!(IncrementalAlterConfigsRequest, [(Admin, Group), (Write, Topic)], |r| {
+                let group = one(&mut r.resources);
+                (group.resource_type, group.resource_name) = (32, x());
+                let config = one(&mut group.configs);
+                (config.name, config.value) = ("errors.deadletterqueue.topic.name".into(), Some(x()));
+            }),
         ].concat(),
         ApiKey::DescribeAcls => case!(DescribeAclsRequest, [(Admin, Cluster)]),
         ApiKey::CreateAcls => case!(CreateAclsRequest, [(Admin, Cluster)], |r| _ = one(&mut r.creations)),

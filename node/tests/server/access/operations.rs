@@ -31,7 +31,7 @@ fn operations(key: Api, right: AclRight) -> &'static [BindingOperation] {
         (Api::DescribeConfigs | Api::ListConfigResources | Api::DescribeClientQuotas, _) => &[DescribeConfigs],
         (_, AclRight::Describe) | (Api::DescribeAcls | Api::DescribeUserScramCredentials, _) => &[Describe],
         (Api::AlterConfigs | Api::IncrementalAlterConfigs | Api::AlterClientQuotas, _) => &[AlterConfigs],
-        (Api::DeleteTopics | Api::DeleteRecords | Api::DeleteGroups | Api::OffsetDelete, _) => &[Delete],
+        (Api::DeleteTopics | Api::DeleteRecords | Api::DeleteGroups | Api::OffsetDelete | Api::DeleteShareGroupOffsets, _) => &[Delete],
         (Api::CreatePartitions | Api::CreateAcls | Api::DeleteAcls | Api::AlterUserScramCredentials | Api::AlterPartitionReassignments
         | Api::ElectLeaders | Api::UpdateFeatures | Api::UnregisterBroker | Api::AlterReplicaLogDirs, _) => &[Alter],
         (Api::WriteTxnMarkers, _) => &[Alter, ClusterAction],

@@ -401,3 +401,48 @@ async fn mirroring_a_compacted_topic_of_imprint_leaves_compaction_on() {
         assert_eq!(config.value.as_deref(), Some("true"));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn share_group_configs_are_checked_and_default_to_node_settings() {
+    let broker = Broker::start_with(1, &[("queues.lock_duration", "7s")]).await;
+    let wire = &mut broker.connect().await;
+    let (lock, start) = ("share.record.lock.duration.ms", "share.auto.offset.reset");
+    let dead_letters = "errors.deadletterqueue.topic.name";
+    for (name, valid, invalid) in [
+        (lock, "1000", &["999", "3600001"][..]),
+        ("share.delivery.count.limit", "25", &["1", "26"]),
+        ("share.partition.max.record.locks", "100", &["99", "10001"]),
+        ("share.heartbeat.interval.ms", "44999", &["45000"]),
+        ("share.isolation.level", "read_committed", &["x"]),
+        (
+            start,
+            "by_duration:P1DT2H3.5S",
+            &[
+                "none",
+                "by_duration:",
+                "by_duration:-PT1H",
+                "by_duration:P1M",
+            ],
+        ),
+        (dead_letters, "dead", &["@groups", "__x", "a b"]),
+    ] {
+        set(wire, GROUP, name, valid).await;
+        for value in invalid {
+            let (code, message) = alter(wire, GROUP, &[(name, Some(value))]).await;
+            assert_eq!(code, InvalidConfig.code(), "{name}={value}: {message}");
+        }
+        assert_eq!(
+            describe(wire, GROUP, name).await.value.as_deref(),
+            Some(valid)
+        );
+    }
+    let default = format!("group.{lock}");
+    assert_eq!(
+        synonyms(wire, GROUP, lock).await,
+        format!("8:{lock}=1000 5:{default}=7000")
+    );
+    assert_eq!(
+        synonyms(wire, BROKER, &default).await,
+        format!("5:{default}=7000")
+    );
+}

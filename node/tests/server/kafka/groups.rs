@@ -1,6 +1,7 @@
 //! Classic consumer groups, request by request.
 
 mod consumer;
+mod share;
 
 use super::{Broker, Wire};
 use bytes::Bytes;

@@ -2,6 +2,8 @@
 //!
 //! All ask for the assignor `range`, whose result is specified.
 
+mod share;
+
 use super::{
     groups::{commit_in_transaction, list},
     requests::{self, text},
@@ -84,6 +86,7 @@ pub async fn run(side: &mut Side<'_>) {
         }
     }
     group.subscribe_by_pattern(side).await;
+    Box::pin(share::run(side)).await;
 }
 
 impl Group {

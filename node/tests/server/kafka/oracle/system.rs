@@ -119,7 +119,12 @@ impl System {
         // A broker answers only when it is ready.
         system.connect(2, ROOT).await;
         let mut wire = system.connect(1, ROOT).await;
-        let internal = ["__consumer_offsets", "__transaction_state"].map(String::from);
+        let internal = [
+            "__consumer_offsets",
+            "__transaction_state",
+            "__share_group_state",
+        ]
+        .map(String::from);
         for name in (0..WORKERS)
             .map(|worker| format!("barrier{worker}"))
             .chain(internal)

@@ -12,6 +12,7 @@
 pub mod apache_kafka;
 pub mod audit;
 pub mod cluster;
+pub mod deliveries;
 pub mod disk;
 pub mod fixture;
 pub mod hold;

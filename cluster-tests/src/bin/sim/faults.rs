@@ -56,6 +56,8 @@ pub enum Target {
     Node(Host),
     /// The leader of a random partition, at the moment of the fault.
     Leader,
+    /// The leader of the longest partition of a topic that is not in the plan.
+    LeaderOf(&'static str),
     All,
 }
 
@@ -64,15 +66,25 @@ type Links = Vec<(Host, Host)>;
 
 impl Target {
     pub fn resolve(self, world: &World, model: &Model, rng: &Rng) -> Vec<Host> {
-        match self {
-            Self::Node(host) => vec![host],
-            Self::All => world.nodes(),
-            Self::Leader => {
-                let leader = world.leader(rng.pick(&model.partitions()).id);
-                vec![leader.unwrap_or_else(|| rng.pick(&world.nodes()))]
-            }
-        }
+        let raft_group = match self {
+            Self::Node(host) => return vec![host],
+            Self::All => return world.nodes(),
+            Self::Leader => Some(rng.pick(&model.partitions()).id),
+            Self::LeaderOf(topic) => longest_partition(world, topic),
+        };
+        let leader = raft_group.and_then(|id| world.leader(id));
+        vec![leader.unwrap_or_else(|| rng.pick(&world.nodes()))]
     }
+}
+
+fn longest_partition(world: &World, topic: &str) -> Option<u64> {
+    let longest = world.started().filter_map(|(_, node)| {
+        let state = node.core.controller();
+        let partitions = state.topics.get(topic)?.partitions.iter();
+        let replicas = partitions.filter_map(|one| node.groups.get(one.partition_id));
+        replicas.map(|one| (one.commit_offset(), one.id())).max()
+    });
+    longest.max().map(|(_, id)| id)
 }
 
 fn one_way(from: &[Host], to: &[Host]) -> Links {

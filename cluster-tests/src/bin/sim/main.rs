@@ -110,6 +110,9 @@ struct Variant {
     /// Tier no topic and add no second kind of topic, so that a seed takes less time
     #[arg(long)]
     lean: bool,
+    /// Run a work queue in place of the readers and consumer groups; implies --lean
+    #[arg(long, conflicts_with = "consumer_protocol")]
+    queues: bool,
 }
 
 impl Variant {
@@ -127,6 +130,7 @@ impl Variant {
         );
         arguments.extend(self.compaction.then(|| "--compaction".to_owned()));
         arguments.extend(self.lean.then(|| "--lean".to_owned()));
+        arguments.extend(self.queues.then(|| "--queues".to_owned()));
         arguments
     }
 

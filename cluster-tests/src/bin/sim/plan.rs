@@ -6,10 +6,12 @@ use std::ops::Range;
 
 use imprint_raft::disk::sim::Loss;
 
+use crate::check::queue::Settings;
 use crate::faults::{Cut, Fault, Target};
 use crate::workload::kafka::group::{Protocol, SESSION_TIMEOUT_MS};
 use crate::workload::kafka::producer::MAX_BATCH_BYTES;
-use crate::workload::{Role, operator::Operator, transactions};
+use crate::workload::queue::DEAD_LETTERS;
+use crate::workload::{Role, WorkerKind, operator::Operator, transactions};
 use crate::world::bucket::Trouble;
 use crate::world::{Host, Millis, Rng, Stop};
 
@@ -19,6 +21,8 @@ const IDLE: Millis = 7500;
 const BEFORE_FAULTS: Millis = 2000;
 const DELETE_RETENTIONS: [Millis; 2] = [1500, 3000];
 const MAP_BYTES: [usize; 3] = [256, 1024, 64 << 10];
+/// The internal topic of the queues.
+const QUEUE_STATE: &str = "@queues";
 const DAY_MS: i64 = 86_400_000;
 
 #[derive(Debug, Clone)]
@@ -82,6 +86,7 @@ pub struct Plan {
     /// They use the topic of the second kind.
     pub side_roles: Vec<Role>,
     pub tiering: Option<Tiering>,
+    pub queue: Option<Settings>,
     /// How many producers a partition remembers. A run never reaches the default.
     pub max_producers: Option<usize>,
     /// `compaction.map_bytes`
@@ -175,6 +180,7 @@ impl Plan {
             roles: roles(rng),
             side_roles: Vec::new(),
             tiering: None,
+            queue: None,
             max_producers: None,
             map_bytes: None,
             duration: busy + idle,
@@ -273,6 +279,49 @@ impl Plan {
         let faults = self.actions.iter_mut().map(|action| &mut action.during);
         for period in faults.chain([&mut self.idle]) {
             *period = period.start + BEFORE_FAULTS..period.end + BEFORE_FAULTS;
+        }
+    }
+
+    /// A queue's workers take the place of all readers and consumer groups, and more faults hit its leaders.
+    pub fn add_queue(&mut self, rng: &Rng) {
+        let settings = Settings {
+            lock: rng.pick(&[1000, 1000, 1500]),
+            delivery_limit: rng.pick(&[2, 3, 5]),
+            max_in_flight: rng.pick(&[100, 2000]),
+            dead_letters_after: rng.one_in(4).then(|| rng.within(1000..5000)),
+        };
+        self.queue = Some(settings);
+        let mut kept = vec![
+            Role::Producer,
+            Role::Sender,
+            Role::Trimmer,
+            Role::KafkaProducer,
+        ];
+        // Only the model of a compacted topic follows transactions by offset.
+        if self.compacts() {
+            kept.extend([Role::Transactor, Role::KafkaTransactor]);
+        }
+        kept.retain(|role| self.roles.contains(role));
+        self.roles = kept;
+        let third = rng.pick(&[
+            WorkerKind::Library,
+            WorkerKind::Manual,
+            WorkerKind::Kafka,
+            WorkerKind::Kafka,
+        ]);
+        let workers = [WorkerKind::Library, WorkerKind::Manual, third];
+        self.roles
+            .extend(workers.map(|kind| Role::Worker(kind, settings)));
+        self.roles
+            .extend([Role::Burster, Role::QueueMonitor(settings)]);
+        for topic in [QUEUE_STATE, rng.pick(&[QUEUE_STATE, DEAD_LETTERS])] {
+            let fault = rng.pick(&[
+                Fault::Stop(power_loss(rng)),
+                Fault::Stop(Stop::Kill),
+                Fault::Pause,
+                Fault::Partition(Cut::Isolate),
+            ]);
+            self.add_for(Target::LeaderOf(topic), fault, rng);
         }
     }
 
@@ -391,6 +440,10 @@ impl Plan {
             _ if rng.one_in(2) => Target::Leader,
             _ => Target::Node(Host(1 + rng.within(0..self.nodes))),
         };
+        self.add_for(target, fault, rng);
+    }
+
+    fn add_for(&mut self, target: Target, fault: Fault, rng: &Rng) {
         let from = rng.within(300..self.duration - 300);
         let lasts = rng.within(rng.pick(&[10..400, 400..2000, 2000..5000]));
         let during = from..self.duration.min(from + lasts);

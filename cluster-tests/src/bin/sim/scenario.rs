@@ -6,7 +6,7 @@ use tokio::task::JoinHandle;
 
 use crate::Variant;
 use crate::check::Invariant::{
-    self, Atomicity, Bounds, ConsumerGroups, Convergence, HistorySettles, Liveness,
+    self, Atomicity, Bounds, ConsumerGroups, Convergence, HistorySettles, Liveness, QueueOutcomes,
 };
 use crate::check::replicas::Observer;
 use crate::check::{Log, Model, audit, manifests, objects};
@@ -14,7 +14,7 @@ use crate::faults::{Fault, Undo};
 use crate::history::{note, require};
 use crate::plan::Plan;
 use crate::workload::{
-    Activity, Actor, Role, Shared, admin, tables, tiering, transactions, writers,
+    Activity, Actor, Role, Shared, admin, queue, tables, tiering, transactions, writers,
 };
 use crate::world::bucket::Trouble;
 use crate::world::{Host, Millis, Rng, World, now};
@@ -47,7 +47,11 @@ pub fn run(seed: u64, variant: &Variant) {
     if variant.flip_bit {
         plan.add(Fault::BitFlip, &rng);
     }
-    let compacts = variant.compaction || seed % 7 == 6 && !variant.consumer_protocol;
+    let has_transactions = variant.transactions || seed % 10 == 7;
+    let compacts = variant.compaction
+        || seed % 7 == 6 && !variant.consumer_protocol
+        || variant.queues && has_transactions;
+    let is_lean = variant.lean || variant.queues;
     let has_consumer_protocol = variant.consumer_protocol || seed % 20 == 16 && !compacts;
     if variant.kafka || matches!(seed % 10, 3 | 8) || has_consumer_protocol {
         plan.add_kafka_clients(&Rng::new(seed.rotate_left(32)));
@@ -55,16 +59,19 @@ pub fn run(seed: u64, variant: &Variant) {
     if has_consumer_protocol {
         plan.use_consumer_protocol(&Rng::new(seed.rotate_left(24)));
     }
-    if variant.transactions || seed % 10 == 7 {
+    if has_transactions {
         plan.roles.push(Role::Transactor);
     }
     if compacts {
         plan.add_compaction(&Rng::new(seed.rotate_left(48)));
     }
+    if variant.queues {
+        plan.add_queue(&Rng::new(seed.rotate_left(40)));
+    }
     plan.choose_compression(&Rng::new(seed.rotate_left(16)));
     plan.maybe_add_operator(&Rng::new(!seed));
     let tier_rng = Rng::new(seed.rotate_left(8) ^ 1);
-    if !variant.lean {
+    if !is_lean {
         plan.add_side_topic(&tier_rng);
         plan.add_tiering(&tier_rng);
     }
@@ -109,11 +116,20 @@ pub fn run(seed: u64, variant: &Variant) {
             .spawn_client(transactions::audit(scenario.actor()));
         scenario.join(Atomicity, now() + PATIENCE, &[audit], "a transaction hangs");
     }
+    if plan.queue.is_some() {
+        let audit = scenario.world.spawn_client(queue::audit(scenario.actor()));
+        scenario.join(
+            QueueOutcomes,
+            now() + PATIENCE,
+            &[audit],
+            "the queue keeps a backlog",
+        );
+    }
     endless.iter().for_each(Task::abort);
-    if compacts || !variant.lean {
+    if compacts || !is_lean {
         scenario.finish_compaction();
     }
-    if !variant.lean {
+    if !is_lean {
         scenario.finish_tiering();
     }
     scenario.audit();
@@ -186,6 +202,12 @@ impl Scenario {
             );
             let task = self.world.spawn_client(create);
             self.join(Liveness, PATIENCE, &[task], "the topic was not created");
+        }
+        if let Some(settings) = plan.queue {
+            let task = self
+                .world
+                .spawn_client(queue::set_up(self.actor(), settings));
+            self.join(Liveness, PATIENCE, &[task], "the queue was not configured");
         }
         if self.compacts {
             let model = &mut *self.shared.model.borrow_mut();

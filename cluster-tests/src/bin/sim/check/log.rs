@@ -17,6 +17,7 @@ use super::Invariant::{
 };
 use super::disks::{StoredBatch, synced_batch};
 use super::messages::{MessageId, Messages};
+use super::queue::KeyValue;
 use super::records::Records;
 use crate::history::{note, require, violated};
 use crate::world::{Host, Millis, Rng, now};
@@ -163,6 +164,28 @@ impl Log {
                 self.partition
             );
         }
+    }
+
+    /// Somebody claims that a committed read may go up to `end`.
+    pub fn claim_readable(&mut self, end: u64, invariant: Invariant, witness: &str) {
+        self.claim_committed(end, invariant);
+        if self.is_compacted() {
+            self.claim_stable(end, invariant, witness);
+        }
+    }
+
+    /// What a committed read shows at a committed offset.
+    pub fn committed_message(&self, offset: u64) -> Option<KeyValue<'_>> {
+        match &self.records {
+            Some(records) => records.committed_message(offset),
+            None => Some((None, self.messages.payload_at(offset))),
+        }
+    }
+
+    /// Whether a committed offset has a record that no trim or compaction can have removed yet.
+    pub fn must_keep(&self, offset: u64) -> bool {
+        let is_removable = |records: &Records| records.is_removable(offset);
+        offset >= self.trim_requested && !self.records.as_ref().is_some_and(is_removable)
     }
 
     /// Adds the next batch, if a majority has synced it.

@@ -11,6 +11,7 @@ mod messages;
 pub mod objects;
 mod placement;
 mod producers;
+pub mod queue;
 pub mod records;
 pub mod replicas;
 pub mod transactions;
@@ -49,6 +50,9 @@ pub enum Invariant {
     ReplicatedHistory,
     HistorySettles,
     KafkaErrors,
+    QueueDeliveries,
+    QueueLocks,
+    QueueOutcomes,
 }
 
 impl fmt::Display for Invariant {
@@ -77,6 +81,9 @@ impl fmt::Display for Invariant {
             Self::ReplicatedHistory => "I20 (replicated history)",
             Self::HistorySettles => "I21 (history settles)",
             Self::KafkaErrors => "I22 (Kafka errors)",
+            Self::QueueDeliveries => "I23 (queue deliveries)",
+            Self::QueueLocks => "I24 (queue locks)",
+            Self::QueueOutcomes => "I25 (queue outcomes)",
         })
     }
 }
@@ -90,6 +97,7 @@ pub struct Model {
     pub objects: objects::Objects,
     pub transactions: transactions::Ledger,
     pub group: groups::KafkaGroup,
+    pub queue: queue::Queue,
     /// The machines that an operator has seen as members, and those whose removal was requested.
     pub admitted: BTreeSet<Host>,
     pub asked_to_leave: BTreeSet<Host>,

@@ -14,6 +14,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::Invariant::{Integrity, OnlyObsoleteRemoved, Tables};
 use super::Partition;
 use super::content::{TOMBSTONE_HEADER, body};
+use super::queue::KeyValue;
 use crate::history::{require, violated};
 use crate::world::{Millis, now};
 
@@ -224,16 +225,28 @@ impl Records {
         now() + CLOCK_SLACK >= time + self.retention
     }
 
+    pub fn is_removable(&self, offset: u64) -> bool {
+        let entry = self.entry(offset);
+        let is_expired = entry.status == Status::Committed
+            && entry.value.is_none()
+            && self.is_expired_since(entry.appended_at);
+        is_expired || self.is_obsolete(offset, entry)
+    }
+
+    /// `None` for a marker, and unless its transaction has committed.
+    pub fn committed_message(&self, offset: u64) -> Option<KeyValue<'_>> {
+        let entry = self.entry(offset);
+        let payload = entry.value.as_deref().unwrap_or_default();
+        (entry.status == Status::Committed).then_some((entry.key.as_deref(), payload))
+    }
+
     /// The witness has no record at these offsets, which were not trimmed.
     pub fn require_removable(&self, offsets: Range<u64>, witness: &str) {
         for offset in offsets {
             let entry = self.entry(offset);
-            let is_expired = entry.status == Status::Committed
-                && entry.value.is_none()
-                && self.is_expired_since(entry.appended_at);
             require!(
                 OnlyObsoleteRemoved,
-                is_expired || self.is_obsolete(offset, entry),
+                self.is_removable(offset),
                 "{}: {witness} lacks offset {offset}, a {:?} record of {:?} from {} ms that nothing supersedes",
                 self.partition,
                 entry.status,

@@ -4,6 +4,7 @@ pub mod admin;
 mod consumer_groups;
 pub mod kafka;
 pub mod operator;
+pub mod queue;
 mod readers;
 pub mod tables;
 pub mod tiering;
@@ -21,6 +22,7 @@ use imprint_client::{Client, ClientOptions};
 use parking_lot::Mutex;
 
 use crate::check::content::Content;
+use crate::check::queue::Settings;
 use crate::check::{Invariant, Log, Model, Partition};
 use crate::history::violated;
 use crate::world::{CLIENT_PORT, Host, Interface, Millis, Network, Rng, World, now};
@@ -64,6 +66,19 @@ pub enum Role {
     KafkaConsumer,
     KafkaGroupMember(kafka::group::Protocol),
     KafkaTransactor,
+    /// Sends batches of many small messages.
+    Burster,
+    /// Takes messages from the queue.
+    Worker(WorkerKind, Settings),
+    QueueMonitor(Settings),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WorkerKind {
+    Library,
+    /// Makes single calls, some of them wrong.
+    Manual,
+    Kafka,
 }
 
 impl Role {
@@ -90,12 +105,19 @@ impl Role {
                 Box::pin(kafka::group::member(&actor, protocol)).await
             }
             Self::KafkaTransactor => Box::pin(kafka::transactions::run(&actor)).await,
+            Self::Burster => writers::send_bursts(&actor).await,
+            Self::Worker(kind, Settings { lock, .. }) => match kind {
+                WorkerKind::Library => Box::pin(queue::workers::use_library(&actor, lock)).await,
+                WorkerKind::Manual => Box::pin(queue::workers::make_calls(&actor, lock)).await,
+                WorkerKind::Kafka => Box::pin(kafka::share::consume(&actor, lock)).await,
+            },
+            Self::QueueMonitor(settings) => Box::pin(queue::monitor(&actor, settings)).await,
         }
     }
 
     /// Whether it runs until it is cancelled. The others return when the workload is over.
     pub fn is_endless(self) -> bool {
-        self == Self::Consumer || self.is_group_member()
+        matches!(self, Self::Consumer | Self::Worker(..)) || self.is_group_member()
     }
 
     pub fn is_group_member(self) -> bool {

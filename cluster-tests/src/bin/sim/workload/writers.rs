@@ -116,6 +116,15 @@ pub async fn send(actor: &Actor) {
     }
 }
 
+/// Some batches have more messages than a queue may have in flight.
+pub async fn send_bursts(actor: &Actor) {
+    while actor.next_turn(300..3000).await {
+        let lens = vec![HEADER_BODY_BYTES; actor.rng.pick(&[10, 40, 120])];
+        let partition = actor.any_partition();
+        send_batch(actor, &partition, &lens, |body| actor.content(body), None).await;
+    }
+}
+
 /// Returns once the partition has acknowledged a write.
 pub async fn probe(actor: Actor, partition: Partition) {
     while !send_one(&actor, &partition, None).await {

@@ -7,6 +7,7 @@ pub mod consumer;
 pub mod group;
 pub mod producer;
 mod sender;
+pub mod share;
 pub mod transactions;
 mod wire;
 

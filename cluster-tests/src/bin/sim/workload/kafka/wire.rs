@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use imprint_proto::kafka::share::V2;
 use imprint_raft::seams::{BoxStream, Net};
 use kafka_protocol::messages::{self, RequestHeader, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request};
@@ -51,8 +52,19 @@ versions! {
     OffsetFetchRequest: 7,
     OffsetForLeaderEpochRequest: 4,
     ProduceRequest: 9,
+    ShareGroupHeartbeatRequest: 1,
     SyncGroupRequest: 5,
     TxnOffsetCommitRequest: 3,
+}
+
+impl Api for V2<messages::ShareFetchRequest> {
+    const VERSION: i16 = 2;
+    const NAME: &str = "ShareFetchRequest";
+}
+
+impl Api for V2<messages::ShareAcknowledgeRequest> {
+    const VERSION: i16 = 2;
+    const NAME: &str = "ShareAcknowledgeRequest";
 }
 
 struct Connection {

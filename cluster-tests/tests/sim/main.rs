@@ -1,5 +1,7 @@
 //! The simulated cluster: the audit holds, one seed has one history, and a broken disk is noticed.
 
+mod deliveries;
+
 use std::process::{Command, Output};
 
 fn sim(args: &[&str]) -> Output {
@@ -39,20 +41,37 @@ fn a_killed_leader_loses_nothing_and_the_same_seed_gives_the_same_history() {
 #[test]
 fn a_default_seed_compacts_uploads_evicts_reads_the_bucket_and_sweeps() {
     let history = repeatable_history(&["--seed", "1"]);
+    assert_counted(
+        &history,
+        &[
+            " passes",
+            " uploads",
+            " evicted",
+            " later reads",
+            " deletes",
+        ],
+    );
+}
+
+/// The first figure of each name in the audit is not zero.
+fn assert_counted(history: &str, counters: &[&str]) {
     let audit = String::from_iter(history.lines().filter(|line| line.contains(" audit: ")));
-    for counter in [
-        " passes",
-        " uploads",
-        " evicted",
-        " later reads",
-        " deletes",
-    ] {
+    for counter in counters {
         let before = audit.split_once(counter).map(|(before, _)| before);
         assert!(
             before.is_some_and(|text| !text.ends_with(" 0")),
             "no{counter}: {audit}"
         );
     }
+}
+
+#[test]
+fn a_queue_accepts_rejects_exhausts_and_redelivers() {
+    let history = repeatable_history(&["--seed", "1", "--queues"]);
+    assert_counted(
+        &history,
+        &[" accepted", " rejected", " exhausted", " redeliveries"],
+    );
 }
 
 #[test]
@@ -136,6 +155,9 @@ planted_bugs! {
     a_promotion_without_the_files_is_caught: "promote-without-files" by "I20" from seed 1 with "--compaction",
     a_removed_last_marker_is_caught: "drop-last-marker" by "I21" from seed 5 with "--compaction",
     a_clean_end_that_stays_is_caught: "clean-end-stays" by "I21" from seed 1 with "--compaction",
+    an_acceptance_before_its_commit_is_caught: "accept-before-commit" by "I23" from seed 0 with "--queues",
+    an_acknowledgement_by_a_stranger_is_caught: "acknowledge-unheld" by "I24" from seed 0 with "--queues",
+    a_lost_dead_letter_is_caught: "archive-before-dead-letter" by "I25" from seed 0 with "--queues",
 }
 
 #[test]

@@ -1,0 +1,180 @@
+//! A work queue on all topics: its set-up, its monitor and its audit (I23 to I25).
+
+pub mod workers;
+
+use std::error::Error;
+
+use imprint_client::{ClientError, NewTopic, PollOptions, Position, records_of, v1};
+use imprint_cluster_tests::deliveries::{Action, Delivery};
+use imprint_proto::batch::{StampedBatch, split_batches};
+
+use super::{Actor, admin, sleep};
+use crate::check::Invariant::Liveness;
+use crate::check::Partition;
+use crate::check::queue::{GROUP, KeyValue, Settings};
+use crate::history::{note, violated};
+use crate::world::{Millis, now};
+
+pub const DEAD_LETTERS: &str = "dead";
+
+/// What workers of every kind share.
+impl Actor {
+    pub(super) fn topics(&self) -> Vec<String> {
+        let mut topics = Vec::from_iter(self.partitions().into_iter().map(|one| one.topic));
+        topics.dedup();
+        topics
+    }
+
+    /// Workers go on when the workload is over, but then they no longer stall or die.
+    pub(super) fn misbehaves(&self, one_in: u64) -> bool {
+        !self.is_over() && self.rng.one_in(one_in)
+    }
+
+    pub(super) fn messages_to_take(&self) -> u32 {
+        match self.is_over() {
+            true => 200,
+            false => self.rng.pick(&[1, 5, 30, 200]),
+        }
+    }
+
+    pub(super) fn verdict(&self) -> Action {
+        match self.rng.within(0..10) {
+            0..5 => Action::Accept,
+            5..9 => Action::Release,
+            _ => Action::Reject,
+        }
+    }
+
+    /// Deals messages into up to three heaps, so that acknowledgements leave holes.
+    pub(super) fn deal<T>(&self, messages: impl IntoIterator<Item = T>) -> Vec<Vec<T>> {
+        let mut heaps = Vec::from_iter((0..self.rng.within(1..4)).map(|_| Vec::new()));
+        for message in messages {
+            let heap = self.rng.index(heaps.len());
+            heaps[heap].push(message);
+        }
+        heaps.retain(|heap| !heap.is_empty());
+        heaps
+    }
+
+    pub(super) fn received(
+        &self,
+        (member, asked_at): (&str, Millis),
+        (partition, offset): (&Partition, u64),
+        content: KeyValue<'_>,
+        count: u32,
+    ) {
+        let delivery = Delivery {
+            member: member.into(),
+            count,
+            asked_at,
+            received_at: now(),
+        };
+        self.model()
+            .queue_delivered(partition, offset, content, delivery);
+    }
+}
+
+pub async fn set_up(actor: Actor, settings: Settings) {
+    actor.model().add_queue(settings);
+    let wanted = v1::QueueSettings {
+        lock_ms: Some(settings.lock as u32),
+        delivery_limit: Some(settings.delivery_limit),
+        max_in_flight: Some(settings.max_in_flight),
+        dead_letter_topic: Some(DEAD_LETTERS.into()),
+        dead_letter_copies: Some(true),
+        isolation: v1::Isolation::Committed.into(),
+        start: Some(v1::queue_settings::Start::Earliest(true)),
+    };
+    if let Err(error) = actor.client.queues().configure(GROUP, wanted).await {
+        violated!(Liveness, "a healthy cluster configures no queue: {error}");
+    }
+    if settings.dead_letters_after.is_none() {
+        create_dead_letter_topic(&actor).await;
+    }
+}
+
+async fn create_dead_letter_topic(actor: &Actor) {
+    let (admin, topic) = (
+        actor.client.admin(),
+        NewTopic {
+            name: DEAD_LETTERS.into(),
+            partitions: 1,
+            replication: 3,
+            settings: admin::settings(None),
+        },
+    );
+    while let Err(error) = admin.create_topic(topic.clone()).await
+        && error.reason() != Some("TOPIC_EXISTS")
+    {
+        note!("{actor} creates no dead-letter topic: {error}");
+        sleep(300).await;
+    }
+}
+
+/// Follows the start offsets, so that a later trim or compaction excuses no lost message.
+pub async fn monitor(actor: &Actor, settings: Settings) {
+    let describe = async {
+        while actor.next_turn(100..600).await {
+            if let Err(error) = describe(actor).await {
+                note!("{actor} describes no queue: {error}");
+            }
+        }
+    };
+    let create = async {
+        if let Some(delay) = settings.dead_letters_after {
+            sleep(delay).await;
+            create_dead_letter_topic(actor).await;
+        }
+    };
+    futures_util::join!(describe, create);
+}
+
+/// The partitions without a backlog, and the others.
+async fn describe(
+    actor: &Actor,
+) -> Result<(Vec<v1::QueuePartition>, Vec<v1::QueuePartition>), ClientError> {
+    let described = actor.call(actor.client.queues().describe(GROUP)).await?;
+    let partitions = described.partitions.into_iter();
+    Ok(partitions.partition(|one| actor.model().queue_described(one)))
+}
+
+/// Returns once the backlog is zero and every message is accounted for. Nothing is written any more.
+pub async fn audit(actor: Actor) {
+    while let Err(unmet) = try_audit(&actor).await {
+        note!("queue: {unmet}");
+        sleep(200).await;
+    }
+}
+
+async fn try_audit(actor: &Actor) -> Result<(), Box<dyn Error>> {
+    let (done, busy) = describe(actor).await?;
+    if done.len() < actor.partitions().len() {
+        return Err(format!("{} partitions are done, but not {busy:?}", done.len()).into());
+    }
+    read_dead_letters(actor).await?;
+    for partition in &done {
+        actor.model().audit_queue(partition);
+    }
+    Ok(())
+}
+
+async fn read_dead_letters(actor: &Actor) -> Result<(), Box<dyn Error>> {
+    let options = PollOptions {
+        linearizable: true,
+        ..PollOptions::default()
+    };
+    let mut next = 0;
+    loop {
+        let from = Position::Offset(next);
+        let poll = actor.client.poll(DEAD_LETTERS, 0, from, options);
+        let reply = actor.call(poll).await?;
+        for batch in split_batches(reply.batches) {
+            let batch = batch.and_then(StampedBatch::verify_unbound)?;
+            records_of(&batch).for_each(|letter| actor.model().dead_letter(&letter));
+        }
+        next = reply.next_offset;
+        if next >= reply.commit_offset {
+            return Ok(());
+        }
+    }
+}

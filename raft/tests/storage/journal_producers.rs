@@ -301,6 +301,20 @@ fn ak_no_producer_is_judged_where_its_last_batches_are_damaged() {
 }
 
 #[test]
+fn a_purge_just_before_a_snapshot_does_not_hide_its_producers() {
+    let leader = filled(&SimDisk::new(), 40).journal;
+    commit(&leader);
+    let last = leader.synced().expect("entries");
+    now(leader.trim(35)).unwrap();
+    let mut cut = leader.cut(Some(last)).unwrap().expect("a trimmed log");
+    (cut.upto, cut.next_offset) = (last, 40);
+    let follower = filled(&SimDisk::new(), 3).journal;
+    now(follower.purge(last)).unwrap();
+    now(follower.install_cut(cut)).unwrap();
+    assert_eq!(follower.producer_table(last), leader.producer_table(last));
+}
+
+#[test]
 fn a_replica_that_begins_behind_a_snapshot_knows_who_wrote_before_it() {
     let leader = filled(&SimDisk::new(), 40).journal;
     commit(&leader);

@@ -220,9 +220,10 @@ impl ProducerTable {
         }
     }
 
-    /// Replaces the committed state with one from a file or snapshot, if that is newer.
-    fn replace_committed_if_newer(&mut self, committed: CommittedProducers) {
-        if committed.last_applied() <= self.committed.last_applied() {
+    /// Replaces the committed state with one from a file or snapshot, unless that is older. One at the same entry wins: Raft
+    /// may purge up to a snapshot before it installs it, which advances this table past entries that the log never had.
+    fn replace_committed_unless_older(&mut self, committed: CommittedProducers) {
+        if committed.last_applied() < self.committed.last_applied() {
             return;
         }
         self.committed = committed;

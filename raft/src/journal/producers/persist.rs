@@ -159,7 +159,7 @@ impl Journal {
         };
         // This can't fail: the table was validated when the snapshot was received.
         let table = table.unwrap_or_else(|_| CommittedProducers::empty_at(cut.upto));
-        inner.producers.replace_committed_if_newer(table);
+        inner.producers.replace_committed_unless_older(table);
         inner.producer_persistence.is_incomplete = false;
         inner
             .producer_persistence
@@ -265,7 +265,7 @@ impl Journal {
             let from = from.map_or(begin, |upto| upto.index.saturating_add(1));
             let begins_late = inner.metadata.pointers.purged().is_some();
             match known {
-                Some(table) => inner.producers.replace_committed_if_newer(table),
+                Some(table) => inner.producers.replace_committed_unless_older(table),
                 None if noted && begins_late => inner.producers.assume_all_evicted(),
                 None => {}
             }

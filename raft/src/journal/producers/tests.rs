@@ -278,7 +278,7 @@ impl Run {
             validate(&saved).expect("it was just written");
             let read = decode(GROUP, ClusterMark::default(), saved).expect("it was just written");
             assert_eq!(&read, self.table.committed());
-            found.replace_committed_if_newer(read);
+            found.replace_committed_unless_older(read);
         }
         // What the saved table has is passed over.
         for (index, batch) in (0..).zip(&self.stored) {
@@ -368,7 +368,7 @@ fn a_new_producer_begins_at_0_and_one_that_may_be_forgotten_where_it_is() {
     }
     for table in [&table, &{
         let mut found = ProducerTable::default();
-        found.replace_committed_if_newer(
+        found.replace_committed_unless_older(
             decode(
                 GROUP,
                 ClusterMark::default(),

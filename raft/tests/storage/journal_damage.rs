@@ -452,6 +452,22 @@ fn a_truncation_takes_digests_and_marks_with_it() {
 }
 
 #[test]
+fn a_truncation_passes_a_corrupt_header_that_no_read_has_found() {
+    let disk = SimDisk::new();
+    let journal = open_sim(&disk, wide()).journal;
+    append_ok(&journal, vec![blank(1, 0)]);
+    for index in 1..4 {
+        append_ok(&journal, vec![admit(1, index, 2)]);
+    }
+    let end = journal.next_offset();
+    append_ok(&journal, vec![blank(2, 4), admit(2, 5, 2)]);
+    disk.rot(&journal.segments()[0].path, 20).unwrap();
+    now(journal.truncate_after(Some(3))).unwrap();
+    assert_eq!(journal.next_offset(), end);
+    assert_eq!(unreadable(&journal), [0, 1, 2]);
+}
+
+#[test]
 fn who_looks_at_a_log_while_it_is_deleted_finds_no_damage() {
     let disk = SimDisk::new();
     let journal = filled(&disk).journal;

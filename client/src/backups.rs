@@ -84,10 +84,33 @@ impl Backups {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn export_offsets(&self) -> Result<Vec<v1::BackupGroup>, ClientError> {
+        self.export(v1::ExportOffsetsRequest::default()).await
+    }
+
+    /// The delivery state of all share groups.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
+    pub async fn export_queues(&self) -> Result<Vec<v1::BackupGroup>, ClientError> {
+        self.export(v1::ExportOffsetsRequest {
+            partition: 0,
+            queues: true,
+        })
+        .await
+    }
+
+    async fn export(
+        &self,
+        first: v1::ExportOffsetsRequest,
+    ) -> Result<Vec<v1::BackupGroup>, ClientError> {
         let (mut groups, mut partition) = (Vec::new(), 0);
         loop {
-            let request = v1::ExportOffsetsRequest { partition };
+            let request = v1::ExportOffsetsRequest { partition, ..first };
             let reply = call!(self.client, Service.export_offsets(request), self.policy()).await?;
+            if reply.queues != first.queues {
+                // The node is of a release without share groups.
+                return Ok(groups);
+            }
             groups.extend(reply.groups);
             partition += 1;
             if partition >= reply.partitions {

@@ -152,6 +152,7 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<crate::controller::restore::topic::FinishTopicRestore>(),
     ];
     all.extend(crate::core::transactions::calls::envelopes());
+    all.extend(crate::core::queues::calls::envelopes());
     all
 }
 

@@ -36,6 +36,7 @@ mod panic_exit;
 mod pattern;
 pub mod permits;
 mod private_file;
+mod queues;
 mod replicated;
 pub mod request;
 mod request_context;

@@ -67,6 +67,12 @@ pub enum Bug {
     EvictBeforeUpload,
     /// The sweep deletes the objects of the pending upload.
     SweepPendingObject,
+    /// A queue confirms an acknowledgement before it is committed.
+    AcceptBeforeCommit,
+    /// A rejected or exhausted message is finished although its dead letter could not be written.
+    ArchiveBeforeDeadLetter,
+    /// A queue accepts the acknowledgement of a message that another member holds.
+    AcknowledgeUnheld,
 }
 
 #[cfg(debug_assertions)]

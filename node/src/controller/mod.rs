@@ -27,6 +27,7 @@ pub(crate) mod moves;
 pub(crate) mod mutation;
 pub(crate) mod placement;
 mod producers;
+mod queues;
 pub(crate) mod records;
 pub(crate) mod redundancy;
 mod registry;
@@ -49,6 +50,7 @@ pub use command::{
 };
 pub use machine::ControllerMachine;
 pub use producers::Producers;
+pub(crate) use queues::{CreateQueuesTopic, QUEUES_TOPIC};
 pub use records::{
     GROUPS_TOPIC, NodeRecord, PartitionRecord, ReplicaRecord, RollSettings, TopicRecord,
     is_internal,

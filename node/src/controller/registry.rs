@@ -45,6 +45,8 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::tiering::SetBucket>(),
     Handler::of::<super::tiering::PauseTiering>(),
     Handler::of::<super::tiering::ResumeTiering>(),
+    // 160 to 179: share groups.
+    Handler::of::<super::CreateQueuesTopic>(),
 ];
 
 macro_rules! sections {

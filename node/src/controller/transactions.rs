@@ -23,14 +23,26 @@ impl Mutation for CreateTransactionsTopic {
     const FEATURE: &'static str = crate::version::TRANSACTIONS;
 
     fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
-        if state.topics.contains_key(TRANSACTIONS_TOPIC) {
+        state.create_internal(TRANSACTIONS_TOPIC, self.partitions, self.settings)
+    }
+}
+
+impl ControllerState {
+    /// Does nothing if the topic exists.
+    pub(super) fn create_internal(
+        &mut self,
+        name: &str,
+        partitions: u32,
+        settings: BTreeMap<String, String>,
+    ) -> Result<Bytes, Failure> {
+        if self.topics.contains_key(name) {
             return Ok(Bytes::new());
         }
-        let answer = state.create_named(CreateTopic {
-            name: TRANSACTIONS_TOPIC.to_owned(),
-            partitions: self.partitions,
+        let answer = self.create_named(CreateTopic {
+            name: name.to_owned(),
+            partitions,
             replication: 0,
-            settings: self.settings,
+            settings,
             token: [0; 16],
         });
         match answer.verdict {

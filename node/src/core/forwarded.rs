@@ -143,6 +143,10 @@ impl Core {
                 let call = envelope::decode(body).map_err(|e| unreadable(&e))?;
                 Box::pin(self.transactions.serve(&call, context)).await
             }
+            Op::Queue => {
+                let call = envelope::decode(body).map_err(|e| unreadable(&e))?;
+                Box::pin(self.queues.serve(&call, context)).await
+            }
             Op::VerifyTransaction => {
                 let query = envelope::decode(body).map_err(|e| unreadable(&e))?;
                 self.transactions

@@ -30,6 +30,7 @@ mod local;
 pub(crate) mod membership;
 pub(crate) mod operations;
 mod produce;
+pub(crate) mod queues;
 mod reach;
 mod released;
 pub(crate) mod replicated;
@@ -137,6 +138,7 @@ pub struct Core {
     pub(crate) disks: Arc<DiskGuard>,
     pub(crate) coordinator: Arc<Coordinator>,
     pub(crate) transactions: Arc<transactions::Transactions>,
+    pub(crate) queues: Arc<queues::Queues>,
 }
 
 /// What most of the core's services are built from.
@@ -161,6 +163,7 @@ impl Core {
         let retention = Arc::new(RetentionState::default());
         let compaction = Arc::new(Board::default());
         let health = Health::new(&parts, &node, &disks);
+        let fetch = Fetch::new(&parts, &node, &router);
         let base = Base {
             parts: &parts,
             node: &node,
@@ -169,10 +172,11 @@ impl Core {
         };
         Arc::new(Self {
             transactions: transactions::Transactions::new(&base, &produce),
+            queues: queues::Queues::new(&base, &fetch, &produce),
             produce,
             membership: membership::Membership::new(&node, &router, &control),
             users: access::UserAdmin::new(&base),
-            fetch: Fetch::new(&parts, &node, &router),
+            fetch,
             admin: Admin::new(&base, &retention, &compaction),
             coordinator: Coordinator::new(&base, &retention),
             operations: operations::Operations::new(&base, &health),

@@ -72,6 +72,10 @@ subreasons! {
     TransactionLimit = "TRANSACTION_LIMIT", ResourceExhausted, GroupLimit;
     /// An open transaction may yet change the consumer group's committed offsets.
     UnstableOffsets = "UNSTABLE_OFFSETS", Unavailable, NotReady;
+    /// The member does not hold a message that it acknowledges, as after a lock timeout. Nothing was changed in that partition.
+    NotHeld = "MESSAGE_NOT_HELD", FailedPrecondition, InvalidArgument;
+    /// The delivery state of share groups has reached `queues.max_state_bytes`.
+    QueueLimit = "QUEUE_LIMIT", ResourceExhausted, GroupLimit;
     /// The node requires authentication, and the credentials are missing, wrong, revoked or expired.
     Unauthenticated = "UNAUTHENTICATED", Unauthenticated, InvalidArgument;
     /// Too many logins from the client's address have failed, so this password was not checked.

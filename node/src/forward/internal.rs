@@ -116,4 +116,6 @@ ops! {
     PurgeObjects = 91, "purge_objects";
     /// `VerifyObjectsRequest` to `VerifyObjectsResponse`, at the partition's leader.
     VerifyObjects = 92, "verify_objects";
+    /// `QueueCall` to `CoordinatorReply`, at the leader of a partition of `@queues`.
+    Queue = 100, "queue";
 }

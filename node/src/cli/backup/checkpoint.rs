@@ -22,7 +22,8 @@ pub async fn take(client: &Client) -> Result<(Manifest, u64), CliError> {
     let backups = client.backups();
     // Offsets that a transaction has committed are pending until its marker.
     wait_for_markers(client).await?;
-    let groups = backups.export_offsets().await?;
+    let mut groups = backups.export_offsets().await?;
+    groups.extend(backups.export_queues().await?);
     wait_for_markers(client).await?;
     let mut checkpoint = backups.checkpoint_with_compaction().await?;
     let partitions = checkpoint.topics.iter().flat_map(|topic| &topic.partitions);
@@ -49,6 +50,7 @@ pub async fn take(client: &Client) -> Result<(Manifest, u64), CliError> {
                     partition: one.partition,
                     next_offset: one.next_offset,
                     metadata: one.metadata,
+                    queue_base64: STANDARD.encode(one.queue),
                 });
                 topic.groups.insert(group.name.clone(), offsets.collect());
             }

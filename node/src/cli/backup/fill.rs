@@ -7,6 +7,7 @@ use super::{
     PARTITIONS_AT_A_TIME, REQUESTS_AT_A_TIME,
     format::{GroupOffset, Manifest, Partition, Topic},
     meter::Meter,
+    restore::decode,
     store::Store,
     transactions::Outcomes,
 };
@@ -25,6 +26,8 @@ const REQUEST_BYTES: u64 = 4 << 20;
 const REQUEST_BATCHES: usize = 1000;
 /// The limit of `RestoreOffsets`.
 const REQUEST_OFFSETS: usize = 250;
+/// Of the delivery state in one such request, unless one partition has more.
+const REQUEST_QUEUE_BYTES: usize = 512 << 10;
 /// Per partition: the chunk that is being sent, and the next.
 const CHUNKS_IN_MEMORY: usize = 2;
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
@@ -52,8 +55,15 @@ impl Fill<'_> {
         let mut calls = Vec::new();
         for topic in &manifest.topics {
             for (group, offsets) in &topic.groups {
-                for some in offsets.chunks(REQUEST_OFFSETS) {
-                    calls.push((topic, self.offsets(topic, group, some)));
+                let largest = offsets
+                    .iter()
+                    .map(|one| one.queue_base64.len())
+                    .max()
+                    .unwrap_or(0);
+                for some in
+                    offsets.chunks((REQUEST_QUEUE_BYTES / largest.max(1)).clamp(1, REQUEST_OFFSETS))
+                {
+                    calls.push((topic, self.offsets(topic, group, some)?));
                 }
             }
         }
@@ -71,7 +81,11 @@ impl Fill<'_> {
     async fn send_offsets(&self, request: v1::RestoreOffsetsRequest) -> Result<(), CliError> {
         let group = request.group.clone();
         match self.backups.restore_offsets(request).await {
-            Err(error) if error.reason() == Some(Reason::PartitionOwned.name()) => {
+            Err(error)
+                if [Reason::PartitionOwned, Reason::GroupHasMembers]
+                    .iter()
+                    .any(|reason| error.reason() == Some(reason.name())) =>
+            {
                 Err(CliError::Unusable(format!(
                     "consumer group {group:?} has members, so its offsets cannot be set: stop them, or leave the group out"
                 )))
@@ -175,25 +189,27 @@ impl Fill<'_> {
         topic: &Topic,
         group: &str,
         offsets: &[GroupOffset],
-    ) -> v1::RestoreOffsetsRequest {
+    ) -> Result<v1::RestoreOffsetsRequest, CliError> {
         let offsets = offsets.iter().filter_map(|one| {
             let end = topic.partitions.get(one.partition as usize)?.end_offset;
-            Some(v1::BackupOffset {
+            let queue = decode("queues", &one.queue_base64);
+            Some(queue.map(|queue| v1::BackupOffset {
+                queue: queue.into(),
                 partition: one.partition,
                 // Kafka clients may commit any offset. One after the end would skip new messages.
                 next_offset: one.next_offset.min(end),
                 metadata: one.metadata.clone(),
-            })
+            }))
         });
-        v1::RestoreOffsetsRequest {
+        Ok(v1::RestoreOffsetsRequest {
             backup_id: self.backup_id.to_owned(),
             group: group.to_owned(),
             topic_id: self.topic_id,
             topic: Some(v1::BackupOffsets {
                 topic: topic.name.clone(),
                 topic_id: topic.topic_id,
-                offsets: offsets.collect(),
+                offsets: offsets.collect::<Result<_, _>>()?,
             }),
-        }
+        })
     }
 }

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// A backup has the lowest format that can hold it, so that older releases restore what they can and refuse the rest.
 pub const PLAIN_FORMAT: u32 = 1;
-/// Adds packed batches and generations.
+/// Adds packed batches, generations and share groups.
 const PACKED_FORMAT: u32 = 2;
 pub const DATA: &str = "data";
 pub const MANIFESTS: &str = "manifests";
@@ -76,6 +76,9 @@ pub struct GroupOffset {
     pub partition: u32,
     pub next_offset: u64,
     pub metadata: String,
+    /// A share group's delivery state.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub queue_base64: String,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -170,7 +173,12 @@ impl Manifest {
     /// Also sets the format.
     pub fn encode(&mut self, time: Timestamp) -> Result<(BackupId, Bytes), Damage> {
         self.check()?;
-        let needs_format_2 = self.chunks().any(|c| c.packed || c.generation > 0);
+        let mut offsets = self
+            .topics
+            .iter()
+            .flat_map(|topic| topic.groups.values().flatten());
+        let needs_format_2 = self.chunks().any(|c| c.packed || c.generation > 0)
+            || offsets.any(|one| !one.queue_base64.is_empty());
         self.format = match needs_format_2 {
             true => PACKED_FORMAT,
             false => PLAIN_FORMAT,

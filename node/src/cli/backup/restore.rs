@@ -232,12 +232,13 @@ pub(super) fn to_wire(topic: &Topic) -> v1::BackupTopic {
     }
 }
 
+pub(super) fn decode(what: &str, text: &str) -> Result<Vec<u8>, CliError> {
+    let damaged = |error| CliError::Fault(format!("the backup's {what} are damaged: {error}"));
+    STANDARD.decode(text).map_err(damaged)
+}
+
 fn dry_run(backup_id: &str, manifest: &Manifest) -> Result<v1::BeginRestoreRequest, CliError> {
     let topics = manifest.topics.iter().map(to_wire);
-    let decode = |what: &str, text: &str| {
-        let damaged = |error| CliError::Fault(format!("the backup's {what} are damaged: {error}"));
-        STANDARD.decode(text).map_err(damaged)
-    };
     Ok(v1::BeginRestoreRequest {
         backup_id: backup_id.to_owned(),
         topics: topics.collect(),

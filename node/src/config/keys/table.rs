@@ -187,6 +187,8 @@ keys! {
         "How often such a member sends a heartbeat; at most half its session timeout.";
     QUEUES_MAX_MEMBERS: u64 = "queues.max_members", integer(1, 1000), "200",
         "Members of one share group. groups.max_members applies too.";
+    QUEUES_MAX_STATE_BYTES: u64 = "queues.max_state_bytes", size(4 * KIB, 24 * MIB), "16MiB",
+        "Size of each of the 8 partitions of @queues above which no share group can start on a further partition. The ranges of messages in flight may take as much again. Use the same on every node.";
 
     TRANSACTIONS_MAX_TIMEOUT: Duration = "transactions.max_timeout", duration(60 * SECOND, 7 * 24 * 3600 * SECOND), "1h",
         "Longest transaction timeout that a producer may ask for.";

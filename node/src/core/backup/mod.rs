@@ -11,6 +11,7 @@ use super::{
     disk_guard::DiskGuard,
     local::LocalNode,
     produce::Produce,
+    queues::Queues,
     routing::{
         Router,
         lookup::{Found, all_partitions},
@@ -46,6 +47,7 @@ pub(crate) struct Backups<'a> {
     produce: &'a Produce,
     disks: &'a DiskGuard,
     coordinator: &'a Coordinator,
+    queues: &'a Queues,
     compaction: &'a Board,
     clock: &'a dyn Clock,
     segment_bytes: u64,
@@ -60,6 +62,7 @@ impl Core {
             produce: &self.produce,
             disks: &self.disks,
             coordinator: &self.coordinator,
+            queues: &self.queues,
             compaction: &self.compaction,
             clock: self.parts.clock.as_ref(),
             segment_bytes: self.parts.segment_bytes,
@@ -160,7 +163,10 @@ impl Backups<'_> {
         request: v1::ExportOffsetsRequest,
         context: &CallContext,
     ) -> Result<v1::ExportOffsetsResponse, Failure> {
-        self.coordinator.export_offsets(request, context).await
+        match request.queues {
+            true => self.queues.export(request.partition, context).await,
+            false => self.coordinator.export_offsets(request, context).await,
+        }
     }
 
     pub async fn begin_restore(
@@ -260,7 +266,18 @@ impl Backups<'_> {
         request: v1::RestoreOffsetsRequest,
         context: &CallContext,
     ) -> Result<v1::RestoreOffsetsResponse, Failure> {
-        self.coordinator.restore_offsets(request, context).await
+        let mut offsets = request.topic.iter().flat_map(|topic| &topic.offsets);
+        if offsets.all(|one| one.queue.is_empty()) {
+            return self.coordinator.restore_offsets(request, context).await;
+        }
+        let edits = Box::pin(self.queues.restored(&request, context)).await?;
+        Box::pin(
+            self.coordinator
+                .restore_share_group(&request.group, context),
+        )
+        .await?;
+        Box::pin(self.queues.put(&request.group, &edits, context)).await?;
+        Ok(v1::RestoreOffsetsResponse {})
     }
 
     pub async fn finish_restore(

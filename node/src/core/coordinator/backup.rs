@@ -64,7 +64,7 @@ impl Coordinator {
         });
         Ok(v1::ExportOffsetsResponse {
             groups,
-            partitions: 0,
+            ..Default::default()
         })
     }
 
@@ -138,6 +138,7 @@ fn exported(group: &Group, name: &str, topic: &Topic) -> v1::BackupOffsets {
             partition,
             next_offset: committed.next_offset,
             metadata: committed.metadata.clone(),
+            ..Default::default()
         })
     });
     v1::BackupOffsets {

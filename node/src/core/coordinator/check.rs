@@ -147,7 +147,7 @@ pub(super) fn commit(request: &v1::CommitOffsetsRequest) -> Result<(), Failure> 
     Ok(())
 }
 
-pub(super) fn restored(group: &str, offsets: &[v1::BackupOffset]) -> Result<(), Failure> {
+pub(crate) fn restored(group: &str, offsets: &[v1::BackupOffset]) -> Result<(), Failure> {
     any_group(group)?;
     count(
         "offsets",

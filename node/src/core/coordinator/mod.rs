@@ -27,7 +27,7 @@ mod share;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use check::{MAX_METADATA_BYTES, SESSION_MS, any_group};
+pub(crate) use check::{MAX_METADATA_BYTES, SESSION_MS, any_group, restored as check_restored};
 pub(crate) use consumer::Reconciled;
 pub(crate) use share::{ShareAssignment, ShareWorker};
 

@@ -316,7 +316,7 @@ fn has_packed(mut pieces: &[Bytes]) -> Result<bool, Failure> {
 }
 
 /// Another replica is tried, as for any corruption.
-fn unreadable(error: PackedError) -> Failure {
+pub(crate) fn unreadable(error: PackedError) -> Failure {
     let message = format!("a packed batch can't be expanded: {error}");
     Failure::new(Reason::Corrupt, message)
 }

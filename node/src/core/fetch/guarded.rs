@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 /// A throttled poll waits at least this long, so that its client does not spin.
 const MIN_THROTTLE: Duration = Duration::from_millis(50);
 /// And at most this long, so that it does not hold up a shutdown.
-pub(super) const MAX_THROTTLE: Duration = Duration::from_secs(1);
+pub(crate) const MAX_THROTTLE: Duration = Duration::from_secs(1);
 
 impl Fetch {
     /// As [`Fetch::poll_in_pieces`]. It fails as soon as the caller may not read the topic.
@@ -76,7 +76,7 @@ impl Fetch {
     }
 
     /// The bytes that a user with a read quota may read now: one second's worth, or 0 if it is still over the quota after `wait`.
-    pub(super) async fn allowance(&self, context: &CallContext, wait: Duration) -> Option<u64> {
+    pub async fn allowance(&self, context: &CallContext, wait: Duration) -> Option<u64> {
         let access = &self.node.access;
         let quota = access.quota(context, Direction::Read)?;
         let within = timeout(wait, access.wait_for_quota(context, Direction::Read)).await;

@@ -2,7 +2,7 @@
 //! partitions (`multi`) and searches by record time (`locate`) are built on it.
 
 pub(super) mod expand;
-mod guarded;
+pub(super) mod guarded;
 mod isolation;
 pub(super) mod locate;
 pub(super) mod multi;

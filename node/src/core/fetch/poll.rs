@@ -143,7 +143,7 @@ impl Fetch {
     }
 
     /// This node's replica answers in `form`. Another node's goes by the request's `packed`.
-    pub(super) async fn poll_as(
+    pub async fn poll_as(
         &self,
         form: Form,
         request: v1::PollRequest,

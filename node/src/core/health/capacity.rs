@@ -8,9 +8,10 @@ use crate::{
     access::users::{MAX_ACLS, MAX_TOKENS, MAX_USERS},
     config::keys,
     consumer_groups::pending::MAX_PENDING_BYTES,
-    controller::{GROUPS_TOPIC, TRANSACTIONS_TOPIC},
+    controller::{GROUPS_TOPIC, QUEUES_TOPIC, TRANSACTIONS_TOPIC},
     core::routing::lookup::partitions_of,
     metrics::StreamKind,
+    queues::QueuesState,
     transactions::TransactionsState,
 };
 use imprint_proto::{ids::GroupId, limits::MAX_PRODUCER_NAMES};
@@ -55,6 +56,7 @@ impl Health {
     pub(crate) fn capacities(&self) -> Vec<Capacity> {
         let mut all = self.group_capacities();
         all.extend(self.transaction_capacities());
+        all.push(self.queue_capacity());
         all.push(self.producer_capacity());
         all.extend(self.controller_capacities());
         all.extend(self.client_capacities());
@@ -150,6 +152,17 @@ impl Health {
                 "abort abandoned transactions or raise limits.max_producers",
             ),
         ]
+    }
+
+    fn queue_capacity(&self) -> Option<Capacity> {
+        let limit = self.node.settings.get(keys::QUEUES_MAX_STATE_BYTES);
+        let logs = self.local_partitions(QUEUES_TOPIC).into_iter();
+        let shards = logs.map(|log| self.shards.hosted.of::<QueuesState>(log));
+        fullest(
+            "queue_state_bytes",
+            shards.map(|shard| (shard.read(QueuesState::bytes), limit)),
+            "delete unused share groups or raise queues.max_state_bytes",
+        )
     }
 
     fn client_capacities(&self) -> [Option<Capacity>; 4] {

@@ -3,7 +3,8 @@
 use crate::{
     config::NodeConfig,
     consumer_groups::GroupsState,
-    core::{Core, coordinator, transactions},
+    core::{Core, coordinator, queues, transactions},
+    queues::QueuesState,
     replicated::{ShardMachine, Shards, StateMachine},
     transactions::TransactionsState,
 };
@@ -12,7 +13,7 @@ use imprint_proto::ids::GroupId;
 use imprint_raft::consensus::Machine;
 use std::sync::Arc;
 
-pub(crate) const INTERNAL_TOPICS: [InternalTopic; 2] = [
+pub(crate) const INTERNAL_TOPICS: [InternalTopic; 3] = [
     InternalTopic::of::<GroupsState>(|core, config| {
         let service = Arc::clone(&core.coordinator);
         Box::pin(coordinator::driver::run(
@@ -21,6 +22,9 @@ pub(crate) const INTERNAL_TOPICS: [InternalTopic; 2] = [
         ))
     }),
     InternalTopic::of::<TransactionsState>(|core, _| Box::pin(transactions::driver::run(core))),
+    InternalTopic::of::<QueuesState>(|core, config| {
+        Box::pin(queues::driver::run(core, config.forget_groups_after))
+    }),
 ];
 
 /// A topic whose partitions have a state machine.

@@ -151,7 +151,7 @@ pub(super) fn error(failure: &Failure) -> Kafka {
         R(Reason::ProducerFenced) | S(Subreason::TransactionAborted) => Kafka::InvalidProducerEpoch,
         R(Reason::GroupNotFound) => Kafka::GroupIdNotFound,
         R(Reason::GroupHasMembers) => Kafka::NonEmptyGroup,
-        R(Reason::GroupLimit) => Kafka::GroupMaxSizeReached,
+        R(Reason::GroupLimit) | S(Subreason::QueueLimit) => Kafka::GroupMaxSizeReached,
         R(Reason::UnknownMember) | R(Reason::PartitionOwned) => Kafka::UnknownMemberId,
         R(Reason::MemberFenced) => Kafka::FencedInstanceId,
         R(Reason::StaleGeneration) | R(Reason::NotOwner) => Kafka::IllegalGeneration,
@@ -175,6 +175,7 @@ pub(super) fn error(failure: &Failure) -> Kafka {
         | S(Subreason::ClusterNotEmpty)
         | S(Subreason::HistoryNotLost)
         | S(Subreason::NotRestoring) => Kafka::InvalidRequest,
+        S(Subreason::NotHeld) => Kafka::InvalidRecordState,
         S(Subreason::InvalidTransactionState) => Kafka::InvalidTxnState,
         S(Subreason::TransactionalIdNotFound) => Kafka::InvalidProducerIdMapping,
         S(Subreason::TransactionsDisabled | Subreason::TransactionLimit) => Kafka::PolicyViolation,
@@ -209,6 +210,7 @@ mod tests {
                 Subreason::TransactionsDisabled | Subreason::TransactionLimit => 44,
                 Subreason::Unauthenticated | Subreason::PermissionDenied => 31,
                 Subreason::BucketUnavailable => 56,
+                Subreason::NotHeld => 121,
                 _ => code(&Failure::new(subreason.base(), "")),
             };
             assert_eq!(code(&subreason.failure("")), expected, "{subreason:?}");

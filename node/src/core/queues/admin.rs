@@ -1,0 +1,327 @@
+//! Describes, sets, releases and deletes a group's queues.
+
+use super::{
+    Queues,
+    calls::{CoordinatorReply, CoordinatorRequest, InspectQueues},
+    partition_of_queue,
+};
+use crate::{
+    access::{Resource, Right},
+    controller::QUEUES_TOPIC,
+    core::{
+        Core, Found, all_partitions, ask_each, coordinator::any_group,
+        routing::lookup::partitions_of, routing::query::questions,
+    },
+    failure::Failure,
+    forward::internal::Op,
+    queues::{
+        DeleteQueue, EditOutcome, Phase, PutQueue, Queue, QueueChange, QueueEdit, QueuesState,
+        ReleaseHeld, Span, holder_of,
+    },
+    request_context::CallContext,
+};
+use std::time::Duration;
+
+/// A partition's leader has this long to tell its offsets.
+const ASK_WITHIN: Duration = Duration::from_secs(2);
+/// In one command.
+const MAX_EDITS: usize = 1000;
+
+/// One group's progress in one partition.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct QueueStatus {
+    pub topic: String,
+    pub partition: u32,
+    /// The first offset that is neither finished nor trimmed.
+    pub start_offset: u64,
+    /// The high watermark; `None` if the partition's leader did not answer.
+    pub end_offset: Option<u64>,
+    /// Kafka's lag: the unfinished offsets below `end_offset`, those in flight included.
+    pub backlog: Option<u64>,
+    /// Locked now.
+    pub in_flight: u64,
+    pub awaiting_redelivery: u64,
+    /// These four count from when the queue was created or its offset set.
+    pub accepted: u64,
+    pub rejected: u64,
+    pub exhausted: u64,
+    pub redeliveries: u64,
+    pub dead_letters_pending: u64,
+    /// Why the last attempt to write them failed.
+    pub dead_letter_error: Option<String>,
+}
+
+impl QueueStatus {
+    /// `log` is the partition's start and high watermark.
+    fn new(queue: &Queue, log: Option<(u64, u64)>, dead_letter_error: Option<String>) -> Self {
+        let start_offset = queue.start.max(log.map_or(0, |(start, _)| start));
+        let backlog = |end: u64| {
+            let done = queue.count(start_offset..end, |span| span.phase == Phase::Done);
+            end.saturating_sub(start_offset) - done
+        };
+        let is_released = |span: &Span| span.phase == Phase::Available && span.deliveries > 0;
+        let dead_letters_pending = queue.count(0..u64::MAX, Span::is_dead_letter);
+        Self {
+            topic: queue.topic.clone(),
+            partition: queue.partition,
+            start_offset,
+            end_offset: log.map(|(_, end)| end),
+            backlog: log.map(|(_, end)| backlog(end)),
+            in_flight: queue.count(0..u64::MAX, |span| span.phase == Phase::Held),
+            awaiting_redelivery: queue.count(start_offset..u64::MAX, is_released),
+            accepted: queue.accepted,
+            rejected: queue.rejected,
+            exhausted: queue.exhausted,
+            redeliveries: queue.redeliveries,
+            dead_letters_pending,
+            dead_letter_error: dead_letter_error.filter(|_| dead_letters_pending > 0),
+        }
+    }
+}
+
+impl Queues {
+    /// The start and high watermark of a log, from its leader.
+    pub(super) async fn log_bounds(
+        &self,
+        found: &Found,
+        context: &CallContext,
+    ) -> Option<(u64, u64)> {
+        let (nodes, context) = (found.nodes(), questions(context).within(ASK_WITHIN));
+        let state = self
+            .router
+            .describe_at_leader(found.group(), &nodes, &context, Op::Describe);
+        Box::pin(state)
+            .await
+            .ok()
+            .map(|state| (state.start, state.commit))
+    }
+
+    pub(super) async fn inspect(
+        &self,
+        place: &Found,
+        group: Option<&str>,
+        names_only: bool,
+        context: &CallContext,
+    ) -> Result<CoordinatorReply, Failure> {
+        let group = group.map(str::to_owned);
+        let query = CoordinatorRequest::Inspect(InspectQueues { group, names_only });
+        self.ask(place, query, context).await
+    }
+
+    async fn edit(
+        &self,
+        place: &Found,
+        group: &str,
+        edits: &[QueueEdit],
+        context: &CallContext,
+    ) -> Result<Vec<EditOutcome>, Failure> {
+        let mut outcomes = Vec::new();
+        for some in edits.chunks(MAX_EDITS) {
+            let command = self.command(group, some.to_vec());
+            outcomes.extend(self.commit(place, command, context).await?.outcomes);
+        }
+        Ok(outcomes)
+    }
+
+    /// Commits edits that create or replace queues.
+    pub(in crate::core) async fn put(
+        &self,
+        group: &str,
+        edits: &[QueueEdit],
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let place = self.place_or_create(group, context).await?;
+        let outcomes = self.edit(&place, group, edits, context).await?;
+        outcomes.iter().try_for_each(EditOutcome::check)
+    }
+
+    /// Makes one change in some queues, or with `None` in all. Returns whether any of them exists.
+    async fn change_each(
+        &self,
+        group: &str,
+        partitions: Option<&[Found]>,
+        change: QueueChange,
+        context: &CallContext,
+    ) -> Result<bool, Failure> {
+        let Some(place) = self.place(group, context).await? else {
+            return Ok(false);
+        };
+        let ids = partitions.map_or(vec![None], |some| {
+            some.iter().map(|found| Some(found.group().0)).collect()
+        });
+        let edits = Vec::from_iter(ids.into_iter().map(|partition_id| QueueEdit {
+            partition_id,
+            change: change.clone(),
+        }));
+        let outcomes = self.edit(&place, group, &edits, context).await?;
+        Ok(outcomes.iter().any(|outcome| outcome.refusal.is_none()))
+    }
+
+    /// Drops a group's state in these topics, or with `None` in all. Checks no rights. Returns whether there was any.
+    pub(crate) async fn delete(
+        &self,
+        group: &str,
+        topics: Option<&[String]>,
+        context: &CallContext,
+    ) -> Result<bool, Failure> {
+        let state = self.node.controller();
+        let partitions = topics.map(|topics| {
+            Vec::from_iter(topics.iter().flat_map(|topic| partitions_of(&state, topic)))
+        });
+        let change = QueueChange::Delete(DeleteQueue::ANY);
+        self.change_each(group, partitions.as_deref(), change, context)
+            .await
+    }
+}
+
+impl Core {
+    fn check_queue_group(
+        &self,
+        right: Right,
+        group: &str,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        any_group(group)?;
+        self.authorize(context, right, Resource::Group(group))
+    }
+
+    /// Releases all that a member holds in these partitions, or with `None` in all. The deliveries stay counted.
+    pub(crate) async fn release_member(
+        &self,
+        group: &str,
+        member: &str,
+        partitions: Option<&[Found]>,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        self.check_queue_group(Right::Read, group, context)?;
+        let change = QueueChange::Release(ReleaseHeld {
+            holder: holder_of(member),
+        });
+        self.queues
+            .change_each(group, partitions, change, context)
+            .await
+            .map(drop)
+    }
+
+    /// Sorted by topic and partition, without the topics that the caller may not describe.
+    pub(crate) async fn describe_queues(
+        &self,
+        group: &str,
+        context: &CallContext,
+    ) -> Result<Vec<QueueStatus>, Failure> {
+        self.check_queue_group(Right::Describe, group, context)?;
+        let Some(place) = self.queues.place(group, context).await? else {
+            return Ok(Vec::new());
+        };
+        let reply = self
+            .queues
+            .inspect(&place, Some(group), false, context)
+            .await?;
+        let (state, errors) = (self.node.controller(), &reply.dead_letter_errors);
+        let mut asks = Vec::new();
+        for (id, queue) in reply.groups.values().flatten() {
+            if let Some(found) = partition_of_queue(&state, *id, queue)
+                && self.may(context, Right::Describe, Resource::Topic(&queue.topic))
+            {
+                asks.push(async move {
+                    let log = self.queues.log_bounds(&found, context).await;
+                    QueueStatus::new(queue, log, errors.get(id).cloned())
+                });
+            }
+        }
+        let mut all = ask_each(asks).await;
+        all.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
+        Ok(all)
+    }
+
+    /// The groups with delivery state that the caller may describe, sorted.
+    pub(crate) async fn queue_groups(&self, context: &CallContext) -> Result<Vec<String>, Failure> {
+        let topic = self.queues.host.topic::<QueuesState>(context).await?;
+        let mut groups = Vec::new();
+        for place in topic.as_ref().map_or(Vec::new(), all_partitions) {
+            groups.extend(
+                self.queues
+                    .inspect(&place, None, true, context)
+                    .await?
+                    .groups
+                    .into_keys(),
+            );
+        }
+        groups.retain(|group| self.may(context, Right::Describe, Resource::Group(group)));
+        groups.sort();
+        Ok(groups)
+    }
+
+    /// Sets start offsets, and forgets what was in flight there.
+    pub(crate) async fn set_queue_offsets(
+        &self,
+        group: &str,
+        offsets: &[(Found, u64)],
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        self.check_queue_group(Right::Read, group, context)?;
+        let mut edits = Vec::new();
+        for (found, start) in offsets {
+            self.check_queue_topic(found, context)?;
+            let queue = Queue::new(&found.topic.name, found.index, *start);
+            edits.push(QueueEdit::of(
+                found.group().0,
+                QueueChange::Put(PutQueue {
+                    queue,
+                    replaces: true,
+                }),
+            ));
+        }
+        self.queues.put(group, &edits, context).await
+    }
+
+    /// As [`Queues::delete`], with the caller's rights.
+    pub(crate) async fn delete_queues(
+        &self,
+        group: &str,
+        topics: Option<&[String]>,
+        context: &CallContext,
+    ) -> Result<bool, Failure> {
+        self.check_queue_group(Right::Delete, group, context)?;
+        for topic in topics.unwrap_or_default() {
+            self.authorize(context, Right::Read, Resource::Topic(topic))?;
+        }
+        self.queues.delete(group, topics, context).await
+    }
+
+    /// The queues of the groups that this node coordinates, each with its group.
+    pub(crate) fn coordinated_queues(&self) -> Vec<(String, QueueStatus)> {
+        let (controller, mut all) = (self.node.controller(), Vec::new());
+        for place in partitions_of(&controller, QUEUES_TOPIC) {
+            let Ok(coordinator) = self.queues.host.leader::<QueuesState>(place.group()) else {
+                continue;
+            };
+            let shard = &coordinator.shard;
+            let (errors, remote) = (
+                shard.dead_letter_errors.lock().clone(),
+                shard.remote_logs.lock().clone(),
+            );
+            let queues = shard.read(|state| {
+                Vec::from_iter(
+                    state
+                        .queues()
+                        .map(|(group, id, queue)| ((group.to_owned(), id), queue.clone())),
+                )
+            });
+            for (key, queue) in queues {
+                if let Some(found) = partition_of_queue(&controller, key.1, &queue) {
+                    let local = self
+                        .node
+                        .replica(found.group())
+                        .map(|replica| replica.offsets());
+                    let log = local
+                        .map(|log| (log.start, log.commit))
+                        .or(remote.get(&key.1).copied());
+                    let status = QueueStatus::new(&queue, log, errors.get(&key).cloned());
+                    all.push((key.0, status));
+                }
+            }
+        }
+        all
+    }
+}

@@ -1,0 +1,104 @@
+//! Exports queues to a backup, and sets them from one. They travel as a group's offsets do, each with its encoded state.
+
+use super::{Queues, partition_of_queue};
+use crate::{
+    controller::ControllerState,
+    core::{all_partitions, coordinator::check_restored},
+    failure::Failure,
+    queues::{PutQueue, Queue, QueueChange, QueueEdit, QueuesState},
+    request_context::CallContext,
+};
+use imprint_proto::{envelope, v1};
+use std::collections::BTreeMap;
+
+impl Queues {
+    /// The queues in one partition of `@queues`.
+    pub(in crate::core) async fn export(
+        &self,
+        partition: u32,
+        context: &CallContext,
+    ) -> Result<v1::ExportOffsetsResponse, Failure> {
+        let topic = self.host.topic::<QueuesState>(context).await?;
+        let places = topic.as_ref().map_or(Vec::new(), all_partitions);
+        let mut response = v1::ExportOffsetsResponse {
+            groups: Vec::new(),
+            partitions: places.len() as u32,
+            queues: true,
+        };
+        if let Some(place) = places.get(partition as usize) {
+            let groups = self.inspect(place, None, false, context).await?.groups;
+            self.router.catch_up_with_controller(context).await?;
+            let state = self.node.controller();
+            response
+                .groups
+                .extend(groups.into_iter().map(|(name, queues)| v1::BackupGroup {
+                    name,
+                    topics: exported(&state, queues),
+                }));
+        }
+        Ok(response)
+    }
+
+    /// The changes that restore a group's queues in one topic. Locks are released, and offsets beyond the restored
+    /// end forgotten.
+    pub(in crate::core) async fn restored(
+        &self,
+        request: &v1::RestoreOffsetsRequest,
+        context: &CallContext,
+    ) -> Result<Vec<QueueEdit>, Failure> {
+        let v1::BackupOffsets { topic, offsets, .. } = request.topic.clone().unwrap_or_default();
+        check_restored(&request.group, &offsets)?;
+        let last = offsets.iter().map(|one| one.partition).max().unwrap_or(0);
+        let restore = (request.backup_id.as_str(), request.topic_id);
+        let look = |state: &ControllerState| state.filling_topic(restore, &topic, last);
+        let topic = self.router.look_up(context, look).await?;
+        let (state, mut edits) = (self.node.controller(), Vec::new());
+        for one in offsets {
+            let invalid = |problem| {
+                Failure::invalid("queue", format!("partition {}: {problem}", one.partition))
+            };
+            let queue: Queue = envelope::decode_checked(one.queue.clone())
+                .map_err(|error| invalid(error.to_string()))?;
+            if !queue.is_ascending() {
+                return Err(invalid("its offsets do not ascend".to_owned()));
+            }
+            let end = state.sections.restore.end_of(&topic, one.partition);
+            let queue = Queue {
+                topic: topic.name.clone(),
+                partition: one.partition,
+                ..queue.detached(end.unwrap_or(u64::MAX))
+            };
+            let id = topic.partitions[one.partition as usize].partition_id;
+            edits.push(QueueEdit::of(
+                id,
+                QueueChange::Put(PutQueue {
+                    queue,
+                    replaces: true,
+                }),
+            ));
+        }
+        Ok(edits)
+    }
+}
+
+fn exported(state: &ControllerState, queues: BTreeMap<u64, Queue>) -> Vec<v1::BackupOffsets> {
+    let mut topics = BTreeMap::new();
+    for (id, queue) in queues {
+        let Some(found) = partition_of_queue(state, id, &queue) else {
+            continue;
+        };
+        let topic_id = found.topic.topic_id;
+        let topic = topics.entry(topic_id).or_insert_with(|| v1::BackupOffsets {
+            topic: queue.topic.clone(),
+            topic_id,
+            offsets: Vec::new(),
+        });
+        topic.offsets.push(v1::BackupOffset {
+            partition: queue.partition,
+            next_offset: queue.start,
+            metadata: String::new(),
+            queue: envelope::encode_checked(&queue.detached(u64::MAX)),
+        });
+    }
+    topics.into_values().collect()
+}

@@ -1,0 +1,231 @@
+//! A worker's call: it acknowledges messages and acquires more.
+
+use super::dispatcher::{Grant, Order, PendingAck, Waiter};
+use crate::{
+    access::{Resource, Right},
+    core::{
+        Core, Form, Found, access::Direction, coordinator::any_group, fetch::guarded::MAX_THROTTLE,
+        routing::lookup::check_not_internal,
+    },
+    failure::{Failure, Reason},
+    permits::Permit,
+    queues::{Ack, AckRun, Acknowledge, Acquired, holder_of},
+    request_context::CallContext,
+};
+use imprint_proto::{batch::StampedBatch, v1};
+use std::{sync::Arc, time::Duration};
+use tokio::{sync::oneshot, time::timeout_at};
+
+/// Ranges in one partition's acknowledgement: one for each message that can be in flight.
+const MAX_ACK_RUNS: usize = 20_000;
+
+/// The acknowledgements are applied first.
+pub(crate) struct QueueRequest {
+    pub group: String,
+    pub member: String,
+    /// Each entry succeeds or fails as a whole. Its ranges ascend and don't overlap.
+    pub acks: Vec<(Found, Vec<Ack>)>,
+    pub fetch: Option<QueueFetch>,
+}
+
+/// Returns as soon as anything is acquired.
+pub(crate) struct QueueFetch {
+    pub partitions: Vec<Found>,
+    /// Of all partitions together.
+    pub max_records: u32,
+    /// The first batch always fits.
+    pub max_bytes: usize,
+    /// Passes `max_records` to reach the end of a batch.
+    pub whole_batches: bool,
+    pub max_wait: Duration,
+    /// Starts at the earliest offset and reads committed, unless the group's configs say otherwise.
+    pub native_defaults: bool,
+    /// Of the batches. `Filled` is of no use here.
+    pub form: Form,
+}
+
+pub(crate) struct QueueReply {
+    /// One for each entry of the request. `Ok` is committed, and any failure but an unknown outcome has changed nothing.
+    pub acks: Vec<Result<(), Failure>>,
+    /// Only the partitions with messages or a failure.
+    pub fetched: Vec<(Found, Result<Delivery, Failure>)>,
+    pub lock: Duration,
+}
+
+/// What a member has acquired in one partition.
+pub(crate) struct Delivery {
+    /// Ascending. Each offset has a message.
+    pub acquired: Vec<Acquired>,
+    /// Whole, so they may hold messages that were not acquired.
+    pub batches: Vec<StampedBatch>,
+    pub epochs: Vec<v1::EpochRange>,
+    /// The batches' share of the read budget.
+    pub held: Arc<Permit>,
+}
+
+impl Delivery {
+    fn bytes(&self) -> u64 {
+        self.batches.iter().map(StampedBatch::len).sum()
+    }
+}
+
+impl Core {
+    /// Needs the read right on the group, and on each topic. Safe to cancel: what was acquired is then given back uncounted.
+    pub(crate) async fn queue_exchange(
+        &self,
+        request: QueueRequest,
+        context: &CallContext,
+    ) -> Result<QueueReply, Failure> {
+        let (group, holder) = (request.group.as_str(), holder_of(&request.member));
+        any_group(group)?;
+        self.authorize(context, Right::Read, Resource::Group(group))?;
+        self.node.check_not_stopping()?;
+        self.queues.place_or_create(group, context).await?;
+        let (mut order, mut outcomes, mut fetched) = (Order::default(), Vec::new(), Vec::new());
+        for (found, acks) in request.acks {
+            let (reply, outcome) = oneshot::channel();
+            outcomes.push(outcome);
+            match self
+                .check_queue_topic(&found, context)
+                .and_then(|()| runs_of(&acks))
+            {
+                Ok(runs) if !runs.is_empty() => order.acks.push(PendingAck {
+                    partition_id: found.group().0,
+                    acks: Acknowledge { holder, runs },
+                    reply: Some(reply),
+                }),
+                checked => drop(reply.send(checked.map(drop))),
+            }
+        }
+        let (reply, granted) = oneshot::channel();
+        let mut throttled_for = None;
+        if let Some(mut fetch) = request.fetch {
+            fetch.partitions.retain(|found| {
+                let refusal = self.check_queue_topic(found, context).err();
+                let is_allowed = refusal.is_none();
+                fetched.extend(refusal.map(|failure| (found.clone(), Err(failure))));
+                is_allowed
+            });
+            self.limit_queue_fetch(&mut fetch, context);
+            match self.fetch.allowance(context, Duration::ZERO).await {
+                Some(0) => throttled_for = Some(fetch.max_wait.min(MAX_THROTTLE)),
+                quota => {
+                    fetch.max_bytes =
+                        quota.unwrap_or(u64::MAX).min(fetch.max_bytes as u64) as usize;
+                    if !fetched.is_empty() {
+                        fetch.max_wait = Duration::ZERO;
+                    }
+                    order.waiter = Some(Waiter::new(holder, fetch, reply));
+                }
+            }
+        }
+        let waits = order.waiter.is_some();
+        self.queues.submit(group, order);
+        let mut acks = Vec::new();
+        for outcome in outcomes {
+            let outcome = timeout_at(context.deadline, outcome).await;
+            let unknown = || {
+                Err(Failure::outcome_unknown(
+                    "the acknowledgement was not confirmed in time",
+                ))
+            };
+            acks.push(outcome.ok().and_then(Result::ok).unwrap_or_else(unknown));
+        }
+        if let Some(wait) = throttled_for {
+            self.fetch.allowance(context, wait).await;
+        }
+        if waits && let Ok(Ok(grant)) = timeout_at(context.deadline, granted).await {
+            fetched.extend(self.hand_over(grant, group, context));
+        }
+        let lock = self.node.share_configs(group).lock_duration;
+        Ok(QueueReply {
+            acks,
+            fetched,
+            lock,
+        })
+    }
+
+    pub(super) fn check_queue_topic(
+        &self,
+        found: &Found,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let name = &found.topic.name;
+        self.authorize(context, Right::Read, Resource::Topic(name))?;
+        check_not_internal(name)?;
+        let is_current = found.current(&self.node.controller()).is_some();
+        is_current
+            .then_some(())
+            .ok_or_else(|| Failure::topic_not_found(name))
+    }
+
+    fn limit_queue_fetch(&self, fetch: &mut QueueFetch, context: &CallContext) {
+        let limits = self.node.limits();
+        fetch.max_wait = fetch
+            .max_wait
+            .min(limits.max_wait)
+            .min(context.left() * 9 / 10);
+        fetch.max_bytes = limits.max_poll_bytes.min(fetch.max_bytes as u64) as usize;
+        fetch.partitions.sort_by_key(Found::group);
+        fetch.partitions.dedup_by_key(|found| found.group());
+    }
+
+    /// A right may have been revoked during the wait.
+    fn hand_over(
+        &self,
+        mut grant: Grant,
+        group: &str,
+        context: &CallContext,
+    ) -> Vec<(Found, Result<Delivery, Failure>)> {
+        let access = &self.node.access;
+        let mut fetched = Vec::new();
+        for (found, result) in std::mem::take(&mut grant.fetched) {
+            let topic = Resource::Topic(&found.topic.name);
+            match access.check(
+                context,
+                &[(Right::Read, Resource::Group(group)), (Right::Read, topic)],
+            ) {
+                Ok(()) => {
+                    access.charge(
+                        context,
+                        Direction::Read,
+                        result.as_ref().map_or(0, Delivery::bytes),
+                    );
+                    fetched.push((found, result));
+                }
+                Err(failure) => {
+                    fetched.push((found.clone(), Err(failure)));
+                    grant.fetched.push((found, result));
+                }
+            }
+        }
+        fetched
+    }
+}
+
+/// Checks the ranges, and joins neighbours of the same kind.
+fn runs_of(acks: &[Ack]) -> Result<Vec<AckRun>, Failure> {
+    let invalid = |problem| Failure::field(Reason::InvalidArgument, "offsets", problem);
+    let mut runs: Vec<AckRun> = Vec::new();
+    for Ack { offsets, kind } in acks {
+        let (from, to, kind) = (offsets.start, offsets.end, *kind);
+        if from >= to || runs.last().is_some_and(|last| last.to > from) {
+            return Err(invalid(format!(
+                "the range from offset {from} is empty, or does not follow the one before"
+            )));
+        }
+        match runs
+            .last_mut()
+            .filter(|last| last.to == from && last.kind == kind)
+        {
+            Some(last) => last.to = to,
+            None => runs.push(AckRun { from, to, kind }),
+        }
+    }
+    match runs.len() {
+        0..=MAX_ACK_RUNS => Ok(runs),
+        count => Err(invalid(format!(
+            "{count} ranges; allowed: at most {MAX_ACK_RUNS}"
+        ))),
+    }
+}

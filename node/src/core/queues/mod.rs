@@ -1,0 +1,110 @@
+//! Work queues: acquiring and acknowledging the messages of share groups, for any protocol and on any node.
+//!
+//! ```text
+//! worker ─▶ exchange ─▶ dispatcher ─▶ coordinator ─▶ @queues
+//!                          │  ▲
+//!                  reader ─▶ plan
+//! ```
+//!
+//! A node has a `dispatcher` for each group that works through it. That reads the log ahead (`reader`), shares it out among the
+//! waiting workers (`plan`), and commits their claims in one command with the acknowledgements that have arrived. The
+//! `coordinator` leads the group's partition of `@queues`; its `driver` times out locks and writes `dead_letters`.
+//! The rules are in [`crate::queues`].
+
+mod admin;
+mod backup;
+pub(crate) mod calls;
+mod coordinator;
+mod dead_letters;
+mod dispatcher;
+pub(super) mod driver;
+mod exchange;
+mod plan;
+mod reader;
+mod slot;
+
+pub(crate) use admin::QueueStatus;
+pub(crate) use exchange::{Delivery, QueueFetch, QueueReply, QueueRequest};
+
+use super::{
+    Base, Found,
+    fetch::Fetch,
+    local::LocalNode,
+    produce::Produce,
+    replicated::{Host, Leader},
+    routing::Router,
+};
+use crate::{
+    config::keys,
+    controller::ControllerState,
+    queues::{Queue, QueueRules, QueuesState},
+};
+use imprint_raft::seams::{Clock, Entropy};
+use parking_lot::Mutex;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock, atomic::AtomicU64},
+};
+
+/// Serves the queue calls.
+pub(crate) struct Queues {
+    node: Arc<LocalNode>,
+    router: Arc<Router>,
+    host: Host,
+    fetch: Arc<Fetch>,
+    produce: Arc<Produce>,
+    clock: Arc<dyn Clock>,
+    entropy: Arc<dyn Entropy>,
+    process: OnceLock<u64>,
+    /// Numbers the exchanges of all groups.
+    serial: AtomicU64,
+    /// By group.
+    dispatchers: Mutex<BTreeMap<String, dispatcher::Inbox>>,
+}
+
+/// A partition of `@queues` that this node leads.
+type Coordinator = Leader<QueuesState>;
+
+impl Queues {
+    pub(super) fn new(base: &Base<'_>, fetch: &Arc<Fetch>, produce: &Arc<Produce>) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(base.node),
+            router: Arc::clone(base.router),
+            host: Host::new(base),
+            fetch: Arc::clone(fetch),
+            produce: Arc::clone(produce),
+            clock: Arc::clone(&base.parts.clock),
+            entropy: Arc::clone(&base.parts.entropy),
+            process: OnceLock::new(),
+            serial: AtomicU64::new(0),
+            dispatchers: Mutex::default(),
+        })
+    }
+
+    /// Tells this start of this node from all others. Never 0.
+    fn process(&self) -> u64 {
+        *self.process.get_or_init(|| self.entropy.next_u64().max(1))
+    }
+
+    fn rules(&self, group: &str) -> QueueRules {
+        let configs = self.node.share_configs(group);
+        QueueRules {
+            lock_us: configs.lock_duration.as_micros() as u64,
+            delivery_limit: configs.delivery_limit,
+            max_in_flight: configs.max_in_flight,
+            renews: configs.renew,
+            has_dead_letters: configs.dead_letter_topic.is_some(),
+            max_state_bytes: self.node.settings.get(keys::QUEUES_MAX_STATE_BYTES),
+        }
+    }
+}
+
+/// A queue's partition, unless its topic was deleted.
+fn partition_of_queue(state: &ControllerState, partition_id: u64, queue: &Queue) -> Option<Found> {
+    let topic = state.topics.get(&queue.topic)?;
+    let partition = topic.partitions.get(queue.partition as usize)?;
+    (partition.partition_id == partition_id).then(|| Found {
+        topic: Arc::clone(topic),
+        index: queue.partition,
+    })
+}

@@ -1,0 +1,279 @@
+//! Reads a partition for a queue: where it starts, and which offsets hold messages to deliver.
+
+use super::Queues;
+use crate::{
+    controller::configs::ShareStart,
+    core::{Form, Found, Hosted, Lookup, fetch::expand::unreadable},
+    failure::{Failure, Reason},
+    permits::Permit,
+    queues::RewindQueue,
+    request_context::CallContext,
+};
+use imprint_proto::{
+    batch::{PackedError, StampedBatch, TransactionFilter, batches_in},
+    v1::{self, Isolation, position::At},
+};
+use std::{collections::VecDeque, ops::Range, sync::Arc, time::Duration};
+
+/// The deadline of a read, beyond its wait.
+const READ_WITHIN: Duration = Duration::from_secs(5);
+
+/// A batch with messages to deliver.
+pub(super) struct Stored {
+    pub batch: StampedBatch,
+    pub epoch: u64,
+    /// The offsets that compaction has left, ascending.
+    pub messages: Vec<Range<u64>>,
+    /// Shared by the batches of one read.
+    pub _held: Arc<Permit>,
+}
+
+/// A stretch of a log. An offset in it that no batch has a message for is never to be delivered.
+#[derive(Default)]
+pub(super) struct Stretch {
+    pub offsets: Range<u64>,
+    pub batches: VecDeque<Arc<Stored>>,
+    /// The leader epoch of its last offset; 0 if that is not known.
+    pub epoch: u64,
+}
+
+impl Stretch {
+    pub fn at(offset: u64) -> Self {
+        Self {
+            offsets: offset..offset,
+            ..Self::default()
+        }
+    }
+
+    /// The batches that end after `offset`.
+    pub fn batches_from(&self, offset: u64) -> impl Iterator<Item = &Arc<Stored>> {
+        let batches = &self.batches;
+        batches.range(batches.partition_point(|one| one.batch.next_offset() <= offset)..)
+    }
+
+    pub fn first_message(&self, from: u64) -> Option<u64> {
+        let mut runs = self.batches_from(from).flat_map(|one| &one.messages);
+        runs.find(|run| run.end > from)
+            .map(|run| run.start.max(from))
+    }
+
+    pub fn bytes_from(&self, offset: u64) -> u64 {
+        self.batches_from(offset).map(|one| one.batch.len()).sum()
+    }
+
+    pub fn drop_below(&mut self, offset: u64) {
+        let is_below = |one: &Arc<Stored>| one.batch.next_offset() <= offset;
+        self.batches.drain(..self.batches.partition_point(is_below));
+        self.offsets.start = offset.clamp(self.offsets.start, self.offsets.end);
+    }
+
+    /// `next` begins where this ends.
+    pub fn append(&mut self, next: Self) {
+        let (last, first) = (self.batches.back(), next.batches.front());
+        if last
+            .zip(first)
+            .is_some_and(|(last, first)| last.batch.next_offset() > first.batch.base_offset())
+        {
+            // A compaction has changed the batches between the reads.
+            *self = next;
+        } else if !next.offsets.is_empty() {
+            (self.offsets.end, self.epoch) = (next.offsets.end, next.epoch);
+            self.batches.extend(next.batches);
+        }
+    }
+}
+
+pub(super) enum Read {
+    Stretch(Stretch),
+    /// The log has lost offsets below the queue's end.
+    Lost(RewindQueue),
+}
+
+/// Fetches share batches only if they agree in this.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct ReadMode {
+    pub isolation: Isolation,
+    pub form: Form,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct ReadRequest {
+    pub offset: u64,
+    pub max_bytes: u32,
+    pub mode: ReadMode,
+    pub wait: Duration,
+    pub queue_end: u64,
+    /// The queue's leader epoch, to compare with the log first.
+    pub verify_epoch: Option<u64>,
+}
+
+impl ReadRequest {
+    fn lost_from(&self, to: u64) -> Read {
+        let from = self.queue_end;
+        Read::Lost(RewindQueue { from, to })
+    }
+}
+
+impl Queues {
+    /// The start offset of a new queue.
+    pub(super) async fn start_offset(
+        &self,
+        found: &Found,
+        start: ShareStart,
+    ) -> Result<u64, Failure> {
+        let context = &CallContext::node(READ_WITHIN);
+        let at = match start {
+            ShareStart::Earliest => At::First(true),
+            ShareStart::Latest => At::Last(0),
+            ShareStart::ByDuration(age) => {
+                let age_us = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
+                let since_us = self.clock.now_micros().saturating_sub(age_us);
+                match self.first_record_since(found, since_us, context).await? {
+                    Some(offset) => return Ok(offset),
+                    None => At::TimestampUs(since_us),
+                }
+            }
+        };
+        let position = v1::Position { at: Some(at) };
+        Ok(self
+            .router
+            .place_of(found, position, true, context)
+            .await?
+            .offset)
+    }
+
+    /// By the records' own timestamps, as Kafka. `None` without a replica on this node, which leaves only server time.
+    async fn first_record_since(
+        &self,
+        found: &Found,
+        since_us: u64,
+        context: &CallContext,
+    ) -> Result<Option<u64>, Failure> {
+        let Some(replica) = self.node.replica(found.group()) else {
+            return Ok(None);
+        };
+        let (found, end) = (found.clone(), replica.offsets().commit);
+        let (hosted, lookup) = (
+            Hosted { found, replica },
+            Lookup::AtOrAfter((since_us / 1000) as i64),
+        );
+        let first = self
+            .fetch
+            .locate(&hosted, lookup, Isolation::Uncommitted, context)
+            .await?;
+        Ok(Some(first.map_or(end, |first| first.offset)))
+    }
+
+    /// Reads from any replica. Trimmed offsets come as a stretch without batches.
+    pub(super) async fn read(&self, found: &Found, request: ReadRequest) -> Result<Read, Failure> {
+        let (offset, context) = (
+            request.offset,
+            &CallContext::node(request.wait + READ_WITHIN),
+        );
+        let (topic, partition) = (found.topic.name.clone(), found.index);
+        if let Some(epoch) = request.verify_epoch {
+            let topic = topic.clone();
+            let query = v1::OffsetForEpochRequest {
+                topic,
+                partition,
+                epoch,
+            };
+            let ended = Box::pin(self.fetch.offset_for_epoch(query, context)).await;
+            let ended = self.unless_deleted(found, ended)?;
+            if ended.epoch != 0 && ended.end_offset < request.queue_end {
+                return Ok(request.lost_from(ended.end_offset));
+            }
+        }
+        let poll = v1::PollRequest {
+            topic,
+            partition,
+            position: Some(v1::Position {
+                at: Some(At::Offset(offset)),
+            }),
+            isolation: request.mode.isolation.into(),
+            max_bytes: request.max_bytes,
+            max_wait_ms: request.wait.as_millis() as u32,
+            packed: request.mode.form == Form::Stored,
+            gaps: true,
+            ..Default::default()
+        };
+        let polled = Box::pin(self.fetch.poll_as(request.mode.form, poll, context)).await;
+        let polled = match self.unless_deleted(found, polled) {
+            Ok(polled) => polled,
+            Err(failure) => return outside_log(&request, failure),
+        };
+        let (head, held) = (polled.head, Arc::new(polled.held));
+        let epoch_at = |offset: u64| {
+            let mut epochs = head.epochs.iter();
+            epochs
+                .rfind(|range| range.start_offset <= offset)
+                .map_or(0, |range| range.epoch)
+        };
+        let mut stretch = Stretch::at(offset);
+        let filter = TransactionFilter::new(head.aborted);
+        for batch in batches_in(&polled.batches).map_err(Failure::internal)? {
+            let epoch = epoch_at(batch.base_offset());
+            stretch.offsets.end = batch.next_offset().max(offset);
+            stretch.epoch = epoch_at(batch.next_offset() - 1);
+            if batch.record_count() > 0 && filter.shows(&batch) {
+                let mut messages = self.messages_of(&batch).await?;
+                // Those below may be trimmed.
+                messages.retain_mut(|run| {
+                    run.start = run.start.max(offset);
+                    run.start < run.end
+                });
+                stretch.batches.push_back(Arc::new(Stored {
+                    messages,
+                    batch,
+                    epoch,
+                    _held: Arc::clone(&held),
+                }));
+            }
+        }
+        if head.next_offset > stretch.offsets.end {
+            // The read has passed over removed offsets.
+            (stretch.offsets.end, stretch.epoch) = (head.next_offset, 0);
+        }
+        Ok(Read::Stretch(stretch))
+    }
+
+    /// Reads go by name, so their result may be of a later topic of that name.
+    pub(super) fn unless_deleted<T>(
+        &self,
+        found: &Found,
+        result: Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        match found.current(&self.node.controller()) {
+            Some(_) => result,
+            None => Err(Failure::topic_not_found(&found.topic.name)),
+        }
+    }
+
+    /// Decompresses only a batch that compaction has thinned out.
+    async fn messages_of(&self, batch: &StampedBatch) -> Result<Vec<Range<u64>>, Failure> {
+        let offsets = |batch: &StampedBatch| batch.base_offset()..batch.next_offset();
+        if batch.record_count() == batch.span() {
+            return Ok(vec![offsets(batch)]);
+        }
+        let (bytes, pieces) = (batch.plain_length(), batch.clone());
+        let runs = move || pieces.expand(0).map(|piece| Ok(offsets(&piece?))).collect();
+        let runs: Result<Vec<_>, PackedError> = self.node.compute(bytes, runs).await?;
+        runs.map_err(unreadable)
+    }
+}
+
+fn outside_log(request: &ReadRequest, failure: Failure) -> Result<Read, Failure> {
+    let offset = request.offset;
+    match failure
+        .range
+        .filter(|_| failure.reason == Reason::OffsetOutOfRange)
+    {
+        Some((start, _)) if offset < start => Ok(Read::Stretch(Stretch {
+            offsets: offset..start,
+            ..Stretch::default()
+        })),
+        // Only a confirmed leader says so.
+        Some((_, end)) if offset > end => Ok(request.lost_from(end)),
+        _ => Err(failure),
+    }
+}

@@ -1,0 +1,358 @@
+//! One share-partition.
+
+use super::{AckKind, Acknowledge, Claim, EditOutcome, QueueChange, QueueRefusal, QueueRules};
+use imprint_proto::{envelope, envelope_enum};
+use imprint_raft::planted::Bug;
+use std::ops::Range;
+
+envelope_enum! {
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum Phase: closed {
+        Available = 0,
+        Held = 1,
+        Done = 2,
+        /// Waits for its dead letter to be written.
+        Rejected = 3,
+        /// The same, after the last delivery that the group allows.
+        Exhausted = 4,
+    }
+}
+
+envelope! {
+    /// Consecutive offsets in the same state. They begin where the span before ends.
+    #[derive(Debug, Clone, Copy, PartialEq)]
+    pub(crate) struct Span: version 0, compat 0 {
+        end: u64,
+        phase: Phase,
+        deliveries: u16,
+        /// This and the next are 0 unless the span is held.
+        holder: u64,
+        expires_us: u64,
+    }
+}
+
+envelope! {
+    /// Between two changes, neighbouring spans differ, the first is not done, and the last is not undelivered.
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub(crate) struct Queue: version 0, compat 0 {
+        topic: String,
+        partition: u32,
+        /// All offsets below it are done.
+        start: u64,
+        /// The offsets in flight. Those after them were never delivered.
+        spans: Vec<Span>,
+        /// The log had every offset below the queue's end when this leader epoch ended; 0 if that is not known.
+        epoch: u64,
+        /// The state's revision at the last change.
+        revision: u64,
+        /// The process whose exchange made that change, or 0.
+        writer: u64,
+        changed_us: u64,
+        accepted: u64,
+        rejected: u64,
+        exhausted: u64,
+        redeliveries: u64,
+    }
+}
+
+impl Span {
+    const fn undelivered(end: u64) -> Self {
+        Self {
+            end,
+            phase: Phase::Available,
+            deliveries: 0,
+            holder: 0,
+            expires_us: 0,
+        }
+    }
+
+    fn enter(&mut self, phase: Phase) {
+        (self.phase, self.holder, self.expires_us) = (phase, 0, 0);
+        if phase == Phase::Done {
+            self.deliveries = 0;
+        }
+    }
+
+    fn is_held_by(&self, holder: u64) -> bool {
+        self.phase == Phase::Held && self.holder == holder
+    }
+
+    pub fn has_expired(&self, now_us: u64) -> bool {
+        self.phase == Phase::Held && self.expires_us <= now_us
+    }
+
+    pub fn is_dead_letter(&self) -> bool {
+        matches!(self.phase, Phase::Rejected | Phase::Exhausted)
+    }
+
+    fn is_like(&self, other: &Self) -> bool {
+        let end = other.end;
+        Self { end, ..*self } == *other
+    }
+}
+
+impl Queue {
+    pub fn new(topic: &str, partition: u32, start: u64) -> Self {
+        Self {
+            topic: topic.to_owned(),
+            partition,
+            start,
+            ..Self::default()
+        }
+    }
+
+    /// No offset from here on was ever delivered.
+    pub fn end(&self) -> u64 {
+        self.spans.last().map_or(self.start, |span| span.end)
+    }
+
+    pub fn ranges(&self) -> impl Iterator<Item = (Range<u64>, &Span)> {
+        let starts = std::iter::once(self.start).chain(self.spans.iter().map(|span| span.end));
+        let spans = starts.zip(&self.spans);
+        spans.map(|(start, span)| (start..span.end, span))
+    }
+
+    /// The offsets in flight that are to be delivered, with their delivery counts.
+    pub fn available(&self) -> impl Iterator<Item = (Range<u64>, u16)> {
+        let available = self.ranges();
+        let available = available.filter(|(_, span)| span.phase == Phase::Available);
+        available.map(|(offsets, span)| (offsets, span.deliveries))
+    }
+
+    /// The lowest offset that is to be delivered, whether or not there is room for it.
+    pub fn next_offset(&self) -> u64 {
+        let first = self.available().next();
+        first.map_or(self.end(), |(offsets, _)| offsets.start)
+    }
+
+    /// How many more offsets may be in flight.
+    pub fn room(&self, rules: &QueueRules) -> u64 {
+        u64::from(rules.max_in_flight).saturating_sub(self.end() - self.start)
+    }
+
+    /// The offsets in flight within `offsets` whose span passes a test.
+    pub fn count(&self, offsets: Range<u64>, test: impl Fn(&Span) -> bool) -> u64 {
+        let spans = self.ranges().filter(|(_, span)| test(span));
+        let overlap = |own: Range<u64>| {
+            let (from, to) = (own.start.max(offsets.start), own.end.min(offsets.end));
+            to.saturating_sub(from)
+        };
+        spans.map(|(own, _)| overlap(own)).sum()
+    }
+
+    /// For a queue that comes from outside.
+    pub fn is_ascending(&self) -> bool {
+        self.ranges().all(|(offsets, _)| !offsets.is_empty())
+    }
+
+    /// The queue as another cluster takes it over, with a log that ends at `log_end`: without locks and leader epochs.
+    pub fn detached(mut self, log_end: u64) -> Self {
+        for span in &mut self.spans {
+            if span.phase == Phase::Held {
+                span.enter(Phase::Available);
+            }
+        }
+        (self.epoch, self.revision, self.writer) = (0, 0, 0);
+        self.truncate(log_end);
+        self.normalize();
+        self
+    }
+
+    /// Applies a change within the queue. Creating and deleting it is the state's business.
+    pub fn apply(&mut self, change: &QueueChange, rules: &QueueRules, now_us: u64) -> EditOutcome {
+        let mut outcome = EditOutcome::default();
+        match change {
+            QueueChange::Put(_) | QueueChange::Delete(_) => {}
+            QueueChange::Claim(claim) => outcome.acquired = self.claim(claim, rules, now_us),
+            QueueChange::Acknowledge(acks) => outcome = self.acknowledge(acks, rules, now_us),
+            QueueChange::Release(all) => self.release(rules, |span| span.is_held_by(all.holder)),
+            QueueChange::Expire(_) => self.release(rules, |span| span.has_expired(now_us)),
+            QueueChange::DeadLettered(written) => {
+                for &(from, to) in &written.ranges {
+                    let spans = self.isolate(from..to);
+                    let spans = self.spans[spans].iter_mut();
+                    spans
+                        .filter(|span| span.is_dead_letter())
+                        .for_each(|span| span.enter(Phase::Done));
+                }
+            }
+            QueueChange::Rewind(rewind) if rewind.from == self.end() => {
+                self.truncate(rewind.to);
+                self.epoch = 0;
+            }
+            QueueChange::Rewind(_) => {}
+        }
+        self.normalize();
+        outcome
+    }
+
+    /// The cap on offsets in flight is checked once, so a claim may pass it by a batch, or by a gap of any length.
+    fn claim(&mut self, claim: &Claim, rules: &QueueRules, now_us: u64) -> Vec<((u64, u64), u16)> {
+        let (has_room, mut acquired) = (self.room(rules) > 0, Vec::new());
+        for run in &claim.runs {
+            // A run beyond the end was planned before the queue was set back.
+            if (run.from..run.to).contains(&self.end()) && (has_room || !run.has_messages) {
+                self.spans.push(Span::undelivered(run.to));
+                self.epoch = claim.epoch;
+            }
+            for at in self.isolate(run.from..run.to) {
+                let offsets = self.offsets_at(at);
+                let span = &mut self.spans[at];
+                if span.phase != Phase::Available {
+                    continue;
+                }
+                if !run.has_messages {
+                    span.enter(Phase::Done);
+                    continue;
+                }
+                if span.deliveries > 0 {
+                    self.redeliveries += offsets.end - offsets.start;
+                }
+                span.deliveries = span.deliveries.saturating_add(1);
+                (span.phase, span.holder) = (Phase::Held, claim.holder);
+                span.expires_us = now_us.saturating_add(rules.lock_us);
+                acquired.push(((offsets.start, offsets.end), span.deliveries));
+            }
+        }
+        acquired
+    }
+
+    fn acknowledge(&mut self, acks: &Acknowledge, rules: &QueueRules, now_us: u64) -> EditOutcome {
+        for run in &acks.runs {
+            if let Some(offset) = self.first_not_held(run.from..run.to, acks.holder) {
+                return EditOutcome::refused(QueueRefusal::NotHeld, offset);
+            }
+            if run.kind == AckKind::Renew && !rules.renews {
+                return EditOutcome::refused(QueueRefusal::RenewalDisabled, run.from);
+            }
+        }
+        for run in &acks.runs {
+            for at in self.isolate(run.from..run.to) {
+                self.settle(at, run.kind, rules, now_us);
+            }
+        }
+        EditOutcome::default()
+    }
+
+    fn first_not_held(&self, offsets: Range<u64>, holder: u64) -> Option<u64> {
+        let mut offset = offsets.start;
+        if offset < self.start {
+            return Some(offset);
+        }
+        let is_held = |span: &&Span| {
+            span.is_held_by(holder)
+                || span.phase == Phase::Held && Bug::AcknowledgeUnheld.is_planted()
+        };
+        for span in self.spans[self.index_of(offset)..]
+            .iter()
+            .take_while(is_held)
+        {
+            offset = span.end;
+            if offset >= offsets.end {
+                return None;
+            }
+        }
+        Some(offset)
+    }
+
+    fn release(&mut self, rules: &QueueRules, is_chosen: impl Fn(&Span) -> bool) {
+        for at in 0..self.spans.len() {
+            if is_chosen(&self.spans[at]) {
+                self.settle(at, AckKind::Release, rules, 0);
+            }
+        }
+    }
+
+    /// Applies a verdict to a held span.
+    fn settle(&mut self, at: usize, kind: AckKind, rules: &QueueRules, now_us: u64) {
+        let offsets = self.offsets_at(at);
+        let (span, count) = (&mut self.spans[at], offsets.end - offsets.start);
+        let dead = |phase| match rules.has_dead_letters {
+            true => phase,
+            false => Phase::Done,
+        };
+        match kind {
+            AckKind::Gap => span.enter(Phase::Done),
+            AckKind::Accept => {
+                self.accepted += count;
+                span.enter(Phase::Done);
+            }
+            AckKind::Reject => {
+                self.rejected += count;
+                span.enter(dead(Phase::Rejected));
+            }
+            AckKind::Release if span.deliveries >= rules.delivery_limit => {
+                self.exhausted += count;
+                span.enter(dead(Phase::Exhausted));
+            }
+            AckKind::Release => span.enter(Phase::Available),
+            AckKind::Renew => span.expires_us = now_us.saturating_add(rules.lock_us),
+            AckKind::Undo => {
+                span.deliveries = span.deliveries.saturating_sub(1);
+                if span.deliveries > 0 {
+                    self.redeliveries = self.redeliveries.saturating_sub(count);
+                }
+                span.enter(Phase::Available);
+            }
+        }
+    }
+
+    fn truncate(&mut self, end: u64) {
+        let kept = self.split_at(end);
+        self.spans.truncate(kept);
+        self.start = self.start.min(end);
+    }
+
+    /// The first span that ends after `offset`.
+    fn index_of(&self, offset: u64) -> usize {
+        self.spans.partition_point(|span| span.end <= offset)
+    }
+
+    fn offsets_at(&self, at: usize) -> Range<u64> {
+        let before = at.checked_sub(1);
+        before.map_or(self.start, |before| self.spans[before].end)..self.spans[at].end
+    }
+
+    /// Makes `offset` a boundary between spans, and returns the number of spans below it.
+    fn split_at(&mut self, offset: u64) -> usize {
+        let at = self.index_of(offset);
+        if at == self.spans.len() || offset <= self.offsets_at(at).start {
+            return at;
+        }
+        let lower = Span {
+            end: offset,
+            ..self.spans[at]
+        };
+        self.spans.insert(at, lower);
+        at + 1
+    }
+
+    /// The indexes of the spans that cover exactly those of `offsets` that are in flight.
+    fn isolate(&mut self, offsets: Range<u64>) -> Range<usize> {
+        let first = self.split_at(offsets.start);
+        first..self.split_at(offsets.end.max(offsets.start))
+    }
+
+    fn normalize(&mut self) {
+        self.spans.dedup_by(|later, earlier| {
+            let is_like = earlier.is_like(later);
+            if is_like {
+                earlier.end = later.end;
+            }
+            is_like
+        });
+        self.spans
+            .pop_if(|last| last.is_like(&Span::undelivered(0)));
+        if self
+            .spans
+            .first()
+            .is_some_and(|first| first.phase == Phase::Done)
+        {
+            self.start = self.spans.remove(0).end;
+        }
+        // A queue keeps no memory of a burst.
+        if self.spans.capacity() > 4 * self.spans.len().max(4) {
+            self.spans.shrink_to_fit();
+        }
+    }
+}

@@ -56,7 +56,8 @@ pub fn run(args: ServeArgs) -> ExitCode {
     let env: BTreeMap<String, String> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    let (config, written) = match config::load(&args, &env) {
+    let memory_bytes = config::cgroup_limit("/".as_ref());
+    let (config, written) = match config::load_within(&args, &env, memory_bytes) {
         Ok(loaded) => loaded,
         Err(errors) => {
             say(errors);
@@ -160,6 +161,7 @@ async fn serve(mut config: NodeConfig, settings: config::Settings) -> ExitCode {
         node = config.node_id.0,
         version = crate::node::VERSION,
         data_dir = %config.data_dir.display(),
+        memory_limit = settings.text(keys::LIMITS_MEMORY_BYTES.path),
         "starting"
     );
     let seams = seams();

@@ -10,6 +10,7 @@ mod check;
 mod kafka;
 pub mod keys;
 mod log_level;
+mod memory;
 mod print;
 mod settings;
 pub mod units;
@@ -18,6 +19,7 @@ mod written;
 pub use args::ServeArgs;
 pub(crate) use kafka::kafka_listeners;
 pub(crate) use log_level::LogLevel;
+pub(crate) use memory::cgroup_limit;
 pub use print::print;
 pub use settings::Settings;
 pub use units::HostPort;
@@ -180,8 +182,18 @@ pub fn load(
     args: &ServeArgs,
     env: &BTreeMap<String, String>,
 ) -> Result<(NodeConfig, Written), ConfigErrors> {
+    load_within(args, env, None)
+}
+
+/// As [`load`], for a process whose cgroup limits its memory to `memory_bytes`.
+pub(crate) fn load_within(
+    args: &ServeArgs,
+    env: &BTreeMap<String, String>,
+    memory_bytes: Option<u64>,
+) -> Result<(NodeConfig, Written), ConfigErrors> {
     let mut problems = Vec::new();
-    let written = Written::gather(args, env, &mut problems);
+    let mut written = Written::gather(args, env, &mut problems);
+    memory::fit(&mut written, memory_bytes);
     let config = check::check(&written, &mut problems);
     if problems.is_empty() {
         Ok((config, written))

@@ -2,7 +2,7 @@
 
 mod outcome;
 
-use super::{Call, connection::Closed, fetch, fetch_frame, produce};
+use super::{Call, connection::Closed, fetch, fetch_frame, produce, share};
 use crate::core::Pipeline;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
@@ -23,7 +23,7 @@ pub(super) type Reply = BoxFuture<'static, Result<Frame, Closed>>;
 
 macro_rules! handlers {
     ($($key:ident => $($handler:ident)::+,)*) => {
-        const SERVED: &[ApiKey] = &[ApiKey::Produce, ApiKey::Fetch, $(ApiKey::$key,)*];
+        const SERVED: &[ApiKey] = &[ApiKey::Produce, ApiKey::Fetch, ApiKey::ShareFetch, $(ApiKey::$key,)*];
 
         /// Decodes a checked request. Its handler runs when the reply is awaited.
         pub(super) fn dispatch(key: ApiKey, call: Call, correlation_id: i32, body: Bytes) -> Result<Reply, Closed> {
@@ -43,6 +43,14 @@ macro_rules! handlers {
                         let fetched = fetch::fetch(&call, request).await;
                         outcome::count(&call, key, fetched.response.first_error(), started);
                         fetch_frame::encode(fetched, version, correlation_id)
+                    }))
+                }
+                ApiKey::ShareFetch => {
+                    let request = decode(body, version)?;
+                    Ok(Box::pin(async move {
+                        let fetched = share::fetch(&call, request).await;
+                        outcome::count(&call, key, fetched.response.first_error(), started);
+                        share::encode(fetched, correlation_id)
                     }))
                 }
                 _ => refuse(RequestError::Unsupported { key: key as i16, version, correlation_id }),
@@ -73,6 +81,7 @@ handlers! {
     ConsumerGroupDescribe => groups::consumer::describe,
     ShareGroupHeartbeat => groups::share::heartbeat,
     ShareGroupDescribe => groups::share::describe,
+    ShareAcknowledge => share::acknowledge,
     OffsetCommit => groups::commit_offsets,
     OffsetFetch => groups::fetch_offsets,
     OffsetDelete => groups::delete_offsets,

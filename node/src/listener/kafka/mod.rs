@@ -27,6 +27,7 @@ mod partitions;
 mod produce;
 mod quotas;
 mod sasl;
+mod share;
 mod throttle;
 mod topic_ids;
 mod transactions;
@@ -76,6 +77,7 @@ pub(crate) struct Server {
     fetch_sessions: Arc<fetch_sessions::Sessions>,
     inbox: inbox::Inbox,
     leaders: leaders::Leaders,
+    share_sessions: share::Sessions,
     topic_ids: topic_ids::Index,
 }
 
@@ -91,6 +93,7 @@ impl Server {
             fetch_sessions: fetch_sessions::Sessions::new(core),
             inbox: inbox::Inbox::new(core),
             leaders: Default::default(),
+            share_sessions: share::Sessions::new(core),
             topic_ids: Default::default(),
         })
     }

@@ -2,6 +2,7 @@
 //! and with exactly those, both as grants and as Kafka's operations.
 
 use super::{Need, Secured, X};
+use crate::kafka::share_fetch::Session;
 use crate::kafka::{Wire, batch, fetch_request, produce_request, record};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -119,6 +120,9 @@ fn cases(key: ApiKey, version: i16, id: uuid::Uuid) -> Vec<Case> {
         ApiKey::Metadata => case!(MetadataRequest, [(Describe, Topic)], |r| one(r.topics.insert(Vec::new())).name = Some(x())),
         ApiKey::Produce => case!(ProduceRequest, [(Write, Topic)], |r| { *r = produce_request(X, 0, batch(&[record(1, b"sample")])); r.topic_data[0].topic_id = id }),
         ApiKey::Fetch => case!(FetchRequest, [(Read, Topic)], |r| { *r = fetch_request(X, &[0], 0).with_max_wait_ms(0); r.topics[0].topic_id = id }),
+        ApiKey::ShareFetch => vec![Case::new(version, &[(Read, Group), (Read, Topic)], |r| *r = Session::new(X, "m", id).fetch(1, &[]))],
+        // Topics are checked only within a session.
+        ApiKey::ShareAcknowledge => vec![Case::new(version, &[(Read, Group)], |r| *r = Session::new(X, "m", id).acknowledge(&[]))],
         ApiKey::ListOffsets => case!(ListOffsetsRequest, [(Describe, Topic)], |r| partition!(&mut r.topics, name, partitions)),
         ApiKey::OffsetForLeaderEpoch => case!(OffsetForLeaderEpochRequest, [(Describe, Topic)], |r| partition!(&mut r.topics, topic, partitions)),
 

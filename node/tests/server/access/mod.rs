@@ -12,6 +12,7 @@ mod logins;
 mod operations;
 mod patterns;
 mod quotas;
+mod share_fetch;
 mod topic_ids;
 mod transactions;
 mod users;

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 const PAYLOAD: &[u8] = &[7; 1000];
 const A_WHILE: Duration = Duration::from_millis(300);
 
-async fn set_quotas(secured: &Secured, user: &User, bytes: u64) {
+pub(super) async fn set_quotas(secured: &Secured, user: &User, bytes: u64) {
     let request = v1::UpdateUserRequest {
         name: user.name.clone(),
         write_bytes_per_second: Some(bytes),

@@ -17,6 +17,7 @@ mod oracle;
 mod packed;
 mod policy;
 mod producers;
+pub mod share_fetch;
 mod sizes;
 mod slow_readers;
 mod time_index;

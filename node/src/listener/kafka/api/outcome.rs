@@ -1,6 +1,7 @@
 //! Counts each response by its first error code.
 
 use crate::{failure::Reason, listener::kafka::Call};
+use imprint_proto::kafka::share::V2;
 use kafka_protocol::{ResponseError, messages::*};
 use tokio::time::Instant;
 
@@ -18,6 +19,12 @@ pub(super) fn count(call: &Call, key: ApiKey, error: Option<ResponseError>, star
 /// A response, whose error codes may be at any depth.
 pub(super) trait Outcome {
     fn first_error(&self) -> Option<ResponseError>;
+}
+
+impl<R: Outcome> Outcome for V2<R> {
+    fn first_error(&self) -> Option<ResponseError> {
+        self.v1.first_error()
+    }
 }
 
 /// Follows a path of lists, separated by `/`, to an error code.
@@ -93,6 +100,8 @@ outcomes! {
     ProduceResponse: responses/partition_responses/error_code;
     SaslAuthenticateResponse: error_code;
     SaslHandshakeResponse: error_code;
+    ShareAcknowledgeResponse: error_code, responses/partitions/error_code;
+    ShareFetchResponse: error_code, responses/partitions/acknowledge_error_code, responses/partitions/error_code;
     SyncGroupResponse: error_code;
     TxnOffsetCommitResponse: topics/partitions/error_code;
     UnregisterBrokerResponse: error_code;

@@ -18,6 +18,7 @@ mod operating;
 mod producers;
 mod requests;
 mod rights;
+mod share_fetch;
 mod side;
 mod system;
 mod transactions;
@@ -49,6 +50,7 @@ enum Scenario {
     Operating,
     Rights,
     Consumers,
+    ShareFetch,
 }
 
 impl Scenario {
@@ -64,7 +66,11 @@ impl Scenario {
             Rights,
             Consumers,
         ];
-        all[seed as usize % all.len()]
+        match seed % 16 {
+            // LeaderChanges does all that Log does.
+            8 => ShareFetch,
+            _ => all[seed as usize % all.len()],
+        }
     }
 
     async fn run(self, side: &mut Side<'_>) {
@@ -73,6 +79,7 @@ impl Scenario {
             Self::LeaderChanges => Box::pin(log::run(side, 2)).await,
             Self::Groups => Box::pin(groups::run(side)).await,
             Self::Consumers => Box::pin(consumers::run(side)).await,
+            Self::ShareFetch => Box::pin(share_fetch::run(side)).await,
             Self::Transactions => Box::pin(transactions::run(side)).await,
             Self::Admin => Box::pin(admin::run(side)).await,
             Self::Operating => Box::pin(operating::run(side)).await,

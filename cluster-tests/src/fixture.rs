@@ -19,6 +19,7 @@ pub mod moved;
 pub mod packed;
 pub mod placement;
 pub mod producers;
+pub mod queues;
 pub mod recreated;
 pub mod restored;
 pub mod restored_topic;

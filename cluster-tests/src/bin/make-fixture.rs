@@ -18,7 +18,7 @@ use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::disk;
 use imprint_cluster_tests::fixture::{
     Expected, TOPIC, assigned, bindings, clients, compacted, configs, consumer_protocol, expired,
-    kafka_group, kafka_records, moved, packed, placement, producers, recreated, restored,
+    kafka_group, kafka_records, moved, packed, placement, producers, queues, recreated, restored,
     restored_topic, tiered, transactions, users,
 };
 use imprint_cluster_tests::hold::hold_audit;
@@ -58,6 +58,7 @@ async fn make(target: &Path) {
     packed::write(&cluster).await;
     configs::write(&cluster).await;
     consumer_protocol::write(&cluster).await;
+    queues::write(&cluster).await;
     assigned::write(&cluster).await;
     compacted::write(&cluster).await;
     transactions::write(&mut cluster).await;
@@ -143,6 +144,7 @@ async fn make(target: &Path) {
     packed::check(&cluster).await;
     configs::check(&cluster).await;
     consumer_protocol::check(&cluster).await;
+    queues::check(&cluster).await;
     assigned::check(&cluster).await;
     compacted::check(&cluster);
     transactions::check(&cluster).await;

@@ -48,6 +48,7 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
             fixture::packed::check(&cluster).await;
             fixture::configs::check(&cluster).await;
             fixture::consumer_protocol::check(&cluster).await;
+            fixture::queues::check(&cluster).await;
             fixture::bindings::check(&cluster).await;
             fixture::assigned::check(&cluster).await;
             fixture::compacted::check(&cluster);

@@ -31,6 +31,7 @@ mod month;
 mod network;
 mod operations;
 mod producing;
+mod queue_state;
 mod reading;
 mod recovered;
 mod refusals;

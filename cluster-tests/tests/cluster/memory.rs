@@ -19,7 +19,7 @@ fn number_after(text: &str, name: &str) -> u64 {
     number.unwrap_or_else(|| panic!("no {name} in {text}"))
 }
 
-fn peak_bytes(pid: u32) -> u64 {
+pub(super) fn peak_bytes(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"));
     number_after(&status.expect("the node runs"), "VmHWM:") << 10
 }

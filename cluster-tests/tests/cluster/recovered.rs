@@ -11,7 +11,7 @@ use imprint_proto::batch::ProducerStamp;
 /// Longer than any wait, so that no timeout ends a transaction.
 const TIMEOUT: Duration = Duration::from_secs(900);
 
-fn run(cluster: &Cluster, line: &str) -> String {
+pub(super) fn run(cluster: &Cluster, line: &str) -> String {
     let args: Vec<&str> = line.split(' ').chain(["--timeout", "60"]).collect();
     String::from_utf8(cluster.imprint_ok(&args)).unwrap()
 }
@@ -73,7 +73,7 @@ async fn committed(client: &Client, group: &str) -> Option<u64> {
 }
 
 /// Waits until node 1 has what the leaders of a topic have committed.
-async fn wait_replicated(client: &Client, topic: &str) {
+pub(super) async fn wait_replicated(client: &Client, topic: &str) {
     eventually(&format!("node 1 has all of {topic}"), async || {
         let described = client.admin().describe_partitions(topic).await;
         described.is_ok_and(|partitions| {

@@ -20,7 +20,7 @@ mod machine;
 mod queue;
 mod state;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub(crate) use command::*;
 

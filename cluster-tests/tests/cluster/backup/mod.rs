@@ -8,6 +8,7 @@ mod contents;
 mod faults;
 mod incremental;
 mod one_topic;
+mod queues;
 mod refusals;
 mod rights;
 mod under_load;

@@ -184,6 +184,8 @@ impl Queues {
         context: &CallContext,
     ) -> Result<CoordinatorReply, Failure> {
         command.now_us = self.now_us(coordinator);
+        // The proposer may not have heard of the topic yet.
+        command.rules.has_dead_letters |= self.rules(&command.group).has_dead_letters;
         let encoded = envelope::encode_checked(&command);
         let outcomes = coordinator
             .propose_batched(encoded, context.deadline)

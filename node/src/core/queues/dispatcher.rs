@@ -16,8 +16,7 @@ use super::{
     slot::{Job, Slot, View},
 };
 use crate::{
-    controller::configs::{ISOLATION_LEVEL, SHARE_START, ShareStart},
-    core::{Found, configs::GroupConfigs},
+    core::Found,
     failure::Failure,
     queues::{
         AckKind, AckRun, Acknowledge, Acquired, Claim, EditOutcome, PutQueue, Queue, QueueChange,
@@ -79,7 +78,6 @@ pub(super) struct Waiter {
     holder: u64,
     fetch: QueueFetch,
     mode: ReadMode,
-    start: ShareStart,
     since: Instant,
     /// Claims were planned for it in this round of the dispatcher, and there were none.
     was_planned: bool,
@@ -97,7 +95,7 @@ impl Waiter {
                 form: fetch.form,
             },
             fetch,
-            start: ShareStart::Earliest,
+
             since: Instant::now(),
             was_planned: false,
             fetched: Vec::new(),
@@ -287,16 +285,10 @@ impl Dispatcher {
         let Some(mut waiter) = order.waiter else {
             return;
         };
-        let (node, group) = (&self.queues.node, &*self.group);
-        let (configs, state) = (node.share_configs(group), node.controller());
-        let own = GroupConfigs::of(&state, &node.settings, group);
-        let applies = |config| !waiter.fetch.native_defaults || own.own(config).is_some();
-        if applies(&SHARE_START) {
-            waiter.start = configs.start;
-        }
-        if applies(&ISOLATION_LEVEL) && !configs.read_committed {
-            waiter.mode.isolation = Isolation::Uncommitted;
-        }
+        waiter.mode.isolation = self
+            .queues
+            .reading(&self.group, waiter.fetch.native_defaults)
+            .1;
         for found in &waiter.fetch.partitions {
             let slot = self.slots.entry(found.group().0).or_insert_with(|| {
                 self.watch = None;
@@ -346,10 +338,15 @@ impl Dispatcher {
                 let (abort, is_long) = (Self::spawn(&self.tasks, read), !request.wait.is_zero());
                 slot.job = Some(Job { abort, is_long });
             } else if let (View::Absent, None, Some(waiter)) = (&slot.view, &slot.job, waiter) {
-                let (queues, found, start) =
-                    (Arc::clone(&self.queues), slot.found.clone(), waiter.start);
-                let search =
-                    async move { Event::Located(id, queues.start_offset(&found, start).await) };
+                let (queues, found) = (Arc::clone(&self.queues), slot.found.clone());
+                let (group, native_defaults) =
+                    (Arc::clone(&self.group), waiter.fetch.native_defaults);
+                let search = async move {
+                    Event::Located(
+                        id,
+                        queues.start_offset(&group, &found, native_defaults).await,
+                    )
+                };
                 let (abort, is_long) = (Self::spawn(&self.tasks, search), false);
                 slot.job = Some(Job { abort, is_long });
             }

@@ -160,3 +160,127 @@ impl Planner<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        permits::Budget,
+        queues::{AckKind, AckRun, Acknowledge, Claim, QueueChange, tests::RULES},
+    };
+    use imprint_proto::{
+        batch::{AdmittedBatch, BatchBuilder, Message},
+        limits::BatchLimits,
+    };
+
+    /// A batch for each range, in a log that ends at `end`.
+    fn log(batches: &[(u64, u64)], end: u64) -> Stretch {
+        let stored = |&(from, to): &(u64, u64)| {
+            let (mut batch, limits) = (
+                BatchBuilder::new(BatchLimits::default()),
+                BatchLimits::default(),
+            );
+            (from..to).for_each(|_| batch.push(Message::default()).unwrap());
+            let admitted = AdmittedBatch::admit(batch.build().unwrap().into_bytes(), 1, &limits);
+            Arc::new(Stored {
+                batch: admitted.unwrap().stamp(from, 1).unwrap(),
+                epoch: 1,
+                messages: Vec::from_iter(std::iter::once(from..to)),
+                _held: Arc::new(Budget::new(0).take_anyway(0)),
+            })
+        };
+        Stretch {
+            offsets: 0..end,
+            batches: batches.iter().map(stored).collect(),
+            epoch: 1,
+        }
+    }
+
+    fn up_to(records: u64, whole_batches: bool) -> Allowance {
+        Allowance {
+            records,
+            bytes: u64::MAX,
+            whole_batches,
+            is_unused: true,
+        }
+    }
+
+    /// Returns the ranges that were acquired.
+    fn fetch(queue: &mut Queue, log: &Stretch, mut allowance: Allowance) -> Vec<(u64, u64)> {
+        let runs = plan(queue, log, &RULES, &mut allowance).runs;
+        let claim = QueueChange::Claim(Claim {
+            holder: 1,
+            runs,
+            epoch: 1,
+        });
+        let acquired = queue.apply(&claim, &RULES, 0).acquired;
+        acquired.into_iter().map(|(offsets, _)| offsets).collect()
+    }
+
+    fn acknowledge(queue: &mut Queue, (from, to): (u64, u64), kind: AckKind) {
+        let runs = vec![AckRun { from, to, kind }];
+        let acks = QueueChange::Acknowledge(Acknowledge { holder: 1, runs });
+        assert_eq!(queue.apply(&acks, &RULES, 0).refusal, None);
+    }
+
+    #[test]
+    fn only_whole_batches_pass_the_record_limit_and_the_cap() {
+        let (log, queue) = (
+            log(&[(0, 10), (10, 20), (20, 150), (150, 160)], 160),
+            &mut Queue::default(),
+        );
+        assert_eq!(fetch(queue, &log, up_to(3, false)), [(0, 3)]);
+        assert_eq!(fetch(queue, &log, up_to(8, true)), [(3, 20)]);
+        assert_eq!(
+            fetch(&mut queue.clone(), &log, up_to(500, false)),
+            [(20, 100)]
+        );
+        assert_eq!(fetch(queue, &log, up_to(500, true)), [(20, 150)]);
+        assert_eq!(fetch(queue, &log, up_to(500, true)), []);
+        acknowledge(queue, (5, 7), AckKind::Release);
+        assert_eq!(fetch(queue, &log, up_to(500, true)), [(5, 7)]);
+    }
+
+    #[test]
+    fn the_first_batch_fits_any_byte_limit() {
+        let (log, queue) = (log(&[(0, 10), (10, 20)], 20), &mut Queue::default());
+        assert_eq!(
+            fetch(
+                queue,
+                &log,
+                Allowance {
+                    bytes: 1,
+                    ..up_to(500, true)
+                }
+            ),
+            [(0, 10)]
+        );
+    }
+
+    #[test]
+    fn a_huge_gap_takes_one_claim_and_no_room() {
+        const FAR: u64 = 1 << 40;
+        let (log, queue) = (
+            log(&[(5, 7), (FAR, FAR + 2)], FAR + 3),
+            &mut Queue::default(),
+        );
+        let acquired = fetch(queue, &log, up_to(500, false));
+        assert_eq!(acquired, [(5, 7), (FAR, FAR + 2)]);
+        acquired
+            .into_iter()
+            .for_each(|offsets| acknowledge(queue, offsets, AckKind::Accept));
+        assert_eq!((queue.start, queue.spans.len()), (FAR + 3, 0));
+    }
+
+    #[test]
+    fn failing_messages_come_in_halves_and_at_last_alone() {
+        let (log, queue) = (log(&[(0, 16)], 16), &mut Queue::default());
+        let mut ends = Vec::new();
+        while queue.start == 0 {
+            let acquired = fetch(queue, &log, up_to(500, true));
+            acknowledge(queue, acquired[0], AckKind::Release);
+            ends.push(acquired[0].1);
+        }
+        assert_eq!((ends, queue.exhausted), (vec![16, 16, 16, 8, 1], 1));
+    }
+}

@@ -2,8 +2,8 @@
 
 use super::Queues;
 use crate::{
-    controller::configs::ShareStart,
-    core::{Form, Found, Hosted, Lookup, fetch::expand::unreadable},
+    controller::configs::{ISOLATION_LEVEL, SHARE_START, ShareStart},
+    core::{Form, Found, Hosted, Lookup, configs::GroupConfigs, fetch::expand::unreadable},
     failure::{Failure, Reason},
     permits::Permit,
     queues::RewindQueue,
@@ -115,14 +115,32 @@ impl ReadRequest {
 }
 
 impl Queues {
+    /// Where a group's new queues start, and its isolation level.
+    pub(super) fn reading(&self, group: &str, native_defaults: bool) -> (ShareStart, Isolation) {
+        let (configs, state) = (self.node.share_configs(group), self.node.controller());
+        let own = GroupConfigs::of(&state, &self.node.settings, group);
+        let applies = |config| !native_defaults || own.own(config).is_some();
+        let start = match applies(&SHARE_START) {
+            true => configs.start,
+            false => ShareStart::Earliest,
+        };
+        match applies(&ISOLATION_LEVEL) && !configs.read_committed {
+            true => (start, Isolation::Uncommitted),
+            false => (start, Isolation::Committed),
+        }
+    }
+
     /// The start offset of a new queue.
     pub(super) async fn start_offset(
         &self,
+        group: &str,
         found: &Found,
-        start: ShareStart,
+        native_defaults: bool,
     ) -> Result<u64, Failure> {
         let context = &CallContext::node(READ_WITHIN);
-        let at = match start {
+        // The group's configs may have been set a moment ago, through another node.
+        self.router.catch_up_with_controller(context).await?;
+        let at = match self.reading(group, native_defaults).0 {
             ShareStart::Earliest => At::First(true),
             ShareStart::Latest => At::Last(0),
             ShareStart::ByDuration(age) => {

@@ -97,7 +97,7 @@ macro_rules! with_calls {
                       needs group_and_topics(Read, &r.group, r.partitions.iter().map(|p| &p.topic).chain([&r.topic])),
                       audit whole(r) }
                 delete(DeleteGroupRequest) -> DeleteGroupResponse
-                    { coordinator.delete_group, needs [(Delete, Group(&r.group))], audit whole(r) }
+                    { delete_any_group, needs [(Delete, Group(&r.group))], audit whole(r) }
             }
 
             transaction_service_server::TransactionService {

@@ -20,6 +20,7 @@ pub(crate) mod calls;
 pub(crate) mod configs;
 mod control;
 pub(crate) mod coordinator;
+mod delete_group;
 mod disk_guard;
 mod fetch;
 mod forwarded;

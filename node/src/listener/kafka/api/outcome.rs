@@ -2,6 +2,7 @@
 
 use crate::{failure::Reason, listener::kafka::Call};
 use imprint_proto::kafka::share::V2;
+use imprint_proto::kafka::share_offsets::WithLags;
 use kafka_protocol::{ResponseError, messages::*};
 use tokio::time::Instant;
 
@@ -47,6 +48,12 @@ macro_rules! outcomes {
     )*};
 }
 
+impl<M: Outcome> Outcome for WithLags<M> {
+    fn first_error(&self) -> Option<ResponseError> {
+        self.v0.first_error()
+    }
+}
+
 outcomes! {
     AddOffsetsToTxnResponse: error_code;
     AddPartitionsToTxnResponse: results_by_topic_v3_and_below/results_by_partition/partition_error_code;
@@ -54,6 +61,7 @@ outcomes! {
     AlterConfigsResponse: responses/error_code;
     AlterPartitionReassignmentsResponse: error_code, responses/partitions/error_code;
     AlterReplicaLogDirsResponse: results/partitions/error_code;
+    AlterShareGroupOffsetsResponse: error_code, responses/partitions/error_code;
     AlterUserScramCredentialsResponse: results/error_code;
     ApiVersionsResponse: error_code;
     ConsumerGroupDescribeResponse: groups/error_code;
@@ -66,6 +74,7 @@ outcomes! {
     DeleteAclsResponse: filter_results/error_code;
     DeleteGroupsResponse: results/error_code;
     DeleteRecordsResponse: topics/partitions/error_code;
+    DeleteShareGroupOffsetsResponse: error_code, responses/error_code;
     DeleteTopicsResponse: responses/error_code;
     DescribeAclsResponse: error_code;
     DescribeClientQuotasResponse: error_code;
@@ -75,6 +84,7 @@ outcomes! {
     DescribeLogDirsResponse: error_code;
     DescribeProducersResponse: topics/partitions/error_code;
     DescribeQuorumResponse: error_code, topics/partitions/error_code;
+    DescribeShareGroupOffsetsResponse: groups/error_code, groups/topics/partitions/error_code;
     DescribeTopicPartitionsResponse: topics/error_code;
     DescribeTransactionsResponse: transaction_states/error_code;
     ElectLeadersResponse: error_code, replica_election_results/partition_result/error_code;

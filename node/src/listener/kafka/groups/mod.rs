@@ -6,6 +6,7 @@ mod inspect;
 mod members;
 mod offsets;
 pub(super) mod share;
+pub(super) mod share_offsets;
 
 pub(super) use find::find_coordinator;
 pub(super) use inspect::{delete, describe, list};

@@ -1,0 +1,220 @@
+//! DescribeShareGroupOffsets, AlterShareGroupOffsets and DeleteShareGroupOffsets. Any broker serves them.
+
+use super::{error_code, text};
+use crate::{
+    access::Right,
+    controller::TopicRecord,
+    core::Found,
+    failure::{Failure, Reason},
+    listener::kafka::{
+        Call,
+        errors::{message, outcome},
+        topic_ids,
+    },
+    request_context::CallContext,
+};
+use imprint_proto::kafka::share_offsets::WithLags;
+use kafka_protocol::messages::{
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, DeleteShareGroupOffsetsRequest,
+    DeleteShareGroupOffsetsResponse, DescribeShareGroupOffsetsRequest,
+    DescribeShareGroupOffsetsResponse, TopicName,
+    alter_share_group_offsets_response::{
+        AlterShareGroupOffsetsResponsePartition as AlteredPartition,
+        AlterShareGroupOffsetsResponseTopic as AlteredTopic,
+    },
+    delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic as DeletedTopic,
+    describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup as WantedGroup,
+    describe_share_group_offsets_response::{
+        DescribeShareGroupOffsetsResponseGroup as DescribedGroup,
+        DescribeShareGroupOffsetsResponsePartition as DescribedPartition,
+        DescribeShareGroupOffsetsResponseTopic as DescribedTopic,
+    },
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+use uuid::Uuid;
+
+/// An offset, a lag or a leader epoch that is not known.
+const NONE: i8 = -1;
+
+pub(crate) async fn describe(
+    call: &Call,
+    request: WithLags<DescribeShareGroupOffsetsRequest>,
+) -> WithLags<DescribeShareGroupOffsetsResponse> {
+    let (context, mut seen) = (call.context(), BTreeSet::new());
+    let mut response = WithLags::<DescribeShareGroupOffsetsResponse>::default();
+    for wanted in request.v0.groups {
+        if !seen.insert(wanted.group_id.clone()) {
+            continue;
+        }
+        let group = DescribedGroup::default().with_group_id(wanted.group_id.clone());
+        let topics = describe_group(call, wanted, &mut response.lags, &context).await;
+        let (code, message) = outcome(&topics, error_code);
+        let group = group.with_error_code(code).with_error_message(message);
+        let group = group.with_topics(topics.unwrap_or_default());
+        response.v0.groups.push(group);
+    }
+    response
+}
+
+/// Adds a lag for each partition that it returns. As in Kafka, a group or a partition that does not exist has no offset.
+async fn describe_group(
+    call: &Call,
+    request: WantedGroup,
+    lags: &mut Vec<i64>,
+    context: &CallContext,
+) -> Result<Vec<DescribedTopic>, Failure> {
+    let queues = Box::pin(call.core.describe_queues(&request.group_id, context)).await?;
+    let queues = queues.iter();
+    let queues = queues.map(|one| ((one.topic.as_str(), one.partition.cast_signed()), one));
+    let queues = BTreeMap::from_iter(queues);
+    let mut wanted = BTreeMap::<&str, BTreeSet<i32>>::new();
+    for topic in request.topics.iter().flatten() {
+        let partitions = wanted.entry(topic.topic_name.as_str()).or_default();
+        partitions.extend(&topic.partitions);
+    }
+    for &(topic, index) in queues.keys().filter(|_| request.topics.is_none()) {
+        wanted.entry(topic).or_default().insert(index);
+    }
+    let topics = wanted.into_iter().map(|(name, indexes)| {
+        let topic = call.topic(Right::Describe, name);
+        let (code, message) = outcome(&topic, error_code);
+        let partitions = indexes.into_iter().map(|index| {
+            let queue = queues.get(&(name, index)).filter(|_| topic.is_ok());
+            let signed = |number: Option<u64>| number.map_or(NONE.into(), u64::cast_signed);
+            lags.push(signed(queue.and_then(|queue| queue.backlog)));
+            DescribedPartition::default()
+                .with_partition_index(index)
+                .with_start_offset(signed(queue.map(|queue| queue.start_offset)))
+                .with_leader_epoch(NONE.into())
+                .with_error_code(code)
+                .with_error_message(message.clone())
+        });
+        DescribedTopic::default()
+            .with_partitions(partitions.collect())
+            .with_topic_name(TopicName(text(name)))
+            .with_topic_id(id_of(call, topic.ok().flatten().as_ref()))
+    });
+    Ok(topics.collect())
+}
+
+pub(crate) async fn alter(
+    call: &Call,
+    request: AlterShareGroupOffsetsRequest,
+) -> AlterShareGroupOffsetsResponse {
+    let topics = Box::pin(try_alter(call, request)).await;
+    let (code, message) = outcome(&topics, error_code);
+    AlterShareGroupOffsetsResponse::default()
+        .with_responses(topics.unwrap_or_default())
+        .with_error_code(code)
+        .with_error_message(message)
+}
+
+/// Invalid partitions fail alone, and the rest together.
+async fn try_alter(
+    call: &Call,
+    request: AlterShareGroupOffsetsRequest,
+) -> Result<Vec<AlteredTopic>, Failure> {
+    let (context, group) = (call.context(), request.group_id.as_str());
+    let coordinator = call.group(Right::Read, group)?;
+    coordinator.make_share_group(group, &context).await?;
+    call.core.refresh_topics(&context).await?;
+    let mut offsets = BTreeMap::new();
+    let topics = request.topics.iter().map(|wanted| {
+        let topic = readable(call, &wanted.topic_name);
+        let partitions = wanted.partitions.iter().map(|partition| {
+            let index = partition.partition_index;
+            let checked = topic.clone().and_then(|topic| {
+                let (found, offset) = start_offset(topic, index, partition.start_offset)?;
+                offsets.insert((found.topic.topic_id, index), (found, offset));
+                Ok(())
+            });
+            let (code, message) = outcome(&checked, error_code);
+            let altered = AlteredPartition::default().with_partition_index(index);
+            altered.with_error_code(code).with_error_message(message)
+        });
+        AlteredTopic::default()
+            .with_partitions(partitions.collect())
+            .with_topic_name(wanted.topic_name.clone())
+            .with_topic_id(id_of(call, topic.as_ref().ok()))
+    });
+    let topics = topics.collect();
+    let offsets = Vec::from_iter(offsets.into_values());
+    if !offsets.is_empty() {
+        call.core
+            .set_queue_offsets(group, &offsets, &context)
+            .await?;
+    }
+    Ok(topics)
+}
+
+fn start_offset(topic: Arc<TopicRecord>, index: i32, offset: i64) -> Result<(Found, u64), Failure> {
+    if index.cast_unsigned() as usize >= topic.partitions.len() {
+        let message = format!("topic {:?} has no partition {index}", topic.name);
+        return Err(Failure::new(Reason::PartitionNotFound, message));
+    }
+    let negative = |_| Failure::invalid("start_offset", format!("{offset} is negative"));
+    let index = index.cast_unsigned();
+    Ok((Found { topic, index }, offset.try_into().map_err(negative)?))
+}
+
+pub(crate) async fn delete(
+    call: &Call,
+    request: DeleteShareGroupOffsetsRequest,
+) -> DeleteShareGroupOffsetsResponse {
+    let response = DeleteShareGroupOffsetsResponse::default();
+    match Box::pin(try_delete(call, request)).await {
+        Ok(topics) => response.with_error_message(None).with_responses(topics),
+        Err(failure) => response
+            .with_error_code(error_code(&failure))
+            .with_error_message(message(&failure)),
+    }
+}
+
+async fn try_delete(
+    call: &Call,
+    request: DeleteShareGroupOffsetsRequest,
+) -> Result<Vec<DeletedTopic>, Failure> {
+    let (context, group) = (call.context(), request.group_id.as_str());
+    let coordinator = call.group(Right::Delete, group)?;
+    coordinator.check_idle_share_group(group, &context).await?;
+    call.core.refresh_topics(&context).await?;
+    let mut topics = Vec::new();
+    for name in BTreeSet::from_iter(request.topics.iter().map(|one| &one.topic_name)) {
+        let deleted = async {
+            let topic = readable(call, name)?;
+            let names = std::slice::from_ref(&topic.name);
+            if call
+                .core
+                .delete_queues(group, Some(names), &context)
+                .await?
+            {
+                return Ok(topic);
+            }
+            let message = format!("the share group has no offsets in topic {:?}", topic.name);
+            Err(Failure::new(Reason::PartitionNotFound, message))
+        };
+        let deleted = deleted.await;
+        let (code, message) = outcome(&deleted, error_code);
+        let topic = DeletedTopic::default()
+            .with_topic_name(name.clone())
+            .with_topic_id(id_of(call, deleted.as_ref().ok()));
+        topics.push(topic.with_error_code(code).with_error_message(message));
+    }
+    Ok(topics)
+}
+
+fn readable(call: &Call, name: &str) -> Result<Arc<TopicRecord>, Failure> {
+    let topic = call.topic(Right::Read, name)?;
+    let topic = topic.filter(|topic| !topic.is_internal());
+    topic.ok_or_else(|| Failure::topic_not_found(name))
+}
+
+fn id_of(call: &Call, topic: Option<&Arc<TopicRecord>>) -> Uuid {
+    let topic = topic.filter(|topic| !topic.is_internal());
+    topic.map_or(Uuid::nil(), |topic| {
+        topic_ids::uuid(&call.core, topic.topic_id)
+    })
+}

@@ -32,6 +32,7 @@ x-environment: &environment
   IMPRINT_LISTEN_HTTP: 0.0.0.0:7462
   IMPRINT_KAFKA_AUTO_CREATE_TOPICS: "true"
   IMPRINT_CONSOLE_MESSAGES: "true"
+  IMPRINT_CONSOLE_ACTIONS: "true"
 
 services:
   imprint-1:

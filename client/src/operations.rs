@@ -61,6 +61,18 @@ impl Admin {
             .map(|_| ())
     }
 
+    /// One node's version, problems and effective settings. Node 0 is whichever answers.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors), also if the answering node cannot reach that one.
+    pub async fn describe_node(
+        &self,
+        request: v1::DescribeNodeRequest,
+    ) -> Result<v1::NodeDescription, ClientError> {
+        let policy = Policy::idempotent().large_replies(&self.client);
+        call!(self.client, Service.describe_node(request), policy).await
+    }
+
     /// The replica moves that would even out nodes and racks. Nothing is changed.
     ///
     /// # Errors

@@ -1,10 +1,9 @@
 // Users and rights, TLS, and the defences of a node without authentication.
 
-/** @import { Page } from "playwright-core" */
 import assert from "node:assert/strict";
 import { statfsSync, writeFileSync } from "node:fs";
 import { after, before } from "node:test";
-import { browserTests, column, hasTexts, press, review, see } from "./browser.js";
+import { browserTests, column, hasTexts, press, review, see, signIn } from "./browser.js";
 import { Cluster } from "./cluster.js";
 
 const PASSWORD = "correct: hörse €";
@@ -42,13 +41,6 @@ before(async () => {
   await secured.run("acl grant billing describe --topic described");
 });
 after(() => Promise.all([open.stop(), secured.stop()]));
-
-/** @type {(page: Page, user: string, secret: string) => Promise<void>} */
-async function signIn(page, user, secret) {
-  await page.getByLabel("User").fill(user);
-  await page.getByLabel("Password").fill(secret);
-  await page.keyboard.press("Enter");
-}
 
 test("a user sees only what their rights allow", async (page) => {
   await page.goto(secured.url());

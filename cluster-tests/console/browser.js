@@ -128,3 +128,10 @@ export const card = (page, title) => page.locator(`section[aria-label="${title}"
 
 /** @type {(scope: Page | Locator, number: number) => Locator} */
 export const column = (scope, number) => scope.locator(`td:nth-child(${number})`);
+
+/** @type {(page: Page, user: string, secret: string) => Promise<void>} */
+export async function signIn(page, user, secret) {
+  await page.getByLabel("User").fill(user);
+  await page.getByLabel("Password").fill(secret);
+  await page.keyboard.press("Enter");
+}

@@ -66,7 +66,7 @@ test("a topic is found and verified by keyboard, while the page refreshes", asyn
   await hasCount(page.locator(".map .leader"), 6);
   await hasCount(page.locator(".map .follower"), 12);
   await hasTexts(column(page, 7), ["0", "0", "1,200", "0", "0", "0"]);
-  for (const key of ["Tab", "Tab", "Tab", "Enter"]) await page.keyboard.press(key);
+  for (const key of [...Array(6).fill("Tab"), "Enter"]) await page.keyboard.press(key);
   await see(page, "The replicas are byte-identical");
   await review(page, "topic");
 
@@ -104,6 +104,7 @@ test("consumer groups show lag over time, and their names as text", async (page)
   await review(page, "groups");
   await press(page, name.replace("\u202e", "‹U+202E›"));
   await see(column(card(page, "Members"), 2), MARKUP);
+  await hasTexts(column(card(page, "Members"), 3), ["127.0.0.1"]);
   await see(page, "orders: 0–5");
   await hasCount(page.locator("main img"), 0);
   await screenshot(page, "group-markup");
@@ -121,9 +122,15 @@ test("consumer groups show lag over time, and their names as text", async (page)
   consumer.kill();
 });
 
-test("a node that has not opted in shows no messages", async (page) => {
-  await page.goto(`${cluster.url(2)}#/topics/orders/messages`);
-  await see(page, "Message browsing is off on this node");
+test("a node that has not opted in shows no messages and has no actions", async (page) => {
+  for (const tab of ["messages", "search"]) {
+    await page.goto(`${cluster.url(2)}#/topics/orders/${tab}`);
+    await see(page, "Message browsing is off on this node");
+  }
+  await press(page, "Produce message");
+  await see(page, "Actions are off on this node");
+  await page.goto(`${cluster.url(2)}#/nodes/1`);
+  await see(page.locator("tr", { hasText: "console.messages" }), "flag --set");
 });
 
 test("every page works with a node down, and the console recovers from an outage", async (page) => {

@@ -150,7 +150,7 @@ test("open and aborted transactions stay hidden", async (page) => {
   await hasTexts(column(page, 5), ["after", "before"]);
 });
 
-test("imprint dev prints the address of a console that shows messages", async (page) => {
+test("imprint dev prints the address of a console that shows messages and has actions", async (page) => {
   const dev = cluster.spawn(IMPRINT, ["dev", "--ephemeral", "--nodes", "1", "--data", `${cluster.dir}/dev`]);
   let output = "";
   dev.stderr.on("data", (text) => (output += text));
@@ -158,4 +158,7 @@ test("imprint dev prints the address of a console that shows messages", async (p
   await cluster.run(`topic create hello ${output.match(/--server \S+/)}`);
   await page.goto(`${output.match(/(?<=console: )\S+/)}#/topics/hello/messages`);
   await see(page, "No messages");
+  for (const step of ["Produce message", "Review", "Confirm"]) await press(page, step);
+  await see(page, "Stored at offset 0");
+  await eventually(async () => assert.match(output, /Produce \{ topic: "hello".*outcome="?OK/));
 });

@@ -1,13 +1,15 @@
 // Calls to the node, and the state of their results.
 
-/** @import { Responses } from "./types.js" */
+/** @import { Posts, Responses } from "./types.js" */
 import { redraw } from "./dom.js";
 
 const REFRESH_MS = 2000;
 const HIDDEN_REFRESH_MS = 15_000;
 /** Longer than the node's own timeouts. */
 const TIMEOUT_MS = 15_000;
+const POST_TIMEOUT_MS = 45_000;
 const VERIFY_TIMEOUT_MS = 250_000;
+const MAX_LISTED = 5000;
 
 let authorization = sessionStorage.getItem("authorization");
 
@@ -39,13 +41,56 @@ export class ApiError extends Error {
  * @param {AbortSignal} signal
  * @returns {Promise<Responses[Name]>}
  */
-export async function call(name, query, signal) {
+export function call(name, query, signal) {
+  const [method, timeout] = name === "verify" ? ["POST", VERIFY_TIMEOUT_MS] : ["GET", TIMEOUT_MS];
+  return send(`${name}?${new URLSearchParams(query)}`, { method }, signal, timeout);
+}
+
+/**
+ * @template {keyof Posts} Name
+ * @param {Name} name
+ * @param {object} request
+ * @param {AbortSignal} signal
+ * @returns {Promise<Posts[Name]>}
+ */
+export function post(name, request, signal) {
+  return send(name, { method: "POST", body: JSON.stringify(request) }, signal, POST_TIMEOUT_MS);
+}
+
+/**
+ * Reads a list page by page, up to a limit.
+ * @template {"groups" | "transactions"} Name
+ * @template Item
+ * @param {Name} name
+ * @param {(page: Responses[Name]) => Item[]} itemsOf
+ * @param {AbortSignal} signal
+ */
+export async function pages(name, itemsOf, signal) {
+  /** @type {Item[]} */
+  const items = [];
+  let after = "";
+  do {
+    /** @type {Responses[Name]} */
+    const page = await call(name, { after }, signal);
+    items.push(...itemsOf(page));
+    after = page.next;
+  } while (after && items.length < MAX_LISTED);
+  return { items, isCut: Boolean(after) };
+}
+
+/**
+ * @param {string} path
+ * @param {RequestInit} request
+ * @param {AbortSignal} signal
+ * @param {number} timeoutMs
+ */
+async function send(path, request, signal, timeoutMs) {
   let response, body;
   try {
-    response = await fetch(`console/api/${name}?${new URLSearchParams(query)}`, {
-      method: name === "verify" ? "POST" : "GET",
+    response = await fetch(`console/api/${path}`, {
+      ...request,
       headers: { "Imprint-Console": "1", ...(authorization && { authorization }) },
-      signal: AbortSignal.any([signal, AbortSignal.timeout(name === "verify" ? VERIFY_TIMEOUT_MS : TIMEOUT_MS)]),
+      signal: AbortSignal.any([signal, AbortSignal.timeout(timeoutMs)]),
     });
     body = await response.json();
   } catch {

@@ -7,18 +7,28 @@
 import { call, Remote, setAuthorization } from "./api.js";
 import { h, mount, visible } from "./dom.js";
 import { History } from "./history.js";
+import { accessPage } from "./pages/access.js";
 import { groupPage } from "./pages/group.js";
 import { groupsPage } from "./pages/groups.js";
 import { messagesPage } from "./pages/messages.js";
 import { overviewPage } from "./pages/overview.js";
+import { searchPage } from "./pages/search.js";
+import { nodePage, topicSettingsPage } from "./pages/settings.js";
 import { signInPage } from "./pages/sign-in.js";
 import { topicPage } from "./pages/topic.js";
 import { topicsPage } from "./pages/topics.js";
+import { transactionPage, transactionsPage } from "./pages/transactions.js";
 import { badge, empty, heading, loaded, navigation, route } from "./widgets.js";
 
 /** @typedef {{ session: Session, cluster: Remote<Cluster>, history: History, signal: AbortSignal }} Context */
 
-const SECTIONS = { Overview: route(), Topics: route("topics"), "Consumer groups": route("groups") };
+const SECTIONS = {
+  Overview: route(),
+  Topics: route("topics"),
+  "Consumer groups": route("groups"),
+  Transactions: route("transactions"),
+  Access: route("access"),
+};
 
 let currentSession = new AbortController();
 let visits = 0;
@@ -102,8 +112,14 @@ function decodeSegment(segment) {
 function pageAt([section, name, tab], query, context) {
   if (section === "") return ["Overview", overviewPage(context)];
   if (section === "topics" && tab === "messages") return [name, messagesPage(context, name, query)];
+  if (section === "topics" && tab === "search") return [name, searchPage(context, name, query)];
+  if (section === "topics" && tab === "settings") return [name, topicSettingsPage(context, name)];
   if (section === "topics") return name ? [name, topicPage(context, name)] : ["Topics", topicsPage(context)];
   if (section === "groups") return name ? [name, groupPage(context, name)] : ["Consumer groups", groupsPage(context)];
+  if (section === "transactions")
+    return name ? [name, transactionPage(context, name)] : ["Transactions", transactionsPage(context)];
+  if (section === "nodes" && name) return [`Node ${name}`, nodePage(context, name)];
+  if (section === "access") return ["Users and rights", accessPage(context)];
   return ["Not found", () => empty("No such page", h("a", { href: route() }, "Go to the overview"))];
 }
 

@@ -38,8 +38,10 @@ export class Table {
   /**
    * @param {Column<Row>[]} columns
    * @param {(row: Row, filter: string) => boolean} matches Gets the filter in lower case.
+   * @param {number} pageRows
    */
-  constructor(columns, matches = () => true) {
+  constructor(columns, matches = () => true, pageRows = PAGE_ROWS) {
+    this.pageRows = pageRows;
     this.columns = columns;
     this.matches = matches;
   }
@@ -72,10 +74,10 @@ export class Table {
     if (rows.length === 0) return empty("No matches", `Nothing here matches “${this.#filter}”.`);
     const key = this.#sorted?.sort;
     if (key) rows.sort((a, b) => this.#direction * (Number(key(a) > key(b)) - Number(key(a) < key(b))));
-    this.#page = Math.min(this.#page, Math.ceil(rows.length / PAGE_ROWS) - 1);
-    const first = this.#page * PAGE_ROWS;
+    this.#page = Math.min(this.#page, Math.ceil(rows.length / this.pageRows) - 1);
+    const first = this.#page * this.pageRows;
     const head = this.columns.map((column) => this.#header(column));
-    const body = rows.slice(first, first + PAGE_ROWS).map((row) => {
+    const body = rows.slice(first, first + this.pageRows).map((row) => {
       const cells = this.columns.map((column) => h(column.numeric ? "td.number" : "td", {}, column.cell(row)));
       return h("tr", {}, cells);
     });
@@ -88,7 +90,7 @@ export class Table {
       h("button", { disabled: last === rows.length, onclick: () => this.#page++ }, "Next"),
     );
     const table = h("table", {}, h("thead", {}, h("tr", {}, head)), h("tbody", {}, body));
-    return [h("div.scroll", {}, table), rows.length > PAGE_ROWS && pager];
+    return [h("div.scroll", {}, table), rows.length > this.pageRows && pager];
   }
 
   /** @param {Column<Row>} column */

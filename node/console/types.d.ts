@@ -9,6 +9,20 @@ export interface Responses {
   group: Group;
   messages: { partitions: number; reads: (Read | { error: string })[] };
   message: Message;
+  /** A partition has either its offsets or a problem. */
+  "search-range": { partition: number; from?: string; until?: string; problem?: string }[];
+  node: { not_ready: string; settings: NodeSetting[] };
+  transactions: { transactions: Transaction[]; next: string };
+  transaction: Transaction;
+  access: Access;
+}
+
+/** The responses to requests with a body. */
+export interface Posts {
+  search: { next: string; bytes: number; messages: number; open_transaction: boolean; matches: Match[] };
+  "create-topic": object;
+  produce: { partition: number; offset: string };
+  "reset-group": Reset[];
 }
 
 export interface Session {
@@ -16,6 +30,7 @@ export interface Session {
   user: string | null;
   node: string;
   messages: boolean;
+  actions: boolean;
 }
 
 export interface Cluster {
@@ -47,6 +62,8 @@ export type Health = { leaderless: number; under_replicated: number } | null;
 export interface ClusterNode {
   id: string;
   address: string;
+  /** Advertised addresses by listener name. */
+  kafka: Record<string, string>;
   version: string;
   rack: string | null;
   alive: boolean;
@@ -70,6 +87,7 @@ export interface Activity {
 export interface TopicSummary {
   name: string;
   internal: boolean;
+  may_write: boolean;
   partitions: number;
   replication: number;
   health: Health;
@@ -82,6 +100,8 @@ export interface TopicSummary {
 export interface Topic {
   replication: number;
   settings: Record<string, string>;
+  /** Null without the right to see settings. */
+  effective: TopicSetting[] | null;
   may_verify: boolean;
   partitions: Partition[];
   moves: Move[];
@@ -132,6 +152,7 @@ export interface GroupSummary {
 export interface Group {
   generation: number;
   coordinator: string;
+  may_reset: boolean;
   kafka_state: string;
   members: Member[];
   partitions: GroupPartition[];
@@ -141,6 +162,8 @@ export interface Member {
   id: string;
   static_name: string;
   client: string;
+  /** As Kafka writes it: `/10.0.0.1`. Empty if unknown. */
+  host: string;
   last_heartbeat_ms: number | null;
 }
 
@@ -185,4 +208,84 @@ export interface Message extends Preview {
   producer_time_us: number;
   headers: { name: Bytes; kind: string | null; value: Bytes }[];
   header_count: number;
+}
+
+export interface Filter {
+  field: string;
+  header: string;
+  text: string;
+  whole: boolean;
+  ignore_case: boolean;
+}
+
+export interface Match extends Preview {
+  /** The name of the header that matched. */
+  header?: Bytes;
+  /** The value, or that header's, without the bytes far before the match. Absent if the key matched. */
+  excerpt?: Bytes & { skipped: number };
+}
+
+export interface Reset {
+  partition: number;
+  from: string | null;
+  to: string;
+  problem: string;
+}
+
+export interface TopicSetting {
+  name: string;
+  kafka: string | null;
+  value: string;
+  is_set: boolean;
+  meaning: string;
+}
+
+export interface NodeSetting {
+  name: string;
+  value: string;
+  /** Empty for a default. */
+  origin: string;
+  meaning: string;
+}
+
+export interface Transaction {
+  id: string;
+  state: "EMPTY" | "OPEN" | "COMMITTING" | "ABORTING" | "COMMITTED" | "ABORTED";
+  producer_id: string;
+  epoch: number;
+  timeout_ms: number;
+  /** Null once it is complete. */
+  open_ms: number | null;
+  coordinator: string;
+  /** Empty in a list. */
+  partitions: { topic: string; partition: number }[];
+}
+
+export interface Access {
+  superuser: boolean;
+  own: Right[];
+  /** These two are null without the right to see them. */
+  users: User[] | null;
+  rights: Right[] | null;
+}
+
+export interface User {
+  name: string;
+  has_password: boolean;
+  /** Bytes per second; 0 is unlimited. */
+  write_quota: number;
+  read_quota: number;
+  tokens: { label: string; expires_at_us: number | null }[];
+}
+
+/** A grant, or a Kafka ACL. */
+export interface Right {
+  who: string;
+  deny: boolean;
+  right: string;
+  resource: string;
+  name: string;
+  prefix: boolean;
+  host: string;
+  kafka: boolean;
 }

@@ -17,11 +17,21 @@ export function route(...segments) {
 }
 
 /**
- * @param {"topics" | "groups"} section
+ * @param {"topics" | "groups" | "transactions"} section
  * @param {string} name
  */
 export function link(section, name) {
   return h("a.name", { href: route(section, name) }, name);
+}
+
+/**
+ * The address of a partition's messages from an offset on.
+ * @param {string} topic
+ * @param {number} partition
+ * @param {string} offset
+ */
+export function messageAt(topic, partition, offset) {
+  return `${route("topics", topic, "messages")}?partition=${partition}&from=offset&offset=${offset}`;
 }
 
 /**
@@ -49,6 +59,17 @@ export function heading(title, ...beside) {
  */
 export function card(title, tools, ...content) {
   return h("section.card", { "aria-label": title }, h("header", {}, h("h2", {}, title), tools), ...content);
+}
+
+/**
+ * @param {string} title
+ * @param {() => void} onclose
+ * @param {Content} content
+ * @param {"any" | "closerequest"} closedby With `any`, a click beside it closes it.
+ */
+export function dialog(title, onclose, content, closedby = "any") {
+  const close = h("button", { onclick: (event) => event.target.closest("dialog").close() }, "Close");
+  return h("dialog", { "aria-label": title, closedby, onclose }, h("div.heading", {}, h("h2", {}, title), close), content);
 }
 
 /** @param {Record<string, Content>} figures */

@@ -304,6 +304,7 @@ fn settings(
         ("kafka.listeners", kafka.as_str()),
         ("kafka.auto_create_topics", "true"),
         ("console.messages", "true"),
+        ("console.actions", "true"),
         ("console.hosts", host.as_str()),
     ];
     let security = secured.map(|secured| secured.settings(NodeId(u64::from(index) + 1)));

@@ -42,6 +42,7 @@ pub mod request;
 mod request_context;
 pub mod retention;
 mod runtime;
+mod scalars;
 pub mod serve;
 pub mod tasks;
 mod text_file;

@@ -1,4 +1,4 @@
-//! Files that the command line writes for its user: keys, certificates and contexts. Errors name the path.
+//! Files that the command line writes for its user: keys, certificates, contexts and support bundles. Errors name the path.
 
 use crate::text_file;
 use std::{
@@ -13,7 +13,11 @@ pub(crate) const PUBLIC: u32 = 0o644;
 const MAX_BYTES: u64 = 1 << 20;
 
 /// Replaces a file atomically. It has `mode` from its first byte, and new directories are the owner's alone.
-pub(crate) fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+pub(crate) fn write(
+    path: &Path,
+    content: &(impl AsRef<[u8]> + ?Sized),
+    mode: u32,
+) -> io::Result<()> {
     let temporary = path.with_added_extension(format!("{}.tmp", std::process::id()));
     let write = || {
         if let Some(dir) = path.parent() {
@@ -24,7 +28,7 @@ pub(crate) fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
             .create_new(true)
             .mode(mode)
             .open(&temporary)?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(content.as_ref())?;
         file.sync_all()?;
         fs::rename(&temporary, path)
     };

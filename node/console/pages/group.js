@@ -8,15 +8,18 @@ import { h } from "../dom.js";
 import { compact, duration, integer, plural, ranges, UNKNOWN } from "../format.js";
 import { sum } from "../history.js";
 import { numeric, Table } from "../table.js";
-import { badge, card, empty, heading, link, loaded, notice, route, stats } from "../widgets.js";
+import { badge, card, empty, heading, link, loaded, messageAt, notice, stats } from "../widgets.js";
 import { groupBadge } from "./groups.js";
+import { resetGroupAction } from "./reset-group.js";
 
 /**
  * @param {Context} context
  * @param {string} name
  */
-export function groupPage({ history, signal }, name) {
+export function groupPage(context, name) {
+  const { history, signal } = context;
   const group = new Remote(() => call("group", { name }, signal)).follow(signal);
+  const reset = resetGroupAction(context, name, group);
   /** @param {Member} member */
   const owned = (member) => group.data?.partitions.filter((one) => one.owner === member.id) ?? [];
   /** @param {string} id */
@@ -26,6 +29,7 @@ export function groupPage({ history, signal }, name) {
   const members = new Table([
     { title: "Member", cell: (member) => h("b.name", { title: member.id }, memberName(member.id)) },
     { title: "Client", cell: (member) => h("span.name", {}, member.client) },
+    { title: "Host", cell: (member) => member.host.replace(/^\//, "") || UNKNOWN },
     { title: "Assignment", cell: (member) => assignment(owned(member)) },
     numeric("Lag", (member) => totalLag(owned(member))),
     numeric("Since heartbeat", (member) => member.last_heartbeat_ms ?? NaN, duration),
@@ -61,7 +65,8 @@ export function groupPage({ history, signal }, name) {
       card("Offsets", offsets.search("Filter by topic or member"), offsets.view(data.partitions, empty("No committed offsets"))),
     ];
   }
-  return () => [heading(name, group.data && badges(group.data)), loaded(group, view)];
+  const action = () => group.data && reset.view(!group.data.may_reset && "Needs the read right");
+  return () => [heading(name, group.data && badges(group.data), action()), loaded(group, view)];
 }
 
 /** @param {Group} group */
@@ -88,6 +93,5 @@ function assignment(partitions) {
  */
 function committed({ topic, partition, committed }) {
   if (committed === null) return UNKNOWN;
-  const href = `${route("topics", topic, "messages")}?partition=${partition}&from=offset&offset=${committed}`;
-  return h("a", { href }, integer(committed));
+  return h("a", { href: messageAt(topic, partition, committed) }, integer(committed));
 }

@@ -1,15 +1,13 @@
 // The list of consumer groups.
 
 /** @import { Context } from "../main.js" */
-/** @import { GroupSummary, Responses } from "../types.js" */
-import { call, Remote } from "../api.js";
+/** @import { GroupSummary } from "../types.js" */
+import { pages, Remote } from "../api.js";
 import { sparkline } from "../chart.js";
 import { h } from "../dom.js";
 import { plural } from "../format.js";
 import { numeric, Table } from "../table.js";
 import { badge, card, code, empty, heading, link, loaded, notice } from "../widgets.js";
-
-const MAX_GROUPS = 5000;
 
 /** @param {number} members */
 export function groupBadge(members) {
@@ -18,14 +16,7 @@ export function groupBadge(members) {
 
 /** @param {Context} context */
 export function groupsPage({ cluster, history, session, signal }) {
-  const list = new Remote(async () => {
-    let { groups, next } = await call("groups", {}, signal);
-    while (next && groups.length < MAX_GROUPS) {
-      const page = await call("groups", { after: next }, signal);
-      [groups, next] = [groups.concat(page.groups), page.next];
-    }
-    return { groups, next };
-  }).follow(signal);
+  const list = new Remote(() => pages("groups", (page) => page.groups, signal)).follow(signal);
 
   /** @param {GroupSummary} group */
   const topics = ({ name }) => {
@@ -51,9 +42,9 @@ export function groupsPage({ cluster, history, session, signal }) {
   const title = session.user ? "No consumer groups that you may see" : "No consumer groups yet";
   const none = empty(title, "Start one with ", code("imprint consume TOPIC --group NAME"));
 
-  /** @param {Responses["groups"]} data */
-  const view = ({ groups, next }) => [
-    next && notice("info", "This list omits further groups. See ", code("imprint group list")),
+  /** @param {{ items: GroupSummary[], isCut: boolean }} data */
+  const view = ({ items: groups, isCut }) => [
+    isCut && notice("info", "This list omits further groups. See ", code("imprint group list")),
     card(plural(groups.length, "group"), table.search("Filter by name"), table.view(groups, none)),
   ];
   return () => [heading("Consumer groups"), loaded(list, view)];

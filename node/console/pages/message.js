@@ -7,7 +7,7 @@ import { call, Remote } from "../api.js";
 import { asText, decode, hexDump, indentJson, scalar } from "../bytes.js";
 import { h } from "../dom.js";
 import { dateTime, integer, plural, size } from "../format.js";
-import { card, code, facts, inline, loaded, notice } from "../widgets.js";
+import { card, code, dialog, facts, inline, loaded, notice } from "../widgets.js";
 
 /** Beyond these, laying out the value would freeze the page. */
 const MAX_HIGHLIGHTED_TOKENS = 20_000;
@@ -27,15 +27,8 @@ export function messageDialog(topic, { partition, offset }, signal, onclose) {
     return { summary: summary(message), value: message.tombstone ? tombstone : valueCard(message.value, command) };
   });
   body.load();
-  const title = `Partition ${partition}, offset ${offset}`;
-  const close = h("button", { onclick: (event) => event.target.closest("dialog").close() }, "Close");
-  return () =>
-    h(
-      "dialog",
-      { "aria-label": title, closedby: "any", onclose },
-      h("div.heading", {}, h("h2", {}, title), close),
-      loaded(body, ({ summary, value }) => [...summary, value()]),
-    );
+  const content = () => loaded(body, ({ summary, value }) => [...summary, value()]);
+  return () => dialog(`Partition ${partition}, offset ${offset}`, onclose, content());
 }
 
 /** @param {Message} message */
@@ -50,7 +43,7 @@ function summary(message) {
     ["Key", inline(message.key)],
     ["Server time", dateTime(message.time_us / 1000)],
     ["Producer time", dateTime(message.producer_time_us / 1000)],
-    ["Value size", plural(message.value.size, "byte")],
+    ["Value size", message.tombstone ? "null" : plural(message.value.size, "byte")],
   ]);
   return [h("div.card", {}, general), headers.length > 0 && card("Headers", cut, facts(headers))];
 }

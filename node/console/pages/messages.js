@@ -1,13 +1,14 @@
 // A topic's messages, from the newest, the oldest, an offset or a time, and live.
 
-/** @import { View } from "../dom.js" */
+/** @import { Content, View } from "../dom.js" */
 /** @import { Context } from "../main.js" */
 /** @import { Row } from "../reader.js" */
 import { call, Remote } from "../api.js";
 import { h } from "../dom.js";
+import { digits, epochMs, localTime, OFFSET, TIME } from "../form.js";
 import { dateTime, plural, ranges, size } from "../format.js";
 import { MAX_PARTITIONS, Reader } from "../reader.js";
-import { code, empty, inline, loaded, notice, problemLines, route } from "../widgets.js";
+import { badge, code, empty, inline, loaded, notice, problemLines, route } from "../widgets.js";
 import { messageDialog } from "./message.js";
 import { topicHeading } from "./topic.js";
 
@@ -21,21 +22,39 @@ const STARTS = { newest: "Newest", oldest: "Oldest", offset: "Offset", time: "Ti
  * @param {URLSearchParams} query
  */
 export function messagesPage(context, topic, query) {
-  const heading = () => topicHeading(context, topic, "messages");
-  if (!context.session.messages) {
-    const off = empty(
-      "Message browsing is off on this node",
-      "To turn it on, start the node with ",
-      code("console.messages = true"),
-    );
-    return () => [heading(), h("div.card", {}, off)];
-  }
+  const heading = topicHeading(context, topic, "messages");
+  if (!context.session.messages) return () => [heading(), messagesOff()];
   const browser = new Remote(async () => {
     const { partitions } = await call("messages", { topic, reads: "" }, context.signal);
     return new Browser(topic, partitionChoices(partitions), query, context.signal);
   });
   browser.load();
   return () => [heading(), loaded(browser, (browser) => browser.view())];
+}
+
+export function messagesOff() {
+  const hint = ["To turn it on, start the node with ", code("console.messages = true")];
+  return h("div.card", {}, empty("Message browsing is off on this node", hint));
+}
+
+/** @param {View[]} rows */
+export function messageTable(rows) {
+  const head = ["Offset", "Partition", "Local time", "Key", "Value"].map((title) => h("th", {}, title));
+  const table = h("table.messages", {}, h("thead", {}, h("tr", {}, head, h("th.number", {}, "Size"))), h("tbody", {}, rows));
+  return h("div.scroll", {}, table);
+}
+
+/**
+ * @param {Row} row
+ * @param {() => void} onclick
+ * @param {Content} [shown] In place of the value's first bytes.
+ */
+export function messageRow(row, onclick, shown) {
+  const open = h("button.link", { "aria-label": `Offset ${row.offset} of partition ${row.partition}` }, row.offset);
+  const value = shown ?? (row.tombstone ? badge("warning", "tombstone") : inline(row.value));
+  const contents = [open, `${row.partition}`, dateTime(row.time_us / 1000), inline(row.key), value];
+  const cells = contents.map((content) => h("td", {}, content));
+  return h("tr", { onclick }, cells, h("td.number", {}, row.tombstone ? "null" : size(row.value.size)));
 }
 
 /**
@@ -115,7 +134,7 @@ class Browser {
       partition: chosen("partition", [...choices.keys()]),
       from: chosen("from", Object.keys(STARTS)),
       offset: query.get("offset") ?? "0",
-      time: dateTime(time).slice(0, 19).replace(" ", "T"),
+      time: localTime(time),
     };
     this.listing = this.search();
   }
@@ -126,8 +145,8 @@ class Browser {
     this.#search = new AbortController();
     const signal = AbortSignal.any([this.signal, this.#search.signal]);
     const { partition, from } = this.form;
-    const offset = this.form.offset.replace(/[,\s]/g, "");
-    const time = Math.max(0, Date.parse(this.form.time) || 0);
+    const offset = digits(this.form.offset);
+    const time = epochMs(this.form.time);
     const query = new URLSearchParams({ partition, from });
     if (from === "offset") query.set("offset", offset);
     if (from === "time") query.set("time", new Date(time).toISOString());
@@ -162,13 +181,8 @@ class Browser {
     };
     const isAll = (/** @type {number[]} */ partitions) => partitions.length === this.choices.size - 1;
     const partitions = [...this.choices].map(([value, some]) => [value, isAll(some) ? "All" : ranges(some)]);
-    const offset = h("input", {
-      ...bound("offset"),
-      inputmode: "numeric",
-      pattern: "\\s*(\\d,?){1,19}\\s*",
-      title: "Up to 19 digits",
-    });
-    const time = h("input", { ...bound("time"), type: "datetime-local", step: 1, max: "9999-12-31T00:00" });
+    const offset = h("input", { ...bound("offset"), ...OFFSET });
+    const time = h("input", { ...bound("time"), ...TIME });
     return h(
       "form.toolbar",
       { onsubmit: () => (this.listing = this.search()) },
@@ -205,12 +219,10 @@ class Browser {
         : "Try an earlier start.";
       return h("div.card", {}, empty(tail ? "Waiting for messages" : "No messages", hint));
     }
-    const head = ["Offset", "Partition", "Local time", "Key", "Value"].map((title) => h("th", {}, title));
-    const body = rows.map((row) => this.#rowViews.get(row) ?? this.row(row));
-    const table = h("table.messages", {}, h("thead", {}, h("tr", {}, head, h("th.number", {}, "Size"))), h("tbody", {}, body));
+    const table = messageTable(rows.map((row) => this.#rowViews.get(row) ?? this.row(row)));
     const count = `${plural(rows.length, "message")}, ${reader.backwards ? "newest" : "oldest"} first`;
     const more = hasMore && h("button", { onclick: () => pages.load() }, pages.busy ? "Loading…" : "Load more");
-    return h("div.card", {}, h("div.scroll", {}, table), h("footer", {}, h("span", {}, count), more));
+    return h("div.card", {}, table, h("footer", {}, h("span", {}, count), more));
   }
 
   /** @param {Row} row */
@@ -218,11 +230,7 @@ class Browser {
     const onclick = () => {
       this.#dialog = messageDialog(this.topic, row, this.signal, () => (this.#dialog = undefined));
     };
-    const open = h("button.link", { "aria-label": `Offset ${row.offset} of partition ${row.partition}` }, row.offset);
-    const value = row.tombstone ? h("span.muted", {}, "tombstone") : inline(row.value);
-    const contents = [open, `${row.partition}`, dateTime(row.time_us / 1000), inline(row.key), value];
-    const cells = contents.map((content) => h("td", {}, content));
-    const view = h("tr", { onclick }, cells, h("td.number", {}, size(row.value.size)));
+    const view = messageRow(row, onclick);
     this.#rowViews.set(row, view);
     return view;
   }

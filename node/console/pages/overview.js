@@ -22,9 +22,9 @@ const DISK_TONES = /** @type {const} */ ({ enough: "info", low: "warning", full:
 export function overviewPage({ cluster, history }) {
   /** @type {Table<ClusterNode>} */
   const nodes = new Table([
-    { title: "Node", cell: (node) => h("b", {}, `Node ${node.id}`) },
+    { title: "Node", cell: (node) => h("a", { href: route("nodes", node.id) }, `Node ${node.id}`) },
     { title: "Status", cell: (node) => nodeBadges(node, cluster.data?.details?.controller) },
-    { title: "Address", cell: (node) => [node.address, node.rack && h("span.muted", {}, ` · ${node.rack}`)] },
+    { title: "Addresses", cell: addresses },
     { title: "Version", cell: (node) => node.version },
     numeric("Leaders", (node) => (node.activity ? node.leaders : NaN)),
     numeric("Replicas", (node) => node.replicas),
@@ -80,13 +80,19 @@ function totals({ topics, topic_count, partition_count }, { nodes }) {
  * @param {ClusterNode} node
  * @param {string | undefined} controller
  */
-function nodeBadges(node, controller) {
+export function nodeBadges(node, controller) {
   return [
     node.alive ? badge("good", "Up") : badge("bad", "Down"),
     node.alive && node.id === controller && badge("neutral", "Controller"),
     node.drained && badge("info", "Drained"),
     node.leaving && badge("info", "Leaving"),
   ];
+}
+
+/** @param {ClusterNode} node */
+function addresses({ address, kafka, rack }) {
+  const listeners = Object.values(kafka).map((at) => h("div", {}, at, h("span.muted", {}, " Kafka")));
+  return [h("div", {}, address, h("span.muted", {}, " gRPC", rack && ` · ${rack}`)), ...listeners];
 }
 
 /** @param {ClusterNode} node */

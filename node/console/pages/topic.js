@@ -24,6 +24,7 @@ import {
   route,
   stats,
 } from "../widgets.js";
+import { produceAction } from "./produce.js";
 import { threeReplicasHint } from "./topics.js";
 
 /** With more partitions, the map's cells are small and have no numbers. */
@@ -52,10 +53,20 @@ const STATES = /** @type {const} */ ({
  * @param {string} name
  * @param {...string} tab
  */
-export function topicHeading({ cluster }, name, ...tab) {
-  const summary = !cluster.error && cluster.data?.topics.find((topic) => topic.name === name);
-  const tabs = { Partitions: route("topics", name), Messages: route("topics", name, "messages") };
-  return heading(name, summary && healthBadge(summary.health), navigation("Topic", tabs, route("topics", name, ...tab)));
+export function topicHeading(context, name, ...tab) {
+  const { cluster } = context;
+  const produce = produceAction(context, name);
+  const at = (/** @type {string[]} */ ...tab) => route("topics", name, ...tab);
+  const tabs = { Partitions: at(), Messages: at("messages"), Search: at("search"), Settings: at("settings") };
+  return () => {
+    const summary = cluster.data?.topics.find((topic) => topic.name === name);
+    return heading(
+      name,
+      summary && !cluster.error && healthBadge(summary.health),
+      summary && !summary.internal && produce.view(!summary.may_write && "Needs the write right"),
+      navigation("Topic", tabs, at(...tab)),
+    );
+  };
 }
 
 /**
@@ -103,7 +114,8 @@ export function topicPage(context, name) {
       card("Partitions", partitions.search("Filter by number or status"), partitions.view(rows)),
     ];
   }
-  return () => [topicHeading(context, name), loaded(topic, view)];
+  const head = topicHeading(context, name);
+  return () => [head(), loaded(topic, view)];
 }
 
 /**

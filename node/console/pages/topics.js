@@ -7,9 +7,12 @@ import { h } from "../dom.js";
 import { plural, rate, sentence, size } from "../format.js";
 import { numeric, Table } from "../table.js";
 import { card, code, empty, heading, healthBadge, link, loaded, notice } from "../widgets.js";
+import { createTopicAction } from "./create-topic.js";
 
 /** @param {Context} context */
-export function topicsPage({ cluster, history, session }) {
+export function topicsPage(context) {
+  const { cluster, history, session } = context;
+  const create = createTopicAction(context);
   let showInternal = false;
   /** @type {Table<TopicSummary>} */
   const table = new Table(
@@ -42,7 +45,7 @@ export function topicsPage({ cluster, history, session }) {
       card(plural(topics.length, "topic"), tools, table.view(topics, !notReady && none)),
     ];
   }
-  return () => [heading("Topics"), loaded(cluster, view)];
+  return () => [heading("Topics", create.view()), loaded(cluster, view)];
 }
 
 /**

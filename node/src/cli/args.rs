@@ -116,6 +116,8 @@ pub enum Command {
     Restore(super::backup::restore::RestoreArgs),
     /// Compare replicas byte for byte; exit status 5 if any differ
     Verify(VerifyArgs),
+    /// Write the status, settings, metrics and versions of all nodes to one archive, without secrets or messages
+    SupportBundle(super::support_bundle::SupportBundleArgs),
     /// Record a workload under your own faults, then check every replica against it
     #[command(subcommand)]
     Audit(super::audit::AuditCommand),

@@ -10,6 +10,7 @@ mod source;
 mod timestamp;
 
 use super::time::format_micros;
+use crate::scalars::{scalar_bytes, scalar_text};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use imprint_client::{HeaderValue, KEY_HEADER, Record, UserHeader};
@@ -235,34 +236,6 @@ impl Header {
             value,
         })
     }
-}
-
-macro_rules! scalars {
-    ($($kind:ident: $type:ty),*) => {
-        /// A stored number or boolean as text.
-        fn scalar_text(kind: HeaderKind, bytes: &[u8]) -> Option<String> {
-            match (kind, bytes) {
-                (HeaderKind::BOOL, [byte @ (0 | 1)]) => Some((*byte == 1).to_string()),
-                $((HeaderKind::$kind, _) => Some(<$type>::from_le_bytes(bytes.try_into().ok()?).to_string()),)*
-                _ => None,
-            }
-        }
-
-        /// The inverse of [`scalar_text`].
-        fn scalar_bytes(kind: HeaderKind, text: &str) -> Option<Vec<u8>> {
-            match kind {
-                HeaderKind::BOOL => Some(vec![text.parse::<bool>().ok()?.into()]),
-                $(HeaderKind::$kind => Some(text.parse::<$type>().ok()?.to_le_bytes().to_vec()),)*
-                _ => None,
-            }
-        }
-    };
-}
-
-scalars! {
-    INT8: i8, INT16: i16, INT32: i32, INT64: i64, INT128: i128,
-    UINT8: u8, UINT16: u16, UINT32: u32, UINT64: u64, UINT128: u128,
-    FLOAT32: f32, FLOAT64: f64
 }
 
 /// `NAME_kind`, by name or number. The default is string, or raw for a value in base64.

@@ -51,6 +51,7 @@ mod recover;
 #[cfg(test)]
 mod reference;
 mod roster;
+mod support_bundle;
 mod template;
 mod time;
 mod tls;
@@ -155,6 +156,7 @@ async fn quick(context: &Context, command: Command) -> Result<(), CliError> {
         Command::Acl(command) => acl::run(context, command).await,
         Command::Backup(args) => Box::pin(backup::run(context, args)).await,
         Command::Restore(args) => Box::pin(backup::restore::run(context, args)).await,
+        Command::SupportBundle(args) => Box::pin(support_bundle::run(context, args)).await,
         Command::Verify(args) => verify::run(context, args).await,
         // Handled before a runtime existed or by `dispatch`.
         Command::Serve(_)

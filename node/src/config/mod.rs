@@ -20,6 +20,7 @@ pub use args::ServeArgs;
 pub(crate) use kafka::kafka_listeners;
 pub(crate) use log_level::LogLevel;
 pub(crate) use memory::cgroup_limit;
+pub(crate) use print::effective;
 pub use print::print;
 pub use settings::Settings;
 pub use units::HostPort;

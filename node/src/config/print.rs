@@ -6,6 +6,7 @@ use super::{
     units::{format_duration, format_size},
 };
 use crate::config::LogFormat;
+use imprint_proto::v1;
 use std::{collections::BTreeMap, fmt::Write as _};
 
 /// Writes `config` as a TOML file; comments say where each value came from.
@@ -38,6 +39,48 @@ pub fn print(config: &NodeConfig, written: &Written) -> String {
         );
     }
     out
+}
+
+/// Every setting as plain text, for the console and support bundles.
+pub(crate) fn effective(config: &NodeConfig, settings: &Settings) -> Vec<v1::NodeSetting> {
+    let mut held = held(config);
+    let keys = KEYS.iter().map(|key| {
+        let value = match held.remove(key.path) {
+            Some(value) => value.map(unquoted),
+            None => settings.text(key.path).map(without_credentials),
+        };
+        let entry = settings.0.get(key.path);
+        let entry = entry.filter(|entry| entry.origin != Origin::Default);
+        v1::NodeSetting {
+            name: key.path.to_owned(),
+            value: value.unwrap_or_default(),
+            origin: entry
+                .map(|entry| entry.origin.to_string())
+                .unwrap_or_default(),
+        }
+    });
+    let listeners = config.listeners.iter().skip(1).map(|one| v1::NodeSetting {
+        name: format!("listener.{}", one.name),
+        value: format!("{}@{}", one.listen, one.advertise),
+        origin: "[[listener]]".to_owned(),
+    });
+    keys.chain(listeners).collect()
+}
+
+/// Drops the user info and the query of a URL, either of which may be a secret.
+fn without_credentials(text: &str) -> String {
+    let Some((scheme, rest)) = text.split_once("://") else {
+        return text.to_owned();
+    };
+    let rest = rest.split(['?', '#']).next().unwrap_or_default();
+    format!("{scheme}://{}", rest.rsplit('@').next().unwrap_or_default())
+}
+
+fn unquoted(value: String) -> String {
+    match value.parse() {
+        Ok(toml::Value::String(text)) => text,
+        _ => value,
+    }
 }
 
 /// The TOML values of the keys that `config` holds; `None` where a value follows from the size of the disk.

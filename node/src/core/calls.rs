@@ -16,8 +16,8 @@ use super::{
 use crate::{
     access::{
         Principal,
-        Resource::{Everything, Group, Topic, TransactionalId, WholeTopic},
-        Right::{Alter, AlterConfigs, Create, Delete, Describe, Read, Write},
+        Resource::{Cluster, Everything, Group, Topic, TransactionalId, WholeTopic},
+        Right::{Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, Read, Write},
         token,
     },
     failure::Failure,
@@ -127,6 +127,8 @@ macro_rules! with_calls {
                 can_stop(CanStopRequest) -> CanStopResponse { operations.can_stop, needs OBSERVER, waits LONG }
                 get_replication_status(GetReplicationStatusRequest) -> ReplicationStatus
                     { operations.get_replication_status, needs OBSERVER, waits LONG }
+                describe_node(DescribeNodeRequest) -> NodeDescription
+                    { describe_node, needs [(Describe, Cluster), (DescribeConfigs, Cluster)] }
                 get_tiering(GetTieringRequest) -> TieringStatus { admin.get_tiering, needs OBSERVER }
                 // A URL that is refused may hold a password.
                 set_tiering(SetTieringRequest) -> TieringStatus

@@ -174,6 +174,14 @@ impl Core {
             }
             Op::Report => Ok(envelope::encode(&self.operations.report())),
             Op::Activity => Ok(envelope::encode(&self.activity())),
+            Op::DescribeNode => {
+                let request = v1::DescribeNodeRequest::decode(body).map_err(|e| unreadable(&e))?;
+                self.check_forwarded(&request, context).await?;
+                Ok(self
+                    .describe_self(&request, context)?
+                    .encode_to_vec()
+                    .into())
+            }
             Op::TransferLeader => {
                 let transfer = envelope::decode(body).map_err(|e| unreadable(&e))?;
                 Box::pin(self.operations.transfer_here(transfer, context)).await?;

@@ -67,7 +67,7 @@ impl LocalNode {
     }
 
     /// Runs work that passes over about `bytes`: off the runtime's threads, unless they are few.
-    pub(super) async fn compute<T: Send + 'static>(
+    pub(crate) async fn compute<T: Send + 'static>(
         &self,
         bytes: u64,
         work: impl FnOnce() -> T + Send + 'static,

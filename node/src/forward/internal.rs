@@ -94,6 +94,8 @@ ops! {
     TransferLeader = 31, "transfer_leader";
     /// A node's counters, for the console: an empty body to `NodeActivity`.
     Activity = 32, "activity";
+    /// `DescribeNodeRequest` to `NodeDescription`, at that node.
+    DescribeNode = 33, "describe_node";
     /// The history of one replica here: `ReplicaQuery` to `imprint.v1.ReplicaHistory`.
     History = 81, "history";
     /// A `TransactionCall` to a transaction's coordinator or participant.

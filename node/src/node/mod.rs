@@ -249,6 +249,8 @@ impl Node {
         };
         let core = Core::with_settings(parts, &settings);
         core.node.compute_on(&seams.io);
+        let effective = || crate::config::effective(&config, &settings);
+        core.operations.settings.get_or_init(effective);
         core.node.tiering.set_held(storage.holds_tiering);
         if let Some(bucket) = bucket {
             core.node.tiering.simulate(bucket);

@@ -6,6 +6,7 @@ mod positions;
 mod process;
 mod quotas;
 mod signals;
+mod support_bundle;
 
 use super::*;
 use imprint_node::config::Settings;

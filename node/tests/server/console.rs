@@ -13,16 +13,40 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 /// What the console's scripts send.
 pub const OWN_HEADERS: &str = "Host: localhost\r\nImprint-Console: 1\r\n";
 
+/// A valid body for each route that is posted, about the topic and the group `x`.
+fn body_for(path: &str) -> Option<Value> {
+    let filter =
+        json!({ "field": "any", "header": "", "text": "", "whole": false, "ignore_case": false });
+    Some(match path.strip_prefix("/console/api/")? {
+        "verify" => json!({}),
+        "search" => {
+            json!({ "topic": "x", "partition": 0, "from": "0", "until": "1", "max_bytes": 1, "filter": filter })
+        }
+        "create-topic" => json!({ "name": "x", "partitions": 1, "replication": 0, "settings": {} }),
+        "produce" => {
+            json!({ "topic": "x", "partition": 0, "key": "", "value": "v", "headers": {} })
+        }
+        "reset-group" => {
+            json!({ "group": "x", "topic": "x", "partition": null, "to": "end", "dry_run": false })
+        }
+        _ => return None,
+    })
+}
+
 /// Returns the status and the body.
 pub async fn request(broker: &Broker, target: &str, headers: &str) -> (u16, String) {
+    let body = body_for(target.split('?').next().unwrap());
+    send(broker, target, headers, body).await
+}
+
+async fn send(broker: &Broker, target: &str, headers: &str, body: Option<Value>) -> (u16, String) {
     let address = broker.cluster.nodes[0].addresses().http.to_string();
     let mut socket = tokio::net::TcpStream::connect(address).await.unwrap();
-    let method = if target.contains("/verify") {
-        "POST"
-    } else {
-        "GET"
-    };
-    let request = format!("{method} {target} HTTP/1.0\r\n{headers}\r\n");
+    let method = if body.is_some() { "POST" } else { "GET" };
+    let body = body.map(|body| body.to_string()).unwrap_or_default();
+    let length = body.len();
+    let request =
+        format!("{method} {target} HTTP/1.0\r\nContent-Length: {length}\r\n{headers}\r\n{body}");
     socket.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
     socket.read_to_string(&mut response).await.unwrap();
@@ -62,11 +86,73 @@ async fn by_default_browsers_get_the_console_without_messages() {
     for target in [
         "messages?topic=a&reads=0:0",
         "message?topic=a&partition=0&offset=0",
+        "search-range?topic=a",
+        "search",
     ] {
         let (status, body) = api(&broker, target).await;
         assert_eq!(status, 403);
         assert!(body.to_string().contains("console.messages"), "{body}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn actions_need_their_setting_a_post_and_the_same_origin() {
+    let off = Broker::start().await;
+    let on = Broker::start_with(1, &[("console.actions", "true")]).await;
+    for action in ["create-topic", "produce", "reset-group"] {
+        let (status, body) = api(&off, action).await;
+        assert_eq!(status, 403);
+        assert!(body.to_string().contains("console.actions"), "{body}");
+
+        let target = format!("/console/api/{action}");
+        for headers in [
+            "Host: localhost\r\n".to_owned(),
+            "Host: other.test\r\nImprint-Console: 1\r\n".to_owned(),
+            format!("{OWN_HEADERS}Sec-Fetch-Site: cross-site\r\n"),
+            format!("{OWN_HEADERS}Sec-Fetch-Site: same-site\r\n"),
+        ] {
+            assert_eq!(request(&on, &target, &headers).await.0, 403, "{headers}");
+        }
+        assert_eq!(send(&on, &target, OWN_HEADERS, None).await.0, 405);
+        assert_eq!(
+            send(&on, &target, OWN_HEADERS, Some(json!([]))).await.0,
+            400
+        );
+        let (status, body) = api(&on, action).await;
+        assert_eq!(status, 200, "{body}");
+    }
+    // No refused request took effect.
+    let ranges = on.client.admin().describe_partitions("x").await.unwrap();
+    assert_eq!(ranges[0].commit_offset, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_search_skips_aborted_messages_and_stops_at_an_open_transaction() {
+    let broker = with_topics(&["a"]).await;
+    let mut producer = start(&broker.client, "id").await;
+    write(&mut producer, "a", "aborted needle").await;
+    producer.abort().await.unwrap();
+    write(&mut producer, "a", "committed needle").await;
+    commit(producer).await;
+    let mut producer = start(&broker.client, "id").await;
+    write(&mut producer, "a", "open needle").await;
+    let search = async |text: &str| {
+        let filter = json!({ "field": "value", "header": "", "text": text, "whole": false, "ignore_case": true });
+        let step = json!({ "topic": "a", "partition": 0, "from": "0", "until": "5", "max_bytes": 1 << 20, "filter": filter });
+        send(&broker, "/console/api/search", OWN_HEADERS, Some(step)).await
+    };
+    let found: Value = serde_json::from_str(&search("NEEDLE").await.1).unwrap();
+    let values = found["matches"].as_array().unwrap().iter().map(value_of);
+    assert_eq!(Vec::from_iter(values), ["committed needle"]);
+    assert!(
+        found["open_transaction"] == true && found["next"] == "4",
+        "{found}"
+    );
+    let (status, body) = search(&"x".repeat(1025)).await;
+    assert!(
+        status == 400 && body.contains("the limit is 1024"),
+        "{body}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -63,7 +63,7 @@ fn described(status: &v1::FeaturesStatus) -> String {
     format!("{text}\n{nodes}\n{features}")
 }
 
-fn value(status: &v1::FeaturesStatus) -> Value {
+pub(in crate::cli) fn value(status: &v1::FeaturesStatus) -> Value {
     let known = |node: &v1::NodeVersions, version: u32| node.known.then_some(version);
     let nodes = status.nodes.iter().map(|node| {
         json!({

@@ -116,7 +116,7 @@ async fn check_topics(admin: &Admin) -> Result<Vec<String>, ClientError> {
 }
 
 /// Every partition with its topic's name, internal ones included.
-pub(super) async fn describe_all(
+pub(in crate::cli) async fn describe_all(
     admin: &Admin,
 ) -> Result<Vec<(String, v1::PartitionDescription)>, ClientError> {
     let topics = admin

@@ -1,9 +1,9 @@
 //! `imprint cluster`.
 
-mod features;
-mod health;
+pub(super) mod features;
+pub(super) mod health;
 pub(super) mod ready;
-mod replication;
+pub(super) mod replication;
 mod tiering;
 
 use crate::cli::context::Context;
@@ -110,7 +110,7 @@ fn disk_text(disk: Option<&v1::DiskStatus>) -> String {
     }
 }
 
-fn status_value(status: &v1::GetStatusResponse) -> Value {
+pub(super) fn status_value(status: &v1::GetStatusResponse) -> Value {
     let nodes: Value = status
         .nodes
         .iter()

@@ -34,7 +34,7 @@ pub(super) async fn show_status(context: &Context) -> Result<(), CliError> {
     })
 }
 
-fn value(status: &v1::ReplicationStatus) -> Value {
+pub(in crate::cli) fn value(status: &v1::ReplicationStatus) -> Value {
     let nodes = status.nodes.iter().map(|node| {
         json!({
             "node_id": node.node_id,

@@ -162,7 +162,7 @@ fn next_deletion_value(next: &v1::NextDeletion) -> Value {
     })
 }
 
-fn partition_value(partition: &v1::PartitionDescription) -> Value {
+pub(in crate::cli) fn partition_value(partition: &v1::PartitionDescription) -> Value {
     json!({
         "partition": partition.index,
         "partition_id": partition.partition_id,

@@ -1,7 +1,7 @@
 //! `imprint topic`.
 
 mod compact;
-mod describe;
+pub(super) mod describe;
 mod give_up;
 mod options;
 mod partitions;
@@ -219,7 +219,7 @@ async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), CliError> {
     several(args.names.len(), failures, context.no_color)
 }
 
-fn topic_value(topic: &v1::Topic) -> Value {
+pub(super) fn topic_value(topic: &v1::Topic) -> Value {
     let partitions = topic.partitions.iter().map(|partition| {
         json!({
             "partition": partition.index,

@@ -244,6 +244,8 @@ keys! {
         "Whether the HTTP port serves the web console.";
     CONSOLE_MESSAGES: bool = "console.messages", BOOLEAN, "false",
         "Whether the console shows messages. Without auth.required, anyone who reaches the HTTP port can then read them.";
+    CONSOLE_ACTIONS: bool = "console.actions", BOOLEAN, "false",
+        "Whether the console creates topics, produces messages and resets consumer groups. Without auth.required, anyone who reaches the HTTP port can then do so.";
     CONSOLE_HOSTS: Option<String> = "console.hosts", TEXT, "",
         "Comma-separated host names, without ports, at which the console answers besides localhost and IP addresses. Guards against DNS rebinding; ignored with auth.required.";
 

@@ -1,5 +1,6 @@
 //! The audit log: lines of the node's log with the target `audit`, for administrative actions and for refusals.
 
+use super::{Access, Rule};
 use crate::{
     access::{
         Principal,
@@ -8,6 +9,7 @@ use crate::{
     core::CoreParts,
     failure::{Failure, Reason, Subreason},
     metrics::Metrics,
+    request_context::CallContext,
 };
 use imprint_proto::ids::NodeId;
 use parking_lot::Mutex;
@@ -92,6 +94,28 @@ impl AuditLog {
                 suppressed,
             );
         }
+    }
+}
+
+impl Access {
+    /// Begins the line for a request that `Core::call` would not log: a write, or any request without authentication. The line is
+    /// `detail` if the request has none of its own. A caller who lacks the rights is refused first, since those lines are limited.
+    pub fn audit_always(
+        &self,
+        request: &dyn Rule,
+        detail: Option<String>,
+        context: &CallContext,
+    ) -> Result<Action, Failure> {
+        let mut details = request.actions();
+        let is_logged = self.required && !details.is_empty();
+        let Some(principal) = context.principal().filter(|_| !is_logged) else {
+            return Ok(Action::default());
+        };
+        self.check(context, &request.needs(principal))?;
+        if details.is_empty() {
+            details.extend(detail);
+        }
+        Ok(self.audit.begin(principal, details))
     }
 }
 

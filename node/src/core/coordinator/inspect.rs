@@ -113,6 +113,7 @@ impl Coordinator {
                     member_id: member.id.to_owned(),
                     static_name: member.instance_id.to_owned(),
                     client: member.client_id.to_owned(),
+                    host: member.client_host.to_owned(),
                     session_timeout_ms: member.session_timeout_ms,
                     last_heartbeat_ms: None,
                 }

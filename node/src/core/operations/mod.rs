@@ -4,6 +4,7 @@
 //! memory and wakes no Raft group. [`even`] plans both leader transfers and replica moves.
 
 pub(crate) mod activity;
+mod describe_node;
 pub(crate) mod elections;
 mod even;
 mod leaders;
@@ -14,8 +15,9 @@ pub(crate) mod tracker;
 
 use super::{Base, control::Control, health::Health, local::LocalNode, routing::Router};
 use crate::disk_space::RoomBoard;
+use imprint_proto::v1;
 pub(crate) use leaders::LeaderTransfer;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Serves the requests about leadership, balance and maintenance.
 pub(crate) struct Operations {
@@ -27,6 +29,8 @@ pub(crate) struct Operations {
     pub(super) stalls: parking_lot::Mutex<Vec<String>>,
     disks: Arc<RoomBoard>,
     pub(crate) tracker: tracker::Tracker,
+    /// The node's effective settings, from its start.
+    pub(crate) settings: OnceLock<Vec<v1::NodeSetting>>,
 }
 
 impl Operations {
@@ -39,6 +43,7 @@ impl Operations {
             stalls: parking_lot::Mutex::default(),
             disks: Arc::clone(&base.parts.room),
             tracker: tracker::Tracker::new(base.node),
+            settings: OnceLock::new(),
         }
     }
 }

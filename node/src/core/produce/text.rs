@@ -6,7 +6,7 @@ use crate::{
     request_context::CallContext,
 };
 use bytes::Bytes;
-use imprint_client::{KEY_HEADER, partition_for_key};
+use imprint_client::{KEY_HEADER, NewMessage, partition_for_key};
 use imprint_proto::{
     batch::{
         BatchBuilder, BuildError, Message,
@@ -81,6 +81,15 @@ impl Produce {
                 HeaderValue::String(key) => key,
                 _ => "",
             });
+            if message.tombstone {
+                if !message.text.is_empty() {
+                    return Err(Failure::invalid(
+                        "messages",
+                        "a tombstone cannot have a text",
+                    ));
+                }
+                headers.insert(0, NewMessage::tombstone_header());
+            }
             if !message.key.is_empty() {
                 let key = HeaderValue::Raw(message.key.as_bytes());
                 headers.insert(0, UserHeader::new(KEY_HEADER, key));

@@ -141,9 +141,9 @@ async fn replicas_are_described_and_compared() {
 async fn text_goes_the_same_way() {
     let cluster = with_topic().await;
     let message = |text: &str| v1::TextMessage {
-        key: String::new(),
         text: text.into(),
         headers: [("k".to_string(), text.to_string())].into(),
+        ..Default::default()
     };
     let request = v1::SendTextRequest {
         topic: "t".into(),

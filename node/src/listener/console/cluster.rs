@@ -1,11 +1,13 @@
 //! The state and the counters of the cluster. The browser derives rates from consecutive responses.
 
 use crate::{
+    access::{Resource, Right},
     controller::{ControllerState, PartitionRecord},
     core::{
         Core,
         operations::activity::{Leaders, NodeActivity},
     },
+    listener::kafka::registered_name,
     metrics::latency,
     request_context::CallContext,
 };
@@ -22,6 +24,7 @@ pub(super) async fn describe(core: &Core, context: &CallContext) -> Value {
         json!({
             "name": topic.name,
             "internal": topic.is_internal(),
+            "may_write": core.may(context, Right::Write, Resource::Topic(&topic.name)),
             "partitions": topic.partitions.len(),
             "replication": topic.replication,
             "health": health(&mut topic.partitions.iter(), &leaders),
@@ -99,6 +102,7 @@ fn node(
     json!({
         "id": id.to_string(),
         "address": status.client_address,
+        "kafka": kafka_listeners(state, id),
         "version": status.version,
         "rack": state.rack(id),
         "alive": status.alive,
@@ -109,4 +113,17 @@ fn node(
         "disk": disk,
         "activity": activity,
     })
+}
+
+/// The advertised addresses, by listener name.
+fn kafka_listeners(state: &ControllerState, id: NodeId) -> BTreeMap<&str, &str> {
+    let prefix = registered_name("");
+    let listeners = state
+        .nodes
+        .get(&id)
+        .into_iter()
+        .flat_map(|node| &node.listeners);
+    listeners
+        .filter_map(|(name, address)| Some((name.strip_prefix(&prefix)?, address.as_str())))
+        .collect()
 }

@@ -1,18 +1,15 @@
 //! Consumer groups. The metadata of committed offsets is left out, since it is application data.
 
-use super::Named;
+use super::{After, Named};
 use crate::{core::Core, failure::Failure, request_context::CallContext};
 use imprint_proto::v1;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
-#[derive(Deserialize)]
-pub(super) struct Page {
-    #[serde(default)]
-    after: String,
-}
-
-pub(super) async fn list(core: &Core, page: Page, context: &CallContext) -> Result<Value, Failure> {
+pub(super) async fn list(
+    core: &Core,
+    page: After,
+    context: &CallContext,
+) -> Result<Value, Failure> {
     let request = v1::ListGroupsRequest {
         page_size: 0,
         page_token: page.after,
@@ -35,6 +32,7 @@ pub(super) async fn describe(
             "id": one.member_id,
             "static_name": one.static_name,
             "client": one.client,
+            "host": one.host,
             "last_heartbeat_ms": one.last_heartbeat_ms,
         })
     });
@@ -53,6 +51,7 @@ pub(super) async fn describe(
     Ok(json!({
         "generation": group.generation,
         "coordinator": group.coordinator_node.to_string(),
+        "may_reset": super::actions::may_reset(core, &group.group, context),
         "kafka_state": group.kafka_state,
         "members": Value::from_iter(members),
         "partitions": Value::from_iter(partitions),

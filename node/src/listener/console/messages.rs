@@ -12,7 +12,7 @@ use crate::{
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use futures_util::future::join_all;
-use imprint_client::{KEY_HEADER, Record, records_of};
+use imprint_client::{KEY_HEADER, NewMessage, Record, records_of};
 use imprint_proto::{
     batch::{StampedBatch, TransactionFilter, batches_in},
     v1::{self, position::At},
@@ -24,14 +24,14 @@ use std::{collections::VecDeque, time::Duration};
 /// Partitions in one request.
 const MAX_READS: usize = 32;
 /// Previews from one partition.
-const MAX_PREVIEWS: usize = 50;
+pub(super) const MAX_PREVIEWS: usize = 50;
 /// What one request may read, shared evenly by its partitions. Each reads at least one batch.
 const MAX_SCAN_BYTES: usize = 16 << 20;
 const POLL_BYTES: u32 = 64 << 10;
 /// An unavailable partition delays the others for this long.
-const READ_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
-const PREVIEW_BYTES: usize = 256;
+pub(super) const PREVIEW_BYTES: usize = 256;
 const VALUE_BYTES: usize = 512 << 10;
 /// Of a key or a header's value.
 const FIELD_BYTES: usize = 4 << 10;
@@ -42,7 +42,11 @@ pub(super) fn is_enabled(core: &Core) -> bool {
 }
 
 /// Returns the topic's partition count.
-async fn admit(core: &Core, topic: &str, context: &CallContext) -> Result<usize, Failure> {
+pub(super) async fn admit(
+    core: &Core,
+    topic: &str,
+    context: &CallContext,
+) -> Result<usize, Failure> {
     if !is_enabled(core) {
         return Err(forbidden(
             "message browsing is off on this node: see the setting console.messages",
@@ -126,7 +130,7 @@ async fn scan(
     mut budget: usize,
     context: &CallContext,
 ) -> Result<Value, Failure> {
-    let mut polled = poll(core, topic, read.partition, read.from, context).await?;
+    let mut polled = poll(core, topic, read.partition, read.from, POLL_BYTES, context).await?;
     let mut from = polled.head.position_offset;
     let mut previews = VecDeque::<(u64, Value)>::new();
     loop {
@@ -179,7 +183,15 @@ async fn scan(
         }
         // The next poll may wait for this one's share of the read budget.
         drop((batches, polled));
-        polled = poll(core, topic, read.partition, At::Offset(next), context).await?;
+        polled = poll(
+            core,
+            topic,
+            read.partition,
+            At::Offset(next),
+            POLL_BYTES,
+            context,
+        )
+        .await?;
     }
 }
 
@@ -211,7 +223,15 @@ pub(super) async fn get(
             Subreason::QuotaExceeded.failure("you are over your read quota: try again later")
         );
     }
-    let polled = poll(core, &topic, partition, At::Offset(offset), context).await?;
+    let polled = poll(
+        core,
+        &topic,
+        partition,
+        At::Offset(offset),
+        POLL_BYTES,
+        context,
+    )
+    .await?;
     let batches = visible(&polled)?;
     let mut records = batches.iter().flat_map(records_of);
     let Some(record) = records.find(|record| record.offset == offset) else {
@@ -223,6 +243,7 @@ pub(super) async fn get(
         record
             .typed_headers()
             .filter(|header| header.key != KEY_HEADER.as_bytes())
+            .filter(|header| header.decoded() != NewMessage::tombstone_header())
     };
     let shown = headers().take(MAX_HEADERS).map(|header| {
         json!({
@@ -239,11 +260,12 @@ pub(super) async fn get(
 }
 
 /// A committed read. An offset that was trimmed stands for the log's start.
-async fn poll(
+pub(super) async fn poll(
     core: &Core,
     topic: &str,
     partition: u32,
     mut at: At,
+    max_bytes: u32,
     context: &CallContext,
 ) -> Result<Polled, Failure> {
     loop {
@@ -251,7 +273,7 @@ async fn poll(
             topic: topic.to_owned(),
             partition,
             position: Some(v1::Position { at: Some(at) }),
-            max_bytes: POLL_BYTES,
+            max_bytes,
             isolation: v1::Isolation::Committed.into(),
             gaps: true,
             ..v1::PollRequest::default()
@@ -265,14 +287,14 @@ async fn poll(
 }
 
 /// The batches without transaction markers and aborted transactions.
-fn visible(polled: &Polled) -> Result<Vec<StampedBatch>, Failure> {
+pub(super) fn visible(polled: &Polled) -> Result<Vec<StampedBatch>, Failure> {
     let filter = TransactionFilter::new(polled.head.aborted.clone());
     let mut batches = batches_in(&polled.batches).map_err(Failure::internal)?;
     batches.retain(|batch| filter.shows(batch));
     Ok(batches)
 }
 
-fn message(record: &Record<'_>, key_bytes: usize, value_bytes: usize) -> Value {
+pub(super) fn message(record: &Record<'_>, key_bytes: usize, value_bytes: usize) -> Value {
     json!({
         "offset": record.offset.to_string(),
         "time_us": record.timestamp_us,
@@ -282,6 +304,6 @@ fn message(record: &Record<'_>, key_bytes: usize, value_bytes: usize) -> Value {
     })
 }
 
-fn cut(bytes: &[u8], limit: usize) -> Value {
+pub(super) fn cut(bytes: &[u8], limit: usize) -> Value {
     json!({ "base64": STANDARD.encode(&bytes[..bytes.len().min(limit)]), "size": bytes.len() })
 }

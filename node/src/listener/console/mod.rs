@@ -1,16 +1,21 @@
-//! The read-only web console: the static files of `node/console`, and the JSON API that they call.
+//! The web console: the static files of `node/console`, and the JSON API that they call.
 //!
 //! The files hold no data and need no credentials. Each API request runs as its user, under the same rules as gRPC.
 //!
 //! The API is private to the files of the same binary. Offsets and node ids are strings in it, since JavaScript rounds numbers
 //! above 2^53, and bytes are base64. `node/console/types.d.ts` describes the responses.
 
+mod access;
+mod actions;
 mod assets;
 mod cluster;
 mod groups;
 mod messages;
+mod node;
 mod same_origin;
+mod search;
 mod topic;
+mod transactions;
 
 pub(super) use assets::page_for;
 
@@ -22,13 +27,17 @@ use crate::{
     request_context::CallContext,
 };
 use axum::{
+    body::Body,
     extract::{Request, State},
-    http::{HeaderValue, StatusCode, header, request::Parts},
+    http::{HeaderValue, StatusCode, header},
     response::Response,
     routing::{MethodFilter, MethodRouter, on},
 };
 use futures_util::FutureExt;
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::{
+    Deserialize, Deserializer,
+    de::{DeserializeOwned, Error},
+};
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::Instant};
@@ -38,6 +47,7 @@ use tonic::Code;
 pub(super) const PREFIX: &str = "/console/";
 const TIMEOUT: Duration = Duration::from_secs(8);
 const MAX_QUERY_BYTES: usize = 4096;
+const MAX_BODY_BYTES: usize = 1 << 20;
 
 #[derive(Clone)]
 enum Endpoint {
@@ -50,6 +60,15 @@ enum Endpoint {
     Group,
     Messages,
     Message,
+    SearchRange,
+    Search,
+    Node,
+    Transactions,
+    Transaction,
+    Access,
+    CreateTopic,
+    Produce,
+    ResetGroup,
 }
 
 pub(super) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
@@ -65,16 +84,29 @@ pub(super) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
         ("/console/api/group", Endpoint::Group),
         ("/console/api/messages", Endpoint::Messages),
         ("/console/api/message", Endpoint::Message),
+        ("/console/api/search-range", Endpoint::SearchRange),
+        ("/console/api/search", Endpoint::Search),
+        ("/console/api/node", Endpoint::Node),
+        ("/console/api/transactions", Endpoint::Transactions),
+        ("/console/api/transaction", Endpoint::Transaction),
+        ("/console/api/access", Endpoint::Access),
+        ("/console/api/create-topic", Endpoint::CreateTopic),
+        ("/console/api/produce", Endpoint::Produce),
+        ("/console/api/reset-group", Endpoint::ResetGroup),
     ];
     let mut routes = assets::routes();
     for (path, endpoint) in endpoints {
         let method = match endpoint {
-            Endpoint::Verify(_) => MethodFilter::POST,
+            // A search is posted to keep its text out of the logs of proxies.
+            Endpoint::Verify(_)
+            | Endpoint::Search
+            | Endpoint::CreateTopic
+            | Endpoint::Produce
+            | Endpoint::ResetGroup => MethodFilter::POST,
             _ => MethodFilter::GET,
         };
-        let handler = move |State(core): State<Arc<Core>>, request: Request| {
-            respond(core, endpoint, request.into_parts().0)
-        };
+        let handler =
+            move |State(core): State<Arc<Core>>, request: Request| respond(core, endpoint, request);
         routes.push((path, on(method, handler)));
     }
     routes
@@ -84,7 +116,7 @@ pub(super) fn is_enabled(core: &Core) -> bool {
     core.node.settings.get(keys::CONSOLE_ENABLED)
 }
 
-async fn respond(core: Arc<Core>, endpoint: Endpoint, request: Parts) -> Response {
+async fn respond(core: Arc<Core>, endpoint: Endpoint, request: Request) -> Response {
     let result = tokio::select! {
         result = call(&core, endpoint, request) => result,
         failure = core.node.stopped() => Err(failure),
@@ -108,7 +140,8 @@ async fn respond(core: Arc<Core>, endpoint: Endpoint, request: Parts) -> Respons
     response
 }
 
-async fn call(core: &Arc<Core>, endpoint: Endpoint, mut request: Parts) -> Result<Value, Failure> {
+async fn call(core: &Arc<Core>, endpoint: Endpoint, request: Request) -> Result<Value, Failure> {
+    let (mut request, body) = request.into_parts();
     same_origin::check(core, &request.headers)?;
     let context = &super::http::log_in(core, &mut request, TIMEOUT).await?;
     let query = request.uri.query().unwrap_or_default();
@@ -121,6 +154,15 @@ async fn call(core: &Arc<Core>, endpoint: Endpoint, mut request: Parts) -> Resul
         Endpoint::Group => groups::describe(core, parse(query)?, context).boxed(),
         Endpoint::Messages => messages::list(core, parse(query)?, context).boxed(),
         Endpoint::Message => messages::get(core, parse(query)?, context).boxed(),
+        Endpoint::SearchRange => search::range(core, parse(query)?, context).boxed(),
+        Endpoint::Search => search::step(core, read(body).await?, context).boxed(),
+        Endpoint::Node => node::describe(core, parse(query)?, context).boxed(),
+        Endpoint::Transactions => transactions::list(core, parse(query)?, context).boxed(),
+        Endpoint::Transaction => transactions::describe(core, parse(query)?, context).boxed(),
+        Endpoint::Access => access::describe(core, context).boxed(),
+        Endpoint::CreateTopic => actions::create_topic(core, read(body).await?, context).boxed(),
+        Endpoint::Produce => actions::produce(core, read(body).await?, context).boxed(),
+        Endpoint::ResetGroup => actions::reset_group(core, read(body).await?, context).boxed(),
     };
     handler.await
 }
@@ -130,6 +172,7 @@ fn session(core: &Core, context: &CallContext) -> Value {
         "user": context.principal().and_then(Principal::user),
         "node": core.node_id().to_string(),
         "messages": messages::is_enabled(core),
+        "actions": actions::is_enabled(core),
     })
 }
 
@@ -147,6 +190,37 @@ fn parse<T: DeserializeOwned>(query: &str) -> Result<T, Failure> {
         )));
     }
     serde_urlencoded::from_str(query).map_err(|error| invalid(format!("invalid query: {error}")))
+}
+
+/// The query for a page of a list.
+#[derive(Deserialize)]
+struct After {
+    #[serde(default)]
+    after: String,
+}
+
+/// A JSON body.
+async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Failure> {
+    let bytes = tokio::time::timeout(TIMEOUT, axum::body::to_bytes(body, MAX_BODY_BYTES)).await;
+    let Ok(Ok(bytes)) = bytes else {
+        return Err(invalid(format!(
+            "the request is incomplete or too large; the limit is {MAX_BODY_BYTES} bytes"
+        )));
+    };
+    serde_json::from_slice(&bytes)
+        .map_err(|error| invalid(format!("invalid request: {:.200}", error.to_string())))
+}
+
+/// A number that is written as a string.
+fn decimal<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+    let text = String::deserialize(from)?;
+    let problem = |_| {
+        D::Error::custom(format!(
+            "\"{text:.32}\" is not a number from 0 to {}",
+            u64::MAX
+        ))
+    };
+    text.parse().map_err(problem)
 }
 
 fn invalid(message: String) -> Failure {
@@ -170,6 +244,7 @@ fn status_of(failure: &Failure) -> StatusCode {
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
         Code::PermissionDenied => StatusCode::FORBIDDEN,
         Code::NotFound => StatusCode::NOT_FOUND,
+        Code::AlreadyExists => StatusCode::CONFLICT,
         Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => {
             StatusCode::BAD_REQUEST
         }

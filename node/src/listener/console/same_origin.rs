@@ -1,6 +1,7 @@
 //! Keeps other web sites from calling the API through a visitor's browser.
 //!
 //! * A cross-origin request can carry a custom header only after a CORS preflight, which is never granted.
+//! * Browsers also name the source of a request in `Sec-Fetch-Site`, which holds even if a proxy grants the preflight.
 //! * With DNS rebinding, a site points its own name at this node and so shares its origin. It has no credentials, and it cannot
 //!   choose the `Host` header, which a node without authentication therefore checks.
 
@@ -12,6 +13,10 @@ use std::net::IpAddr;
 pub(super) fn check(core: &Core, headers: &HeaderMap) -> Result<(), Failure> {
     if !headers.contains_key("imprint-console") {
         return Err(forbidden("the request lacks the header Imprint-Console"));
+    }
+    let site = headers.get("sec-fetch-site");
+    if site.is_some_and(|site| site != "same-origin") {
+        return Err(forbidden("the request comes from another site"));
     }
     let authority = headers.get(header::HOST);
     let authority = authority.and_then(|host| Authority::try_from(host.as_bytes()).ok());

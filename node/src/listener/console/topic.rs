@@ -3,13 +3,14 @@
 use super::{Named, invalid, within};
 use crate::{
     access::{Resource, Right},
+    controller::settings::{self, MAX_BATCH_BYTES, ROWS},
     core::{Core, operations::activity::Leaders},
     failure::{Failure, Reason},
     request_context::CallContext,
 };
 use imprint_proto::v1;
 use serde_json::{Value, json};
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
 
 const MOVES_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,10 +47,36 @@ pub(super) async fn describe(
     Ok(json!({
         "replication": topic.replication,
         "settings": topic.settings,
+        "effective": core.may(context, Right::DescribeConfigs, Resource::Topic(&name)).then(|| effective(core, &topic)),
         "may_verify": core.may(context, Right::Alter, Resource::Topic(&name)),
         "partitions": Value::from_iter(partitions.iter().map(|one| partition(one, &leaders))),
         "moves": Value::from_iter(moves),
     }))
+}
+
+/// Every setting with the value in force, then the Kafka configs that are only stored.
+fn effective(core: &Core, topic: &v1::Topic) -> Value {
+    let mut stored = BTreeMap::from_iter(&topic.settings);
+    let node_limit = core.parts.limits.max_batch_bytes.to_string();
+    let mut all = Vec::from_iter(ROWS.iter().map(|row| {
+        let set = stored.remove(&row.name.to_owned());
+        let default = if row.name == MAX_BATCH_BYTES.name {
+            &node_limit
+        } else {
+            row.default
+        };
+        json!({
+            "name": row.name,
+            "kafka": row.kafka,
+            "value": settings::show(row.name, set.map_or(default, String::as_str)),
+            "is_set": set.is_some(),
+            "meaning": row.meaning,
+        })
+    }));
+    all.extend(stored.into_iter().map(|(name, value)| {
+        json!({ "name": name, "kafka": null, "value": value, "is_set": true, "meaning": "" })
+    }));
+    all.into()
 }
 
 /// Empty without the right to see moves, or without a controller leader.

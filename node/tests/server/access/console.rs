@@ -3,19 +3,19 @@
 use super::{Need, Secured, User};
 use crate::console::{OWN_HEADERS, request};
 use imprint_proto::v1::{
-    AclResource::{Group, Topic},
-    AclRight::{Admin, Describe, Read},
+    AclResource::{Cluster, Group, Topic, TransactionalId},
+    AclRight::{Admin, Create, Describe, Read, Write},
 };
 
 async fn call(secured: &Secured, path: &str, user: &User) -> (u16, String) {
-    let target = format!("{path}?name=x&topic=x&reads=0:0&partition=0&offset=0");
+    let target = format!("{path}?name=x&topic=x&reads=0:0&partition=0&offset=0&id=1");
     let headers = format!("{OWN_HEADERS}Authorization: Bearer {}\r\n", user.token);
     request(&secured.broker, &target, &headers).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_console_route_follows_its_rule() {
-    let mut secured = Secured::start(1).await;
+    let mut secured = Secured::start_with(1, &[("console.actions", "true")]).await;
     let paths = imprint_node::listener::http::paths().into_iter();
     for path in paths.filter(|path| path.starts_with("/console/")) {
         let anonymous = request(&secured.broker, path, OWN_HEADERS).await.0;
@@ -24,11 +24,16 @@ async fn every_console_route_follows_its_rule() {
                 assert_eq!(anonymous, 200, "{path}");
                 continue;
             }
-            Some("session" | "cluster" | "groups") => &[],
+            Some("session" | "cluster" | "groups" | "transactions" | "access") => &[],
             Some("topic") => &[(Describe, Topic)],
             Some("verify") => &[(Admin, Topic)],
             Some("group") => &[(Describe, Group)],
-            Some("messages" | "message") => &[(Read, Topic)],
+            Some("messages" | "message" | "search" | "search-range") => &[(Read, Topic)],
+            Some("node") => &[(Describe, Cluster)],
+            Some("transaction") => &[(Describe, TransactionalId)],
+            Some("create-topic") => &[(Create, Topic)],
+            Some("produce") => &[(Write, Topic)],
+            Some("reset-group") => &[(Read, Group), (Read, Topic)],
             Some(_) => panic!("{path} has no rule"),
         };
         assert_eq!(anonymous, 401, "{path}");
@@ -37,8 +42,8 @@ async fn every_console_route_follows_its_rule() {
         }
         let user = secured.user_with(needs).await;
         let (status, body) = call(&secured, path, &user).await;
-        // Only an authorized user learns that the group and the message do not exist.
-        assert!(matches!(status, 200 | 400 | 404), "{path}: {body}");
+        // Only an authorized user learns that the group and the message do not exist, and that the topic does.
+        assert!(matches!(status, 200 | 400 | 404 | 409), "{path}: {body}");
     }
 }
 
@@ -53,4 +58,9 @@ async fn the_console_lists_only_what_the_user_may_describe() {
         "{body}"
     );
     assert!(body.contains(r#""details":null"#), "{body}");
+    let (_, body) = call(&secured, "/console/api/access", &user).await;
+    assert!(
+        body.contains(r#""users":null"#) && body.contains(r#""rights":null"#),
+        "{body}"
+    );
 }

@@ -38,7 +38,7 @@ fn rule(service: &str, method: &str) -> Option<&'static [Need]> {
         ("Transaction", "CommitOffsets") => &[(Write, TransactionalId), (Read, Group), (Read, Topic)],
         ("Transaction", "Describe") => &[(Describe, TransactionalId)],
         ("Admin", "GetFeatures") | ("Member", "ListMembers" | "ListMoves")
-        | ("Operations", "PlanRebalance" | "CanStop" | "GetReplicationStatus" | "GetTiering") => &[(Describe, Cluster)],
+        | ("Operations", "PlanRebalance" | "CanStop" | "GetReplicationStatus" | "GetTiering" | "DescribeNode") => &[(Describe, Cluster)],
         ("Operations", "VerifyObjects") => &[(Admin, Topic)],
         ("Backup", "PauseCompaction" | "GetCheckpoint" | "ExportOffsets") => &[(Backup, Cluster)],
         ("Admin", "SetFeature" | "ReplaceVolume") | ("Access" | "Backup" | "Member" | "Operations", _) => &[(Admin, Cluster)],

@@ -1,0 +1,101 @@
+// The dialog of every action: a form, a review of what will happen, and the result. Nothing changes before the confirmation.
+
+/** @import { Content } from "./dom.js" */
+/** @import { Session } from "./types.js" */
+import { ApiError } from "./api.js";
+import { h, redraw } from "./dom.js";
+import { sentence } from "./format.js";
+import { code, dialog, empty, notice } from "./widgets.js";
+
+/**
+ * @typedef {object} Review
+ * @property {Content} summary
+ * @property {(() => Promise<Content>) | false} apply Returns the result. False if the action is impossible.
+ */
+
+/**
+ * @typedef {object} Steps
+ * @property {() => Content} form
+ * @property {() => Promise<Review> | Review} review
+ */
+
+export class Action {
+  /** @type {Steps | undefined} */
+  #steps;
+  /** @type {Review | undefined} */
+  #review;
+  /** @type {Content} */
+  #result;
+  /** @type {Content} */
+  #error;
+  #busy = false;
+
+  /**
+   * @param {Session} session
+   * @param {string} title
+   * @param {() => Steps} start
+   */
+  constructor(session, title, start) {
+    this.session = session;
+    this.title = title;
+    this.start = start;
+  }
+
+  /** @param {string | false} [obstacle] The right that the user lacks. */
+  view(obstacle) {
+    const onclick = () => {
+      this.#steps = this.start();
+      this.#review = this.#result = this.#error = undefined;
+    };
+    const button = h("button", { disabled: Boolean(obstacle) || (this.#busy && !this.#steps), onclick }, this.title);
+    const steps = this.#steps;
+    const open = steps && dialog(this.title, () => (this.#steps = undefined), this.#body(steps), "closerequest");
+    return h("div.action", {}, h("span.muted", {}, obstacle), button, open);
+  }
+
+  /** @param {Steps} steps */
+  #body(steps) {
+    if (!this.session.actions) {
+      const hint = ["To turn them on, start the node with ", code("console.actions = true")];
+      return h("div.card", {}, empty("Actions are off on this node", hint));
+    }
+    if (this.#result) return h("div.stack", {}, this.#result);
+    const [review, disabled] = [this.#review, this.#busy];
+    if (!review) {
+      const onsubmit = () => this.#run(async () => (this.#review = await steps.review()));
+      const buttons = h("div.buttons", {}, h("button.primary", { disabled }, "Review"));
+      return h("form.stack", { onsubmit }, h("div.card.stack.fields", {}, steps.form()), this.#error, buttons);
+    }
+    const { summary, apply } = review;
+    const unknown = " It may still have taken effect: check before you repeat it.";
+    const confirm = () => apply && this.#run(async () => (this.#result = await apply()), unknown);
+    const buttons = h(
+      "div.buttons",
+      {},
+      h("button", { disabled, onclick: () => (this.#review = this.#error = undefined) }, "Back"),
+      h("button.primary", { disabled: disabled || !apply, onclick: confirm }, disabled ? "Working…" : "Confirm"),
+    );
+    // The review has the focus, so that a second Enter confirms nothing.
+    return h("div.stack.review", { tabindex: -1 }, h("div.stack", {}, summary), this.#error, buttons);
+  }
+
+  /**
+   * @param {() => Promise<unknown>} work
+   * @param {string} [ifUnknown] Added to an error that is not a refusal.
+   */
+  async #run(work, ifUnknown) {
+    if (this.#busy) return;
+    [this.#busy, this.#error] = [true, undefined];
+    try {
+      await work();
+    } catch (error) {
+      if (!(error instanceof ApiError)) throw error;
+      this.#error = notice("bad", sentence(error.message), (error.status === 0 || error.status >= 500) && ifUnknown);
+    } finally {
+      this.#busy = false;
+      redraw();
+      const next = "dialog :is(.review, form button, .notice a)";
+      queueMicrotask(() => /** @type {HTMLElement | null} */ (document.querySelector(next))?.focus());
+    }
+  }
+}

@@ -1,0 +1,80 @@
+// The settings in force, of a topic or of a node.
+
+/** @import { Content } from "../dom.js" */
+/** @import { Context } from "../main.js" */
+/** @import { ClusterNode, NodeSetting, TopicSetting } from "../types.js" */
+import { call, Remote } from "../api.js";
+import { h } from "../dom.js";
+import { sentence } from "../format.js";
+import { Table } from "../table.js";
+import { badge, card, empty, facts, heading, loaded, notice } from "../widgets.js";
+import { nodeBadges } from "./overview.js";
+import { topicHeading } from "./topic.js";
+
+/** @typedef {{ name: string, alias?: string | null, value: string, origin: string, meaning: string }} Row */
+
+/** Those that are set come first. */
+function settingsCard() {
+  /** @type {Table<Row>} */
+  const table = new Table(
+    [
+      {
+        title: "Setting",
+        cell: (row) => [h("b.data", {}, row.name), row.alias && h("div.muted.data", { title: "Kafka's name" }, row.alias)],
+        sort: (row) => row.name,
+      },
+      { title: "Value", cell: (row) => h(row.value ? "span.name.data" : "span.muted", {}, row.value || "not set") },
+      { title: "Source", cell: (row) => (row.origin ? h("span.name", {}, row.origin) : h("span.muted", {}, "default")) },
+      { title: "Meaning", cell: (row) => h("div.name.muted.meaning", {}, row.meaning) },
+    ],
+    (row, filter) => `${row.name} ${row.alias ?? ""} ${row.value} ${row.origin || "default"}`.toLowerCase().includes(filter),
+  );
+  return (/** @type {Row[]} */ rows) => {
+    const sorted = rows.toSorted((a, b) => Number(!a.origin) - Number(!b.origin));
+    return card("Effective settings", table.search("Filter by name or value"), table.view(sorted));
+  };
+}
+
+/**
+ * @param {Context} context
+ * @param {string} name
+ */
+export function topicSettingsPage(context, name) {
+  const topic = new Remote(() => call("topic", { name }, context.signal)).follow(context.signal);
+  const [head, settings] = [topicHeading(context, name, "settings"), settingsCard()];
+  /** @type {(one: TopicSetting) => Row} */
+  const row = ({ kafka, is_set, ...one }) => ({ ...one, alias: kafka, origin: is_set ? "topic" : "" });
+  const hidden = h("div.card", {}, empty("Not allowed", "The settings need DESCRIBE_CONFIGS on this topic."));
+  return () => [head(), loaded(topic, ({ effective }) => (effective ? settings(effective.map(row)) : hidden))];
+}
+
+/**
+ * @param {Context} context
+ * @param {string} id
+ */
+export function nodePage({ cluster, signal }, id) {
+  const described = new Remote(() => call("node", { id }, signal)).follow(signal);
+  const settings = settingsCard();
+  /** @param {{ not_ready: string, settings: NodeSetting[] }} data */
+  const view = (data) => [
+    data.not_ready && notice("warning", "This node is not ready. ", sentence(data.not_ready)),
+    settings(data.settings),
+  ];
+  return () => {
+    const details = cluster.data?.details;
+    const node = details?.nodes.find((node) => node.id === id);
+    const badges = node && [...nodeBadges(node, details?.controller), badge("neutral", `Version ${node.version}`)];
+    return [heading(`Node ${id}`, badges), node && addresses(node), loaded(described, view)];
+  };
+}
+
+/** @param {ClusterNode} node */
+function addresses({ address, kafka }) {
+  /** @type {[string, Content][]} */
+  const listeners = Object.entries(kafka).map(([name, at]) => [
+    name === "default" ? "Kafka" : `Kafka (${name})`,
+    h("span.data", {}, at),
+  ]);
+  if (listeners.length === 0) listeners.push(["Kafka", h("span.muted", {}, "No listener: see kafka.listeners")]);
+  return card("Advertised addresses", null, facts([["gRPC", h("span.data", {}, address)], ...listeners]));
+}

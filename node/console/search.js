@@ -1,0 +1,122 @@
+// Runs a search: short steps through a range of each partition, until it is done, reaches a limit or is cancelled.
+
+/** @import { Filter, Match } from "./types.js" */
+import { ApiError, call, post } from "./api.js";
+import { redraw } from "./dom.js";
+import { sum } from "./history.js";
+
+const MAX_MATCHES = 500;
+const STEPS_AT_ONCE = 4;
+/** After steps that read nothing, as under a quota. */
+const IDLE_MS = 250;
+
+/** @typedef {{ partition: number, from: bigint, next: bigint, until: bigint, problem: string }} Cursor */
+/** @typedef {{ times: Record<string, string>, first?: bigint, last?: bigint }} Bounds */
+
+export class Search {
+  /** @type {"running" | "done" | "cancelled" | "bytes" | "matches" | "failed"} */
+  state = "running";
+  /** @type {(Match & { partition: number })[]} */
+  rows = [];
+  /** @type {Cursor[] | undefined} */
+  cursors;
+  bytes = 0;
+  messages = 0;
+  error = "";
+  #run = new AbortController();
+
+  /**
+   * @param {{ topic: string, partition: string, bounds: Bounds, filter: Filter, limit: number }} query
+   * @param {AbortSignal} signal
+   */
+  constructor(query, signal) {
+    this.query = query;
+    this.signal = signal;
+    this.resume();
+  }
+
+  /** The share of the range's offsets that was searched. */
+  get progress() {
+    const total = sum(this.cursors?.map(({ from, until }) => Number(until - from)) ?? []);
+    return total ? sum(this.cursors?.map(({ from, next }) => Number(next - from)) ?? []) / total : Number(this.state === "done");
+  }
+
+  cancel() {
+    this.#run.abort();
+    if (this.state === "running") this.state = "cancelled";
+  }
+
+  /** Goes on from where it stopped, with a new allowance of bytes. */
+  async resume() {
+    if (this.state === "matches") this.rows = [];
+    this.#run = new AbortController();
+    const signal = AbortSignal.any([this.signal, this.#run.signal]);
+    this.state = "running";
+    try {
+      this.cursors ??= await this.#ranges(signal);
+      const state = await this.#scan(this.cursors, signal);
+      if (!signal.aborted) this.state = state;
+    } catch (error) {
+      if (!(error instanceof ApiError)) throw error;
+      if (signal.aborted) return;
+      this.#run.abort();
+      [this.state, this.error] = ["failed", error.message];
+    }
+    redraw();
+  }
+
+  /** @param {AbortSignal} signal */
+  async #ranges(signal) {
+    const { topic, partition, bounds } = this.query;
+    const ranges = await call("search-range", { topic, ...bounds.times, ...(partition && { partition }) }, signal);
+    return ranges.map(({ partition, problem = "", ...range }) => {
+      let [from, until] = [BigInt(range.from ?? 0), BigInt(range.until ?? 0)];
+      if (bounds.first !== undefined && bounds.first > from) from = bounds.first;
+      if (bounds.last !== undefined && bounds.last < until) until = bounds.last + 1n;
+      return { partition, from, next: from, until: until > from ? until : from, problem };
+    });
+  }
+
+  /**
+   * @param {Cursor[]} cursors
+   * @param {AbortSignal} signal
+   */
+  async #scan(cursors, signal) {
+    const limit = this.bytes + this.query.limit;
+    const queue = cursors.filter(({ next, until }) => next < until);
+    while (queue.length > 0 && !signal.aborted) {
+      if (this.rows.length >= MAX_MATCHES) return "matches";
+      if (this.bytes >= limit) return "bytes";
+      const [some, before] = [queue.splice(0, STEPS_AT_ONCE), this.bytes];
+      await Promise.all(some.map((cursor) => this.#step(cursor, Math.ceil((limit - before) / some.length), signal)));
+      queue.push(...some.filter(({ next, until, problem }) => next < until && !problem));
+      if (queue.length > 0 && this.bytes === before) await new Promise((resolve) => setTimeout(resolve, IDLE_MS));
+    }
+    return "done";
+  }
+
+  /**
+   * @param {Cursor} cursor
+   * @param {number} max_bytes
+   * @param {AbortSignal} signal
+   */
+  async #step(cursor, max_bytes, signal) {
+    const { partition, next, until } = cursor;
+    const { topic, filter } = this.query;
+    try {
+      const step = await post("search", { topic, partition, from: `${next}`, until: `${until}`, max_bytes, filter }, signal);
+      if (signal.aborted) return;
+      cursor.next = BigInt(step.next);
+      cursor.problem = step.open_transaction ? "an open transaction holds back its newer messages" : "";
+      this.bytes += step.bytes;
+      this.messages += step.messages;
+      this.rows.push(...step.matches.map((match) => ({ ...match, partition })));
+      this.rows.sort((a, b) => a.time_us - b.time_us);
+      redraw();
+    } catch (error) {
+      // Other partitions may be available.
+      if (!(error instanceof ApiError) || error.status < 500) throw error;
+      cursor.problem = error.message;
+    }
+  }
+}

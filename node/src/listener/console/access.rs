@@ -1,0 +1,78 @@
+//! The caller's own rights and, for those who may see them, all users and rights.
+
+use crate::{
+    access::{
+        Resource, Right,
+        bindings::{operation_name, resource_name},
+        rights::{kind_name, right_name},
+    },
+    core::Core,
+    failure::Failure,
+    request_context::CallContext,
+};
+use imprint_proto::v1;
+use serde_json::{Value, json};
+
+/// A part that the caller may not see is null. It is not asked for, since each refusal is a line in the audit log.
+pub(super) async fn describe(core: &Core, context: &CallContext) -> Result<Value, Failure> {
+    let me = core.call(v1::WhoAmIRequest {}, context).await?;
+    let mut body = json!({
+        "superuser": me.superuser,
+        "own": rights(&me.acls, &me.bindings),
+        "users": null,
+        "rights": null,
+    });
+    if core.may(context, Right::Alter, Resource::Cluster) {
+        let users = core.call(v1::ListUsersRequest {}, context).await?.users;
+        body["users"] = users.iter().map(user).collect();
+    }
+    if core.may(context, Right::Describe, Resource::Users) {
+        let acls = core.call(v1::ListAclsRequest::default(), context).await?;
+        let bindings = core.call(v1::ListBindingsRequest {}, context).await?;
+        body["rights"] = rights(&acls.acls, &bindings.bindings);
+    }
+    Ok(body)
+}
+
+fn user(user: &v1::User) -> Value {
+    let tokens = user.tokens.iter();
+    let tokens =
+        tokens.map(|token| json!({ "label": token.label, "expires_at_us": token.expires_at_us }));
+    json!({
+        "name": user.name,
+        "has_password": user.has_password,
+        "write_quota": user.write_bytes_per_second,
+        "read_quota": user.read_bytes_per_second,
+        "tokens": Value::from_iter(tokens),
+    })
+}
+
+/// Grants and Kafka's ACL bindings, in one form.
+fn rights(acls: &[v1::Acl], bindings: &[v1::Binding]) -> Value {
+    let grants = acls.iter().map(|acl| {
+        json!({
+            "who": acl.user,
+            "deny": false,
+            "right": right_name(acl.right()),
+            "resource": kind_name(acl.resource()),
+            "name": acl.name,
+            "prefix": acl.prefix,
+            "host": "*",
+            "kafka": false,
+        })
+    });
+    let words = |name: &str| name.to_lowercase().replace('_', " ");
+    let bindings = bindings.iter().map(|binding| {
+        json!({
+            "who": binding.principal,
+            "deny": binding.deny,
+            "right": words(operation_name(binding.operation)),
+            "resource": words(resource_name(binding.resource())),
+            "name": binding.name,
+            "prefix": binding.prefix,
+            "host": binding.host,
+            "kafka": true,
+        })
+    });
+    grants.chain(bindings).collect()
+}

@@ -1,0 +1,158 @@
+//! The requests that change something. Each is an ordinary call of its user, and is audited even without authentication.
+
+use super::{decimal, forbidden, within};
+use crate::{
+    access::{Resource, Right},
+    config::keys,
+    core::{Core, calls::Unary},
+    failure::Failure,
+    request_context::CallContext,
+};
+use imprint_proto::v1::{self, position::At};
+use prost::Message;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+pub(super) fn is_enabled(core: &Core) -> bool {
+    core.node.settings.get(keys::CONSOLE_ACTIONS)
+}
+
+pub(super) fn may_reset(core: &Core, group: &str, context: &CallContext) -> bool {
+    core.may(context, Right::Read, Resource::Group(group))
+}
+
+/// `detail` is the audit line of a request that has none.
+async fn act<R: Unary>(
+    core: &Core,
+    request: R,
+    detail: Option<String>,
+    context: &CallContext,
+) -> Result<R::Response, Failure> {
+    if !is_enabled(core) {
+        return Err(forbidden(
+            "actions are off on this node: see the setting console.actions",
+        ));
+    }
+    let action = core.node.access.audit_always(&request, detail, context)?;
+    let context = within(super::TIMEOUT + request.wait(), context);
+    let result = core.call(request, &context).await;
+    action.ended(result.as_ref().err());
+    result
+}
+
+#[derive(Deserialize)]
+pub(super) struct NewTopic {
+    name: String,
+    partitions: u32,
+    /// 0: the default.
+    replication: u32,
+    settings: BTreeMap<String, String>,
+}
+
+pub(super) async fn create_topic(
+    core: &Core,
+    new: NewTopic,
+    context: &CallContext,
+) -> Result<Value, Failure> {
+    let request = v1::CreateTopicRequest {
+        name: new.name,
+        partitions: new.partitions,
+        replication: new.replication,
+        settings: new.settings.into_iter().collect(),
+    };
+    act(core, request, None, context).await?;
+    Ok(json!({}))
+}
+
+#[derive(Deserialize)]
+pub(super) struct NewMessage {
+    topic: String,
+    /// 0 with a key, which chooses the partition.
+    partition: u32,
+    key: String,
+    /// Null for a tombstone.
+    value: Option<String>,
+    headers: BTreeMap<String, String>,
+}
+
+pub(super) async fn produce(
+    core: &Core,
+    new: NewMessage,
+    context: &CallContext,
+) -> Result<Value, Failure> {
+    let message = v1::TextMessage {
+        key: new.key,
+        tombstone: new.value.is_none(),
+        text: new.value.unwrap_or_default(),
+        headers: new.headers.into_iter().collect(),
+    };
+    // The message itself must stay out of the log.
+    let detail = format!(
+        "Produce {{ topic: {:?}, bytes: {}, tombstone: {} }}",
+        new.topic,
+        message.encoded_len(),
+        message.tombstone
+    );
+    let request = v1::SendTextRequest {
+        topic: new.topic,
+        partition: new.partition,
+        messages: vec![message],
+    };
+    let sent = act(core, request, Some(detail), context).await?;
+    Ok(json!({ "partition": sent.partition, "offset": sent.base_offset.to_string() }))
+}
+
+#[derive(Deserialize)]
+pub(super) struct Reset {
+    group: String,
+    topic: String,
+    /// Null for all.
+    partition: Option<u32>,
+    to: Target,
+    dry_run: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Target {
+    Start,
+    End,
+    Offset(#[serde(deserialize_with = "decimal")] u64),
+    TimeUs(u64),
+}
+
+pub(super) async fn reset_group(
+    core: &Core,
+    reset: Reset,
+    context: &CallContext,
+) -> Result<Value, Failure> {
+    let at = match reset.to {
+        Target::Start => At::First(true),
+        Target::End => At::Last(0),
+        Target::Offset(offset) => At::Offset(offset),
+        Target::TimeUs(time) => At::TimestampUs(time),
+    };
+    let partitions = reset.partition.map(|partition| v1::TopicPartition {
+        topic: reset.topic.clone(),
+        partition,
+        topic_id: 0,
+    });
+    let request = v1::SeekGroupRequest {
+        group: reset.group,
+        partitions: Vec::from_iter(partitions),
+        topic: reset.topic,
+        to: Some(v1::Position { at: Some(at) }),
+        dry_run: reset.dry_run,
+    };
+    let results = act(core, request, None, context).await?.results;
+    let results = results.iter().map(|one| {
+        json!({
+            "partition": one.partition,
+            "from": one.previous_offset.map(|offset| offset.to_string()),
+            "to": one.next_offset.to_string(),
+            "problem": one.error,
+        })
+    });
+    Ok(results.collect())
+}

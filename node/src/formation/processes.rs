@@ -71,8 +71,11 @@ impl Seen {
         };
         let back = usize::try_from(since).ok();
         let mark = back.and_then(|back| hello.starts.iter().rev().nth(back));
-        let is_other = mark.is_some_and(|mark| self.mark != 0 && *mark != self.mark);
-        !is_other && (self.refused == 0 || !hello.starts.contains(&self.refused))
+        match mark.filter(|_| self.mark != 0) {
+            // This outranks `refused`, which may come from a delayed hello of the same directory's previous process.
+            Some(mark) => *mark == self.mark,
+            None => self.refused == 0 || !hello.starts.contains(&self.refused),
+        }
     }
 }
 
@@ -249,6 +252,17 @@ mod tests {
         };
         assert!(refusal(known, &many(10), false).is_some());
         assert_eq!(refusal(known, &many(100), false), None);
+    }
+
+    #[test]
+    fn a_delayed_hello_of_the_previous_process_does_not_lock_out_the_current_one() {
+        let known = Seen {
+            refused: 12,
+            ..Seen::of(&process(&[11, 12, 13]))
+        };
+        assert_eq!(refusal(known, &process(&[11, 12, 13]), true), None);
+        assert_eq!(refusal(known, &process(&[11, 12, 13, 14]), false), None);
+        assert!(refusal(known, &process(&[11, 12, 23]), false).is_some());
     }
 
     #[test]

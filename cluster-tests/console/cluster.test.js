@@ -122,6 +122,22 @@ test("consumer groups show lag over time, and their names as text", async (page)
   consumer.kill();
 });
 
+test("a queue shows its backlog, workers and messages in flight", async (page) => {
+  await cluster.run("group configure packers --max-deliveries 7 --lock-time 1h");
+  await cluster.run("consume orders --queue packers --count 200");
+  const worker = cluster.spawn(IMPRINT, ["consume", "orders", "--queue", "packers", "--exec", "sleep 600"]);
+  await page.goto(`${cluster.url()}#/groups`);
+  await see(page.locator("tr", { hasText: "packers" }), "Queue");
+  await see(page.locator("tr", { hasText: "packers" }), "1,000");
+  await press(page, "packers");
+  await hasTexts(column(card(page, "Partitions"), 4), ["0", "0", "1,000", "0", "0", "0"]);
+  await hasTexts(column(card(page, "Partitions"), 5), ["0", "0", "1", "0", "0", "0"]);
+  await see(column(card(page, "Workers"), 2), "imprint");
+  await see(card(page, "Settings"), "7");
+  await review(page, "queue");
+  worker.kill();
+});
+
 test("a node that has not opted in shows no messages and has no actions", async (page) => {
   for (const tab of ["messages", "search"]) {
     await page.goto(`${cluster.url(2)}#/topics/orders/${tab}`);

@@ -337,6 +337,26 @@ tests:
               runbook_url: docs/operations.md#client-alerts
       - {alertname: ImprintConsumerGroupLagging, eval_time: 11m}
 
+  - name: a queue stalls, unlike a busy and an idle one
+    interval: 1m
+    input_series:
+      - {series: 'imprint_queue_backlog_messages{job="imprint", instance="a", group="stalled", topic="t", partition="0"}', values: 5x20}
+      - {series: 'imprint_queue_finished_total{job="imprint", instance="a", group="stalled", topic="t", partition="0", outcome="accepted"}', values: 7x15 8x4}
+      - {series: 'imprint_queue_backlog_messages{job="imprint", instance="a", group="busy", topic="t", partition="0"}', values: 5x20}
+      - {series: 'imprint_queue_finished_total{job="imprint", instance="a", group="busy", topic="t", partition="0", outcome="accepted"}', values: 0+1x20}
+      - {series: 'imprint_queue_backlog_messages{job="imprint", instance="a", group="idle", topic="t", partition="0"}', values: 0x20}
+      - {series: 'imprint_queue_finished_total{job="imprint", instance="a", group="idle", topic="t", partition="0", outcome="accepted"}', values: 7x20}
+    alert_rule_test:
+      - {alertname: ImprintQueueStalled, eval_time: 9m}
+      - alertname: ImprintQueueStalled
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, group: stalled, topic: t, partition: "0"}
+            exp_annotations:
+              summary: "Queue stalled makes no progress in t/0."
+              runbook_url: docs/operations.md#client-alerts
+      - {alertname: ImprintQueueStalled, eval_time: 17m}
+
   - name: a limit is nearly reached, and alerts once for all replicas
     interval: 1m
     input_series:

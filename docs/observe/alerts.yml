@@ -172,6 +172,16 @@ groups:
           summary: "Group {{ $labels.group }} is over ten minutes behind in {{ $labels.topic }}."
           runbook_url: docs/operations.md#client-alerts
 
+      - alert: ImprintQueueStalled
+        expr: >-
+          max by (job, group, topic, partition) (imprint_queue_backlog_messages) > 0
+          and sum by (job, group, topic, partition) (rate(imprint_queue_finished_total[5m])) == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Queue {{ $labels.group }} makes no progress in {{ $labels.topic }}/{{ $labels.partition }}."
+          runbook_url: docs/operations.md#client-alerts
+
       - alert: ImprintTransactionStuck
         expr: imprint_transaction_oldest_open_seconds > 3600
         for: 2m

@@ -6,7 +6,7 @@ export interface Responses {
   topic: Topic;
   verify: Verification[];
   groups: { groups: GroupSummary[]; next: string };
-  group: Group;
+  group: Group | Queue;
   messages: { partitions: number; reads: (Read | { error: string })[] };
   message: Message;
   /** A partition has either its offsets or a problem. */
@@ -147,9 +147,11 @@ export interface Verification {
 export interface GroupSummary {
   name: string;
   members: number;
+  queue: boolean;
 }
 
 export interface Group {
+  queue: false;
   generation: number;
   coordinator: string;
   may_reset: boolean;
@@ -177,6 +179,30 @@ export interface GroupPartition {
   end: string | null;
   lag: number | null;
   lag_ms: number | null;
+}
+
+export interface Queue {
+  queue: true;
+  coordinator: string;
+  members: Member[];
+  partitions: QueuePartition[];
+  /** Null without the right to see the group's configs. */
+  settings: { lock_ms: number; delivery_limit: number; max_in_flight: number; dead_letter_topic: string } | null;
+}
+
+export interface QueuePartition {
+  topic: string;
+  partition: number;
+  /** Null until a worker has asked for the partition. */
+  start: string | null;
+  /** Also null while the partition has no leader. */
+  backlog: number | null;
+  in_flight: number;
+  redeliveries: number;
+  accepted: number;
+  rejected: number;
+  exhausted: number;
+  dead_letter_error: string;
 }
 
 /** The first bytes of something that has `size` bytes. */

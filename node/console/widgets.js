@@ -5,7 +5,7 @@
 /** @import { Bytes, Health } from "./types.js" */
 import { asText, decode, hex } from "./bytes.js";
 import { h } from "./dom.js";
-import { integer, ranges, sentence } from "./format.js";
+import { integer, ranges, sentence, UNKNOWN } from "./format.js";
 
 /** @typedef {"good" | "warning" | "bad" | "info" | "neutral"} Tone */
 
@@ -175,4 +175,15 @@ export function loaded(remote, view) {
   const { data, error } = remote;
   if (data === undefined) return error ? failure(error, () => remote.load()) : h("p.loading", { role: "status" }, "Loading…");
   return h("div.stack", {}, error && notice("bad", sentence(error.message), " The data below is out of date."), view(data));
+}
+
+/**
+ * An offset, as a link to the messages from there on.
+ * @param {string} topic
+ * @param {number} partition
+ * @param {string | null} offset
+ */
+export function messageLink(topic, partition, offset) {
+  if (offset === null) return UNKNOWN;
+  return h("a", { href: messageAt(topic, partition, offset) }, integer(offset));
 }

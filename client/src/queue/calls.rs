@@ -66,7 +66,8 @@ impl Queues {
     /// Changes the settings that are set, and returns all. The queue need not exist yet.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` for a value out of range, or another of the [common errors](ClientError#common-errors).
+    /// `TOPIC_NOT_FOUND` for the dead-letter topic, `GROUP_NOT_FOUND` if a consumer group has that name, or one of the [common
+    /// errors](ClientError#common-errors).
     pub async fn configure(
         &self,
         group: &str,

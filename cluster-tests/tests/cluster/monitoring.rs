@@ -282,6 +282,8 @@ async fn the_rules_and_the_dashboard_work_on_a_real_scrape() {
         "topic create t",
         "topic create table --partitions 3 --set cleanup_policy=compact",
         "group seek g t --to start --yes",
+        "topic create jobs",
+        "group reset q jobs --to start --yes",
     ] {
         cluster.imprint_ok(&command.split(' ').collect::<Vec<_>>());
     }

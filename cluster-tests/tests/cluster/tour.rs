@@ -104,6 +104,8 @@ fn the_recipes_run_as_they_stand() {
     let _one_cluster_at_a_time = Cluster::lock();
     let (stdout, stderr) = run(&script);
     assert!(stdout.contains("order 1\norder 2\n"), "{stdout}");
+    assert_eq!(stdout.matches(" resized ").count(), 6, "{stdout}");
+    assert!(stdout.contains("__dlq.errors.offset=1"), "{stdout}");
     assert!(stdout.contains("imprint.dead.offset=1"), "{stdout}");
     assert!(stdout.ends_with("bedroom: wake up\n"), "{stdout}");
     assert!(

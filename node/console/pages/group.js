@@ -1,15 +1,16 @@
-// One consumer group: its lag over time, its members and its committed offsets.
+// One consumer group: its lag over time, its members and its committed offsets. A queue has a view of its own.
 
 /** @import { Context } from "../main.js" */
-/** @import { Group, GroupPartition, Member } from "../types.js" */
+/** @import { Group, GroupPartition, Member, Queue } from "../types.js" */
 import { call, Remote } from "../api.js";
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
 import { compact, duration, integer, plural, ranges, UNKNOWN } from "../format.js";
 import { sum } from "../history.js";
 import { numeric, Table } from "../table.js";
-import { badge, card, empty, heading, link, loaded, messageAt, notice, stats } from "../widgets.js";
+import { badge, card, empty, heading, link, loaded, messageLink, notice, stats } from "../widgets.js";
 import { groupBadge } from "./groups.js";
+import { queueView } from "./queue.js";
 import { resetGroupAction } from "./reset-group.js";
 
 /**
@@ -20,8 +21,9 @@ export function groupPage(context, name) {
   const { history, signal } = context;
   const group = new Remote(() => call("group", { name }, signal)).follow(signal);
   const reset = resetGroupAction(context, name, group);
+  const queue = queueView(history, name);
   /** @param {Member} member */
-  const owned = (member) => group.data?.partitions.filter((one) => one.owner === member.id) ?? [];
+  const owned = (member) => (group.data?.queue === false ? group.data.partitions.filter((one) => one.owner === member.id) : []);
   /** @param {string} id */
   const memberName = (id) => group.data?.members.find((member) => member.id === id)?.static_name || id;
 
@@ -40,7 +42,7 @@ export function groupPage(context, name) {
       { title: "Topic", cell: (one) => link("topics", one.topic), sort: (one) => one.topic },
       { title: "Partition", cell: (one) => `${one.partition}`, sort: (one) => one.partition },
       { title: "Member", cell: (one) => h("span.name", {}, memberName(one.owner) || UNKNOWN), sort: (one) => one.owner },
-      { title: "Committed offset", numeric: true, cell: committed },
+      { title: "Committed offset", numeric: true, cell: (one) => messageLink(one.topic, one.partition, one.committed) },
       { title: "High watermark", numeric: true, cell: (one) => integer(one.end) },
       numeric("Lag", (one) => one.lag ?? NaN),
       numeric("Oldest unread", (one) => one.lag_ms || NaN, duration),
@@ -65,12 +67,17 @@ export function groupPage(context, name) {
       card("Offsets", offsets.search("Filter by topic or member"), offsets.view(data.partitions, empty("No committed offsets"))),
     ];
   }
-  const action = () => group.data && reset.view(!group.data.may_reset && "Needs the read right");
-  return () => [heading(name, group.data && badges(group.data), action()), loaded(group, view)];
+  const action = () => group.data?.queue === false && reset.view(!group.data.may_reset && "Needs the read right");
+  return () => [
+    heading(name, group.data && badges(group.data), action()),
+    loaded(group, (data) => (data.queue ? queue(data) : view(data))),
+  ];
 }
 
-/** @param {Group} group */
-function badges({ members, partitions, kafka_state }) {
+/** @param {Group | Queue} group */
+function badges(group) {
+  if (group.queue) return [groupBadge(group.members.length), badge("neutral", "Queue")];
+  const { members, partitions, kafka_state } = group;
   const rebalancing = /Rebalance|Reconciling/.test(kafka_state) || partitions.some((one) => one.rebalancing);
   return [rebalancing ? badge("info", "Rebalancing") : groupBadge(members.length), kafka_state && badge("neutral", "Kafka")];
 }
@@ -85,13 +92,4 @@ function assignment(partitions) {
   return [...Map.groupBy(partitions, (one) => one.topic)].map(([topic, some]) =>
     h("div.name", {}, `${topic}: ${ranges(some.map((one) => one.partition))}`),
   );
-}
-
-/**
- * Links to the message that the group reads next.
- * @param {GroupPartition} one
- */
-function committed({ topic, partition, committed }) {
-  if (committed === null) return UNKNOWN;
-  return h("a", { href: messageAt(topic, partition, committed) }, integer(committed));
 }

@@ -1,4 +1,4 @@
-// The list of consumer groups.
+// The list of consumer groups and queues. A queue's lag is its backlog.
 
 /** @import { Context } from "../main.js" */
 /** @import { GroupSummary } from "../types.js" */
@@ -31,6 +31,7 @@ export function groupsPage({ cluster, history, session, signal }) {
   const table = new Table(
     [
       { title: "Name", cell: (group) => link("groups", group.name), sort: (group) => group.name },
+      { title: "Type", cell: (group) => (group.queue ? "Queue" : "Consumer"), sort: (group) => Number(group.queue) },
       { title: "Status", cell: (group) => groupBadge(group.members) },
       { title: "Topics", cell: topics },
       numeric("Members", (group) => group.members),

@@ -2,7 +2,7 @@
 
 /** @import { Remote } from "../api.js" */
 /** @import { Context } from "../main.js" */
-/** @import { Group, Reset } from "../types.js" */
+/** @import { Group, Queue, Reset } from "../types.js" */
 import { Action } from "../action.js";
 import { post } from "../api.js";
 import { h } from "../dom.js";
@@ -16,11 +16,11 @@ const TARGETS = Object.entries({ start: "The oldest message", end: "The end", ti
 /**
  * @param {Context} context
  * @param {string} name
- * @param {Remote<Group>} group
+ * @param {Remote<Group | Queue>} group
  */
 export function resetGroupAction({ session, signal }, name, group) {
   return new Action(session, "Reset offsets", () => {
-    const topics = Map.groupBy(group.data?.partitions ?? [], (one) => one.topic);
+    const topics = Map.groupBy(group.data?.queue === false ? group.data.partitions : [], (one) => one.topic);
     const [first = ""] = topics.keys();
     const form = new Form({ topic: first, partition: "", to: "start", time: localTime(Date.now() - 3_600_000), offset: "" });
     const { values } = form;

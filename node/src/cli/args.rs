@@ -89,7 +89,7 @@ pub enum Command {
     Produce(ProduceArgs),
     /// Read messages
     Consume(ConsumeArgs),
-    /// List, describe, reset and delete consumer groups
+    /// List, describe, reset and delete consumer groups and work queues
     #[command(subcommand)]
     Group(super::group::GroupCommand),
     /// List, describe and abort transactions
@@ -290,7 +290,13 @@ header has a `value_kind`; numbers and booleans also have a readable `value_text
 With `--group`, partitions are assigned among the members of the consumer group, and `--from` applies only to partitions without a \
 committed offset; one that is newer than the group's commits starts at its beginning. A message is processed once it is written to \
 stdout (a stdout closed from the start acts like /dev/null), or once the `--exec` command exits with 0. After a crash, \
-uncommitted messages are redelivered.")]
+uncommitted messages are redelivered.
+
+With `--queue`, any number of workers share the partitions, and each processed message is accepted. An `--exec` command that exits \
+with 65 rejects its message; after any other failure the message is redelivered, up to the queue's limit. `--count` counts accepted \
+and rejected messages. The start position, isolation level, delivery limit and dead-letter topic belong to the queue: set them with \
+`imprint group configure`.")]
+#[command(group = clap::ArgGroup::new("membership").args(["group", "queue"]))]
 pub struct ConsumeArgs {
     /// Topics; --partition, --from and --to apply to each, --count to the total
     #[arg(required = true, value_name = "TOPIC")]
@@ -318,8 +324,8 @@ pub struct ConsumeArgs {
     /// Stop after this many messages
     #[arg(long, short = 'n', value_name = "N", allow_negative_numbers = true)]
     pub count: Option<u64>,
-    /// Stop after the messages acknowledged before the command started; with --group, once the whole consumer group has
-    /// consumed them
+    /// Stop after the messages acknowledged before the command started; with --group or --queue, once the whole group has
+    /// finished them
     #[arg(long, short = 'e')]
     pub exit_at_end: bool,
     /// Replica to read from: a node ID, leader, or nearest for the shortest round trip [default: any]
@@ -331,6 +337,13 @@ pub struct ConsumeArgs {
     /// Consume as a member of this consumer group
     #[arg(long, short = 'g', value_name = "NAME", conflicts_with = "partition")]
     pub group: Option<String>,
+    /// Consume as a worker of this work queue (a Kafka share group)
+    #[arg(
+        long,
+        value_name = "NAME",
+        conflicts_with_all = ["partition", "from", "to", "at", "isolation", "static_name", "max_deliveries", "dead_letter", "on_trimmed"]
+    )]
+    pub queue: Option<String>,
     /// Static member name, which keeps the assignment across restarts
     // Named beside what it requires: clap drops a requirement that conflicts with something given.
     #[arg(long, value_name = "NAME", requires = "group", conflicts_with_all = ["partition", "to"])]
@@ -340,13 +353,16 @@ pub struct ConsumeArgs {
     #[arg(
         long,
         value_name = "COMMAND",
-        requires = "group",
+        requires = "membership",
         conflicts_with_all = ["partition", "to", "format"]
     )]
     pub exec: Option<String>,
     /// Stop an --exec command that runs longer than this, and count a failed delivery
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = units::timeout, requires = "exec", conflicts_with_all = ["partition", "to", "format"])]
     pub exec_timeout: Duration,
+    /// With --queue: hold a message for this long after its --exec command failed, while working on others
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = units::duration, requires = "exec", conflicts_with_all = ["group", "partition", "to", "format"])]
+    pub retry_after: Duration,
     /// Dead-letter a message after this many deliveries that failed or crashed the consumer
     #[arg(long, value_name = "N", requires = "dead_letter", conflicts_with_all = ["partition", "to"], value_parser = units::count::<{ u32::MAX }>)]
     pub max_deliveries: Option<u32>,
@@ -459,6 +475,13 @@ mod tests {
             "consume t --group g --max-deliveries 3",
             "consume t --max-deliveries 3 --dead-letter d",
             "consume t --at 0",
+            "consume t --queue q --group g",
+            "consume t --queue q -p 1",
+            "consume t --queue q --from end",
+            "consume t --queue q --max-deliveries 3 --dead-letter d",
+            "consume t --queue q --retry-after 1s",
+            "consume t --group g --exec true --retry-after 1s",
+            "group configure q --from 5",
             "group seek g t",
             "group delete",
             "bench produce --producers 0",

@@ -350,7 +350,8 @@ pub fn reason_hint(reason: &str, server: &str) -> Option<String> {
         "UNAUTHENTICATED" => "log in with --context, --user, --token-file or --tls-cert",
         "PERMISSION_DENIED" => "an administrator grants rights with `imprint acl`",
         "GROUP_NOT_FOUND" => {
-            "a consumer group is created by `imprint consume TOPIC --group NAME` or `imprint group seek`"
+            "a consumer group is created by `imprint consume TOPIC --group NAME` or `imprint group seek`, and a queue by \
+             `--queue NAME` or `imprint group reset`; `imprint group list` shows which is which"
         }
         "PARTITION_OWNED" | "GROUP_HAS_MEMBERS" => {
             "`imprint group describe` lists the members; a stopped static member keeps its assignment until its session expires"

@@ -100,6 +100,20 @@ macro_rules! with_calls {
                     { delete_any_group, needs [(Delete, Group(&r.group))], audit whole(r) }
             }
 
+            queue_service_server::QueueService {
+                join(JoinQueueRequest) -> JoinQueueResponse { join_queue, needs to_work(r.worker.as_ref()), waits LONG }
+                receive(ReceiveRequest) -> ReceiveResponse { receive, needs to_work(r.worker.as_ref()), waits millis(r.max_wait_ms) }
+                acknowledge(AcknowledgeRequest) -> AcknowledgeResponse
+                    { acknowledge, needs [(Read, Group(&r.group)), (Read, Topic(&r.topic))] }
+                leave(LeaveQueueRequest) -> LeaveQueueResponse
+                    { leave_queue, needs r.worker.iter().map(|worker| (Read, Group(&worker.group))) }
+                describe(DescribeQueueRequest) -> QueueDescription { describe_queue, needs [(Describe, Group(&r.group))] }
+                // The change of the group's configs is audited.
+                configure(ConfigureQueueRequest) -> QueueSettings { configure_queue, needs to_configure_queue(r) }
+                reset(ResetQueueRequest) -> SeekGroupResponse
+                    { reset_queue, needs [(Read, Group(&r.group)), (Read, Topic(&r.topic))], audit whole(r), waits LONG }
+            }
+
             transaction_service_server::TransactionService {
                 init(InitTransactionsRequest) -> InitTransactionsResponse
                     { init_transactions, needs [(Write, TransactionalId(&r.transactional_id))] }

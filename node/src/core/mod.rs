@@ -29,6 +29,7 @@ mod health;
 mod hosted;
 mod local;
 pub(crate) mod membership;
+mod native_queue;
 pub(crate) mod operations;
 mod produce;
 pub(crate) mod queues;

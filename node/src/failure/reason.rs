@@ -138,7 +138,7 @@ reasons! {
     SequenceReused = 40, "SEQUENCE_REUSED", FailedPrecondition, No;
     /// The batch is already stored, but its offsets are no longer known. Treat this as success.
     DuplicateSequence = 41, "DUPLICATE_SEQUENCE", AlreadyExists, No;
-    /// No consumer group of that name.
+    /// No group of that name, or it is a consumer group where a queue is needed, or the reverse.
     GroupNotFound = 45, "GROUP_NOT_FOUND", NotFound, No;
     /// Not a member of the consumer group. It must rejoin, and owns no partitions until then.
     UnknownMember = 46, "UNKNOWN_MEMBER", NotFound, No;
@@ -148,7 +148,7 @@ reasons! {
     StaleGeneration = 48, "STALE_GENERATION", FailedPrecondition, No;
     /// The member does not own the partition.
     NotOwner = 49, "NOT_OWNER", FailedPrecondition, No;
-    /// The consumer group has members; only an empty one can be deleted.
+    /// The consumer group or queue has members; only an empty one can be deleted, and only an empty queue reset.
     GroupHasMembers = 50, "GROUP_HAS_MEMBERS", FailedPrecondition, No;
     /// The offset is above the partition's high watermark; the details give the valid range.
     CommitOutOfRange = 51, "COMMIT_OUT_OF_RANGE", OutOfRange, No;

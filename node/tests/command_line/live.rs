@@ -4,6 +4,7 @@ mod exec;
 mod json_input;
 mod positions;
 mod process;
+mod queues;
 mod quotas;
 mod signals;
 mod support_bundle;

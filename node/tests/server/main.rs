@@ -13,6 +13,7 @@ mod history;
 mod kafka;
 mod layering;
 mod names;
+mod queues;
 mod readiness;
 mod rust_client;
 mod stock_clients;

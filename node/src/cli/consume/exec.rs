@@ -21,6 +21,10 @@ use tokio::time::sleep;
 const CANNOT_RUN: RangeInclusive<i32> = 126..=127;
 /// The time between SIGTERM and SIGKILL. An interrupted consumer has five seconds, and must commit afterwards.
 const GRACE: Duration = Duration::from_secs(2);
+/// What a consumer may take beyond `--exec-timeout`, to end the command and write its output, before it counts as stuck.
+pub(super) const HANDLING_MARGIN: Duration = Duration::from_secs(60);
+/// The header in which a queue's dead letter names its topic.
+const QUEUE_DEAD_TOPIC: &str = "__dlq.errors.topic";
 
 /// Why a delivery failed. All but `Lost` count towards `--max-deliveries`.
 #[derive(Debug, Error)]
@@ -135,7 +139,8 @@ impl<'a> Handler<'a> {
             ));
         }
         // Of a dead letter: where it was, and may go back to.
-        let died_in = as_text(message.header(&format!("{DEAD_LETTER_HEADERS}topic")));
+        let died_in = message.header(&format!("{DEAD_LETTER_HEADERS}topic"));
+        let died_in = as_text(died_in.or_else(|| message.header(QUEUE_DEAD_TOPIC)));
         let texts = [("IMPRINT_KEY", key), ("IMPRINT_DEAD_TOPIC", died_in)];
         let texts = texts
             .iter()

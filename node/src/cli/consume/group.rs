@@ -3,7 +3,7 @@
 //! What counts as finished? What has left this process: messages are written and flushed, and only then
 //! the next ones are asked for. With `--exec`, what its command has handled.
 
-use super::exec::{Failure, Handler};
+use super::exec::{Failure, HANDLING_MARGIN, Handler};
 use super::range;
 use super::write::Style;
 use crate::cli::args::ConsumeArgs;
@@ -29,9 +29,6 @@ const AT_ONCE: usize = 4096;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Between two questions how far other members are.
 const ASK_EVERY: Duration = Duration::from_millis(500);
-
-/// What the member may take beyond `--exec-timeout`, to end the command and write its output, before it leaves its group.
-const HANDLING_MARGIN: Duration = Duration::from_secs(60);
 
 /// Where the whole consumer group stops reading one topic.
 struct Ends<'a> {

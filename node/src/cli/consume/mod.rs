@@ -3,12 +3,13 @@
 //! The consumer's tasks poll and verify on the runtime's threads; this one writes. It blocks on a
 //! slow reader, which is what holds the tasks back: they fetch only as far ahead as their bound.
 //!
-//! `group` is the same as a member of a group, `write` how a message is written, `range` where reading
-//! ends.
+//! `group` is the same as a member of a group, `queue` as a worker of a queue, `write` how a message is
+//! written, `range` where reading ends.
 
 mod exec;
 mod group;
 mod job;
+mod queue;
 mod range;
 mod write;
 
@@ -51,9 +52,10 @@ pub async fn run(context: &Context, mut args: ConsumeArgs) -> Result<(), CliErro
     let style = Style::of(format, &args)?;
     let mut out = output::bulk_stdout()?;
     end_when_stuck();
-    let ended = match &args.group {
-        Some(group) => group::run(context, &args, group, &style, &mut out).await,
-        None => tokio::select! {
+    let ended = match (&args.group, &args.queue) {
+        (Some(group), _) => group::run(context, &args, group, &style, &mut out).await,
+        (None, Some(queue)) => queue::run(context, &args, queue, &style, &mut out).await,
+        (None, None) => tokio::select! {
             ended = copy(context, &args, &style, &mut out) => ended,
             ended = interrupted() => Err(ended),
             ended = output::stdout_closed() => Err(ended),

@@ -12,6 +12,9 @@ use serde_json::{Value, json};
 /// Describes one group.
 pub(super) async fn run(context: &Context, group: &str) -> Result<(), CliError> {
     let found = context.client.groups().describe(group).await?;
+    if found.queue {
+        return super::queue::describe(context, group).await;
+    }
     output::document(context.format, &value(&found), || described(&found))
 }
 
@@ -153,13 +156,13 @@ fn owner(group: &v1::GroupDescription, one: &v1::GroupPartition) -> String {
 }
 
 /// The static name, what the member calls itself, or its id.
-fn name_of(member: &v1::GroupMember) -> String {
+pub(super) fn name_of(member: &v1::GroupMember) -> String {
     let names = [&member.static_name, &member.client, &member.member_id];
     let given = names.into_iter().find(|name| !name.is_empty());
     given.cloned().unwrap_or_default()
 }
 
-fn millis(millis: u64) -> String {
+pub(super) fn millis(millis: u64) -> String {
     format::duration(millis.saturating_mul(1000))
 }
 
@@ -192,6 +195,7 @@ fn value(group: &v1::GroupDescription) -> Value {
     });
     json!({
         "group": group.group,
+        "queue": false,
         "generation": group.generation,
         "coordinator_node": group.coordinator_node,
         "kafka_state": (!group.kafka_state.is_empty()).then_some(&group.kafka_state),

@@ -1,6 +1,7 @@
 //! `imprint group`.
 
 mod describe;
+mod queue;
 mod seek;
 
 use super::confirm::confirm;
@@ -10,19 +11,24 @@ use super::output::{self, table};
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-/// What to do with consumer groups.
+/// What to do with consumer groups and work queues.
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
-    /// List consumer groups
+    /// List consumer groups and queues
     List,
-    /// Show a consumer group's members, assignments, committed offsets and lag
+    /// Show a consumer group's members, assignments, committed offsets and lag, or a queue's workers, backlog, messages in
+    /// flight and redeliveries
     Describe {
         /// Name
         group: String,
     },
     /// Reset a consumer group's offsets, creating the group if needed; fails for partitions assigned to a member
     Seek(seek::SeekArgs),
-    /// Delete consumer groups and their committed offsets; fails while they have members
+    /// Change a queue's settings, and show them
+    Configure(queue::ConfigureArgs),
+    /// Restart a queue's delivery at a position, creating the queue if needed; fails while it has workers
+    Reset(seek::SeekArgs),
+    /// Delete consumer groups or queues, with their committed offsets or delivery state; fails while they have members
     Delete {
         /// Names
         #[arg(required = true)]
@@ -38,7 +44,9 @@ pub async fn run(context: &Context, command: GroupCommand) -> Result<(), CliErro
     match command {
         GroupCommand::List => list(context).await,
         GroupCommand::Describe { group } => describe::run(context, &group).await,
-        GroupCommand::Seek(args) => seek::run(context, args).await,
+        GroupCommand::Seek(args) => seek::run(context, args, seek::Kind::ConsumerGroup).await,
+        GroupCommand::Configure(args) => queue::configure(context, args).await,
+        GroupCommand::Reset(args) => seek::run(context, args, seek::Kind::Queue).await,
         GroupCommand::Delete { groups, yes } => delete(context, &groups, yes).await,
     }
 }
@@ -51,6 +59,7 @@ async fn list(context: &Context) -> Result<(), CliError> {
             "members": group.members,
             "partitions": group.partitions,
             "generation": group.generation,
+            "queue": group.queue,
         })
     });
     output::document(context.format, &value.collect(), || {
@@ -60,6 +69,7 @@ async fn list(context: &Context) -> Result<(), CliError> {
             "MEMBERS" => group.members,
             "PARTITIONS" => group.partitions,
             "GENERATION" => group.generation,
+            "TYPE" => if group.queue { "queue" } else { "consumer" },
         }
     })
 }
@@ -67,7 +77,7 @@ async fn list(context: &Context) -> Result<(), CliError> {
 async fn delete(context: &Context, groups: &[String], yes: bool) -> Result<(), CliError> {
     let names = groups.join(", ");
     confirm(
-        &format!("Delete consumer group(s) {names}, including committed offsets?"),
+        &format!("Delete group(s) {names}, including committed offsets or delivery state?"),
         yes,
     )?;
     let (mut results, mut failures) = (Vec::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! `imprint group seek`: resets a consumer group's offsets.
+//! `imprint group seek` and `reset`: move a consumer group's offsets, or a queue's start.
 
 use crate::cli::args::PartitionArgs;
 use crate::cli::confirm::confirm;
@@ -10,10 +10,16 @@ use clap::Args;
 use imprint_client::{SeekGroup, v1};
 use serde_json::{Value, json};
 
-/// `imprint group seek`.
+#[derive(Clone, Copy)]
+pub(super) enum Kind {
+    ConsumerGroup,
+    Queue,
+}
+
+/// `imprint group seek` and `imprint group reset`.
 #[derive(Debug, Args)]
 pub struct SeekArgs {
-    /// Consumer group
+    /// Name
     group: String,
     /// Topic
     topic: String,
@@ -31,13 +37,19 @@ pub struct SeekArgs {
 }
 
 /// Moves committed offsets, or says where they would go.
-pub(super) async fn run(context: &Context, args: SeekArgs) -> Result<(), CliError> {
+pub(super) async fn run(context: &Context, args: SeekArgs, kind: Kind) -> Result<(), CliError> {
     args.to
         .warn_if_future("--to", "every stored message is skipped");
     if !args.dry_run {
         let SeekArgs { group, topic, .. } = &args;
-        let question =
-            format!("Reset the committed offsets of consumer group {group} in topic {topic}?");
+        let question = match kind {
+            Kind::ConsumerGroup => {
+                format!("Reset the committed offsets of consumer group {group} in topic {topic}?")
+            }
+            Kind::Queue => format!(
+                "Restart the delivery of queue {group} in topic {topic}, and forget its delivery counts?"
+            ),
+        };
         confirm(&question, args.yes)?;
     }
     let seek = SeekGroup {
@@ -47,7 +59,10 @@ pub(super) async fn run(context: &Context, args: SeekArgs) -> Result<(), CliErro
         to: args.to.position(now_micros()),
         dry_run: args.dry_run,
     };
-    let results = context.client.groups().seek(seek).await?;
+    let results = match kind {
+        Kind::ConsumerGroup => context.client.groups().seek(seek).await?,
+        Kind::Queue => context.client.queues().reset(seek).await?,
+    };
     let value: Value = results.iter().map(result_value).collect();
     output::document(context.format, &value, || table(&results, args.dry_run))?;
     let failures = results.iter().filter(|one| !one.reason.is_empty());

@@ -5,7 +5,7 @@ use crate::access::{
     Resource::{
         self, Backup, Cluster, Everything, Group, Topic, TransactionalId, Users, WholeTopic,
     },
-    Right::{self, Admin, Alter, Create, Describe, DescribeConfigs, Read, Write},
+    Right::{self, Admin, Alter, AlterConfigs, Create, Describe, DescribeConfigs, Read, Write},
     bindings,
     rights::describe,
     users::MAX_ACLS_PER_USER,
@@ -117,6 +117,24 @@ pub(crate) fn to_commit_offsets(request: &v1::CommitTransactionOffsetsRequest) -
         needs.push((Read, Group(&commit.group)));
         needs.extend(commit.offsets.iter().map(|p| (Read, Topic(&p.topic))));
     }
+    needs
+}
+
+/// The handlers refuse a request without a worker.
+pub(crate) fn to_work(worker: Option<&v1::QueueWorker>) -> Vec<Need<'_>> {
+    worker.map_or(Vec::new(), |worker| {
+        group_and_topics(Read, &worker.group, worker.topics.iter())
+    })
+}
+
+/// The server writes dead letters on the caller's behalf.
+pub(crate) fn to_configure_queue(request: &v1::ConfigureQueueRequest) -> Vec<Need<'_>> {
+    let dead_letters = request
+        .settings
+        .as_ref()
+        .and_then(|settings| named(settings.dead_letter_topic()));
+    let mut needs = vec![(AlterConfigs, Group(&request.group))];
+    needs.extend(dead_letters.map(|topic| (Write, Topic(topic))));
     needs
 }
 

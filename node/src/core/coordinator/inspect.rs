@@ -78,7 +78,7 @@ impl Coordinator {
                     members: u32::try_from(group.member_count()).unwrap_or(u32::MAX),
                     partitions: u32::try_from(partitions).unwrap_or(u32::MAX),
                     generation: group.current_generation(),
-                    ..v1::GroupSummary::default()
+                    queue: group.is_share(),
                 }
             });
             groups.collect()
@@ -124,6 +124,7 @@ impl Coordinator {
                 coordinator_node: self.node.node_id().0,
                 members: members.collect(),
                 partitions,
+                queue: group.is_share(),
                 ..v1::GroupDescription::default()
             };
             let next_owners = group.consumer.next_owners();
@@ -139,16 +140,16 @@ impl Coordinator {
                 description.kafka_state = summary.state.to_owned();
                 description.kafka_protocol = summary.assignor.to_owned();
             }
-            Some((description, topic_ids, group.is_share()))
+            Some((description, topic_ids))
         });
-        let (mut description, topic_ids, is_share) = described.ok_or_else(|| no_group(name))?;
+        let (mut description, topic_ids) = described.ok_or_else(|| no_group(name))?;
         if let Some(sessions) = coordinator.shard.sessions.lock().as_ref() {
             for member in &mut description.members {
                 member.last_heartbeat_ms = sessions.silence_ms(name, &member.member_id, now_ms);
             }
         }
         // Its backlog is in its delivery state.
-        if is_share {
+        if description.queue {
             return Ok(description);
         }
         let asks = topic_ids

@@ -338,7 +338,7 @@ impl Coordinator {
     }
 
     /// Where a position lies, if that is within the log.
-    async fn seek_place(
+    pub(crate) async fn seek_place(
         &self,
         found: &Found,
         position: v1::Position,

@@ -36,7 +36,7 @@ envelope! {
         problems: Vec<String>,
         /// By topic id.
         topics: BTreeMap<u64, TopicActivity>,
-        /// The lag in messages, by consumer group and topic, of the groups that it coordinates.
+        /// The lag in messages, by consumer group and topic, of the groups that it coordinates. A queue's is its backlog.
         lags: BTreeMap<(String, String), u64>,
     }
 }
@@ -111,6 +111,9 @@ impl Core {
         for lag in self.parts.shards.lags().iter().flat_map(|lags| lags.iter()) {
             let key = (lag.group.to_string(), lag.topic.to_string());
             *lags.entry(key).or_default() += lag.messages;
+        }
+        for (group, status) in self.coordinated_queues() {
+            *lags.entry((group, status.topic)).or_default() += status.backlog.unwrap_or(0);
         }
         NodeActivity {
             bytes_in: metrics.append_bytes.get(),

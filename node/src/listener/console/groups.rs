@@ -1,4 +1,4 @@
-//! Consumer groups. The metadata of committed offsets is left out, since it is application data.
+//! Consumer groups and queues. The metadata of committed offsets is left out, since it is application data.
 
 use super::{After, Named};
 use crate::{core::Core, failure::Failure, request_context::CallContext};
@@ -16,7 +16,8 @@ pub(super) async fn list(
     };
     let listed = core.call(request, context).await?;
     let groups = listed.groups.iter();
-    let groups = groups.map(|one| json!({ "name": one.group, "members": one.members }));
+    let groups =
+        groups.map(|one| json!({ "name": one.group, "members": one.members, "queue": one.queue }));
     Ok(json!({ "groups": Value::from_iter(groups), "next": listed.next_page_token }))
 }
 
@@ -27,15 +28,9 @@ pub(super) async fn describe(
 ) -> Result<Value, Failure> {
     let request = v1::DescribeGroupRequest { group: name };
     let group = core.call(request, context).await?;
-    let members = group.members.iter().map(|one| {
-        json!({
-            "id": one.member_id,
-            "static_name": one.static_name,
-            "client": one.client,
-            "host": one.host,
-            "last_heartbeat_ms": one.last_heartbeat_ms,
-        })
-    });
+    if group.queue {
+        return describe_queue(core, group.group, context).await;
+    }
     let partitions = group.partitions.iter().map(|one| {
         json!({
             "topic": one.topic,
@@ -49,11 +44,63 @@ pub(super) async fn describe(
         })
     });
     Ok(json!({
+        "queue": false,
         "generation": group.generation,
         "coordinator": group.coordinator_node.to_string(),
         "may_reset": super::actions::may_reset(core, &group.group, context),
         "kafka_state": group.kafka_state,
-        "members": Value::from_iter(members),
+        "members": members(&group.members),
         "partitions": Value::from_iter(partitions),
+    }))
+}
+
+async fn describe_queue(
+    core: &Core,
+    group: String,
+    context: &CallContext,
+) -> Result<Value, Failure> {
+    let queue = core
+        .call(v1::DescribeQueueRequest { group }, context)
+        .await?;
+    let partitions = queue.partitions.iter().map(|one| {
+        json!({
+            "topic": one.topic,
+            "partition": one.partition,
+            "start": one.start_offset.map(|offset| offset.to_string()),
+            "backlog": one.backlog,
+            "in_flight": one.in_flight,
+            "redeliveries": one.redeliveries,
+            "accepted": one.accepted,
+            "rejected": one.rejected,
+            "exhausted": one.exhausted,
+            "dead_letter_error": one.dead_letter_error,
+        })
+    });
+    let settings = queue.settings.as_ref().map(|settings| {
+        json!({
+            "lock_ms": settings.lock_ms,
+            "delivery_limit": settings.delivery_limit,
+            "max_in_flight": settings.max_in_flight,
+            "dead_letter_topic": settings.dead_letter_topic,
+        })
+    });
+    Ok(json!({
+        "queue": true,
+        "coordinator": queue.coordinator_node.to_string(),
+        "members": members(&queue.members),
+        "partitions": Value::from_iter(partitions),
+        "settings": settings,
+    }))
+}
+
+fn members(members: &[v1::GroupMember]) -> Value {
+    Value::from_iter(members.iter().map(|one| {
+        json!({
+            "id": one.member_id,
+            "static_name": one.static_name,
+            "client": one.client,
+            "host": one.host,
+            "last_heartbeat_ms": one.last_heartbeat_ms,
+        })
     }))
 }

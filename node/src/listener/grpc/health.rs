@@ -17,6 +17,7 @@ pub(super) async fn follow(core: Arc<Core>, reporter: HealthReporter, stopped: C
         log_service_server::SERVICE_NAME,
         admin_service_server::SERVICE_NAME,
         group_service_server::SERVICE_NAME,
+        imprint_proto::v1::queue_service_server::SERVICE_NAME,
         imprint_proto::v1::access_service_server::SERVICE_NAME,
         imprint_proto::v1::transaction_service_server::SERVICE_NAME,
         imprint_proto::v1::backup_service_server::SERVICE_NAME,

@@ -11,7 +11,7 @@ use imprint_proto::v1::{
     admin_service_server::AdminServiceServer, backup_service_server::BackupServiceServer,
     group_service_server::GroupServiceServer, log_service_server::LogServiceServer,
     member_service_server::MemberServiceServer, operations_service_server::OperationsServiceServer,
-    transaction_service_server::TransactionServiceServer,
+    queue_service_server::QueueServiceServer, transaction_service_server::TransactionServiceServer,
 };
 use imprint_raft::seams::Listener;
 use std::{future::Future, sync::Arc, time::Duration};
@@ -90,6 +90,7 @@ pub async fn serve(
     let admin = AdminServiceServer::new(services.clone());
     let members = MemberServiceServer::new(services.clone());
     let groups = GroupServiceServer::new(services.clone());
+    let queues = QueueServiceServer::new(services.clone());
     let operations = OperationsServiceServer::new(services.clone());
     let transactions = TransactionServiceServer::new(services.clone());
     let access = AccessServiceServer::new(services.clone());
@@ -107,6 +108,7 @@ pub async fn serve(
         .add_service(log)
         .add_service(decompressing!(admin))
         .add_service(decompressing!(groups))
+        .add_service(decompressing!(queues))
         .add_service(decompressing!(access))
         .add_service(decompressing!(backups))
         .add_service(decompressing!(transactions))

@@ -4,6 +4,7 @@ mod capacity;
 mod compaction;
 mod lag;
 mod process;
+mod queues;
 mod replication;
 mod tiering;
 mod transactions;
@@ -259,6 +260,7 @@ impl Collector for NodeCollector {
         capacity::encode(&mut encoder, &core)?;
         compaction::encode(&mut encoder, &core)?;
         lag::encode(&mut encoder, &core)?;
+        queues::encode(&mut encoder, &core)?;
         transactions::encode(&mut encoder, &core)?;
         self.partitions(&mut encoder, &core)
     }

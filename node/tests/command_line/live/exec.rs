@@ -14,7 +14,7 @@ fn with_one_message() -> Live {
 }
 
 /// A consumer in the middle of a [`STUBBORN`] job, and the pid of that job's child.
-fn start_job(live: &Live, line: &str) -> (Process, String) {
+pub fn start_job(live: &Live, line: &str) -> (Process, String) {
     let file = tempfile::NamedTempFile::new().unwrap();
     let mut command = live.command(line);
     let consumer = Process::spawn(
@@ -30,7 +30,7 @@ fn start_job(live: &Live, line: &str) -> (Process, String) {
 }
 
 /// An orphan may stay a zombie in a container.
-fn is_running(pid: &str) -> bool {
+pub fn is_running(pid: &str) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
     stat.is_ok_and(|stat| !stat.contains(") Z "))
 }

@@ -3,7 +3,7 @@
 mod admin;
 mod bad_input;
 mod batch_tools;
-mod capacity;
+pub mod capacity;
 mod cluster;
 mod codecs;
 mod configs;

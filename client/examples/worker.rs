@@ -1,0 +1,40 @@
+//! Takes the jobs of the topic `emails` until Ctrl-C. Start as many as you like.
+
+use imprint_client::{Client, ClientOptions, WorkerOptions};
+use std::{error::Error, pin::pin, time::Duration};
+
+pub async fn work(client: Client, stop: impl Future) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let options = WorkerOptions::default();
+    let mut worker = client.worker("mailers", &["emails"], options).await?;
+    let mut stop = pin!(stop);
+    loop {
+        let job = tokio::select! {
+            job = worker.next() => job?,
+            _ = &mut stop => return Ok(worker.close().await?),
+        };
+        let acknowledged = match job.text().filter(|address| address.contains('@')) {
+            // Another attempt would not help: it goes to the dead-letter topic.
+            None => job.reject().await,
+            Some(address) if send_email(address).await.is_ok() => job.accept().await,
+            Some(_) => {
+                let back_off = Duration::from_secs(job.deliveries.into());
+                job.release_after(back_off);
+                continue;
+            }
+        };
+        if let Err(error) = acknowledged {
+            eprintln!("the job may be delivered again: {error}");
+        }
+    }
+}
+
+async fn send_email(address: &str) -> std::io::Result<()> {
+    println!("sending to {address}");
+    Ok(())
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
+    let client = Client::connect(&["localhost:7460"], ClientOptions::default())?;
+    work(client, tokio::signal::ctrl_c()).await
+}

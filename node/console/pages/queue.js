@@ -1,0 +1,76 @@
+// One work queue: its backlog over time, its workers, its delivery state and its settings.
+
+/** @import { Context } from "../main.js" */
+/** @import { Member, Queue, QueuePartition } from "../types.js" */
+import { chart } from "../chart.js";
+import { h } from "../dom.js";
+import { compact, duration, integer, plural } from "../format.js";
+import { sum } from "../history.js";
+import { numeric, Table } from "../table.js";
+import { card, empty, facts, link, messageLink, notice, stats } from "../widgets.js";
+
+/**
+ * @param {Context["history"]} history
+ * @param {string} name
+ */
+export function queueView(history, name) {
+  /** @type {Table<Member>} */
+  const workers = new Table([
+    { title: "Worker", cell: (member) => h("b.name", {}, member.id) },
+    { title: "Client", cell: (member) => h("span.name", {}, member.client) },
+    numeric("Since heartbeat", (member) => member.last_heartbeat_ms ?? NaN, duration),
+  ]);
+  /** @type {Table<QueuePartition>} */
+  const partitions = new Table(
+    [
+      { title: "Topic", cell: (one) => link("topics", one.topic), sort: (one) => one.topic },
+      { title: "Partition", cell: (one) => `${one.partition}`, sort: (one) => one.partition },
+      { title: "Oldest unfinished", numeric: true, cell: (one) => messageLink(one.topic, one.partition, one.start) },
+      numeric("Backlog", (one) => one.backlog ?? NaN),
+      numeric("In flight", (one) => one.in_flight),
+      numeric("Redeliveries", (one) => one.redeliveries),
+      numeric("Accepted", (one) => one.accepted),
+      numeric("Rejected", (one) => one.rejected),
+      numeric("Exhausted", (one) => one.exhausted),
+    ],
+    (one, filter) => one.topic.toLowerCase().includes(filter),
+  );
+
+  /** @param {Queue} data */
+  return (data) => {
+    /** @param {(one: QueuePartition) => number | null} of */
+    const total = (of) => integer(sum(data.partitions.map((one) => of(one) ?? 0)));
+    const unknown = data.partitions.filter((one) => one.start !== null && one.backlog === null).length;
+    const stuck = data.partitions.find((one) => one.dead_letter_error);
+    return [
+      unknown > 0 && notice("warning", `The backlog of ${plural(unknown, "unavailable partition")} is unknown.`),
+      stuck && notice("warning", `Dead letters cannot be written: ${stuck.dead_letter_error}`),
+      stats({
+        Backlog: total((one) => one.backlog),
+        "In flight": total((one) => one.in_flight),
+        Redeliveries: total((one) => one.redeliveries),
+        Workers: integer(data.members.length),
+        Coordinator: `Node ${data.coordinator}`,
+      }),
+      h("div.pair", {}, chart("Backlog over time", history, { Messages: `lag ${name}` }, compact), settings(data)),
+      card("Workers", null, workers.view(data.members, empty("No worker is connected"))),
+      card("Partitions", partitions.search("Filter by topic"), partitions.view(data.partitions, empty("No partitions"))),
+    ];
+  };
+}
+
+/** @param {Queue} queue */
+function settings({ settings }) {
+  if (!settings) return card("Settings", null, empty("You may not see this queue's settings"));
+  const { lock_ms, delivery_limit, max_in_flight, dead_letter_topic } = settings;
+  return card(
+    "Settings",
+    null,
+    facts([
+      ["Lock time", duration(lock_ms)],
+      ["Delivery limit", integer(delivery_limit)],
+      ["In flight per partition", integer(max_in_flight)],
+      ["Dead letters", dead_letter_topic ? link("topics", dead_letter_topic) : "Dropped"],
+    ]),
+  );
+}

@@ -1,0 +1,288 @@
+//! `imprint consume --queue`: takes messages from a work queue, and acknowledges each.
+//!
+//! A message is accepted once it is written and flushed, or once its `--exec` command has exited with 0. A signal ends a wait or a
+//! command, but never an acknowledgement.
+
+use super::exec::{Failure, HANDLING_MARGIN, Handler};
+use super::range;
+use super::write::Style;
+use crate::cli::args::ConsumeArgs;
+use crate::cli::context::{Context, interrupted};
+use crate::cli::exit::CliError;
+use crate::cli::output::{say, stdout_closed};
+use futures_util::{FutureExt, future::LocalBoxFuture};
+use imprint_client::{Job, Queues, Received, TopicPartition, Verdict, Worker, WorkerOptions};
+use imprint_raft::causes::with_causes;
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The exit status with which a command rejects its message: `EX_DATAERR` of sysexits.h.
+const REJECT_STATUS: i32 = 65;
+/// Messages written before they are flushed and accepted.
+const AT_ONCE: u64 = 500;
+const LONG_POLL: Duration = Duration::from_secs(5);
+/// The wait between two checks whether the end is reached.
+const SHORT_POLL: Duration = Duration::from_millis(200);
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(1);
+
+/// Works until the end asked for, an error, or a signal; then releases what it holds.
+pub(super) async fn run(
+    context: &Context,
+    args: &ConsumeArgs,
+    queue: &str,
+    style: &Style,
+    out: &mut impl Write,
+) -> Result<(), CliError> {
+    let mut handler = match &args.exec {
+        Some(command) => Some(Handler::start(command, args.exec_timeout).await?),
+        None => None,
+    };
+    let mut stop = Stop::new();
+    let ends = stop.or(Ends::find(context, args, queue)).await??;
+    let topics = Vec::from_iter(args.topics.iter().map(String::as_str));
+    let mut options = WorkerOptions::default();
+    options.max_handling = (args.exec_timeout)
+        .saturating_add(args.retry_after)
+        .saturating_add(HANDLING_MARGIN);
+    let worker = stop
+        .or(context.client.worker(queue, &topics, options))
+        .await??;
+    let mut session = Session { args, worker, stop };
+    let ended = session.work(handler.as_mut(), ends, style, out).await;
+    if let Err(error) = session.worker.close().await {
+        say(&format!(
+            "warning: {}; unfinished messages are redelivered when their locks expire",
+            with_causes(&error)
+        ));
+    }
+    ended
+}
+
+/// A signal, or the end of stdout's reader.
+struct Stop(LocalBoxFuture<'static, CliError>);
+
+impl Stop {
+    fn new() -> Self {
+        let stop = async {
+            tokio::select! {
+                ended = interrupted() => ended,
+                ended = stdout_closed() => ended,
+            }
+        };
+        Self(stop.boxed_local())
+    }
+
+    /// Runs `work` unless the command must end. Not to be called again after an error.
+    async fn or<T>(&mut self, work: impl Future<Output = T>) -> Result<T, CliError> {
+        tokio::select! {
+            biased;
+            ended = &mut self.0 => Err(ended),
+            done = work => Ok(done),
+        }
+    }
+}
+
+struct Session<'a> {
+    args: &'a ConsumeArgs,
+    worker: Worker,
+    stop: Stop,
+}
+
+impl Session<'_> {
+    async fn work(
+        &mut self,
+        mut handler: Option<&mut Handler<'_>>,
+        mut ends: Option<Ends<'_>>,
+        style: &Style,
+        out: &mut impl Write,
+    ) -> Result<(), CliError> {
+        let mut left = self.args.count.unwrap_or(u64::MAX);
+        let wait = if ends.is_some() {
+            SHORT_POLL
+        } else {
+            LONG_POLL
+        };
+        while left > 0 {
+            let most = if handler.is_some() {
+                1
+            } else {
+                left.min(AT_ONCE)
+            };
+            let jobs = self.receive(most as usize, wait).await?;
+            // With a busy producer, there is always another message.
+            let may_be_done = ends
+                .as_ref()
+                .is_some_and(|ends| jobs.iter().all(|job| ends.is_last_or_later(job)));
+            match &mut handler {
+                Some(handler) => {
+                    for job in jobs {
+                        left -= u64::from(self.execute(handler, job, out).await?);
+                    }
+                }
+                None => {
+                    left -= jobs.len() as u64;
+                    self.print(jobs, style, out).await?;
+                }
+            }
+            if let Some(ends) = ends.as_mut().filter(|_| may_be_done)
+                && self.stop.or(ends.are_reached()).await??
+            {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn receive(&mut self, most: usize, wait: Duration) -> Result<Vec<Job>, CliError> {
+        loop {
+            match self
+                .stop
+                .or(self.worker.next_batch_within(most, wait))
+                .await?
+            {
+                Err(error) if error.is_transient() => {
+                    say(&format!("warning: {}; retrying", with_causes(&error)));
+                    self.stop.or(sleep(PAUSE_AFTER_FAILURE)).await?;
+                }
+                jobs => return Ok(jobs?),
+            }
+        }
+    }
+
+    async fn print(
+        &self,
+        jobs: Vec<Job>,
+        style: &Style,
+        out: &mut impl Write,
+    ) -> Result<(), CliError> {
+        for job in &jobs {
+            let TopicPartition { topic, partition } = &job.partition;
+            let more = [("deliveries", job.deliveries.into())];
+            style.write(out, (topic, *partition), &job.record(), &more)?;
+        }
+        out.flush()?;
+        self.acknowledge(jobs, Verdict::Accept).await;
+        Ok(())
+    }
+
+    /// Whether the message was accepted or rejected.
+    async fn execute(
+        &mut self,
+        handler: &mut Handler<'_>,
+        job: Job,
+        out: &mut impl Write,
+    ) -> Result<bool, CliError> {
+        let handled = self.stop.or(handler.handle(&job, job.lost(), out)).await;
+        // Before the job is dropped, which lets another worker have the message.
+        handler.stop().await;
+        let handled = handled??;
+        out.flush()?;
+        let verdict = match handled {
+            Ok(()) => Verdict::Accept,
+            Err(Failure::Exit(status)) if status.code() == Some(REJECT_STATUS) => {
+                warn(&job, "rejected by the command");
+                Verdict::Reject
+            }
+            Err(Failure::Lost) => {
+                warn(
+                    &job,
+                    "the command was stopped because the message's lock was lost",
+                );
+                return Ok(false);
+            }
+            Err(why) => {
+                warn(&job, &format!("delivery {} failed: {why}", job.deliveries));
+                job.release_after(self.args.retry_after);
+                return Ok(false);
+            }
+        };
+        self.acknowledge(vec![job], verdict).await;
+        Ok(true)
+    }
+
+    async fn acknowledge(&self, jobs: Vec<Job>, verdict: Verdict) {
+        let results = self.worker.acknowledge(jobs, verdict).await;
+        let failures = Vec::from_iter(results.into_iter().filter_map(Result::err));
+        if let Some(first) = failures.first() {
+            let (count, why) = (failures.len(), with_causes(first));
+            say(&format!(
+                "warning: {count} processed message(s) may be redelivered: {why}"
+            ));
+        }
+    }
+}
+
+fn warn(message: &Received, what: &str) {
+    say(&format!(
+        "warning: {}, offset {}: {what}",
+        message.partition, message.offset
+    ));
+}
+
+/// With `--exit-at-end`: where the partitions ended when the command started.
+struct Ends<'a> {
+    offsets: BTreeMap<TopicPartition, u64>,
+    queues: Queues,
+    queue: &'a str,
+    has_warned: bool,
+}
+
+impl<'a> Ends<'a> {
+    async fn find(
+        context: &Context,
+        args: &ConsumeArgs,
+        queue: &'a str,
+    ) -> Result<Option<Self>, CliError> {
+        if !args.exit_at_end {
+            return Ok(None);
+        }
+        let mut offsets = BTreeMap::new();
+        for topic in &args.topics {
+            for (partition, end) in range::until(context, args, topic).await? {
+                offsets.insert(TopicPartition::new(topic, partition), end);
+            }
+        }
+        offsets.retain(|_, end| *end > 0);
+        Ok(Some(Self {
+            offsets,
+            queues: context.client.queues(),
+            queue,
+            has_warned: false,
+        }))
+    }
+
+    fn is_last_or_later(&self, message: &Received) -> bool {
+        let end = self.offsets.get(&message.partition);
+        end.is_none_or(|end| message.offset + 1 >= *end)
+    }
+
+    /// Whether every message before them is finished, by whichever worker.
+    async fn are_reached(&mut self) -> Result<bool, CliError> {
+        let partitions = match self.queues.describe(self.queue).await {
+            Err(error) if error.is_transient() => return Ok(false),
+            described => described?.partitions,
+        };
+        let mut reached = 0;
+        for one in &partitions {
+            let Some(end) = self
+                .offsets
+                .get(&TopicPartition::new(&one.topic, one.partition))
+            else {
+                continue;
+            };
+            if one.start_offset.is_some_and(|start| start >= *end) {
+                reached += 1;
+            } else if !one.dead_letter_error.is_empty()
+                && !std::mem::replace(&mut self.has_warned, true)
+            {
+                say(&format!(
+                    "warning: waiting for dead letters: {}",
+                    one.dead_letter_error
+                ));
+            }
+        }
+        Ok(reached == self.offsets.len())
+    }
+}

@@ -1,0 +1,253 @@
+//! `imprint group describe` and `configure` for a work queue.
+
+use super::describe::{millis, name_of};
+use crate::cli::args::Isolation;
+use crate::cli::context::Context;
+use crate::cli::exit::CliError;
+use crate::cli::output::{self, or_dash, table};
+use crate::cli::time::{StartAt, TimeSpec};
+use crate::cli::units;
+use crate::escape;
+use clap::Args;
+use imprint_client::v1::{self, queue_settings::Start};
+use serde_json::{Value, json};
+
+/// `imprint group configure`.
+#[derive(Debug, Args)]
+pub struct ConfigureArgs {
+    /// Queue; it need not exist yet
+    group: String,
+    /// How long a worker holds a message without renewing its lock; a crashed worker's messages wait this long
+    #[arg(long, value_name = "TIME", value_parser = lock_ms)]
+    lock_time: Option<u32>,
+    /// Give a message up after this many deliveries
+    #[arg(long, value_name = "N", value_parser = units::count::<{ u32::MAX }>)]
+    max_deliveries: Option<u32>,
+    /// Most messages of one partition between the oldest unfinished one and the newest delivered
+    #[arg(long, value_name = "N", value_parser = units::count::<{ u32::MAX }>)]
+    max_in_flight: Option<u32>,
+    /// Copy rejected messages and those that are given up to this topic; '' drops them
+    #[arg(long, value_name = "TOPIC")]
+    dead_letter: Option<String>,
+    /// Where delivery starts in a partition that the queue has not read: start, end, or a time ago such as -1h
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true, value_parser = start)]
+    from: Option<Start>,
+    /// Whether to deliver the messages of open and aborted transactions
+    #[arg(long, value_name = "LEVEL", value_enum, ignore_case = true)]
+    isolation: Option<Isolation>,
+    /// Return the other settings to their defaults
+    #[arg(long)]
+    replace: bool,
+}
+
+fn lock_ms(text: &str) -> Result<u32, String> {
+    u32::try_from(units::timeout(text)?.as_millis())
+        .map_err(|_| "must be less than 49 days".to_owned())
+}
+
+fn start(text: &str) -> Result<Start, String> {
+    match StartAt::parse(text) {
+        Ok(StartAt::Start) => Ok(Start::Earliest(true)),
+        Ok(StartAt::End) => Ok(Start::Latest(true)),
+        Ok(StartAt::Time(TimeSpec::Ago(micros))) => Ok(Start::MaxAgeMs(micros / 1000)),
+        _ => Err("expected start, end, or a time ago such as -1h; `imprint group reset` takes any position".to_owned()),
+    }
+}
+
+pub(super) async fn configure(context: &Context, args: ConfigureArgs) -> Result<(), CliError> {
+    let isolation = match args.isolation {
+        None => v1::Isolation::Unspecified,
+        Some(Isolation::Committed) => v1::Isolation::Committed,
+        Some(Isolation::Uncommitted) => v1::Isolation::Uncommitted,
+    };
+    let settings = v1::QueueSettings {
+        lock_ms: args.lock_time,
+        delivery_limit: args.max_deliveries,
+        max_in_flight: args.max_in_flight,
+        dead_letter_topic: args.dead_letter,
+        dead_letter_copies: None,
+        isolation: isolation.into(),
+        start: args.from,
+    };
+    let queues = context.client.queues();
+    let settings = match args.replace {
+        true => queues.replace_settings(&args.group, settings).await?,
+        false => queues.configure(&args.group, settings).await?,
+    };
+    output::document(context.format, &settings_value(&settings), || {
+        lines(settings_facts(&settings))
+    })
+}
+
+pub(super) async fn describe(context: &Context, group: &str) -> Result<(), CliError> {
+    let queue = context.client.queues().describe(group).await?;
+    output::document(context.format, &value(&queue), || described(&queue))
+}
+
+type Fact = (&'static str, String);
+
+fn lines(facts: Vec<Fact>) -> String {
+    let line = |(name, text): &Fact| format!("{name:16}{}\n", escape::line(text));
+    facts.iter().map(line).collect()
+}
+
+fn total(queue: &v1::QueueDescription, of: impl Fn(&v1::QueuePartition) -> u64) -> u64 {
+    queue.partitions.iter().map(of).sum()
+}
+
+fn backlog(queue: &v1::QueueDescription) -> u64 {
+    total(queue, v1::QueuePartition::backlog)
+}
+
+fn described(queue: &v1::QueueDescription) -> String {
+    let mut facts = vec![
+        ("queue", queue.group.clone()),
+        ("coordinator", format!("node {}", queue.coordinator_node)),
+        ("workers", queue.members.len().to_string()),
+        ("backlog", backlog(queue).to_string()),
+        ("in flight", total(queue, |one| one.in_flight).to_string()),
+        (
+            "redeliveries",
+            total(queue, |one| one.redeliveries).to_string(),
+        ),
+    ];
+    facts.extend(queue.settings.iter().flat_map(settings_facts));
+    facts.extend(
+        problems(queue)
+            .into_iter()
+            .map(|problem| ("attention", problem)),
+    );
+    let mut text = lines(facts);
+    if !queue.members.is_empty() {
+        text.push('\n');
+        text.push_str(&table! {
+            for member in &queue.members,
+            "WORKER" => name_of(member),
+            "ID" => member.member_id,
+            "HEARTBEAT" => or_dash(member.last_heartbeat_ms.map(|heard| millis(heard) + " ago")),
+        });
+    }
+    if !queue.partitions.is_empty() {
+        text.push('\n');
+        text.push_str(&table! {
+            for one in &queue.partitions,
+            "TOPIC" => one.topic,
+            "PARTITION" => one.partition,
+            "START" => or_dash(one.start_offset),
+            "END" => or_dash(one.end_offset),
+            "BACKLOG" => or_dash(one.backlog),
+            "IN FLIGHT" => one.in_flight,
+            "REDELIVERIES" => one.redeliveries,
+            "ACCEPTED" => one.accepted,
+            "REJECTED" => one.rejected,
+            "EXHAUSTED" => one.exhausted,
+        });
+    }
+    text
+}
+
+fn problems(queue: &v1::QueueDescription) -> Vec<String> {
+    let mut problems = Vec::new();
+    if queue.members.is_empty() && backlog(queue) > 0 {
+        problems.push("the queue has a backlog and no workers".to_owned());
+    }
+    for one in &queue.partitions {
+        let name = format!("{}/{}", one.topic, one.partition);
+        if one.start_offset.is_some() && one.end_offset.is_none() {
+            problems.push(format!("{name} is unavailable, so its backlog is unknown"));
+        }
+        if !one.dead_letter_error.is_empty() {
+            let (count, why) = (one.dead_letters_pending, &one.dead_letter_error);
+            problems.push(format!(
+                "{count} dead letter(s) of {name} cannot be written: {why}"
+            ));
+        }
+    }
+    problems
+}
+
+fn settings_facts(settings: &v1::QueueSettings) -> Vec<Fact> {
+    let dead_letters = match (settings.dead_letter_topic(), settings.dead_letter_copies()) {
+        ("", _) => "dropped".to_owned(),
+        (topic, true) => topic.to_owned(),
+        (topic, false) => format!("{topic}, without key and payload"),
+    };
+    let mut facts = vec![
+        ("lock time", millis(settings.lock_ms().into())),
+        ("max deliveries", settings.delivery_limit().to_string()),
+        ("max in flight", settings.max_in_flight().to_string()),
+        ("dead letters", dead_letters),
+    ];
+    facts.extend(start_text(settings).map(|text| ("from", text)));
+    facts.extend(isolation_text(settings).map(|text| ("isolation", text.to_owned())));
+    facts
+}
+
+fn start_text(settings: &v1::QueueSettings) -> Option<String> {
+    settings.start.map(|start| match start {
+        Start::Earliest(_) => "start".to_owned(),
+        Start::Latest(_) => "end".to_owned(),
+        Start::MaxAgeMs(age) => format!(
+            "-{}",
+            crate::units::format_duration(std::time::Duration::from_millis(age))
+        ),
+    })
+}
+
+fn isolation_text(settings: &v1::QueueSettings) -> Option<&'static str> {
+    match settings.isolation() {
+        v1::Isolation::Unspecified => None,
+        v1::Isolation::Committed => Some("committed"),
+        v1::Isolation::Uncommitted => Some("uncommitted"),
+    }
+}
+
+fn settings_value(settings: &v1::QueueSettings) -> Value {
+    json!({
+        "lock_ms": settings.lock_ms,
+        "max_deliveries": settings.delivery_limit,
+        "max_in_flight": settings.max_in_flight,
+        "dead_letter_topic": settings.dead_letter_topic.as_ref().filter(|topic| !topic.is_empty()),
+        "dead_letter_copies": settings.dead_letter_copies,
+        "from": start_text(settings),
+        "isolation": isolation_text(settings),
+    })
+}
+
+fn value(queue: &v1::QueueDescription) -> Value {
+    let members = queue.members.iter().map(|member| {
+        json!({
+            "member_id": member.member_id,
+            "client": member.client,
+            "last_heartbeat_ms": member.last_heartbeat_ms,
+        })
+    });
+    let partitions = queue.partitions.iter().map(|one| {
+        json!({
+            "topic": one.topic,
+            "partition": one.partition,
+            "start_offset": one.start_offset,
+            "end_offset": one.end_offset,
+            "backlog": one.backlog,
+            "in_flight": one.in_flight,
+            "awaiting_redelivery": one.awaiting_redelivery,
+            "redeliveries": one.redeliveries,
+            "accepted": one.accepted,
+            "rejected": one.rejected,
+            "exhausted": one.exhausted,
+            "dead_letters_pending": one.dead_letters_pending,
+        })
+    });
+    json!({
+        "group": queue.group,
+        "queue": true,
+        "coordinator_node": queue.coordinator_node,
+        "backlog": backlog(queue),
+        "in_flight": total(queue, |one| one.in_flight),
+        "redeliveries": total(queue, |one| one.redeliveries),
+        "settings": queue.settings.as_ref().map(settings_value),
+        "problems": problems(queue),
+        "members": members.collect::<Value>(),
+        "partitions": partitions.collect::<Value>(),
+    })
+}

@@ -1,0 +1,131 @@
+//! Describes and resets a queue.
+
+use crate::{
+    access::{Resource, Right},
+    core::{Core, ask_each, queues::QueueStatus},
+    failure::{Failure, Reason},
+    request_context::CallContext,
+};
+use imprint_proto::v1;
+use std::collections::BTreeMap;
+
+impl Core {
+    pub(in crate::core) async fn describe_queue(
+        &self,
+        request: v1::DescribeQueueRequest,
+        context: &CallContext,
+    ) -> Result<v1::QueueDescription, Failure> {
+        let name = request.group;
+        let Some(group) = self.find_queue(&name, context).await? else {
+            return Err(Failure::new(
+                Reason::GroupNotFound,
+                format!("there is no queue {name:?}"),
+            ));
+        };
+        let unread = group.partitions.into_iter().map(|one| v1::QueuePartition {
+            topic: one.topic,
+            partition: one.partition,
+            ..Default::default()
+        });
+        let read = self.describe_queues(&name, context).await?;
+        let mut partitions = BTreeMap::new();
+        for one in unread.chain(read.into_iter().map(partition)) {
+            partitions.insert((one.topic.clone(), one.partition), one);
+        }
+        let shows_settings = self.may(context, Right::DescribeConfigs, Resource::Group(&name));
+        Ok(v1::QueueDescription {
+            coordinator_node: group.coordinator_node,
+            members: group.members,
+            partitions: partitions.into_values().collect(),
+            settings: shows_settings.then(|| self.queue_settings(&name)),
+            group: name,
+        })
+    }
+
+    pub(in crate::core) async fn reset_queue(
+        &self,
+        request: v1::ResetQueueRequest,
+        context: &CallContext,
+    ) -> Result<v1::SeekGroupResponse, Failure> {
+        let v1::ResetQueueRequest { group, topic, .. } = &request;
+        let position = request.to.filter(|to| to.at.is_some());
+        let position = position.ok_or_else(|| Failure::invalid("to", "is required"))?;
+        self.find_queue(group, context).await?;
+        let partitions = self
+            .router
+            .chosen_partitions(topic, &request.partitions, context)
+            .await?;
+        let places = Vec::from_iter(
+            partitions
+                .iter()
+                .map(|found| self.coordinator.seek_place(found, position, context)),
+        );
+        let places = ask_each(places).await;
+        let before = self.describe_queues(group, context).await?.into_iter();
+        let before = before.filter(|one| one.topic == *topic);
+        let before = BTreeMap::from_iter(before.map(|one| (one.partition, one.start_offset)));
+        let (mut results, mut offsets) = (Vec::new(), Vec::new());
+        for (found, place) in partitions.into_iter().zip(places) {
+            let mut result = v1::SeekResult {
+                topic: topic.clone(),
+                partition: found.index,
+                previous_offset: before.get(&found.index).copied(),
+                ..Default::default()
+            };
+            match place {
+                Ok(place) => {
+                    result.next_offset = place.offset;
+                    offsets.push((found, place.offset));
+                }
+                Err(failure) => {
+                    (result.reason, result.error) =
+                        (failure.reason_name().to_owned(), failure.message)
+                }
+            }
+            results.push(result);
+        }
+        if !offsets.is_empty() && !request.dry_run {
+            self.coordinator.make_share_group(group, context).await?;
+            self.set_queue_offsets(group, &offsets, context).await?;
+        }
+        Ok(v1::SeekGroupResponse { results })
+    }
+
+    /// `None` if no group has that name. A consumer group is refused.
+    pub(super) async fn find_queue(
+        &self,
+        name: &str,
+        context: &CallContext,
+    ) -> Result<Option<v1::GroupDescription>, Failure> {
+        let request = v1::DescribeGroupRequest {
+            group: name.to_owned(),
+        };
+        match self.visible_group(request, context).await {
+            Ok(group) if group.queue => Ok(Some(group)),
+            Ok(_) => Err(Failure::new(
+                Reason::GroupNotFound,
+                format!("{name:?} is a consumer group, not a queue"),
+            )),
+            Err(failure) if failure.reason == Reason::GroupNotFound => Ok(None),
+            Err(failure) => Err(failure),
+        }
+    }
+}
+
+fn partition(status: QueueStatus) -> v1::QueuePartition {
+    v1::QueuePartition {
+        topic: status.topic,
+        partition: status.partition,
+        start_offset: Some(status.start_offset),
+        end_offset: status.end_offset,
+        backlog: status.backlog,
+        in_flight: status.in_flight,
+        awaiting_redelivery: status.awaiting_redelivery,
+        redeliveries: status.redeliveries,
+        accepted: status.accepted,
+        rejected: status.rejected,
+        exhausted: status.exhausted,
+        dead_letters_pending: status.dead_letters_pending,
+        dead_letter_error: status.dead_letter_error.unwrap_or_default(),
+    }
+}

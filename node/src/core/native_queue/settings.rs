@@ -1,0 +1,107 @@
+//! A queue's settings are its group's configs, which have Kafka's names.
+
+use super::as_ms;
+use crate::{
+    controller::configs::{
+        DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, ISOLATION_LEVEL, LOCK_DURATION,
+        MAX_IN_FLIGHT, SHARE_START, ShareStart,
+    },
+    core::{Core, access::rules::named, configs::GroupConfigs},
+    failure::Failure,
+    request_context::CallContext,
+};
+use imprint_proto::v1::{self, Isolation, queue_settings::Start};
+use std::collections::BTreeMap;
+
+impl Core {
+    pub(in crate::core) async fn configure_queue(
+        &self,
+        request: v1::ConfigureQueueRequest,
+        context: &CallContext,
+    ) -> Result<v1::QueueSettings, Failure> {
+        let (group, mut settings) = (request.group, request.settings.unwrap_or_default());
+        self.find_queue(&group, context).await?;
+        if let Some(topic) = named(settings.dead_letter_topic()) {
+            self.router.find_topic(topic, context).await?;
+            let read = self
+                .describe_queues(&group, &CallContext::node(context.left()))
+                .await?;
+            if read.iter().any(|one| one.topic == topic) {
+                let problem = format!("the queue reads {topic:?}, so dead letters would loop");
+                return Err(Failure::invalid("settings.dead_letter_topic", problem));
+            }
+            settings.dead_letter_copies.get_or_insert(true);
+        }
+        let mut edits = configs(settings)?;
+        edits.retain(|_, value| value.is_some() || request.replace);
+        if !edits.is_empty() {
+            self.change_group_configs(&group, edits, context).await?;
+        }
+        Ok(self.queue_settings(&group))
+    }
+
+    /// The start and the isolation level are unset by default, since the default depends on the worker's protocol.
+    pub(super) fn queue_settings(&self, group: &str) -> v1::QueueSettings {
+        let (state, configs) = (self.controller(), self.node.share_configs(group));
+        let group = GroupConfigs::of(&state, &self.node.settings, group);
+        let isolation = match group.own(&ISOLATION_LEVEL) {
+            None => Isolation::Unspecified,
+            Some(_) if configs.read_committed => Isolation::Committed,
+            Some(_) => Isolation::Uncommitted,
+        };
+        v1::QueueSettings {
+            lock_ms: Some(as_ms(configs.lock_duration)),
+            delivery_limit: Some(configs.delivery_limit.into()),
+            max_in_flight: Some(configs.max_in_flight),
+            dead_letter_topic: Some(configs.dead_letter_topic.unwrap_or_default()),
+            dead_letter_copies: Some(configs.dead_letter_copies),
+            isolation: isolation.into(),
+            start: group.own(&SHARE_START).map(|_| match configs.start {
+                ShareStart::Earliest => Start::Earliest(true),
+                ShareStart::Latest => Start::Latest(true),
+                ShareStart::ByDuration(age) => {
+                    Start::MaxAgeMs(u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
+                }
+            }),
+        }
+    }
+}
+
+/// Every config that `settings` can set, with no value where it does not.
+fn configs(settings: v1::QueueSettings) -> Result<BTreeMap<String, Option<String>>, Failure> {
+    let isolation = match settings.isolation() {
+        Isolation::Unspecified => None,
+        Isolation::Committed => Some("read_committed"),
+        Isolation::Uncommitted => Some("read_uncommitted"),
+    };
+    let start = match settings.start {
+        None => None,
+        Some(Start::Earliest(true)) => Some("earliest".to_owned()),
+        Some(Start::Latest(true)) => Some("latest".to_owned()),
+        Some(Start::MaxAgeMs(age)) => {
+            Some(format!("by_duration:PT{}.{:03}S", age / 1000, age % 1000))
+        }
+        Some(_) => {
+            return Err(Failure::invalid(
+                "settings.start",
+                "earliest and latest can only be true",
+            ));
+        }
+    };
+    let configs = [
+        (LOCK_DURATION, text(settings.lock_ms)),
+        (DELIVERY_LIMIT, text(settings.delivery_limit)),
+        (MAX_IN_FLIGHT, text(settings.max_in_flight)),
+        (DEAD_LETTER_TOPIC, settings.dead_letter_topic),
+        (DEAD_LETTER_COPIES, text(settings.dead_letter_copies)),
+        (ISOLATION_LEVEL, text(isolation)),
+        (SHARE_START, start),
+    ];
+    Ok(configs
+        .map(|(config, value)| (config.name.to_owned(), value))
+        .into())
+}
+
+fn text(value: Option<impl ToString>) -> Option<String> {
+    value.map(|value| value.to_string())
+}

@@ -1,0 +1,72 @@
+//! The delivery state of work queues, exported only by the node that coordinates it.
+
+use super::number;
+use crate::config::keys;
+use crate::core::{Core, queues::QueueStatus};
+use crate::metrics::scrape::{counters, gauges};
+use prometheus_client::encoding::DescriptorEncoder;
+use std::fmt;
+
+pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
+    let all = core.coordinated_queues();
+    let max = core.node.settings.get(keys::GROUPS_MAX_SERIES) as usize;
+    let help = "Partitions of queues whose series groups.max_series omits";
+    super::gauge(
+        encoder,
+        "queue_series_omitted",
+        help,
+        all.len().saturating_sub(max) as u64,
+    )?;
+    let rows = Vec::from_iter(all.iter().take(max).map(|(group, status)| {
+        let labels = vec![
+            ("group", group.clone()),
+            ("topic", status.topic.clone()),
+            ("partition", status.partition.to_string()),
+        ];
+        (labels, status)
+    }));
+    type Read = fn(&QueueStatus) -> Option<u64>;
+    let levels: [(&str, &str, Read); 3] = [
+        (
+            "queue_backlog_messages",
+            "Messages that a queue has not finished, including those in flight",
+            |one| one.backlog,
+        ),
+        (
+            "queue_in_flight_messages",
+            "Messages that a queue's workers hold",
+            |one| Some(one.in_flight),
+        ),
+        (
+            "queue_dead_letters_pending",
+            "Dead letters of a queue that are not written yet",
+            |one| Some(one.dead_letters_pending),
+        ),
+    ];
+    for (name, help, read) in levels {
+        let series = rows
+            .iter()
+            .filter_map(|(labels, status)| Some((&labels[..], number(read(status)?))));
+        gauges(encoder, name, help, series)?;
+    }
+    let help = "Deliveries to a queue's workers after a message's first";
+    let series = rows
+        .iter()
+        .map(|(labels, status)| (&labels[..], status.redeliveries));
+    counters(encoder, "queue_redeliveries", help, series)?;
+    let help = "Messages that a queue has finished: accepted, rejected, or exhausted at its delivery limit";
+    let series = rows.iter().flat_map(|(labels, status)| {
+        let outcomes = [
+            ("accepted", status.accepted),
+            ("rejected", status.rejected),
+            ("exhausted", status.exhausted),
+        ];
+        outcomes.map(|(outcome, count)| {
+            (
+                [&labels[..], &[("outcome", outcome.to_owned())]].concat(),
+                count,
+            )
+        })
+    });
+    counters(encoder, "queue_finished", help, series)
+}

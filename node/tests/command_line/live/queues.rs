@@ -1,0 +1,129 @@
+//! `consume --queue`, and the `group` commands on a queue.
+
+use super::exec::{is_running, start_job};
+use super::*;
+
+fn with_messages(lines: &str) -> Live {
+    let live = Live::start(1);
+    live.ok("topic create t dead");
+    live.pipe("produce t", lines);
+    live
+}
+
+#[test]
+fn printed_messages_are_accepted_until_the_queue_is_reset_or_deleted() {
+    let live = with_messages("a\nb\nc\n");
+    assert_eq!(live.ok("consume t --queue q -n 1"), "a\n");
+    let queue = live.json("group describe q");
+    assert_eq!(
+        (&queue["backlog"], &queue["in_flight"], &queue["members"]),
+        (&json!(2), &json!(0), &json!([]))
+    );
+    assert!(
+        live.ok("group describe q")
+            .contains("the queue has a backlog and no workers")
+    );
+    assert_eq!(live.json("consume t --queue q -n 1")["deliveries"], 1);
+    assert_eq!(live.ok("consume t dead --queue q -e"), "c\n");
+    assert_eq!(live.ok("consume t --queue q -e"), "");
+    assert_eq!(live.json("group list")[0]["queue"], true);
+
+    assert_eq!(
+        live.json("group reset q t --to start --dry-run")[0]["previous_offset"],
+        3
+    );
+    assert!(live.ok("group reset q t --to -1 -y").contains("1 replayed"));
+    assert_eq!(live.ok("consume t --queue q -e"), "c\n");
+    live.ok("group delete q -y");
+    assert_eq!(live.json("group configure q --from end")["from"], "end");
+    assert_eq!(live.ok("consume t --queue q -e"), "");
+}
+
+#[test]
+fn the_exit_status_accepts_releases_or_rejects() {
+    let live = with_messages("0\n1\n65\n0\n");
+    assert_reports(
+        &live.run("group configure q --dead-letter none", ""),
+        3,
+        "TOPIC_NOT_FOUND",
+    );
+    let settings = live.ok("group configure q --dead-letter dead --max-deliveries 3");
+    assert!(settings.contains("max deliveries  3\n"), "{settings}");
+    let mut command = live.command("consume t --queue q -e --retry-after 10ms");
+    let job = r#"echo "$IMPRINT_OFFSET:$IMPRINT_DELIVERIES"; exit "$(cat)""#;
+    let output = command.args(["--exec", job]).output().unwrap();
+    assert_reports(&output, 0, "t/0, offset 2: rejected");
+    assert_reports(&output, 0, "t/0, offset 1: delivery 3 failed");
+    let mut runs = Vec::from_iter(std::str::from_utf8(&output.stdout).unwrap().lines());
+    runs.sort_unstable();
+    assert_eq!(runs, ["0:1", "1:1", "1:2", "1:3", "2:1", "3:1"]);
+    let partition = &live.json("group describe q")["partitions"][0];
+    let totals = ["accepted", "rejected", "exhausted", "redeliveries"]
+        .map(|name| partition[name].as_u64().unwrap());
+    assert_eq!(totals, [2, 1, 1, 2]);
+    assert_eq!(live.sorted("consume dead -e"), ["1", "65"]);
+    let mut command = live.command("consume dead --queue redrive -e");
+    let output = command
+        .args(["--exec", r#"echo "$IMPRINT_DEAD_TOPIC""#])
+        .output()
+        .unwrap();
+    assert_eq!(output.stdout, b"t\nt\n");
+}
+
+#[test]
+fn a_long_job_keeps_its_lock_and_a_killed_workers_job_comes_again() {
+    let live = with_messages("long\norphan\n");
+    live.ok("group configure q --lock-time 6s");
+    let (_worker, long) = start_job(&live, "consume t --queue q");
+    let (killed, _) = start_job(&live, "consume t --queue q");
+    killed.signal("KILL");
+    assert_eq!(live.ok("consume t --queue q -n 1"), "orphan\n");
+    assert!(is_running(&long));
+}
+
+#[test]
+fn a_stopped_worker_ends_its_job_before_it_releases_the_message() {
+    let live = with_messages("a\n");
+    live.ok("group configure q --lock-time 1h");
+    let (mut worker, job) = start_job(&live, "consume t --queue q");
+    assert_reports(
+        &live.run("group reset q t --to end -y", ""),
+        1,
+        "GROUP_HAS_MEMBERS",
+    );
+    worker.signal("TERM");
+    assert_eq!(live.json("consume t --queue q -n 1")["deliveries"], 2);
+    assert!(!is_running(&job));
+    assert_eq!(worker.wait(), Some(143));
+    live.ok("group delete q -y");
+}
+
+#[test]
+fn flags_and_names_of_consumer_groups_are_refused() {
+    let live = with_messages("a\n");
+    for flags in [
+        "-g g",
+        "-p 0",
+        "--from end",
+        "--to 1",
+        "--at leader",
+        "--static-name n",
+        "--isolation committed",
+        "--on-trimmed fail",
+        "--max-deliveries 2 --dead-letter dead",
+    ] {
+        assert_reports(
+            &live.run(&format!("consume t --queue q {flags}"), ""),
+            2,
+            "cannot be used with",
+        );
+    }
+    live.ok("consume t -g g -e");
+    for line in [
+        "consume t --queue g",
+        "group configure g --lock-time 1m",
+        "group reset g t --to start -y",
+    ] {
+        assert_reports(&live.run(line, ""), 3, "GROUP_NOT_FOUND");
+    }
+}

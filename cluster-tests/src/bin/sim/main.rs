@@ -47,7 +47,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 30] = [
+const BUGS: [(&str, Bug); 33] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -81,6 +81,9 @@ const BUGS: [(&str, Bug); 30] = [
     ("clean-end-stays", Bug::CleanEndStays),
     ("evict-before-upload", Bug::EvictBeforeUpload),
     ("sweep-pending-object", Bug::SweepPendingObject),
+    ("accept-before-commit", Bug::AcceptBeforeCommit),
+    ("acknowledge-unheld", Bug::AcknowledgeUnheld),
+    ("archive-before-dead-letter", Bug::ArchiveBeforeDeadLetter),
 ];
 
 /// What a history depends on besides the seed.

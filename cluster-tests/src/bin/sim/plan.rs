@@ -284,7 +284,9 @@ impl Plan {
 
     /// A queue's workers take the place of all readers and consumer groups, and more faults hit its leaders.
     pub fn add_queue(&mut self, rng: &Rng) {
+        let is_skew = |action: &Action| matches!(action.fault, Fault::ClockSkew { .. });
         let settings = Settings {
+            has_wrong_clock: self.actions.iter().any(is_skew),
             lock: rng.pick(&[1000, 1000, 1500]),
             delivery_limit: rng.pick(&[2, 3, 5]),
             max_in_flight: rng.pick(&[100, 2000]),

@@ -20,6 +20,8 @@ const LOCK_SLACK: Millis = 20;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Settings {
     pub lock: Millis,
+    /// Then a failover may end locks early.
+    pub has_wrong_clock: bool,
     pub delivery_limit: u32,
     pub max_in_flight: u32,
     /// The dead-letter topic is created this long after the workload begins. `None`: before.
@@ -101,8 +103,12 @@ impl Queue {
 
 impl Model {
     pub fn add_queue(&mut self, settings: Settings) {
+        let lock = match settings.has_wrong_clock {
+            true => 0,
+            false => settings.lock - LOCK_SLACK,
+        };
         let source = || Source {
-            deliveries: Deliveries::new(settings.lock - LOCK_SLACK, settings.delivery_limit),
+            deliveries: Deliveries::new(lock, settings.delivery_limit),
             start: 0,
         };
         self.queue.sources = self.logs.keys().map(|id| (*id, source())).collect();
@@ -134,10 +140,12 @@ impl Model {
         let (partition, start) = (log.partition.clone(), described.start_offset.unwrap_or(0));
         log.claim_committed(start, QueueOutcomes);
         let (log, source) = (&self.logs[&partition.id], self.queue.source(&partition));
-        let before = std::mem::replace(&mut source.start, start);
+        let before = source.start;
+        source.start = start.max(before);
+        // It is raised to the log's start, if the partition's leader answers.
         require!(
             QueueOutcomes,
-            start >= before,
+            start >= before || before <= log.trim_requested,
             "{partition}: the queue's start offset fell from {before} to {start}"
         );
         for offset in (before..start).filter(|offset| log.must_keep(*offset)) {

@@ -13,13 +13,14 @@ const MIB: u64 = 1 << 20;
 const FULL_DEFAULTS_FROM: u64 = 2048 * MIB;
 
 /// Each budget, with the setting that it must not be below.
-const BUDGETS: [(Typed<u64>, Option<Typed<u64>>); 6] = [
+const BUDGETS: [(Typed<u64>, Option<Typed<u64>>); 7] = [
     (keys::STORAGE_TAIL_CACHE_TOTAL_BYTES, None),
     (keys::COMPACTION_MAP_BYTES, None),
     (keys::TIER_CACHE_BYTES, None),
     (keys::LIMITS_NODE_BYTES, Some(keys::LIMITS_PARTITION_BYTES)),
     (keys::LIMITS_READ_BYTES, Some(keys::LIMITS_MAX_POLL_BYTES)),
     (keys::KAFKA_FETCH_SESSION_BYTES, None),
+    (keys::KAFKA_SHARE_SESSION_BYTES, None),
 ];
 
 /// Lowers the budgets that are not set, in proportion to the memory. `detected` applies unless `limits.memory_bytes` is set.

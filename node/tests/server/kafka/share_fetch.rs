@@ -166,7 +166,9 @@ impl Worker {
     async fn acknowledge(&mut self, acks: Acks<'_>) -> i16 {
         let response = self.wire.call(2, &self.session.acknowledge(acks)).await.v1;
         assert_eq!(response.error_code, 0, "{response:?}");
-        response.responses[0].partitions[0].error_code
+        assert_eq!(response.responses.is_empty(), acks.is_empty());
+        let topic = response.responses.first();
+        topic.map_or(0, |topic| topic.partitions[0].error_code)
     }
 }
 
@@ -185,7 +187,14 @@ fn filled(count: usize) -> Bytes {
 
 /// Creates the topic, and makes the group start at its first record.
 async fn prepare(broker: &Broker, partitions: u32, configs: &[(&str, &str)]) -> Wire {
-    broker.create_topic("t", partitions).await;
+    let topic = NewTopic {
+        name: "t".into(),
+        partitions,
+        settings: [("transactions".into(), "true".into())].into(),
+        ..NewTopic::default()
+    };
+    let created = broker.client.admin().create_topic(topic).await;
+    created.expect("created");
     let mut wire = broker.connect().await;
     let request = set_group_configs("g", &[&[EARLIEST], configs].concat());
     assert_eq!(wire.call(1, &request).await.responses[0].error_code, 0);

@@ -145,8 +145,9 @@ async fn try_fetch(call: &Call, request: &V2<ShareFetchRequest>) -> Result<Answe
     });
     let sessions = &call.server().share_sessions;
     let begun = sessions.begin_fetch(call, &member, epoch, &named, forgotten);
-    if matches!(begun, Err(ResponseError::ShareSessionLimitReached)) {
-        // Clients repeat the request at once.
+    let is_futile = wanted.is_none() && epoch != CLOSE && acks.parsed.is_empty();
+    if is_futile || matches!(begun, Err(ResponseError::ShareSessionLimitReached)) {
+        // Clients repeat such a request at once.
         exchange::pause(millis(v1.max_wait_ms)).await;
     }
     let in_session = begun?;
@@ -174,9 +175,9 @@ fn wanted(request: &V2<ShareFetchRequest>) -> Result<Option<Wanted>, Refusal> {
             return Err(Refusal::invalid(message));
         }
     };
-    Ok((v1.max_records > 0).then(|| Wanted {
+    Ok((v1.max_records > 0 && v1.max_bytes > 0).then(|| Wanted {
         max_records: v1.max_records as u32,
-        max_bytes: v1.max_bytes.max(1) as usize,
+        max_bytes: v1.max_bytes as usize,
         max_wait: millis(v1.max_wait_ms),
         whole_batches,
     }))
@@ -186,7 +187,7 @@ pub(super) async fn acknowledge(
     call: &Call,
     request: V2<ShareAcknowledgeRequest>,
 ) -> V2<ShareAcknowledgeResponse> {
-    let mut response = ShareAcknowledgeResponse::default();
+    let (mut response, mut hints) = (ShareAcknowledgeResponse::default(), Hints::default());
     let answers = try_acknowledge(call, &request).await;
     let answers = answers.unwrap_or_else(|refusal| {
         (response.error_code, response.error_message) = Refusal::outcome(Some(refusal));
@@ -194,11 +195,8 @@ pub(super) async fn acknowledge(
     });
     for ((topic_id, index), answer) in answers.partitions {
         let mut data = acknowledged::PartitionData::default().with_partition_index(index);
-        if answer.ack_error.is_some() {
-            // Another node would do no better.
-            let leader = &mut data.current_leader;
-            (leader.leader_id, leader.leader_epoch) = NO_LEADER;
-        }
+        let leader = &mut data.current_leader;
+        (leader.leader_id, leader.leader_epoch) = hint(call, &answer, &mut hints);
         (data.error_code, data.error_message) = Refusal::outcome(answer.ack_error);
         match response.responses.last_mut() {
             Some(topic) if topic.topic_id == topic_id => topic.partitions.push(data),
@@ -209,6 +207,10 @@ pub(super) async fn acknowledge(
             ),
         }
     }
+    let endpoints = hints
+        .brokers()
+        .map(|broker| endpoint!(acknowledged::NodeEndpoint, node_id, broker));
+    response.node_endpoints = endpoints.collect();
     V2::new(response, answers.lock.as_millis() as u32)
 }
 
@@ -223,13 +225,17 @@ async fn try_acknowledge(
     for topic in &v1.topics {
         for partition in &topic.partitions {
             let id = (topic.topic_id, partition.partition_index);
-            // It is answered even if it has no batch.
             acks.parsed.entry(id).or_insert(Ok(Vec::new()));
             for batch in &partition.acknowledgement_batches {
                 let offsets = (batch.first_offset, batch.last_offset);
                 acks.add(id, offsets, &batch.acknowledge_types);
             }
         }
+    }
+    // Kafka names a partition without a batch only beside others.
+    let mut all = acks.parsed.values();
+    if all.all(|one| one.as_ref().is_ok_and(Vec::is_empty)) {
+        acks.parsed.clear();
     }
     let answers = exchange(call, &member, acks.parsed, None, &[]).await;
     if v1.share_session_epoch == CLOSE {
@@ -259,14 +265,14 @@ fn member(call: &Call, group: &Option<GroupId>, id: &Option<StrBytes>) -> Result
     })
 }
 
-const NO_LEADER: (i32, i32) = (-1, -1);
-
-/// The id and epoch of the leader to which a partition's error sends the client. Without an error they are 0, as in Kafka.
+/// The id and epoch of the leader to which a partition's error sends the client. With any other result they are 0, as in Kafka.
 fn hint(call: &Call, answer: &Answer, hints: &mut Hints) -> (i32, i32) {
-    let Some(refusal) = answer.fetch_error.as_ref().or(answer.ack_error.as_ref()) else {
+    let moved = ResponseError::NotLeaderOrFollower;
+    let mut errors = answer.fetch_error.iter().chain(&answer.ack_error);
+    if errors.all(|one| one.error != moved) {
         return (0, 0);
-    };
+    }
     let found = answer.found.as_ref();
-    let leader = found.and_then(|found| hints.add(call, found, refusal.error));
-    leader.map_or(NO_LEADER, |one| (broker_id(one.node).0, one.epoch))
+    let leader = found.and_then(|found| hints.add(call, found, moved));
+    leader.map_or((-1, -1), |one| (broker_id(one.node).0, one.epoch))
 }

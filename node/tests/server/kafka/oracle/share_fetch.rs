@@ -23,6 +23,7 @@ const ALL: i32 = 500;
 struct Member {
     session: Session,
     held: BTreeSet<i64>,
+    has_released: bool,
 }
 
 /// Kafka cuts its ranges differently, and sends other records around them. Clients see neither.
@@ -48,6 +49,8 @@ pub async fn run(side: &mut Side<'_>) {
         side.create_topic("t", 1, 1, &[requests::ONE_SEGMENT]).await,
         side.name("g"),
     );
+    // Responses have a leader epoch of 0 where they have none.
+    side.aliases.leader_epochs.clear();
     let lock = ("share.record.lock.duration.ms", "60000");
     let limit = ("share.delivery.count.limit", side.pick(&["2", "5"]));
     let configs = set_group_configs(&group, &[EARLIEST, lock, limit]);
@@ -57,6 +60,7 @@ pub async fn run(side: &mut Side<'_>) {
     let mut members = ["a", "b"].map(|id| Member {
         session: Session::new(&group, id, side.topic_id(&topic)),
         held: BTreeSet::new(),
+        has_released: false,
     });
     // Kafka loads the partition's state during the first fetch.
     produce(side, &topic).await;
@@ -68,7 +72,7 @@ pub async fn run(side: &mut Side<'_>) {
         let (member, other) = if side.one_in(2) { (a, b) } else { (b, a) };
         match side.within(0..16) {
             0..3 => produce(side, &topic).await,
-            3..7 => member.fetch_some(side).await,
+            3..7 => member.fetch_some(side, other).await,
             7..11 => member.acknowledge_some(side).await,
             11 => member.renew(side).await,
             12 => member.acknowledge_wrongly(side, other).await,
@@ -78,8 +82,12 @@ pub async fn run(side: &mut Side<'_>) {
     }
     let [a, b] = &mut members;
     produce(side, &topic).await;
-    a.fetch_some(side).await;
+    a.fetch_some(side, b).await;
     a.close(side, b).await;
+    let mut request = b.session.fetch(ALL, &[]);
+    request.v1.topics[0].topic_id = Uuid::from_u128(7);
+    request.v1.forgotten_topics_data = b.session.forgotten(0);
+    b.fetch(side, "unknown-topic", request).await;
 }
 
 /// Kafka creates a partition's state when it first assigns it.
@@ -154,12 +162,16 @@ impl Member {
     }
 
     /// It releases nothing, since Kafka's fetch would race with that.
-    async fn fetch_some(&mut self, side: &mut Side<'_>) {
+    async fn fetch_some(&mut self, side: &mut Side<'_>, other: &Self) {
+        let batches = match self.has_released || other.has_released {
+            true => "batches-after-release",
+            false => "batches",
+        };
         let run = side.one_in(2).then(|| self.take_run(side)).flatten();
         let acks = run.map(|(first, last)| (first, last, &[ACCEPT][..]));
         let (case, max_records, mode) = side.pick(&[
             ("all", ALL, 0),
-            ("batches", side.within(1..6), 0),
+            (batches, side.within(1..6), 0),
             ("records", side.within(1..6), RECORD_LIMIT),
         ]);
         let mut request = self.session.fetch(max_records, acks.as_slice());
@@ -177,6 +189,7 @@ impl Member {
         let count = side.pick(&[1, last - first + 1]);
         let types = (0..count).map(|_| side.pick(&[0, ACCEPT, ACCEPT, RELEASE, RELEASE, REJECT]));
         let types: Vec<_> = types.collect();
+        self.has_released |= types.contains(&RELEASE);
         self.acknowledge(side, "held", &[(first, last, &types)])
             .await;
     }
@@ -215,20 +228,13 @@ impl Member {
 
     /// Adds a partition that does not exist and forgets it, or forgets the real one and adds it again.
     async fn change_partitions(&mut self, side: &mut Side<'_>) {
-        let (case, topic, index) = side.pick(&[
-            ("unknown-partition", self.session.topic, 7),
-            ("unknown-topic", Uuid::from_u128(7), 7),
-            ("known", self.session.topic, 0),
-        ]);
+        let (case, index) = side.pick(&[("unknown-partition", 7), ("known", 0)]);
         let mut request = self.session.fetch(ALL, &[]);
-        let mut named = request.v1.topics[0].clone().with_topic_id(topic);
-        named.partitions[0].partition_index = index;
-        request.v1.topics = vec![named];
+        request.v1.topics[0].partitions[0].partition_index = index;
         self.fetch(side, case, request).await;
         let mut request = self.session.fetch(ALL, &[]);
         request.v1.topics.clear();
         request.v1.forgotten_topics_data = self.session.forgotten(index);
-        request.v1.forgotten_topics_data[0].topic_id = topic;
         self.fetch(side, "forget", request).await;
         let request = self.session.fetch(ALL, &[]);
         self.fetch(side, "add", request).await;

@@ -72,6 +72,7 @@ envelope_union! {
         6 => Expire(ExpireLocks),
         7 => DeadLettered(DeadLettered),
         8 => Rewind(RewindQueue),
+        9 => Undo(UndoClaim),
     }
 }
 
@@ -147,8 +148,16 @@ envelope_enum! {
         Release = 2,
         Reject = 3,
         Renew = 4,
-        /// The messages never left the node, so their delivery does not count.
-        Undo = 5,
+    }
+}
+
+envelope! {
+    /// Gives back messages that never left the node, so that their delivery does not count. It spares later deliveries.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct UndoClaim: version 0, compat 0 {
+        holder: u64,
+        /// As in the claim's outcome.
+        acquired: Vec<((u64, u64), u16)>,
     }
 }
 

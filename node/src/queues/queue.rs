@@ -1,6 +1,8 @@
 //! One share-partition.
 
-use super::{AckKind, Acknowledge, Claim, EditOutcome, QueueChange, QueueRefusal, QueueRules};
+use super::{
+    AckKind, Acknowledge, Claim, EditOutcome, QueueChange, QueueRefusal, QueueRules, UndoClaim,
+};
 use imprint_proto::{envelope, envelope_enum};
 use imprint_raft::planted::Bug;
 use std::ops::Range;
@@ -165,6 +167,7 @@ impl Queue {
             QueueChange::Put(_) | QueueChange::Delete(_) => {}
             QueueChange::Claim(claim) => outcome.acquired = self.claim(claim, rules, now_us),
             QueueChange::Acknowledge(acks) => outcome = self.acknowledge(acks, rules, now_us),
+            QueueChange::Undo(undo) => self.undo(undo),
             QueueChange::Release(all) => self.release(rules, |span| span.is_held_by(all.holder)),
             QueueChange::Expire(_) => self.release(rules, |span| span.has_expired(now_us)),
             QueueChange::DeadLettered(written) => {
@@ -234,7 +237,24 @@ impl Queue {
         EditOutcome::default()
     }
 
-    fn first_not_held(&self, offsets: Range<u64>, holder: u64) -> Option<u64> {
+    fn undo(&mut self, undo: &UndoClaim) {
+        for &((from, to), deliveries) in &undo.acquired {
+            for at in self.isolate(from..to) {
+                let (offsets, span) = (self.offsets_at(at), &mut self.spans[at]);
+                if span.is_held_by(undo.holder) && span.deliveries == deliveries {
+                    span.deliveries = deliveries.saturating_sub(1);
+                    span.enter(Phase::Available);
+                    if deliveries > 1 {
+                        self.redeliveries = self
+                            .redeliveries
+                            .saturating_sub(offsets.end - offsets.start);
+                    }
+                }
+            }
+        }
+    }
+
+    pub fn first_not_held(&self, offsets: Range<u64>, holder: u64) -> Option<u64> {
         let mut offset = offsets.start;
         if offset < self.start {
             return Some(offset);
@@ -287,13 +307,6 @@ impl Queue {
             }
             AckKind::Release => span.enter(Phase::Available),
             AckKind::Renew => span.expires_us = now_us.saturating_add(rules.lock_us),
-            AckKind::Undo => {
-                span.deliveries = span.deliveries.saturating_sub(1);
-                if span.deliveries > 0 {
-                    self.redeliveries = self.redeliveries.saturating_sub(count);
-                }
-                span.enter(Phase::Available);
-            }
         }
     }
 

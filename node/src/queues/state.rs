@@ -235,7 +235,10 @@ impl QueuesState {
 
     /// `queue` is not part of the state meanwhile.
     fn change(&self, queue: &mut Queue, change: &QueueChange, rules: &QueueRules) -> EditOutcome {
-        let may_fragment = matches!(change, QueueChange::Claim(_) | QueueChange::Acknowledge(_));
+        let may_fragment = matches!(
+            change,
+            QueueChange::Claim(_) | QueueChange::Acknowledge(_) | QueueChange::Undo(_)
+        );
         let is_full = self.flight_bytes + span_bytes(queue) > rules.max_state_bytes;
         let before = (may_fragment && is_full).then(|| queue.clone());
         let outcome = queue.apply(change, rules, self.record.now_us);

@@ -82,11 +82,10 @@ impl Model {
             AckKind::Reject => (Phase::Rejected, count, 0, 0),
             AckKind::Release if count == RULES.delivery_limit => (Phase::Exhausted, count, 0, 0),
             AckKind::Release => (Phase::Available, count, 0, 0),
-            AckKind::Undo => (Phase::Available, count - 1, 0, 0),
+
             AckKind::Renew => (Phase::Held, count, holder, now_us + RULES.lock_us),
         };
         self.0.insert(offset, next);
-        self.0.retain(|_, state| *state != UNDELIVERED);
     }
 
     fn release(&mut self, is_chosen: impl Fn(Offset) -> bool) {
@@ -125,6 +124,15 @@ impl Model {
                 }
                 each().for_each(|(offset, kind)| self.settle(offset, kind, now_us));
             }
+            QueueChange::Undo(UndoClaim { holder, acquired }) => {
+                let ((from, to), count) = acquired[0];
+                for (_, state) in self.0.range_mut(from..to) {
+                    if (state.0, state.1, state.2) == (Phase::Held, count, *holder) {
+                        *state = (Phase::Available, count - 1, 0, 0);
+                    }
+                }
+                self.0.retain(|_, state| *state != UNDELIVERED);
+            }
             QueueChange::Release(all) => self.release(|(_, _, holder, _)| holder == all.holder),
             QueueChange::Expire(_) => self.release(|(.., expires_us)| expires_us <= now_us),
             QueueChange::DeadLettered(DeadLettered { ranges }) => {
@@ -141,7 +149,7 @@ impl Model {
 }
 
 fn random_change(rng: &mut StdRng, model: &Model) -> QueueChange {
-    use AckKind::{Accept, Gap, Reject, Release, Renew, Undo};
+    use AckKind::{Accept, Gap, Reject, Release, Renew};
     let from = rng.random_range(model.start().saturating_sub(2)..model.end() + 3);
     let (to, holder) = (from + rng.random_range(1..30), rng.random_range(1..4));
     match rng.random_range(0..20) {
@@ -157,12 +165,16 @@ fn random_change(rng: &mut StdRng, model: &Model) -> QueueChange {
                 epoch: 1,
             })
         }
-        6..16 => {
+        15 => QueueChange::Undo(UndoClaim {
+            holder,
+            acquired: vec![((from, to), rng.random_range(1..3))],
+        }),
+        6..15 => {
             let run = |from| AckRun {
                 from,
                 to: from + rng.random_range(1..4),
-                kind: [Accept, Accept, Gap, Reject, Release, Release, Renew, Undo]
-                    [rng.random_range(0..8)],
+                kind: [Accept, Accept, Gap, Reject, Release, Release, Renew]
+                    [rng.random_range(0..7)],
             };
             let runs = [from, from + 3]
                 .into_iter()

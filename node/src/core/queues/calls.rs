@@ -95,5 +95,6 @@ pub(crate) fn envelopes() -> Vec<Kind> {
         Kind::of::<queues::ReleaseHeld>(),
         Kind::of::<queues::RewindQueue>(),
         Kind::of::<queues::Span>(),
+        Kind::of::<queues::UndoClaim>(),
     ]
 }

@@ -19,8 +19,8 @@ use crate::{
     core::Found,
     failure::Failure,
     queues::{
-        AckKind, AckRun, Acknowledge, Acquired, Claim, EditOutcome, PutQueue, Queue, QueueChange,
-        QueueEdit, QueueRefusal, QueueRules,
+        Acquired, Claim, EditOutcome, PutQueue, Queue, QueueChange, QueueEdit, QueueRefusal,
+        QueueRules, UndoClaim,
     },
     request_context::CallContext,
 };
@@ -51,7 +51,7 @@ const EXCHANGE_WITHIN: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(100);
 /// A fetch that would wait less gives its partitions this long for a first look.
 const FIRST_LOOK: Duration = Duration::from_secs(1);
-/// Of one read. The partitions of a group share eight times the most.
+/// Of one read. The partitions of a group share four times the most.
 const READ_BYTES: std::ops::RangeInclusive<usize> = 64 << 10..=1 << 20;
 /// An exchange takes no further edit once it has this many edits and runs.
 const EXCHANGE_ITEMS: usize = 5_000;
@@ -67,7 +67,8 @@ pub(super) struct Order {
 
 pub(super) struct PendingAck {
     pub partition_id: u64,
-    pub acks: Acknowledge,
+    /// An acknowledgement, or the undoing of a claim.
+    pub change: QueueChange,
     pub reply: Option<AckReply>,
 }
 
@@ -138,17 +139,13 @@ pub(super) struct Grant {
 
 impl Drop for Grant {
     fn drop(&mut self) {
-        let undo = |acquired: &Acquired| AckRun {
-            from: acquired.offsets.start,
-            to: acquired.offsets.end,
-            kind: AckKind::Undo,
-        };
+        let undo = |one: &Acquired| ((one.offsets.start, one.offsets.end), one.deliveries);
         let acks = Vec::from_iter(self.fetched.iter().filter_map(|(found, result)| {
-            let runs = result.as_ref().ok()?.acquired.iter().map(undo).collect();
+            let acquired = result.as_ref().ok()?.acquired.iter().map(undo).collect();
             let holder = self.holder;
             Some(PendingAck {
                 partition_id: found.group().0,
-                acks: Acknowledge { holder, runs },
+                change: QueueChange::Undo(UndoClaim { holder, acquired }),
                 reply: None,
             })
         }));
@@ -192,6 +189,7 @@ impl Draft {
         self.items += match &change {
             QueueChange::Acknowledge(acks) => 1 + acks.runs.len(),
             QueueChange::Claim(claim) => 1 + claim.runs.len(),
+            QueueChange::Undo(undo) => 1 + undo.acquired.len(),
             // It may hold a topic's name.
             _ => 16,
         };
@@ -309,6 +307,15 @@ impl Dispatcher {
         abort
     }
 
+    /// Reading ahead leaves half of the read budget to other readers.
+    fn read_bytes(&self) -> u32 {
+        let (budget, (least, most)) = (&self.queues.fetch.read_budget, READ_BYTES.into_inner());
+        match budget.used() > budget.limit() / 2 {
+            true => least as u32,
+            false => (4 * most / self.slots.len().max(1)).clamp(least, most) as u32,
+        }
+    }
+
     /// Starts the reads and searches that the waiters need, and the watch.
     fn start_jobs(&mut self, rules: &QueueRules) {
         if self.queues.node.is_stopping() {
@@ -316,11 +323,15 @@ impl Dispatcher {
         }
         let now = Instant::now();
         let mut first_waiters = BTreeMap::new();
-        for waiter in self.waiters.iter().rev() {
-            first_waiters.extend(waiter.partition_ids().map(|id| (id, waiter)));
+        for waiter in &self.waiters {
+            if first_waiters.len() == self.slots.len() {
+                break;
+            }
+            for id in waiter.partition_ids() {
+                first_waiters.entry(id).or_insert(waiter);
+            }
         }
-        let share = 8 * READ_BYTES.end() / self.slots.len().max(1);
-        let max_bytes = share.clamp(*READ_BYTES.start(), *READ_BYTES.end()) as u32;
+        let max_bytes = self.read_bytes();
         for (&id, slot) in &mut self.slots {
             let waiter = first_waiters.get(&id);
             if waiter.is_some() {
@@ -329,8 +340,12 @@ impl Dispatcher {
             if !slot.may_read(now) {
                 continue;
             }
-            let replica = self.queues.node.replica(slot.found.group());
-            let log_start = replica.map_or(0, |replica| replica.offsets().start);
+            let replica = slot
+                .has_next()
+                .then(|| self.queues.node.replica(slot.found.group()));
+            let log_start = replica
+                .flatten()
+                .map_or(0, |replica| replica.offsets().start);
             let mode = waiter.map(|waiter| waiter.mode);
             if let Some(request) = slot.next_read(mode, log_start, rules, max_bytes) {
                 let (queues, found) = (Arc::clone(&self.queues), slot.found.clone());
@@ -391,8 +406,9 @@ impl Dispatcher {
                 draft.add(*id, change, Purpose::Change);
             }
         }
+        let has_messages = self.slots.values().any(Slot::has_next);
         for mut waiter in std::mem::take(&mut self.waiters) {
-            waiter.was_planned = !self.add_claims(&mut draft, &waiter, rules);
+            waiter.was_planned = !(has_messages && self.add_claims(&mut draft, &waiter, rules));
             match waiter.was_planned {
                 true => self.waiters.push_back(waiter),
                 false => draft.exchange.waiters.push(waiter),
@@ -425,7 +441,7 @@ impl Dispatcher {
         while draft.has_space()
             && let Some(mut ack) = self.acks.pop_front()
         {
-            let change = QueueChange::Acknowledge(ack.acks);
+            let change = ack.change;
             let view = self
                 .slots
                 .get_mut(&ack.partition_id)
@@ -610,7 +626,8 @@ impl Dispatcher {
             }
         }
         for waiter in waiters.into_iter().rev() {
-            match waiter.fetched.is_empty() {
+            let [_, look_ends] = waiter.deadlines();
+            match waiter.fetched.is_empty() && Instant::now() < look_ends {
                 true => self.waiters.push_front(waiter),
                 false => self.answer(waiter),
             }
@@ -621,7 +638,7 @@ impl Dispatcher {
         &mut self,
         id: u64,
         waiter: &mut Waiter,
-        outcome: Result<EditOutcome, Failure>,
+        mut outcome: Result<EditOutcome, Failure>,
         batches: &[Arc<Stored>],
     ) {
         let Some(found) = waiter
@@ -633,6 +650,13 @@ impl Dispatcher {
         else {
             return;
         };
+        if let (Ok(outcome), Some(View::Present(queue))) =
+            (&mut outcome, self.slots.get(&id).map(|slot| &slot.view))
+        {
+            // A reply that was repeated after a failover may come after the locks have timed out.
+            let is_held = |(from, to)| queue.first_not_held(from..to, waiter.holder).is_none();
+            outcome.acquired.retain(|(offsets, _)| is_held(*offsets));
+        }
         match outcome {
             Ok(outcome) if outcome.acquired.is_empty() => {}
             Ok(outcome) => waiter

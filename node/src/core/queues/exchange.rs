@@ -9,7 +9,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     permits::Permit,
-    queues::{Ack, AckRun, Acknowledge, Acquired, holder_of},
+    queues::{Ack, AckRun, Acknowledge, Acquired, QueueChange, holder_of},
     request_context::CallContext,
 };
 use imprint_proto::{batch::StampedBatch, v1};
@@ -91,7 +91,7 @@ impl Core {
             {
                 Ok(runs) if !runs.is_empty() => order.acks.push(PendingAck {
                     partition_id: found.group().0,
-                    acks: Acknowledge { holder, runs },
+                    change: QueueChange::Acknowledge(Acknowledge { holder, runs }),
                     reply: Some(reply),
                 }),
                 checked => drop(reply.send(checked.map(drop))),

@@ -153,10 +153,12 @@ impl Slot {
             self.mode = wanted.or(self.mode);
         }
         // Messages in flight stay if they are few, in case they are released.
-        let is_large = self.log.bytes_from(start) > 2 * u64::from(max_bytes);
+        let is_large = self.log.bytes_from(start) > 4 * u64::from(max_bytes);
         self.log.drop_below(if is_large { next } else { start });
         let is_awaited = wanted.is_some() && is_claimable;
-        if self.job.is_some() || self.log.bytes_from(next) > u64::from(max_bytes / 2) {
+        let has_enough = self.log.offsets.end - next >= u64::from(rules.max_in_flight)
+            || self.log.bytes_from(next) > 2 * u64::from(max_bytes);
+        if self.job.is_some() || has_enough {
             return None;
         }
         if !is_awaited && !is_busy {

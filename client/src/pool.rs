@@ -45,8 +45,10 @@ impl tower::Service<Request<Body>> for Channel {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        if let Some(Credentials(header)) = &self.credentials {
-            request.headers_mut().insert(AUTHORIZATION, header.clone());
+        if let Some(credentials) = &self.credentials {
+            request
+                .headers_mut()
+                .insert(AUTHORIZATION, credentials.header());
         }
         self.inner.call(request)
     }

@@ -11,6 +11,7 @@ use rustls::pki_types::UnixTime;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, RootCertStore};
+use std::panic::{AssertUnwindSafe, RefUnwindSafe};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -53,9 +54,17 @@ impl Security {
     }
 }
 
-/// A password or an API token. `Debug` does not show it.
-#[derive(Debug, Clone)]
-pub struct Credentials(pub(crate) HeaderValue);
+/// A password, an API token or a JWT. `Debug` does not show it.
+#[derive(Clone)]
+pub struct Credentials(Arc<Header>);
+
+type Header = dyn Fn() -> HeaderValue + Send + Sync + RefUnwindSafe;
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials").finish_non_exhaustive()
+    }
+}
 
 impl Credentials {
     /// A user's name and password.
@@ -66,9 +75,22 @@ impl Credentials {
         )
     }
 
-    /// An API token. Surrounding whitespace is ignored.
+    /// An API token or a JWT. Surrounding whitespace is ignored.
     pub fn token(token: &str) -> Credentials {
         Credentials::new("Bearer", token.trim())
+    }
+
+    /// Asks `current` for the token before each call, so that a long-running client follows JWTs as they are renewed. It must
+    /// not block: return a token that another task keeps fresh.
+    pub fn token_from(current: impl Fn() -> String + Send + Sync + 'static) -> Credentials {
+        // `Credentials` has always been unwind safe.
+        let current = AssertUnwindSafe(current);
+        Credentials(Arc::new(move || Credentials::token(&(*current)()).header()))
+    }
+
+    /// The value of the `authorization` header for a call that starts now.
+    pub(crate) fn header(&self) -> HeaderValue {
+        (self.0)()
     }
 
     fn new(scheme: &str, secret: &str) -> Credentials {
@@ -76,7 +98,7 @@ impl Credentials {
         let text = format!("{scheme} {}", secret.escape_default());
         let mut header = HeaderValue::try_from(text).expect("printable ASCII");
         header.set_sensitive(true);
-        Credentials(header)
+        Credentials(Arc::new(move || header.clone()))
     }
 }
 
@@ -236,8 +258,8 @@ mod tests {
     fn credentials_become_a_header_that_debug_hides() {
         // The example of RFC 7617.
         let basic = Credentials::password("Aladdin", "open sesame");
-        assert_eq!(basic.0, "Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==");
-        assert_eq!(Credentials::token("secret\r\n").0, "Bearer secret");
+        assert_eq!(basic.header(), "Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==");
+        assert_eq!(Credentials::token("secret\r\n").header(), "Bearer secret");
         assert!(!format!("{:?}", Credentials::token("secret\n\0é")).contains("secret"));
     }
 }

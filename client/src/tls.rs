@@ -120,6 +120,7 @@ pub fn describe(error: &Error) -> String {
             Certificate::Expired | Certificate::ExpiredContext { .. } => {
                 "its certificate has expired"
             }
+            Certificate::Revoked => "its certificate was revoked",
             Certificate::NotValidYet | Certificate::NotValidYetContext { .. } => {
                 "its certificate is not valid yet; check the clocks"
             }
@@ -148,6 +149,9 @@ pub fn describe(error: &Error) -> String {
         },
         Error::AlertReceived(Alert::CertificateExpired) => {
             "the other side rejects our certificate as expired or not valid yet"
+        }
+        Error::AlertReceived(Alert::CertificateRevoked) => {
+            "the other side rejects our certificate as revoked"
         }
         Error::AlertReceived(Alert::UnknownCA) => {
             "the other side does not trust the CA of our certificate"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs and builds the Kafka client programs of cluster-tests/kafka, unless they are cached.
 #
-# usage: kafka-clients.sh [kcat|java|java3|python|go|node|flink]...     default: all but flink, which only a long test needs
+# usage: kafka-clients.sh [kcat|java|java3|python|go|node|oidc|flink]...     default: all but flink, which only a long test needs
 # Prints the directory of each.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
@@ -30,6 +30,13 @@ install_flink() {
   quietly javac -J-XX:TieredStopAtLevel=1 -proc:none -encoding UTF-8 -Xlint:all,-path -Werror -cp "$jars/*" -d "$1" ./*.java
 }
 
+# Not a client: the OpenID Connect provider that clients log in through.
+install_oidc() {
+  local jars
+  jars=$("$ROOT/cluster-tests/scripts/kafka-jars.sh" "$PWD/pom.xml")
+  ln -s "$jars" "$1/jars"
+}
+
 install_python() {
   python3 -c 'import ensurepip' 2>/dev/null || install_packages python3-venv
   quietly python3 -m venv "$1"
@@ -47,7 +54,7 @@ install_node() {
   quietly npm ci --prefix "$1" --ignore-scripts --no-audit --no-fund
 }
 
-(($#)) || set -- kcat java java3 python go node
+(($#)) || set -- kcat java java3 python go node oidc
 mkdir -p "$CACHE/kafka-clients"
 for client; do
   case $client in
@@ -59,8 +66,8 @@ for client; do
     java) inputs=("$ROOT"/cluster-tests/{kafka/java/*.java,apache-kafka/pom.xml}) ;;
     java3) inputs=("$ROOT"/cluster-tests/kafka/{java/Client.java,java3/pom.xml}) ;;
     python) inputs=("$ROOT/cluster-tests/kafka/python/requirements.txt") ;;
-    go | node | flink) inputs=("$ROOT/cluster-tests/kafka/$client"/*.*) ;;
-    *) die "no client $client; there are: kcat java java3 python go node flink" ;;
+    go | node | oidc | flink) inputs=("$ROOT/cluster-tests/kafka/$client"/*.*) ;;
+    *) die "no client $client; there are: kcat java java3 python go node oidc flink" ;;
   esac
   dir=$CACHE/kafka-clients/$client-$(cat "${inputs[@]}" | cksum | cut -d ' ' -f 1)
   exec 9>"$dir.lock"

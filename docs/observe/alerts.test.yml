@@ -499,6 +499,36 @@ tests:
               runbook_url: docs/operations.md#certificate-alerts
       - {alertname: ImprintCertificateExpiring, eval_time: 2m}
 
+  - name: a short-lived revocation list is not replaced
+    interval: 1m
+    input_series:
+      - {series: 'imprint_tls_expiry_timestamp_seconds{job="imprint", instance="a", certificate="crl"}', values: 30x1}
+    alert_rule_test:
+      - {alertname: ImprintCertificateExpiring, eval_time: 0m}
+      - {alertname: ImprintRevocationListOverdue, eval_time: 0m}
+      - alertname: ImprintRevocationListOverdue
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a, certificate: crl}
+            exp_annotations:
+              summary: "A revocation list of a is past its next update."
+              runbook_url: docs/operations.md#certificate-alerts
+
+  - name: the OpenID Connect provider stays down
+    interval: 1m
+    input_series:
+      - {series: 'imprint_oidc_fetch_failed{job="imprint", instance="a"}', values: 1x5 0}
+    alert_rule_test:
+      - {alertname: ImprintProviderKeysUnavailable, eval_time: 4m}
+      - alertname: ImprintProviderKeysUnavailable
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a}
+            exp_annotations:
+              summary: "a can't fetch the OpenID Connect provider's keys."
+              runbook_url: docs/operations.md#certificate-alerts
+      - {alertname: ImprintProviderKeysUnavailable, eval_time: 6m}
+
   - name: TLS files stay unusable
     interval: 1m
     input_series:

@@ -245,10 +245,25 @@ groups:
   - name: imprint-certificate
     rules:
       - alert: ImprintCertificateExpiring
-        expr: imprint_tls_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: imprint_tls_expiry_timestamp_seconds{certificate!~".*crl"} - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 14 days."
+          runbook_url: docs/operations.md#certificate-alerts
+
+      - alert: ImprintRevocationListOverdue
+        expr: imprint_tls_expiry_timestamp_seconds{certificate=~".*crl"} < time()
+        labels: {severity: warning}
+        annotations:
+          summary: "A revocation list of {{ $labels.instance }} is past its next update."
+          runbook_url: docs/operations.md#certificate-alerts
+
+      - alert: ImprintProviderKeysUnavailable
+        expr: imprint_oidc_fetch_failed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} can't fetch the OpenID Connect provider's keys."
           runbook_url: docs/operations.md#certificate-alerts
 
       - alert: ImprintCertificateReloadFailed

@@ -32,6 +32,7 @@ mod logging;
 pub mod metrics;
 pub mod node;
 mod object_stores;
+mod oidc;
 mod panic_exit;
 mod pattern;
 pub mod permits;

@@ -74,10 +74,23 @@ pub(crate) fn bucket(location: &str, access: S3Access) -> Result<Arc<dyn ObjectS
     if std::env::var_os("AWS_TIMEOUT").is_none() {
         builder = builder.with_config(Key::Client(ClientConfigKey::Timeout), "120s");
     }
+    install_tls();
+    Ok(Arc::new(PrefixStore::new(builder.build()?, prefix)))
+}
+
+/// Chooses the cryptography of HTTP clients. Call it before building one.
+pub(crate) fn install_tls() {
     // It fails only if there is one already.
     #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
     let _ = rustls::crypto::ring::default_provider().install_default();
-    Ok(Arc::new(PrefixStore::new(builder.build()?, prefix)))
+}
+
+pub(crate) fn is_loopback(url: &reqwest::Url) -> bool {
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost"
+        || host
+            .parse()
+            .is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
 }
 
 pub(crate) fn http_url(text: &str) -> Option<reqwest::Url> {

@@ -1,5 +1,6 @@
-"""Produces or consumes with confluent-kafka."""
+"""Produces or consumes with confluent-kafka. The variable CLIENT_CONFIG may hold more settings, as a JSON object."""
 
+import json
 import os
 from collections.abc import Iterable
 from typing import cast
@@ -8,6 +9,8 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Produ
 
 from lines import Record, main
 
+MORE = json.loads(os.getenv("CLIENT_CONFIG", "{}"))
+
 
 def check(error: KafkaError | None, _message: Message) -> None:
     if error is not None:
@@ -15,14 +18,14 @@ def check(error: KafkaError | None, _message: Message) -> None:
 
 
 def produce(bootstrap: str, topic: str, records: Iterable[Record]) -> None:
-    producer = Producer({"bootstrap.servers": bootstrap, "compression.type": os.getenv("COMPRESSION", "none")})
+    producer = Producer({"bootstrap.servers": bootstrap, "compression.type": os.getenv("COMPRESSION", "none"), **MORE})
     for key, timestamp, headers, value in records:
         producer.produce(topic, value, key, timestamp=timestamp, headers=[*headers], on_delivery=check)
     producer.flush()
 
 
 def consume(bootstrap: str, topic: str, group: str, count: int) -> Iterable[Record]:
-    consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": group, "auto.offset.reset": "earliest"})
+    consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": group, "auto.offset.reset": "earliest", **MORE})
     consumer.subscribe([topic])
     while count > 0:
         (message,) = consumer.consume(1)
@@ -32,7 +35,7 @@ def consume(bootstrap: str, topic: str, group: str, count: int) -> Iterable[Reco
             continue
         check(error, message)
         count -= 1
-        headers = cast("list[tuple[str, bytes]]", message.headers())
+        headers = cast("list[tuple[str, bytes]]", message.headers() or [])
         yield Record(message.key() or b"", message.timestamp()[1], headers, message.value() or b"")
     consumer.close()
 

@@ -1,6 +1,6 @@
 //! Kafka's ACL bindings. Unlike a grant, a binding names one operation, may deny it, and needs no user record.
 
-use super::{Resource, Right, rights::AclRecord, users::check_name};
+use super::{Resource, Right, rights::AclRecord, users::check_user};
 use crate::failure::Failure;
 use imprint_proto::{
     envelope,
@@ -286,7 +286,7 @@ impl Binding {
             prefix,
         };
         let is_plain = !self.deny && self.host == WILDCARD;
-        (is_plain && check_name("user", &acl.user).is_ok() && AclRecord::try_from(&acl).is_ok())
+        (is_plain && check_user("user", &acl.user).is_ok() && AclRecord::try_from(&acl).is_ok())
             .then_some(acl)
     }
 

@@ -156,6 +156,11 @@ pub(crate) enum AuthMethod {
         id: String,
     },
     Certificate,
+    /// A JWT of the OpenID Connect provider.
+    Oidc {
+        /// `None` on a Kafka connection, which checks that itself as each request starts.
+        expires_us: Option<u64>,
+    },
     /// The node that forwarded the request authenticated the user.
     Forwarded,
 }
@@ -166,6 +171,7 @@ impl fmt::Display for AuthMethod {
             Self::Password { .. } => f.write_str("password"),
             Self::Token { id } => write!(f, "token:{id}"),
             Self::Certificate => f.write_str("certificate"),
+            Self::Oidc { .. } => f.write_str("oidc"),
             Self::Forwarded => f.write_str("forwarded"),
         }
     }

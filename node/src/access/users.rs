@@ -11,6 +11,8 @@ use imprint_proto::{envelope, v1};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const MAX_NAME_BYTES: usize = 128;
+/// Starts the name of every user who logs in with a JWT, and of no other: [`check_name`] allows no colon.
+pub(crate) const SSO_PREFIX: &str = "oidc:";
 pub(crate) const MAX_LABEL_BYTES: usize = 128;
 // With these, every list fits one gRPC message of 4 MiB.
 pub(crate) const MAX_USERS: usize = 2_000;
@@ -171,6 +173,7 @@ impl Users {
         let mut passwords = self.by_name.values().flat_map(UserRecord::passwords);
         !self.bindings.sorted.is_empty()
             || !self.quotas.is_empty()
+            || self.by_name.keys().any(|name| is_sso(name))
             || passwords.any(|record| !record.serves(Hash::Sha256) || !record.serves(Hash::Sha512))
     }
 
@@ -193,10 +196,35 @@ fn not_found(name: &str) -> Failure {
     Subreason::UserNotFound.failure(message)
 }
 
+/// Whether only the OpenID Connect provider can vouch for this user.
+pub(crate) fn is_sso(name: &str) -> bool {
+    name.starts_with(SSO_PREFIX)
+}
+
+/// Checks the name of any user who can have grants.
+pub(crate) fn check_user(field: &str, name: &str) -> Result<(), Failure> {
+    match name.strip_prefix(SSO_PREFIX) {
+        Some(subject) if name.len() <= MAX_NAME_BYTES => {
+            if !subject.is_empty() && subject.bytes().all(|byte| byte.is_ascii_graphic()) {
+                return Ok(());
+            }
+            let problem = format!("{name:?} needs a subject of ASCII characters without spaces");
+            Err(Failure::invalid(field, problem))
+        }
+        _ => check_name(field, name),
+    }
+}
+
+/// Checks the name of a user who can have a password or an API token.
 pub(crate) fn check_name(field: &str, name: &str) -> Result<(), Failure> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._@-".contains(&byte);
     let problem = match name.len() {
         1..=MAX_NAME_BYTES if name.bytes().all(allowed) => return Ok(()),
+        1..=MAX_NAME_BYTES if is_sso(name) => {
+            format!(
+                "{name:?} logs in through the OpenID Connect provider, and can have no password or API token"
+            )
+        }
         1..=MAX_NAME_BYTES => {
             format!("{name:?} is not a user name: use letters, digits, '.', '_', '@' and '-'")
         }

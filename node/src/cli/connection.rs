@@ -10,9 +10,14 @@ use crate::contexts::{Profile, Store};
 use crate::private_file;
 use clap::{Args, parser::ValueSource};
 use imprint_client::{Client, ClientOptions, Credentials, Security, Tls, TlsError};
+use parking_lot::Mutex;
 use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::Instant;
+
+const REREAD_TOKEN_AFTER: Duration = Duration::from_secs(1);
 
 // The variables are read by hand, because a context ranks between them and the flags. A global argument shares its value with
 // every argument of the same id, hence the long field names.
@@ -39,7 +44,7 @@ pub struct ConnectionArgs {
     /// File with the password of --user [default: the value of IMPRINT_PASSWORD, or a prompt]
     #[arg(long = "password-file", global = true, value_name = "FILE")]
     login_password_file: Option<PathBuf>,
-    /// Log in with the API token in this file [default: the value of IMPRINT_TOKEN]
+    /// Log in with the API token or JWT in this file [default: the value of IMPRINT_TOKEN]
     #[arg(long = "token-file", global = true, value_name = "FILE")]
     login_token_file: Option<PathBuf>,
     /// Where the value of `--server` came from.
@@ -81,7 +86,12 @@ pub fn resolve(global: &GlobalArgs) -> Result<(Vec<String>, Security), CliError>
         };
         profile.password = Some(prompt(&format!("Password of {user:?}: "))?.ok_or_else(missing)?);
     }
-    let security = check(&profile)?;
+    let mut security = check(&profile)?;
+    // A pipe can be read only once.
+    let file = global.connection.login_token_file.clone();
+    if let (Some(file), Some(first)) = (file.filter(|file| file.is_file()), profile.token) {
+        security = security.with_credentials(reloading_token(file, first));
+    }
     Ok((profile.servers, security))
 }
 
@@ -188,6 +198,19 @@ fn reloading_tls(profile: &Profile) -> Result<Tls, CliError> {
     }
     let profile = profile.clone();
     Ok(first.with_reload(move || tls(&profile).ok()))
+}
+
+/// Follows a file in which something else renews a JWT. While it is unreadable or empty, the previous token stays in use.
+fn reloading_token(file: PathBuf, first: String) -> Credentials {
+    let latest = Mutex::new((Instant::now(), first));
+    Credentials::token_from(move || {
+        let (read_at, token) = &mut *latest.lock();
+        if read_at.elapsed() >= REREAD_TOKEN_AFTER {
+            *read_at = Instant::now();
+            *token = secret(&file).unwrap_or_else(|_| token.clone());
+        }
+        token.clone()
+    })
 }
 
 fn tls(profile: &Profile) -> Result<Tls, CliError> {

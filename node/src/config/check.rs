@@ -64,6 +64,7 @@ pub(super) fn check(written: &Written, problems: &mut Vec<ConfigError>) -> NodeC
     reader.kafka();
     reader.tls();
     reader.admins();
+    reader.oidc();
     reader.s3_endpoint();
     config
 }
@@ -148,10 +149,53 @@ impl Reader<'_> {
         let Some(asking) = keys::KEYS.iter().map(|key| key.path).find(asks_for_tls) else {
             return;
         };
-        for file in [keys::TLS_CERT, keys::TLS_KEY, keys::TLS_CA] {
-            if self.get(file).is_none() {
-                self.refuse(file.path, format!("must be set, since {asking} is"));
+        self.require(keys::TLS_CERT, asking);
+        self.require(keys::TLS_KEY, asking);
+        if self.get(keys::TLS_PEER_CA).is_none() {
+            self.require(keys::TLS_CA, asking);
+        } else {
+            self.require_with(keys::TLS_CA, keys::TLS_CRL);
+        }
+        self.require_with(keys::TLS_PEER_KEY, keys::TLS_PEER_CERT);
+        self.require_with(keys::TLS_PEER_CERT, keys::TLS_PEER_KEY);
+    }
+
+    fn oidc(&mut self) {
+        use crate::object_stores::{http_url, is_loopback};
+        let (issuer, key_set) = (keys::AUTH_OIDC_ISSUER, keys::AUTH_OIDC_JWKS_URL);
+        self.require_with(keys::AUTH_OIDC_AUDIENCE, issuer);
+        let others = [keys::AUTH_OIDC_AUDIENCE, key_set, keys::AUTH_OIDC_CA];
+        if let Some(asking) = others.into_iter().find(|key| self.get(*key).is_some()) {
+            self.require(issuer, asking.path);
+        }
+        let is_safe = |url: reqwest::Url| url.scheme() == "https" || is_loopback(&url);
+        match (self.get(issuer), self.get(key_set)) {
+            (_, Some(url)) if http_url(&url).is_none() => {
+                self.refuse(key_set.path, "is not an http:// or https:// URL");
             }
+            (Some(url), None) if !http_url(&url).is_some_and(is_safe) => {
+                let problem = format!(
+                    "is not an https:// URL; to fetch keys without TLS, name them in {key_set}"
+                );
+                self.refuse(issuer.path, problem);
+            }
+            _ => {}
+        }
+    }
+
+    fn require(&mut self, key: keys::Typed<Option<String>>, since: &str) {
+        if self.get(key).is_none() {
+            self.refuse(key.path, format!("must be set, since {since} is"));
+        }
+    }
+
+    fn require_with(
+        &mut self,
+        key: keys::Typed<Option<String>>,
+        other: keys::Typed<Option<String>>,
+    ) {
+        if self.get(other).is_some() {
+            self.require(key, other.path);
         }
     }
 

@@ -7,7 +7,7 @@ use crate::{
         password::PasswordRecord,
         rights::AclRecord,
         users::{
-            MAX_ACLS, MAX_ACLS_PER_USER, MAX_TOKENS, MAX_USERS, TokenRecord, Users, check_name,
+            MAX_ACLS, MAX_ACLS_PER_USER, MAX_TOKENS, MAX_USERS, TokenRecord, Users, check_user,
         },
     },
     failure::{Failure, Subreason},
@@ -169,7 +169,7 @@ pub(super) fn merge(
         }
     }
     for (name, user) in restored.by_name {
-        check_name("users", &name)?;
+        check_user("users", &name)?;
         within(user.acls.len(), MAX_ACLS_PER_USER, "ACLs of one user")?;
         users.quotas.remove(&name);
         users.by_name.insert(name, user);

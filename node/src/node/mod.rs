@@ -394,6 +394,9 @@ fn register_metrics(
     core.metrics()
         .add_collector(Box::new(ClockCollector(Arc::clone(clock))));
     core.metrics().add_collector(tls.collector());
+    let provider = core.node.access.oidc.as_deref();
+    core.metrics()
+        .add_collector(crate::oidc::Provider::collector(provider));
     let (weak, groups) = (Arc::downgrade(core), Arc::downgrade(groups));
     core.metrics()
         .add_collector(Box::new(TierCollector { core: weak, groups }));
@@ -440,6 +443,9 @@ fn spawn_tasks(
         config.data_dir.clone(),
     ));
     background.spawn(Arc::clone(core).keep_users_fresh());
+    if let Some(provider) = core.node.access.oidc.clone() {
+        background.spawn(provider.follow_keys(seams.io.clone()));
+    }
     background.spawn(look_after_quarantine(
         seams.io.clone(),
         config.data_dir.clone(),

@@ -12,6 +12,8 @@ pub(super) const NODE_URI: &str = "imprint://node/";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Holder {
     Node(NodeId),
+    /// The certificate that all nodes share.
+    AnyNode,
     /// The common name and the distinguished name.
     Client(String, String),
     Nobody,
@@ -21,8 +23,10 @@ pub(super) enum Holder {
 
 #[derive(Debug)]
 pub(super) struct Certificate {
-    pub holder: Holder,
+    holder: Holder,
     pub hosts: Vec<String>,
+    /// Whether its extended key usage allows it to a server.
+    serves: bool,
     /// Seconds since the Unix epoch.
     pub not_before: i64,
     pub not_after: i64,
@@ -54,7 +58,9 @@ impl Certificate {
                 .map(|name| Holder::Client(name.to_owned(), distinguished_name(parsed.subject()))),
             _ => None,
         };
+        let usage = parsed.extended_key_usage();
         Some(Certificate {
+            serves: usage.is_ok_and(|usage| usage.is_none_or(|usage| usage.value.server_auth)),
             holder: holder.unwrap_or(Holder::Nobody),
             hosts,
             not_before: parsed.validity().not_before.timestamp(),
@@ -62,16 +68,30 @@ impl Certificate {
             public_key: parsed.public_key().subject_public_key.data.to_vec(),
         })
     }
+
+    /// `peer_name` is compared as text, so a wildcard in either matches only itself.
+    pub fn holder_with(self, peer_name: Option<&str>) -> Holder {
+        let is_listed = |name| {
+            self.hosts
+                .iter()
+                .any(|host| host.eq_ignore_ascii_case(name))
+        };
+        let is_shared = self.serves && peer_name.is_some_and(is_listed);
+        match self.holder {
+            Holder::Client(..) | Holder::Nobody if is_shared => Holder::AnyNode,
+            holder => holder,
+        }
+    }
 }
 
 impl Holder {
     /// The other side of a completed handshake.
-    pub fn of(connection: &rustls::CommonState) -> Holder {
+    pub fn of(connection: &rustls::CommonState, peer_name: Option<&str>) -> Holder {
         let leaf = connection
             .peer_certificates()
             .and_then(|chain| chain.first());
         leaf.map_or(Holder::Anonymous, |leaf| {
-            Certificate::parse(leaf).map_or(Holder::Nobody, |leaf| leaf.holder)
+            Certificate::parse(leaf).map_or(Holder::Nobody, |leaf| leaf.holder_with(peer_name))
         })
     }
 }

@@ -1,6 +1,7 @@
 //! What a node reports about the validity of its certificates. Open connections outlive them, so nothing else would tell.
 
 use super::{NodeTls, certificate::Certificate};
+use crate::config::keys;
 use imprint_proto::ids::NodeId;
 use rustls::pki_types::CertificateDer;
 
@@ -41,7 +42,7 @@ impl Expiry {
             .unwrap_or(leaf)
     }
 
-    fn of(not_before: i64, not_after: i64) -> Self {
+    pub fn of(not_before: i64, not_after: i64) -> Self {
         Self {
             at: not_after,
             warn_from: not_after - WARN_SECONDS.min((not_after - not_before) / 4),
@@ -56,9 +57,51 @@ impl Expiry {
     }
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Item {
+    Certificate,
+    Ca,
+    List,
+}
+
+/// The expiry of a file.
+pub(super) struct Expiring {
+    pub item: Item,
+    /// The setting that names the file.
+    pub key: &'static str,
+    pub expiry: Expiry,
+}
+
+impl Expiring {
+    /// Its name in the metric.
+    pub fn label(&self) -> &'static str {
+        match self.key.trim_start_matches("tls.") {
+            "cert" => "node",
+            "peer_cert" => "peer",
+            name => name,
+        }
+    }
+
+    fn warning(&self, node: NodeId, now: i64) -> Option<String> {
+        let (key, when) = (self.key, self.expiry.warning(now)?);
+        Some(match self.item {
+            // Reported as a failure instead.
+            Item::Certificate if key == keys::TLS_CERT.path && self.expiry.at < now => return None,
+            Item::Certificate if key == keys::TLS_CERT.path => {
+                format!("node {node}'s certificate {when}: renew it")
+            }
+            Item::Certificate => format!("node {node}'s {key} {when}: renew it"),
+            Item::Ca => format!("a CA in node {node}'s {key} {when}: replace or remove it"),
+            Item::List => format!(
+                "a revocation list in node {node}'s {key} {when}: replace it; until then it stays in force"
+            ),
+        })
+    }
+}
+
 pub(crate) fn expired_certificate(node: NodeId) -> String {
     format!(
-        "node {node}'s certificate has expired, so new TLS connections to it fail: renew tls.cert and tls.key"
+        "node {node}'s certificate has expired, so new TLS connections to it fail: renew tls.cert and tls.key, or tls.peer_cert and tls.peer_key"
     )
 }
 
@@ -68,8 +111,10 @@ pub(crate) fn unusable_files(node: NodeId) -> String {
 
 impl NodeTls {
     pub fn has_expired(&self) -> bool {
-        let tls = self.0.as_ref();
-        tls.is_some_and(|tls| tls.material().expires.at < tls.source.now())
+        let Some(tls) = &self.0 else { return false };
+        let (material, now) = (tls.material(), tls.source.now());
+        let mut files = material.expiring.iter();
+        files.any(|file| file.item == Item::Certificate && file.expiry.at < now)
     }
 
     /// Whether the node runs on earlier contents of its files.
@@ -84,16 +129,12 @@ impl NodeTls {
             return Vec::new();
         };
         let (material, node, now) = (tls.material(), tls.node, tls.source.now());
-        let own = material
-            .expires
-            .warning(now)
-            .filter(|_| !self.has_expired());
-        let own = own.map(|when| format!("node {node}'s certificate {when}: renew it"));
-        let ca = material.ca_expires.warning(now);
-        let ca =
-            ca.map(|when| format!("a CA in node {node}'s tls.ca {when}: replace or remove it"));
+        let expiring = material
+            .expiring
+            .iter()
+            .filter_map(|file| file.warning(node, now));
         let files = self.has_unusable_files().then(|| unusable_files(node));
-        [own, ca, files].into_iter().flatten().collect()
+        expiring.chain(files).collect()
     }
 }
 

@@ -1,6 +1,6 @@
 //! The server's side of a handshake, and the listener that runs it for clients.
 
-use super::{Mode, Port, Shared, certificate::Holder, stream::Connection};
+use super::{Mode, Port, Shared, certificate::Holder, revocation::Watch, stream::Connection};
 use async_trait::async_trait;
 use imprint_client::tls::{self, READ_BUFFER_BYTES};
 use imprint_raft::seams::{BoxStream, Listener, Session};
@@ -52,7 +52,9 @@ impl Listener for TlsListener {
             };
             match holder {
                 Some(Holder::Client(name, subject)) => result.establish_client(name, subject),
-                Some(Holder::Node(_) | Holder::Nobody) => result.establish(Some(String::new())),
+                Some(Holder::Node(_) | Holder::AnyNode | Holder::Nobody) => {
+                    result.establish(Some(String::new()))
+                }
                 Some(Holder::Anonymous) => result.establish(None),
                 None => {}
             }
@@ -73,7 +75,7 @@ impl Listener for TlsListener {
 impl Shared {
     /// Returns the connection, and who is at its other end unless it is plaintext. Sets no deadline.
     pub(super) async fn accept(
-        &self,
+        self: &Arc<Self>,
         port: Port,
         stream: BoxStream,
     ) -> io::Result<(Connection, Option<Holder>)> {
@@ -91,12 +93,13 @@ impl Shared {
             stream.write_all(HTTPS_REQUIRED).await?;
             stream.shutdown().await?;
         }
+        let watch = Watch::begin(self, port);
         // rustls refuses plaintext with an alert, from which clients can tell what the port expects.
         let acceptor = TlsAcceptor::from(Arc::clone(&self.material().servers[port as usize]));
         match acceptor.accept(stream).into_fallible().await {
             Ok(stream) => {
-                let holder = Holder::of(stream.get_ref().1);
-                Ok((Connection::encrypted(stream.into()), Some(holder)))
+                let holder = Holder::of(stream.get_ref().1, self.source.peer_name.as_deref());
+                Ok((Connection::encrypted(stream.into(), watch), Some(holder)))
             }
             Err((error, stream)) => {
                 state.failures.inc();

@@ -1,24 +1,20 @@
-//! From the three PEM files to rustls configurations. Start-up and reload apply the same checks.
+//! From the files to rustls configurations. Start-up and reload apply the same checks.
 
 use super::{
     Mode, Port,
     certificate::{Certificate, Holder, NODE_URI},
-    expiry::Expiry,
+    expiry::{Expiring, Expiry, Item},
+    files::{Files, LoadError, Side, Sides},
+    revocation::Lists,
 };
-use crate::{
-    config::{NodeConfig, Settings, keys},
-    text_file,
-};
+use crate::config::{NodeConfig, Settings, keys};
 use imprint_client::tls;
 use imprint_proto::ids::NodeId;
-use imprint_raft::{
-    disk::{Io, offloaded, read_file},
-    seams::Clock,
-};
+use imprint_raft::{disk::Io, seams::Clock};
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     client::{
-        Resumption, WebPkiServerVerifier, danger::ServerCertVerifier,
+        Resumption, VerifierBuilderError, WebPkiServerVerifier, danger::ServerCertVerifier,
         verify_server_cert_signed_by_trust_anchor,
     },
     pki_types::UnixTime,
@@ -28,73 +24,28 @@ use rustls::{
     sign::{CertifiedKey, SingleCertAndKey},
     time_provider::TimeProvider,
 };
-use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-const MAX_FILE_BYTES: u64 = 1 << 20;
-const HAS_ROOTS: &str = "a parsed bundle has at least one CA";
 const HAS_VERSIONS: &str = "the provider supports the default versions";
 
-/// A TLS file that cannot be used.
-#[derive(Debug, thiserror::Error)]
-#[error("{key} = {path:?}: {problem}")]
-pub(crate) struct LoadError {
-    key: &'static str,
-    path: PathBuf,
-    problem: String,
-}
-
-/// A setting that names a file.
-struct FileSetting {
-    key: &'static str,
-    path: PathBuf,
-}
-
-impl FileSetting {
-    fn error(&self, problem: impl fmt::Display) -> LoadError {
-        LoadError {
-            key: self.key,
-            path: self.path.clone(),
-            problem: problem.to_string(),
-        }
-    }
-
-    async fn read(&self, io: &Io) -> Result<Vec<u8>, LoadError> {
-        let (disk, path) = (Arc::clone(&io.disk), self.path.clone());
-        let read = offloaded(io, move || match disk.file_len(&path)? {
-            ..=MAX_FILE_BYTES => read_file(disk.as_ref(), &path),
-            bytes => Err(io::Error::other(format!(
-                "has {bytes} bytes; the limit is {MAX_FILE_BYTES}"
-            ))),
-        });
-        let bytes = read.await.flatten().map_err(|error| self.error(error))?;
-        // The PEM parser explains a file that is not text.
-        Ok(text_file::decode(&bytes).map_or(bytes, String::into_bytes))
-    }
-}
-
-/// The files' contents.
-#[derive(PartialEq, Eq)]
-pub(super) struct Files {
-    cert: Vec<u8>,
-    key: Vec<u8>,
-    ca: Vec<u8>,
-}
-
-/// One consistent set of certificate, key and CAs.
+/// One consistent set of certificates, keys, CAs and revocation lists.
 pub(super) struct Material {
     pub files: Files,
     /// By [`Port`].
     pub servers: [Arc<ServerConfig>; 4],
     pub peer_client: Arc<ClientConfig>,
-    pub expires: Expiry,
-    pub ca_expires: Expiry,
+    pub verifiers: Sides<Arc<dyn ClientCertVerifier>>,
+    /// One for each file that expires.
+    pub expiring: Vec<Expiring>,
 }
 
 /// Where the files are, and what they must certify.
 pub(super) struct Source {
-    cert: FileSetting,
-    key: FileSetting,
-    ca: FileSetting,
+    pub sides: Sides<Side>,
+    /// The DNS name that makes a certificate one of any node.
+    pub peer_name: Option<String>,
+    /// The clock that handshakes use.
+    pub time: Arc<Time>,
     /// The node's id and advertised peer address, if it uses TLS with its peers.
     peer: Option<(NodeId, String)>,
     io: Io,
@@ -102,97 +53,189 @@ pub(super) struct Source {
 
 impl Source {
     pub fn of(config: &NodeConfig, settings: &Settings, io: &Io) -> Option<Source> {
-        let file = |key: keys::Typed<Option<String>>| {
-            Some(FileSetting {
-                key: key.path,
-                path: settings.get(key)?.into(),
-            })
-        };
         let with_peers = Mode::of(Port::Peer, settings) != Mode::Off;
         Some(Source {
-            cert: file(keys::TLS_CERT)?,
-            key: file(keys::TLS_KEY)?,
-            ca: file(keys::TLS_CA)?,
+            sides: Sides::of(settings)?,
+            peer_name: settings.get(keys::TLS_PEER_NAME),
+            time: Arc::new(Time(Arc::clone(&io.clock))),
             peer: with_peers.then(|| (config.node_id, config.peer.advertise.to_string())),
             io: io.clone(),
         })
     }
 
-    /// Seconds since the Unix epoch, on the clock that handshakes use.
+    /// Seconds since the Unix epoch.
     pub fn now(&self) -> i64 {
-        (self.io.clock.now_micros() / 1_000_000).cast_signed()
+        self.time.now().as_secs().cast_signed()
     }
 
     pub async fn read(&self) -> Result<Files, LoadError> {
-        Ok(Files {
-            cert: self.cert.read(&self.io).await?,
-            key: self.key.read(&self.io).await?,
-            ca: self.ca.read(&self.io).await?,
-        })
+        self.sides.read(&self.io).await
     }
 
     pub fn check(&self, files: Files) -> Result<Material, LoadError> {
-        let authorities = tls::certificates(&files.ca).map_err(|error| self.ca.error(error))?;
-        let parts = Parts {
-            roots: tls::roots(&files.ca).map_err(|error| self.ca.error(error))?,
-            identity: tls::identity(&files.cert, &files.key).map_err(|error| {
-                match error.is_about_key() {
-                    true => self.key.error(error),
-                    false => self.cert.error(error),
-                }
-            })?,
-            time: Arc::new(Time(Arc::clone(&self.io.clock))),
+        let mut expiring = Vec::new();
+        let parts = Sides {
+            clients: self.parts(Port::Client, &files, &mut expiring)?,
+            peers: self.parts(Port::Peer, &files, &mut expiring)?,
         };
-        let chain = &parts.identity.cert;
-        if Expiry::first_of(&chain[..1]).at < self.now() {
-            return Err(self.cert.error("the certificate has expired"));
-        }
-        self.check_as_peers_do(&parts)?;
+        let of_servers =
+            WebPkiServerVerifier::builder_with_provider(parts.peers.roots.clone(), tls::provider())
+                .with_crls(parts.peers.lists.all.clone())
+                .allow_unknown_revocation_status()
+                .build()
+                .map_err(|error| unusable_lists(&self.sides.peers, &error))?;
+        self.check_as_peers_do(&parts.peers, &of_servers)?;
         Ok(Material {
             files,
-            servers: Port::ALL.map(|port| parts.server(port)),
-            peer_client: parts.peer_client(),
-            expires: Expiry::of_chain(chain, self.now(), |at| parts.is_valid_at(at)),
-            ca_expires: Expiry::first_of(&authorities),
+            servers: Port::ALL.map(|port| self.server(port, parts.at(port))),
+            peer_client: self.peer_client(&parts.peers, of_servers),
+            verifiers: Sides {
+                clients: parts.clients.of_clients,
+                peers: parts.peers.of_clients,
+            },
+            expiring,
         })
     }
 
+    /// Parses the files of a port's side, and adds to `expiring` those that are not in it yet.
+    fn parts(
+        &self,
+        port: Port,
+        files: &Files,
+        expiring: &mut Vec<Expiring>,
+    ) -> Result<Parts, LoadError> {
+        let side = self.sides.at(port);
+        let (mut authorities, mut roots) = (Vec::new(), Arc::new(RootCertStore::empty()));
+        if let Some(ca) = &side.ca {
+            authorities = tls::certificates(files.of(ca)).map_err(|error| ca.error(error))?;
+            roots = tls::roots(files.of(ca)).map_err(|error| ca.error(error))?;
+        }
+        let identity = tls::identity(files.of(&side.cert), files.of(&side.key));
+        let identity = identity.map_err(|error| match error.is_about_key() {
+            true => side.key.error(error),
+            false => side.cert.error(error),
+        })?;
+        if Expiry::first_of(&identity.cert[..1]).at < self.now() {
+            return Err(side.cert.error("the certificate has expired"));
+        }
+        let lists = side.crl.as_ref().map(|crl| {
+            Lists::parse(files.of(crl), &authorities).map_err(|problem| crl.error(problem))
+        });
+        let lists = lists.transpose()?.unwrap_or_default();
+        let parts = Parts {
+            of_clients: client_verifier(port, &roots, &lists)
+                .map_err(|error| unusable_lists(side, &error))?,
+            roots,
+            identity,
+            lists,
+        };
+        let own = Expiry::of_chain(&parts.identity.cert, self.now(), |at| parts.is_valid_at(at));
+        let expiries = [
+            (Item::Certificate, Some(&side.cert), Some(own)),
+            (
+                Item::Ca,
+                side.ca.as_ref(),
+                Some(Expiry::first_of(&authorities)),
+            ),
+            (Item::List, side.crl.as_ref(), parts.lists.expires),
+        ];
+        for (item, file, expiry) in expiries {
+            if let (Some(file), Some(expiry)) = (file, expiry)
+                && expiring.iter().all(|one| one.key != file.key)
+            {
+                let key = file.key;
+                expiring.push(Expiring { item, key, expiry });
+            }
+        }
+        Ok(parts)
+    }
+
     /// Without this, a bad certificate would go unnoticed until the node next reconnects.
-    fn check_as_peers_do(&self, parts: &Parts) -> Result<(), LoadError> {
+    fn check_as_peers_do(
+        &self,
+        parts: &Parts,
+        of_servers: &WebPkiServerVerifier,
+    ) -> Result<(), LoadError> {
         let Some((node, address)) = &self.peer else {
             return Ok(());
         };
         let refused = |cause: String| {
-            self.cert
-                .error(format!("peers would refuse this node: {cause}"))
+            let file = &self.sides.peers.cert;
+            file.error(format!("peers would refuse this node: {cause}"))
         };
         let (leaf, intermediates) = (&parts.identity.cert[0], &parts.identity.cert[1..]);
-        if Certificate::parse(leaf).is_none_or(|leaf| leaf.holder != Holder::Node(*node)) {
-            return Err(refused(format!(
-                "its certificate is not for node {node}; it needs the URI name {NODE_URI}{node}"
-            )));
-        }
+        self.check_holder(*node, Certificate::parse(leaf))
+            .map_err(refused)?;
         let name = tls::server_name(address).map_err(|error| refused(error.to_string()))?;
-        let now = parts.time.now();
-        let as_client =
-            parts
-                .client_verifier(Port::Peer)
-                .verify_client_cert(leaf, intermediates, now);
-        let as_server =
-            parts
-                .server_verifier()
-                .verify_server_cert(leaf, intermediates, &name, &[], now);
+        let now = self.time.now();
+        let as_client = parts
+            .of_clients
+            .verify_client_cert(leaf, intermediates, now);
+        let as_server = of_servers.verify_server_cert(leaf, intermediates, &name, &[], now);
         as_client
             .and(as_server)
             .map(drop)
             .map_err(|error| refused(tls::describe(&error)))
     }
+
+    fn check_holder(&self, node: NodeId, leaf: Option<Certificate>) -> Result<(), String> {
+        let hosts = leaf
+            .as_ref()
+            .map(|leaf| leaf.hosts.clone())
+            .unwrap_or_default();
+        let (key, name) = (keys::TLS_PEER_NAME, self.peer_name.as_deref());
+        match (leaf.map(|leaf| leaf.holder_with(name)), name) {
+            (Some(Holder::AnyNode), _) => Ok(()),
+            (Some(Holder::Node(id)), _) if id == node => Ok(()),
+            (Some(Holder::Node(_)), _) => Err(format!(
+                "its certificate is not for node {node}; it needs the URI name {NODE_URI}{node}"
+            )),
+            (_, None) => Err(format!(
+                "its certificate is not for node {node}; it needs the URI name {NODE_URI}{node}, unless all nodes share it \
+                 and {key} is one of its DNS names"
+            )),
+            (_, Some(name)) => Err(format!(
+                "its certificate needs the usage serverAuth and exactly the DNS name {name:?} ({key}); it names {hosts:?}"
+            )),
+        }
+    }
+
+    fn server(&self, port: Port, parts: &Parts) -> Arc<ServerConfig> {
+        let mut config = ServerConfig::builder_with_details(tls::provider(), self.time.clone())
+            .with_safe_default_protocol_versions()
+            .expect(HAS_VERSIONS)
+            .with_client_cert_verifier(Arc::clone(&parts.of_clients))
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(parts.identity.clone())));
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        if port == Port::Client {
+            config.alpn_protocols = vec![b"h2".to_vec()];
+        }
+        Arc::new(config)
+    }
+
+    fn peer_client(
+        &self,
+        parts: &Parts,
+        of_servers: Arc<WebPkiServerVerifier>,
+    ) -> Arc<ClientConfig> {
+        let mut config = ClientConfig::builder_with_details(tls::provider(), self.time.clone())
+            .with_safe_default_protocol_versions()
+            .expect(HAS_VERSIONS)
+            .with_webpki_verifier(of_servers)
+            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(parts.identity.clone())));
+        config.resumption = Resumption::disabled();
+        Arc::new(config)
+    }
 }
 
+/// The parsed files of one side.
 struct Parts {
+    /// Empty without a CA file.
     roots: Arc<RootCertStore>,
     identity: Arc<CertifiedKey>,
-    time: Arc<Time>,
+    lists: Lists,
+    of_clients: Arc<dyn ClientCertVerifier>,
 }
 
 impl Parts {
@@ -212,54 +255,37 @@ impl Parts {
             .is_ok()
         })
     }
+}
 
-    fn client_verifier(&self, port: Port) -> Arc<dyn ClientCertVerifier> {
-        let builder =
-            WebPkiClientVerifier::builder_with_provider(self.roots.clone(), tls::provider());
-        let builder = match port {
-            Port::Peer => builder,
-            // A client may log in with a password or a token instead.
-            Port::Client | Port::Kafka | Port::Http => builder.allow_unauthenticated(),
-        };
-        builder.build().expect(HAS_ROOTS)
-    }
-
-    fn server_verifier(&self) -> Arc<WebPkiServerVerifier> {
-        let builder =
-            WebPkiServerVerifier::builder_with_provider(self.roots.clone(), tls::provider());
-        builder.build().expect(HAS_ROOTS)
-    }
-
-    fn server(&self, port: Port) -> Arc<ServerConfig> {
-        let mut config = ServerConfig::builder_with_details(tls::provider(), self.time.clone())
-            .with_safe_default_protocol_versions()
-            .expect(HAS_VERSIONS)
-            .with_client_cert_verifier(self.client_verifier(port))
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(self.identity.clone())));
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
-        if port == Port::Client {
-            config.alpn_protocols = vec![b"h2".to_vec()];
-        }
-        Arc::new(config)
-    }
-
-    fn peer_client(&self) -> Arc<ClientConfig> {
-        let mut config = ClientConfig::builder_with_details(tls::provider(), self.time.clone())
-            .with_safe_default_protocol_versions()
-            .expect(HAS_VERSIONS)
-            .with_webpki_verifier(self.server_verifier())
-            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(self.identity.clone())));
-        config.resumption = Resumption::disabled();
-        Arc::new(config)
+fn client_verifier(
+    port: Port,
+    roots: &Arc<RootCertStore>,
+    lists: &Lists,
+) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
+    let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), tls::provider())
+        .with_crls(lists.all.clone())
+        .allow_unknown_revocation_status();
+    match port {
+        Port::Peer => builder.build(),
+        _ if roots.is_empty() => Ok(WebPkiClientVerifier::no_client_auth()),
+        // A client may log in with a password or a token instead.
+        Port::Client | Port::Kafka | Port::Http => builder.allow_unauthenticated().build(),
     }
 }
 
+/// Given a CA, only a revocation list keeps a verifier from being built.
+fn unusable_lists(side: &Side, error: &VerifierBuilderError) -> LoadError {
+    let file = side.crl.as_ref().unwrap_or(&side.cert);
+    file.error(format!(
+        "{error}; delta and indirect lists are not supported"
+    ))
+}
+
 #[derive(Debug)]
-struct Time(Arc<dyn Clock>);
+pub(super) struct Time(Arc<dyn Clock>);
 
 impl Time {
-    fn now(&self) -> UnixTime {
+    pub fn now(&self) -> UnixTime {
         UnixTime::since_unix_epoch(Duration::from_micros(self.0.now_micros()))
     }
 }

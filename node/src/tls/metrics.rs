@@ -13,11 +13,9 @@ impl Collector for NodeTls {
         let ports = || ports.iter().filter(|(_, port)| port.mode != Mode::Off);
 
         let help =
-            "Unix time of the first expiry in the node's certificate chain, and among its CAs";
-        let expiries = [
-            ([("certificate", "node")], material.expires.at),
-            ([("certificate", "ca")], material.ca_expires.at),
-        ];
+            "Unix time of the first expiry in each file of certificates, CAs or revocation lists";
+        let files = material.expiring.iter();
+        let expiries = files.map(|file| ([("certificate", file.label())], file.expiry.at));
         gauges(&mut encoder, "tls_expiry_timestamp_seconds", help, expiries)?;
         let help = "1 while the TLS files are unusable and the node keeps their previous contents";
         single(&mut encoder, "tls_reload_failed", help, &tls.reload_failed)?;

@@ -1,38 +1,49 @@
 //! TLS for every port of a node, as decorators of the network seam.
 //!
-//! A node has one certificate. It names the node's hosts, which whoever dials checks, and its id, as the URI
+//! A node's certificate names the node's hosts, which whoever dials checks, and its id, as the URI
 //! `imprint://node/ID`. Between nodes both sides present one, and the internal RPC compares that id with the hello. No list of
-//! members is involved, so a node that joins later only needs a certificate.
+//! members is involved, so a node that joins later only needs a certificate. With `tls.peer_name` the nodes may share one
+//! instead, and the hello is then taken at its word. The peer port may have files of its own.
 //!
-//! The files are polled. Each handshake uses the last set that was valid as a whole; open connections are not affected.
+//! The files are polled. Each handshake uses the last set that was valid as a whole; open connections end only if a
+//! revocation list names their certificate.
 //! Sessions are never resumed, so every connection is verified against the current CAs.
 
 pub(crate) mod authority;
 mod certificate;
 mod expiry;
+mod files;
 mod listener;
 mod material;
 mod metrics;
 mod peer;
+mod revocation;
 mod stream;
 mod subject;
 
 use crate::config::{NodeConfig, Settings, keys};
 pub(crate) use expiry::{expired_certificate, unusable_files};
+pub(crate) use files::{FileSetting, LoadError};
 use imprint_proto::ids::NodeId;
 use imprint_raft::{
     disk::Io,
     rpc::Notices,
     seams::{Listener, Net},
 };
-pub(crate) use material::LoadError;
 use material::{Material, Source};
 use parking_lot::Mutex;
 use prometheus_client::{
     collector::Collector,
     metrics::{counter::Counter, gauge::Gauge},
 };
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 use tokio::sync::watch;
 
 const RELOAD_EVERY: Duration = Duration::from_secs(1);
@@ -95,6 +106,8 @@ struct Shared {
     node: NodeId,
     source: Source,
     current: Mutex<Arc<Material>>,
+    /// Raised after each change of `current`.
+    reloads: AtomicU64,
     ports: [PortState; 4],
     reload_failed: Gauge,
     refusals: Mutex<Notices>,
@@ -120,6 +133,7 @@ impl Shared {
         if files != self.material().files {
             let material = self.source.check(files)?;
             *self.current.lock() = Arc::new(material);
+            self.reloads.fetch_add(1, Ordering::Release);
             tracing::info!("reloaded the TLS certificates");
         }
         Ok(())
@@ -165,6 +179,7 @@ impl NodeTls {
             node: config.node_id,
             source,
             current: Mutex::new(Arc::new(material)),
+            reloads: AtomicU64::new(0),
             ports,
             reload_failed: Gauge::default(),
             refusals: Mutex::new(Notices::new(1)),

@@ -4,6 +4,7 @@ use super::{
     Mode, Port, Shared,
     certificate::{Holder, NODE_URI},
     listener::handshake_failed,
+    revocation::Watch,
     stream::Connection,
 };
 use async_trait::async_trait;
@@ -50,12 +51,13 @@ impl Wrap for PeerNet {
         addr: &str,
         stream: BoxStream,
     ) -> io::Result<(BoxStream, Option<NodeId>)> {
+        let watch = Watch::begin(&self.tls, Port::Peer);
         let connector = TlsConnector::from(Arc::clone(&self.tls.material().peer_client));
         let stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
         match connector.connect(tls::server_name(addr)?, stream).await {
             Ok(stream) => {
-                let node = node_id(Holder::of(stream.get_ref().1))?;
-                Ok((Box::new(Connection::encrypted(stream.into())), Some(node)))
+                let node = self.node_id(Holder::of(stream.get_ref().1, self.peer_name()))?;
+                Ok((Box::new(Connection::encrypted(stream.into(), watch)), node))
             }
             // Never a reason to fall back: it would hide a bad certificate until TLS is required.
             Err(error) if tls::cause(&error).is_some() => Err(handshake_failed(&error)),
@@ -75,21 +77,35 @@ impl Wrap for PeerNet {
         stream: BoxStream,
     ) -> io::Result<(BoxStream, Option<NodeId>)> {
         let (connection, holder) = self.tls.accept(Port::Peer, stream).await?;
-        let node = holder.map(node_id).transpose().inspect_err(|_| {
-            self.tls.port(Port::Peer).failures.inc();
-        })?;
+        let node = holder
+            .map_or(Ok(None), |holder| self.node_id(holder))
+            .inspect_err(|_| {
+                self.tls.port(Port::Peer).failures.inc();
+            })?;
         Ok((Box::new(connection), node))
     }
 }
 
-fn node_id(holder: Holder) -> io::Result<NodeId> {
-    let presented = match holder {
-        Holder::Node(node) => return Ok(node),
-        Holder::Client(name, _) => format!("the client certificate of {name:?}"),
-        Holder::Anonymous => "no certificate".to_owned(),
-        Holder::Nobody => "a certificate without a node id".to_owned(),
-    };
-    Err(io::Error::other(format!(
-        "the other side presented {presented}; the peer port needs a node certificate, with the URI name {NODE_URI}ID"
-    )))
+impl PeerNet {
+    fn peer_name(&self) -> Option<&str> {
+        self.tls.source.peer_name.as_deref()
+    }
+
+    /// Refuses all but a node. `None` may claim any id.
+    fn node_id(&self, holder: Holder) -> io::Result<Option<NodeId>> {
+        let presented = match holder {
+            Holder::Node(node) => return Ok(Some(node)),
+            Holder::AnyNode => return Ok(None),
+            Holder::Client(name, _) => format!("the client certificate of {name:?}"),
+            Holder::Anonymous => "no certificate".to_owned(),
+            Holder::Nobody => "a certificate without a node id".to_owned(),
+        };
+        let shared = self
+            .peer_name()
+            .map(|name| format!(", or the DNS name {name:?} and the usage serverAuth"));
+        Err(io::Error::other(format!(
+            "the other side presented {presented}; the peer port needs a node certificate, with the URI name {NODE_URI}ID{}",
+            shared.unwrap_or_default()
+        )))
+    }
 }

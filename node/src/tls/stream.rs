@@ -1,5 +1,6 @@
 //! A connection whose handshake runs on its first read or write, so that a slow client does not hold up the accept loop.
 
+use super::revocation::Watch;
 use futures_util::future::BoxFuture;
 use imprint_client::tls::WRITE_BUFFER_BYTES;
 use imprint_raft::seams::BoxStream;
@@ -17,6 +18,7 @@ pub(super) enum Connection {
     Handshaking(BoxFuture<'static, io::Result<Connection>>),
     Open {
         stream: BoxStream,
+        revocation: Option<Box<Watch>>,
         _plaintext: Option<Counted>,
     },
     Closed,
@@ -32,7 +34,8 @@ impl Drop for Counted {
 }
 
 impl Connection {
-    pub fn encrypted(mut stream: TlsStream<BufReader<BoxStream>>) -> Connection {
+    pub fn encrypted(mut stream: TlsStream<BufReader<BoxStream>>, watch: Watch) -> Connection {
+        let revocation = watch.over(stream.get_ref().1);
         let limit = Some(WRITE_BUFFER_BYTES);
         match &mut stream {
             TlsStream::Client(stream) => stream.get_mut().1.set_buffer_limit(limit),
@@ -40,6 +43,7 @@ impl Connection {
         }
         Connection::Open {
             stream: Box::new(stream),
+            revocation,
             _plaintext: None,
         }
     }
@@ -48,6 +52,7 @@ impl Connection {
         open.inc();
         Connection::Open {
             stream,
+            revocation: None,
             _plaintext: Some(Counted(open.clone())),
         }
     }
@@ -57,6 +62,15 @@ impl Connection {
             let result = ready!(handshake.as_mut().poll(cx));
             *self = Connection::Closed;
             *self = result?;
+        }
+        if let Connection::Open {
+            revocation: Some(watch),
+            ..
+        } = self
+            && let Err(revoked) = watch.check()
+        {
+            *self = Connection::Closed;
+            return Poll::Ready(Err(revoked));
         }
         Poll::Ready(
             self.stream()

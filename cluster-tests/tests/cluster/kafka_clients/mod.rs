@@ -17,6 +17,7 @@ mod round_trip;
 mod secured;
 mod share_consumer;
 pub mod sizes;
+mod sso;
 pub mod support;
 mod tools;
 mod transactions;

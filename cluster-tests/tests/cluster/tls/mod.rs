@@ -2,6 +2,7 @@
 
 mod bench;
 mod changes;
+mod company;
 mod expiry;
 mod foreign;
 mod refusals;

@@ -134,17 +134,7 @@ async fn nodes_refuse_peers(cluster: &Cluster) {
         ("other/node-2", 2, FOREIGN),
         ("tls/node-7", 7, EXPIRED),
     ] {
-        let peer = peer(Presenting::new(cluster.dir(), files), NodeId(claimed));
-        let options = CallOptions {
-            timeout: PATIENCE,
-            class: Class::Bulk,
-            compress: false,
-        };
-        let address = cluster.peer_listener(1);
-        let call = peer.call_address(&address, methods::PING, bytes::Bytes::new().into(), options);
-        call.await.expect_err(cause);
-        peer.close();
-        logged(cluster, 1, &["no hello", cause]).await;
+        refused_as_peer(cluster, files, claimed, cause).await;
     }
     let line = format!(
         "topic list --tls-ca tls/ca.crt --server {}",
@@ -152,6 +142,21 @@ async fn nodes_refuse_peers(cluster: &Cluster) {
     );
     run(cluster.dir(), &line, 4, "this may be the peer port");
     logged(cluster, 1, &["the other side presented no certificate"]).await;
+}
+
+/// Dials node 1 with these files as the node `claimed`.
+pub async fn refused_as_peer(cluster: &Cluster, files: &str, claimed: u64, cause: &str) {
+    let peer = peer(Presenting::new(cluster.dir(), files), NodeId(claimed));
+    let options = CallOptions {
+        timeout: PATIENCE,
+        class: Class::Bulk,
+        compress: false,
+    };
+    let address = cluster.peer_listener(1);
+    let call = peer.call_address(&address, methods::PING, bytes::Bytes::new().into(), options);
+    call.await.expect_err(cause);
+    peer.close();
+    logged(cluster, 1, &["no hello", cause]).await;
 }
 
 fn a_node_refuses_its_own_bad_files(cluster: &Cluster) {
@@ -318,10 +323,13 @@ impl Presenting {
             &read(&format!("{files}.crt")),
             &read(&format!("{files}.key")),
         );
+        let other = std::fs::read(dir.join("other/ca.crt")).unwrap_or_default();
         let config = ClientConfig::builder_with_provider(tls::provider())
             .with_safe_default_protocol_versions()
             .expect("supported")
-            .with_root_certificates(tls::roots(&read("tls/ca.crt")).expect("a CA"))
+            .with_root_certificates(
+                tls::roots(&[read("tls/ca.crt"), other].concat()).expect("a CA"),
+            )
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.expect("a pair"))));
         Presenting(Arc::new(config))
     }

@@ -215,11 +215,23 @@ keys! {
         "Interval between leader balance checks. A node receives leaders once it has been healthy for two checks in a row.";
 
     TLS_CERT: Option<String> = "tls.cert", TEXT, "",
-        "PEM file with this node's certificate, followed by any intermediates. Turns TLS on. The three TLS files are reloaded when they change.";
+        "PEM file with this node's certificate, followed by any intermediates. Turns TLS on. All TLS files are reloaded when they change.";
     TLS_KEY: Option<String> = "tls.key", TEXT, "",
         "PEM file with the unencrypted private key of tls.cert.";
     TLS_CA: Option<String> = "tls.ca", TEXT, "",
-        "PEM file with the CA certificates that sign those of nodes and clients.";
+        "PEM file with the CA certificates that sign those of clients, and of nodes unless tls.peer_ca is set.";
+    TLS_CRL: Option<String> = "tls.crl", TEXT, "",
+        "File with the revocation lists of the CAs in tls.ca, in PEM or DER.";
+    TLS_PEER_CERT: Option<String> = "tls.peer_cert", TEXT, "",
+        "Replaces tls.cert between nodes.";
+    TLS_PEER_KEY: Option<String> = "tls.peer_key", TEXT, "",
+        "PEM file with the unencrypted private key of tls.peer_cert.";
+    TLS_PEER_CA: Option<String> = "tls.peer_ca", TEXT, "",
+        "Replaces tls.ca between nodes. tls.ca is then needed only for client certificates.";
+    TLS_PEER_CRL: Option<String> = "tls.peer_crl", TEXT, "",
+        "Replaces tls.crl between nodes.";
+    TLS_PEER_NAME: Option<String> = "tls.peer_name", TEXT, "",
+        "Lets nodes share a certificate: one that lists exactly this DNS name, which may be a wildcard, can act as any node. Default: each node's certificate names its id.";
     TLS_MODE: Option<String> = "tls.mode", MODES, "",
         "TLS on all ports; optional accepts plaintext too, for a rolling move. Default: required if tls.cert is set.";
     TLS_CLIENT: Option<String> = "tls.client", MODES, "",
@@ -239,6 +251,18 @@ keys! {
         "File with the password of the first of auth.admins, read at start. Not needed if that user has a client certificate.";
     AUTH_MAX_STALENESS: Duration = "auth.max_staleness", duration(2 * SECOND, 86_400 * SECOND), "",
         "How long a node that can't reach the controller goes on serving stored users, whose rights may have been revoked. Default: without limit.";
+    AUTH_OIDC_ISSUER: Option<String> = "auth.oidc_issuer", TEXT, "",
+        "URL of an OpenID Connect provider, exactly as in the iss claim of its tokens. Turns single sign-on on.";
+    AUTH_OIDC_AUDIENCE: Option<String> = "auth.oidc_audience", TEXT, "",
+        "Comma-separated names, one of which must be in a token's aud claim. Required with auth.oidc_issuer.";
+    AUTH_OIDC_USER_CLAIM: Option<String> = "auth.oidc_user_claim", TEXT, "sub",
+        "The claim that names a token's user, who is oidc: followed by its value.";
+    AUTH_OIDC_JWKS_URL: Option<String> = "auth.oidc_jwks_url", TEXT, "",
+        "URL of the provider's keys. Default: the one that the issuer's discovery document names.";
+    AUTH_OIDC_CA: Option<String> = "auth.oidc_ca", TEXT, "",
+        "PEM file with the CAs of the provider's HTTPS certificate. Default: the system's.";
+    AUTH_OIDC_REFRESH: Duration = "auth.oidc_refresh", duration(2 * SECOND, 86_400 * SECOND), "5m",
+        "Interval between fetches of the provider's keys, and so how long a withdrawn key is still accepted. A new key is fetched on first use.";
 
     CONSOLE_ENABLED: bool = "console.enabled", BOOLEAN, "true",
         "Whether the HTTP port serves the web console.";

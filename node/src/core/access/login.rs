@@ -10,11 +10,12 @@ use crate::{
         rate::FailedLogins,
         scram::{Challenge, ClientFirst},
         token::Token,
-        users::{UserRecord, Users},
+        users::{UserRecord, Users, is_sso},
     },
     config::keys,
     core::Core,
     failure::{Failure, Reason, Subreason},
+    oidc::{Refusal, Verified},
     request_context::CallContext,
     text_file,
 };
@@ -91,7 +92,7 @@ pub(super) fn anonymous() -> Failure {
 
 impl Access {
     pub(super) fn password_from_file(&self, user: &str) -> Option<&PasswordRecord> {
-        let first = self.superusers.first()?;
+        let first = self.superusers.iter().find(|name| !is_sso(name))?;
         self.passwords.from_file.get().filter(|_| first == user)
     }
 
@@ -117,6 +118,11 @@ impl Access {
             )),
             None => Ok(()),
         }
+    }
+
+    /// The time from now to the expiry of a token.
+    pub fn time_left(&self, token: &Verified) -> Duration {
+        Duration::from_micros(token.expires_us.saturating_sub(self.clock.now_micros()))
     }
 
     /// Logs a failed login and returns its failure.
@@ -204,7 +210,13 @@ impl Core {
         let header = std::str::from_utf8(header).unwrap_or_default();
         let (scheme, value) = header.split_once(' ').unwrap_or_default();
         if scheme.eq_ignore_ascii_case("bearer") {
-            return self.login_with_token(client, None, value.trim()).await;
+            let token = value.trim();
+            if self.node.access.oidc.is_none() || Token::parse(token).is_some() {
+                return self.login_with_token(client, None, token).await;
+            }
+            let verified = Box::pin(self.verify_jwt(client, token)).await?;
+            let expires_us = Some(verified.expires_us);
+            return Ok(Login::new(&verified.user, AuthMethod::Oidc { expires_us }));
         }
         let decoded = STANDARD.decode(value.trim()).unwrap_or_default();
         match std::str::from_utf8(&decoded)
@@ -230,6 +242,11 @@ impl Core {
             let message = "the client certificate names no user: it needs exactly one common name (CN), which is the user name, \
                            and must not be a node's";
             return Err(access.refuse_login(client, message));
+        }
+        if is_sso(name) {
+            let message =
+                format!("the client certificate names {name:?}, who can log in only with a JWT");
+            return Err(access.refuse_login(client, &message));
         }
         let subject = client.certificate_subject();
         let login = |name| Ok(Login::new(name, AuthMethod::Certificate).with_subject(subject));
@@ -269,6 +286,27 @@ impl Core {
             return Ok(Login::new(&record.user, AuthMethod::Token { id: token.id }));
         }
         Err(access.refuse_login(client, "the token is invalid, revoked or expired"))
+    }
+
+    /// Not rate-limited, for the same reasons. The user needs no record.
+    pub(crate) async fn verify_jwt(
+        &self,
+        client: &Principal,
+        token: &str,
+    ) -> Result<Verified, Failure> {
+        let access = &self.node.access;
+        let Some(provider) = &access.oidc else {
+            return Err(access.refuse_login(client, "single sign-on is off"));
+        };
+        let verified = provider.verify(token, access.clock.as_ref()).await;
+        let verified = verified.map_err(|refusal| match refusal {
+            Refusal::Unavailable => Failure::new(Reason::NotReady, refusal.to_string()),
+            _ => access.refuse_login(client, &refusal.to_string()),
+        })?;
+        if !access.is_superuser(&verified.user) {
+            self.current_users().await?;
+        }
+        Ok(verified)
     }
 
     /// One of the user's tokens may stand in for the password.

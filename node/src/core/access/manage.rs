@@ -6,7 +6,9 @@ use crate::{
         password::{self, PasswordRecord},
         rights::AclRecord,
         token::{self, Token},
-        users::{MAX_ACLS_PER_USER, MAX_LABEL_BYTES, TokenRecord, Users, check_name},
+        users::{
+            MAX_ACLS_PER_USER, MAX_LABEL_BYTES, TokenRecord, Users, check_name, check_user, is_sso,
+        },
     },
     controller::{
         mutation::Mutation,
@@ -24,7 +26,7 @@ use crate::{
     failure::{Failure, Subreason},
     forward::internal::Op,
     request_context::CallContext,
-    version::BACKUP_RIGHT,
+    version::{BACKUP_RIGHT, KAFKA_ACCESS},
 };
 use futures_util::future::join_all;
 use imprint_proto::{ids::NodeId, v1};
@@ -58,7 +60,12 @@ impl UserAdmin {
         request: v1::CreateUserRequest,
         context: &CallContext,
     ) -> Result<v1::CreateUserResponse, Failure> {
-        check_name("name", &request.name)?;
+        check_user("name", &request.name)?;
+        if is_sso(&request.name) {
+            // An older node would take a certificate with this common name for the user.
+            self.node.check_formed()?;
+            Box::pin(self.control.need_feature(KAFKA_ACCESS, context)).await?;
+        }
         let put = PutUser {
             password: self.hash(&request.name, request.password).await?,
             name: request.name,
@@ -76,7 +83,7 @@ impl UserAdmin {
         request: v1::UpdateUserRequest,
         context: &CallContext,
     ) -> Result<v1::UpdateUserResponse, Failure> {
-        check_name("name", &request.name)?;
+        check_user("name", &request.name)?;
         if request.remove_password && request.password.is_some() {
             return Err(Failure::invalid(
                 "remove_password",
@@ -101,7 +108,7 @@ impl UserAdmin {
         context: &CallContext,
     ) -> Result<v1::DeleteUserResponse, Failure> {
         let name = request.name;
-        check_name("name", &name)?;
+        check_user("name", &name)?;
         self.current(context).await?.user(&name)?;
         self.change(DeleteUser { name }, context).await?;
         Ok(v1::DeleteUserResponse {})
@@ -269,7 +276,7 @@ impl UserAdmin {
         let acls = match request.user.as_str() {
             "" => users.acls_of(None),
             name => {
-                check_name("user", name)?;
+                check_user("user", name)?;
                 users.user(name)?;
                 users.acls_of(Some(name))
             }
@@ -285,6 +292,7 @@ impl UserAdmin {
         let Some(password) = password else {
             return Ok(None);
         };
+        check_name("name", user)?;
         password::check(&password)?;
         let access = &self.node.access;
         access.check_settable(user)?;
@@ -350,7 +358,7 @@ pub(super) fn check_count(field: &str, count: usize) -> Result<(), Failure> {
 fn records(acls: &[v1::Acl]) -> Result<Vec<(String, AclRecord)>, Failure> {
     check_count("acls", acls.len())?;
     let record = |acl: &v1::Acl| {
-        check_name("user", &acl.user)?;
+        check_user("user", &acl.user)?;
         Ok((acl.user.clone(), AclRecord::try_from(acl)?))
     };
     acls.iter().map(record).collect()

@@ -23,10 +23,15 @@ pub(crate) use rules::{Need, Rule};
 
 use super::{Core, CoreParts};
 use crate::{
-    access::{AuthMethod, Login, Principal, Resource, Right, policy::Policy, users::Users},
+    access::{
+        AuthMethod, Login, Principal, Resource, Right,
+        policy::Policy,
+        users::{Users, is_sso},
+    },
     config::{Settings, keys},
     controller::ControllerState,
-    failure::{Failure, Subreason},
+    failure::{Failure, Reason, Subreason},
+    oidc::Provider,
     request_context::CallContext,
 };
 use imprint_proto::v1;
@@ -47,6 +52,7 @@ pub(crate) struct Access {
     quotas: quota::Quotas,
     audit: audit::AuditLog,
     staleness: Option<staleness::Staleness>,
+    pub oidc: Option<Arc<Provider>>,
 }
 
 impl Access {
@@ -65,6 +71,7 @@ impl Access {
             quotas: quota::Quotas::default(),
             audit: audit::AuditLog::new(parts),
             staleness: staleness::Staleness::of(settings),
+            oidc: Provider::of(settings),
         }
     }
 
@@ -90,6 +97,15 @@ impl Access {
         let Some(principal) = context.principal() else {
             return Ok(());
         };
+        if principal
+            .login
+            .as_ref()
+            .is_some_and(|login| self.has_outlived_jwt(login))
+        {
+            // Routine, so it is not logged. Clients retry, and then send their current token.
+            let message = "the token expired during the call; call again with a new one";
+            return Err(Failure::new(Reason::NotReady, message));
+        }
         self.decide(principal, needs)
             .map_err(|failure| self.audit.refused(principal, failure))
     }
@@ -178,8 +194,14 @@ impl Access {
         match login.method {
             AuthMethod::Password { .. } => self.password_from_file(&login.user).is_some(),
             AuthMethod::Token { .. } => false,
-            AuthMethod::Certificate | AuthMethod::Forwarded => self.is_superuser(&login.user),
+            AuthMethod::Certificate | AuthMethod::Oidc { .. } | AuthMethod::Forwarded => {
+                self.is_superuser(&login.user)
+            }
         }
+    }
+
+    fn has_outlived_jwt(&self, login: &Login) -> bool {
+        matches!(login.method, AuthMethod::Oidc { expires_us: Some(end) } if end <= self.clock.now_micros())
     }
 
     /// Whether what a user authenticated with is still valid.
@@ -193,6 +215,8 @@ impl Access {
                 .tokens
                 .get(id)
                 .is_some_and(|token| token.is_live(self.clock.now_micros())),
+            AuthMethod::Oidc { .. } => !self.has_outlived_jwt(login),
+            AuthMethod::Forwarded if is_sso(name) => true,
             AuthMethod::Certificate | AuthMethod::Forwarded => {
                 self.is_superuser(name)
                     || users.by_name.contains_key(name)

@@ -137,6 +137,19 @@ impl Operations {
     pub(crate) fn report(&self) -> NodeReport {
         let disk = self.disks.own();
         let tls = self.health.tls.get();
+        let mut warnings = tls.map(NodeTls::warnings).unwrap_or_default();
+        if self
+            .node
+            .access
+            .oidc
+            .as_ref()
+            .is_some_and(|provider| provider.is_failing())
+        {
+            warnings.push(format!(
+                "node {} can't fetch the OpenID Connect provider's keys: its log says why",
+                self.node.node_id()
+            ));
+        }
         let mut report = NodeReport {
             fit: disk.level == SpaceLevel::Enough && !disk.slow && self.health.readiness().is_ok(),
             balances: self.node.settings.get(keys::BALANCE_LEADERS),
@@ -144,7 +157,7 @@ impl Operations {
             led: BTreeMap::new(),
             certificate_expired: tls.is_some_and(NodeTls::has_expired),
             tls_files_unusable: tls.is_some_and(NodeTls::has_unusable_files),
-            warnings: tls.map(NodeTls::warnings).unwrap_or_default(),
+            warnings,
             stalls: self.stalls.lock().clone(),
             lacks_history: BTreeSet::new(),
         };

@@ -27,7 +27,7 @@ const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
 /// The largest HTTP/2 frame that we take: fewer, larger frames cost less.
 const FRAME_BYTES: u32 = 1 << 20;
-const HEADER_LIST_BYTES: u32 = 8 << 10;
+const HEADER_LIST_BYTES: u32 = crate::oidc::MAX_TOKEN_BYTES as u32 + (4 << 10);
 /// A silent client is asked for a sign of life this often, and cut when it gives none in time.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(20);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -13,6 +13,7 @@ mod operations;
 mod patterns;
 mod quotas;
 mod share_fetch;
+mod sso;
 mod topic_ids;
 mod transactions;
 mod users;

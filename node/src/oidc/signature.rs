@@ -1,0 +1,59 @@
+//! Lets `jsonwebtoken` verify signatures with ring, which TLS already brings. It can neither sign nor use a shared secret.
+
+use jsonwebtoken::{
+    Algorithm, DecodingKey, DecodingKeyKind,
+    crypto::{CryptoProvider, JwkUtils, JwtVerifier},
+    errors::ErrorKind,
+    signature::{Error, Verifier},
+};
+use ring::signature::{self as algorithms, RsaPublicKeyComponents, UnparsedPublicKey};
+
+static RING: CryptoProvider = CryptoProvider {
+    signer_factory: |_, _| Err(ErrorKind::InvalidAlgorithm.into()),
+    verifier_factory: |algorithm, key| Ok(Box::new(Ring(*algorithm, key.clone()))),
+    jwk_utils: JwkUtils::new_unimplemented(),
+};
+
+pub(super) fn install() {
+    // It fails only if there is one already.
+    let _ = RING.install_default();
+}
+
+struct Ring(Algorithm, DecodingKey);
+
+impl JwtVerifier for Ring {
+    fn algorithm(&self) -> Algorithm {
+        self.0
+    }
+}
+
+impl Verifier<Vec<u8>> for Ring {
+    fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), Error> {
+        let verified = match self.1.kind() {
+            DecodingKeyKind::RsaModulusExponent { n, e } => {
+                let parameters = match self.0 {
+                    Algorithm::RS256 => &algorithms::RSA_PKCS1_2048_8192_SHA256,
+                    Algorithm::RS384 => &algorithms::RSA_PKCS1_2048_8192_SHA384,
+                    Algorithm::RS512 => &algorithms::RSA_PKCS1_2048_8192_SHA512,
+                    Algorithm::PS256 => &algorithms::RSA_PSS_2048_8192_SHA256,
+                    Algorithm::PS384 => &algorithms::RSA_PSS_2048_8192_SHA384,
+                    Algorithm::PS512 => &algorithms::RSA_PSS_2048_8192_SHA512,
+                    _ => return Err(Error::new()),
+                };
+                // Some providers write the modulus with a sign byte, which ring refuses.
+                let (n, e) = (n.strip_prefix(&[0]).unwrap_or(n), &e[..]);
+                RsaPublicKeyComponents { n, e }.verify(parameters, message, signature)
+            }
+            DecodingKeyKind::SecretOrDer(point) => {
+                let algorithm: &dyn algorithms::VerificationAlgorithm = match self.0 {
+                    Algorithm::ES256 => &algorithms::ECDSA_P256_SHA256_FIXED,
+                    Algorithm::ES384 => &algorithms::ECDSA_P384_SHA384_FIXED,
+                    Algorithm::EdDSA => &algorithms::ED25519,
+                    _ => return Err(Error::new()),
+                };
+                UnparsedPublicKey::new(algorithm, point).verify(message, signature)
+            }
+        };
+        verified.map_err(|_| Error::new())
+    }
+}

@@ -12,7 +12,7 @@
 # ports are the same, though, so that cluster has to be stopped. Prometheus runs on a local image unless PULL_IMAGES is set.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/checks.sh"
 
 export COMPOSE_PROJECT_NAME=imprint-test
 IMPRINT=$(realpath -m "${1:-$TARGET/release/imprint}")
@@ -24,8 +24,7 @@ LINES_PER_FILE=20000
 READY_SECONDS=90
 COMMAND_SECONDS=60
 
-passed=0 failed=0 produced=0
-work=''
+produced=0
 
 main() {
   cd "$ROOT"
@@ -136,12 +135,6 @@ legacy_compose() {
   DOCKER_BUILDKIT=0 /usr/bin/docker-compose "$@" </dev/null
 }
 
-# blocks FILE NAME: the commands of the code blocks marked `sh NAME`.
-blocks() {
-  # shellcheck disable=SC2016 # Markdown fences
-  sed -n '/^```sh '"$2"'$/,/^```$/{/^```/!p}' "$1" | grep .
-}
-
 manual() {
   local commands
   commands=$(blocks docs/operations.md "$1") || return 1
@@ -189,22 +182,6 @@ healthy_without() {
     read -ra command < <(docker inspect -f '{{join .Config.Healthcheck.Test " "}}' "$(container "$n")")
     docker exec "$(container "$n")" "${command[@]:1}" || return 1
   done
-}
-
-# check LABEL COMMAND...: one line per check; the first failure ends the run.
-check() {
-  local label=$1 start
-  shift
-  start=$(now_ms)
-  if "$@" >"$work/output" 2>&1; then
-    passed=$((passed + 1))
-    printf 'ok     %6d ms  %s\n' $(($(now_ms) - start)) "$label"
-  else
-    failed=$((failed + 1))
-    printf 'FAILED %6d ms  %s\n' $(($(now_ms) - start)) "$label"
-    sed 's/^/       | /' "$work/output" | tail -n 40
-    exit 1
-  fi
 }
 
 finish() {

@@ -45,6 +45,21 @@ quietly() {
   output=$("$@" 2>&1 </dev/null) || { tail -n 40 <<<"$output" >&2; die "failed: $*"; }
 }
 
+version() { sed -n 's/^version = "\(.*\)"/\1/p' "$ROOT/Cargo.toml"; }
+
+# release_binary [IMPRINT]: prints the path of that binary, or of a new release build.
+release_binary() {
+  if (($# == 0)); then
+    use_pinned_toolchain
+    (cd "$ROOT" && cargo build --locked --release -p imprint-node --bin imprint) || exit
+    set -- "$TARGET/release/imprint"
+  fi
+  [[ -x $1 ]] || die "no binary at $1"
+  realpath "$1"
+}
+
+write_checksum() { (cd "${1%/*}" && if have sha256sum; then sha256sum "${1##*/}"; else shasum -a 256 "${1##*/}"; fi) >"$1.sha256"; }
+
 # export_released DIR COMMIT: the sources of a release, from git history.
 export_released() {
   rm -rf "$1" && mkdir -p "$1" && git -C "$ROOT" archive "$2" | tar -x -m -C "$1"

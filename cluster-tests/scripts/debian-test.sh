@@ -1,0 +1,112 @@
+#!/usr/bin/env bash
+# Installs, upgrades and removes the Debian package under a real systemd, which runs on a throwaway overlay of this machine's files.
+#
+# usage: debian-test.sh IMPRINT     needs root
+set -euo pipefail
+# shellcheck source-path=SCRIPTDIR
+source "$(dirname "${BASH_SOURCE[0]}")/checks.sh"
+
+# Ends a stuck run on a loaded machine.
+WAIT_SECONDS=120
+
+main() {
+  work=$(mktemp -d)
+  trap finish EXIT
+  make_root
+  check "two revisions are built" build "$1"
+  check "systemd starts" boot
+  check "the package installs" machine dpkg -i /packages/1.deb
+  check "systemd has no complaint about the unit" silent systemd-analyze verify imprint.service
+  check "the node is not started" is ActiveState=inactive
+  check "the operator's commands start it" machine bash -euc "$(blocks "$ROOT/docs/packages.md" start)"
+  check "its log is in the journal" until_true "$WAIT_SECONDS" prints INFO machine journalctl -u imprint
+  check "it runs as its own user" prints imprint machine stat -c %U /var/lib/imprint/identity
+  check "a message is produced" machine sh -ec 'imprint topic create kept; echo hello | imprint produce kept'
+  check "the node is killed" machine systemctl kill --signal KILL imprint
+  check "systemd restarts it" until_true "$WAIT_SECONDS" is NRestarts=1
+  check "the message is there" has_message
+
+  local process
+  process=$(machine systemctl show -p MainPID imprint)
+  check "the configuration is edited" machine sh -c 'echo "rack = \"edited\"" >>/etc/imprint/imprint.toml'
+  check "the package is upgraded" prints 'systemctl restart imprint' machine dpkg -i /packages/2.deb
+  check "the node was not restarted" is "$process"
+  check "the operator's commands restart it" machine bash -euc "$(blocks "$ROOT/docs/packages.md" restart)"
+  check "the edit is kept" prints edited machine imprint cluster status
+  check "the message is there" has_message
+
+  check "the configuration is broken" machine sh -c 'echo nonsense >>/etc/imprint/imprint.toml; systemctl restart imprint || true'
+  check "systemd gives up" until_true "$WAIT_SECONDS" is ActiveState=failed
+  check "the configuration is repaired" machine sh -ec 'sed -i /^nonsense/d /etc/imprint/imprint.toml; systemctl start imprint'
+  check "the message is there" has_message
+
+  check "the package is purged" machine dpkg --purge imprint
+  check "the node has stopped" is ActiveState=inactive
+  check "its files are gone" silent find /etc /usr/bin /lib/systemd/ -name 'imprint*'
+  check "it is installed and started again" machine sh -ec 'dpkg -i /packages/2.deb; systemctl start imprint'
+  check "the message is there" has_message
+}
+
+make_root() {
+  root=$work/overlay/root
+  mount --mkdir -t tmpfs tmpfs "$work/overlay"
+  mkdir "$work"/overlay/{upper,work}
+  mount --mkdir -t overlay -o "lowerdir=/,upperdir=$work/overlay/upper,workdir=$work/overlay/work" overlay "$root"
+  # None of the machine's services may start, and no node of its own may show through.
+  chroot "$root" bash -c 'rm -rf /etc/{systemd/system/*,fstab,imprint,default/imprint} /lib/systemd/system{/*.wants,-generators} /var/lib/imprint'
+  mount --rbind /sys "$root/sys"
+  mount -t tmpfs tmpfs "$root/run"
+  mount -t tmpfs -o mode=755 tmpfs "$root/dev"
+  cp -a /dev/{null,zero,full,random,urandom,tty,ptmx} "$root/dev"
+  mkdir -p "$root"/{dev/pts,dev/shm,packages,old}
+}
+
+build() {
+  local n package
+  for n in 1 2; do
+    package=$(REVISION=$n CARGO_TARGET_DIR=$work "$ROOT/cluster-tests/scripts/debian-package.sh" "$1") || return 1
+    mv "$package" "$root/packages/$n.deb"
+  done
+}
+
+boot() {
+  # shellcheck disable=SC2016 # the inner shell's argument
+  unshare --pid --mount --kill-child sh -ec '
+    cd "$1"
+    mount -t proc proc proc
+    mount --bind -o ro proc/sys proc/sys
+    pivot_root . old
+    umount --lazy old
+    exec env -i container=other setpriv --bounding-set -sys_module,-sys_time,-sys_boot /lib/systemd/systemd --unit basic.target
+  ' boot "$root" </dev/null &
+  systemd=$!
+  until_true "$WAIT_SECONDS" prints active machine systemctl is-active basic.target && machine systemctl start systemd-journald
+}
+
+machine() {
+  local init
+  init=$(pgrep -P "$systemd" -x systemd) || return 1
+  timeout -k 5 "$WAIT_SECONDS" nsenter --target "$init" --pid --mount env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin "$@" </dev/null
+}
+
+silent() { machine "$@" >"$work/got" 2>&1 && [[ ! -s $work/got ]] && return; cat "$work/got"; return 1; }
+
+# is PROPERTY=VALUE, of the unit.
+is() { machine systemctl show -p "${1%=*}" imprint | grep -x "$1"; }
+
+has_message() { machine imprint cluster wait-ready && prints hello machine imprint consume kept --exit-at-end; }
+
+finish() {
+  ((failed == 0)) || machine journalctl -n 40 -u imprint >&2 || true
+  umount --lazy "$work/overlay" || true
+  summarize
+}
+
+IMPRINT=$(realpath "${1:?usage: debian-test.sh IMPRINT}")
+if [[ ${ISOLATED-} ]]; then
+  main "$IMPRINT"
+else
+  { have systemd-analyze && have pgrep && have readelf && have catatonit && have ip; } || install_packages systemd procps binutils catatonit iproute2
+  # The overlay shows the machine's package database, which must not change meanwhile.
+  flock /var/lib/apt "$ROOT/cluster-tests/scripts/isolated.sh" "$0" "$IMPRINT"
+fi

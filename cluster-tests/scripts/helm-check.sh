@@ -1,0 +1,59 @@
+#!/usr/bin/env bash
+# Lints and renders the Helm chart, without a cluster. kubernetes-test.sh runs it.
+set -euo pipefail
+# shellcheck source-path=SCRIPTDIR
+source "$(dirname "${BASH_SOURCE[0]}")/checks.sh"
+
+CHART=$ROOT/node/deploy/helm
+PATH=$CACHE/helm/bin:$PATH
+[[ -x $CACHE/helm/bin/helm ]] || quietly micromamba create -y -p "$CACHE/helm" -c conda-forge kubernetes-helm
+work=$(mktemp -d)
+trap summarize EXIT
+
+cat >"$work/all.yml" <<'END'
+image: {repository: imprint, tag: 20270101, pullSecrets: [registry]}
+settings: {limits.max_connections: 1000000, kafka: {auto_create_topics: true}, auth.admins: [root, ops]}
+env: [{name: TZ, value: UTC}]
+secrets: [bucket]
+storage: {className: fast}
+nodeSelector: {pool: log}
+tolerations: [{key: log, operator: Exists}]
+podLabels: {team: log}
+podAnnotations: {team: log}
+tls: {issuerRef: {name: clients}, peerSecret: peers, peerIssuerRef: {name: peers}}
+external: {type: LoadBalancer, host: "kafka-{id}.example.com", grpcPort: 7460, annotations: {name: "lb-{id}"}, sourceRanges: [192.0.2.0/24]}
+monitoring: {labels: {release: prometheus}}
+END
+blocks "$ROOT/docs/kubernetes.md" secure >"$work/secure.yml"
+blocks "$ROOT/docs/kubernetes.md" operate >"$work/operate.yml"
+ALL=(-f "$work/secure.yml" -f "$work/operate.yml" -f "$work/all.yml")
+
+render() { helm template log "$CHART" --kube-version 1.28.0 --set image.repository=imprint "$@"; }
+all() { render "${ALL[@]}" "$@"; }
+lint() { helm lint --strict --kube-version 1.28.0 "$CHART" --set image.repository=imprint "$@"; }
+pod_template() { all --set "replicas=$1" -s templates/nodes.yaml | sed -n '/^  template:/,$p' | grep .; }
+same_pods() { pod_template 3 >"$work/three" && pod_template 5 | diff "$work/three" -; }
+packaged() { helm package "$CHART" -d "$work" && CHART=$work/imprint-$(version).tgz all; }
+
+check "the defaults pass the lint" lint
+check "all options pass the lint" lint "${ALL[@]}"
+check "the default tag is the product's version" prints "imprint:$(version)" render
+check "a tag may be a number" prints imprint:20270101 all
+check "the number of nodes does not change a pod" same_pods
+check "a large number stays whole" prints '"IMPRINT_LIMITS_MAX_CONNECTIONS", value: "1000000"' all
+check "a nested setting is a variable" prints '"IMPRINT_KAFKA_AUTO_CREATE_TOPICS", value: "true"' all
+check "a setting overrides the chart's" prints '"IMPRINT_AUTH_REQUIRED", value: "false"' all --set settings.auth.required=false
+check "probes follow tls.http" prints 'path: /readyz, port: http, scheme: HTTP}' all --set settings.tls.http=off
+check "jobs log in as the first administrator" prints 'value: "root"' all -s templates/users.yaml
+check "each load balancer has its annotation" prints '"name":"lb-3"' all
+check "the certificate has each outside name" prints kafka-3.example.com all -s templates/certificates.yaml
+check "the packaged chart has the alerts" prints 'alert: ImprintClusterDown' packaged
+
+check "the image is required" fails_with image.repository render --set image.repository=
+check "a misspelt value is refused" fails_with replica render --set replica=5
+check "the seeds are the chart's" fails_with 'must not set seeds' render --set settings.seeds=a:1
+check "an open cluster is not exposed" fails_with external.insecure render --set external.type=NodePort
+check "load balancers need a name each" fails_with '{id}' all --set external.host=kafka.example.com
+check "users need an administrator" fails_with auth.adminSecret render --set 'auth.users[0].secret=billing'
+check "a backup has one destination" fails_with 'either backup.url or backup.claim' all --set backup.claim=backups
+check "a scraper needs a user" fails_with monitoring.userSecret all --set monitoring.userSecret=

@@ -1,0 +1,1 @@
+../../../../docs/observe/alerts.yml

@@ -9,8 +9,8 @@ use crate::{
     access::{Resource, Right},
     controller::QUEUES_TOPIC,
     core::{
-        Core, Found, all_partitions, ask_each, coordinator::any_group,
-        routing::lookup::partitions_of, routing::query::questions,
+        Core, Found, ask_each, coordinator::any_group, routing::lookup::partitions_of,
+        routing::query::questions,
     },
     failure::Failure,
     forward::internal::Op,
@@ -100,11 +100,11 @@ impl Queues {
         &self,
         place: &Found,
         group: Option<&str>,
-        names_only: bool,
+
         context: &CallContext,
     ) -> Result<CoordinatorReply, Failure> {
         let group = group.map(str::to_owned);
-        let query = CoordinatorRequest::Inspect(InspectQueues { group, names_only });
+        let query = CoordinatorRequest::Inspect(InspectQueues { group });
         self.ask(place, query, context).await
     }
 
@@ -156,22 +156,6 @@ impl Queues {
         let outcomes = self.edit(&place, group, &edits, context).await?;
         Ok(outcomes.iter().any(|outcome| outcome.refusal.is_none()))
     }
-
-    /// Drops a group's state in these topics, or with `None` in all. Checks no rights. Returns whether there was any.
-    pub(crate) async fn delete(
-        &self,
-        group: &str,
-        topics: Option<&[String]>,
-        context: &CallContext,
-    ) -> Result<bool, Failure> {
-        let state = self.node.controller();
-        let partitions = topics.map(|topics| {
-            Vec::from_iter(topics.iter().flat_map(|topic| partitions_of(&state, topic)))
-        });
-        let change = QueueChange::Delete(DeleteQueue::ANY);
-        self.change_each(group, partitions.as_deref(), change, context)
-            .await
-    }
 }
 
 impl Core {
@@ -213,10 +197,7 @@ impl Core {
         let Some(place) = self.queues.place(group, context).await? else {
             return Ok(Vec::new());
         };
-        let reply = self
-            .queues
-            .inspect(&place, Some(group), false, context)
-            .await?;
+        let reply = self.queues.inspect(&place, Some(group), context).await?;
         let (state, errors) = (self.node.controller(), &reply.dead_letter_errors);
         let mut asks = Vec::new();
         for (id, queue) in reply.groups.values().flatten() {
@@ -232,24 +213,6 @@ impl Core {
         let mut all = ask_each(asks).await;
         all.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
         Ok(all)
-    }
-
-    /// The groups with delivery state that the caller may describe, sorted.
-    pub(crate) async fn queue_groups(&self, context: &CallContext) -> Result<Vec<String>, Failure> {
-        let topic = self.queues.host.topic::<QueuesState>(context).await?;
-        let mut groups = Vec::new();
-        for place in topic.as_ref().map_or(Vec::new(), all_partitions) {
-            groups.extend(
-                self.queues
-                    .inspect(&place, None, true, context)
-                    .await?
-                    .groups
-                    .into_keys(),
-            );
-        }
-        groups.retain(|group| self.may(context, Right::Describe, Resource::Group(group)));
-        groups.sort();
-        Ok(groups)
     }
 
     /// Sets start offsets, and forgets what was in flight there.
@@ -275,7 +238,7 @@ impl Core {
         self.queues.put(group, &edits, context).await
     }
 
-    /// As [`Queues::delete`], with the caller's rights.
+    /// Drops a group's state in these topics, or with `None` in all. Returns whether there was any.
     pub(crate) async fn delete_queues(
         &self,
         group: &str,
@@ -286,7 +249,14 @@ impl Core {
         for topic in topics.unwrap_or_default() {
             self.authorize(context, Right::Read, Resource::Topic(topic))?;
         }
-        self.queues.delete(group, topics, context).await
+        let state = self.node.controller();
+        let partitions = topics.map(|topics| {
+            Vec::from_iter(topics.iter().flat_map(|topic| partitions_of(&state, topic)))
+        });
+        let change = QueueChange::Delete(DeleteQueue::ANY);
+        self.queues
+            .change_each(group, partitions.as_deref(), change, context)
+            .await
     }
 
     /// The queues of the groups that this node coordinates, each with its group.

@@ -26,7 +26,7 @@ impl Queues {
             queues: true,
         };
         if let Some(place) = places.get(partition as usize) {
-            let groups = self.inspect(place, None, false, context).await?.groups;
+            let groups = self.inspect(place, None, context).await?.groups;
             self.router.catch_up_with_controller(context).await?;
             let state = self.node.controller();
             response

@@ -44,7 +44,6 @@ envelope! {
     pub(crate) struct InspectQueues: version 0, compat 0 {
         /// `None`: all groups.
         group: Option<String>,
-        names_only: bool,
     }
 }
 

@@ -250,10 +250,7 @@ fn inspect(coordinator: &Coordinator, query: &InspectQueues) -> CoordinatorReply
     coordinator.shard.read(|state| {
         for (name, group) in &state.record().groups {
             if query.group.as_ref().is_none_or(|wanted| wanted == name) {
-                let queues = (!query.names_only).then(|| group.queues.clone());
-                reply
-                    .groups
-                    .insert(name.clone(), queues.unwrap_or_default());
+                reply.groups.insert(name.clone(), group.queues.clone());
             }
         }
     });

@@ -24,7 +24,7 @@ mod reader;
 mod slot;
 
 pub(crate) use admin::QueueStatus;
-pub(crate) use exchange::{Delivery, QueueFetch, QueueReply, QueueRequest};
+pub(crate) use exchange::{Delivery, QueueFetch, QueueRequest};
 
 use super::{
     Base, Found,

@@ -34,7 +34,7 @@ before(async () => {
       headers: [{ key: "try", value_kind: "int64", value_text: "42" }],
     },
     { key: "customer-7", payload: "" },
-    { key: "customer-7", tombstone: true },
+    { key: "customer-7", payload: null },
   ];
   await cluster.run("produce orders -p 0 --input json", messages.map((one) => JSON.stringify(one)).join("\n"));
   await cluster.run("produce orders -p 1", "from Zürich");
@@ -139,7 +139,7 @@ test("a topic is created and messages are produced only after a confirmation, an
   await see(page.getByRole("alert"), /unknown setting "<img src/i);
   await press(page, "Back");
   await fill(page, { settings: "retention.ms=2d\ncleanup.policy=compact" });
-  await review(page, "create-topic");
+  await screenshot(page, "create-topic");
   await press(page, "Review");
   await see(page, "Create this topic?");
   assert.doesNotMatch(await cluster.run("topic list"), /made/);
@@ -194,15 +194,21 @@ test("a reset shows the new offsets first, and is refused while a member reads",
   consumer.kill();
 });
 
+test("a queue is reset in the same way", async (page) => {
+  await cluster.run("consume orders --queue jobs -n 5");
+  await open(page, "groups/jobs");
+  for (const step of ["Reset offsets", "Review", "Confirm"]) await press(page, step);
+  await see(page, "Reset 2 partitions.");
+  await hasTexts(column(card(page, "Partitions"), 3), ["0", "0"]);
+});
+
 test("settings, addresses, transactions, users and rights are shown", async (page) => {
-  const producer = cluster.spawn(IMPRINT, ["produce", "orders", "-p", "1", "--transactional-id", MARKUP]);
-  producer.stdin.write("open\n".repeat(3000));
   await cluster.run("user token create viewer --label <b>ci</b>");
   const row = (/** @type {string} */ text) => page.locator("tr", { has: page.getByText(text, { exact: true }) }).locator("td");
   await open(page, "topics/orders/settings");
   await see(row("retention.ms").nth(1), "7d");
   await hasTexts(row("cleanup.policy").nth(2), ["default"]);
-  await review(page, "topic-settings");
+  await screenshot(page, "topic-settings");
 
   await press(page, "Overview");
   await see(card(page, "Nodes"), `${cluster.settings[0]["kafka.listeners"]} Kafka`);
@@ -215,6 +221,8 @@ test("settings, addresses, transactions, users and rights are shown", async (pag
   await see(card(page, "Rights"), "topic orders");
   await review(page, "access");
 
+  const producer = cluster.spawn(IMPRINT, ["produce", "orders", "-p", "1", "--transactional-id", MARKUP]);
+  producer.stdin.write("open\n".repeat(3000));
   await press(page, "Transactions");
   await hasTexts(row(MARKUP).nth(1), ["Open"]);
   await review(page, "transactions");

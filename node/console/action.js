@@ -68,7 +68,9 @@ export class Action {
     }
     const { summary, apply } = review;
     const unknown = " It may still have taken effect: check before you repeat it.";
-    const confirm = () => apply && this.#run(async () => (this.#result = await apply()), unknown);
+    // The second half of a double click on Review must not confirm.
+    const confirm = (/** @type {MouseEvent} */ { detail }) =>
+      apply && detail < 2 && this.#run(async () => (this.#result = await apply()), unknown);
     const buttons = h(
       "div.buttons",
       {},

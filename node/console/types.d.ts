@@ -183,6 +183,7 @@ export interface GroupPartition {
 
 export interface Queue {
   queue: true;
+  may_reset: boolean;
   coordinator: string;
   members: Member[];
   partitions: QueuePartition[];

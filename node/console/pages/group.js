@@ -9,7 +9,7 @@ import { compact, duration, integer, plural, ranges, UNKNOWN } from "../format.j
 import { sum } from "../history.js";
 import { numeric, Table } from "../table.js";
 import { badge, card, empty, heading, link, loaded, messageLink, notice, stats } from "../widgets.js";
-import { groupBadge } from "./groups.js";
+import { groupBadge, hostOf } from "./groups.js";
 import { queueView } from "./queue.js";
 import { resetGroupAction } from "./reset-group.js";
 
@@ -31,7 +31,7 @@ export function groupPage(context, name) {
   const members = new Table([
     { title: "Member", cell: (member) => h("b.name", { title: member.id }, memberName(member.id)) },
     { title: "Client", cell: (member) => h("span.name", {}, member.client) },
-    { title: "Host", cell: (member) => member.host.replace(/^\//, "") || UNKNOWN },
+    { title: "Host", cell: hostOf },
     { title: "Assignment", cell: (member) => assignment(owned(member)) },
     numeric("Lag", (member) => totalLag(owned(member))),
     numeric("Since heartbeat", (member) => member.last_heartbeat_ms ?? NaN, duration),
@@ -67,7 +67,7 @@ export function groupPage(context, name) {
       card("Offsets", offsets.search("Filter by topic or member"), offsets.view(data.partitions, empty("No committed offsets"))),
     ];
   }
-  const action = () => group.data?.queue === false && reset.view(!group.data.may_reset && "Needs the read right");
+  const action = () => group.data && reset.view(!group.data.may_reset && "Needs the read right");
   return () => [
     heading(name, group.data && badges(group.data), action()),
     loaded(group, (data) => (data.queue ? queue(data) : view(data))),

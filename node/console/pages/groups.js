@@ -1,17 +1,22 @@
 // The list of consumer groups and queues. A queue's lag is its backlog.
 
 /** @import { Context } from "../main.js" */
-/** @import { GroupSummary } from "../types.js" */
+/** @import { GroupSummary, Member } from "../types.js" */
 import { pages, Remote } from "../api.js";
 import { sparkline } from "../chart.js";
 import { h } from "../dom.js";
-import { plural } from "../format.js";
+import { plural, UNKNOWN } from "../format.js";
 import { numeric, Table } from "../table.js";
 import { badge, card, code, empty, heading, link, loaded, notice } from "../widgets.js";
 
 /** @param {number} members */
 export function groupBadge(members) {
   return members > 0 ? badge("good", "Active") : badge("neutral", "No members");
+}
+
+/** @param {Member} member */
+export function hostOf({ host }) {
+  return host.replace(/^\//, "") || UNKNOWN;
 }
 
 /** @param {Context} context */

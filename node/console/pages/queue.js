@@ -8,6 +8,7 @@ import { compact, duration, integer, plural } from "../format.js";
 import { sum } from "../history.js";
 import { numeric, Table } from "../table.js";
 import { card, empty, facts, link, messageLink, notice, stats } from "../widgets.js";
+import { hostOf } from "./groups.js";
 
 /**
  * @param {Context["history"]} history
@@ -18,6 +19,7 @@ export function queueView(history, name) {
   const workers = new Table([
     { title: "Worker", cell: (member) => h("b.name", {}, member.id) },
     { title: "Client", cell: (member) => h("span.name", {}, member.client) },
+    { title: "Host", cell: hostOf },
     numeric("Since heartbeat", (member) => member.last_heartbeat_ms ?? NaN, duration),
   ]);
   /** @type {Table<QueuePartition>} */

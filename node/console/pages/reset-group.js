@@ -1,4 +1,4 @@
-// The action that resets a consumer group's offsets in one topic. A dry run supplies its review.
+// The action that resets the offsets of a consumer group or a queue in one topic. A dry run supplies its review.
 
 /** @import { Remote } from "../api.js" */
 /** @import { Context } from "../main.js" */
@@ -20,7 +20,10 @@ const TARGETS = Object.entries({ start: "The oldest message", end: "The end", ti
  */
 export function resetGroupAction({ session, signal }, name, group) {
   return new Action(session, "Reset offsets", () => {
-    const topics = Map.groupBy(group.data?.queue === false ? group.data.partitions : [], (one) => one.topic);
+    /** @type {{ topic: string, partition: number }[]} */
+    const known = group.data?.partitions ?? [];
+    const queue = Boolean(group.data?.queue);
+    const topics = Map.groupBy(known, (one) => one.topic);
     const [first = ""] = topics.keys();
     const form = new Form({ topic: first, partition: "", to: "start", time: localTime(Date.now() - 3_600_000), offset: "" });
     const { values } = form;
@@ -39,7 +42,13 @@ export function resetGroupAction({ session, signal }, name, group) {
     async function review() {
       const { topic } = values;
       const to = { time: { time_us: 1000 * epochMs(values.time) }, offset: { offset: digits(values.offset) } }[values.to];
-      const request = { group: name, topic, partition: values.partition ? Number(values.partition) : null, to: to ?? values.to };
+      const request = {
+        group: name,
+        queue,
+        topic,
+        partition: values.partition ? Number(values.partition) : null,
+        to: to ?? values.to,
+      };
       const planned = await post("reset-group", { ...request, dry_run: true }, signal);
       async function apply() {
         const results = await post("reset-group", { ...request, dry_run: false }, signal);
@@ -48,7 +57,16 @@ export function resetGroupAction({ session, signal }, name, group) {
         return [count > 0 && notice("good", `Reset ${plural(count, "partition")}.`), ...changes(topic, results)];
       }
       const isPossible = planned.every((one) => !one.problem);
-      const question = isPossible && h("p", {}, "Reset the group ", h("b", {}, name), " to these offsets?");
+      const question =
+        isPossible &&
+        h(
+          "p",
+          {},
+          "Reset the group ",
+          h("b", {}, name),
+          " to these offsets?",
+          queue && " It forgets which later messages were finished.",
+        );
       return { summary: [question, ...changes(topic, planned)], apply: isPossible && apply };
     }
     return { form: fields, review };
@@ -64,7 +82,7 @@ function changes(topic, results) {
   /** @type {Table<Reset>} */
   const table = new Table(
     [
-      { title: "Partition", cell: (one) => `${one.partition}` },
+      { title: "Partition", cell: (one) => `${one.partition}`, sort: (one) => one.partition },
       { title: "Effect", cell: effect },
       { title: "Old offset", numeric: true, cell: (one) => integer(one.from) },
       { title: "New offset", numeric: true, cell: (one) => integer(one.to) },

@@ -7,11 +7,16 @@ import { call, Remote } from "../api.js";
 import { h } from "../dom.js";
 import { sentence } from "../format.js";
 import { Table } from "../table.js";
-import { badge, card, empty, facts, heading, loaded, notice } from "../widgets.js";
+import { badge, card, code, empty, facts, heading, loaded, notice } from "../widgets.js";
 import { nodeBadges } from "./overview.js";
 import { topicHeading } from "./topic.js";
 
 /** @typedef {{ name: string, alias?: string | null, value: string, origin: string, meaning: string }} Row */
+
+/** @param {string} text With code between backticks. */
+function withCode(text) {
+  return text.split("`").map((part, at) => (at % 2 ? code(part) : part));
+}
 
 /** Those that are set come first. */
 function settingsCard() {
@@ -25,7 +30,7 @@ function settingsCard() {
       },
       { title: "Value", cell: (row) => h(row.value ? "span.name.data" : "span.muted", {}, row.value || "not set") },
       { title: "Source", cell: (row) => (row.origin ? h("span.name", {}, row.origin) : h("span.muted", {}, "default")) },
-      { title: "Meaning", cell: (row) => h("div.name.muted.meaning", {}, row.meaning) },
+      { title: "Meaning", cell: (row) => h("div.name.muted.meaning", {}, withCode(row.meaning)) },
     ],
     (row, filter) => `${row.name} ${row.alias ?? ""} ${row.value} ${row.origin || "default"}`.toLowerCase().includes(filter),
   );

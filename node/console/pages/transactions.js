@@ -64,7 +64,7 @@ export function transactionPage({ signal }, name) {
   const table = new Table([
     { title: "Topic", cell: ([topic]) => (topic === "@groups" ? "Consumer offsets" : link("topics", topic)) },
     {
-      title: "Partitions",
+      title: "Partition numbers",
       cell: ([, some]) => h("span.name", {}, ranges(some.map((one) => one.partition).sort((a, b) => a - b))),
     },
   ]);

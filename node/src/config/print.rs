@@ -49,14 +49,18 @@ pub(crate) fn effective(config: &NodeConfig, settings: &Settings) -> Vec<v1::Nod
             Some(value) => value.map(unquoted),
             None => settings.text(key.path).map(without_credentials),
         };
-        let entry = settings.0.get(key.path);
-        let entry = entry.filter(|entry| entry.origin != Origin::Default);
+        let origin = match settings.0.get(key.path).map(|entry| &entry.origin) {
+            None | Some(Origin::Default) => String::new(),
+            // The rest of `--set` repeats the value, credentials included.
+            Some(Origin::Flag(flag)) => {
+                format!("flag {}", flag.split([' ', '=']).next().unwrap_or_default())
+            }
+            Some(origin) => origin.to_string(),
+        };
         v1::NodeSetting {
             name: key.path.to_owned(),
             value: value.unwrap_or_default(),
-            origin: entry
-                .map(|entry| entry.origin.to_string())
-                .unwrap_or_default(),
+            origin,
         }
     });
     let listeners = config.listeners.iter().skip(1).map(|one| v1::NodeSetting {

@@ -110,6 +110,9 @@ pub(super) struct Reset {
     /// Null for all.
     partition: Option<u32>,
     to: Target,
+    /// Whether the group is a queue.
+    #[serde(default)]
+    queue: bool,
     dry_run: bool,
 }
 
@@ -133,20 +136,34 @@ pub(super) async fn reset_group(
         Target::Offset(offset) => At::Offset(offset),
         Target::TimeUs(time) => At::TimestampUs(time),
     };
-    let partitions = reset.partition.map(|partition| v1::TopicPartition {
-        topic: reset.topic.clone(),
-        partition,
-        topic_id: 0,
-    });
-    let request = v1::SeekGroupRequest {
-        group: reset.group,
-        partitions: Vec::from_iter(partitions),
-        topic: reset.topic,
-        to: Some(v1::Position { at: Some(at) }),
-        dry_run: reset.dry_run,
+    let (to, dry_run) = (Some(v1::Position { at: Some(at) }), reset.dry_run);
+    let (group, topic) = (reset.group, reset.topic);
+    let response = if reset.queue {
+        let partitions = Vec::from_iter(reset.partition);
+        let request = v1::ResetQueueRequest {
+            group,
+            topic,
+            partitions,
+            to,
+            dry_run,
+        };
+        act(core, request, None, context).await?
+    } else {
+        let partitions = Vec::from_iter(reset.partition.map(|partition| v1::TopicPartition {
+            topic: topic.clone(),
+            partition,
+            topic_id: 0,
+        }));
+        let request = v1::SeekGroupRequest {
+            group,
+            partitions,
+            topic,
+            to,
+            dry_run,
+        };
+        act(core, request, None, context).await?
     };
-    let results = act(core, request, None, context).await?.results;
-    let results = results.iter().map(|one| {
+    let results = response.results.iter().map(|one| {
         json!({
             "partition": one.partition,
             "from": one.previous_offset.map(|offset| offset.to_string()),

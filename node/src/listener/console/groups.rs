@@ -86,6 +86,7 @@ async fn describe_queue(
     });
     Ok(json!({
         "queue": true,
+        "may_reset": super::actions::may_reset(core, &queue.group, context),
         "coordinator": queue.coordinator_node.to_string(),
         "members": members(&queue.members),
         "partitions": Value::from_iter(partitions),

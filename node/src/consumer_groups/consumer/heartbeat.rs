@@ -299,7 +299,10 @@ impl ConsumerMember {
                 client_host: beat.client_host.clone(),
                 ..ClassicMember::default()
             };
-            self.rack_id.clear();
+            // As in Kafka, the member of a share group keeps its rack.
+            if !beat.is_share() {
+                self.rack_id.clear();
+            }
             self.subscription = Subscription::default();
         }
         let (client, subscription) = (&mut self.client, &mut self.subscription);

@@ -29,7 +29,7 @@ mod tests;
 
 pub(crate) use check::{MAX_METADATA_BYTES, SESSION_MS, any_group, restored as check_restored};
 pub(crate) use consumer::Reconciled;
-pub(crate) use share::{ShareAssignment, ShareWorker};
+pub(crate) use share::ShareWorker;
 
 use super::{
     Base,

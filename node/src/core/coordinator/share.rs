@@ -11,7 +11,7 @@ use crate::{
     config::keys,
     consumer_groups::{
         GroupsState,
-        consumer::{ConsumerHeartbeat, JOIN, LEAVE, MakeShareGroup, Partition},
+        consumer::{ConsumerHeartbeat, JOIN, LEAVE, MakeShareGroup},
     },
     failure::{Failure, Reason},
     request_context::CallContext,
@@ -20,19 +20,12 @@ use crate::{
 use imprint_proto::v1;
 use std::{collections::BTreeSet, time::Duration};
 
-/// A native member of a share group.
+/// A native member of a share group. It reads every partition of its topics, whichever it is assigned.
 pub(crate) struct ShareWorker {
     pub group: String,
     pub member_id: String,
     pub client: String,
     pub topics: BTreeSet<String>,
-}
-
-pub(crate) struct ShareAssignment {
-    /// Until the next heartbeat.
-    pub interval: Duration,
-    /// It spreads the members over the partitions, and is not enforced.
-    pub assigned: Vec<Partition>,
 }
 
 impl Coordinator {
@@ -48,12 +41,12 @@ impl Coordinator {
         Box::pin(self.consumer_heartbeat(beat, connection, |_| Ok(false), context)).await
     }
 
-    /// Adds a member, or renews its session. Makes the group if needed.
+    /// Adds a member, or renews its session. Makes the group if needed. Returns the time until the next heartbeat.
     pub async fn join_share_group(
         &self,
         worker: ShareWorker,
         context: &CallContext,
-    ) -> Result<ShareAssignment, Failure> {
+    ) -> Result<Duration, Failure> {
         let request = v1::JoinGroupRequest {
             group: worker.group.clone(),
             member_id: worker.member_id,
@@ -65,12 +58,8 @@ impl Coordinator {
         Box::pin(self.control.need_feature(SHARE_GROUPS, context)).await?;
         let place = self.group_place_or_make(&worker.group, context).await?;
         let call = GroupCall::JoinShare(request);
-        let joined: v1::GroupAssignment = self.ask_group(&place, call, context).await?;
-        let assigned = joined.partitions.iter();
-        Ok(ShareAssignment {
-            interval: self.node.share_configs(&worker.group).heartbeat_interval,
-            assigned: assigned.map(|one| (one.topic_id, one.partition)).collect(),
-        })
+        self.ask_group::<()>(&place, call, context).await?;
+        Ok(self.node.share_configs(&worker.group).heartbeat_interval)
     }
 
     /// One that is no member has left.
@@ -135,7 +124,7 @@ impl Coordinator {
         &self,
         request: v1::JoinGroupRequest,
         context: &CallContext,
-    ) -> Result<v1::GroupAssignment, Failure> {
+    ) -> Result<(), Failure> {
         let beat = ConsumerHeartbeat {
             group: request.group,
             member_id: request.member_id,
@@ -144,18 +133,7 @@ impl Coordinator {
             topics: Some(request.topics.into_iter().collect()),
             ..ConsumerHeartbeat::default()
         };
-        let assigned = self.share_heartbeat(beat, 0, context).await?.assigned;
-        let partitions = assigned
-            .into_iter()
-            .map(|(topic_id, partition)| v1::TopicPartition {
-                topic: String::new(),
-                partition,
-                topic_id,
-            });
-        Ok(v1::GroupAssignment {
-            partitions: partitions.collect(),
-            ..v1::GroupAssignment::default()
-        })
+        self.share_heartbeat(beat, 0, context).await.map(drop)
     }
 
     pub(super) async fn leave_share_here(

@@ -158,8 +158,8 @@ impl Core {
         for topic in &worker.topics {
             partitions.extend(self.router.chosen_partitions(topic, &[], context).await?);
         }
-        let joined = self.coordinator.join_share_group(worker, context).await?;
-        Ok((joined.interval, partitions))
+        let interval = self.coordinator.join_share_group(worker, context).await?;
+        Ok((interval, partitions))
     }
 }
 

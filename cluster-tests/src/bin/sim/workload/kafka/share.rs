@@ -152,7 +152,7 @@ impl Session<'_, '_> {
             if actor.misbehaves(15) {
                 sleep(self.member.lock + 200).await;
             }
-            actor.next_turn(1..200).await;
+            actor.rest().await;
             acks = self.begin(actor.deal(offsets), || actor.verdict());
             if actor.rng.one_in(2) && !acks.actions.is_empty() {
                 self.acknowledge(std::mem::take(&mut acks)).await?;
@@ -226,7 +226,7 @@ impl Session<'_, '_> {
             .with_group_id(Some(GroupId(text(GROUP))))
             .with_member_id(Some(text(&self.member.id)))
             .with_share_session_epoch(self.next_epoch())
-            .with_max_wait_ms(300)
+            .with_max_wait_ms(actor.max_wait() as i32)
             .with_min_bytes(1)
             .with_max_bytes(actor.rng.pick(&[1, 20_000, 1 << 20]))
             .with_max_records(records)

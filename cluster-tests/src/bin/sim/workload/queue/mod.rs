@@ -37,6 +37,19 @@ impl Actor {
         }
     }
 
+    /// Between two portions of messages. It is short in the end, since messages that keep failing come one at a time.
+    pub(super) async fn rest(&self) {
+        self.next_turn(1..if self.is_over() { 30 } else { 200 })
+            .await;
+    }
+
+    pub(super) fn max_wait(&self) -> Millis {
+        match self.is_over() {
+            true => 1000,
+            false => self.rng.pick(&[0, 300, 1000]),
+        }
+    }
+
     pub(super) fn verdict(&self) -> Action {
         match self.rng.within(0..10) {
             0..5 => Action::Accept,
@@ -76,6 +89,7 @@ impl Actor {
 
 pub async fn set_up(actor: Actor, settings: Settings) {
     actor.model().add_queue(settings);
+    create_dead_letter_topic(&actor).await;
     let wanted = v1::QueueSettings {
         lock_ms: Some(settings.lock as u32),
         delivery_limit: Some(settings.delivery_limit),
@@ -88,8 +102,11 @@ pub async fn set_up(actor: Actor, settings: Settings) {
     if let Err(error) = actor.client.queues().configure(GROUP, wanted).await {
         violated!(Liveness, "a healthy cluster configures no queue: {error}");
     }
-    if settings.dead_letters_after.is_none() {
-        create_dead_letter_topic(&actor).await;
+    // It had to exist to be named.
+    if settings.dead_letters_after.is_some()
+        && let Err(error) = actor.client.admin().delete_topic(DEAD_LETTERS).await
+    {
+        violated!(Liveness, "a healthy cluster deletes no topic: {error}");
     }
 }
 

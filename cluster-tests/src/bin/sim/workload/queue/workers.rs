@@ -17,7 +17,6 @@ use crate::world::{Millis, now};
 const STRANGER: &str = "stranger";
 /// No partition gets this far.
 const UNWRITTEN_OFFSET: u64 = 1 << 40;
-const WAITS: [Millis; 3] = [0, 300, 1500];
 
 fn answer(result: &Result<(), AckError>) -> Answer {
     match result {
@@ -73,7 +72,7 @@ impl Library<'_> {
                 break jobs;
             }
             join_all(actor.deal(jobs).into_iter().map(|jobs| self.handle(jobs))).await;
-            actor.next_turn(1..200).await;
+            actor.rest().await;
         };
         if actor.rng.one_in(2) {
             actor.model().queue.may_leave(self.worker.member_id());
@@ -89,7 +88,7 @@ impl Library<'_> {
     async fn receive(&mut self) -> Vec<Job> {
         let (actor, asked_at) = (self.actor, now());
         let most = actor.messages_to_take() as usize;
-        let wait = Duration::from_millis(actor.rng.pick(&WAITS));
+        let wait = Duration::from_millis(actor.max_wait());
         let jobs = self.worker.next_batch_within(most, wait).await;
         let jobs = jobs.inspect_err(|error| note!("{actor} receives nothing: {error}"));
         let jobs = jobs.unwrap_or_default();
@@ -176,7 +175,7 @@ impl Manual<'_> {
     async fn run(self) {
         let actor = self.actor;
         loop {
-            actor.next_turn(1..200).await;
+            actor.rest().await;
             let received = self.receive().await;
             if actor.misbehaves(15) {
                 break;
@@ -203,7 +202,7 @@ impl Manual<'_> {
             worker: Some(self.worker.clone()),
             max_messages: actor.messages_to_take(),
             max_bytes: actor.rng.pick(&[0, 1, 20_000]),
-            max_wait_ms: actor.rng.pick(&WAITS) as u32,
+            max_wait_ms: actor.max_wait() as u32,
         };
         // A new handle does not know the leader, so it asks any node.
         let queues = actor

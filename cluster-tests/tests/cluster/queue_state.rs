@@ -164,7 +164,7 @@ async fn dead_letters_wait_for_their_topic_and_name_their_origin() {
         delivery_limit: Some(2),
         ..Default::default()
     };
-    member.configure(settings).await;
+    member.configure_without_topic(&cluster, settings).await;
     let producer = member
         .client
         .producer(TOPIC, ProducerOptions::default())

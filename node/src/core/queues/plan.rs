@@ -276,7 +276,7 @@ mod tests {
     fn failing_messages_come_in_halves_and_at_last_alone() {
         let (log, queue) = (log(&[(0, 16)], 16), &mut Queue::default());
         let mut ends = Vec::new();
-        while queue.start == 0 {
+        while queue.exhausted == 0 {
             let acquired = fetch(queue, &log, up_to(500, true));
             acknowledge(queue, acquired[0], AckKind::Release);
             ends.push(acquired[0].1);

@@ -253,7 +253,6 @@ async fn a_revoked_client_is_cut_off_and_an_overdue_list_stays_in_force() {
         "--set tls.crl=twice.pem",
         "has two lists",
     );
-    refuses_to_start(&cluster, "node-1", "--set tls.peer_cert=x", "tls.peer_key");
 
     // The same list in DER is read, and an empty file revokes no revocation.
     let mark = cluster.log_mark(1);
@@ -266,4 +265,45 @@ async fn a_revoked_client_is_cut_off_and_an_overdue_list_stays_in_force() {
     fs::write(cluster.tls_dir().join("crl.pem"), "").unwrap();
     logged(&cluster, 1, &["can't reload", "expected revocation lists"]).await;
     whoami(&cluster, "tls/app", 4, "rejects our certificate as revoked");
+}
+
+#[test]
+fn incomplete_settings_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let (pair, audience) = ("tls.cert=c tls.key=k", "auth.oidc_audience=imprint");
+    for (base, more, status, text) in [
+        (pair, "tls.peer_ca=a", 0, "peer_ca"),
+        (pair, "tls.peer_ca=a tls.crl=l", 2, "since tls.crl is"),
+        (
+            pair,
+            "tls.ca=a tls.peer_cert=p",
+            2,
+            "since tls.peer_cert is",
+        ),
+        ("", "tls.peer_name=nodes", 2, "since tls.peer_name is"),
+        (
+            "",
+            "auth.oidc_issuer=https://sso.invalid",
+            2,
+            "since auth.oidc_issuer is",
+        ),
+        (audience, "", 2, "since auth.oidc_audience is"),
+        (
+            audience,
+            "auth.oidc_issuer=http://sso.invalid",
+            2,
+            "is not an https:// URL",
+        ),
+    ] {
+        let settings = base.split_whitespace().chain(more.split_whitespace());
+        let flags: String = settings
+            .map(|setting| format!(" --set {setting}"))
+            .collect();
+        run(
+            dir.path(),
+            &format!("serve --print-config{flags}"),
+            status,
+            text,
+        );
+    }
 }

@@ -215,7 +215,8 @@ impl Access {
                 .tokens
                 .get(id)
                 .is_some_and(|token| token.is_live(self.clock.now_micros())),
-            AuthMethod::Oidc { .. } => !self.has_outlived_jwt(login),
+            // `check` ends a call at the expiry. Here it would cut a list short without an error.
+            AuthMethod::Oidc { .. } => true,
             AuthMethod::Forwarded if is_sso(name) => true,
             AuthMethod::Certificate | AuthMethod::Forwarded => {
                 self.is_superuser(name)

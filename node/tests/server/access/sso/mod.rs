@@ -7,6 +7,7 @@ use crate::{
     console::{OWN_HEADERS, request},
     kafka::{Wire, eventually},
 };
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use futures_util::future::join_all;
 use imprint_client::{Code, Credentials, NewMessage, ProducerOptions};
 use imprint_proto::v1::{
@@ -18,7 +19,10 @@ use kafka_protocol::messages::{
 };
 use parking_lot::Mutex;
 use provider::{Answer, Key, Provider, jwt, now};
-use ring::hmac;
+use ring::{
+    hmac,
+    signature::{Ed25519KeyPair, KeyPair},
+};
 use serde_json::json;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -386,13 +390,19 @@ async fn clients_outlive_a_token_only_by_presenting_a_new_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_claim_can_name_the_user() {
+async fn keys_come_over_tls_from_a_trusted_server_and_another_claim_names_the_user() {
     let key = Key::new("first");
     let provider = Provider::start(&key);
-    let key_set = format!("{}/keys", provider.issuer);
+    let ((base, own), (_, foreign)) = (provider.with_tls(), provider.with_tls());
+    let (key_set, ca) = (
+        format!("{base}/keys"),
+        tempfile::NamedTempFile::new().unwrap(),
+    );
+    std::fs::write(&ca, foreign).unwrap();
     let settings = [
         ("auth.oidc_issuer", "urn:provider"),
         ("auth.oidc_jwks_url", &key_set),
+        ("auth.oidc_ca", ca.path().to_str().unwrap()),
         ("auth.oidc_audience", "imprint"),
         ("auth.oidc_user_claim", "azp"),
     ];
@@ -403,5 +413,34 @@ async fn another_claim_can_name_the_user() {
         key,
     };
     let token = sso.token(json!({"iss": "urn:provider", "azp": "billing"}));
+    assert_eq!(sso.who(&token).await.unwrap_err().code(), Code::Unavailable);
+    std::fs::write(&ca, own).unwrap();
     assert_eq!(sso.accepted(&token).await.user, "oidc:billing");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_verifies_only_the_algorithm_that_it_names() {
+    let sso = Sso::start(1, &[]).await;
+    let pair = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
+    let x = URL_SAFE_NO_PAD.encode(pair.public_key());
+    let keys = [("good", "EdDSA"), ("other", "ES256")]
+        .map(|(id, alg)| json!({"kty": "OKP", "crv": "Ed25519", "x": x, "kid": id, "alg": alg}));
+    sso.provider
+        .answer(Answer::Body(json!({"keys": keys}).to_string()));
+    let claims = sso.provider.claims(json!({}));
+    let signed = |header| {
+        jwt(&header, &claims, |message| {
+            pair.sign(message).as_ref().to_vec()
+        })
+    };
+    sso.accepted(&signed(json!({"alg": "EdDSA", "kid": "good"})))
+        .await;
+    sso.accepted(&signed(json!({"alg": "EdDSA"}))).await;
+    for header in [
+        json!({"alg": "EdDSA", "kid": "other"}),
+        json!({"alg": "EdDSA", "crit": ["unknown"]}),
+    ] {
+        let refused = sso.decided(&signed(header)).await.unwrap_err();
+        assert_eq!(refused.code(), Code::Unauthenticated);
+    }
 }

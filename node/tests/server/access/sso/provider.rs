@@ -2,14 +2,16 @@
 
 use axum::{Router, extract::State, http::StatusCode, routing::get};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use imprint_raft::seams::{Clock, SystemClock};
+use imprint_raft::seams::{Clock, Net, SystemClock, TcpNet};
 use parking_lot::Mutex;
 use ring::{
     rand::SystemRandom,
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair},
 };
 use serde_json::{Value, json};
-use std::sync::Arc;
+use std::{net::SocketAddr, sync::Arc};
+use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
 
 pub struct Key {
     pub id: &'static str,
@@ -77,9 +79,8 @@ pub struct Provider {
 impl Provider {
     /// It serves until the test's runtime ends.
     pub fn start(key: &Key) -> Arc<Self> {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        listener.set_nonblocking(true).unwrap();
-        let issuer = format!("http://{}", listener.local_addr().unwrap());
+        let (listener, address) = listen();
+        let issuer = format!("http://{address}");
         let metadata = json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys")}).to_string();
         let provider = Arc::new(Self {
             issuer,
@@ -94,9 +95,30 @@ impl Provider {
             )
             .route("/keys", get(keys))
             .with_state(Arc::clone(&provider));
-        let listener = tokio::net::TcpListener::from_std(listener).unwrap();
         tokio::spawn(axum::serve(listener, routes).into_future());
         provider
+    }
+
+    /// Also serves over TLS. Returns the base URL and the certificate, in PEM.
+    pub fn with_tls(&self) -> (String, String) {
+        let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let config = rustls::ServerConfig::builder_with_provider(imprint_client::tls::provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![own.cert.der().clone()], own.signing_key.into())
+            .unwrap();
+        let (acceptor, (listener, address)) = (TlsAcceptor::from(Arc::new(config)), listen());
+        let plain = self.issuer.replace("http://", "");
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                if let Ok(mut outer) = acceptor.accept(stream).await {
+                    let mut inner = TcpNet.dial(&plain).await.unwrap();
+                    let _ = tokio::io::copy_bidirectional(&mut outer, &mut inner).await;
+                }
+            }
+        });
+        (format!("https://{address}"), own.cert.pem())
     }
 
     /// Beside keys that a node must skip.
@@ -123,6 +145,13 @@ impl Provider {
         all.retain(|_, value| !value.is_null());
         claims
     }
+}
+
+fn listen() -> (TcpListener, SocketAddr) {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let address = listener.local_addr().unwrap();
+    (TcpListener::from_std(listener).unwrap(), address)
 }
 
 async fn keys(State(provider): State<Arc<Provider>>) -> Result<String, StatusCode> {

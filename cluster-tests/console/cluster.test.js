@@ -156,7 +156,7 @@ test("every page works with a node down, and the console recovers from an outage
   await see(attention, "Node 2 is down");
   await see(attention, /^1 partition without a leader. In remote/);
   await see(attention, /under-replicated partitions.*orders/);
-  await hasTexts(page.locator(".stats dd"), ["2 of 3", "2", "7 + 8 internal", "–", "–"]);
+  await hasTexts(page.locator(".stats dd"), ["2 of 3", "2", "7 + 16 internal", "–", "–"]);
   await review(page, "overview-down");
   await press(page, "orders");
   await hasCount(page.locator(".map .offline"), 6);

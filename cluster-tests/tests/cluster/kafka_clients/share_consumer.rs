@@ -117,6 +117,13 @@ async fn work_across(kills: usize) {
         offsets.keys().copied().eq(0..sent) && offsets.values().all(|one| one.reads > one.releases)
     })
     .await;
+    eventually("all is accepted", async || {
+        let described = cluster.client().queues().describe("g").await;
+        let partitions = described.unwrap_or_default().partitions;
+        let state = partitions.first().map(|one| (one.backlog, one.accepted));
+        state == Some((Some(0), sent))
+    })
+    .await;
     let offsets = replay(events);
     let sum = |count: fn(&Offset) -> usize| offsets.values().map(count).sum::<usize>();
     let (releases, renewals) = (sum(|one| one.releases), sum(|one| one.renewals));

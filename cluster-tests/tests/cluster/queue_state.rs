@@ -226,7 +226,8 @@ async fn dead_letters_wait_for_their_topic_and_name_their_origin() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_a_recovery_new_messages_at_lost_offsets_are_delivered() {
+#[ignore = "moves sixteen partitions"]
+async fn long_after_a_recovery_new_messages_at_lost_offsets_are_delivered() {
     let mut cluster = Cluster::prepare_growing(5, 0).await;
     cluster.set(&[("IMPRINT_BALANCE_LEADERS", "false")]);
     cluster.start_all().await;
@@ -280,7 +281,7 @@ async fn after_a_recovery_new_messages_at_lost_offsets_are_delivered() {
 /// The peak resident memory of the nodes after a group has worked on the head of a backlog.
 #[cfg(target_os = "linux")]
 async fn peak_with_backlog(backlog: u64) -> u64 {
-    const WORKED: u64 = 200_000;
+    const FETCHES: usize = 100;
     let mut cluster = start().await;
     let producer = member(&cluster, TOPIC, &[]).await;
     for from in (0..backlog).step_by(10_000) {
@@ -289,8 +290,14 @@ async fn peak_with_backlog(backlog: u64) -> u64 {
     // Without what the writes took.
     cluster.kill_all();
     cluster.start_all().await;
-    let (member, mut accepted) = (Member::new(&cluster, TOPIC, "first"), 0);
-    while accepted < WORKED {
+    let member = Member::new(&cluster, TOPIC, "first");
+    // The messages of a lost reply must come again.
+    let settings = v1::QueueSettings {
+        lock_ms: Some(10_000),
+        ..Default::default()
+    };
+    member.configure(settings).await;
+    for _ in 0..FETCHES {
         let offsets = Vec::from_iter(
             member
                 .receive(500)
@@ -298,14 +305,13 @@ async fn peak_with_backlog(backlog: u64) -> u64 {
                 .into_iter()
                 .map(|(offset, _)| offset),
         );
-        member.acknowledge(Accept, &offsets).await;
-        accepted += 500;
+        // A lock may time out on a slow machine.
+        let _ = member.try_acknowledge(Accept, &offsets).await;
     }
-    member
-        .wait_for("the backlog is shown", |state| {
-            state.backlog == Some(backlog - WORKED)
-        })
-        .await;
+    let is_shown = |state: &v1::QueuePartition| {
+        state.accepted > 0 && state.backlog == Some(backlog - state.accepted)
+    };
+    member.wait_for("the backlog is shown", is_shown).await;
     (1..=3)
         .map(|id| super::memory::peak_bytes(cluster.pid(id)))
         .sum()

@@ -1,10 +1,11 @@
 //! The Java client, librdkafka and the command line log in through an OpenID Connect provider, NAV's mock-oauth2-server.
 
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::Write;
+use std::net::TcpListener;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use imprint_cluster_tests::apache_kafka::stdout_of;
 use imprint_cluster_tests::cluster::{Cluster, binary, eventually, tls::TlsUse};
 use serde_json::{Value, json};
 
@@ -80,18 +81,12 @@ impl Sso {
 
     /// Gets a token, and replaces the file `jwt` with it.
     fn write_token(&self) {
-        let mut stream = TcpStream::connect(&self.address).unwrap();
-        let form = "grant_type=client_credentials&client_id=app&client_secret=secret";
-        let request = format!(
-            "POST /sso/token HTTP/1.1\r\nHost: {}\r\nConnection: close\r\nContent-Type: application/x-www-form-urlencoded\r\n\
-             Content-Length: {}\r\n\r\n{form}",
-            self.address,
-            form.len()
+        let mut curl = Command::new("curl");
+        curl.args(
+            "-sSf -m 60 --noproxy * -u app:secret -d grant_type=client_credentials".split(' '),
         );
-        stream.write_all(request.as_bytes()).unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).unwrap();
-        let body: Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
+        let response = stdout_of(curl.arg(self.endpoint("sso")));
+        let body: Value = serde_json::from_str(&response).expect(&response);
         let (new, file) = (
             self.cluster.dir().join("new"),
             self.cluster.dir().join("jwt"),
@@ -164,7 +159,7 @@ impl Sso {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs java, python and kcat"]
+#[ignore = "needs java, python, kcat and curl"]
 async fn java_and_librdkafka_log_in_through_a_provider() {
     let sso = Sso::start(3600).await;
     run(&mut sso.java("sso", "produce", "events"), RECORD).await;
@@ -192,9 +187,14 @@ async fn java_and_librdkafka_log_in_through_a_provider() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs java and python, and outlasts two tokens"]
+#[ignore = "needs java, python and curl, and outlasts two tokens"]
 async fn long_clients_renew_their_tokens_without_losing_a_connection() {
     let sso = Sso::start(40).await;
+    // First, since installing the clients could outlast a token.
+    let commands = [
+        sso.java("sso", "consume", "events java 1000"),
+        sso.librdkafka("consume", "events librdkafka 1000"),
+    ];
     sso.write_token();
     let mut producer = sso
         .imprint("produce events")
@@ -206,10 +206,6 @@ async fn long_clients_renew_their_tokens_without_losing_a_connection() {
         &mut sso.imprint("consume events --group native --from earliest"),
         "",
     );
-    let commands = [
-        sso.java("sso", "consume", "events java 1000"),
-        sso.librdkafka("consume", "events librdkafka 1000"),
-    ];
     let consumers =
         commands.map(|mut command| Process::spawn(command.env("PYTHONUNBUFFERED", "1"), ""));
     for round in 0..18 {

@@ -1,7 +1,7 @@
 //! The Java client, librdkafka and the command line log in through an OpenID Connect provider, NAV's mock-oauth2-server.
 
 use std::io::Write;
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ impl Sso {
             REQUIRED,
             ("IMPRINT_AUTH_OIDC_ISSUER", &format!("http://{address}/sso")),
             ("IMPRINT_AUTH_OIDC_AUDIENCE", "imprint"),
-            ("IMPRINT_LOG_LEVEL", "info,imprint_node=debug"),
+            ("IMPRINT_LOG_LEVEL", "warn,imprint_node=debug"),
         ]);
         cluster.start_all().await;
         admin(&cluster, "topic create events");
@@ -64,6 +64,8 @@ impl Sso {
             &cluster,
             "acl grant oidc:app read,write --topic events --group *",
         );
+        let listens = async || TcpStream::connect(&address).is_ok();
+        eventually("the provider listens", listens).await;
         for id in 1..=3 {
             let has_keys = async || cluster.log_of(id).contains("fetched the OpenID Connect");
             eventually("the node has the keys", has_keys).await;

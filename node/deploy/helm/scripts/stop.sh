@@ -3,7 +3,7 @@
 # whether its replicas have caught up, and a rolling update goes on while a pod with a lower number is down.
 
 # With fewer than three nodes they never can.
-[ "$(imprint member list --timeout 5s | grep -c '^ *[0-9]')" -ge 3 ] || exit 0
+case $(imprint member list --timeout 5s | grep -c '^ *[0-9]') in 1 | 2) exit 0 ;; esac
 end=$(($(date +%s) + $1))
 until imprint member can-stop "$IMPRINT_NODE_ID" --wait --timeout 5s; do
   [ "$(date +%s)" -lt "$end" ] || exit 1

@@ -76,6 +76,7 @@ pub struct Written {
 const TEXT_LISTS: &[&str] = &[
     keys::KAFKA_LISTENERS.path,
     keys::AUTH_ADMINS.path,
+    keys::AUTH_OIDC_AUDIENCE.path,
     keys::CONSOLE_HOSTS.path,
 ];
 

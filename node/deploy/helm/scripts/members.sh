@@ -1,7 +1,7 @@
 # shellcheck shell=sh
 # Makes nodes 1 to REPLICAS the members, before the StatefulSet changes. PEER is a node's address, with %s for its id.
 
-# An upgrade that keeps the size may be the repair of a cluster that is down, so nothing here may fail it.
+# An upgrade that keeps the size may be the repair of a cluster that is down, so only surplus members may fail it.
 if [ "${RUNNING_REPLICAS:-$REPLICAS}" = "$REPLICAS" ]; then
   trap 'exit 0' EXIT
   export IMPRINT_TIMEOUT=5s
@@ -20,6 +20,9 @@ done
 # Members at other addresses are not this chart's.
 surplus=$(echo "$members" | awk -v last="$REPLICAS" -v peer="$PEER" '$1 + 0 > last && $6 == sprintf(peer, $1) { print $1 }' | sort -rn)
 [ -n "$surplus" ] || exit 0
+# Even at the same size, their pods may come from `kubectl scale`. The upgrade deletes those, so it must wait or fail.
+trap - EXIT
+unset IMPRINT_TIMEOUT
 # The cluster would refuse only the removal that goes too far, after the others.
 topics=$(imprint topic list)
 echo "$topics" | awk -v nodes="$REPLICAS" '

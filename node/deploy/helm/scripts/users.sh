@@ -8,8 +8,9 @@ user() {
   if ! imprint user list | awk 'NR > 1 { print $1 }' | grep -qxF -- "$name"; then
     imprint user create "$name" --no-password
   fi
-  # Setting a password ends the user's connections, even if it is the same.
-  if [ -e "$password" ] && ! imprint user whoami --user "$name" --password-file "$password" >/dev/null 2>&1; then
+  # Setting a password ends the user's connections, even if it is the same. Without auth.required any password passes, as no user.
+  if [ -e "$password" ] &&
+    ! IMPRINT_OUTPUT=json imprint user whoami --user "$name" --password-file "$password" 2>/dev/null | grep -q '"user": *"'; then
     imprint user password "$name" --new-password-file "$password"
   fi
   for grant; do

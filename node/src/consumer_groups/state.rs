@@ -230,7 +230,7 @@ impl GroupsState {
     }
 
     fn check_join(&self, join: &JoinGroup) -> Result<(), Refusal> {
-        self.check_not_share(&join.group, Reason::GroupHasMembers)?;
+        self.check_not_share(&join.group, Reason::GroupNotFound)?;
         let bounds = self.bounds;
         let none = Group::default();
         let group = self.existing_or_allowed(&join.group)?.unwrap_or(&none);

@@ -199,8 +199,31 @@ impl Core {
         context: &CallContext,
     ) -> Result<(), Failure> {
         let action = self.node.access.admit(&change, context)?;
-        let result = self.control.mutate(change, context).await;
+        let result = match Box::pin(self.check_dead_letter_sources(&change, context)).await {
+            Ok(()) => self.control.mutate(change, context).await,
+            Err(failure) => Err(failure),
+        };
         action.ended(result.as_ref().err());
         result.map(drop)
+    }
+
+    /// Dead letters copy messages, so whoever directs them must be allowed to read the group's topics.
+    async fn check_dead_letter_sources(
+        &self,
+        change: &ChangeConfigs,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        for (group, edits) in &change.groups {
+            let value = |config: &Definition| edits.get(config.name)?.as_deref();
+            if value(&DEAD_LETTER_TOPIC).is_some_and(|topic| !topic.is_empty())
+                || value(&DEAD_LETTER_COPIES) == Some("true")
+            {
+                let as_node = &CallContext::node(context.left());
+                for queue in self.describe_queues(group, as_node).await? {
+                    self.authorize(context, Right::Read, Resource::Topic(&queue.topic))?;
+                }
+            }
+        }
+        Ok(())
     }
 }

@@ -12,7 +12,10 @@ use super::format::{GroupOffset, Manifest, PLAIN_FORMAT, Partition, Topic};
 use crate::cli::{exit::CliError, output};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_client::{Client, v1};
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::time::Instant;
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -23,7 +26,11 @@ pub async fn take(client: &Client) -> Result<(Manifest, u64), CliError> {
     // Offsets that a transaction has committed are pending until its marker.
     wait_for_markers(client).await?;
     let mut groups = backups.export_offsets().await?;
-    groups.extend(backups.export_queues().await?);
+    let mut queues = backups.export_queues().await?;
+    // Delivery state can outlive its share group, and a consumer group may have the name by now.
+    let names = BTreeSet::from_iter(groups.iter().map(|group| &group.name));
+    queues.retain(|queue| !names.contains(&queue.name));
+    groups.extend(queues);
     wait_for_markers(client).await?;
     let mut checkpoint = backups.checkpoint_with_compaction().await?;
     let partitions = checkpoint.topics.iter().flat_map(|topic| &topic.partitions);

@@ -52,7 +52,8 @@ envelope! {
 }
 
 envelope! {
-    /// Removes members, each with its own result. An instance id alone is enough; generations are ignored.
+    /// Removes members, each with its own result. An instance id alone is enough. Only an expiry has a generation, and only
+    /// that removes the members of a share group.
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct ClassicLeave: version 0, compat 0 {
         group: String,

@@ -69,8 +69,11 @@ impl Group {
         leave: &ClassicLeave,
         stamp_us: u64,
     ) -> Vec<Result<(), Refusal>> {
-        let members = &mut self.consumer.members;
+        let (is_share, members) = (self.is_share(), &mut self.consumer.members);
         let results = leave.members.iter().map(|member| {
+            if is_share && member.generation < 0 {
+                return Err(unknown_member(&member.member_id));
+            }
             let id = leaving_member(members, member)?;
             members.remove(&id);
             Ok(())

@@ -119,7 +119,9 @@ fn flags_and_names_of_consumer_groups_are_refused() {
         );
     }
     live.ok("consume t -g g -e");
+    live.ok("consume t --queue q -e");
     for line in [
+        "consume t -g q -e",
         "consume t --queue g",
         "group configure g --lock-time 1m",
         "group reset g t --to start -y",

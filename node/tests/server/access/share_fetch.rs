@@ -8,7 +8,7 @@ use crate::kafka::{
 };
 use imprint_proto::v1::{
     AclResource::{Cluster, Group, Topic},
-    AclRight::{Admin, Read},
+    AclRight::{Admin, Read, Write},
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -51,4 +51,14 @@ async fn a_member_id_gives_no_right_and_a_quota_holds_back_only_records() {
     let answer = &response.responses[0].partitions[0];
     assert_eq!((answer.error_code, answer.acknowledge_error_code), (0, 0));
     assert!(delivered(answer).is_empty());
+
+    // Dead letters would show the topic's messages to a user who may not read it.
+    let request = set_group_configs(X, &[("errors.deadletterqueue.topic.name", X)]);
+    let rights = [(Admin, Group), (Write, Topic), (Read, Topic)];
+    for (rights, is_allowed) in [(&rights[..2], false), (&rights[..], true)] {
+        let user = secured.user_with(rights).await;
+        let response = secured.kafka(1, &user).await.call(1, &request).await;
+        let answer = &response.responses[0];
+        assert_eq!(answer.error_code == 0, is_allowed, "{answer:?}");
+    }
 }

@@ -307,6 +307,8 @@ async fn share_groups_and_consumer_groups_never_turn_into_each_other() {
             classic.join().await.error_code,
             InconsistentGroupProtocol.code()
         );
+        classic.join.member_id = "a".into();
+        assert_eq!(classic.leave().await, UnknownMemberId.code());
         let join = ConsumerGroupHeartbeatRequest::default()
             .with_group_id(group())
             .with_member_id("c".into())

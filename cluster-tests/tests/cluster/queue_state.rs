@@ -1,5 +1,7 @@
 //! The delivery state of share groups, through failovers and changes of the log.
 
+use std::collections::BTreeSet;
+
 use imprint_client::{
     AckError, Client, NewMessage, Position, ProducerOptions, TrimTopic,
     v1::{
@@ -218,11 +220,15 @@ async fn dead_letters_wait_for_their_topic_and_name_their_origin() {
             "delivery count exceeded the threshold",
         ),
     ];
-    let letters = run(&cluster, "consume dead -e -f %k:%s:%h\\n").replace("__dlq.errors.", "");
-    assert_eq!(
-        std::collections::BTreeSet::from_iter(letters.lines()),
-        expected.iter().map(String::as_str).collect()
-    );
+    let output = cluster.imprint_ok(&["consume", "dead", "-e", "-f", "%k:%s:|%h|"]);
+    let output = String::from_utf8_lossy(&output);
+    let fields = Vec::from_iter(output.split_terminator('|'));
+    // The headers that hold a key or a null value come first.
+    let letters = fields.chunks(2).map(|letter| {
+        let (_, origin) = letter[1].split_once("__dlq.errors.").unwrap();
+        format!("{}{}", letter[0], origin.replace("__dlq.errors.", ""))
+    });
+    assert_eq!(BTreeSet::from_iter(letters), expected.into());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

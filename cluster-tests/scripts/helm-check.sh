@@ -12,7 +12,7 @@ trap summarize EXIT
 
 cat >"$work/all.yml" <<'END'
 image: {repository: imprint, tag: 20270101, pullSecrets: [registry]}
-settings: {limits.max_connections: 1000000, kafka: {auto_create_topics: true}, auth.admins: [root, ops]}
+settings: {limits.max_connections: 1000000, kafka: {auto_create_topics: true}, auth.admins: ["oidc:deployer", root, ops]}
 env: [{name: TZ, value: UTC}]
 secrets: [bucket]
 storage: {className: fast}

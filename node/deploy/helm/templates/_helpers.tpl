@@ -118,7 +118,11 @@ An `optional` Secret may be missing.
   valueFrom: {secretKeyRef: {name: {{ quote .userSecret }}, key: username}}
   {{- else }}
   {{- $set := include "imprint.variables" (list "IMPRINT" .root.Values.settings) | fromYaml }}
-  value: {{ $set.IMPRINT_AUTH_ADMINS | default "admin" | splitList "," | first | trim | quote }}
+  {{- $local := list }}
+  {{- range $set.IMPRINT_AUTH_ADMINS | default "admin" | splitList "," }}
+  {{- if not (hasPrefix "oidc:" (trim .)) }}{{ $local = append $local (trim .) }}{{ end }}
+  {{- end }}
+  value: {{ first $local | required "auth.admins needs a name without oidc:, which gets the password of auth.adminSecret" | quote }}
   {{- end }}
 - name: IMPRINT_PASSWORD
   valueFrom: {secretKeyRef: {name: {{ .userSecret | default .root.Values.auth.adminSecret | quote }}, key: password, optional: {{ .optional | default false }}}}

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use thiserror::Error;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 const MESSAGE_NOT_HELD: &str = "MESSAGE_NOT_HELD";
 
@@ -184,8 +184,15 @@ impl Queues {
                 },
                 ..self.policy()
             };
-            let error = match call!(self.client, Service.acknowledge(request.clone()), policy).await
-            {
+            let attempt = call!(self.client, Service.acknowledge(request.clone()), policy);
+            let result = match &lost_reply {
+                None => attempt.await,
+                // Each attempt would get a whole deadline of its own.
+                Some(lost) => timeout_at(deadline, attempt)
+                    .await
+                    .map_err(|_| AckError::Unknown(ClientError::clone(lost)))?,
+            };
+            let error = match result {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };

@@ -29,10 +29,10 @@ export function signInPage(reason, connect) {
     h("h1.brand", {}, h("img", { src: "console/icon.svg", alt: "" }), "Sign in to Imprint"),
     reason && notice("bad", sentence(reason)),
     h("label", {}, "User", h("input", { name: "user", autocomplete: "username", autocapitalize: "none", maxlength: 128 })),
-    h("label", {}, "Password or API token", h("input", secret)),
+    h("label", {}, "Password or token", h("input", secret)),
     !isSecureContext && plaintext,
     h("button.primary", {}, "Sign in"),
-    h("p.muted", {}, "With an API token, leave the user empty."),
+    h("p.muted", {}, "With an API token or a JWT, leave the user empty."),
   );
   return () => h("main.narrow", {}, form);
 }

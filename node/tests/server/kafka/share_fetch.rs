@@ -278,16 +278,34 @@ async fn a_session_remembers_its_partitions_and_a_new_one_keeps_the_locks() {
         let one = |one: &Shared| (one.partition_index, one.error_code, delivered(one).len());
         answers.iter().map(one).collect::<Vec<_>>()
     };
-    let expected = [(0, 0, 5), (1, 0, 6), (2, 0, 7), (7, 3, 0)];
-    assert_eq!(summary(worker.exchange(&request).await), expected);
-
-    for index in [1, 2] {
+    let first = summary(worker.exchange(&request).await);
+    assert_eq!(first.len(), 4);
+    assert_eq!(first[3], (7, 3, 0));
+    // A fetch returns once any partition has records, so the others may follow in later ones, which name no partition.
+    let mut counts = Vec::from_iter(first[..3].iter().map(|(.., count)| *count));
+    let mut fetch_until = async |forgotten: &[i32], expected: [usize; 3]| {
+        let mut forgotten = Vec::from_iter(
+            forgotten
+                .iter()
+                .flat_map(|one| worker.session.forgotten(*one)),
+        );
+        eventually("the session's partitions deliver", async || {
+            let mut request = worker.session.fetch(100, &[]);
+            request.v1.topics.clear();
+            request.v1.forgotten_topics_data = std::mem::take(&mut forgotten);
+            for (index, error, count) in summary(worker.exchange(&request).await) {
+                assert!(error == 0 && count > 0, "partition {index} has no news");
+                counts[index as usize] += count;
+            }
+            (counts == expected).then_some(())
+        })
+        .await;
+    };
+    fetch_until(&[7], [5, 6, 7]).await;
+    for index in [2, 1] {
         assert_eq!(wire.produce("t", index, filled(1)).await.0, 0);
     }
-    let mut request = worker.session.fetch(100, &[]);
-    request.v1.topics.clear();
-    request.v1.forgotten_topics_data = [2, 7].map(|one| worker.session.forgotten(one)).concat();
-    assert_eq!(summary(worker.exchange(&request).await), [(1, 0, 1)]);
+    fetch_until(&[2], [5, 7, 7]).await;
 
     let mut again = Worker::new(&broker, 1, "a").await;
     let request = again.session.fetch(100, &[]);

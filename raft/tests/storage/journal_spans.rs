@@ -147,7 +147,10 @@ fn a_corrupt_span_does_not_move_a_truncation() {
         now(storage.journal.truncate_after(Some(4))).unwrap();
         append_ok(&storage.journal, vec![blank(2, 5)]);
         let before = corrupt_span(&disk, &path, span);
-        assert!(now(storage.journal.truncate_after(Some(4))).is_err());
+        let end = storage.journal.next_offset();
+        now(storage.journal.truncate_after(Some(4))).unwrap();
+        assert!(storage.journal.is_damaged(), "span {span}");
+        assert_eq!(storage.journal.next_offset(), end);
         assert!(disk.contents(&path).unwrap() == before, "span {span}");
     }
 }

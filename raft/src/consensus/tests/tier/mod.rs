@@ -115,9 +115,16 @@ fn keep_nothing() -> LocalRetention {
     }
 }
 
+/// Repeats the eviction, as a node does.
 async fn evict_all(group: &Group) {
-    group.evict(keep_nothing()).await.expect("the bucket is up");
-    until("it has no files", || files(group).is_empty()).await;
+    let evicting = async {
+        while !files(group).is_empty() {
+            group.evict(keep_nothing()).await.expect("the bucket is up");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let evicted = tokio::time::timeout(Duration::from_secs(20), evicting).await;
+    evicted.unwrap_or_else(|_| panic!("{:?} stay", files(group).keys()));
 }
 
 /// Reads the offsets that [`write`] gave its first 28 messages, and checks each payload.

@@ -198,7 +198,9 @@ impl Log {
         let copies: Vec<Bytes> = copies.map(|copy| copy.bytes).collect();
         let on_majority =
             |bytes: &&Bytes| copies.iter().filter(|copy| copy == bytes).count() >= self.quorum;
-        let Some(bytes) = copies.iter().find(on_majority) else {
+        // During a move, a deposed leader and a learner can hold as many copies of a batch that was never committed. It is the older.
+        let stamp = |bytes: &&Bytes| self.verified(Bytes::clone(bytes)).base_timestamp();
+        let Some(bytes) = copies.iter().filter(on_majority).max_by_key(stamp) else {
             return false;
         };
         let batch = self.verified(bytes.clone());

@@ -131,7 +131,8 @@ impl<M> Message for WithLags<M> {
     const DEPRECATED_VERSIONS: Option<VersionRange> = None;
 }
 
-impl Request for WithLags<DescribeShareGroupOffsetsRequest> {
-    const KEY: i16 = DescribeShareGroupOffsetsRequest::KEY;
-    type Response = WithLags<DescribeShareGroupOffsetsResponse>;
+// Generic, since a message is a `Request` only with the `client` feature of kafka-protocol.
+impl<M: Lagged + Request<Response: Lagged>> Request for WithLags<M> {
+    const KEY: i16 = M::KEY;
+    type Response = WithLags<M::Response>;
 }

@@ -112,7 +112,7 @@ pub enum RpcError {
     /// zstd failed; nothing was sent.
     #[error("a request to {peer} could not be compressed: {reason}")]
     Compression { peer: String, reason: String },
-    /// The peer was removed, or the table closed.
+    /// The peer was removed, or the table closed; nothing was sent.
     #[error("the transport to {peer} is closed")]
     Closed { peer: String },
 }

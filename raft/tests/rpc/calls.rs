@@ -445,7 +445,7 @@ async fn compression_is_for_those_who_ask_and_have_enough() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removed_peer_fails_its_calls() {
+async fn a_removed_peer_fails_its_calls_and_those_in_flight_have_an_unknown_outcome() {
     let net = MemNet::new();
     let (a, b) = pair(&net, RpcConfig::default()).await;
     let peer = a.peer(&b);
@@ -455,7 +455,7 @@ async fn a_removed_peer_fails_its_calls() {
     let closed = Err(RpcError::Closed {
         peer: "node 2".into(),
     });
-    assert_eq!(pending.await, closed);
+    assert!(pending.await.unwrap_err().outcome_unknown());
     assert_eq!(peer.call(ECHO, part(1).into(), bulk(1000)).await, closed);
     assert!(a.table.get(b.id).is_none());
 }

@@ -557,9 +557,13 @@ impl PeerChannel {
         let sent = std::mem::take(&mut state.in_flight);
         drop(state);
         self.stats.in_flight.down(sent.len() as u64);
-        let replies = queued.into_iter().map(|call| call.reply);
-        for reply in replies.chain(sent.into_values().map(|call| call.reply)) {
-            let _ = reply.send(Err(Failure::Closed));
+        for call in queued {
+            let _ = call.reply.send(Err(Failure::Closed));
+        }
+        // The peer may have acted on these, so their callers must not take them for unsent.
+        let why = Failure::Disconnected("the peer was removed, or this node is stopping".into());
+        for call in sent.into_values() {
+            let _ = call.reply.send(Err(why.clone()));
         }
         self.kick.notify_waiters();
         self.drained.notify_waiters();

@@ -372,6 +372,26 @@ impl Journal {
         Ok((last.end(), last.header.base_timestamp))
     }
 
+    /// As [`Journal::end_of_batch`], and corrupt headers of earlier batches don't make it fail.
+    pub(super) fn truncation_point(
+        &self,
+        segment: &Arc<Segment>,
+        offset: u64,
+    ) -> Result<(u64, u64), ReadError> {
+        let (cached, cuts) = {
+            let inner = self.inner.lock();
+            let cuts = inner.metadata.truncation_count;
+            (inner.cached_batches_of(segment), cuts)
+        };
+        // Cached batches are never marked as damaged, so the search below could not pass one.
+        if let Some((pos, last)) = cached.iter().find(|(_, at)| at.next_offset() == offset) {
+            return Ok((pos + last.len(), last.base_timestamp()));
+        }
+        // Once damage is marked, the search starts after it.
+        self.mark_damage_on_error(segment, cuts, self.end_of_batch(segment, offset))
+            .or_else(|_| self.end_of_batch(segment, offset))
+    }
+
     fn scan_headers_until(
         &self,
         segment: &Arc<Segment>,

@@ -159,12 +159,7 @@ impl Journal {
             .segment_by_offset(end.saturating_sub(1))
             .filter(|_| end > first_base);
         let (len, stamp) = match &kept {
-            Some(segment) => {
-                let cuts = self.inner.lock().metadata.truncation_count;
-                // Once damage before the end is marked, the search starts after it.
-                self.mark_damage_on_error(segment, cuts, self.end_of_batch(segment, end))
-                    .or_else(|_| self.end_of_batch(segment, end))?
-            }
+            Some(segment) => self.truncation_point(segment, end)?,
             None => (0, 0),
         };
         let gone = {

@@ -74,8 +74,11 @@ impl Journal {
 }
 
 impl JournalState {
-    /// The active segment's synced batches in the tail cache, newest first, each with its byte position in the file.
-    fn cached_batches_of(&self, segment: &Segment) -> Vec<(u64, StampedBatch)> {
+    /// A segment's synced batches in the tail cache, newest first, each with its byte position in the file.
+    pub(in crate::journal) fn cached_batches_of(
+        &self,
+        segment: &Segment,
+    ) -> Vec<(u64, StampedBatch)> {
         let (mut pos, end) = (segment.len(), self.metadata.end_offset_of(segment));
         let own = self.tail_cache.batches().rev();
         let own = own.skip_while(|batch| batch.base_offset() >= end);

@@ -35,7 +35,7 @@ mod record;
 mod volumes;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -149,8 +149,18 @@ impl std::fmt::Debug for Formation {
 
 impl Formation {
     /// Reads the record, if the node has one.
-    pub fn open(parts: FormationParts) -> Result<Arc<Self>, FormationError> {
+    pub fn open(mut parts: FormationParts) -> Result<Arc<Self>, FormationError> {
         let record = read_record(&parts)?;
+        // A crash may have come after the record was written and before the identity was.
+        if let Some(record) = &record
+            && parts.identity.cluster_id.is_none()
+        {
+            let (io, dir) = (&parts.io, &parts.data_dir);
+            join(io, dir, &mut parts.identity, record.cluster_id).map_err(|source| {
+                let path = dir.display().to_string();
+                FormationError::Write { path, source }
+            })?;
+        }
         let revision = record.as_ref().map_or(0, |record| record.revision);
         Ok(Arc::new(Formation {
             record: watch::Sender::new(record),
@@ -376,10 +386,7 @@ impl Formation {
         let (dir, cluster) = (self.parts.data_dir.clone(), record.cluster_id);
         let write = move || {
             io.replace_file(None, &path, &[&bytes])?;
-            let joined = identity::join_cluster(&*io.disk, &dir, &mut identity, cluster);
-            joined.map_err(|error| final_failure(&io, error))?;
-            io.has_joined(cluster);
-            Ok(())
+            join(&io, &dir, &mut identity, cluster)
         };
         let failed = |source| FormationError::Write {
             path: shown.clone(),
@@ -575,6 +582,14 @@ fn address_key(node: u64) -> Vec<u8> {
 /// Lower-case hex, as identities are shown everywhere.
 pub fn hex(bytes: &[u8]) -> String {
     hex::encode(bytes)
+}
+
+/// Records the node's cluster in its identity, and for the files that it writes from now on. Blocks.
+fn join(io: &Io, dir: &Path, own: &mut Identity, cluster: [u8; 16]) -> std::io::Result<()> {
+    let joined = identity::join_cluster(&*io.disk, dir, own, cluster);
+    joined.map_err(|error| final_failure(io, error))?;
+    io.has_joined(cluster);
+    Ok(())
 }
 
 /// An identity that could not be written: final for the process unless it was for want of room.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,6 +19,8 @@ import (
 const (
 	replicas     = 3
 	cpuPerRecord = "server µs/record"
+	topicPrefix  = "kload-"
+	deletionTime = 2 * time.Second
 )
 
 var ctx = context.Background()
@@ -25,18 +28,21 @@ var ctx = context.Background()
 type cluster struct {
 	name    string
 	brokers []string
-	pids    []int
+	// pids changes in place when Imprint's nodes are replaced.
+	pids []int
 	// dir holds the data directories of all servers, and nothing else.
 	dir string
+	// imprint is nil for Kafka.
+	imprint *nodes
 }
 
-func parseCluster(text string) (cluster, error) {
-	fields := strings.SplitN(text, " ", 4)
-	if len(fields) != 4 {
-		return cluster{}, errors.New("needs four fields")
+func parseKafka(text string) (cluster, error) {
+	fields := strings.SplitN(text, " ", 3)
+	if len(fields) != 3 {
+		return cluster{}, errors.New("needs three fields")
 	}
-	c := cluster{name: fields[0], brokers: strings.Split(fields[1], ","), dir: fields[3]}
-	for field := range strings.SplitSeq(fields[2], ",") {
+	c := cluster{name: "Kafka", brokers: strings.Split(fields[0], ","), dir: fields[2]}
+	for field := range strings.SplitSeq(fields[1], ",") {
 		pid, err := strconv.Atoi(field)
 		if err != nil {
 			return cluster{}, err
@@ -58,7 +64,7 @@ func (c cluster) client(opts ...kgo.Opt) *kgo.Client {
 }
 
 func (c cluster) awaitBrokers() {
-	for end := time.Now().Add(3 * time.Minute); ; time.Sleep(time.Second) {
+	for end := time.Now().Add(3 * time.Minute); ; time.Sleep(200 * time.Millisecond) {
 		client := c.client()
 		m, err := kadm.NewClient(client).BrokerMetadata(ctx)
 		client.Close()
@@ -71,16 +77,45 @@ func (c cluster) awaitBrokers() {
 	}
 }
 
+// deleteLeftovers deletes the topics of an interrupted run from a cluster that outlived it.
+func (c cluster) deleteLeftovers() {
+	client := c.client()
+	defer client.Close()
+	topics, err := admin(client).ListTopics(ctx)
+	must(err)
+	for name := range topics {
+		if strings.HasPrefix(name, topicPrefix) {
+			deleteTopic(client, name)
+		}
+	}
+}
+
+// admin waits long enough for thousands of partitions.
+func admin(client *kgo.Client) *kadm.Client {
+	admin := kadm.NewClient(client)
+	admin.SetTimeoutMillis(120_000)
+	return admin
+}
+
+func deleteTopic(client *kgo.Client, name string) {
+	_, err := admin(client).DeleteTopic(ctx, name)
+	must(err)
+	// Deleting the files must not fall into the next measurement.
+	time.Sleep(deletionTime)
+	syscall.Sync()
+}
+
 // topic creates a topic with one record in each partition, so that all have leaders.
 func (c cluster) topic(partitions int) (name string, drop func()) {
-	name = fmt.Sprint("kload-", time.Now().UnixNano())
+	name = fmt.Sprint(topicPrefix, time.Now().UnixNano())
 	client := c.client(kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.UnknownTopicRetries(100))
 	configs := map[string]*string{}
 	if *synced {
 		configs["flush.messages"] = kadm.StringPtr("1")
 	}
-	_, err := kadm.NewClient(client).CreateTopic(ctx, int32(partitions), replicas, configs, name)
-	must(err)
+	if reply, err := admin(client).CreateTopic(ctx, int32(partitions), replicas, configs, name); err != nil {
+		log.Fatalf("%s did not create %d partitions: %v %s", c.name, partitions, err, reply.ErrMessage)
+	}
 	var first []*kgo.Record
 	for p := range partitions {
 		first = append(first, &kgo.Record{Topic: name, Partition: int32(p), Value: []byte("x")})
@@ -88,12 +123,8 @@ func (c cluster) topic(partitions int) (name string, drop func()) {
 	must(client.ProduceSync(ctx, first...).FirstErr())
 	time.Sleep(time.Second)
 	return name, func() {
-		_, err := kadm.NewClient(client).DeleteTopic(ctx, name)
-		must(err)
+		deleteTopic(client, name)
 		client.Close()
-		// Deleting the files must not fall into the next measurement.
-		time.Sleep(2 * time.Second)
-		syscall.Sync()
 	}
 }
 
@@ -112,11 +143,13 @@ func (c cluster) cpu() (total time.Duration) {
 }
 
 // measure adds the rate and the servers' CPU time of work, which returns its number of records, to f.
-// The CPU time also covers settle.
+// The CPU time per record also covers settle.
 func (c cluster) measure(f figures, prefix string, work func() int, settle time.Duration) {
+	defer c.startProfiler(cmp.Or(strings.TrimSuffix(prefix, ": "), "load"))()
 	before, began := c.cpu(), time.Now()
 	records := float64(work())
-	f[prefix+"records/s"] = records / time.Since(began).Seconds()
+	took := time.Since(began).Seconds()
+	f[prefix+"records/s"], f[prefix+"server cores"] = records/took, (c.cpu()-before).Seconds()/took
 	time.Sleep(settle)
 	f[prefix+cpuPerRecord] = (c.cpu() - before).Seconds() * 1e6 / records
 }

@@ -8,7 +8,6 @@ import (
 	"maps"
 	"math/rand"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -128,12 +127,12 @@ func (c cluster) configure(topic string, configs map[string]string) {
 // adopt returns when the topic's policy is compact, and all of Imprint's replicas have history up to ends.
 func (c cluster) adopt(topic string, ends []int64) {
 	c.configure(topic, map[string]string{"cleanup.policy": "compact", "min.compaction.lag.ms": "86400000"})
-	if c.name == "Imprint" {
-		c.await("adopted", topic, 200*time.Millisecond, func() bool { return hasHistoryUpTo(topic, ends) })
+	if c.imprint != nil {
+		c.await("adopted", topic, 200*time.Millisecond, func() bool { return c.hasHistoryUpTo(topic, ends) })
 	}
 }
 
-func hasHistoryUpTo(topic string, ends []int64) bool {
+func (c cluster) hasHistoryUpTo(topic string, ends []int64) bool {
 	var described struct {
 		Partitions []struct {
 			Replicas []struct {
@@ -143,7 +142,7 @@ func hasHistoryUpTo(topic string, ends []int64) bool {
 			}
 		}
 	}
-	must(json.Unmarshal(runImprint("topic", "describe", topic, "-o", "json"), &described))
+	must(json.Unmarshal(c.imprint.run("topic", "describe", topic, "-o", "json"), &described))
 	done := 0
 	for p, partition := range described.Partitions {
 		for _, replica := range partition.Replicas {
@@ -153,16 +152,6 @@ func hasHistoryUpTo(topic string, ends []int64) bool {
 		}
 	}
 	return done == replicas*len(ends)
-}
-
-func runImprint(args ...string) []byte {
-	command, problems := exec.Command(*imprint, args...), new(strings.Builder)
-	command.Stderr = problems
-	output, err := command.Output()
-	if err != nil {
-		log.Fatalf("imprint %v: %v: %s", args, err, problems)
-	}
-	return output
 }
 
 func (c cluster) await(what, topic string, every time.Duration, isDone func() bool) {
@@ -177,8 +166,8 @@ func (c cluster) await(what, topic string, every time.Duration, isDone func() bo
 func (c cluster) compact(topic string, ends []int64, before allocation) {
 	c.configure(topic, map[string]string{"min.compaction.lag.ms": "0", "min.cleanable.dirty.ratio": "0"})
 	isDone := func() bool { return c.hasCleanerCheckpoints(topic, ends) }
-	if c.name == "Imprint" {
-		runImprint("topic", "compact", topic, "--wait")
+	if c.imprint != nil {
+		c.imprint.run("topic", "compact", topic, "--wait")
 		isDone = func() bool { return hasEqualHistory(allocated(c.dir).inNewDirectories(before)) }
 	}
 	c.await("compacted", topic, 50*time.Millisecond, isDone)

@@ -1,30 +1,37 @@
-// Kload drives two Kafka-protocol clusters on this machine with one client, franz-go, and compares them.
-// scripts/compare-with-kafka.sh starts the clusters and runs it. It needs Linux.
+// Kload measures Imprint on this machine with one Kafka client, franz-go: alone, or beside Kafka or another Imprint binary.
+// scripts/compare-with-kafka.sh builds and runs it, and starts Kafka. It needs Linux.
 package main
 
 import (
-	"cmp"
 	"flag"
 	"fmt"
 	"log"
 	"maps"
-	"math"
-	"os"
 	"slices"
 	"strings"
-	"text/tabwriter"
 	"time"
 )
 
 var (
 	rounds = flag.Int("rounds", 3, "measured rounds")
-	length = flag.Duration("length", 4*time.Second, "least duration of a timed workload, and of reading")
-	scale  = flag.Float64("scale", 1, "factor on the number of records that a bulk, queue or compaction workload writes")
-	warmUp = flag.Duration("warm-up", 10*time.Minute, "longest warm-up of each cluster; 0 for none")
+	length = flag.Duration("length", 4*time.Second, "least duration of a timed workload, and of reading; steady-* take twice that, and many 8 times")
+	scale  = flag.Float64("scale", 1, "factor on the records that a bulk, queue or compaction workload writes, and on the partitions of many")
+	warmUp = flag.Duration("warm-up", 10*time.Minute, "longest warm-up of Kafka; 0 for none")
 	synced = flag.Bool("synced", false, "create topics with flush.messages=1")
 
 	partitions = flag.Int("partitions", 1, "partitions of the topic that a compaction workload compacts")
-	imprint    = flag.String("imprint", "imprint", "the binary that asks the cluster named Imprint to compact; it reads IMPRINT_SERVER")
+	rest       = flag.Duration("rest", time.Minute, "time from deleting the topics until memory and many read the resident memory")
+	profiler   = flag.String("profiler", "", "shell `command` that runs during each measurement of Imprint and then gets SIGINT, such as\n"+
+		"'perf record -g -p $PIDS -o $CLUSTER-$PHASE.data'; PHASE is write, read or load")
+
+	jsonFile     = flag.String("json", "", "also write the results, with each round's values, to this `file` as JSON")
+	markdownFile = flag.String("markdown", "", "also write the results to this `file` as a Markdown table")
+
+	binaryPath = flag.String("imprint", "", "the `binary` to measure")
+	baseline   = flag.String("baseline", "", "another Imprint `binary` to compare it with")
+	kafka      = flag.String("kafka", "", "`'BROKERS PIDS DATA_DIR'` of a running Kafka to compare it with")
+	workDir    = flag.String("dir", "", "the `directory` for the data and logs of Imprint's nodes")
+	basePort   = flag.Int("port", 31500, "the nodes use ports from 10 to 63 above this")
 )
 
 // figures maps a name such as "write: records/s" to its value in one run of a workload.
@@ -38,30 +45,36 @@ func must(err error) {
 
 func main() {
 	log.SetFlags(log.Ltime)
-	var clusters []cluster
-	flag.Func("cluster", "`'NAME BROKERS PIDS DATA_DIR'`, twice; ratios are of the first to the second", func(text string) error {
-		c, err := parseCluster(text)
-		clusters = append(clusters, c)
-		return err
-	})
 	flag.Parse()
 	names := flag.Args()
 	if len(names) == 0 {
-		names = []string{"small", "large", "json-zstd"}
+		names = standard
 	}
-	if len(clusters) != 2 || *rounds < 1 || *length < time.Second || *scale <= 0 || *partitions < 1 {
-		log.Fatal("needs -cluster twice, -rounds of at least 1, -length of at least 1s and a positive -scale and -partitions")
+	if *binaryPath == "" || *workDir == "" || *baseline != "" && *kafka != "" {
+		log.Fatal("needs -imprint, -dir, and at most one of -baseline and -kafka")
+	}
+	if *rounds < 1 || *length < time.Second || *scale <= 0 || *partitions < 1 {
+		log.Fatal("needs -rounds of at least 1, -length of at least 1s and a positive -scale and -partitions")
 	}
 	for _, name := range names {
 		if workloads[name] == nil {
 			log.Fatalf("no workload %q; there are: %s", name, strings.Join(slices.Sorted(maps.Keys(workloads)), " "))
 		}
 	}
-	for _, c := range clusters {
+	var others []cluster
+	if *kafka != "" {
+		c, err := parseKafka(*kafka)
+		must(err)
 		c.awaitBrokers()
-		warm(c, names[len(names)-1])
+		c.deleteLeftovers()
+		warm(c, names)
+		others = append(others, c)
 	}
-	report(clusters, names, compare(clusters, names))
+	if *baseline != "" {
+		others = append(others, startImprint("Baseline", *baseline, *basePort+10*replicas))
+	}
+	clusters := append([]cluster{startImprint("Imprint", *binaryPath, *basePort)}, others...)
+	summarize(clusters, names, compare(clusters, names)).write()
 }
 
 func run(c cluster, name string, scale float64) figures {
@@ -74,73 +87,19 @@ func run(c cluster, name string, scale float64) figures {
 	return f
 }
 
-// warm repeats a workload until three passes in a row have lowered no CPU time per record by 3 %.
-func warm(c cluster, name string) {
-	if *warmUp == 0 {
-		return
-	}
-	log.Printf("warming %s", c.name)
-	end := time.Now().Add(*warmUp)
-	// A JIT compiler counts calls, and bulk workloads make few requests.
-	run(c, "steady-100", 1)
-	lowest := figures{}
-	for flat := 0; flat < 3; {
-		if time.Now().After(end) {
-			log.Printf("warning: the CPU time of %s may still be falling after %s", c.name, *warmUp)
-			return
-		}
-		flat++
-		for figure, value := range run(c, name, *scale/4) {
-			if strings.HasSuffix(figure, cpuPerRecord) && value < 0.97*cmp.Or(lowest[figure], math.Inf(1)) {
-				lowest[figure], flat = value, 0
-			}
-		}
-	}
-}
-
-// compare returns each workload's rounds. The clusters take turns to go first.
-func compare(clusters []cluster, names []string) map[string][][2]figures {
-	results := map[string][][2]figures{}
+// compare returns each workload's rounds, and in each round the figures of each cluster. The clusters take turns to go first.
+func compare(clusters []cluster, names []string) map[string][][]figures {
+	results := map[string][][]figures{}
 	for round := range *rounds {
 		log.Printf("round %d", round+1)
 		for _, name := range names {
-			var pair [2]figures
-			for _, i := range []int{round % 2, 1 - round%2} {
-				pair[i] = run(clusters[i], name, *scale)
+			each := make([]figures, len(clusters))
+			for turn := range clusters {
+				i := (round + turn) % len(clusters)
+				each[i] = run(clusters[i], name, *scale)
 			}
-			results[name] = append(results[name], pair)
+			results[name] = append(results[name], each)
 		}
 	}
 	return results
-}
-
-func report(clusters []cluster, names []string, results map[string][][2]figures) {
-	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(table, "workload\tfigure\t%s\t%s\tratio\n", clusters[0].name, clusters[1].name)
-	for _, name := range names {
-		for _, figure := range slices.Sorted(maps.Keys(results[name][0][0])) {
-			var first, second, ratios []float64
-			for _, pair := range results[name] {
-				a, b := pair[0][figure], pair[1][figure]
-				first, second, ratios = append(first, a), append(second, b), append(ratios, a/b)
-			}
-			fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", name, figure, summary(first), summary(second), summary(ratios))
-		}
-	}
-	must(table.Flush())
-}
-
-// summary gives the median and the range.
-func summary(values []float64) string {
-	slices.Sort(values)
-	last := len(values) - 1
-	median := (values[last/2] + values[(last+1)/2]) / 2
-	return fmt.Sprintf("%s (%s-%s)", number(median), number(values[0]), number(values[last]))
-}
-
-func number(value float64) string {
-	if value >= 1000 {
-		return fmt.Sprintf("%.0f", value)
-	}
-	return fmt.Sprintf("%.4g", value)
 }

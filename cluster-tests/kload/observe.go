@@ -61,20 +61,28 @@ func (c cluster) probe(topic string, work func()) (latencies []time.Duration) {
 func (c cluster) memoryGrowth(work func()) (growth int64) {
 	before := map[int]int64{}
 	for _, pid := range c.pids {
-		before[pid] = anonymousBytes(pid)
+		before[pid] = statusBytes(pid, "RssAnon")
 	}
 	sampleDuring(work, 100*time.Millisecond, func(time.Time) {
 		for pid, bytes := range before {
-			growth = max(growth, anonymousBytes(pid)-bytes)
+			growth = max(growth, statusBytes(pid, "RssAnon")-bytes)
 		}
 	})
 	return growth
 }
 
-func anonymousBytes(pid int) int64 {
+// residentMiB is the resident memory of all servers together.
+func (c cluster) residentMiB() (total float64) {
+	for _, pid := range c.pids {
+		total += float64(statusBytes(pid, "VmRSS")) / (1 << 20)
+	}
+	return total
+}
+
+func statusBytes(pid int, field string) int64 {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	must(err)
-	_, rest, _ := strings.Cut(string(status), "RssAnon:")
+	_, rest, _ := strings.Cut(string(status), field+":")
 	var kibibytes int64
 	_, err = fmt.Sscan(rest, &kibibytes)
 	must(err)

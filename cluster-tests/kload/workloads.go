@@ -1,7 +1,6 @@
 package main
 
 import (
-	"encoding/binary"
 	"fmt"
 	"math/rand"
 	"slices"
@@ -12,8 +11,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// A workload runs once on a topic of its own. Only the bulk, queue and compaction ones use scale.
+// A workload runs once on a topic of its own. Only the bulk, queue and compaction ones and many use scale.
 type workload func(c cluster, scale float64) figures
+
+// standard are the workloads that run when none is named.
+var standard = []string{"single", "singles-1", "singles-16", "small", "large", "json-zstd", "steady-100", "steady-1000"}
 
 var workloads = map[string]workload{
 	"single":     singles(1, 1),
@@ -25,6 +27,9 @@ var workloads = map[string]workload{
 	"json-zstd":   bulk(8e6, events, kgo.ZstdCompression()),
 	"steady-100":  steady(100, 5000),
 	"steady-1000": steady(1000, 500),
+
+	"many":   many,
+	"memory": memory,
 
 	"queue":         queue(2e6),
 	"queue-singles": queue(1e4, kgo.ShareMaxRecords(1), kgo.ShareMaxRecordsStrict()),
@@ -166,44 +171,6 @@ func bulk(records float64, values func() [][]byte, codec kgo.CompressionCodec) w
 			}
 			f["read: fetched bytes/record"] = float64(fetched.bytesRead.Load()) / float64(total)
 			return total
-		}, 0)
-		return f
-	}
-}
-
-// steady sends keyed 1 KiB records on a schedule. Latency runs from the scheduled time until the consumer has the record.
-func steady(partitions, rate int) workload {
-	return func(c cluster, _ float64) figures {
-		topic, drop := c.topic(partitions)
-		defer drop()
-		writer := c.client(kgo.ProducerLinger(5 * time.Millisecond))
-		defer writer.Close()
-		reader := c.client(kgo.ConsumeTopics(topic), kgo.FetchMaxWait(500*time.Millisecond))
-		defer reader.Close()
-		must(writer.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: []byte("x")}).FirstErr())
-		for got := 0; got <= partitions; {
-			got += poll(reader).NumRecords()
-		}
-		f, pool, n := figures{}, random(1024), int(2*length.Seconds())*rate
-		c.measure(f, "", func() int {
-			began := time.Now()
-			go func() {
-				for i := range n {
-					due := time.Duration(i) * time.Second / time.Duration(rate)
-					time.Sleep(time.Until(began.Add(due)))
-					key := binary.BigEndian.AppendUint64(nil, uint64(due))
-					writer.Produce(ctx, &kgo.Record{Topic: topic, Key: key, Value: pool[i%len(pool)]}, mustDeliver)
-				}
-			}()
-			var latencies []time.Duration
-			for len(latencies) < n {
-				poll(reader).EachRecord(func(r *kgo.Record) {
-					latencies = append(latencies, time.Since(began)-time.Duration(binary.BigEndian.Uint64(r.Key)))
-				})
-			}
-			must(writer.Flush(ctx))
-			f.addPercentiles("", latencies)
-			return n
 		}, 0)
 		return f
 	}

@@ -1,0 +1,123 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"log"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+)
+
+// A node's ports, in order.
+const (
+	clientPort = iota
+	peerPort
+	httpPort
+	kafkaPort
+)
+
+// nodes are the processes of an Imprint cluster. They end with this one.
+type nodes struct {
+	binary   string
+	basePort int
+	// kill has a function for each node that sends it SIGKILL and waits for its end. A second call does nothing.
+	kill [replicas]func()
+	// idleMiB is their resident memory before any load.
+	idleMiB float64
+}
+
+func startImprint(name, binary string, basePort int) cluster {
+	n := &nodes{binary: binary, basePort: basePort}
+	c := cluster{name: name, brokers: n.addresses(kafkaPort), pids: make([]int, replicas), dir: filepath.Join(*workDir, name), imprint: n}
+	c.startNodes()
+	return c
+}
+
+func (n *nodes) addresses(port int) (all []string) {
+	for id := 1; id <= replicas; id++ {
+		all = append(all, fmt.Sprint("127.0.0.1:", n.basePort+10*id+port))
+	}
+	return all
+}
+
+func (c cluster) startNodes() {
+	for i := range replicas {
+		c.startNode(i)
+	}
+	c.imprint.run("cluster", "wait-ready")
+	c.awaitBrokers()
+	time.Sleep(time.Second)
+	c.imprint.idleMiB = c.residentMiB()
+	log.Printf("%s has the processes %s", c.name, c.pidList())
+}
+
+// startNode ends the run if the node exits by itself, since the client would retry for ever.
+func (c cluster) startNode(i int) {
+	n, id := c.imprint, fmt.Sprint(i+1)
+	output, err := os.OpenFile(c.dir+"-"+id+".log", os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
+	must(err)
+	defer output.Close()
+	command := exec.Command(n.binary, "serve", "--node-id", id, "--data-dir", filepath.Join(c.dir, id),
+		"--seeds", strings.Join(n.addresses(peerPort), ","), "--listen-client", n.addresses(clientPort)[i],
+		"--listen-peer", n.addresses(peerPort)[i], "--listen-http", n.addresses(httpPort)[i],
+		"--set", "kafka.listeners="+n.addresses(kafkaPort)[i])
+	command.Stderr, command.SysProcAttr = output, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	must(command.Start())
+	var isKilled atomic.Bool
+	var running sync.WaitGroup
+	running.Go(func() {
+		if err := command.Wait(); !isKilled.Load() {
+			log.Fatalf("node %s of %s exited: %v", id, c.name, err)
+		}
+	})
+	c.pids[i], n.kill[i] = command.Process.Pid, sync.OnceFunc(func() {
+		isKilled.Store(true)
+		must(command.Process.Kill())
+		running.Wait()
+	})
+}
+
+// replaceNodes starts a new, empty cluster in place of this one.
+func (c cluster) replaceNodes() {
+	for _, kill := range c.imprint.kill {
+		kill()
+	}
+	must(os.RemoveAll(c.dir))
+	syscall.Sync()
+	c.startNodes()
+}
+
+// run returns the output of the command line.
+func (n *nodes) run(args ...string) []byte {
+	command, problems := exec.Command(n.binary, args...), new(strings.Builder)
+	command.Env = append(os.Environ(), "IMPRINT_SERVER="+strings.Join(n.addresses(clientPort), ","))
+	command.Stderr = problems
+	output, err := command.Output()
+	if err != nil {
+		log.Fatalf("imprint %v: %v: %s", args, err, problems)
+	}
+	return output
+}
+
+// metric returns each node's value of a metric without labels.
+func (n *nodes) metric(name string) (values [replicas]float64) {
+	for i, address := range n.addresses(httpPort) {
+		response, err := http.Get("http://" + address + "/metrics")
+		must(err)
+		text, err := io.ReadAll(response.Body)
+		must(err)
+		must(response.Body.Close())
+		_, after, _ := strings.Cut(string(text), "\n"+name+" ")
+		if _, err := fmt.Sscan(after, &values[i]); err != nil {
+			log.Fatalf("%s of %s: %v", name, address, err)
+		}
+	}
+	return values
+}

@@ -1,0 +1,76 @@
+package main
+
+import (
+	"context"
+	"encoding/binary"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// stream is a producer of keyed 1 KiB records, and a consumer on all partitions of their topic.
+type stream struct {
+	topic          string
+	writer, reader *kgo.Client
+	values         [][]byte
+}
+
+// openStream returns when the consumer has reached the end of every partition.
+func (c cluster) openStream(topic string, partitions int) stream {
+	s := stream{
+		topic:  topic,
+		writer: c.client(kgo.ProducerLinger(5 * time.Millisecond)),
+		reader: c.client(kgo.ConsumeTopics(topic), kgo.FetchMaxWait(500*time.Millisecond)),
+		values: random(1024),
+	}
+	must(s.writer.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: []byte("x")}).FirstErr())
+	for got := 0; got <= partitions; {
+		got += poll(s.reader).NumRecords()
+	}
+	return s
+}
+
+func (s stream) close() {
+	s.writer.Close()
+	s.reader.Close()
+}
+
+// send produces n records on a schedule, or fewer if running ends first. A key is the record's scheduled time since began.
+func (s stream) send(running context.Context, began time.Time, n, rate int, delivered func(*kgo.Record, error)) {
+	for i := 0; i < n && running.Err() == nil; i++ {
+		due := time.Duration(i) * time.Second / time.Duration(rate)
+		time.Sleep(time.Until(began.Add(due)))
+		key := binary.BigEndian.AppendUint64(nil, uint64(due))
+		s.writer.Produce(running, &kgo.Record{Topic: s.topic, Key: key, Value: s.values[i%len(s.values)]}, delivered)
+	}
+}
+
+// measureStream adds the figures of an open loop to f. Latency runs from the scheduled time until the consumer has the record.
+func (c cluster) measureStream(f figures, s stream, rate int, duration time.Duration) {
+	n := int(duration.Seconds()) * rate
+	c.measure(f, "", func() int {
+		began := time.Now()
+		go s.send(ctx, began, n, rate, mustDeliver)
+		var latencies []time.Duration
+		for len(latencies) < n {
+			poll(s.reader).EachRecord(func(r *kgo.Record) {
+				latencies = append(latencies, time.Since(began)-time.Duration(binary.BigEndian.Uint64(r.Key)))
+			})
+		}
+		must(s.writer.Flush(ctx))
+		f.addPercentiles("", latencies)
+		return n
+	}, 0)
+}
+
+func steady(partitions, rate int) workload {
+	return func(c cluster, _ float64) figures {
+		topic, drop := c.topic(partitions)
+		defer drop()
+		s := c.openStream(topic, partitions)
+		defer s.close()
+		f := figures{}
+		c.measureStream(f, s, rate, 2**length)
+		return f
+	}
+}

@@ -50,8 +50,9 @@ pub const MAX_POLL_WAIT_MS: u32 = 30_000;
 /// Bytes of a topic's name: fits a file name of 255 bytes with a suffix.
 pub const MAX_TOPIC_NAME_BYTES: u32 = 249;
 
-/// Partitions of a topic. Each is a Raft group with files of its own on several nodes.
-pub const MAX_PARTITIONS_PER_TOPIC: u32 = 1000;
+/// Partitions of a topic. Each is a Raft group with files of its own on several nodes. Before logical version 4 a cluster
+/// allows 1,000.
+pub const MAX_PARTITIONS_PER_TOPIC: u32 = 5000;
 
 /// Batches of an idempotent producer that a partition remembers: a repeat of one of them is answered with its offsets. More
 /// than any client has in flight at a time.

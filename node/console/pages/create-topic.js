@@ -13,7 +13,7 @@ const DEFAULT_REPLICATION = "3, or one per node";
 export function createTopicAction({ session, cluster, signal }) {
   return new Action(session, "Create topic", () => {
     const form = new Form({ name: "", partitions: "1", replication: "", settings: "" });
-    const count = { type: "number", min: 1, max: 1000 };
+    const count = { type: "number", min: 1, max: 5000 };
     const rule = {
       required: true,
       pattern: "[\\w.\\-]{1,249}",

@@ -167,7 +167,8 @@ impl Mutation for AddPartitions {
 
     fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
         let invalid = |problem: &str| Failure::invalid("total", problem);
-        settings::check_partitions(self.total).map_err(|refusal| invalid(&refusal.problem))?;
+        settings::check_partitions_at(self.total, &state.versions)
+            .map_err(|refusal| invalid(&refusal.problem))?;
         let mut topic = match state.topics.get(&self.topic) {
             Some(topic) if topic.topic_id == self.topic_id => topic.as_ref().clone(),
             _ => return Err(Failure::topic_not_found(&self.topic)),

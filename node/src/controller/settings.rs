@@ -20,14 +20,17 @@ pub(crate) use values::NONE;
 use super::RollSettings;
 use super::configs::{self, Definition};
 use super::setting_values as values;
-use crate::version::KAFKA_CONFIGS;
+use super::versions::Versions;
+use crate::version::{KAFKA_CONFIGS, WIDE_TOPICS};
 use row::Range;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Bytes of a topic name: it becomes part of file and metric names.
 pub const MAX_TOPIC_NAME_BYTES: usize = 249;
 /// Each partition is a Raft group with tasks of its own on every replica.
-pub const MAX_PARTITIONS_PER_TOPIC: u32 = 1000;
+pub const MAX_PARTITIONS_PER_TOPIC: u32 = imprint_proto::limits::MAX_PARTITIONS_PER_TOPIC;
+/// The limit before the feature `wide-topics`. Older replicas of the controller refuse more.
+pub(crate) const MAX_NARROW_PARTITIONS: u32 = 1000;
 
 /// What a setting's number counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -150,6 +153,19 @@ pub fn check_partitions(partitions: u32) -> Result<(), Refusal> {
         return Ok(());
     }
     let problem = format!("{partitions} is out of range; allowed: 1 to {MAX_PARTITIONS_PER_TOPIC}");
+    Err(refuse("partitions", problem))
+}
+
+/// As [`check_partitions`], with the limit of the cluster's logical version.
+pub(super) fn check_partitions_at(partitions: u32, versions: &Versions) -> Result<(), Refusal> {
+    check_partitions(partitions)?;
+    if partitions <= MAX_NARROW_PARTITIONS || versions.is_on(WIDE_TOPICS) {
+        return Ok(());
+    }
+    let problem = format!(
+        "{partitions} is out of range; allowed: 1 to {MAX_NARROW_PARTITIONS}, and up to {MAX_PARTITIONS_PER_TOPIC} with the feature \
+         {WIDE_TOPICS} of logical version 4: see `imprint cluster features`"
+    );
     Err(refuse("partitions", problem))
 }
 

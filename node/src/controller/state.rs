@@ -152,7 +152,7 @@ impl ControllerState {
 
     /// Creates a topic whose name was checked and is free.
     pub(super) fn create_named(&mut self, create: CreateTopic) -> Answer {
-        let checked = settings::check_partitions(create.partitions)
+        let checked = settings::check_partitions_at(create.partitions, &self.versions)
             .and_then(|()| settings::canonical("settings", &create.settings));
         let settings = match checked {
             Ok(settings) => settings,

@@ -97,6 +97,37 @@ fn refusals_change_nothing() {
 }
 
 #[test]
+fn more_than_1000_partitions_need_their_feature() {
+    use super::{maintenance::AddPartitions, mutation::Mutation};
+    let grow = |state: &mut ControllerState, total| {
+        let add = AddPartitions {
+            topic: "a".into(),
+            topic_id: 1,
+            total,
+        };
+        add.apply(state).map(drop).map_err(|error| error.message)
+    };
+    let mut state = three_nodes();
+    assert_eq!(state.apply(create("a", 1000, 3, 1)).verdict, Verdict::Done);
+    let refused = state.apply(create("b", 1001, 3, 2));
+    for reason in [refused.reason, grow(&mut state, 1001).unwrap_err()] {
+        let names = |text| reason.contains(text);
+        assert!(names("1 to 1000") && names("wide-topics"), "{reason}");
+    }
+
+    let (from, to, features) = (1, 2, vec![crate::version::WIDE_TOPICS.to_owned()]);
+    let step = command::MoveVersion { from, to, features };
+    state.apply(Command::ActivateVersion(step));
+    assert_eq!(grow(&mut state, 5000), Ok(()));
+    assert_eq!(state.apply(create("b", 5000, 3, 2)).verdict, Verdict::Done);
+    assert_eq!(state.partitions().count(), 10_000);
+    let refused = state.apply(create("c", 5001, 3, 3));
+    for reason in [refused.reason, grow(&mut state, 5001).unwrap_err()] {
+        assert!(reason.contains("1 to 5000"), "{reason}");
+    }
+}
+
+#[test]
 fn a_second_try_of_one_call_finds_the_first() {
     let mut state = three_nodes();
     let first = state.apply(create("a", 3, 3, 9));

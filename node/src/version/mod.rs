@@ -115,6 +115,8 @@ pub(crate) const TIERING: &str = "tiering";
 pub(crate) const KAFKA_ADMIN: &str = "kafka-admin";
 /// Groups may be share groups (KIP-932), and partitions have delivery state for them.
 pub(crate) const SHARE_GROUPS: &str = "share-groups";
+/// The controller accepts topics of more than 1,000 partitions.
+pub(crate) const WIDE_TOPICS: &str = "wide-topics";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -261,6 +263,12 @@ pub const FEATURES: &[Feature] = &[
         since: 4,
         always: true,
         about: "share groups: work queues with an acknowledgement per message",
+    },
+    Feature {
+        name: WIDE_TOPICS,
+        since: 4,
+        always: true,
+        about: "a topic can have 5,000 partitions instead of 1,000",
     },
     Feature {
         name: TIERING,

@@ -153,7 +153,7 @@ keys! {
         "Listeners for Kafka clients, separated by commas, each `[NAME=]LISTEN[@ADVERTISE]`, for example `0.0.0.0:9092@node-1:9092`. Use the same names on every node. Default: none.";
     KAFKA_AUTO_CREATE_TOPICS: bool = "kafka.auto_create_topics", BOOLEAN, "false",
         "Whether a Kafka client creates a topic by asking for its metadata.";
-    KAFKA_DEFAULT_PARTITIONS: u64 = "kafka.default_partitions", integer(1, 1000), "1",
+    KAFKA_DEFAULT_PARTITIONS: u64 = "kafka.default_partitions", integer(1, imprint_proto::limits::MAX_PARTITIONS_PER_TOPIC as u64), "1",
         "Partitions of a topic that a Kafka client creates without giving a count.";
     KAFKA_MAX_REQUEST_BYTES: u64 = "kafka.max_request_bytes", size(MIB, 256 * MIB), "16MiB",
         "Largest Kafka request; a larger one closes the connection. Raised to limits.max_batch_bytes or limits.max_topic_batch_bytes if one is set higher.";

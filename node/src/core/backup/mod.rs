@@ -31,7 +31,7 @@ use crate::{
     failure::{Failure, Reason, Subreason},
     forward::internal::Op,
     request_context::CallContext,
-    version::{BACKUP_RIGHT, KAFKA_ACCESS, KAFKA_CONFIGS, PACKED_BATCHES, RESTORE},
+    version::{BACKUP_RIGHT, KAFKA_ACCESS, KAFKA_CONFIGS, PACKED_BATCHES, RESTORE, WIDE_TOPICS},
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_proto::{envelope, v1};
@@ -180,8 +180,11 @@ impl Backups<'_> {
         self.node.check_formed()?;
         self.control.wait_all_registered(context).await?;
         self.control.need_feature(RESTORE, context).await?;
+        let widest = begin.topics.iter().map(|t| t.partitions.len()).max();
+        let is_wide = widest > Some(settings::MAX_NARROW_PARTITIONS as usize);
         for feature in features_of(&begin)
             .into_iter()
+            .chain(is_wide.then_some(WIDE_TOPICS))
             .chain(packed.then_some(PACKED_BATCHES))
             .chain(begin.users.needs_kafka_access().then_some(KAFKA_ACCESS))
             .chain(begin.users.has_backup_grant().then_some(BACKUP_RIGHT))

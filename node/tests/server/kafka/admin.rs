@@ -134,9 +134,9 @@ async fn an_invalid_topic_gets_kafkas_code_and_a_message_with_the_value() {
         ),
         (topic(&[]).with_num_partitions(0), InvalidPartitions, "0"),
         (
-            topic(&[]).with_num_partitions(1001),
+            topic(&[]).with_num_partitions(5001),
             InvalidPartitions,
-            "1001",
+            "5001",
         ),
         (
             topic(&[]).with_replication_factor(0),

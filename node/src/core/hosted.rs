@@ -3,7 +3,8 @@
 //! The caller checks rights before it looks up a partition.
 
 use super::{
-    CONTROLLER, Core, Cursor, Located, Lookup, ReadLimits, Sink,
+    CONTROLLER, Core, Located, Lookup, ReadLimits,
+    fetch::multi::MultiRead,
     produce::pipeline::Pipeline,
     routing::{
         leader::confirm_leader,
@@ -145,14 +146,13 @@ impl Core {
         None
     }
 
-    /// Reads from several partitions into their cursors. Each round of reads runs under a new `context`.
-    pub(crate) async fn read_many<S: Sink>(
+    /// Starts a read of several partitions.
+    pub(crate) async fn read_many(
         &self,
-        cursors: &mut [&mut Cursor<S>],
         limits: ReadLimits,
-        context: impl Fn() -> CallContext,
-    ) {
-        self.fetch.read_many(cursors, limits, context).await
+        context: &CallContext,
+    ) -> MultiRead<'_> {
+        self.fetch.read_many(limits, context).await
     }
 
     /// Finds an offset that is visible at this isolation level. The caller has confirmed the replica's leadership.

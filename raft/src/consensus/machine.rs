@@ -331,6 +331,8 @@ impl GroupMachine {
         let entry = [(log_pos(&id), ControlKind::Trim { upto })];
         journal.apply_to_manifest(&entry).await?;
         journal.trim(upto).await?;
+        // Those who follow the high watermark report the start offset too.
+        self.0.high_watermark.send_modify(|_| {});
         self.note_applied(id);
         self.0.snapshot_due.notify_one();
         Ok(Applied::Trimmed {

@@ -50,7 +50,7 @@ impl Form {
         }
     }
 
-    fn expands(self, batch: &StampedBatch) -> bool {
+    pub(super) fn expands(self, batch: &StampedBatch) -> bool {
         batch.is_packed()
             && match self {
                 Self::Stored => false,

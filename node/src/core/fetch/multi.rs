@@ -1,10 +1,16 @@
 //! A long poll over several partitions of this node.
 //!
-//! Each partition is read by Poll's rules, and each batch goes to its cursor's [`Sink`] once. While the response is below
-//! `min_bytes`, the read waits for any high watermark to move and continues where it stopped. It never waits for the bucket
-//! alone: a range is loaded in the background, and its partition joins this response or a later one.
+//! Each partition is read by Poll's rules, and each batch goes to its cursor's [`Sink`] once. The caller runs rounds over the cursors
+//! that may have news, and waits between them while the response is below `min_bytes`. A read never waits for the bucket alone: a
+//! range is loaded in the background, and its partition joins this response or a later one.
 
-use super::{Fetch, expand::Form, guarded::MAX_THROTTLE, isolation::visible_end, poll::Polled};
+use super::{
+    Fetch,
+    expand::Form,
+    guarded::MAX_THROTTLE,
+    isolation::visible_end,
+    poll::{Polled, checked_staleness, epochs},
+};
 use crate::{
     access::{Resource, Right},
     backend::LogOffsets,
@@ -28,6 +34,8 @@ const MAX_AUTHORIZED_WAIT: Duration = Duration::from_secs(3);
 const SEARCH_BYTES: u64 = 256 << 10;
 /// More loads for one read would push each other out of the cache.
 const MAX_LOADS: usize = 8;
+/// Fewer bytes are cheaper to copy than to lend.
+const MIN_LOAN_BYTES: u64 = 4096;
 
 type Loads = FuturesUnordered<BoxFuture<'static, ()>>;
 
@@ -67,7 +75,7 @@ pub(crate) struct Cursor<S> {
     hosted: Hosted,
     commit: watch::Receiver<u64>,
     isolation: Isolation,
-    /// The high watermark before the last read, or the last stable offset for a committed read.
+    /// The high watermark at the last look, or the last stable offset for a committed read.
     seen_end: u64,
     /// The high watermark and last stable offset of the last read. Another replica may have served it, and be ahead of this one.
     read_bounds: (u64, u64),
@@ -79,135 +87,154 @@ pub(crate) struct Cursor<S> {
     is_full: bool,
 }
 
-impl Fetch {
-    /// Reads under the user's rights and quota. Over the quota it waits briefly, and then reads nothing.
-    pub async fn read_many<S: Sink>(
-        &self,
+/// One response in the making.
+pub(crate) struct MultiRead<'a> {
+    fetch: &'a Fetch,
+    min_bytes: usize,
+    max_bytes: usize,
+    until: Instant,
+    /// The user is over the quota, so nothing is read.
+    is_throttled: bool,
+    /// The bytes in all sinks, and their share of the read budget.
+    total: usize,
+    held: Permit,
+    read_in_vain: u64,
+    loads: Loads,
+}
+
+/// What one read of a partition returned, and its batches.
+type Read = (Polled, Vec<StampedBatch>);
+
+impl MultiRead<'_> {
+    /// Reads what the cursors saw when they last looked. Returns whether the response is complete: there is enough, or a partition has
+    /// failed.
+    pub async fn round<S: Sink>(
+        &mut self,
         cursors: &mut [&mut Cursor<S>],
-        mut limits: ReadLimits,
-        new_context: impl Fn() -> CallContext,
-    ) {
-        let (access, context) = (&self.node.access, new_context());
-        if access.is_required() {
-            limits.max_wait = limits.max_wait.min(MAX_AUTHORIZED_WAIT);
+        mut context: CallContext,
+    ) -> bool {
+        if self.is_throttled {
+            return true;
         }
-        let allowed = self
-            .allowance(&context, limits.max_wait.min(MAX_THROTTLE))
-            .await;
-        if allowed != Some(0) {
-            limits.max_bytes = allowed
-                .unwrap_or(u64::MAX)
-                .min(self.node.limits().max_poll_bytes)
-                .min(limits.max_bytes as u64) as usize;
-            self.fill(cursors, limits, new_context).await;
+        self.loads.clear();
+        for cursor in cursors.iter_mut() {
+            if cursor.should_read()
+                && !cursor.waits_for_bucket(&mut self.loads)
+                && !self.read(cursor, &mut context).await
+            {
+                return true;
+            }
         }
+        let available: usize = cursors.iter().map(|cursor| cursor.available()).sum();
+        cursors.iter().any(|cursor| cursor.ends_the_wait())
+            || self.total >= self.max_bytes.max(1)
+            || available >= self.min_bytes
+    }
+
+    /// Whether another round is worthwhile: before the wait was over, a load ended or `news` returned true.
+    pub async fn wait(&mut self, news: impl Future<Output = bool>) -> bool {
+        let mut stopping = self.fetch.node.stopping();
+        tokio::select! {
+            biased;
+            _ = stopping.wait_for(|stopping| *stopping) => false,
+            () = tokio::time::sleep_until(self.until) => false,
+            Some(()) = self.loads.next() => true,
+            news = news => news,
+        }
+    }
+
+    /// Charges the user's quota. A cursor fails if the right was revoked during the wait.
+    pub fn finish<S: Sink>(self, cursors: &mut [&mut Cursor<S>], context: &CallContext) {
+        let access = &self.fetch.node.access;
         for cursor in cursors.iter_mut().filter(|cursor| cursor.failure.is_none()) {
-            // The right may have been revoked during the wait.
             let topic = Resource::Topic(&cursor.hosted.found.topic.name);
-            match access.check(&context, &[(Right::Read, topic)]) {
-                Ok(()) => access.charge(&context, Direction::Read, cursor.sink.bytes() as u64),
+            match access.check(context, &[(Right::Read, topic)]) {
+                Ok(()) => access.charge(context, Direction::Read, cursor.sink.bytes() as u64),
                 Err(failure) => cursor.failure = Some(failure),
             }
         }
     }
 
-    /// Reads until there is enough, a partition has failed, or the wait is over.
-    async fn fill<S: Sink>(
-        &self,
-        cursors: &mut [&mut Cursor<S>],
-        wanted: ReadLimits,
-        new_context: impl Fn() -> CallContext,
-    ) {
-        let (limits, budget) = (self.node.limits(), &self.read_budget);
-        let until = Instant::now() + wanted.max_wait.min(limits.max_wait);
-        let mut max_bytes = wanted.max_bytes;
-        let (mut total, mut held) = (0, budget.take_anyway(0));
-        let mut read_in_vain = 0;
-        loop {
-            let (mut context, mut loads) = (new_context(), Loads::new());
-            for cursor in cursors.iter_mut() {
-                if !cursor.should_read() || cursor.waits_for_bucket(&mut loads) {
-                    continue;
-                }
-                max_bytes = max_bytes.min(budget.reply_bytes(total as u64) as usize);
-                let left = max_bytes.saturating_sub(total);
-                let space = cursor
-                    .max_bytes
-                    .saturating_sub(cursor.sink.bytes())
-                    .min(left);
-                // Never wait for the budget while holding a part of it.
-                let topic = &cursor.hosted.found.topic.settings;
-                let most = self.node.batch_sizes.stored(topic).bytes.max(space as u64);
-                if total > 0 && budget.used() + most > budget.limit() {
-                    return;
-                }
-                let may_waste = match left < cursor.max_bytes {
-                    true => SEARCH_BYTES,
-                    false => limits.max_poll_bytes,
-                };
-                if total > 0 && (space == 0 || read_in_vain > may_waste) && cursor.is_in_range() {
-                    cursor.is_full = true;
-                    continue;
-                }
-                // An expansion needs more than was checked above.
-                context.patience = (total > 0 && cursor.is_in_range()).then(Instant::now);
-                let (offset, isolation) = (cursor.offset, cursor.isolation);
-                let (hosted, form) = (&cursor.hosted, cursor.sink.form());
-                let polled = self
-                    .read_hosted(form, hosted, offset, space as u64, isolation, &context)
-                    .await;
-                if cursor.may_have_lost_marker() {
-                    cursor.is_full = true;
-                    continue;
-                }
-                let read = polled.as_ref().map_or(0, Polled::bytes);
-                match polled
-                    .and_then(|polled| cursor.take(&polled, space, total, &self.lent_budget))
-                {
-                    Ok(0) => read_in_vain += read,
-                    Ok(bytes) => total += bytes,
-                    Err(failure) if failure.reason == Reason::OverloadedBytes => return,
-                    // The next read reports it, and what was read before is not lost.
-                    Err(failure)
-                        if failure.subreason() == Some(Subreason::BucketUnavailable)
-                            && cursor.sink.bytes() > 0 =>
-                    {
-                        cursor.is_full = true
-                    }
-                    Err(failure) => cursor.failure = Some(failure),
-                }
-                held.settle(total as u64);
-            }
-            let has_failed = cursors.iter().any(|cursor| cursor.ends_the_wait());
-            let available: usize = cursors.iter().map(|cursor| cursor.available()).sum();
-            if has_failed
-                || total >= max_bytes.max(1)
-                || available >= wanted.min_bytes
-                || !self.wait_for_any(cursors, loads, until).await
+    /// Reads one partition. False if the read budget has no room for more.
+    async fn read<S: Sink>(&mut self, cursor: &mut Cursor<S>, context: &mut CallContext) -> bool {
+        let (fetch, total) = (self.fetch, self.total);
+        let (budget, sizes) = (&fetch.read_budget, &fetch.node.batch_sizes);
+        self.max_bytes = self
+            .max_bytes
+            .min(budget.reply_bytes(total as u64) as usize);
+        let left = self.max_bytes.saturating_sub(total);
+        let space = cursor
+            .max_bytes
+            .saturating_sub(cursor.sink.bytes())
+            .min(left);
+        // Never wait for the budget while holding a part of it. The ceiling saves parsing the topic's settings.
+        let may_wait = |batch: u64| budget.used() + batch.max(space as u64) > budget.limit();
+        let topic = &cursor.hosted.found.topic.settings;
+        if total > 0 && may_wait(sizes.ceiling.bytes) && may_wait(sizes.stored(topic).bytes) {
+            return false;
+        }
+        let may_waste = match left < cursor.max_bytes {
+            true => SEARCH_BYTES,
+            false => fetch.node.limits().max_poll_bytes,
+        };
+        let is_in_range = cursor.is_in_range();
+        if total > 0 && (space == 0 || self.read_in_vain > may_waste) && is_in_range {
+            cursor.is_full = true;
+            return true;
+        }
+        // An expansion needs more than was checked above.
+        context.patience = (total > 0 && is_in_range).then(Instant::now);
+        let cached = match is_in_range {
+            true => cursor.read_cached(fetch, space as u64, context).await,
+            false => None,
+        };
+        let read = match cached {
+            Some(read) => Ok(read),
+            None => cursor.poll(fetch, space as u64, context).await,
+        };
+        if cursor.may_have_lost_marker() {
+            cursor.is_full = true;
+            return true;
+        }
+        let read_bytes = read.as_ref().map_or(0, |(polled, _)| polled.bytes());
+        match read.and_then(|read| cursor.take(read, space, total, &fetch.lent_budget)) {
+            Ok(0) => self.read_in_vain += read_bytes,
+            Ok(bytes) => self.total += bytes,
+            Err(failure) if failure.reason == Reason::OverloadedBytes => return false,
+            // The next read reports it, and what was read before is not lost.
+            Err(failure)
+                if failure.subreason() == Some(Subreason::BucketUnavailable)
+                    && cursor.sink.bytes() > 0 =>
             {
-                return;
+                cursor.is_full = true
             }
+            Err(failure) => cursor.failure = Some(failure),
         }
+        self.held.settle(self.total as u64);
+        true
     }
+}
 
-    /// Whether a high watermark moved, or a load ended, before `until`.
-    async fn wait_for_any<S>(
-        &self,
-        cursors: &mut [&mut Cursor<S>],
-        mut loads: Loads,
-        until: Instant,
-    ) -> bool {
-        let mut changes = FuturesUnordered::new();
-        for cursor in cursors {
-            changes.push(cursor.commit.changed());
-        }
-        let mut stopping = self.node.stopping();
-        tokio::select! {
-            biased;
-            _ = stopping.wait_for(|stopping| *stopping) => false,
-            () = tokio::time::sleep_until(until) => false,
-            Some(()) = loads.next() => true,
-            changed = changes.next() => matches!(changed, Some(Ok(()))),
+impl Fetch {
+    /// Starts a read under the user's quota. Over the quota it waits briefly, and then reads nothing.
+    pub async fn read_many(&self, wanted: ReadLimits, context: &CallContext) -> MultiRead<'_> {
+        let limits = self.node.limits();
+        let max_wait = match self.node.access.is_required() {
+            true => wanted.max_wait.min(MAX_AUTHORIZED_WAIT),
+            false => wanted.max_wait,
+        };
+        let allowed = self.allowance(context, max_wait.min(MAX_THROTTLE)).await;
+        let max_bytes = allowed.unwrap_or(u64::MAX).min(limits.max_poll_bytes);
+        MultiRead {
+            fetch: self,
+            min_bytes: wanted.min_bytes,
+            max_bytes: max_bytes.min(wanted.max_bytes as u64) as usize,
+            until: Instant::now() + max_wait.min(limits.max_wait),
+            is_throttled: allowed == Some(0),
+            total: 0,
+            held: self.read_budget.take_anyway(0),
+            read_in_vain: 0,
+            loads: Loads::new(),
         }
     }
 
@@ -245,7 +272,7 @@ impl<S: Sink> Cursor<S> {
         isolation: Isolation,
         sink: S,
     ) -> Self {
-        Self {
+        let mut cursor = Self {
             sink,
             aborted: BTreeSet::new(),
             failure: None,
@@ -258,7 +285,32 @@ impl<S: Sink> Cursor<S> {
             offset,
             max_bytes,
             is_full: false,
-        }
+        };
+        cursor.see_end();
+        cursor
+    }
+
+    /// Looks for new records, as a new cursor does. For a short time, the replica then counts as having a reader.
+    pub fn look(&mut self) {
+        self.commit = self.hosted.replica.watch_commit();
+        self.see_end();
+    }
+
+    /// Ends once the high watermark or the log start has moved since the last look, or with false once the replica is closed. It
+    /// does not keep the replica.
+    pub fn changed(&self) -> impl Future<Output = bool> + Send + 'static + use<S> {
+        let mut commit = self.commit.clone();
+        async move { commit.changed().await.is_ok() }
+    }
+
+    /// Whether it has records or a failure for the client.
+    pub fn has_result(&self) -> bool {
+        self.sink.bytes() > 0 || self.failure.is_some()
+    }
+
+    /// Whether the client was at the end already at the last look.
+    pub fn is_idle(&self) -> bool {
+        self.seen_end == self.offset && !self.has_result()
     }
 
     /// The log's offsets and its last stable offset. Neither that nor the high watermark is below what was read.
@@ -270,13 +322,74 @@ impl<S: Sink> Cursor<S> {
         (log, stable.max(read_stable))
     }
 
-    /// An offset above the high watermark is read too, since Poll decides whether it is out of range.
-    fn should_read(&mut self) -> bool {
+    fn see_end(&mut self) {
         let commit = *self.commit.borrow_and_update();
         // While the last stable offset is unknown, the read says so.
         self.seen_end =
             visible_end(self.isolation, self.hosted.replica.as_ref(), commit).unwrap_or(u64::MAX);
+    }
+
+    /// An offset above the high watermark is read too, since Poll decides whether it is out of range.
+    fn should_read(&self) -> bool {
         self.seen_end != self.offset && !self.is_full && self.failure.is_none()
+    }
+
+    /// The common read: visible batches that this replica has in memory, with no aborted transactions to list. `None` leaves
+    /// everything else, and every failure, to [`Cursor::poll`].
+    async fn read_cached(&self, fetch: &Fetch, space: u64, context: &CallContext) -> Option<Read> {
+        let (found, replica) = (&self.hosted.found, self.hosted.replica.as_ref());
+        let (offset, end, form) = (self.offset, self.seen_end, self.sink.form());
+        let is_committed = self.isolation != Isolation::Uncommitted;
+        // A cursor with records may have waited long, and its replica may be closed.
+        if offset >= end
+            || end == u64::MAX
+            || self.has_result()
+            || (is_committed && replica.has_transactions())
+        {
+            return None;
+        }
+        checked_staleness(found, replica).ok()?;
+        let (mut read, mut held) = fetch.try_read(replica, offset, end, space.max(1))?;
+        let mut batches = batches_in(&read.pieces).ok()?;
+        if batches.iter().any(|batch| form.expands(batch)) {
+            let mut want = fetch.wanted(&v1::PollRequest::default(), context);
+            (want.form, want.isolation, want.max_bytes) = (form, self.isolation, space.max(1));
+            drop(batches);
+            let expanded = Box::pin(fetch.expand(replica, offset, &want, (read, held)));
+            (read, held) = expanded.await.ok()?;
+            batches = batches_in(&read.pieces).ok()?;
+        }
+        // An expansion passes over empty batches, and may get beyond what the cursor saw.
+        (offset + 1..=end)
+            .contains(&read.next_offset)
+            .then_some(())?;
+        fetch.count_served(found, &read);
+        let head = v1::PollResponse {
+            commit_offset: end,
+            stable_offset: is_committed.then_some(end),
+            epochs: epochs(&read),
+            ..Default::default()
+        };
+        let polled = Polled {
+            head,
+            batches: read.pieces,
+            held,
+        };
+        Some((polled, batches))
+    }
+
+    async fn poll(
+        &self,
+        fetch: &Fetch,
+        space: u64,
+        context: &CallContext,
+    ) -> Result<Read, Failure> {
+        let (form, hosted) = (self.sink.form(), &self.hosted);
+        let polled = fetch
+            .read_hosted(form, hosted, self.offset, space, self.isolation, context)
+            .await?;
+        let batches = batches_in(&polled.batches).map_err(Failure::internal)?;
+        Ok((polled, batches))
     }
 
     /// Starts to load the next batches if they are only in the bucket.
@@ -315,17 +428,17 @@ impl<S: Sink> Cursor<S> {
     /// Takes the batches that fit in `space`, and returns their bytes. The first of a response always fits, so that readers advance.
     fn take(
         &mut self,
-        polled: &Polled,
+        (polled, batches): Read,
         space: usize,
         response_bytes: usize,
         lent_budget: &Arc<Budget>,
     ) -> Result<usize, Failure> {
         let (head, start) = (&polled.head, self.sink.bytes());
-        let batches = batches_in(&polled.batches).map_err(Failure::internal)?;
         let plain = batches.iter().filter(|batch| !batch.is_packed());
         let plain_bytes: u64 = plain.map(StampedBatch::len).sum();
         self.sink.reserve(plain_bytes as usize);
-        let loan = (plain_bytes < polled.bytes()).then(|| lent_budget.take(polled.bytes()));
+        let is_worth_lending = plain_bytes + MIN_LOAN_BYTES <= polled.bytes();
+        let loan = is_worth_lending.then(|| lent_budget.take(polled.bytes()));
         let loan = loan.flatten().map(Arc::new);
         for batch in batches {
             let max_bytes = match response_bytes + self.sink.bytes() {

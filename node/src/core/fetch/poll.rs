@@ -339,10 +339,7 @@ impl Fetch {
         };
         // The replica may have lost touch while the poll waited.
         let staleness = checked_staleness(found, replica.as_ref())?.map(|age| age.as_millis());
-        let (metrics, bytes) = (self.node.metrics(), byte_count(&read));
-        metrics.polled(bytes);
-        let traffic = metrics.traffic.of(found.topic.topic_id);
-        traffic.bytes_out.inc_by(bytes);
+        self.count_served(found, &read);
         let log = replica.offsets();
         let head = v1::PollResponse {
             batches: Bytes::new(),
@@ -370,6 +367,13 @@ impl Fetch {
             batches: read.pieces,
             held,
         })
+    }
+
+    pub(super) fn count_served(&self, found: &Found, read: &ReadBatches) {
+        let (metrics, bytes) = (self.node.metrics(), byte_count(read));
+        metrics.polled(bytes);
+        let traffic = metrics.traffic.of(found.topic.topic_id);
+        traffic.bytes_out.inc_by(bytes);
     }
 
     async fn read_within(
@@ -460,7 +464,7 @@ impl Fetch {
         }
     }
 
-    fn wanted(&self, request: &v1::PollRequest, context: &CallContext) -> Wanted {
+    pub(super) fn wanted(&self, request: &v1::PollRequest, context: &CallContext) -> Wanted {
         let limits = self.node.limits();
         let max_bytes = match u64::from(request.max_bytes) {
             0 => limits.default_poll_bytes,
@@ -534,12 +538,8 @@ impl Fetch {
         want: &Wanted,
     ) -> Result<(ReadBatches, Permit), Failure> {
         let budget = &self.read_budget;
-        // A read that does not block can be counted afterwards, or dropped: a thread runs only one at a time.
-        if budget.used() + want.max_bytes <= budget.limit()
-            && let Some(read) = replica.try_read(offset, below, want.max_bytes)
-            && let Some(held) = budget.take(byte_count(&read))
-        {
-            return Ok((read, held));
+        if let Some(read) = self.try_read(replica, offset, below, want.max_bytes) {
+            return Ok(read);
         }
         // Readers that wait for the bucket must not hold the budget of the others.
         while let Some(loaded) = replica.remote_wait(offset) {
@@ -566,6 +566,22 @@ impl Fetch {
         Ok((read, held))
     }
 
+    /// Reads if neither the disk nor the budget makes it wait.
+    pub(super) fn try_read(
+        &self,
+        replica: &dyn Replica,
+        offset: u64,
+        below: u64,
+        max_bytes: u64,
+    ) -> Option<(ReadBatches, Permit)> {
+        let budget = &self.read_budget;
+        (budget.used() + max_bytes <= budget.limit()).then_some(())?;
+        // A read that does not block can be counted afterwards, or dropped: a thread runs only one at a time.
+        let read = replica.try_read(offset, below, max_bytes)?;
+        let held = budget.take(byte_count(&read))?;
+        Some((read, held))
+    }
+
     fn closed_meanwhile(&self, found: &Found) -> Failure {
         let (node, group) = (self.node.node_id(), found.group());
         let message = format!("node {node}'s replica of Raft group {group} was closed");
@@ -575,7 +591,10 @@ impl Fetch {
 
 /// The replica's staleness, unless that is too high for a compacted topic. A replica that was long out of touch could serve a
 /// value whose tombstone the others have compacted away. The reader would then keep that value for ever.
-fn checked_staleness(found: &Found, replica: &dyn Replica) -> Result<Option<Duration>, Failure> {
+pub(super) fn checked_staleness(
+    found: &Found,
+    replica: &dyn Replica,
+) -> Result<Option<Duration>, Failure> {
     let (settings, staleness) = (&found.topic.settings, replica.staleness());
     // The first test saves parsing the settings of other topics.
     let topic = (settings.contains_key(COMPACTION.name)).then(|| TopicSettings::of(settings));
@@ -660,7 +679,7 @@ fn concat(pieces: &[Bytes]) -> Bytes {
     }
 }
 
-fn epochs(read: &ReadBatches) -> Vec<v1::EpochRange> {
+pub(super) fn epochs(read: &ReadBatches) -> Vec<v1::EpochRange> {
     read.epochs
         .iter()
         .map(|(epoch, start_offset)| v1::EpochRange {

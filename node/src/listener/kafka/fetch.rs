@@ -1,4 +1,6 @@
 //! Fetch: a read of several partitions, as record batches. A packed Kafka batch is sent as its producer wrote it, and any other is rendered.
+//!
+//! A fetch opens only the partitions that are due (see [`super::fetch_partitions`]), and checks the right to each of those itself.
 
 use super::{
     Call,
@@ -6,7 +8,7 @@ use super::{
     call::millis,
     errors,
     fetch_frame::{Fetched, Pieces},
-    fetch_sessions::{Position, Wanted},
+    fetch_partitions::{Id, Offsets, Partitions, Position},
     leaders::{Hints, endpoint},
     partitions::{Epochs, broker_id, replica_in_epoch},
     throttle,
@@ -32,7 +34,7 @@ use kafka_protocol::{
         fetch_response::{AbortedTransaction, FetchableTopicResponse, NodeEndpoint, PartitionData},
     },
 };
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// The first version whose clients may read from followers.
 const FOLLOWER_FETCH: i16 = 11;
@@ -47,10 +49,25 @@ struct Partition {
     redirect: Option<NodeId>,
 }
 
+/// The partitions that may have news for the client, by their turns.
+type Slots = BTreeMap<u64, Slot>;
+
 struct Slot {
+    id: Id,
     /// `None` if the lookup failed.
     found: Option<Found>,
     opened: Result<Partition, ResponseError>,
+}
+
+impl Slot {
+    /// Its cursor, unless the client gets an error or a redirect instead of records.
+    fn cursor(&mut self) -> Option<&mut Cursor<Records>> {
+        let partition = self.opened.as_mut().ok()?;
+        partition
+            .redirect
+            .is_none()
+            .then_some(&mut partition.cursor)
+    }
 }
 
 /// A partition's record batches.
@@ -132,27 +149,48 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> Fetched {
             return Fetched { response, records };
         }
     };
-    let mut slots = open_all(call, &request, &fetching.partitions).await;
-    read(call, &request, &mut slots).await;
+    let (has_session, is_incremental) = (fetching.has_session(), fetching.is_incremental());
+    let partitions = &mut fetching.partitions;
+    let slots = read(call, &request, partitions).await;
     let (mut hints, mut last_topic) = (Hints::default(), None);
-    for (wanted, slot) in fetching.partitions.iter_mut().zip(slots) {
+    for mut slot in slots.into_values() {
+        let id = slot.id;
+        if has_session {
+            match slot.cursor().filter(|cursor| cursor.is_idle()) {
+                Some(cursor) => partitions.watch(id, cursor),
+                None => partitions.mark_due(id),
+            }
+        }
+        let Some(wanted) = partitions.get(id) else {
+            continue;
+        };
         let answer = slot
             .opened
             .and_then(|read| respond(call, &wanted.topic, read));
         let (data, pieces) = answer
             .unwrap_or_else(|error| (refuse(call, slot.found, error, &mut hints), Frame::new()));
-        if !wanted.tell(&data, !pieces.is_empty()) {
+        let offsets = [
+            data.high_watermark,
+            data.last_stable_offset,
+            data.log_start_offset,
+        ];
+        let is_plain = data.error_code == 0 && data.preferred_read_replica.0 < 0;
+        let known = std::mem::replace(&mut wanted.told, is_plain.then_some(offsets));
+        if is_plain && pieces.is_empty() && known == wanted.told {
             continue;
         }
-        if last_topic.replace(&wanted.topic) != Some(&wanted.topic) {
+        if last_topic.as_ref() != Some(&wanted.topic) {
             let mut topic = FetchableTopicResponse::default();
-            (topic.topic, topic.topic_id) = wanted.topic.fields();
+            (topic.topic, topic.topic_id) = last_topic.insert(wanted.topic.clone()).fields();
             response.responses.push(topic);
         }
+        let data = data.with_partition_index(wanted.index);
+        if is_incremental && !pieces.is_empty() {
+            // So that the response's limit starves none.
+            partitions.move_last(id);
+        }
         if let Some(topic) = response.responses.last_mut() {
-            topic
-                .partitions
-                .push(data.with_partition_index(wanted.index));
+            topic.partitions.push(data);
             records.push(pieces);
         }
     }
@@ -177,36 +215,103 @@ fn byte_count(bytes: i32) -> usize {
     bytes.try_into().unwrap_or(0)
 }
 
-async fn open_all(call: &Call, request: &FetchRequest, partitions: &[Wanted]) -> Vec<Slot> {
-    let (context, mut slots) = (
-        call.context_for(ASK_TIMEOUT),
-        Vec::with_capacity(partitions.len()),
-    );
+/// Opens and reads partitions as they become due, until the response is complete or the wait is over.
+async fn read(call: &Call, request: &FetchRequest, partitions: &mut Partitions) -> Slots {
+    let limits = ReadLimits {
+        min_bytes: byte_count(request.min_bytes),
+        max_bytes: byte_count(request.max_bytes),
+        max_wait: millis(request.max_wait_ms),
+    };
+    let (context, mut slots) = (call.context(), Slots::new());
+    let mut read = call.core.read_many(limits, &context).await;
+    loop {
+        let is_urgent = open_due(call, request, partitions, &mut slots).await;
+        if read.round(&mut cursors(&mut slots), call.context()).await || is_urgent {
+            break;
+        }
+        for slot in slots.values_mut() {
+            let id = slot.id;
+            if let Some(cursor) = slot.cursor() {
+                partitions.watch(id, cursor);
+            }
+        }
+        if !read.wait(partitions.wait()).await {
+            break;
+        }
+    }
+    read.finish(&mut cursors(&mut slots), &context);
+    slots
+}
+
+fn cursors(slots: &mut Slots) -> Vec<&mut Cursor<Records>> {
+    slots.values_mut().filter_map(Slot::cursor).collect()
+}
+
+/// Gives each due partition a slot, unless it is idle. Returns whether one has an error or a redirect that must not wait for records.
+async fn open_due(
+    call: &Call,
+    request: &FetchRequest,
+    partitions: &mut Partitions,
+    slots: &mut Slots,
+) -> bool {
+    let (context, mut is_urgent) = (call.context_for(ASK_TIMEOUT), false);
     // A run of partitions of one topic needs one lookup and one check of the right.
-    let mut allowed: Option<(&TopicRef, Found)> = None;
-    for Wanted {
-        topic,
-        index,
-        position,
-        ..
-    } in partitions
-    {
-        let sibling = allowed.as_ref().filter(|(known, _)| *known == topic);
-        let found = match sibling.and_then(|(_, found)| sibling_of(found, *index)) {
+    let mut allowed: Option<(TopicRef, Found)> = None;
+    for id in partitions.take_due(&call.core) {
+        let Some(wanted) = partitions.get(id) else {
+            continue;
+        };
+        let (topic, index, turn) = (&wanted.topic, wanted.index, wanted.turn);
+        // What this fetch has for the client already is kept.
+        let was_served = match slots.get_mut(&turn).map(Slot::cursor) {
+            None => wanted.told.is_some(),
+            Some(None) => continue,
+            Some(Some(cursor)) if cursor.has_result() => {
+                cursor.look();
+                continue;
+            }
+            Some(Some(_)) => true,
+        };
+        let sibling = allowed.as_ref().filter(|(known, _)| known == topic);
+        let found = match sibling.and_then(|(_, found)| sibling_of(found, index)) {
             Some(found) => Ok(found),
-            None => topic.partition(call, Right::Read, *index, &context).await,
+            None => {
+                let found = topic.partition(call, Right::Read, index, &context).await;
+                found.inspect(|found| allowed = Some((topic.clone(), found.clone())))
+            }
         };
         let opened = match &found {
-            Ok(found) => {
-                allowed = Some((topic, found.clone()));
-                open(call, request, found.clone(), *position, &context).await
-            }
+            Ok(found) => open(call, request, found.clone(), wanted.position, &context).await,
             Err(failure) => Err(read_error(topic, failure)),
         };
+        match &opened {
+            Ok(Partition {
+                cursor,
+                redirect: None,
+            }) => {
+                if cursor.is_idle() && wanted.told.is_some_and(|told| told == offsets(cursor)) {
+                    partitions.watch(id, cursor);
+                    slots.remove(&turn);
+                    continue;
+                }
+            }
+            // These may last, and a client that keeps asking must not spin.
+            Err(
+                ResponseError::UnknownTopicId
+                | ResponseError::UnknownTopicOrPartition
+                | ResponseError::TopicAuthorizationFailed,
+            ) => is_urgent |= was_served,
+            _ => is_urgent = true,
+        }
         let found = found.ok();
-        slots.push(Slot { found, opened });
+        slots.insert(turn, Slot { id, found, opened });
     }
-    slots
+    is_urgent
+}
+
+fn offsets(cursor: &Cursor<Records>) -> Offsets {
+    let (log, stable) = cursor.bounds();
+    [log.commit, stable, log.start].map(|offset| offset as i64)
 }
 
 pub(super) fn sibling_of(found: &Found, index: i32) -> Option<Found> {
@@ -246,37 +351,6 @@ async fn open(
     Ok(Partition { cursor, redirect })
 }
 
-async fn read(call: &Call, request: &FetchRequest, slots: &mut [Slot]) {
-    let (mut cursors, mut min_bytes) = (
-        Vec::with_capacity(slots.len()),
-        byte_count(request.min_bytes),
-    );
-    for slot in slots {
-        match &mut slot.opened {
-            Ok(Partition {
-                cursor,
-                redirect: None,
-            }) => cursors.push(cursor),
-            // These may last, and a client that keeps asking must not spin.
-            Err(
-                ResponseError::UnknownTopicId
-                | ResponseError::UnknownTopicOrPartition
-                | ResponseError::TopicAuthorizationFailed,
-            ) => {}
-            // Any other error, or a redirect, does not wait for records.
-            _ => min_bytes = 0,
-        }
-    }
-    let limits = ReadLimits {
-        min_bytes,
-        max_bytes: byte_count(request.max_bytes),
-        max_wait: millis(request.max_wait_ms),
-    };
-    call.core
-        .read_many(&mut cursors, limits, || call.context())
-        .await;
-}
-
 fn refuse(
     call: &Call,
     found: Option<Found>,
@@ -308,17 +382,17 @@ fn respond(
     if let Some(failure) = &cursor.failure {
         return Err(read_error(topic, failure));
     }
-    let (log, stable) = cursor.bounds();
+    let [commit, stable, start] = offsets(&cursor);
     let aborted = cursor.aborted.iter().map(|(first, producer)| {
         AbortedTransaction::default()
             .with_first_offset(*first as i64)
             .with_producer_id((*producer as i64).into())
     });
     let data = PartitionData::default()
-        .with_high_watermark(log.commit as i64)
-        .with_last_stable_offset(stable as i64)
+        .with_high_watermark(commit)
+        .with_last_stable_offset(stable)
         .with_aborted_transactions(Some(aborted.collect()))
-        .with_log_start_offset(log.start as i64)
+        .with_log_start_offset(start)
         .with_preferred_read_replica(redirect.map_or((-1).into(), broker_id));
     Ok((data, cursor.sink.finish()))
 }

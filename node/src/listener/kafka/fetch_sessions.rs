@@ -3,7 +3,11 @@
 //! A session holds positions and no rights. Losing one costs its client a full fetch and nothing else. A fetch takes its session out
 //! of the cache and puts it back with the response, so one that is cancelled leaves nothing behind.
 
-use super::{Call, topic_ids::TopicRef};
+use super::{
+    Call,
+    fetch_partitions::{Key, Partitions, Position},
+    topic_ids::TopicRef,
+};
 use crate::{
     config::keys,
     core::Core,
@@ -11,10 +15,7 @@ use crate::{
     permits::{Budget, Permit},
 };
 use imprint_proto::kafka::requests::MAX_ELEMENTS;
-use kafka_protocol::{
-    ResponseError,
-    messages::{FetchRequest, fetch_response::PartitionData},
-};
+use kafka_protocol::{ResponseError, messages::FetchRequest};
 use parking_lot::Mutex;
 use prometheus_client::{
     collector::Collector,
@@ -36,52 +37,17 @@ const OPEN: i32 = 0;
 const NONE: i32 = -1;
 /// A session that was unused for this long gives way to a new one, as in Kafka.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(120);
-const SESSION_BYTES: usize = 512;
-/// Without the topic's name.
-const PARTITION_BYTES: usize = 256;
+/// With the first node of each of its trees.
+const SESSION_BYTES: usize = 2048;
 /// No topic's name is longer, and a session compares names often.
 const MAX_NAME_BYTES: usize = 255;
 
-/// What a client wants of a partition.
-#[derive(Clone, Copy)]
-pub(super) struct Position {
-    pub offset: i64,
-    pub leader_epoch: i32,
-    pub max_bytes: i32,
-}
+/// The partitions that a request names, in its order.
+type Named = Vec<(Key, Position)>;
 
-/// A partition of a fetch.
-pub(super) struct Wanted {
-    pub topic: TopicRef,
-    pub index: i32,
-    pub position: Position,
-    /// The high watermark, last stable offset and log start that the client knows.
-    told: Option<[i64; 3]>,
-    had_records: bool,
-}
-
-impl Wanted {
-    /// Notes a result. False if it has no news, so that the response omits it.
-    pub fn tell(&mut self, data: &PartitionData, has_records: bool) -> bool {
-        let offsets = [
-            data.high_watermark,
-            data.last_stable_offset,
-            data.log_start_offset,
-        ];
-        let is_plain = data.error_code == 0 && data.preferred_read_replica.0 < 0;
-        let before = std::mem::replace(&mut self.told, is_plain.then_some(offsets));
-        self.had_records = has_records;
-        has_records || !is_plain || before != self.told
-    }
-
-    fn key(&self) -> (TopicRef, i32) {
-        (self.topic.clone(), self.index)
-    }
-}
-
-/// The partitions of one fetch, in the order in which they are read.
+/// The partitions of one fetch.
 pub(super) struct Fetching {
-    pub partitions: Vec<Wanted>,
+    pub partitions: Partitions,
     session: Option<Session>,
 }
 
@@ -112,7 +78,7 @@ pub(super) struct Sessions {
 /// The sessions that are between two fetches.
 #[derive(Default)]
 struct Cache {
-    sessions: BTreeMap<i32, (Session, Vec<Wanted>)>,
+    sessions: BTreeMap<i32, (Session, Partitions)>,
     by_use: BTreeSet<(Instant, i32)>,
     /// By connection, the session that has had no incremental fetch yet.
     unconfirmed: BTreeMap<u64, i32>,
@@ -177,10 +143,7 @@ impl Sessions {
             return 0;
         };
         let is_new = session.epoch == OPEN;
-        if !is_new {
-            // Those that were served go last, so that the response's limit starves none.
-            partitions.sort_by_key(|partition| partition.had_records);
-        }
+        partitions.collect_changes();
         (session.epoch, session.used) = (successor(session.epoch), Instant::now());
         let (id, mut cache) = (session.id, self.cache.lock());
         if is_new {
@@ -191,7 +154,7 @@ impl Sessions {
         id
     }
 
-    fn open(&self, call: &Call, user: Option<Arc<str>>, named: Vec<Wanted>) -> Fetching {
+    fn open(&self, call: &Call, user: Option<Arc<str>>, named: Named) -> Fetching {
         let (connection, mut cache) = (call.connection.id, self.cache.lock());
         // A client that ignores sessions may ask for one with every fetch.
         if let Some(id) = cache.unconfirmed.get(&connection).copied() {
@@ -209,14 +172,17 @@ impl Sessions {
             room: self.budget.take_anyway(0),
             room_bytes: 0,
         };
-        if !has_short_names(&named) || !self.make_room(&mut session, &named) {
+        if !has_short_names(&named) {
             return Fetching::without_session(named);
         }
-        let mut partitions = Vec::with_capacity(named.len());
-        merge(&mut partitions, named);
+        let mut partitions = Partitions::new();
+        for (key, position) in named {
+            partitions.set(key, position);
+        }
+        let session = self.make_room(&mut session, &partitions).then_some(session);
         Fetching {
             partitions,
-            session: Some(session),
+            session,
         }
     }
 
@@ -224,29 +190,23 @@ impl Sessions {
     fn resume(
         &self,
         mut session: Session,
-        mut partitions: Vec<Wanted>,
-        named: Vec<Wanted>,
+        mut partitions: Partitions,
+        named: Named,
         request: &FetchRequest,
     ) -> Option<Fetching> {
         has_short_names(&named).then_some(())?;
-        merge(&mut partitions, named);
-        let mut forgotten: BTreeMap<_, BTreeSet<i32>> = BTreeMap::new();
+        for (key, position) in named {
+            partitions.set(key, position);
+        }
         for topic in &request.forgotten_topics_data {
             let named = TopicRef::new(session.has_topic_ids, &topic.topic, topic.topic_id);
-            forgotten
-                .entry(named)
-                .or_default()
-                .extend(&topic.partitions);
+            for index in &topic.partitions {
+                partitions.forget(&(named.clone(), *index));
+            }
         }
-        partitions.retain(|known| {
-            forgotten
-                .get(&known.topic)
-                .is_none_or(|gone| !gone.contains(&known.index))
-        });
-        if partitions.is_empty() {
-            return Some(Fetching::without_session(partitions));
+        if partitions.count() == 0 {
+            return Some(Fetching::without_session(Named::new()));
         }
-        partitions.shrink_to(2 * partitions.len());
         self.make_room(&mut session, &partitions)
             .then_some(Fetching {
                 partitions,
@@ -255,13 +215,10 @@ impl Sessions {
     }
 
     /// Whether the session may hold these partitions. Only idle sessions give way to it.
-    fn make_room(&self, session: &mut Session, partitions: &[Wanted]) -> bool {
-        let each = partitions
-            .iter()
-            .map(|one| PARTITION_BYTES + one.topic.as_bytes().len());
-        let bytes = (SESSION_BYTES + each.sum::<usize>()) as u64;
+    fn make_room(&self, session: &mut Session, partitions: &Partitions) -> bool {
+        let bytes = (SESSION_BYTES + partitions.bytes()) as u64;
         let more = bytes.saturating_sub(session.room_bytes);
-        let is_possible = partitions.len() <= MAX_ELEMENTS && bytes <= self.budget.limit();
+        let is_possible = partitions.count() <= MAX_ELEMENTS && bytes <= self.budget.limit();
         let fits = || self.budget.used() + more <= self.budget.limit();
         let mut cache = self.cache.lock();
         while let Some(&(used, id)) = cache.by_use.first() {
@@ -284,7 +241,22 @@ impl Sessions {
 }
 
 impl Fetching {
-    fn without_session(partitions: Vec<Wanted>) -> Self {
+    /// Whether it continues a session.
+    pub fn is_incremental(&self) -> bool {
+        self.session
+            .as_ref()
+            .is_some_and(|session| session.epoch != OPEN)
+    }
+
+    pub fn has_session(&self) -> bool {
+        self.session.is_some()
+    }
+
+    fn without_session(named: Named) -> Self {
+        let mut partitions = Partitions::new();
+        for (key, position) in named {
+            partitions.push(key, position);
+        }
         Self {
             partitions,
             session: None,
@@ -293,7 +265,7 @@ impl Fetching {
 }
 
 impl Cache {
-    fn remove(&mut self, id: i32) -> Option<(Session, Vec<Wanted>)> {
+    fn remove(&mut self, id: i32) -> Option<(Session, Partitions)> {
         let (session, partitions) = self.sessions.remove(&id)?;
         self.by_use.remove(&(session.used, id));
         if self.unconfirmed.get(&session.connection) == Some(&id) {
@@ -325,45 +297,26 @@ pub(super) fn user_of(call: &Call) -> Option<Arc<str>> {
     Some(call.connection.caller.lock().principal().login?.user)
 }
 
-fn named_in(request: &FetchRequest, version: i16) -> Vec<Wanted> {
+fn named_in(request: &FetchRequest, version: i16) -> Named {
     let mut all = Vec::new();
     for topic in &request.topics {
         let named = TopicRef::new(version >= TOPIC_IDS, &topic.topic, topic.topic_id);
-        all.extend(topic.partitions.iter().map(|wanted| Wanted {
-            topic: named.clone(),
-            index: wanted.partition,
-            position: Position {
+        all.extend(topic.partitions.iter().map(|wanted| {
+            let position = Position {
                 offset: wanted.fetch_offset,
                 leader_epoch: wanted.current_leader_epoch,
                 max_bytes: wanted.partition_max_bytes,
-            },
-            told: None,
-            had_records: false,
+            };
+            ((named.clone(), wanted.partition), position)
         }));
     }
     all
 }
 
-fn has_short_names(named: &[Wanted]) -> bool {
+fn has_short_names(named: &Named) -> bool {
     named
         .iter()
-        .all(|one| one.topic.as_bytes().len() <= MAX_NAME_BYTES)
-}
-
-/// Updates the known partitions in place and appends the others. Of two entries for a partition, the last counts.
-fn merge(partitions: &mut Vec<Wanted>, named: Vec<Wanted>) {
-    let mut changes: BTreeMap<_, _> = named.iter().map(|one| (one.key(), one.position)).collect();
-    for known in partitions.iter_mut() {
-        if changes.is_empty() {
-            break;
-        }
-        known.position = changes.remove(&known.key()).unwrap_or(known.position);
-    }
-    for new in named {
-        if let Some(position) = changes.remove(&new.key()) {
-            partitions.push(Wanted { position, ..new });
-        }
-    }
+        .all(|((topic, _), _)| topic.as_bytes().len() <= MAX_NAME_BYTES)
 }
 
 struct Usage(Arc<Sessions>);

@@ -18,6 +18,7 @@ mod cut_off;
 mod errors;
 mod fetch;
 mod fetch_frame;
+mod fetch_partitions;
 mod fetch_sessions;
 mod groups;
 mod inbox;

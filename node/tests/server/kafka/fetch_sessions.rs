@@ -1,6 +1,7 @@
 //! Fetch sessions. The oracle compares their protocol with Kafka's; the bounds are Imprint's own.
 
 use super::{topic_ids::id_of, *};
+use imprint_client::{Position, TrimTopic};
 use kafka_protocol::messages::{FetchResponse, fetch_request::ForgottenTopic};
 use uuid::Uuid;
 
@@ -78,6 +79,26 @@ impl Session {
     }
 }
 
+/// A session whose partitions are all idle at `offset`.
+async fn idle_session(wire: &mut Wire, partitions: i32, offset: i64) -> Session {
+    let mut session = Session::new(wire, "t", 18).await;
+    let all: Vec<_> = (0..partitions).map(|index| (index, offset)).collect();
+    eventually("every partition is served", async || {
+        (session.id, session.epoch) = (0, 0);
+        let news = session.fetch(wire, &all).await.expect("a session");
+        news.iter().all(|(_, records)| *records == 0).then_some(())
+    })
+    .await;
+    assert_eq!(session.fetch(wire, &[]).await, Ok(vec![]));
+    session
+}
+
+/// Starts a fetch that waits as long as the node allows.
+async fn start_waiting(wire: &mut Wire, session: &Session, min_bytes: i32) {
+    let request = session.request(&[], &[]).with_min_bytes(min_bytes);
+    wire.send(18, &request.with_max_wait_ms(i32::MAX)).await;
+}
+
 async fn write(wire: &mut Wire, partition: i32) {
     let written = wire
         .produce("t", partition, batch(&[record(0, &[7; 5000])]))
@@ -152,6 +173,114 @@ async fn an_incremental_fetch_waits_for_all_its_partitions_and_names_those_with_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_next_fetch_has_the_new_records_of_every_idle_partition() {
+    // More than tokio lets a task receive without yielding.
+    const PARTITIONS: i32 = 140;
+    let broker = Broker::start().await;
+    broker.create_topic("t", PARTITIONS as u32).await;
+    let mut wire = broker.connect().await;
+    let mut session = idle_session(&mut wire, PARTITIONS, 0).await;
+    let mut request = produce_request("t", 0, batch(&[record(0, b"v")]));
+    let data = &mut request.topic_data[0].partition_data;
+    *data = (0..PARTITIONS)
+        .map(|index| data[0].clone().with_index(index))
+        .collect();
+    wire.call(9, &request).await;
+    let all: Vec<_> = (0..PARTITIONS).map(|index| (index, 1)).collect();
+    // Until the client moves on, it gets them again.
+    for _ in 0..2 {
+        assert_eq!(session.fetch(&mut wire, &[]).await, Ok(all.clone()));
+    }
+    let moved: Vec<_> = (0..PARTITIONS).map(|index| (index, 1)).collect();
+    assert_eq!(session.fetch(&mut wire, &moved).await, Ok(vec![]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_fetch_collects_from_idle_partitions_and_reports_a_deletion() {
+    let broker = Broker::start().await;
+    broker.create_topic("t", 3).await;
+    let (mut wire, mut writer) = (broker.connect().await, broker.connect().await);
+    let mut session = idle_session(&mut wire, 3, 0).await;
+    start_waiting(&mut wire, &session, 15_000).await;
+    for partition in [2, 0, 2] {
+        write(&mut writer, partition).await;
+    }
+    let response = wire.receive::<FetchRequest>(18).await;
+    assert_eq!(session.note(&response), Ok(vec![(0, 1), (2, 2)]));
+    assert_eq!(
+        session.fetch(&mut wire, &[(0, 1), (2, 2)]).await,
+        Ok(vec![])
+    );
+
+    start_waiting(&mut wire, &session, 1).await;
+    broker
+        .client
+        .admin()
+        .delete_topic("t")
+        .await
+        .expect("deleted");
+    let response = wire.receive::<FetchRequest>(18).await;
+    let mut news = session.note(&response).expect("the session");
+    // A closed replica ends the wait, and the next fetch has the reason.
+    if news.is_empty() {
+        news = session.fetch(&mut wire, &[]).await.expect("the session");
+    }
+    assert_eq!(news, [(1, -100), (0, -100), (2, -100)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_partition_reports_a_trim() {
+    let broker = Broker::start().await;
+    broker.create_topic("t", 2).await;
+    let mut wire = broker.connect().await;
+    for partition in [0, 1] {
+        write(&mut wire, partition).await;
+    }
+    let mut session = idle_session(&mut wire, 2, 1).await;
+    let trim = TrimTopic {
+        topic: "t".into(),
+        partitions: vec![1],
+        before: Position::Offset(1),
+        dry_run: false,
+    };
+    broker
+        .client
+        .admin()
+        .trim_topic(trim)
+        .await
+        .expect("trimmed");
+    let response = wire.call(18, &session.request(&[], &[])).await;
+    assert_eq!(session.note(&response), Ok(vec![(1, 0)]));
+    assert_eq!(response.responses[0].partitions[0].log_start_offset, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_partition_reports_a_new_leader_to_a_waiting_fetch() {
+    const FENCED: i32 = 74;
+    let broker = Broker::start_with(3, &[("balance.leaders", "false")]).await;
+    broker.create_topic("t", 1).await;
+    let mut wire = broker.connect().await;
+    let (mut session, leader) = eventually("a session in the current epoch", async || {
+        // Every term is above 0, so the answer names the leader.
+        let mut session = Session::new(&mut wire, "t", 18).await;
+        let mut request = session.request(&[(0, 0)], &[]);
+        request.topics[0].partitions[0].current_leader_epoch = 0;
+        let leader = wire.fetch(18, &request).await.current_leader;
+        request.topics[0].partitions[0].current_leader_epoch = leader.leader_epoch;
+        let news = session.note(&wire.call(18, &request).await);
+        (leader.leader_id.0 > 0 && news == Ok(vec![(0, 0)]))
+            .then_some((session, leader.leader_id.0))
+    })
+    .await;
+    start_waiting(&mut wire, &session, 1).await;
+    let (admin, next) = (broker.client.admin(), leader as u64 % 3 + 1);
+    let moved = admin.transfer_leader("t", 0, Some(next), false).await;
+    moved.expect("transferred");
+    let response = wire.receive::<FetchRequest>(18).await;
+    assert_eq!(session.note(&response), Ok(vec![(0, -FENCED)]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn partitions_take_turns_in_a_small_response() {
     let broker = Broker::start().await;
     broker.create_topic("t", 3).await;
@@ -178,7 +307,7 @@ async fn partitions_take_turns_in_a_small_response() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_cache_declines_new_sessions_and_keeps_those_in_use() {
     // For one session of three partitions.
-    let broker = Broker::start_with(1, &[("kafka.fetch_session_bytes", "1500")]).await;
+    let broker = Broker::start_with(1, &[("kafka.fetch_session_bytes", "4200")]).await;
     broker.create_topic("t", 4).await;
     let (mut wire, mut other) = (broker.connect().await, broker.connect().await);
     let mut first = Session::new(&mut wire, "t", 18).await;
@@ -211,7 +340,7 @@ async fn a_full_cache_declines_new_sessions_and_keeps_those_in_use() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_abandoned_session_gives_way() {
     let settings = [
-        ("kafka.fetch_session_bytes", "1000"),
+        ("kafka.fetch_session_bytes", "3000"),
         ("kafka.idle_timeout", "2s"),
     ];
     let broker = Broker::start_with(1, &settings).await;

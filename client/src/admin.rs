@@ -53,7 +53,7 @@ impl Client {
 }
 
 impl Admin {
-    /// Creates a topic; it is usable when this returns.
+    /// Creates a topic; it is usable when this returns. With more than 1,000 partitions, 30 s are added to the deadline.
     ///
     /// # Errors
     /// `TOPIC_EXISTS`, `NOT_ENOUGH_NODES`, or one of the [common errors](ClientError#common-errors). `NOT_USABLE_YET` means
@@ -66,7 +66,7 @@ impl Admin {
             replication: new.replication,
             settings: new.settings,
         };
-        let policy = Policy::once().large_replies(&self.client);
+        let policy = Policy::once_for_partitions(new.partitions).large_replies(&self.client);
         let reply = call!(self.client, Service.create_topic(request), policy).await?;
         Ok(reply.topic.unwrap_or_default())
     }

@@ -303,10 +303,34 @@ impl Client {
         options: PollOptions,
     ) -> Result<v1::PollResponse, ClientError> {
         let key = partition_key(topic, partition);
+        let (request, want) = self.poll_request(form, &key, position, options);
+        let plan = Plan {
+            want,
+            repeat: Repeat::Harmless,
+            wait: options.max_wait,
+        };
+        let (reply, server) = self
+            .call_at(plan, |channel, budget| {
+                let (mut log, request) = (self.log(channel), timed(request.clone(), budget));
+                async move { log.poll(request).await }
+            })
+            .await?;
+        self.learn_reader(&key, options.at_node, &server, &reply);
+        Ok(reply)
+    }
+
+    /// A poll, and where to send it.
+    pub(crate) fn poll_request(
+        &self,
+        form: BatchForm,
+        key: &PartitionKey,
+        position: Position,
+        options: PollOptions,
+    ) -> (v1::PollRequest, Want) {
         let wait_ms = u32::try_from(options.max_wait.as_millis()).unwrap_or(u32::MAX);
         let request = v1::PollRequest {
-            topic: topic.to_owned(),
-            partition,
+            topic: key.topic.to_string(),
+            partition: key.partition,
             position: Some(position.into()),
             max_bytes: options.max_bytes,
             min_bytes: options.min_bytes,
@@ -323,19 +347,7 @@ impl Client {
             None if options.linearizable => Want::Leader(key.clone()),
             None => Want::Replica(key.clone()),
         };
-        let plan = Plan {
-            want,
-            repeat: Repeat::Harmless,
-            wait: options.max_wait,
-        };
-        let (reply, server) = self
-            .call_at(plan, |channel, budget| {
-                let (mut log, request) = (self.log(channel), timed(request.clone(), budget));
-                async move { log.poll(request).await }
-            })
-            .await?;
-        self.learn_reader(&key, options.at_node, &server, &reply);
-        Ok(reply)
+        (request, want)
     }
 
     /// The start offset, high watermark and end offset of the given partitions, or of all if `partitions` is empty.

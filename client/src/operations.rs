@@ -8,6 +8,7 @@ use imprint_proto::v1::operations_service_client::OperationsServiceClient as Ser
 
 impl Admin {
     /// Grows a topic to `total` partitions, which are usable when this returns. Keys then map to other partitions.
+    /// With more than 1,000, 30 s are added to the deadline.
     ///
     /// # Errors
     /// `TOPIC_NOT_FOUND`, `INVALID_ARGUMENT` if the topic already has `total` partitions or more, or another of the [common
@@ -24,7 +25,8 @@ impl Admin {
             total,
             dry_run,
         };
-        call!(self.client, Service.add_partitions(request), Policy::once()).await
+        let policy = Policy::once_for_partitions(total);
+        call!(self.client, Service.add_partitions(request), policy).await
     }
 
     /// Moves a partition's leadership to a node, by default to the in-sync follower that leads the fewest partitions.

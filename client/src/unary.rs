@@ -9,6 +9,11 @@ use crate::routes::Want;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
+/// The default deadline suffices to create this many partitions.
+const MAX_PARTITIONS_WITHIN_DEADLINE: u32 = 1000;
+/// Added to the deadline for more. A node grants a call 30 s by default.
+const WIDE_TOPIC_WAIT: Duration = Duration::from_secs(30);
+
 /// Where a call goes, and when it is repeated.
 pub(crate) struct Policy {
     pub want: Want,
@@ -37,6 +42,15 @@ impl Policy {
             wait: ALL_THE_TIME,
             ..Self::idempotent()
         }
+    }
+
+    /// As [`Policy::once`], for a call that waits for the leaders of a topic with this many partitions.
+    pub fn once_for_partitions(partitions: u32) -> Self {
+        let mut policy = Self::once();
+        if partitions > MAX_PARTITIONS_WITHIN_DEADLINE {
+            policy.wait = WIDE_TOPIC_WAIT;
+        }
+        policy
     }
 
     /// Accepts replies up to the client's `max_message_bytes`.

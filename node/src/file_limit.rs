@@ -111,6 +111,15 @@ pub fn check(limit: Option<u64>, need: Need) -> Result<(), TooFew> {
     Ok(())
 }
 
+/// As [`check`], for a running node that is about to have this many replicas.
+pub(crate) fn check_replicas(replicas: u64) -> Result<(), TooFew> {
+    let need = Need {
+        replicas,
+        connections: ENOUGH_CLIENTS as u64,
+    };
+    check(getrlimit(Resource::Nofile).current, need)
+}
+
 /// How many of the `configured` client connections fit within the limit. A quarter of the spare descriptors stays reserved for
 /// replicas that are created later.
 pub(crate) fn client_connections(limit: Option<u64>, replicas: u64, configured: usize) -> usize {

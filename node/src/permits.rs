@@ -272,6 +272,10 @@ impl AppendBudgets {
         Arc::clone(partitions.entry(id).or_insert_with(fresh))
     }
 
+    pub(crate) fn retain(&self, keep: impl Fn(u64) -> bool) {
+        self.partitions.lock().retain(|id, _| keep(*id));
+    }
+
     /// Forgets a partition that is no more.
     pub fn forget(&self, partition_id: u64) {
         self.partitions.lock().remove(&partition_id);

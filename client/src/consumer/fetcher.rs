@@ -5,7 +5,11 @@
 //!
 //! The reader polls instead if the server does not support subscriptions, or if the client has used all its subscription
 //! slots. The slots exist because servers limit concurrent calls per connection.
+//!
+//! A consumer with many partitions polls on shared streams. Its ordinary polls, which resolve a position or follow a failure,
+//! take turns.
 
+use super::poll_streams::PollStreams;
 use super::replica_selector::{ReplicaChoice, ReplicaSelector};
 use super::{ReadFrom, ReadOptions};
 use crate::client::{BatchForm, Client, PollOptions, Position, is_cut_off};
@@ -17,7 +21,7 @@ use imprint_proto::v1;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 use tonic::Code;
 
@@ -27,6 +31,12 @@ const MIN_REPLY_BYTES: u32 = 64 << 10;
 const MAX_PARTITIONS_AT_FULL_WAIT: u32 = 32;
 /// Shortest wait of a poll, however many partitions there are.
 const MIN_WAIT: Duration = Duration::from_millis(50);
+/// With more partitions than this, polls share streams.
+const MAX_PARTITIONS_WITH_OWN_CALLS: u32 = 128;
+/// Ordinary polls of such a consumer in flight. More would only queue at the server while their timeouts run.
+const MAX_CONCURRENT_POLLS: usize = 256;
+/// After this long a poll no longer counts among them, so that unavailable partitions do not hold up the others.
+const POLL_TURN: Duration = Duration::from_secs(1);
 /// The server sends an empty reply at least this often on an idle subscription, so that a dead node is noticed quickly.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Time allowed for a preferred node to reply, on top of `max_wait`.
@@ -40,11 +50,15 @@ pub(super) struct SharedReadState {
     pub replica_selector: ReplicaSelector,
     options: ReadOptions,
     reader_count: AtomicU32,
+    streams: PollStreams,
+    poll_turns: Arc<Semaphore>,
 }
 
 impl SharedReadState {
     pub fn new(client: Client, options: ReadOptions) -> SharedReadState {
         SharedReadState {
+            streams: PollStreams::new(client.clone(), options.max_wait),
+            poll_turns: Arc::new(Semaphore::new(MAX_CONCURRENT_POLLS)),
             replica_selector: ReplicaSelector::new(client, options.from),
             options,
             reader_count: AtomicU32::new(0),
@@ -55,6 +69,10 @@ impl SharedReadState {
     pub fn set_reader_count(&self, count: usize) {
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         self.reader_count.store(count, Ordering::Relaxed);
+    }
+
+    fn shares_streams(&self) -> bool {
+        self.reader_count.load(Ordering::Relaxed) > MAX_PARTITIONS_WITH_OWN_CALLS
     }
 
     fn poll_options(&self) -> PollOptions {
@@ -191,7 +209,18 @@ impl PartitionFetcher {
                 &mut self.connection_count_at_last_call,
                 self.client.connections(),
             );
-            let asked = self.subscribe_or_poll(choice, position);
+            if let Some(reply) = self.poll_on_stream(choice, position).await {
+                self.reconnected |= self.client.connections() != before;
+                return Ok(reply);
+            }
+            let turn = match self.shared.shares_streams() {
+                true => Arc::clone(&self.shared.poll_turns)
+                    .acquire_owned()
+                    .await
+                    .ok(),
+                false => None,
+            };
+            let asked = within_turn(turn, Box::pin(self.subscribe_or_poll(choice, position)));
             let answer = match choice.is_preference {
                 true => timeout(patience, asked).await.ok(),
                 false => Some(asked.await),
@@ -209,6 +238,27 @@ impl PartitionFetcher {
                 (None, None) => {}
             }
         }
+    }
+
+    /// Polls on a shared stream, with the full wait. `None` if that does not apply, or failed.
+    async fn poll_on_stream(
+        &self,
+        choice: ReplicaChoice,
+        position: Position,
+    ) -> Option<v1::PollResponse> {
+        if !self.shared.shares_streams() || !matches!(position, Position::Offset(_)) {
+            return None;
+        }
+        let options = PollOptions {
+            max_wait: self.shared.options.max_wait,
+            at_node: choice.node,
+            ..self.shared.poll_options()
+        };
+        let (client, partition) = (&self.client, &self.partition);
+        let (request, want) = client.poll_request(self.form, partition, position, options);
+        let (reply, server) = self.shared.streams.poll(request, &want).await?;
+        client.learn_reader(partition, choice.node, &server, &reply);
+        Some(reply)
     }
 
     /// The next reply of the open subscription; `None` if there is none, or it ended for a transient reason.
@@ -262,7 +312,7 @@ impl PartitionFetcher {
         Ok(None)
     }
 
-    /// Closes the subscription after `reply` if its fetch size is now too large or the leader has moved.
+    /// Closes the subscription after `reply` if the consumer has gained too many partitions for it, or the leader has moved.
     async fn close_if_outdated(
         &mut self,
         reply: &v1::PollResponse,
@@ -273,7 +323,10 @@ impl PartitionFetcher {
         let too_large = max_bytes > self.shared.poll_options().max_bytes.saturating_mul(2);
         let staleness = Duration::from_millis(reply.staleness_ms);
         let places = &self.shared.replica_selector;
-        if too_large || places.leader_moved(&self.partition, node, staleness).await {
+        if too_large
+            || self.shared.shares_streams()
+            || places.leader_moved(&self.partition, node, staleness).await
+        {
             self.close();
         }
     }
@@ -300,6 +353,7 @@ impl PartitionFetcher {
             .is_none_or(|until| until <= Instant::now());
         if is_found
             && may_subscribe
+            && !self.shared.shares_streams()
             && let Some(slot) = self.client.subscription_slot()
         {
             let idle = options.max_wait.min(KEEPALIVE_INTERVAL);
@@ -331,6 +385,19 @@ impl PartitionFetcher {
             .poll_as(self.form, topic, *partition, position, options);
         polled.await.map(Some)
     }
+}
+
+/// Awaits `call`, and holds `turn` for at most [`POLL_TURN`] of that time.
+async fn within_turn<F: Future + Unpin>(
+    turn: Option<OwnedSemaphorePermit>,
+    mut call: F,
+) -> F::Output {
+    if let Some(_turn) = turn
+        && let Ok(output) = timeout(POLL_TURN, &mut call).await
+    {
+        return output;
+    }
+    call.await
 }
 
 /// Whether to resubscribe after a subscription ended with `error`.

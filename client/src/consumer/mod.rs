@@ -5,20 +5,21 @@
 //!
 //! * A partition's records arrive in offset order; transactions and compaction leave gaps. There is no order between partitions.
 //! * Checksums are verified here, end to end.
-//! * At most (partitions + 1) replies are buffered, so the fetch size is `buffer_bytes` divided by that number. A larger batch
-//!   is still returned whole.
+//! * At most (partitions + 1) replies are buffered, so the fetch size is `buffer_bytes` divided by that number, but at least
+//!   64 KiB. A larger batch is still returned whole.
 //! * Packed batches arrive as stored and are expanded here. A reply that expands beyond the fetch size is passed on in parts,
 //!   and its stored bytes are held until the last.
 //!
-//! `reader` is one partition's task, and `readers` manages the set of them. `fetcher` subscribes or polls, and `replica_selector` selects
-//! the replica. `truncation` and `continuity` detect that messages already read have left the log. This module knows nothing
-//! of consumer groups, which build on `readers`.
+//! `reader` is one partition's task, and `readers` manages the set of them. `fetcher` subscribes or polls, with many partitions
+//! on `poll_streams`, and `replica_selector` selects the replica. `truncation` and `continuity` detect that messages already read
+//! have left the log. This module knows nothing of consumer groups, which build on `readers`.
 
 mod backlog;
 mod continuity;
 mod error;
 mod fetched;
 mod fetcher;
+mod poll_streams;
 mod reader;
 mod readers;
 mod replica_selector;

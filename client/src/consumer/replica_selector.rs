@@ -42,6 +42,8 @@ pub(super) struct ReplicaChoice {
 const LEADER_CACHE_TTL: Duration = Duration::from_secs(1);
 /// How long replica lists and round-trip times are cached.
 const REPLICA_CACHE_TTL: Duration = Duration::from_secs(60);
+/// A lookup asks every replica of the topic, so it is repeated less often for a topic with many partitions.
+const MIN_CACHE_TTL_PER_PARTITION: Duration = Duration::from_millis(5);
 /// How long a node that did not answer is skipped.
 const EXCLUSION_TIME: Duration = Duration::from_secs(10);
 /// A node counts as equally near if its round trip is at most 1.5 times the shortest plus this allowance for network jitter.
@@ -173,6 +175,7 @@ impl ReplicaSelector {
     ) -> Option<Arc<Vec<Replicas>>> {
         let known = self.cache.lock();
         let (learned, all) = known.topics.get(topic)?;
+        let known_for = known_for.max(MIN_CACHE_TTL_PER_PARTITION * all.len() as u32);
         (learned.elapsed() < known_for).then(|| Arc::clone(all))
     }
 

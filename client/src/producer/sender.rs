@@ -22,8 +22,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// A stream with nothing in flight is closed after this long. Reopening costs one or two round trips.
 const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Replaces `STREAM_IDLE_TIMEOUT` when the client has few free stream slots. With none free, a busy stream also gives up its slot once
-/// it is this old.
+/// Replaces `STREAM_IDLE_TIMEOUT` when the client has few free stream slots. With none free, an idle stream gives up its slot at once,
+/// and a busy one when it is this old.
 const MIN_STREAM_HOLD: Duration = Duration::from_millis(100);
 /// Below this many free stream slots, idle streams are closed early.
 const LOW_FREE_STREAM_SLOTS: usize = 16;
@@ -276,7 +276,9 @@ impl PartitionSender {
         let Some(link) = &self.stream else {
             return;
         };
-        if self.client.free_stream_places() == 0 && link.opened_at.elapsed() >= MIN_STREAM_HOLD {
+        if self.client.free_stream_places() == 0
+            && (!self.has_work() || link.opened_at.elapsed() >= MIN_STREAM_HOLD)
+        {
             self.draining = true;
         }
         self.draining |= self.accumulator.is_retired();

@@ -18,17 +18,22 @@ async fn send(client: &Client, message: Message<'_>) -> u64 {
     sent.expect("stored").base_offset
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn idle_connections_leave_descriptors_for_storage_and_probes() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let limited = dir.path().join("imprint");
+/// `dir` gets the script that starts a node.
+pub(super) async fn start_with_256_open_files(dir: &std::path::Path) -> Cluster {
+    let limited = dir.join("imprint");
     let script = format!(
         "#!/bin/sh\nulimit -n 256\nexec '{}' \"$@\"\n",
         binary().display()
     );
     std::fs::write(&limited, script).expect("written");
     std::fs::set_permissions(&limited, PermissionsExt::from_mode(0o755)).expect("executable");
-    let mut cluster = Cluster::start_all_with(&limited).await;
+    Cluster::start_all_with(&limited).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_connections_leave_descriptors_for_storage_and_probes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut cluster = start_with_256_open_files(dir.path()).await;
     cluster
         .create_topic(TOPIC, &[("segment_bytes", "1MiB")])
         .await;

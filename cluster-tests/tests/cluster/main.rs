@@ -43,3 +43,4 @@ mod tiering;
 mod tls;
 mod tour;
 mod transactions;
+mod wide;

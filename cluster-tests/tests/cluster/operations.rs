@@ -68,7 +68,7 @@ async fn replica_sets(cluster: &Cluster, topic: &str) -> Vec<BTreeSet<u64>> {
 }
 
 /// The sum over the nodes of the series that start with `prefix`.
-fn metric(cluster: &Cluster, nodes: &[u64], prefix: &str) -> f64 {
+pub(super) fn metric(cluster: &Cluster, nodes: &[u64], prefix: &str) -> f64 {
     let pages: String = nodes.iter().map(|node| cluster.metrics(*node)).collect();
     let series = pages.lines().filter(|line| line.starts_with(prefix));
     series

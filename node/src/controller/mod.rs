@@ -56,6 +56,7 @@ pub use records::{
     is_internal,
 };
 pub use state::ControllerState;
+pub(crate) use state::DEFAULT_REPLICATION;
 pub(crate) use transactions::{CreateTransactionsTopic, TRANSACTIONS_TOPIC};
 pub use versions::Versions;
 pub use volumes::{Renewal, Volumes};

@@ -14,14 +14,17 @@ use imprint_proto::{
     envelope::EnvelopeError,
     ids::{GroupId, NodeId},
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// Replica ids below this are the controller group's own, one a node.
 pub const FIRST_REPLICA_ID: u64 = 1024;
 /// Group 0 is the controller's.
 pub const FIRST_PARTITION_ID: u64 = 1;
 /// Replicas of a partition when nobody says how many.
-const DEFAULT_REPLICATION: usize = 3;
+pub(crate) const DEFAULT_REPLICATION: usize = 3;
 
 /// Nodes, topics, and the counters from which ids are given out. Cloning is cheap enough to hand
 /// each version to watchers: topics are shared.
@@ -268,6 +271,13 @@ impl ControllerState {
     pub fn was_deleted(&self, group: GroupId) -> bool {
         (FIRST_PARTITION_ID..self.next_partition_id).contains(&group.0)
             && !self.partitions().any(|(_, p)| p.partition_id == group.0)
+    }
+
+    /// [`Self::was_deleted`] for many groups, with one pass over the partitions.
+    pub(crate) fn deleted_groups(&self) -> impl Fn(GroupId) -> bool + Send + Sync + use<> {
+        let given_out = FIRST_PARTITION_ID..self.next_partition_id;
+        let live: BTreeSet<u64> = self.partitions().map(|(_, p)| p.partition_id).collect();
+        move |group| given_out.contains(&group.0) && !live.contains(&group.0)
     }
 
     /// All partitions with their topics.

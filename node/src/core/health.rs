@@ -347,15 +347,15 @@ impl Health {
                 cause => cause,
             });
         }
-        let groups = self.node.replicas.open_groups();
+        // This runs many times a second, so the search ends at the first partition that has a leader.
+        let own = state.partitions().map(|(_, partition)| partition);
+        let own = own.filter(|partition| partition.replica_on(self.node.node_id().0).is_some());
         if !self.has_opened.load(Ordering::Relaxed) {
-            let own =
-                |(_, p): &(_, &PartitionRecord)| p.replica_on(self.node.node_id().0).is_some();
-            let (open, all) = (groups.len(), state.partitions().filter(own).count());
+            let (open, all) = (self.node.replicas.open_groups().len(), own.count());
             return Err(format!("only {open} of {all} replicas are open"));
         }
         // A partition that lost its quorum to other nodes' failures says nothing about this node.
-        let replicas = groups.iter().filter_map(|group| self.node.replica(*group));
+        let replicas = own.filter_map(|one| self.node.replica(GroupId(one.partition_id)));
         let mut electable = replicas
             .filter(|replica| replica.leader().is_some() || !self.lost_quorum(replica.as_ref()))
             .peekable();

@@ -217,6 +217,12 @@ impl Core {
         self.parts.shards.forget(group);
     }
 
+    /// Drops what forwarded requests left behind of deleted partitions, which need not have had a replica here.
+    pub(crate) fn forget_remote(&self, was_deleted: impl Fn(GroupId) -> bool) {
+        self.produce.budgets.retain(|id| !was_deleted(GroupId(id)));
+        self.router.retain_hints(|group| !was_deleted(group));
+    }
+
     /// Bytes of batches that are being appended through this node.
     pub fn append_bytes_in_flight(&self) -> u64 {
         self.produce.budgets.used()

@@ -8,9 +8,15 @@ use crate::{
     retention::expiry,
 };
 use imprint_raft::consensus::history::StepError;
+use std::time::Duration;
 
 /// The age at which the active segment is closed if the topic sets no limit; Kafka's default of `segment.ms`.
 const DEFAULT_SEGMENT_SPAN_US: u64 = 7 * 24 * 3600 * 1_000_000;
+
+/// The pause between rounds is multiplied by the number of thousands of partitions in a round.
+pub(super) fn round_pause(shortest: Duration, partitions: usize) -> Duration {
+    shortest * partitions.div_ceil(1000).max(1) as u32
+}
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AdoptError {

@@ -39,7 +39,7 @@ fn context() -> CallContext {
 async fn sample(core: &Core) {
     loop {
         sleep(SAMPLE_EVERY).await;
-        core.operations.tracker.sample();
+        core.operations.tracker.sample().await;
         let state = core.controller();
         core.metrics()
             .traffic

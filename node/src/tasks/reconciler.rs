@@ -29,6 +29,8 @@ use tokio::time::Instant;
 
 /// Replicas that are opened at a time: each reads the tail of its log.
 const OPENS_AT_A_TIME: usize = 8;
+/// Replicas that are removed at a time, and share syncs of the state log.
+const REMOVALS_AT_A_TIME: usize = 8;
 /// What failed is tried again after this long, doubling up to the maximum.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
@@ -111,11 +113,12 @@ pub fn plan(state: &ControllerState, present: &Present<'_>) -> Plan {
             },
         });
     }
+    let was_deleted = state.deleted_groups();
     Plan {
         open: to_open,
         remove: held
             .into_iter()
-            .filter(|group| state.was_deleted(*group))
+            .filter(|group| was_deleted(*group))
             .collect(),
     }
 }
@@ -224,12 +227,18 @@ async fn apply(core: &Core, state: &ControllerState, segment_bytes: u64, may_cre
     plan.open
         .retain(|replica| !occupied.contains(&replica.group));
     let wanted = plan.open.len();
-    plan.open
-        .retain(|replica| may_create || present.stored.contains(&replica.group));
-    let is_deferred = plan.open.len() < wanted;
-    for group in plan.remove {
-        clean &= remove(core, group).await;
+    if !may_create {
+        let stored = BTreeSet::from_iter(present.stored);
+        plan.open.retain(|replica| stored.contains(&replica.group));
     }
+    let is_deferred = plan.open.len() < wanted;
+    let removed: Vec<bool> = stream::iter(plan.remove)
+        .map(|group| remove(core, group))
+        .buffer_unordered(REMOVALS_AT_A_TIME)
+        .collect()
+        .await;
+    clean &= removed.into_iter().all(|removed| removed);
+    core.forget_remote(state.deleted_groups());
     let opens: Vec<_> = plan
         .open
         .into_iter()

@@ -4,9 +4,10 @@ use super::Admin;
 use crate::{
     access::Principal,
     controller::{
-        Answer, Command, ControllerState, TopicRecord, Verdict,
+        Answer, Command, ControllerState, DEFAULT_REPLICATION, TopicRecord, Verdict,
         assignment::{self, Assignments, CreateAssignedTopic},
         redundancy,
+        settings::{MAX_NARROW_PARTITIONS, MAX_PARTITIONS_PER_TOPIC},
     },
     core::{
         Core,
@@ -14,6 +15,7 @@ use crate::{
         control::refusal,
     },
     failure::Failure,
+    file_limit,
     request_context::CallContext,
 };
 use imprint_proto::{ids::NodeId, v1};
@@ -101,6 +103,8 @@ impl Admin {
         if dry_run {
             Box::pin(self.router.catch_up_with_controller(context)).await?;
         }
+        let count = create.partitions;
+        self.check_open_files("partitions", count, count, create.replication)?;
         let answer = if !assignments.is_empty() {
             self.check_some_alive(&assignments)?;
             let create = CreateAssignedTopic {
@@ -125,6 +129,31 @@ impl Admin {
             tracing::warn!("{warning}");
         }
         Ok(Arc::new(topic))
+    }
+
+    /// Refuses to add `new` partitions to a wide topic if an even share of the replicas would exceed this node's open-file limit.
+    /// The nodes would stop once the partitions are written to. This node stands for all.
+    pub(super) fn check_open_files(
+        &self,
+        field: &str,
+        total: u32,
+        new: u32,
+        replication: u32,
+    ) -> Result<(), Failure> {
+        // The controller refuses what is out of range.
+        if total <= MAX_NARROW_PARTITIONS || total > MAX_PARTITIONS_PER_TOPIC {
+            return Ok(());
+        }
+        let (state, own) = (self.node.controller(), self.node.node_id());
+        let nodes = state.placeable_nodes().len().max(1) as u64;
+        let replication = match replication {
+            0 => DEFAULT_REPLICATION as u64,
+            given => given.into(),
+        };
+        let share = u64::from(new) * replication.min(nodes) / nodes;
+        file_limit::check_replicas(state.replica_count(own) as u64 + share).map_err(|error| {
+            Failure::invalid(field, format!("{total} do not fit on node {own}: {error}"))
+        })
     }
 
     /// Refuses a partition whose nodes are all down. The controller refuses those that it does not know.

@@ -67,6 +67,7 @@ impl Admin {
             );
             return Err(Failure::invalid("total", problem));
         }
+        self.check_open_files("total", total, total - previous_total, before.replication)?;
         let add = AddPartitions {
             topic: request.topic,
             topic_id: before.topic_id,

@@ -9,10 +9,12 @@ use crate::{
     request_context::CallContext,
 };
 use imprint_proto::v1::{self, position::At};
-use std::{collections::BTreeMap, ops::Bound, sync::Arc};
+use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
 
 /// Groups on a page when the caller doesn't say, and at most.
 pub(super) const PAGE_SIZE: usize = 1000;
+/// Of a local replica that measures lag in place of the leader.
+const MAX_STALENESS: Duration = Duration::from_secs(1);
 
 /// What is still to be read, from a group's offset and where the log stands.
 fn lag(next_offset: Option<u64>, start: u64, commit: u64) -> u64 {
@@ -44,12 +46,12 @@ fn partition(group: &Group, name: &str, partition: u32, slot: &Slot) -> v1::Grou
     }
 }
 
-/// The lag of a partition whose leader is unreachable.
+/// Who says where a partition ends.
 #[derive(Clone, Copy)]
-pub(super) enum Leaderless {
-    Unknown,
-    /// For metrics: a series that disappears would reset its alerts.
-    LocalReplica,
+pub(super) enum LagSource {
+    Leader,
+    /// For metrics: they are measured all the time, and a series that disappears would reset its alerts.
+    AnyReplica,
 }
 
 impl Coordinator {
@@ -156,7 +158,7 @@ impl Coordinator {
             .into_iter()
             .zip(std::mem::take(&mut description.partitions))
             .map(|(topic_id, partition)| {
-                self.with_lag(topic_id, partition, Leaderless::Unknown, context)
+                self.with_lag(topic_id, partition, LagSource::Leader, context)
             });
         description.partitions = ask_each(asks).await;
         Ok(description)
@@ -167,7 +169,7 @@ impl Coordinator {
         &self,
         topic_id: u64,
         mut partition: v1::GroupPartition,
-        leaderless: Leaderless,
+        source: LagSource,
         context: &CallContext,
     ) -> v1::GroupPartition {
         let state = self.node.controller();
@@ -189,12 +191,10 @@ impl Coordinator {
             at: Some(At::First(true)),
         };
         let from = partition.next_offset.map_or(first, at_offset);
-        let mut place = self.router.place_of(&found, from, false, context).await;
-        if let (Err(_), Leaderless::LocalReplica) = (&place, leaderless)
-            && let Some(replica) = self.node.replica(found.group())
-        {
-            place = Router::place_in(replica.as_ref(), from).await;
-        }
+        let place = match source {
+            LagSource::Leader => self.router.place_of(&found, from, false, context).await,
+            LagSource::AnyReplica => self.place_nearby(&found, from, context).await,
+        };
         if let Ok(place) = place {
             let PlaceState {
                 start,
@@ -208,6 +208,29 @@ impl Coordinator {
             partition.lag_ms = Some(age_ms(stamp_us, self.clock.now_micros()));
         }
         partition
+    }
+
+    /// Asks the leader only if this node has no replica that is up to date, and does without if there is no leader.
+    async fn place_nearby(
+        &self,
+        found: &Found,
+        from: v1::Position,
+        context: &CallContext,
+    ) -> Result<PlaceState, Failure> {
+        let local = self.node.replica(found.group());
+        if let Some(replica) = &local
+            && replica.staleness().is_some_and(|age| age < MAX_STALENESS)
+            && let Ok(place) = Router::place_in(replica.as_ref(), from).await
+        {
+            return Ok(place);
+        }
+        match (
+            self.router.place_of(found, from, false, context).await,
+            local,
+        ) {
+            (Err(_), Some(replica)) => Router::place_in(replica.as_ref(), from).await,
+            (place, _) => place,
+        }
     }
 
     pub(super) async fn delete_here(

@@ -1,6 +1,6 @@
 //! Measures the lag of consumer groups, for the metrics and the console.
 
-use super::{Coordinator, inspect::Leaderless, leader::GroupCoordinator};
+use super::{Coordinator, inspect::LagSource, leader::GroupCoordinator};
 use crate::{
     config::keys,
     consumer_groups::{GroupsState, Lag},
@@ -100,7 +100,7 @@ async fn lags_at(service: &Coordinator, position: Position, groups: Vec<Arc<str>
         .with_lag(
             position.topic_id,
             partition,
-            Leaderless::LocalReplica,
+            LagSource::AnyReplica,
             &context,
         )
         .await;

@@ -4,7 +4,10 @@
 //! last, which is one to two [`SAMPLE_EVERY`] ago.
 
 use super::survey::LedGroup;
-use crate::{backend::Replica, core::local::LocalNode};
+use crate::{
+    backend::Replica,
+    core::{CONTROLLER, local::LocalNode},
+};
 use imprint_proto::ids::{GroupId, NodeId};
 use parking_lot::Mutex;
 use std::{
@@ -17,6 +20,8 @@ use std::{
 };
 
 pub(crate) const SAMPLE_EVERY: Duration = Duration::from_secs(1);
+/// Requests run between so many, since thousands take milliseconds.
+const SAMPLES_AT_A_TIME: usize = 128;
 
 #[derive(Clone, Copy)]
 struct Sample {
@@ -41,11 +46,28 @@ impl Tracker {
         }
     }
 
-    pub(crate) fn sample(&self) {
-        let replicas = BTreeMap::from_iter(self.node.open_replicas());
+    pub(crate) async fn sample(&self) {
+        let mut groups = self.node.replicas.open_groups();
+        groups.push(CONTROLLER);
+        groups.sort_unstable();
+        self.samples
+            .lock()
+            .retain(|group, _| groups.binary_search(group).is_ok());
+        for (index, some) in groups.chunks(SAMPLES_AT_A_TIME).enumerate() {
+            if index > 0 {
+                tokio::task::yield_now().await;
+            }
+            self.sample_each(some);
+        }
+    }
+
+    fn sample_each(&self, groups: &[GroupId]) {
         let mut samples = self.samples.lock();
-        samples.retain(|group, _| replicas.contains_key(group));
-        for (group, replica) in replicas {
+        for &group in groups {
+            let Some(replica) = self.node.replica(group) else {
+                samples.remove(&group);
+                continue;
+            };
             let (epoch, committed) = (replica.epoch(), replica.replication_progress().committed);
             let mut sample = Sample {
                 epoch,

@@ -10,6 +10,7 @@ use crate::{
 };
 use imprint_proto::ids::{GroupId, NodeId};
 use std::{
+    collections::BTreeSet,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -23,7 +24,7 @@ pub(crate) struct Found {
 
 impl Found {
     pub fn partition(&self) -> &PartitionRecord {
-        // `find` and `all_partitions` only make indices that are there.
+        // The lookups only make indices that are there.
         &self.topic.partitions[self.index as usize]
     }
 
@@ -212,9 +213,18 @@ impl Router {
         self.node.check_formed()?;
         // A partition that was just added may not be known here yet.
         let last = partitions.iter().copied().max().unwrap_or(0);
-        let mut wanted = all_partitions(&self.find(topic, last, context).await?.topic);
-        wanted.retain(|found| partitions.is_empty() || partitions.contains(&found.index));
-        Ok(wanted)
+        let topic = self.find(topic, last, context).await?.topic;
+        if partitions.is_empty() {
+            return Ok(all_partitions(&topic));
+        }
+        let found = |index: &u32| Found {
+            topic: Arc::clone(&topic),
+            index: *index,
+        };
+        Ok(BTreeSet::from_iter(partitions)
+            .into_iter()
+            .map(found)
+            .collect())
     }
 }
 

@@ -56,8 +56,12 @@ impl Router {
         })
     }
 
-    /// Drops the leader hint of a deleted partition.
+    /// Drops a partition's leader hint.
     pub(super) fn forget(&self, group: GroupId) {
         self.hints.lock().remove(&group);
+    }
+
+    pub(super) fn retain_hints(&self, keep: impl Fn(GroupId) -> bool) {
+        self.hints.lock().retain(|group, _| keep(*group));
     }
 }

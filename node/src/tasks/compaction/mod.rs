@@ -84,10 +84,10 @@ pub(crate) async fn run(core: Arc<Core>) {
             Some(finished) = running.next() => Some(finished),
             Some(finished) = passes.next() => Some(finished),
             () = tokio::time::sleep_until(next), if !partitions.is_empty() => {
-                next = Instant::now() + VISIT_EVERY;
                 core.compaction.retain(|group| core.parts.replicas.get(group).is_some_and(|r| r.is_leader()));
                 let due = |(group, partition)| Visit::if_due(&core, group, partition);
                 queued.extend(partitions.iter_mut().filter_map(due));
+                next = Instant::now() + adoption::round_pause(VISIT_EVERY, queued.len());
                 None
             }
             changed = states.changed() => {

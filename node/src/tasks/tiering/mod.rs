@@ -101,7 +101,8 @@ async fn sweep_deleted(core: &Core, groups: &Groups) {
             sleep(VISIT_EVERY).await;
             continue;
         };
-        let is_deleted = |group| state.was_deleted(GroupId(group));
+        let was_deleted = state.deleted_groups();
+        let is_deleted = |group| was_deleted(GroupId(group));
         let mut pause = interval;
         if let Err(error) = groups.sweep_deleted(prefix, interval, is_deleted).await {
             tracing::warn!(%error, "could not delete the objects of deleted partitions; retrying");

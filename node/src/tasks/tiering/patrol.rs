@@ -4,6 +4,7 @@ use crate::{
     backend::Replica,
     controller::{ControllerState, TopicRecord},
     core::Core,
+    tasks::adoption::round_pause,
     tiering::may_have_objects,
 };
 use async_trait::async_trait;
@@ -97,8 +98,8 @@ pub(super) async fn patrol<D: Duty>(core: &Core) {
         tokio::select! {
             biased;
             () = tokio::time::sleep_until(next) => {
-                next = Instant::now() + VISIT_EVERY;
                 let visits = visits(core, &core.controller());
+                next = Instant::now() + round_pause(VISIT_EVERY, visits.len());
                 memories.retain(|group, memory| memory.is_none() || visits.contains_key(group));
                 for (group, visit) in visits {
                     D::observe(&visit);

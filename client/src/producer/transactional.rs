@@ -14,11 +14,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::Code;
 
 /// How long a topic's partitions and limits are reused for new transactions.
 const METADATA_MAX_AGE: Duration = Duration::from_secs(5);
+/// Partitions that are added to a transaction at a time. More would only queue at the coordinator while their timeouts run.
+const MAX_CONCURRENT_ADDS: usize = 64;
 
 /// Settings of a [`TransactionalProducer`].
 #[derive(Debug, Clone)]
@@ -49,6 +52,7 @@ pub(super) struct Transaction {
     identity: v1::TransactionalIdentity,
     /// Set before the first request that may open the transaction at the coordinator.
     may_be_open: AtomicBool,
+    adds: Semaphore,
 }
 
 impl Transaction {
@@ -56,6 +60,7 @@ impl Transaction {
         Arc::new(Transaction {
             identity,
             may_be_open: AtomicBool::new(false),
+            adds: Semaphore::new(MAX_CONCURRENT_ADDS),
         })
     }
 
@@ -67,6 +72,7 @@ impl Transaction {
         partition: u32,
     ) -> Result<ProducerIdentity, ClientError> {
         self.may_be_open.store(true, Ordering::Release);
+        let _turn = self.adds.acquire().await;
         client
             .transactions()
             .add(&self.identity, topic, partition)

@@ -177,12 +177,15 @@ impl Partitions {
         self.by_id.keys().copied().collect()
     }
 
-    /// Waits until a partition is due. False if its replica was closed. Safe to cancel.
+    /// Waits until a partition is due. False if its replica was closed, or if there is none to wait for. Safe to cancel.
     pub async fn wait(&mut self) -> bool {
-        let (id, is_open) = tokio::select! {
+        let change = tokio::select! {
             biased;
             () = tokio::time::sleep_until(self.check_all_at) => return true,
-            Some(change) = self.watches.next() => change,
+            change = self.watches.next() => change,
+        };
+        let Some((id, is_open)) = change else {
+            return false;
         };
         self.note_change(id);
         is_open

@@ -197,7 +197,8 @@ async fn the_next_fetch_has_the_new_records_of_every_idle_partition() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiting_fetch_collects_from_idle_partitions_and_reports_a_deletion() {
-    let broker = Broker::start().await;
+    // Longer than the test's patience.
+    let broker = Broker::start_with(1, &[("limits.max_wait", "300s")]).await;
     broker.create_topic("t", 3).await;
     let (mut wire, mut writer) = (broker.connect().await, broker.connect().await);
     let mut session = idle_session(&mut wire, 3, 0).await;
@@ -226,6 +227,11 @@ async fn a_waiting_fetch_collects_from_idle_partitions_and_reports_a_deletion() 
         news = session.fetch(&mut wire, &[]).await.expect("the session");
     }
     assert_eq!(news, [(1, -100), (0, -100), (2, -100)]);
+
+    // Nothing is left to wait for.
+    start_waiting(&mut wire, &session, 1).await;
+    let response = wire.receive::<FetchRequest>(18).await;
+    assert_eq!(session.note(&response), Ok(news));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,10 +1,13 @@
-//! The async runtime that openraft sees: tokio, with the random generator behind a seam.
+//! The async runtime that openraft sees: tokio, with smaller channels, and the random generator behind a seam.
 //!
 //! openraft draws random numbers for election timeouts only. In production they come from the
 //! operating system's entropy; a simulation seeds the thread that runs the whole cluster, and the
 //! same seed then gives the same timeouts. Nothing here knows about groups or storage.
 
 #![allow(clippy::disallowed_methods, reason = "a seam")]
+
+mod mpsc;
+mod watch;
 
 use std::cell::Cell;
 use std::fmt;
@@ -32,7 +35,7 @@ pub fn seed_this_thread(seed: Option<u64>) {
 /// The increment of splitmix64: consecutive seeds land far apart.
 const SEED_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// tokio for everything, [`seed_this_thread`] for random numbers.
+/// tokio for tasks and time, [`seed_this_thread`] for random numbers.
 pub struct SeamRuntime {
     inner: TokioRuntime,
 }
@@ -52,8 +55,8 @@ impl AsyncRuntime for SeamRuntime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> =
         <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = SmallRng;
-    type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
-    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
+    type Mpsc = mpsc::SmallMpsc;
+    type Watch = watch::SmallWatch;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
@@ -120,5 +123,16 @@ impl AsyncRuntime for SeamRuntime {
         T: Send + 'static,
     {
         TokioRuntime::spawn_blocking(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::SeamRuntime;
+    use openraft_rt::{AsyncRuntime, testing::Suite};
+
+    #[test]
+    fn it_passes_the_runtime_suite_of_openraft() {
+        Suite::<SeamRuntime>::test_all_on(&mut SeamRuntime::new(2));
     }
 }

@@ -83,7 +83,7 @@ pub struct IndexEntry {
 #[derive(Debug)]
 pub struct Segment {
     pub name: SegmentName,
-    dir: Arc<Path>,
+    pub(super) path: Arc<Path>,
     state: Mutex<SegmentState>,
     /// Keeps the preallocation job from writing zeros over appended batches.
     pub(super) preallocation: Mutex<Preallocation>,
@@ -135,8 +135,8 @@ impl Segment {
     /// A segment with no metadata loaded. Does no I/O.
     pub fn new(dir: &Arc<Path>, name: SegmentName) -> Self {
         Self {
+            path: dir.join(name.file_name()).into(),
             name,
-            dir: Arc::clone(dir),
             state: Mutex::new(SegmentState::default()),
             preallocation: Mutex::new(Preallocation::default()),
             lru_position: AtomicU64::new(0),
@@ -146,7 +146,7 @@ impl Segment {
     }
 
     pub fn path(&self) -> PathBuf {
-        self.dir.join(self.name.file_name())
+        self.path.to_path_buf()
     }
 
     /// Runs `act` under the segment's lock. `act` must be short and take no other lock.

@@ -61,7 +61,7 @@ impl Journal {
             .flat_map(|batch| <[_; 2]>::from(batch.parts()));
         Some(UnsyncedWrite {
             group: self.group,
-            path: run.segment.path(),
+            path: Arc::clone(&run.segment.path),
             file: Arc::downgrade(&file),
             pos: run.pos,
             parts: parts.cloned().collect(),

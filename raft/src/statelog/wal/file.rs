@@ -4,7 +4,6 @@
 //! checksums: that invalidates the old frames, and no payload in them can pose as a new one.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -88,7 +87,7 @@ pub(super) struct WalFile {
     /// The file has only zeros from here. Between `free_range.start` and this are frames from before the last checkpoint.
     written_end: u64,
     /// The segments that have writes in this file, by Raft group and path. A checkpoint must sync them.
-    unsynced_segments: BTreeMap<(u64, OsString), Weak<dyn DiskFile>>,
+    unsynced_segments: BTreeMap<(u64, Arc<Path>), Weak<dyn DiskFile>>,
     /// The file is full or has failed, and takes no append until a checkpoint succeeds.
     pub needs_checkpoint: bool,
     /// Never cleared, because a sync that succeeds after a failed one does not prove that the data is on disk.
@@ -112,7 +111,7 @@ impl WalFile {
     pub fn has_writes_of(&self, group: u64) -> bool {
         let first = self
             .unsynced_segments
-            .range((group, OsString::new())..)
+            .range((group, Path::new("").into())..)
             .next();
         first.is_some_and(|((of, _), _)| *of == group)
     }
@@ -126,7 +125,7 @@ impl WalFile {
         self.unsynced_segments.extend(
             writes
                 .iter()
-                .map(|write| ((write.group, write.path.clone().into()), write.file.clone())),
+                .map(|write| ((write.group, Arc::clone(&write.path)), write.file.clone())),
         );
         self.written_end = self.written_end.max(end);
         match file.write_all_at(

@@ -38,7 +38,7 @@ const MAX_FRAME_BYTES: u64 = 1 << 20;
 /// A segment write that is done, but not synced.
 pub(crate) struct UnsyncedWrite {
     pub group: u64,
-    pub path: PathBuf,
+    pub path: Arc<Path>,
     pub file: Weak<dyn DiskFile>,
     pub pos: u64,
     pub parts: Vec<Bytes>,

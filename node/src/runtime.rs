@@ -43,6 +43,16 @@ pub(crate) fn tune_allocator() {
     }
 }
 
+/// Returns the free pages within glibc's heap to the kernel. By itself glibc returns only those at the end. Blocks.
+pub(crate) fn release_free_memory() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    #[allow(unsafe_code, reason = "malloc_trim has no safe wrapper")]
+    // SAFETY: malloc_trim takes only an integer, and locks each arena.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
 /// Whether the command was started by `nohup` or the like. Listening for the signal would undo that.
 #[allow(unsafe_code, reason = "a signal's disposition has no safe wrapper")]
 pub(crate) fn ignores_hangup() -> bool {

@@ -86,7 +86,7 @@ use imprint_proto::{
     limits::BatchLimits,
 };
 use imprint_raft::seams::{Clock, Entropy};
-use local::LocalNode;
+pub(crate) use local::LocalNode;
 use produce::Produce;
 use routing::Router;
 use std::sync::{Arc, atomic::AtomicBool};

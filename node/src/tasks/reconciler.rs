@@ -13,8 +13,9 @@
 use crate::{
     backend::{LogState, OpenReplica, ReplicaError, Replicas},
     controller::{ControllerState, PartitionRecord, TopicRecord},
-    core::{CONTROLLER, Core, replicated::InternalTopic},
+    core::{CONTROLLER, Core, LocalNode, replicated::InternalTopic},
     request_context::CallContext,
+    runtime::release_free_memory,
     version::{MEMBERSHIP, REPLICATION_COMPRESSION, feature},
 };
 use futures_util::{StreamExt, stream};
@@ -42,6 +43,8 @@ const REPLAY_PATIENCE: Duration = Duration::from_secs(1);
 /// One attempt to catch up with the controller, and the pause before the next.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const CATCH_UP_AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// Longer than idle replication streams and readers keep a deleted replica.
+const RELEASE_MEMORY_AFTER: Duration = Duration::from_secs(15);
 
 /// How a pass over the state ended.
 enum Pass {
@@ -237,6 +240,9 @@ async fn apply(core: &Core, state: &ControllerState, segment_bytes: u64, may_cre
         .buffer_unordered(REMOVALS_AT_A_TIME)
         .collect()
         .await;
+    if removed.contains(&true) {
+        tokio::spawn(release_memory(Arc::clone(&core.node)));
+    }
     clean &= removed.into_iter().all(|removed| removed);
     core.forget_remote(state.deleted_groups());
     let opens: Vec<_> = plan
@@ -255,6 +261,17 @@ async fn apply(core: &Core, state: &ControllerState, segment_bytes: u64, may_cre
     match clean && opened.into_iter().all(|opened| opened) {
         true => Pass::Done,
         false => Pass::Failed,
+    }
+}
+
+/// Gives the memory of deleted partitions back to the system, once their last readers have let go of it.
+async fn release_memory(node: Arc<LocalNode>) {
+    tokio::select! {
+        biased;
+        _ = node.stopped() => {}
+        () = tokio::time::sleep(RELEASE_MEMORY_AFTER) => {
+            _ = node.compute(u64::MAX, release_free_memory).await;
+        }
     }
 }
 

@@ -59,6 +59,9 @@ impl Groups {
                 self.compare_with_replicas(&group, &digests).await;
             }
             let disputed = group.disputed();
+            if disputed.is_empty() {
+                continue;
+            }
             let journal = Arc::clone(group.journal());
             let known = offloaded(self.io(), move || {
                 let known = disputed.iter().map(|base| journal.known_digest(*base));

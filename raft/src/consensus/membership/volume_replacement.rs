@@ -149,6 +149,11 @@ impl VolumeReplacement {
         self.stage(group) != ReplacementStage::NotPending
     }
 
+    /// Whether this volume replaced another.
+    pub(crate) fn has_happened(&self) -> bool {
+        self.stored_progress.lock().is_some()
+    }
+
     /// Updates the marker on disk, and only then in memory. Blocks.
     fn update_progress(
         &self,

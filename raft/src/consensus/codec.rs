@@ -123,7 +123,7 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// Asks a follower's node to quiesce these idle Raft groups.
+    /// Asks a follower's node to quiesce these idle Raft groups. The method `heartbeats` uses this type and its reply too.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct QuiesceMessage: version 0, compat 0 {
         groups: Vec<QuiesceItem>,
@@ -132,6 +132,7 @@ imprint_proto::envelope! {
 
 imprint_proto::envelope! {
     /// One Raft group to quiesce, provided that the follower's vote and last entry equal `vote` and `last`.
+    /// In a heartbeat, `last` is the leader's commit index.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct QuiesceItem: version 0, compat 0 {
         group: u64,
@@ -142,7 +143,7 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// Per group of the request, in its order: whether the follower now sleeps.
+    /// Per group of the request, in its order: whether the follower now sleeps, or agrees with the heartbeat.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct QuiesceReply: version 0, compat 0 {
         asleep: Vec<bool>,

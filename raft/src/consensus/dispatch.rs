@@ -15,9 +15,9 @@ use openraft::storage::{Snapshot, SnapshotMeta};
 use parking_lot::Mutex;
 
 use super::codec::{
-    AppendMessage, GroupStateMessage, GroupStateReply, QuiesceMessage, SnapshotMessage,
-    TransferMessage, VoteMessage, VoteReply, VoteWire, append_request_from_wire, encode_vote_reply,
-    optional_log_id_from_wire,
+    AppendMessage, GroupStateMessage, GroupStateReply, QuiesceMessage, QuiesceReply,
+    SnapshotMessage, TransferMessage, VoteMessage, VoteReply, VoteWire, append_request_from_wire,
+    encode_vote_reply, optional_log_id_from_wire,
 };
 use super::group::Group;
 use super::groups::Groups;
@@ -79,7 +79,8 @@ impl RaftDispatcher {
             methods::PRE_VOTE => self.handle_vote(payload, reply, true),
             methods::SNAPSHOT => self.handle_snapshot(conn, payload, reply),
             methods::TRANSFER_LEADER => self.handle_transfer(payload, reply),
-            methods::QUIESCE => self.handle_quiesce(payload, reply),
+            methods::QUIESCE => self.handle_groups(payload, reply, Groups::on_quiesce),
+            methods::HEARTBEATS => self.handle_groups(payload, reply, Groups::on_heartbeats),
             methods::GROUP_STATE => self.handle_group_state(payload, reply),
             methods::READ_LOG => {
                 tokio::spawn(repair::serve_read_log(
@@ -139,7 +140,7 @@ impl RaftDispatcher {
                 return reply.error(status::HANDLER_FAILED, &e.to_string());
             }
         };
-        group.record_leader_commit(&request);
+        group.record_leader_commit(&request.vote, request.leader_commit.as_ref());
         group.wake_for_append(&request);
         if is_heartbeat(&group, &request) {
             return answer_heartbeat(group, request, reply);
@@ -308,10 +309,15 @@ impl RaftDispatcher {
         });
     }
 
-    fn handle_quiesce(&self, payload: Bytes, reply: Replier) {
+    fn handle_groups(
+        &self,
+        payload: Bytes,
+        reply: Replier,
+        handle: fn(&Groups, QuiesceMessage) -> QuiesceReply,
+    ) {
         match envelope::decode::<QuiesceMessage>(payload) {
             Ok(message) => {
-                let answer = self.groups.on_quiesce(message);
+                let answer = handle(&self.groups, message);
                 reply.ok(vec![envelope::encode(&answer)]);
             }
             Err(e) => reply.unreadable(&e),

@@ -15,13 +15,12 @@ use std::time::Duration;
 
 use imprint_proto::ids::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::AppendEntriesRequest;
 use openraft::{Instant as _, RaftMetrics, ServerState};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::group::Group;
-use super::types::TypeConfig;
+use super::types::{LogId, TypeConfig, Vote};
 use crate::rpc::PeerTable;
 
 /// A replica counts as having readers for this long after the last read.
@@ -76,13 +75,13 @@ impl FreshnessState {
 }
 
 /// The index plus one, or 0 for `None`.
-fn next_index(id: Option<&super::types::LogId>) -> u64 {
+fn next_index(id: Option<&LogId>) -> u64 {
     id.map_or(0, |id| id.index + 1)
 }
 
 /// Whether the entry is from `term`. Until a leader commits an entry of its own term, its commit index may lag its
 /// predecessor's.
-fn is_of_term(id: Option<&super::types::LogId>, term: u64) -> bool {
+fn is_of_term(id: Option<&LogId>, term: u64) -> bool {
     id.is_some_and(|id| id.leader_id.term == term)
 }
 
@@ -97,20 +96,18 @@ impl Group {
         self.has_state_machine || read.is_some_and(|read| read.elapsed() < READER_TIMEOUT)
     }
 
-    /// Records the commit index of an AppendEntries request, if it comes from the current leader and names an entry of the
+    /// Records the commit index of an AppendEntries request or a heartbeat, if it comes from the current leader and names an entry of the
     /// current term.
-    pub(crate) fn record_leader_commit(&self, request: &AppendEntriesRequest<TypeConfig>) {
+    pub(crate) fn record_leader_commit(&self, vote: &Vote, commit: Option<&LogId>) {
         let applied = {
             let metrics = self.raft().metrics();
             let metrics = metrics.borrow_watched();
-            if metrics.vote != request.vote
-                || !is_of_term(request.leader_commit.as_ref(), metrics.current_term)
-            {
+            if metrics.vote != *vote || !is_of_term(commit, metrics.current_term) {
                 return;
             }
             next_index(metrics.last_applied.as_ref())
         };
-        let committed = next_index(request.leader_commit.as_ref());
+        let committed = next_index(commit);
         self.freshness_tracker
             .record_leader_commit(committed, applied, Instant::now());
     }
@@ -130,7 +127,8 @@ impl Group {
         let age = |then: Instant| now.saturating_duration_since(then);
         let leads = metrics.state == ServerState::Leader
             && is_of_term(metrics.last_applied.as_ref(), metrics.current_term);
-        let asleep = self.is_asleep();
+        // On a crowded node a leader's lease runs out as it does in sleep.
+        let asleep = self.is_asleep() || leads && self.pacing.is_crowded();
         if leads && (asleep || self.has_lease(&metrics)) && self.reaches_quorum(&metrics) {
             return Some(Duration::ZERO);
         }

@@ -26,6 +26,7 @@ use super::integrity::eligibility::LeaderEligibility;
 use super::leadership::Quiescence;
 use super::machine::GroupMachine;
 use super::membership::assignments::ReplicaAssignments;
+use super::outbound::Pacing;
 use super::snapshot::SnapshotFiles;
 use super::snapshot_task::SnapshotTaskHandle;
 use super::store::{DamagedReadPolicy, SnapshotInstalls};
@@ -111,6 +112,7 @@ pub struct Group {
     pub(crate) journal: Arc<Journal>,
     pub(crate) high_watermark: watch::Receiver<u64>,
     pub(crate) quiescence: Quiescence,
+    pub(super) pacing: Arc<Pacing>,
     pub(super) peers: Arc<PeerTable>,
     /// Bounds the heartbeats that were answered but that openraft has not finished.
     pub(super) heartbeat_permits: Arc<Semaphore>,
@@ -428,6 +430,8 @@ impl Group {
     /// acknowledged before the call is visible here.
     pub async fn linearize(&self, deadline: Instant) -> Result<(), LinearizeError> {
         self.wake();
+        // The reader may be on a follower.
+        self.pacing.hurry();
         if self.is_isolated_leader() {
             return Err(LinearizeError::Failed("no majority answered".into()));
         }

@@ -298,7 +298,12 @@ impl Groups {
             ranges: Vec::new(),
             state,
         });
-        let brought_on = self.all().into_iter().filter(|group| group.is_renewing());
+        // Each request for a replica that is not open comes here, so the usual case visits no open one.
+        let open = self.volume_replacement.has_happened().then(|| self.all());
+        let brought_on = open
+            .into_iter()
+            .flatten()
+            .filter(|group| group.is_renewing());
         let brought_on = brought_on.map(|group| DownGroup {
             group: group.id,
             ranges: Vec::new(),
@@ -396,7 +401,9 @@ impl Groups {
             return Err(self.register_offline(again, DamagedLog::Opened(journal), reason));
         }
         let (keeps_state, files) = (machine.has_state_machine(), machine.snapshot_files());
+        let pacing = Arc::default();
         let network = GroupNetwork {
+            pacing: Arc::clone(&pacing),
             pre_vote_permits: Arc::clone(&self.pre_vote_permits),
             group: id,
             peers: Arc::clone(&self.peers),
@@ -451,6 +458,7 @@ impl Groups {
             journal,
             high_watermark: commit,
             quiescence: Quiescence::new(),
+            pacing,
             peers: Arc::clone(&self.peers),
             heartbeat_permits: Arc::new(Semaphore::new(MAX_PENDING_HEARTBEATS)),
             freshness_tracker: Freshness::default(),

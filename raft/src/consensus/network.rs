@@ -32,7 +32,7 @@ use super::codec::{
     self, SnapshotMessage, TransferMessage, VoteReply, VoteWire, decode_append_reply,
     encode_append, optional_log_id_to_wire,
 };
-use super::outbound::{CoalescingStream, FollowerFeedback};
+use super::outbound::{CoalescingStream, FollowerFeedback, Pacing};
 use super::types::{ReplicaNode, TypeConfig, Vote, encode_membership};
 use crate::rpc::{CallOptions, Class, PeerTable, RpcError, methods};
 
@@ -53,6 +53,7 @@ pub(crate) struct GroupNetwork {
     /// Limits the pre-votes in flight across all Raft groups of the node.
     pub(crate) pre_vote_permits: Arc<Semaphore>,
     pub(crate) peers: Arc<PeerTable>,
+    pub(crate) pacing: Arc<Pacing>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
@@ -65,6 +66,7 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
             node: NodeId(node.node_id),
             peers: Arc::clone(&self.peers),
             pre_vote_permits: Arc::clone(&self.pre_vote_permits),
+            pacing: Arc::clone(&self.pacing),
             connection_class: Class::Bulk,
         }
     }
@@ -85,6 +87,7 @@ pub(crate) struct ReplicaNetwork {
     node: NodeId,
     peers: Arc<PeerTable>,
     pre_vote_permits: Arc<Semaphore>,
+    pacing: Arc<Pacing>,
     /// The connection for appends: urgent for heartbeats, bulk otherwise.
     connection_class: Class,
 }
@@ -224,7 +227,8 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
     {
         let network = self.clone();
         let feedback = FollowerFeedback::default();
-        let replies = CoalescingStream::new(input, feedback.clone())
+        let pacing = Arc::clone(&self.pacing);
+        let replies = CoalescingStream::new(input, self.replica, pacing, feedback.clone())
             .then(move |request| network.clone().start_append(request, feedback.clone()))
             .buffered(MAX_APPENDS_IN_FLIGHT);
         let stream: BoxStream<'s, _> = Box::pin(replies);

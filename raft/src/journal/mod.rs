@@ -288,16 +288,18 @@ impl Journal {
     pub async fn wait_for_room(&self) {
         loop {
             let freed = self.unsynced_bytes_freed.notified();
-            {
-                let inner = self.inner.lock();
-                if inner.failure_reason.is_some()
-                    || inner.write_queue.unsynced_bytes < self.cfg.max_unsynced_bytes
-                {
-                    return;
-                }
+            if self.has_room() {
+                return;
             }
             freed.await;
         }
+    }
+
+    /// Whether [`Journal::wait_for_room`] would return at once.
+    pub(crate) fn has_room(&self) -> bool {
+        let inner = self.inner.lock();
+        inner.failure_reason.is_some()
+            || inner.write_queue.unsynced_bytes < self.cfg.max_unsynced_bytes
     }
 
     /// The offsets in the active segment that recovery did not verify after a clean shutdown. Later calls return `None`.

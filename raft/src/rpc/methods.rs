@@ -1,6 +1,6 @@
 //! The one table of method ids.
 //!
-//! Ids are pinned: never reused, never derived from a type's name. New ones begin at 39. A method is added by a new line, and a server that
+//! Ids are pinned: never reused, never derived from a type's name. New ones begin at 40. A method is added by a new line, and a server that
 //! doesn't list it answers 404, which is how an older node says that it can't take part.
 
 /// First call on each connection: who is calling.
@@ -35,12 +35,14 @@ pub const READ_CUT: u32 = 36;
 pub const HISTORY_STATE: u32 = 37;
 /// A byte range of a history file.
 pub const READ_FILE: u32 = 38;
+/// One heartbeat for many groups.
+pub(crate) const HEARTBEATS: u32 = 39;
 
 /// The methods with ids up to 36, and their names. Its length is part of its type, so it lacks the later ones.
 pub const TABLE: [(u32, &str); 14] = *ALL.first_chunk().expect("methods are never removed");
 
 /// Every method with its name in logs and metrics, in order of id.
-pub(crate) const ALL: [(u32, &str); 16] = [
+pub(crate) const ALL: [(u32, &str); 17] = [
     (HELLO, "hello"),
     (PING, "ping"),
     (APPEND_ENTRIES, "append_entries"),
@@ -57,6 +59,7 @@ pub(crate) const ALL: [(u32, &str); 16] = [
     (READ_CUT, "read_cut"),
     (HISTORY_STATE, "history_state"),
     (READ_FILE, "read_file"),
+    (HEARTBEATS, "heartbeats"),
 ];
 
 /// The methods whose requests may be worth compressing: those that carry batches between replicas. Asked for only where the
@@ -82,7 +85,9 @@ mod tests {
         let ids: Vec<u32> = ALL.iter().map(|(id, _)| *id).collect();
         assert_eq!(
             ids,
-            [1, 2, 10, 11, 12, 13, 14, 15, 16, 20, 30, 34, 35, 36, 37, 38]
+            [
+                1, 2, 10, 11, 12, 13, 14, 15, 16, 20, 30, 34, 35, 36, 37, 38, 39
+            ]
         );
     }
 

@@ -108,6 +108,28 @@ impl Group {
         }
     }
 
+    /// How far the order of campaigns is rotated among this many candidates. Leaders are placed round robin, so the ids of one
+    /// node's groups often differ by the number of voters. Dividing by that number makes the rotation differ between them.
+    fn rotation(&self, candidates: usize) -> usize {
+        (self.id / (candidates as u64 + 1) % candidates as u64) as usize
+    }
+
+    /// The follower whose appends may linger: the last to campaign, so that its shorter log delays no failover. `None` unless
+    /// all voters are reachable and one can be spared.
+    pub(crate) fn standby(&self) -> Option<u64> {
+        self.with_metrics(|m| {
+            let [voters] = &m.membership_config.membership().get_joint_config()[..] else {
+                return None;
+            };
+            let mut followers = voters.iter().copied().filter(|id| *id != self.replica);
+            let count = followers.clone().count();
+            if count < 2 || !followers.clone().all(|id| self.is_reachable(m, id)) {
+                return None;
+            }
+            followers.nth_back(self.rotation(count))
+        })
+    }
+
     /// This replica's position in the campaign order, the number of candidates, and the time slot of each. `None` on a
     /// learner.
     fn campaign_order(&self, leader: u64) -> Option<(u32, u32, Duration)> {
@@ -116,10 +138,7 @@ impl Group {
         let own = voters
             .iter()
             .position(|(replica, ..)| *replica == self.replica)?;
-        // Leaders are placed round robin, so the ids of one node's groups often differ by the number of voters. Dividing by
-        // that number makes the rotation differ between them.
-        let rotation = self.id / (voters.len() as u64 + 1);
-        let before = (own as u64 + rotation) % voters.len() as u64;
+        let before = (own + self.rotation(voters.len())) % voters.len();
         let round_trips = voters
             .iter()
             .filter_map(|(_, node, _)| self.peers.round_trip(*node));

@@ -6,7 +6,7 @@
 //! A leader that cannot reach a quorum sends none. Otherwise it would keep the followers that it does reach from voting, and in
 //! a partial partition the connected majority may need their votes. Pings tell it when to resume.
 //!
-//! No heartbeat is sent while all followers acknowledge appends. A crowded node sends them only as often as the lease needs.
+//! No heartbeat is sent while all followers acknowledge appends. A crowded node sends [`NodeHeartbeats`] instead.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use futures_util::FutureExt;
 use openraft::{Instant as _, ServerState};
 use tokio::time::Instant;
 
-use super::Metrics;
-use crate::consensus::{Group, Groups};
+use super::{Metrics, node_heartbeat::NodeHeartbeats};
+use crate::consensus::{Group, Groups, outbound::Pacing};
 
 /// A node is crowded while it leads more than this many Raft groups that are awake.
 const MANY_AWAKE_LEADERS: usize = 32;
@@ -33,10 +33,13 @@ impl Groups {
     /// Sends a heartbeat in each awake group that this node leads and whose followers have not answered recently, and resumes
     /// the election timers of woken replicas. Called once per heartbeat interval.
     pub(crate) fn send_heartbeats(&self) {
-        let recently = match self.leads_many_awake_groups() {
+        let is_crowded = self.leads_many_awake_groups();
+        let linger = Pacing::linger(self.config.election_timeout_min);
+        let recently = match is_crowded {
             true => self.config.election_timeout_max / 4,
             false => self.config.heartbeat_interval / 2,
         };
+        let mut together = NodeHeartbeats::default();
         for group in self
             .open_replicas
             .read()
@@ -44,21 +47,32 @@ impl Groups {
             .filter(|group| !group.is_asleep())
         {
             group.resume_election_timer();
-            if !group.was_acknowledged_within(recently) {
+            if !group.is_leader() {
+                continue;
+            }
+            let standby = group.standby();
+            group.pacing.set(linger, standby, is_crowded);
+            let age = |id| match standby == Some(id) {
+                true => recently.max(self.config.heartbeat_interval / 2 + linger),
+                false => recently,
+            };
+            if !(group.was_acknowledged_within(age) || is_crowded && together.add(group)) {
                 group.send_heartbeat();
             }
         }
+        together.send(&self.peers);
     }
 }
 
 impl Group {
-    /// Whether a quorum, and every reachable follower, has acknowledged a request sent within `age`.
-    fn was_acknowledged_within(&self, age: Duration) -> bool {
+    /// Whether a quorum, and every reachable follower, has acknowledged a request sent within its `age`.
+    fn was_acknowledged_within(&self, age: impl Fn(u64) -> Duration) -> bool {
         self.with_metrics(|m| {
-            m.last_quorum_acked.is_some_and(|sent| sent.elapsed() < age)
+            m.last_quorum_acked
+                .is_some_and(|sent| sent.elapsed() < age(self.replica))
                 && m.heartbeat.iter().flatten().all(|(id, sent)| {
                     *id == self.replica
-                        || sent.is_some_and(|sent| sent.elapsed() < age)
+                        || sent.is_some_and(|sent| sent.elapsed() < age(*id))
                         || !self.is_reachable(m, *id)
                 })
         })
@@ -91,7 +105,8 @@ impl Group {
     /// Whether a quorum has acknowledged this leader recently. It allows less than the whole lease, so that openraft's later
     /// check passes too.
     pub(crate) fn has_lease(&self, metrics: &Metrics) -> bool {
-        let alone = metrics.membership_config.membership().voter_ids().count() == 1;
+        let configs = metrics.membership_config.membership().get_joint_config();
+        let alone = configs.iter().flatten().all(|id| *id == self.replica);
         let acked = metrics.last_quorum_acked;
         alone || acked.is_some_and(|acked| acked.elapsed() < self.lease_duration() * 3 / 4)
     }

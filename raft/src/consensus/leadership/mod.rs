@@ -6,6 +6,7 @@
 mod campaigns;
 mod failover;
 mod heartbeat;
+mod node_heartbeat;
 mod progress;
 mod sleep;
 mod transfer;

@@ -99,6 +99,18 @@ impl Group {
         }
     }
 
+    /// Notes that the leader works. A replica that is awake keeps its election timer off for one lease.
+    pub(super) fn postpone_elections(&self) {
+        let (mut state, now) = (self.quiescence.0.lock(), Instant::now());
+        state.leader_seen_at = Some(now);
+        match state.phase {
+            Phase::Asleep { .. } => return,
+            Phase::Waking { .. } => {}
+            Phase::Awake => self.raft.runtime_config().tick(false),
+        }
+        state.phase = Phase::Waking { since: now };
+    }
+
     /// Wakes for a vote request, and wakes the leader too: the candidate may be unable to reach it.
     pub(crate) fn wake_for_vote(&self) {
         if self.wake()

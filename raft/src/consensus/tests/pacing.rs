@@ -1,13 +1,15 @@
 //! What busy partitions and many partitions cost, counted in requests and bytes. All times are simulated.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use imprint_proto::ids::NodeId;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::cluster::{TestCluster, batch, deadline, leader};
 use super::links::{Fault, Links, Replicas, ms, timing, write};
+use crate::consensus::Group;
 use crate::disk::{InlineOffload, Io, SimDisk};
 use crate::rpc::methods;
 use crate::seams::SystemClock;
@@ -28,9 +30,78 @@ async fn appends_replace_commit_notices_unless_the_follower_has_readers() {
     }
     let (read, unread) = (appends_to(&cluster, 2), appends_to(&cluster, 3));
     assert!(read >= 400 && unread < 240, "{read} and {unread} requests");
-    // Sooner than a heartbeat.
-    sleep(ms(20)).await;
+    sleep(ms(120)).await;
     assert_eq!(replicas[&3].commit_offset(), 200);
+}
+
+/// Returns the longest wait.
+async fn write_many(group: &Group, count: usize) -> Duration {
+    let mut longest = Duration::ZERO;
+    for _ in 0..count {
+        let begun = Instant::now();
+        write(group).await;
+        longest = longest.max(begun.elapsed());
+    }
+    longest
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_standby_gets_entries_together_and_at_once_when_it_is_needed() {
+    let links = Links::new(ms(2), 1000);
+    let cluster = links.cluster(3, timing()).await;
+    let replicas = cluster.open_group(5).await;
+    let group = &replicas[&1];
+    let usual = write_many(group, 50).await;
+    let (standby, other) = (2, 3);
+    assert_eq!(group.standby(), Some(replicas[&standby].replica_id()));
+    let counts = || [standby, other].map(|node| appends_to(&cluster, node));
+
+    let before = counts();
+    assert!(write_many(group, 200).await <= usual);
+    let [few, all] = [0, 1].map(|at| counts()[at] - before[at]);
+    assert!(few < 40 && all >= 200, "{few} and {all} requests");
+    sleep(ms(120)).await;
+    assert_eq!(replicas[&standby].commit_offset(), 250);
+
+    // Before any ping or append has timed out.
+    write_many(group, 50).await;
+    links.cut(1, &[other], Fault::Freeze);
+    let longest = write_many(group, 30).await;
+    assert!(longest <= 4 * usual, "{longest:?}, usually {usual:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crowded_node_sends_one_heartbeat_for_all_and_is_still_replaced() {
+    let links = Links::new(ms(2), 1000);
+    let cluster = links.cluster(3, timing()).await;
+    let mut all = join_all((1..=60).map(|id| cluster.open_group(id))).await;
+    let stay_awake = async |all: &[Replicas], tenths| {
+        for _ in 0..tenths {
+            all.iter()
+                .flat_map(Replicas::values)
+                .for_each(|group| _ = group.wake());
+            sleep(ms(100)).await;
+        }
+    };
+    stay_awake(&all, 5).await;
+    let before = appends_to(&cluster, 2);
+    stay_awake(&all, 50).await;
+    assert_eq!(appends_to(&cluster, 2), before);
+    for replicas in &all {
+        for (node, group) in replicas {
+            let staleness = group.staleness(&cluster.nodes[node].peers);
+            assert!(staleness.is_some_and(|age| age < ms(500)), "{staleness:?}");
+            assert_eq!(group.epoch(), 1);
+        }
+        write(&replicas[&1]).await;
+    }
+
+    // One leader stops on a node that lives on.
+    let stopped = all[0].remove(&1).expect("the leader");
+    stopped.stop().await;
+    stay_awake(&all, 40).await;
+    write(&leader(&all[0])).await;
+    assert!(all[1..].iter().all(|replicas| replicas[&2].epoch() == 1));
 }
 
 #[tokio::test(start_paused = true)]

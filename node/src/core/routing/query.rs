@@ -201,16 +201,15 @@ impl Router {
             _ => return Err(not_yet("this node's metadata does not list it yet".into())),
         }
         let partitions = all_partitions(topic);
-        let mut led = Vec::new();
         // Each of them polls until its replica is open.
         for some in partitions.chunks(AWAITED_AT_A_TIME) {
             let waits = some.iter().map(|found| self.wait_led(found, context));
-            led.extend(futures_util::future::join_all(waits).await);
+            let led = futures_util::future::join_all(waits).await;
+            if let Some((found, _)) = some.iter().zip(led).find(|(_, led)| !led) {
+                return Err(not_yet(format!("partition {} has no leader", found.index)));
+            }
         }
-        match led.iter().position(|led| !led) {
-            None => Ok(()),
-            Some(index) => Err(not_yet(format!("partition {index} has no leader"))),
-        }
+        Ok(())
     }
 
     async fn wait_led(&self, found: &Found, context: &CallContext) -> bool {

@@ -87,8 +87,12 @@ pub fn raise() -> Option<u64> {
 
 /// Fails if the node cannot open its logs within the limit, and warns if it leaves little for connections.
 pub fn check(limit: Option<u64>, need: Need) -> Result<(), TooFew> {
+    check_at_least(need.least(), limit, need)
+}
+
+fn check_at_least(least: u64, limit: Option<u64>, need: Need) -> Result<(), TooFew> {
     let Some(limit) = limit else { return Ok(()) };
-    let (least, full) = (need.least(), need.full());
+    let full = need.full();
     if limit < least {
         return Err(TooFew {
             limit,
@@ -117,7 +121,13 @@ pub(crate) fn check_replicas(replicas: u64) -> Result<(), TooFew> {
         replicas,
         connections: ENOUGH_CLIENTS as u64,
     };
-    check(getrlimit(Resource::Nofile).current, need)
+    let least = reserved(replicas) + FEWEST_CLIENTS;
+    check_at_least(least, getrlimit(Resource::Nofile).current, need)
+}
+
+/// The files that a running node keeps from its clients.
+fn reserved(replicas: u64) -> u64 {
+    OWN + PEER_CONNECTIONS + (DEFAULT_WARM_FILES + HTTP_CONNECTIONS) as u64 + replicas
 }
 
 /// How many of the `configured` client connections fit within the limit. A quarter of the spare descriptors stays reserved for
@@ -126,9 +136,7 @@ pub(crate) fn client_connections(limit: Option<u64>, replicas: u64, configured: 
     let Some(limit) = limit else {
         return configured;
     };
-    let reserved =
-        OWN + PEER_CONNECTIONS + (DEFAULT_WARM_FILES + HTTP_CONNECTIONS) as u64 + replicas;
-    let spare = limit.saturating_sub(reserved);
+    let spare = limit.saturating_sub(reserved(replicas));
     let allowed = usize::try_from((spare - spare / 4).max(FEWEST_CLIENTS)).unwrap_or(usize::MAX);
     if configured == DEFAULT_CLIENTS && (ENOUGH_CLIENTS..configured).contains(&allowed) {
         tracing::info!(

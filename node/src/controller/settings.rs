@@ -156,10 +156,18 @@ pub fn check_partitions(partitions: u32) -> Result<(), Refusal> {
     Err(refuse("partitions", problem))
 }
 
+/// The most partitions of a topic at the cluster's logical version.
+pub(crate) fn max_partitions(versions: &Versions) -> u32 {
+    match versions.is_on(WIDE_TOPICS) {
+        true => MAX_PARTITIONS_PER_TOPIC,
+        false => MAX_NARROW_PARTITIONS,
+    }
+}
+
 /// As [`check_partitions`], with the limit of the cluster's logical version.
 pub(super) fn check_partitions_at(partitions: u32, versions: &Versions) -> Result<(), Refusal> {
     check_partitions(partitions)?;
-    if partitions <= MAX_NARROW_PARTITIONS || versions.is_on(WIDE_TOPICS) {
+    if partitions <= max_partitions(versions) {
         return Ok(());
     }
     let problem = format!(

@@ -17,6 +17,7 @@ use crate::{
     failure::Failure,
     file_limit,
     request_context::CallContext,
+    version::WIDE_TOPICS,
 };
 use imprint_proto::{ids::NodeId, v1};
 use std::{sync::Arc, time::Duration};
@@ -104,7 +105,10 @@ impl Admin {
             Box::pin(self.router.catch_up_with_controller(context)).await?;
         }
         let count = create.partitions;
-        self.check_open_files("partitions", count, count, create.replication)?;
+        if !self.node.controller().topics.contains_key(&create.name) {
+            let wide = self.check_wide("partitions", count, count, create.replication, context);
+            Box::pin(wide).await?;
+        }
         let answer = if !assignments.is_empty() {
             self.check_some_alive(&assignments)?;
             let create = CreateAssignedTopic {
@@ -131,19 +135,21 @@ impl Admin {
         Ok(Arc::new(topic))
     }
 
-    /// Refuses to add `new` partitions to a wide topic if an even share of the replicas would exceed this node's open-file limit.
-    /// The nodes would stop once the partitions are written to. This node stands for all.
-    pub(super) fn check_open_files(
+    /// Refuses to add `new` partitions to a wide topic without the feature, or if an even share of the replicas would exceed this
+    /// node's open-file limit. The nodes would stop once the partitions are written to. This node stands for all.
+    pub(super) async fn check_wide(
         &self,
         field: &str,
         total: u32,
         new: u32,
         replication: u32,
+        context: &CallContext,
     ) -> Result<(), Failure> {
         // The controller refuses what is out of range.
         if total <= MAX_NARROW_PARTITIONS || total > MAX_PARTITIONS_PER_TOPIC {
             return Ok(());
         }
+        self.control.need_feature(WIDE_TOPICS, context).await?;
         let (state, own) = (self.node.controller(), self.node.node_id());
         let nodes = state.placeable_nodes().len().max(1) as u64;
         let replication = match replication {

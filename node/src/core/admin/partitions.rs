@@ -67,7 +67,8 @@ impl Admin {
             );
             return Err(Failure::invalid("total", problem));
         }
-        self.check_open_files("total", total, total - previous_total, before.replication)?;
+        let new = total - previous_total;
+        Box::pin(self.check_wide("total", total, new, before.replication, context)).await?;
         let add = AddPartitions {
             topic: request.topic,
             topic_id: before.topic_id,

@@ -14,7 +14,6 @@ use crate::{
     failure::Failure,
     request_context::CallContext,
     tiering::NO_BUCKET,
-    version::WIDE_TOPICS,
 };
 use imprint_proto::{limits::BatchLimits, v1};
 use std::{
@@ -270,10 +269,6 @@ impl Admin {
         let limits = self.node.limits();
         let batch: BatchLimits = self.node.batch_limits();
         let small = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
-        let max_partitions_per_topic = match self.node.controller().versions.is_on(WIDE_TOPICS) {
-            true => settings::MAX_PARTITIONS_PER_TOPIC,
-            false => settings::MAX_NARROW_PARTITIONS,
-        };
         v1::GetLimitsResponse {
             max_batch_bytes: batch.max_batch_bytes,
             max_topic_batch_bytes: self.node.batch_sizes.ceiling.bytes,
@@ -283,7 +278,7 @@ impl Admin {
             max_poll_bytes: small(limits.max_poll_bytes),
             max_wait_ms: u32::try_from(limits.max_wait.as_millis()).unwrap_or(u32::MAX),
             max_topic_name_bytes: small(settings::MAX_TOPIC_NAME_BYTES as u64),
-            max_partitions_per_topic,
+            max_partitions_per_topic: settings::max_partitions(&self.node.controller().versions),
         }
     }
 }

@@ -195,6 +195,11 @@ impl Backups<'_> {
         self.router.catch_up_with_controller(context).await?;
         let mut trial = self.node.controller().as_ref().clone();
         let mut reply = begin.clone().apply(&mut trial)?;
+        if is_wide {
+            let replicas = trial.replica_count(self.node.node_id()) as u64;
+            crate::file_limit::check_replicas(replicas)
+                .map_err(|error| Failure::invalid("topics", error.to_string()))?;
+        }
         if self.node.access.denies(
             context,
             &trial.sections.users,

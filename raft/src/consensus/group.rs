@@ -13,7 +13,9 @@ use bytes::Bytes;
 use imprint_proto::batch::AdmittedBatch;
 use imprint_proto::ids::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
+use openraft::errors::{
+    ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError,
+};
 use openraft::raft::ReadPolicy;
 use openraft::{Raft, ServerState};
 use tokio::sync::{Semaphore, watch};
@@ -23,7 +25,7 @@ use super::freshness::Freshness;
 use super::history::ReplicaHistory;
 use super::integrity::compare::DisputedSegments;
 use super::integrity::eligibility::LeaderEligibility;
-use super::leadership::Quiescence;
+use super::leadership::{Confirmations, Quiescence};
 use super::machine::GroupMachine;
 use super::membership::assignments::ReplicaAssignments;
 use super::outbound::Pacing;
@@ -113,6 +115,7 @@ pub struct Group {
     pub(crate) high_watermark: watch::Receiver<u64>,
     pub(crate) quiescence: Quiescence,
     pub(super) pacing: Arc<Pacing>,
+    pub(super) confirmations: Arc<Confirmations>,
     pub(super) peers: Arc<PeerTable>,
     /// Bounds the heartbeats that were answered but that openraft has not finished.
     pub(super) heartbeat_permits: Arc<Semaphore>,
@@ -435,9 +438,8 @@ impl Group {
         if self.is_isolated_leader() {
             return Err(LinearizeError::Failed("no majority answered".into()));
         }
-        let read = self.raft.ensure_linearizable(ReadPolicy::ReadIndex);
-        match tokio::time::timeout_at(deadline, read).await {
-            Ok(Ok(_)) => Ok(()),
+        match tokio::time::timeout_at(deadline, self.read_index()).await {
+            Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(match error.into_forward_to_leader() {
                 Some(forward) => LinearizeError::NotLeader {
                     leader: leader_node(&forward),
@@ -445,6 +447,24 @@ impl Group {
                 None => LinearizeError::Failed("no majority answered".into()),
             }),
             Err(_) => Err(LinearizeError::Timeout),
+        }
+    }
+
+    /// Repeats openraft's ReadIndex until [`Confirmations`] agrees, which is nearly always the first time.
+    async fn read_index(
+        &self,
+    ) -> Result<(), RaftError<TypeConfig, LinearizableReadError<TypeConfig>>> {
+        let begun = Instant::now();
+        loop {
+            self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await?;
+            let is_confirmed = self.with_metrics(|m| {
+                let sets = m.membership_config.membership().get_joint_config();
+                self.confirmations
+                    .has_quorum_since(begun, self.replica, sets)
+            });
+            if is_confirmed {
+                return Ok(());
+            }
         }
     }
 

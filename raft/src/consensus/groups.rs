@@ -263,6 +263,15 @@ impl Groups {
         self.open_replicas.read().values().cloned().collect()
     }
 
+    /// The open replicas that `is_wanted` selects. With thousands, this costs less than to filter [`Groups::all`].
+    pub(crate) fn select(&self, is_wanted: impl Fn(&Group) -> bool) -> Vec<Arc<Group>> {
+        let open = self.open_replicas.read();
+        open.values()
+            .filter(|group| is_wanted(group))
+            .cloned()
+            .collect()
+    }
+
     pub(crate) fn io(&self) -> &Io {
         &self.io
     }
@@ -401,9 +410,10 @@ impl Groups {
             return Err(self.register_offline(again, DamagedLog::Opened(journal), reason));
         }
         let (keeps_state, files) = (machine.has_state_machine(), machine.snapshot_files());
-        let pacing = Arc::default();
+        let (pacing, confirmations) = (Arc::default(), Arc::default());
         let network = GroupNetwork {
             pacing: Arc::clone(&pacing),
+            confirmations: Arc::clone(&confirmations),
             pre_vote_permits: Arc::clone(&self.pre_vote_permits),
             group: id,
             peers: Arc::clone(&self.peers),
@@ -459,6 +469,7 @@ impl Groups {
             high_watermark: commit,
             quiescence: Quiescence::new(),
             pacing,
+            confirmations,
             peers: Arc::clone(&self.peers),
             heartbeat_permits: Arc::new(Semaphore::new(MAX_PENDING_HEARTBEATS)),
             freshness_tracker: Freshness::default(),

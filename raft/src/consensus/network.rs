@@ -32,6 +32,7 @@ use super::codec::{
     self, SnapshotMessage, TransferMessage, VoteReply, VoteWire, decode_append_reply,
     encode_append, optional_log_id_to_wire,
 };
+use super::leadership::Confirmations;
 use super::outbound::{CoalescingStream, FollowerFeedback, Pacing};
 use super::types::{ReplicaNode, TypeConfig, Vote, encode_membership};
 use crate::rpc::{CallOptions, Class, PeerTable, RpcError, methods};
@@ -54,6 +55,7 @@ pub(crate) struct GroupNetwork {
     pub(crate) pre_vote_permits: Arc<Semaphore>,
     pub(crate) peers: Arc<PeerTable>,
     pub(crate) pacing: Arc<Pacing>,
+    pub(crate) confirmations: Arc<Confirmations>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
@@ -67,6 +69,7 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
             peers: Arc::clone(&self.peers),
             pre_vote_permits: Arc::clone(&self.pre_vote_permits),
             pacing: Arc::clone(&self.pacing),
+            confirmations: Arc::clone(&self.confirmations),
             connection_class: Class::Bulk,
         }
     }
@@ -88,6 +91,7 @@ pub(crate) struct ReplicaNetwork {
     peers: Arc<PeerTable>,
     pre_vote_permits: Arc<Semaphore>,
     pacing: Arc<Pacing>,
+    confirmations: Arc<Confirmations>,
     /// The connection for appends: urgent for heartbeats, bulk otherwise.
     connection_class: Class,
 }
@@ -149,6 +153,7 @@ impl ReplicaNetwork {
         feedback: FollowerFeedback,
     ) -> impl Future<Output = RpcResult<StreamAppendResult<TypeConfig>>> + Send + 'static + use<>
     {
+        let begun = Instant::now();
         let call = match encode_append(self.group, self.replica, &request) {
             Ok(parts) => Ok(self.send_bulk_request(methods::APPEND_ENTRIES, parts).await),
             Err(error) => Err(error),
@@ -158,6 +163,9 @@ impl ReplicaNetwork {
             let reply = call.map_err(codec_error)?.await?;
             let (result, has_no_readers) = decode_append_reply(reply).map_err(codec_error)?;
             feedback.record_reply(sent.elapsed(), has_no_readers);
+            if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+                self.confirmations.record(self.replica, begun);
+            }
             Ok(result)
         }
     }

@@ -9,7 +9,7 @@
 //!   commit them about as soon as it could.
 //!
 //! Requests that linger are merged into one. openraft matches replies to requests by log id, so it misses no reply. To Raft all of this
-//! is a delay in the network, and safety does not depend on it.
+//! is a delay in the network.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -66,6 +66,13 @@ impl Pacing {
     pub(super) fn set(&self, linger: Duration, standby: Option<u64>, is_crowded: bool) {
         let mut state = self.0.lock();
         (state.linger, state.standby, state.is_crowded) = (linger, standby, is_crowded);
+    }
+
+    pub(super) fn is_hurried(&self) -> bool {
+        self.0
+            .lock()
+            .hurry_until
+            .is_some_and(|until| Instant::now() < until)
     }
 
     pub(super) fn is_crowded(&self) -> bool {

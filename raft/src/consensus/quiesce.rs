@@ -14,7 +14,7 @@
 //! | no leader heard since it opened, and it may not campaign | any | asks the members for the group's state |
 //! | asked for the group's state | leader | wakes and sends a heartbeat |
 //!
-//! A node that leads many Raft groups that are awake ([`Groups::leads_many_awake_groups`]) puts them to sleep sooner, and does not wait for
+//! A node that leads many Raft groups that are awake ([`Groups::awake`]) puts them to sleep sooner, and does not wait for
 //! followers on dead nodes.
 //!
 //! A replica may be closed or lost just after it agreed to sleep. Its successor campaigns or, if it may not, asks;
@@ -35,7 +35,7 @@ use super::codec::{LogIdWire, QuiesceItem, QuiesceMessage, QuiesceReply, VoteWir
 use super::group::Group;
 use super::groups::Groups;
 use super::peer_query::ask_group_states;
-use crate::rpc::{CallOptions, Class, PeerEvent, methods};
+use crate::rpc::{CallOptions, Class, PeerEvent, PeerTable, RpcError, RpcPeer, methods};
 
 /// The interval of the periodic sweep, which quiesces idle groups among other upkeep.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
@@ -149,10 +149,7 @@ impl Groups {
     /// Wakes the quiesced leaders that local replicas are waiting for and cannot wake by campaigning. Querying the group's
     /// state makes its leader send a heartbeat.
     async fn wake_needed_leaders(&self) {
-        let missing = self
-            .all()
-            .into_iter()
-            .filter(|group| group.needs_leader_contact());
+        let missing = self.select(Group::needs_leader_contact).into_iter();
         let questions: BTreeMap<u64, Vec<NodeId>> = missing
             .map(|group| (group.id, self.assignments.other_nodes(group.id)))
             .collect();
@@ -160,7 +157,7 @@ impl Groups {
     }
 
     async fn quiesce_idle_groups(&self) {
-        let crowded = self.leads_many_awake_groups();
+        let (awake, crowded) = self.awake();
         let after = match crowded {
             true => self
                 .config
@@ -168,10 +165,8 @@ impl Groups {
                 .min(QUIESCE_AFTER_WITH_MANY_LEADERS),
             false => self.config.quiesce_after,
         };
-        let idle: Vec<(Arc<Group>, QuiesceItem)> = self
-            .all()
+        let idle: Vec<(Arc<Group>, QuiesceItem)> = awake
             .into_iter()
-            .filter(|group| !group.is_asleep())
             .filter(|group| group.quiescence.idle_for() >= after)
             .filter_map(|group| group.quiesce_request(crowded).map(|item| (group, item)))
             .take(GROUPS_PER_MESSAGE)
@@ -220,19 +215,8 @@ impl Groups {
         let Some(peer) = self.peers.get(node) else {
             return ids;
         };
-        let message = envelope::encode(&QuiesceMessage { groups: items });
-        let options = CallOptions {
-            timeout: self.peers.config().liveness_timeout,
-            class: Class::Urgent,
-            compress: false,
-        };
-        let reply = peer
-            .call(methods::QUIESCE, vec![message].into(), options)
-            .await;
-        let asleep = match reply.map(envelope::decode::<QuiesceReply>) {
-            Ok(Ok(reply)) if reply.asleep.len() == ids.len() => reply.asleep,
-            _ => return ids,
-        };
+        let reply = ask_about_groups(&self.peers, &peer, methods::QUIESCE, items).await;
+        let Ok(Some(asleep)) = reply else { return ids };
         ids.into_iter()
             .zip(asleep)
             .filter_map(|(id, asleep)| (!asleep).then_some(id))
@@ -253,15 +237,31 @@ impl Groups {
     }
 }
 
+/// Calls a method that says yes or no for each of these Raft groups. `None` if the reply is unreadable.
+pub(super) async fn ask_about_groups(
+    peers: &PeerTable,
+    peer: &RpcPeer,
+    method: u32,
+    groups: Vec<QuiesceItem>,
+) -> Result<Option<Vec<bool>>, RpcError> {
+    let count = groups.len();
+    let message = envelope::encode(&QuiesceMessage { groups });
+    let options = CallOptions {
+        timeout: peers.config().liveness_timeout,
+        class: Class::Urgent,
+        compress: false,
+    };
+    let reply = peer.call(method, vec![message].into(), options).await?;
+    let answers = envelope::decode(reply).map(|reply: QuiesceReply| reply.asleep);
+    Ok(answers.ok().filter(|answers| answers.len() == count))
+}
+
 impl Group {
     /// Whether this replica needs a leader to contact it: it may not campaign, and has not caught up since it opened. A quiesced
     /// leader sends nothing.
     fn needs_leader_contact(&self) -> bool {
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow_watched();
         !self.may_lead()
-            && metrics.state != ServerState::Leader
-            && !self.has_been_up_to_date(&metrics)
+            && self.with_metrics(|m| m.state != ServerState::Leader && !self.has_been_up_to_date(m))
     }
 
     /// If this replica is a quiesced leader, wakes it and sends a heartbeat.

@@ -37,12 +37,14 @@ use imprint_proto::{ids::NodeId, v1};
 use imprint_raft::planted::Bug;
 use prost::Message;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 
 /// The pause before another replica is tried when one did not answer.
 const PAUSE: Duration = Duration::from_millis(20);
 /// Between two questions of a poll that may not wait on the other node.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// Below the time for which a follower reports a reader to its leader.
+const STILL_READING_EVERY: Duration = Duration::from_secs(1);
 /// Kept from the deadline, so that an empty answer arrives before it.
 const ANSWER_MARGIN: Duration = Duration::from_millis(50);
 
@@ -82,6 +84,19 @@ impl Damage {
             (_, Some(last)) => last,
             (Some(damage), None) => damage,
             (None, None) => Failure::internal("no replica was asked"),
+        }
+    }
+}
+
+/// Waits for the high watermark to move. The replica counts a reader only for a short time after each subscription.
+async fn next_commit(
+    replica: &dyn Replica,
+    commit: &mut watch::Receiver<u64>,
+) -> Result<(), watch::error::RecvError> {
+    loop {
+        match tokio::time::timeout(STILL_READING_EVERY, commit.changed()).await {
+            Ok(changed) => return changed,
+            Err(_) => drop(replica.watch_commit()),
         }
     }
 }
@@ -520,7 +535,7 @@ impl Fetch {
                 _ = stopping.wait_for(|stopping| *stopping) => return Ok((read, held)),
                 () = self.router.moved_away(found) => return Err(self.closed_meanwhile(found)),
                 () = self.router.deleted(found) => return Err(Failure::topic_not_found(&found.topic.name)),
-                changed = tokio::time::timeout_at(want.until, commit.changed()) => match changed {
+                changed = tokio::time::timeout_at(want.until, next_commit(replica, &mut commit)) => match changed {
                     Ok(Ok(())) => {}
                     Ok(Err(_)) => return Err(self.closed_meanwhile(found)),
                     Err(_) => return Ok((read, held)),

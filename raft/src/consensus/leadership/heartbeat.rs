@@ -8,6 +8,7 @@
 //!
 //! No heartbeat is sent while all followers acknowledge appends. A crowded node sends [`NodeHeartbeats`] instead.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -17,35 +18,30 @@ use tokio::time::Instant;
 use super::{Metrics, node_heartbeat::NodeHeartbeats};
 use crate::consensus::{Group, Groups, outbound::Pacing};
 
-/// A node is crowded while it leads more than this many Raft groups that are awake.
+/// A node is crowded while it leads more than this many Raft groups that are awake. Their heartbeats would take a noticeable share
+/// of a core.
 const MANY_AWAKE_LEADERS: usize = 32;
 
 impl Groups {
-    /// Whether heartbeats at the configured interval would take a noticeable share of a core.
-    pub(crate) fn leads_many_awake_groups(&self) -> bool {
-        let open = self.open_replicas.read();
-        let mut led = open
-            .values()
-            .filter(|group| !group.is_asleep() && group.is_leader());
-        led.nth(MANY_AWAKE_LEADERS).is_some()
+    /// The replicas that are awake, and whether the node is crowded.
+    pub(crate) fn awake(&self) -> (Vec<Arc<Group>>, bool) {
+        let awake = self.select(|group| !group.is_asleep());
+        let mut led = awake.iter().filter(|group| group.is_leader());
+        let is_crowded = led.nth(MANY_AWAKE_LEADERS).is_some();
+        (awake, is_crowded)
     }
 
     /// Sends a heartbeat in each awake group that this node leads and whose followers have not answered recently, and resumes
     /// the election timers of woken replicas. Called once per heartbeat interval.
     pub(crate) fn send_heartbeats(&self) {
-        let is_crowded = self.leads_many_awake_groups();
+        let (awake, is_crowded) = self.awake();
         let linger = Pacing::linger(self.config.election_timeout_min);
         let recently = match is_crowded {
             true => self.config.election_timeout_max / 4,
             false => self.config.heartbeat_interval / 2,
         };
         let mut together = NodeHeartbeats::default();
-        for group in self
-            .open_replicas
-            .read()
-            .values()
-            .filter(|group| !group.is_asleep())
-        {
+        for group in &awake {
             group.resume_election_timer();
             if !group.is_leader() {
                 continue;
@@ -111,16 +107,22 @@ impl Group {
         alone || acked.is_some_and(|acked| acked.elapsed() < self.lease_duration() * 3 / 4)
     }
 
-    /// Sends a heartbeat and waits for a quorum to acknowledge it; openraft rejects proposals without that lease. False on
+    /// Sends heartbeats until a quorum acknowledges one; openraft rejects proposals without that lease. False on
     /// timeout, or if this replica no longer leads or reaches a quorum.
     pub(crate) async fn renew_lease(&self, deadline: Instant) -> bool {
-        self.send_heartbeat();
         let deadline = deadline.min(Instant::now() + self.lease_duration());
-        self.wait_for_metrics(deadline, |m| match m.state {
+        let outcome = |m: &Metrics| match m.state {
             ServerState::Leader if self.has_lease(m) => Some(true),
             ServerState::Leader if self.reaches_quorum(m) => None,
             _ => Some(false),
-        })
-        .await
+        };
+        loop {
+            self.send_heartbeat();
+            let again = deadline.min(Instant::now() + self.lease_duration() / 4);
+            let is_renewed = self.wait_for_metrics(again, outcome).await;
+            if is_renewed || again == deadline || Instant::now() < again {
+                return is_renewed;
+            }
+        }
     }
 }

@@ -4,6 +4,7 @@
 //! quorum, and linearizable reads confirm leadership with a new round of heartbeats (ReadIndex).
 
 mod campaigns;
+mod confirmations;
 mod failover;
 mod heartbeat;
 mod node_heartbeat;
@@ -22,6 +23,7 @@ use super::group::Group;
 use super::types::TypeConfig;
 
 pub(crate) use campaigns::MAX_PRE_VOTES_IN_FLIGHT;
+pub(crate) use confirmations::Confirmations;
 pub use progress::ReplicationProgress;
 pub(crate) use sleep::Quiescence;
 

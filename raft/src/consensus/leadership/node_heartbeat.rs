@@ -10,12 +10,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use imprint_proto::envelope;
 use imprint_proto::ids::NodeId;
 
 use crate::consensus::codec::{LogIdWire, QuiesceItem, QuiesceMessage, QuiesceReply, VoteWire};
+use crate::consensus::quiesce::ask_about_groups;
 use crate::consensus::{Group, Groups};
-use crate::rpc::{CallOptions, Class, PeerTable, RpcError, methods};
+use crate::rpc::{PeerTable, RpcError, methods};
 
 /// The most ordinary heartbeats that one reply causes. An overloaded follower lacks many commit indexes.
 const MAX_ORDINARY_HEARTBEATS: usize = 64;
@@ -25,9 +25,10 @@ const MAX_ORDINARY_HEARTBEATS: usize = 64;
 pub(super) struct NodeHeartbeats(BTreeMap<NodeId, Vec<(Arc<Group>, QuiesceItem)>>);
 
 impl NodeHeartbeats {
-    /// Adds a Raft group that this node leads. False if that needs an ordinary heartbeat, which openraft sends only while it works.
+    /// Adds a Raft group that this node leads. False if that needs an ordinary heartbeat: a linearizable read may wait for one, and a
+    /// leader that waits for its disk must not hold off an election.
     pub(super) fn add(&mut self, group: &Arc<Group>) -> bool {
-        if group.has_state_machine || !group.journal.has_room() {
+        if group.has_state_machine || group.pacing.is_hurried() || !group.journal.has_room() {
             return false;
         }
         let added = group.with_metrics(|m| {
@@ -59,20 +60,18 @@ impl NodeHeartbeats {
 async fn send(peers: Arc<PeerTable>, node: NodeId, items: Vec<(Arc<Group>, QuiesceItem)>) {
     let Some(peer) = peers.get(node) else { return };
     let (led, groups): (Vec<_>, _) = items.into_iter().unzip();
-    let message = envelope::encode(&QuiesceMessage { groups });
-    let options = CallOptions {
-        timeout: peers.config().liveness_timeout,
-        class: Class::Urgent,
-        compress: false,
-    };
-    let reply = peer.call(methods::HEARTBEATS, vec![message].into(), options);
-    match reply.await.map(envelope::decode::<QuiesceReply>) {
-        Ok(Ok(QuiesceReply { asleep: agreed })) => {
+    match ask_about_groups(&peers, &peer, methods::HEARTBEATS, groups).await {
+        Ok(Some(agreed)) => {
             let behind = led.iter().zip(agreed).filter(|(_, agreed)| !agreed);
-            let first = behind.take(MAX_ORDINARY_HEARTBEATS);
-            first.for_each(|(group, _)| group.send_heartbeat());
+            let behind = Vec::from_iter(behind.map(|(group, _)| group));
+            // In turns, since some may never agree.
+            let round = peer.stats().method(methods::HEARTBEATS).calls.get() as usize;
+            let first = round.wrapping_mul(MAX_ORDINARY_HEARTBEATS) % behind.len().max(1);
+            let turn = behind.iter().cycle().skip(first);
+            turn.take(MAX_ORDINARY_HEARTBEATS.min(behind.len()))
+                .for_each(|group| group.send_heartbeat());
         }
-        Ok(Err(_)) | Err(RpcError::Remote { .. }) => {
+        Ok(None) | Err(RpcError::Remote { .. }) => {
             led.iter().for_each(|group| group.send_heartbeat());
         }
         Err(_) => {}

@@ -168,12 +168,7 @@ async fn a_leader_that_has_committed_nothing_yet_does_not_make_a_follower_fresh(
     links.block(1, 3, Fault::Refuse);
     sleep(ms(4000)).await;
     let vote = replicas[&3].raft().metrics().borrow_watched().vote;
-    replicas[&3].record_leader_commit(&openraft::raft::AppendEntriesRequest {
-        vote,
-        prev_log_id: None,
-        entries: Vec::new(),
-        leader_commit: None,
-    });
+    replicas[&3].record_leader_commit(&vote, None);
     assert!(replicas[&3].staleness(&cluster.nodes[&3].peers) >= Some(ms(4000)));
 }
 

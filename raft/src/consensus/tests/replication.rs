@@ -160,6 +160,7 @@ async fn a_pre_vote_is_answered_by_the_peer_itself() {
         .expect("all nodes are up");
     let mut networks = super::super::network::GroupNetwork {
         pacing: std::sync::Arc::default(),
+        confirmations: std::sync::Arc::default(),
         pre_vote_permits: std::sync::Arc::new(tokio::sync::Semaphore::new(1)),
         group: 5,
         peers: std::sync::Arc::clone(&cluster.nodes[&1].peers),

@@ -345,6 +345,7 @@ impl<S: Sink> Cursor<S> {
             || end == u64::MAX
             || self.has_result()
             || (is_committed && replica.has_transactions())
+            || fetch.router.read_target(found, 0) != Some(fetch.node.node_id())
         {
             return None;
         }

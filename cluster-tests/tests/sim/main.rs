@@ -152,7 +152,7 @@ planted_bugs! {
     a_promotion_without_the_files_is_caught: "promote-without-files" by "I20" from seed 1 with "--compaction",
     a_removed_last_marker_is_caught: "drop-last-marker" by "I21" from seed 5 with "--compaction",
     a_clean_end_that_stays_is_caught: "clean-end-stays" by "I21" from seed 1 with "--compaction",
-    an_acceptance_before_its_commit_is_caught: "accept-before-commit" by "I23" from seed 5 with "--queues",
+    an_acceptance_before_its_commit_is_caught: "accept-before-commit" by "I23" from seed 6 with "--queues",
     an_acknowledgement_by_a_stranger_is_caught: "acknowledge-unheld" by "I24" from seed 3 with "--queues",
     a_lost_dead_letter_is_caught: "archive-before-dead-letter" by "I25" from seed 2 with "--queues",
 }
@@ -172,7 +172,7 @@ fn an_unverified_transaction_and_a_read_above_the_stable_offset_are_caught() {
         .concat())
     };
     let is_caught = |seed, bug| text(&run(seed, &["--bug", bug]).stderr).contains(": I16 (");
-    let caught = (4..50).find(|seed| {
+    let caught = (6..50).find(|seed| {
         is_caught(*seed, "unverified-transaction") && is_caught(*seed, "serve-above-stable")
     });
     let control = run(caught.expect("I16 catches both"), &[]);

@@ -66,12 +66,7 @@ async fn topics_are_created_on_request_and_get_new_ids() {
         MetadataRequestTopic::default().with_topic_id(first.topic_id),
     ]));
     assert_eq!(wire.call(12, &by_id).await.topics[0].name, first.name);
-    broker
-        .client
-        .admin()
-        .delete_topic("t")
-        .await
-        .expect("deleted");
+    broker.delete_topic("t").await;
     assert_ne!(describe(&mut wire, "t").await.topic_id, first.topic_id);
     assert_eq!(wire.call(12, &by_id).await.topics[0].error_code, 100);
 }

@@ -1,7 +1,6 @@
 //! Fetch sessions. The oracle compares their protocol with Kafka's; the bounds are Imprint's own.
 
 use super::{topic_ids::id_of, *};
-use imprint_client::{Position, TrimTopic};
 use kafka_protocol::messages::{FetchResponse, fetch_request::ForgottenTopic};
 use uuid::Uuid;
 
@@ -154,12 +153,7 @@ async fn an_incremental_fetch_waits_for_all_its_partitions_and_names_those_with_
         (wrong.epoch, wrong.version) = (session.epoch, if version < 13 { 13 } else { 12 });
         assert_eq!(wrong.fetch(&mut wire, &[]).await, Err(106));
 
-        broker
-            .client
-            .admin()
-            .delete_topic("t")
-            .await
-            .expect("deleted");
+        broker.delete_topic("t").await;
         let code = if version < 13 { -3 } else { -100 };
         assert_eq!(
             session.fetch(&mut wire, &[]).await,
@@ -214,12 +208,7 @@ async fn a_waiting_fetch_collects_from_idle_partitions_and_reports_a_deletion() 
     );
 
     start_waiting(&mut wire, &session, 1).await;
-    broker
-        .client
-        .admin()
-        .delete_topic("t")
-        .await
-        .expect("deleted");
+    broker.delete_topic("t").await;
     let response = wire.receive::<FetchRequest>(18).await;
     let mut news = session.note(&response).expect("the session");
     // A closed replica ends the wait, and the next fetch has the reason.
@@ -243,18 +232,7 @@ async fn an_idle_partition_reports_a_trim() {
         write(&mut wire, partition).await;
     }
     let mut session = idle_session(&mut wire, 2, 1).await;
-    let trim = TrimTopic {
-        topic: "t".into(),
-        partitions: vec![1],
-        before: Position::Offset(1),
-        dry_run: false,
-    };
-    broker
-        .client
-        .admin()
-        .trim_topic(trim)
-        .await
-        .expect("trimmed");
+    broker.trim("t", 1, 1).await;
     let response = wire.call(18, &session.request(&[], &[])).await;
     assert_eq!(session.note(&response), Ok(vec![(1, 0)]));
     assert_eq!(response.responses[0].partitions[0].log_start_offset, 1);

@@ -1,9 +1,7 @@
 //! Produce, Fetch and ListOffsets on one node.
 
 use super::*;
-use imprint_client::{
-    ConsumerOptions, NewMessage, Position, ProducerOptions, TrimTopic, UserHeader,
-};
+use imprint_client::{ConsumerOptions, NewMessage, ProducerOptions, UserHeader};
 use kafka_protocol::messages::{
     InitProducerIdRequest, ListOffsetsRequest,
     list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
@@ -302,18 +300,7 @@ async fn offsets_are_found_by_record_time_in_any_order_and_after_a_trim() {
     ] {
         assert_eq!(offset_at(&mut wire, 7, time).await, expected, "{time}");
     }
-    let trim = TrimTopic {
-        topic: "t".into(),
-        partitions: vec![0],
-        before: Position::Offset(3),
-        dry_run: false,
-    };
-    broker
-        .client
-        .admin()
-        .trim_topic(trim)
-        .await
-        .expect("trimmed");
+    broker.trim("t", 0, 3).await;
     for (time, expected) in [
         (0, (3, 20)),
         (51, (5, 70)),

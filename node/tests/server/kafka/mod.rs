@@ -25,7 +25,7 @@ pub mod topic_ids;
 mod transactions;
 
 use bytes::{Buf, Bytes};
-use imprint_client::{Client, ClientOptions, NewTopic};
+use imprint_client::{Client, ClientOptions, NewTopic, Position, TrimTopic};
 use imprint_node::{
     config::{NodeConfig, Settings},
     dev::{self, DevCluster},
@@ -136,6 +136,24 @@ impl Broker {
             .create_topic(topic)
             .await
             .expect("created");
+    }
+
+    pub async fn delete_topic(&self, name: &str) {
+        self.client
+            .admin()
+            .delete_topic(name)
+            .await
+            .expect("deleted");
+    }
+
+    pub async fn trim(&self, topic: &str, partition: u32, before: u64) {
+        let trim = TrimTopic {
+            topic: topic.into(),
+            partitions: vec![partition],
+            before: Position::Offset(before),
+            dry_run: false,
+        };
+        self.client.admin().trim_topic(trim).await.expect("trimmed");
     }
 
     pub async fn connect(&self) -> Wire {

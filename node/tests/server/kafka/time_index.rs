@@ -1,7 +1,6 @@
 //! ListOffsets by time in a log with sealed segments.
 
 use super::{capacity::metric, codecs::compressed, log::offset_at, *};
-use imprint_client::{Position, TrimTopic};
 use kafka_protocol::messages::{
     ListOffsetsRequest,
     list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
@@ -119,18 +118,7 @@ async fn a_search_after_a_restart_reads_one_block_and_is_right_after_a_trim() {
     assert!((64_000..128_000).contains(&read), "{read} bytes");
     assert_eq!(offset_at(&mut wire, 7, -3).await, (4_500, 90_000));
 
-    let trim = TrimTopic {
-        topic: "t".into(),
-        partitions: vec![0],
-        before: Position::Offset(4_501),
-        dry_run: false,
-    };
-    broker
-        .client
-        .admin()
-        .trim_topic(trim)
-        .await
-        .expect("trimmed");
+    broker.trim("t", 0, 4_501).await;
     for target in (8_000..13_000).step_by(170) {
         assert_eq!(
             offset_at(&mut wire, 7, target).await,

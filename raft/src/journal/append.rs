@@ -290,7 +290,9 @@ impl Journal {
 
     fn append_batch(&self, inner: &mut JournalState, pos: LogPos, batch: StampedBatch) {
         let rolls = inner.metadata.starts_new_segment(&batch);
-        if inner.producer_persistence.count_appended(batch.len()) || rolls {
+        // The log's first batch seals nothing. Its save would double the syncs of the first write to a wide topic.
+        let seals = rolls && batch.base_offset() > 0;
+        if inner.producer_persistence.count_appended(batch.len()) || seals {
             self.schedule_producer_save(inner, pos);
         }
         let shape = &mut inner.metadata;

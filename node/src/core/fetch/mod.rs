@@ -1,6 +1,7 @@
 //! The read path. `poll` reads committed batches from any replica; streams, subscriptions, text reads, reads of several
 //! partitions (`multi`) and searches by record time (`locate`) are built on it.
 
+mod elsewhere;
 pub(super) mod expand;
 pub(super) mod guarded;
 mod isolation;

@@ -23,7 +23,7 @@ use crate::{
     backend::{ReadBatches, ReadError, Replica},
     controller::settings::{COMPACTION, TopicSettings},
     core::routing::{
-        leader::{Effect, linearize_failure, read_failure_at},
+        leader::{linearize_failure, read_failure_at},
         lookup::Found,
         position,
     },
@@ -35,82 +35,16 @@ use crate::{
 use bytes::{Bytes, BytesMut};
 use imprint_proto::{ids::NodeId, v1};
 use imprint_raft::planted::Bug;
-use prost::Message;
 use std::time::Duration;
 use tokio::{sync::watch, time::Instant};
 
-/// The pause before another replica is tried when one did not answer.
-const PAUSE: Duration = Duration::from_millis(20);
-/// Between two questions of a poll that may not wait on the other node.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// Below the time for which a follower reports a reader to its leader.
 const STILL_READING_EVERY: Duration = Duration::from_secs(1);
 /// Kept from the deadline, so that an empty answer arrives before it.
 const ANSWER_MARGIN: Duration = Duration::from_millis(50);
 
-/// How long replicas that can't be asked are waited for where all others are damaged.
-const DAMAGED_PATIENCE: Duration = Duration::from_secs(3);
-
 /// A replica of a compacted topic serves reads at least this long after it was last up to date.
 const MIN_STALENESS_LIMIT: Duration = Duration::from_secs(10);
-
-/// Which replicas have damage at the place that is read.
-#[derive(Default)]
-struct Damage {
-    at: Vec<NodeId>,
-    found: Option<Failure>,
-}
-
-impl Damage {
-    fn note(&mut self, node: Option<NodeId>, failure: Failure) {
-        self.at.extend(node);
-        self.found = Some(failure);
-    }
-
-    /// The others in turn: a hole here is no hole elsewhere.
-    fn next(&self, found: &Found, tries: usize) -> Option<NodeId> {
-        let mut others = found.nodes();
-        others.retain(|node| !self.at.contains(node));
-        others.get(tries % others.len().max(1)).copied()
-    }
-
-    /// What the caller hears: damage, where all that could be asked have it.
-    fn answer(self, last: Option<Failure>) -> Failure {
-        match (self.found, last) {
-            (Some(damage), Some(last)) if is_silence(&last) => Failure {
-                message: format!("{}; {}", damage.message, last.message),
-                ..damage
-            },
-            (_, Some(last)) => last,
-            (Some(damage), None) => damage,
-            (None, None) => Failure::internal("no replica was asked"),
-        }
-    }
-}
-
-/// Waits for the high watermark to move. The replica counts a reader only for a short time after each subscription.
-async fn next_commit(
-    replica: &dyn Replica,
-    commit: &mut watch::Receiver<u64>,
-) -> Result<(), watch::error::RecvError> {
-    loop {
-        match tokio::time::timeout(STILL_READING_EVERY, commit.changed()).await {
-            Ok(changed) => return changed,
-            Err(_) => drop(replica.watch_commit()),
-        }
-    }
-}
-
-/// Whether a replica could not be asked.
-fn is_silence(failure: &Failure) -> bool {
-    matches!(
-        failure.reason,
-        Reason::PeerUnreachable
-            | Reason::ReplicaNotOpen
-            | Reason::NoLeader
-            | Reason::DeadlineExceeded
-    )
-}
 
 /// What a poll answers.
 #[derive(Debug)]
@@ -182,128 +116,6 @@ impl Fetch {
             return poll_at(node).await;
         }
         self.read_anywhere(found, context, poll_at).await
-    }
-
-    /// Has this node's replica read if there is one, else another. What is damaged at one is read at the next.
-    pub(super) async fn read_anywhere<T, F>(
-        &self,
-        found: &Found,
-        context: &CallContext,
-        read: impl Fn(NodeId) -> F,
-    ) -> Result<T, Failure>
-    where
-        F: Future<Output = Result<T, Failure>>,
-    {
-        let mut tries = 0;
-        let mut damage = Damage::default();
-        let mut until = context.deadline;
-        let mut target = self.router.read_target(found, tries);
-        loop {
-            let result = match target {
-                Some(node) => read(node).await,
-                None => Err(Failure::no_leader(self.node.label(found.group()))),
-            };
-            let failure = match result {
-                Ok(answer) => return Ok(answer),
-                // The caller did not choose that node, and the partition is moving.
-                Err(failure) if failure.reason == Reason::NotAReplica => {
-                    Failure::new(Reason::ReplicaNotOpen, failure.message)
-                }
-                Err(failure) => failure,
-            };
-            tries += 1;
-            if failure.reason == Reason::Corrupt {
-                if damage.found.is_none() {
-                    until = until.min(Instant::now() + DAMAGED_PATIENCE);
-                }
-                damage.note(target, failure);
-                target = damage.next(found, 0);
-                if target.is_none() {
-                    return Err(damage.answer(None));
-                }
-                continue;
-            }
-            let elsewhere = matches!(
-                failure.reason,
-                Reason::PeerUnreachable | Reason::ReplicaNotOpen | Reason::NoLeader
-            );
-            if !elsewhere || Instant::now() + PAUSE >= until {
-                return Err(damage.answer(Some(failure)));
-            }
-            tokio::time::sleep(PAUSE).await;
-            target = match damage.found {
-                Some(_) => damage.next(found, tries),
-                None => self.router.read_target(found, tries),
-            };
-        }
-    }
-
-    async fn poll_there(
-        &self,
-        node: NodeId,
-        request: &v1::PollRequest,
-        context: &CallContext,
-    ) -> Result<Polled, Failure> {
-        // A long poll cannot hold a share while it waits on the other node, but none starts while the budget is used up.
-        let free = self.read_budget.wait_below_limit();
-        self.wanted(request, context).wait_for_budget(free).await?;
-        let mut head = self.wait_there(node, request, context).await?;
-        let batches = std::mem::take(&mut head.batches);
-        // They are here already: what else is read waits for them.
-        let held = self.read_budget.take_anyway(batches.len() as u64);
-        Ok(Polled {
-            head,
-            batches: vec![batches],
-            held,
-        })
-    }
-
-    async fn wait_there(
-        &self,
-        node: NodeId,
-        request: &v1::PollRequest,
-        context: &CallContext,
-    ) -> Result<v1::PollResponse, Failure> {
-        let mut request = v1::PollRequest {
-            at_node: Some(node.0),
-            ..request.clone()
-        };
-        if request.max_wait_ms == 0 {
-            return self.ask_poll(node, &request, context).await;
-        }
-        if let Ok(_waits_there) = self.router.remote_waits.try_acquire() {
-            return self.ask_poll(node, &request, context).await;
-        }
-        let until = self.wanted(&request, context).until;
-        request.max_wait_ms = 0;
-        loop {
-            let answer = self.ask_poll(node, &request, context).await?;
-            let enough =
-                !answer.batches.is_empty() && answer.batches.len() >= request.min_bytes as usize;
-            if enough || Instant::now() + ASK_AGAIN_AFTER >= until || self.node.is_stopping() {
-                return Ok(answer);
-            }
-            // From where the first answer pointed to: "the end" must not move while waiting.
-            request.position = Some(v1::Position {
-                at: Some(v1::position::At::Offset(answer.position_offset)),
-            });
-            tokio::time::sleep(ASK_AGAIN_AFTER).await;
-        }
-    }
-
-    async fn ask_poll(
-        &self,
-        node: NodeId,
-        request: &v1::PollRequest,
-        context: &CallContext,
-    ) -> Result<v1::PollResponse, Failure> {
-        let body = request.encode_to_vec().into();
-        let answer = self
-            .router
-            .forward(node, Op::Poll, context, Effect::Reads, body)
-            .await?;
-        v1::PollResponse::decode(answer)
-            .map_err(|error| Failure::internal(format!("node {node} answered {error}")))
     }
 
     /// Serves a poll from this node's replica.
@@ -633,6 +445,19 @@ pub(super) fn checked_staleness(
     Err(Failure::new(Reason::ReplicaNotOpen, message))
 }
 
+/// Waits for the high watermark to move. The replica counts a reader only for a short time after each subscription.
+async fn next_commit(
+    replica: &dyn Replica,
+    commit: &mut watch::Receiver<u64>,
+) -> Result<(), watch::error::RecvError> {
+    loop {
+        match tokio::time::timeout(STILL_READING_EVERY, commit.changed()).await {
+            Ok(changed) => return changed,
+            Err(_) => drop(replica.watch_commit()),
+        }
+    }
+}
+
 fn out_of_range(offset: u64, start: u64, end: u64) -> Failure {
     let message = format!("offset {offset} is outside of the log, {start} to {end}");
     Failure::new(Reason::OffsetOutOfRange, message).with_range(start, end)
@@ -645,7 +470,7 @@ pub(super) struct Wanted {
     pub max_bytes: u64,
     pub min_bytes: u64,
     /// Waiting for more to read ends here.
-    until: Instant,
+    pub until: Instant,
     /// Waiting for room to read it into ends here.
     latest: Instant,
 }

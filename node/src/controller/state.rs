@@ -269,8 +269,7 @@ impl ControllerState {
     /// True when the group was given out and is in no topic any more. Ids are never reused, so this
     /// stays true, whatever is applied later.
     pub fn was_deleted(&self, group: GroupId) -> bool {
-        (FIRST_PARTITION_ID..self.next_partition_id).contains(&group.0)
-            && !self.partitions().any(|(_, p)| p.partition_id == group.0)
+        self.deleted_groups()(group)
     }
 
     /// [`Self::was_deleted`] for many groups, with one pass over the partitions.

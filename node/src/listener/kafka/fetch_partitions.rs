@@ -6,7 +6,7 @@
 //! |---|---|
 //! | a request names it; its high watermark or log start moves; its replica is closed | that partition, at once |
 //! | the controller's state changes: rights, deletions, moves | all, when a fetch starts or wakes |
-//! | anything else: leader epochs, staleness, a follower to redirect to | all, every [`CHECK_ALL_EVERY`] while a fetch runs |
+//! | anything else: leader epochs, staleness, a follower to redirect to | all, every 0.5 to 1.5 s while a fetch runs |
 //!
 //! An idle partition holds a subscription to its high watermark, and neither the replica nor a right. Only opening it counts as
 //! reading the replica, so a session that nobody uses is no reader.
@@ -24,8 +24,10 @@ use std::{
 };
 use tokio::{task::unconstrained, time::Instant};
 
-/// Well below the two seconds for which a follower remembers a reader.
+/// The pause between checks of all partitions, for each hundred of them.
 const CHECK_ALL_EVERY: Duration = Duration::from_millis(500);
+/// Below the two seconds for which a follower remembers a reader.
+const CHECK_ALL_AT_LEAST_EVERY: Duration = Duration::from_millis(1500);
 /// Its entries in half-empty tree nodes and its subscription, without the topic's name.
 const PARTITION_BYTES: usize = 640;
 
@@ -168,7 +170,9 @@ impl Partitions {
             self.collect_changes();
             return std::mem::take(&mut self.due);
         }
-        (self.checked_in, self.check_all_at) = (Arc::downgrade(&state), now + CHECK_ALL_EVERY);
+        let pause = CHECK_ALL_EVERY * (1 + self.count() / 100) as u32;
+        self.checked_in = Arc::downgrade(&state);
+        self.check_all_at = now + pause.min(CHECK_ALL_AT_LEAST_EVERY);
         self.watches.clear();
         self.due.clear();
         for wanted in self.by_id.values_mut() {

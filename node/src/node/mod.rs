@@ -214,7 +214,7 @@ impl Node {
         peers.set_ping_hook(Arc::clone(&room) as _);
         // Set once, right here.
         let _ = formation_cell.set(Arc::clone(&formation));
-        let groups = open_groups(&config, &seams, &peers, &storage)?;
+        let groups = open_groups(&config, &settings, &seams, &peers, &storage)?;
         let (machine, view) = crate::controller::ControllerMachine::new();
         let parts = CoreParts {
             node_id: config.node_id,
@@ -343,10 +343,12 @@ fn prepare_io(config: &NodeConfig, settings: &Settings, seams: &mut Seams) -> Ar
 
 fn open_groups(
     config: &NodeConfig,
+    settings: &Settings,
     seams: &Seams,
     peers: &Arc<PeerTable>,
     storage: &Storage,
 ) -> Result<Arc<Groups>, NodeError> {
+    let max_awake_leaders = settings.get(keys::RAFT_MAX_AWAKE_LEADERS) as usize;
     Groups::new(
         config.node_id,
         groups_config(config),
@@ -355,6 +357,7 @@ fn open_groups(
         config.data_dir.clone(),
         Arc::clone(&storage.state),
     )
+    .inspect(|groups| groups.set_max_awake_leaders(max_awake_leaders))
     .map_err(|error| match error {
         NewGroupsError::Timing(_) => NodeError::Replication(error.to_string()),
         NewGroupsError::Marker { .. } => NodeError::DataDir(error.to_string()),

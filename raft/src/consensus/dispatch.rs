@@ -4,7 +4,6 @@
 //! comes from a peer with an old view (a replica id is never reused) and is refused, so that a
 //! re-created replica never answers for its predecessor.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,7 +11,6 @@ use imprint_proto::envelope;
 use openraft::EntryPayload;
 use openraft::raft::{TransferLeaderRequest, VoteResponse};
 use openraft::storage::{Snapshot, SnapshotMeta};
-use parking_lot::Mutex;
 
 use super::codec::{
     AppendMessage, GroupStateMessage, GroupStateReply, QuiesceMessage, QuiesceReply,
@@ -22,46 +20,20 @@ use super::codec::{
 use super::group::Group;
 use super::groups::Groups;
 use super::history::rpc as history;
-use super::inbound::{AppendQueue, answer_heartbeat, is_heartbeat};
+use super::inbound::{answer_append, answer_heartbeat, is_heartbeat};
 use super::repair;
 use super::snapshot::DecodedSnapshot;
 use super::types::{AppRecord, Entry, StoredMembership, decode_membership};
 use crate::rpc::{ConnInfo, Replier, methods, status};
 
-/// The smallest number of append queues that triggers a sweep of closed ones.
-const QUEUES_BEFORE_SWEEP: usize = 64;
-
 /// Routes incoming Raft messages to this node's replicas.
 pub struct RaftDispatcher {
     groups: Arc<Groups>,
-    append_queues: Mutex<AppendQueues>,
-}
-
-/// The append queues, by connection id and Raft group id. Closed queues are swept out whenever the map has doubled in size.
-struct AppendQueues {
-    by_connection_and_group: BTreeMap<(u64, u64), AppendQueue>,
-    sweep_at_len: usize,
-}
-
-impl AppendQueues {
-    fn remove_closed(&mut self) {
-        if self.by_connection_and_group.len() >= self.sweep_at_len {
-            self.by_connection_and_group
-                .retain(|_, lane| !lane.is_closed());
-            self.sweep_at_len = (self.by_connection_and_group.len() * 2).max(QUEUES_BEFORE_SWEEP);
-        }
-    }
 }
 
 impl RaftDispatcher {
     pub fn new(groups: Arc<Groups>) -> Self {
-        RaftDispatcher {
-            groups,
-            append_queues: Mutex::new(AppendQueues {
-                by_connection_and_group: BTreeMap::new(),
-                sweep_at_len: QUEUES_BEFORE_SWEEP,
-            }),
-        }
+        RaftDispatcher { groups }
     }
 
     /// Handles a request if `method` is a Raft, repair or history method, and otherwise returns it as the error. Never blocks. Must be
@@ -165,38 +137,7 @@ impl RaftDispatcher {
         if !request.entries.is_empty() {
             group.replication_blocked_reason.lock().clear();
         }
-        self.enqueue_append(conn.conn_id, group, request, reply);
-    }
-
-    fn enqueue_append(
-        &self,
-        conn_id: u64,
-        group: Arc<Group>,
-        request: openraft::raft::AppendEntriesRequest<super::types::TypeConfig>,
-        reply: Replier,
-    ) {
-        let mut lanes = self.append_queues.lock();
-        lanes.remove_closed();
-        let key = (conn_id, group.id());
-        if let Some(old) = lanes.by_connection_and_group.get(&key)
-            && !old.feeds_replica(&group)
-        {
-            lanes.by_connection_and_group.remove(&key);
-        }
-        let lane = lanes
-            .by_connection_and_group
-            .entry(key)
-            .or_insert_with(|| AppendQueue::open(Arc::clone(&group)));
-        if let Err(refused) = lane.push(request, reply) {
-            let (request, reply) = *refused;
-            let fresh = AppendQueue::open(group);
-            if let Err(refused) = fresh.push(request, reply) {
-                refused
-                    .1
-                    .error(status::NOT_READY, "the replication stream ended; retry");
-            }
-            lanes.by_connection_and_group.insert(key, fresh);
-        }
+        answer_append(group, request, reply);
     }
 
     fn handle_vote(&self, payload: Bytes, reply: Replier, pre_vote: bool) {

@@ -128,7 +128,7 @@ impl Group {
         let leads = metrics.state == ServerState::Leader
             && is_of_term(metrics.last_applied.as_ref(), metrics.current_term);
         // On a crowded node a leader's lease runs out as it does in sleep.
-        let asleep = self.is_asleep() || leads && self.pacing.is_crowded();
+        let asleep = self.is_asleep() || leads && self.crowd.is_crowded();
         if leads && (asleep || self.has_lease(&metrics)) && self.reaches_quorum(&metrics) {
             return Some(Duration::ZERO);
         }
@@ -150,7 +150,7 @@ impl Group {
 }
 
 /// The latest time since which a majority of each voter set, counting this replica, has answered a ping.
-fn last_quorum_contact(
+pub(super) fn last_quorum_contact(
     metrics: &RaftMetrics<TypeConfig>,
     peers: &PeerTable,
     now: Instant,

@@ -25,10 +25,10 @@ use super::freshness::Freshness;
 use super::history::ReplicaHistory;
 use super::integrity::compare::DisputedSegments;
 use super::integrity::eligibility::LeaderEligibility;
-use super::leadership::{Confirmations, Quiescence};
+use super::leadership::{Crowd, Quiescence, is_quorum};
 use super::machine::GroupMachine;
 use super::membership::assignments::ReplicaAssignments;
-use super::outbound::Pacing;
+use super::network::Followers;
 use super::snapshot::SnapshotFiles;
 use super::snapshot_task::SnapshotTaskHandle;
 use super::store::{DamagedReadPolicy, SnapshotInstalls};
@@ -114,8 +114,8 @@ pub struct Group {
     pub(crate) journal: Arc<Journal>,
     pub(crate) high_watermark: watch::Receiver<u64>,
     pub(crate) quiescence: Quiescence,
-    pub(super) pacing: Arc<Pacing>,
-    pub(super) confirmations: Arc<Confirmations>,
+    pub(super) crowd: Arc<Crowd>,
+    pub(super) followers: Arc<Followers>,
     pub(super) peers: Arc<PeerTable>,
     /// Bounds the heartbeats that were answered but that openraft has not finished.
     pub(super) heartbeat_permits: Arc<Semaphore>,
@@ -434,7 +434,7 @@ impl Group {
     pub async fn linearize(&self, deadline: Instant) -> Result<(), LinearizeError> {
         self.wake();
         // The reader may be on a follower.
-        self.pacing.hurry();
+        self.followers.pacing.hurry();
         if self.is_isolated_leader() {
             return Err(LinearizeError::Failed("no majority answered".into()));
         }
@@ -450,19 +450,16 @@ impl Group {
         }
     }
 
-    /// Repeats openraft's ReadIndex until [`Confirmations`] agrees, which is nearly always the first time.
+    /// Repeats openraft's ReadIndex until [`super::leadership::Confirmations`] agrees, which is nearly always the first time.
     async fn read_index(
         &self,
     ) -> Result<(), RaftError<TypeConfig, LinearizableReadError<TypeConfig>>> {
         let begun = Instant::now();
         loop {
             self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await?;
-            let is_confirmed = self.with_metrics(|m| {
-                let sets = m.membership_config.membership().get_joint_config();
-                self.confirmations
-                    .has_quorum_since(begun, self.replica, sets)
-            });
-            if is_confirmed {
+            let confirmations = &self.followers.confirmations;
+            let confirms = |id| id == self.replica || confirmations.has_confirmed_since(id, begun);
+            if self.with_metrics(|m| is_quorum(m, confirms)) {
                 return Ok(());
             }
         }

@@ -1,75 +1,34 @@
-//! Incoming AppendEntries: one ordered, pipelined queue per connection and Raft group.
+//! Incoming AppendEntries.
 //!
-//! The transport delivers requests in arrival order and must not be blocked; openraft takes a stream of requests and answers
-//! in order. An [`AppendQueue`] joins the two: a queue, a task that feeds the stream, and the pending replies in request order.
-//!
-//! Invariants:
-//! * A queue's requests reach openraft in arrival order, and each is answered exactly once.
-//! * When openraft ends a stream early (a conflict, a higher vote), the requests already fed to that stream are rejected too.
-//!   Later ones go through a new stream.
-//! * Memory is bounded by the transport's in-flight limits, since a pending reply holds its permit.
-//! * A queue that has been idle for [`QUEUE_IDLE_TIMEOUT`] ends, so dead connections leave nothing behind.
-//!
-//! Heartbeats bypass the queues: see [`answer_heartbeat`].
+//! The transport delivers requests in arrival order and must not be blocked. Each is put into openraft's queue at once, which keeps
+//! that order, and a task waits for its answer. Memory is bounded by the transport's in-flight limits, since a pending reply holds
+//! its permit.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
+use futures_util::FutureExt;
 use openraft::entry::RaftEntry;
+use openraft::errors::RaftError;
 use openraft::raft::AppendEntriesRequest;
-use tokio::sync::mpsc;
 
 use super::codec::{StreamResult, encode_append_reply};
 use super::group::Group;
 use super::types::{TypeConfig, log_pos};
 use crate::rpc::{Replier, status};
 
-/// An append queue's task ends after this long without a request.
-const QUEUE_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Heartbeats that a replica accepts while its disk is stuck: 25 s of them by default. It refuses further ones.
 pub(super) const MAX_PENDING_HEARTBEATS: usize = 256;
 
 type Request = AppendEntriesRequest<TypeConfig>;
+type Answer = Result<StreamResult, RaftError<TypeConfig>>;
 
-/// The append queue of one connection and replica. A task feeds its requests to openraft in order.
-#[derive(Clone)]
-pub(crate) struct AppendQueue {
-    queue: mpsc::UnboundedSender<(Request, Replier)>,
-    replica: Weak<Group>,
-}
-
-impl AppendQueue {
-    /// Creates a queue for `group` and spawns its task.
-    pub(crate) fn open(group: Arc<Group>) -> AppendQueue {
-        let (queue, requests) = mpsc::unbounded_channel();
-        let into = Arc::downgrade(&group);
-        tokio::spawn(run(group, requests));
-        AppendQueue {
-            queue,
-            replica: into,
-        }
+/// Passes a request to openraft, and replies when its entries are synced.
+pub(super) fn answer_append(group: Arc<Group>, request: Request, reply: Replier) {
+    if has_diverged(&group, &request) {
+        return reject_as_diverged(reply);
     }
-
-    /// Whether the queue feeds this instance of the replica. Reopening a replica after a repair creates a new instance.
-    pub(crate) fn feeds_replica(&self, group: &Arc<Group>) -> bool {
-        std::ptr::eq(self.replica.as_ptr(), Arc::as_ptr(group))
-    }
-
-    /// Queues a request, or returns it if the queue's task has ended.
-    pub(crate) fn push(
-        &self,
-        request: Request,
-        reply: Replier,
-    ) -> Result<(), Box<(Request, Replier)>> {
-        self.queue.send((request, reply)).map_err(|e| Box::new(e.0))
-    }
-
-    pub(crate) fn is_closed(&self) -> bool {
-        self.queue.is_closed()
-    }
+    start_now(async move { send_reply(&group, append(&group, request).await, reply) });
 }
 
 /// Whether a request carries no entries and follows an entry that is synced here, so that it depends on no earlier request.
@@ -86,9 +45,9 @@ pub(super) fn is_heartbeat(group: &Group, request: &Request) -> bool {
 /// has not helped to elect anybody else.
 pub(super) fn answer_heartbeat(group: Arc<Group>, request: Request, reply: Replier) {
     const DISK_BUSY_MESSAGE: &str = "this replica is waiting for its disk";
-    let Some((request, reply)) = reject_if_diverged(&group, (request, reply)) else {
-        return;
-    };
+    if has_diverged(&group, &request) {
+        return reject_as_diverged(reply);
+    }
     let Ok(pending) = Arc::clone(&group.heartbeat_permits).try_acquire_owned() else {
         return reply.error(status::NOT_READY, DISK_BUSY_MESSAGE);
     };
@@ -96,132 +55,59 @@ pub(super) fn answer_heartbeat(group: Arc<Group>, request: Request, reply: Repli
     let follows = group.journal.vote().is_some_and(|saved| {
         saved.committed && saved.term == leader.term && saved.voted_for == Some(leader.voted_for)
     });
-    let mut reply = Some(reply);
-    if follows && !group.has_stopped() {
-        send_append_reply(&group, Some(Ok(Ok(request.prev_log_id))), reply.take());
-    }
-    tokio::spawn(async move {
+    let reply = if follows && !group.has_stopped() {
+        send_reply(&group, Ok(Ok(request.prev_log_id)), reply);
+        None
+    } else {
+        Some(reply)
+    };
+    start_now(async move {
         let _pending = pending;
-        let results = group
-            .raft()
-            .stream_append(futures_util::stream::iter([request]));
-        futures_util::pin_mut!(results);
+        let mut answer = std::pin::pin!(append(&group, request));
         if let Some(reply) = reply {
             let patience = Duration::from_millis(group.raft().config().election_timeout_min);
-            if let Ok(result) = tokio::time::timeout(patience, results.next()).await {
-                send_append_reply(&group, result, Some(reply));
-                return;
+            if let Ok(answer) = tokio::time::timeout(patience, &mut answer).await {
+                return send_reply(&group, answer, reply);
             }
             reply.error(status::NOT_READY, DISK_BUSY_MESSAGE);
         }
-        results.next().await;
+        let _ = answer.await;
     });
 }
 
-async fn run(group: Arc<Group>, mut requests: mpsc::UnboundedReceiver<(Request, Replier)>) {
-    while let Ok(Some(first)) = tokio::time::timeout(QUEUE_IDLE_TIMEOUT, requests.recv()).await {
-        if let Some(first) = reject_if_diverged(&group, first) {
-            run_stream(&group, first, &mut requests).await;
-        }
-    }
-    requests.close();
-    while let Some((_, reply)) = requests.recv().await {
-        reply.error(status::NOT_READY, "the replication stream ended; retry");
+/// Runs `work` until it first waits, and the rest in a task. Tasks alone would start in any order.
+fn start_now(work: impl Future<Output = ()> + Send + 'static) {
+    let mut work = Box::pin(work);
+    if work.as_mut().now_or_never().is_none() {
+        tokio::spawn(work);
     }
 }
 
-/// Passes the request through, unless it contradicts an entry committed here ([`Group::check_divergence`]). Then replies with an
-/// error.
-fn reject_if_diverged(
-    group: &Group,
-    (request, reply): (Request, Replier),
-) -> Option<(Request, Replier)> {
-    let term = request.vote.leader_id.term;
+async fn append(group: &Group, request: Request) -> Answer {
+    let previous = request.prev_log_id;
+    let last = request.entries.last().map(RaftEntry::log_id).or(previous);
+    let response = group.raft().append_entries(request).await?;
+    Ok(response.into_stream_result(previous, last))
+}
+
+/// Whether the request contradicts an entry committed here ([`Group::check_divergence`]).
+fn has_diverged(group: &Group, request: &Request) -> bool {
     let places = request.prev_log_id.iter().map(log_pos);
     let places = places.chain(request.entries.iter().map(|entry| log_pos(&entry.log_id())));
-    if !group.check_divergence(term, places) {
-        return Some((request, reply));
-    }
-    reply.error(
-        status::NOT_READY,
-        "this replica's log has diverged from the leader's and is being truncated",
-    );
-    None
+    group.check_divergence(request.vote.leader_id.term, places)
 }
 
-/// Feeds requests to one openraft stream until the stream ends or the queue goes idle.
-async fn run_stream(
-    group: &Arc<Group>,
-    first: (Request, Replier),
-    requests: &mut mpsc::UnboundedReceiver<(Request, Replier)>,
-) {
-    let mut waiting = VecDeque::from([first.1]);
-    let (feed, feed_rx) = mpsc::unbounded_channel();
-    // If the stream has already ended, `results` reports that below.
-    let _ = feed.send(first.0);
-    let input = futures_util::stream::unfold(feed_rx, |mut rx| async move {
-        rx.recv().await.map(|request| (request, rx))
-    });
-    let results = group.raft().stream_append(input);
-    futures_util::pin_mut!(results);
-    loop {
-        let idle = waiting.is_empty();
-        tokio::select! {
-            biased;
-            result = results.next(), if !idle => {
-                let reply = waiting.pop_front();
-                if !send_append_reply(group, result, reply) {
-                    break;
-                }
-            }
-            request = tokio::time::timeout(QUEUE_IDLE_TIMEOUT, requests.recv()) => match request {
-                Ok(Some(next)) => {
-                    if let Some((request, reply)) = reject_if_diverged(group, next) {
-                        waiting.push_back(reply);
-                        let _ = feed.send(request);
-                    }
-                }
-                Ok(None) => break,
-                Err(_) if idle => break,
-                Err(_) => {}
-            },
-        }
-    }
-    reject_queued_requests(waiting);
+fn reject_as_diverged(reply: Replier) {
+    let reason = "this replica's log has diverged from the leader's and is being truncated";
+    reply.error(status::NOT_READY, reason);
 }
 
-/// Replies to one request. Returns false if the stream has ended.
-fn send_append_reply(
-    group: &Group,
-    result: Option<Result<StreamResult, openraft::errors::Fatal<TypeConfig>>>,
-    reply: Option<Replier>,
-) -> bool {
-    let Some(reply) = reply else { return false };
-    match result {
-        Some(Ok(result)) => {
-            reply.ok(vec![encode_append_reply(&result, !group.has_readers())]);
-            result.is_ok()
-        }
-        Some(Err(fatal)) => {
-            reply.error(
-                status::HANDLER_FAILED,
-                &format!("the replica stopped: {fatal}"),
-            );
-            false
-        }
-        None => {
-            reply.error(status::HANDLER_FAILED, "the replica stopped");
-            false
-        }
-    }
-}
-
-/// Rejects the requests queued after the one that ended the stream. The leader resends their entries.
-fn reject_queued_requests(mut waiting: VecDeque<Replier>) {
-    for reply in waiting.drain(..) {
-        reply.error(
-            status::NOT_READY,
-            "an earlier append of this stream was refused",
-        );
+fn send_reply(group: &Group, answer: Answer, reply: Replier) {
+    match answer {
+        Ok(result) => reply.ok(vec![encode_append_reply(&result, !group.has_readers())]),
+        Err(fatal) => reply.error(
+            status::HANDLER_FAILED,
+            &format!("the replica stopped: {fatal}"),
+        ),
     }
 }

@@ -518,12 +518,13 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
     {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
+            // The rare cases are boxed, since each replica's task would otherwise hold their space.
             let applied = match &entry.payload {
                 EntryPayload::Normal(AppRecord::Trim { upto }) => {
-                    self.apply_trim(entry.log_id(), *upto).await?
+                    Box::pin(self.apply_trim(entry.log_id(), *upto)).await?
                 }
                 EntryPayload::Normal(AppRecord::Void(payload)) if HistoryEntry::is_in(payload) => {
-                    self.apply_history(entry.log_id(), payload.clone()).await?
+                    Box::pin(self.apply_history(entry.log_id(), payload.clone())).await?
                 }
                 _ => self.apply_entry(&entry),
             };

@@ -32,7 +32,7 @@ use super::codec::{
     self, SnapshotMessage, TransferMessage, VoteReply, VoteWire, decode_append_reply,
     encode_append, optional_log_id_to_wire,
 };
-use super::leadership::Confirmations;
+use super::leadership::{AssumedReplies, Confirmations};
 use super::outbound::{CoalescingStream, FollowerFeedback, Pacing};
 use super::types::{ReplicaNode, TypeConfig, Vote, encode_membership};
 use crate::rpc::{CallOptions, Class, PeerTable, RpcError, methods};
@@ -48,14 +48,30 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The slowest link that replication timeouts allow for: 1 Mbit/s. The transport detects a dead link much sooner.
 const MIN_LINK_BYTES_PER_MS: usize = 125;
 
+/// What a leader shares with the RPC clients of its followers.
+pub(crate) struct Followers {
+    pub(super) pacing: Arc<Pacing>,
+    pub(super) confirmations: Confirmations,
+    pub(super) assumed_replies: AssumedReplies,
+}
+
+impl Followers {
+    pub(super) fn new(pacing: Pacing) -> Arc<Self> {
+        Arc::new(Self {
+            pacing: Arc::new(pacing),
+            confirmations: Confirmations::default(),
+            assumed_replies: AssumedReplies::default(),
+        })
+    }
+}
+
 /// Creates the RPC clients through which one replica reaches the other members of its Raft group.
 pub(crate) struct GroupNetwork {
     pub(crate) group: u64,
     /// Limits the pre-votes in flight across all Raft groups of the node.
     pub(crate) pre_vote_permits: Arc<Semaphore>,
     pub(crate) peers: Arc<PeerTable>,
-    pub(crate) pacing: Arc<Pacing>,
-    pub(crate) confirmations: Arc<Confirmations>,
+    pub(crate) followers: Arc<Followers>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
@@ -68,8 +84,7 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
             node: NodeId(node.node_id),
             peers: Arc::clone(&self.peers),
             pre_vote_permits: Arc::clone(&self.pre_vote_permits),
-            pacing: Arc::clone(&self.pacing),
-            confirmations: Arc::clone(&self.confirmations),
+            followers: Arc::clone(&self.followers),
             connection_class: Class::Bulk,
         }
     }
@@ -90,8 +105,7 @@ pub(crate) struct ReplicaNetwork {
     node: NodeId,
     peers: Arc<PeerTable>,
     pre_vote_permits: Arc<Semaphore>,
-    pacing: Arc<Pacing>,
-    confirmations: Arc<Confirmations>,
+    followers: Arc<Followers>,
     /// The connection for appends: urgent for heartbeats, bulk otherwise.
     connection_class: Class,
 }
@@ -164,7 +178,7 @@ impl ReplicaNetwork {
             let (result, has_no_readers) = decode_append_reply(reply).map_err(codec_error)?;
             feedback.record_reply(sent.elapsed(), has_no_readers);
             if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
-                self.confirmations.record(self.replica, begun);
+                self.followers.confirmations.record(self.replica, begun);
             }
             Ok(result)
         }
@@ -233,9 +247,15 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
+        let is_heartbeat = self.connection_class == Class::Urgent;
+        if is_heartbeat && self.followers.assumed_replies.take(self.replica) {
+            // openraft takes no log position from a heartbeat's reply.
+            let stream: BoxStream<'s, _> = Box::pin(futures_util::stream::iter([Ok(Ok(None))]));
+            return Box::pin(async move { Ok(stream) });
+        }
         let network = self.clone();
         let feedback = FollowerFeedback::default();
-        let pacing = Arc::clone(&self.pacing);
+        let pacing = Arc::clone(&self.followers.pacing);
         let replies = CoalescingStream::new(input, self.replica, pacing, feedback.clone())
             .then(move |request| network.clone().start_append(request, feedback.clone()))
             .buffered(MAX_APPENDS_IN_FLIGHT);

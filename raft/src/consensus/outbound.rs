@@ -22,8 +22,10 @@ use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use super::leadership::Crowd;
 use super::store::data_bytes;
 use super::types::{LogId, TypeConfig};
+use super::{Group, Groups};
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
@@ -39,49 +41,76 @@ const SMALL_APPEND_BYTES: u64 = 64 << 10;
 /// A follower counts as near once it replies this fast, sync included, and until a reply takes [`HIGH_LATENCY`] or longer.
 const LOW_LATENCY: Duration = Duration::from_millis(1);
 const HIGH_LATENCY: Duration = Duration::from_millis(20);
+/// On a crowded node, a commit may wait this long for the work of other partitions before the standby is needed.
+const CROWDED_MARGIN: Duration = Duration::from_millis(10);
 /// A standby that is always needed still tries to linger once in this many appends.
 const MAX_PROMPT_APPENDS: u32 = 255;
 
 /// What a leader tells its replication streams.
-#[derive(Default)]
-pub(crate) struct Pacing(Mutex<PacingState>);
+pub(crate) struct Pacing {
+    /// On a crowded node requests linger even if their own stream is not busy.
+    crowd: Arc<Crowd>,
+    linger: Duration,
+    /// The same for all Raft groups of the node.
+    origin: Instant,
+    state: Mutex<PacingState>,
+}
 
 #[derive(Default)]
 struct PacingState {
-    linger: Duration,
     standby: Option<u64>,
-    is_crowded: bool,
     hurry_until: Option<Instant>,
     /// The standby's stream, while entries linger in it.
     lingering: Option<Waker>,
 }
 
+impl Groups {
+    /// Chooses the standby of each of these Raft groups that this node leads.
+    pub(super) fn choose_standbys(awake: &[Arc<Group>]) {
+        for group in awake.iter().filter(|group| group.is_leader()) {
+            let standby = group.standby();
+            group.followers.pacing.state.lock().standby = standby;
+        }
+    }
+}
+
 impl Pacing {
+    pub(super) fn new(node: &Groups) -> Self {
+        Self {
+            crowd: Arc::clone(&node.crowd),
+            linger: Self::linger(node.config.election_timeout_min),
+            origin: node.created_at,
+            state: Mutex::default(),
+        }
+    }
+
     /// The longest delay of a request with this election timeout.
     pub(super) fn linger(election_timeout_min: Duration) -> Duration {
         MAX_LINGER.min(election_timeout_min / 5)
     }
 
-    /// On a crowded node requests linger even if their own stream is not busy.
-    pub(super) fn set(&self, linger: Duration, standby: Option<u64>, is_crowded: bool) {
-        let mut state = self.0.lock();
-        (state.linger, state.standby, state.is_crowded) = (linger, standby, is_crowded);
+    /// When a request that starts to linger `now` is sent. All Raft groups use the same moments, so that their requests share
+    /// a socket write and a sync.
+    fn linger_end(&self, now: Instant) -> Instant {
+        let step = (self.linger.as_micros() / 2).max(1);
+        let since_step = (now - self.origin).as_micros() % step;
+        now + self.linger - Duration::from_micros(since_step as u64)
+    }
+
+    pub(super) fn standby(&self) -> Option<u64> {
+        self.state.lock().standby
     }
 
     pub(super) fn is_hurried(&self) -> bool {
-        self.0
+        self.state
             .lock()
             .hurry_until
             .is_some_and(|until| Instant::now() < until)
     }
 
-    pub(super) fn is_crowded(&self) -> bool {
-        self.0.lock().is_crowded
-    }
-
     /// Sends the standby its entries, since somebody is about to wait for it.
     pub(super) fn hurry(&self) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.hurry_until = Some(Instant::now() + HURRY);
         let stream = state.lingering.take();
         drop(state);
@@ -121,7 +150,7 @@ impl FollowerFeedback {
 /// A request that is not sent yet.
 struct Held {
     request: Request,
-    since: Instant,
+    linger_end: Instant,
     bytes: u64,
     has_control_entry: bool,
     /// An entry of it that the other followers have yet to commit, and since when.
@@ -210,7 +239,7 @@ impl<S: Stream> CoalescingStream<S> {
             }
             None => Held {
                 request: next,
-                since: now,
+                linger_end: self.pacing.linger_end(now),
                 bytes,
                 has_control_entry,
                 uncommitted: None,
@@ -231,12 +260,12 @@ impl<S: Stream> CoalescingStream<S> {
     /// Until when the held request may linger. `None` if it must be sent now.
     fn linger_until(&self, follower: &FollowerStats, waker: &Waker) -> Option<Instant> {
         let held = self.held.as_ref().filter(|_| follower.has_no_readers)?;
-        let mut pacing = self.pacing.0.lock();
+        let mut pacing = self.pacing.state.lock();
         pacing.hurry_until.take_if(|until| *until <= Instant::now());
-        if !(self.is_busy() || pacing.is_crowded) || pacing.hurry_until.is_some() {
+        if !(self.is_busy() || self.pacing.crowd.is_crowded()) || pacing.hurry_until.is_some() {
             return None;
         }
-        let until = held.since + pacing.linger;
+        let until = held.linger_end;
         if held.request.entries.is_empty() {
             return Some(until);
         }
@@ -251,7 +280,11 @@ impl<S: Stream> CoalescingStream<S> {
         {
             pacing.lingering = Some(waker.clone());
         }
-        let patience = follower.reply_time * 2 + LOW_LATENCY;
+        let margin = match self.pacing.crowd.is_crowded() {
+            true => CROWDED_MARGIN,
+            false => LOW_LATENCY,
+        };
+        let patience = follower.reply_time * 2 + margin;
         let needed_at = held.uncommitted.map(|(_, since)| since + patience);
         Some(needed_at.map_or(until, |at| at.min(until)))
     }
@@ -299,11 +332,10 @@ impl<S: Stream<Item = Request> + Unpin> Stream for CoalescingStream<S> {
                 self.timer.as_mut().reset(until);
             }
             ready!(self.timer.as_mut().poll(cx));
-            let linger = self.pacing.0.lock().linger;
             if self
                 .held
                 .as_ref()
-                .is_some_and(|held| until < held.since + linger)
+                .is_some_and(|held| until < held.linger_end)
             {
                 // The others are too slow. This request counts as the first prompt one.
                 self.prompt_appends = self.next_prompt_appends + 1;

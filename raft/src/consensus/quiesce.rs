@@ -10,11 +10,12 @@
 //! | an append or a vote request | any | wakes; a late heartbeat is ignored |
 //! | a write or linearizable read | leader | wakes and renews the lease |
 //! | the leader's node dies or restarts | follower | wakes and fails over |
+//! | it knows no leader | any | wakes and campaigns |
 //! | a peer comes back | leader with a replica there | wakes and sends a heartbeat |
 //! | no leader heard since it opened, and it may not campaign | any | asks the members for the group's state |
 //! | asked for the group's state | leader | wakes and sends a heartbeat |
 //!
-//! A node that leads many Raft groups that are awake ([`Groups::awake`]) puts them to sleep sooner, and does not wait for
+//! A node that leads many Raft groups that are awake ([`super::leadership::Crowd`]) puts them to sleep sooner, and does not wait for
 //! followers on dead nodes.
 //!
 //! A replica may be closed or lost just after it agreed to sleep. Its successor campaigns or, if it may not, asks;
@@ -34,6 +35,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::codec::{LogIdWire, QuiesceItem, QuiesceMessage, QuiesceReply, VoteWire};
 use super::group::Group;
 use super::groups::Groups;
+use super::leadership::HeartbeatSchedule;
 use super::peer_query::ask_group_states;
 use crate::rpc::{CallOptions, Class, PeerEvent, PeerTable, RpcError, RpcPeer, methods};
 
@@ -61,7 +63,8 @@ impl Groups {
         heartbeats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut elections = tokio::time::interval(self.config.election_timeout_min / 2);
         elections.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut round = 0_usize;
+        let mut schedule = HeartbeatSchedule::default();
+        let (mut round, mut sweeps) = (0_usize, 0_u32);
         loop {
             tokio::select! {
                 biased;
@@ -69,7 +72,11 @@ impl Groups {
                     Some(event) => self.on_peer_event(event),
                     None => return,
                 },
-                _ = heartbeats.tick() => self.send_heartbeats(),
+                _ = heartbeats.tick() => {
+                    let due = self.due_for_heartbeats(&mut schedule);
+                    Self::choose_standbys(&due);
+                    self.send_heartbeats(&due);
+                }
                 _ = elections.tick() => {
                     round = round.wrapping_add(1);
                     self.rotate_election_timers(round);
@@ -79,14 +86,22 @@ impl Groups {
                     self.enforce_tail_cache_budget();
                 }
                 _ = sweep.tick() => {
-                    self.review_histories();
+                    sweeps = sweeps.wrapping_add(1);
+                    let visited = match sweeps.is_multiple_of(self.pause_factor()) {
+                        true => self.all(),
+                        false => self.awake(),
+                    };
+                    for group in &visited {
+                        group.wake_if_leaderless();
+                        group.review_history();
+                    }
                     // The sweep waits for other nodes, so it runs in its own task, one at a time.
                     while asking.try_join_next().is_some() {}
                     if asking.is_empty() {
                         let groups = Arc::clone(&self);
                         asking.spawn(async move {
                             groups.retry_failed_opens().await;
-                            groups.wake_needed_leaders().await;
+                            groups.wake_needed_leaders(visited).await;
                             groups.review_suspect_replicas().await;
                             groups.advance_replacement().await;
                             groups.quiesce_idle_groups().await;
@@ -148,8 +163,10 @@ impl Groups {
 
     /// Wakes the quiesced leaders that local replicas are waiting for and cannot wake by campaigning. Querying the group's
     /// state makes its leader send a heartbeat.
-    async fn wake_needed_leaders(&self) {
-        let missing = self.select(Group::needs_leader_contact).into_iter();
+    async fn wake_needed_leaders(&self, replicas: Vec<Arc<Group>>) {
+        let missing = replicas
+            .into_iter()
+            .filter(|group| group.needs_leader_contact());
         let questions: BTreeMap<u64, Vec<NodeId>> = missing
             .map(|group| (group.id, self.assignments.other_nodes(group.id)))
             .collect();
@@ -157,7 +174,7 @@ impl Groups {
     }
 
     async fn quiesce_idle_groups(&self) {
-        let (awake, crowded) = self.awake();
+        let (awake, crowded) = (self.awake(), self.crowd.is_crowded());
         let after = match crowded {
             true => self
                 .config
@@ -262,6 +279,14 @@ impl Group {
     fn needs_leader_contact(&self) -> bool {
         !self.may_lead()
             && self.with_metrics(|m| m.state != ServerState::Leader && !self.has_been_up_to_date(m))
+    }
+
+    /// A replica can lose its leader in its sleep: a transfer times out, or a late reply brings a higher vote. The others may
+    /// sleep on, so it must campaign.
+    fn wake_if_leaderless(&self) {
+        if self.is_asleep() && self.with_metrics(|m| m.current_leader.is_none()) {
+            self.wake();
+        }
     }
 
     /// If this replica is a quiesced leader, wakes it and sends a heartbeat.

@@ -63,7 +63,8 @@ impl SnapshotTask {
     async fn run(self) {
         loop {
             self.machine.wait_for_snapshot_wake().await;
-            if self.snapshot_and_purge().await.is_err() {
+            // Boxed, so that the waiting task stays small.
+            if Box::pin(self.snapshot_and_purge()).await.is_err() {
                 return;
             }
         }

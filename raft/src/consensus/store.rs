@@ -112,6 +112,14 @@ impl LogStore {
 
     /// Reads `from..to`, or a prefix of it. On damage, waits for a repair or a trim if [`DamagedReadPolicy`] says so.
     async fn read(&self, from: u64, to: u64, max_bytes: u64) -> io::Result<Vec<Entry>> {
+        match self.journal.read_cached(from, to, max_bytes) {
+            Some(entries) => to_entries(entries),
+            // Boxed, since the large future would otherwise be made and moved for each read.
+            None => Box::pin(self.read_from_disk(from, to, max_bytes)).await,
+        }
+    }
+
+    async fn read_from_disk(&self, from: u64, to: u64, max_bytes: u64) -> io::Result<Vec<Entry>> {
         let mut damage = self.journal.watch_damage();
         let mut on_damage = self.damaged_read_policy.clone();
         loop {
@@ -156,9 +164,18 @@ impl LogStore {
     /// Reads entries for replication. Reads near the log end are not throttled, since producers may be waiting. Older ones
     /// obey the catch-up limit, and uncached reads for learners obey the move throttle.
     async fn read_for_peer(&self, from: u64, to: u64, max_bytes: u64) -> io::Result<Vec<Entry>> {
-        if let Some(entries) = self.journal.read_cached(from, to, max_bytes) {
-            return to_entries(entries);
+        match self.journal.read_cached(from, to, max_bytes) {
+            Some(entries) => to_entries(entries),
+            None => Box::pin(self.read_from_disk_for_peer(from, to, max_bytes)).await,
         }
+    }
+
+    async fn read_from_disk_for_peer(
+        &self,
+        from: u64,
+        to: u64,
+        max_bytes: u64,
+    ) -> io::Result<Vec<Entry>> {
         if let Some(quorum) = self.quorum_monitor.get()
             && let Some(throttle) = quorum.throttle_learners(from).await
         {

@@ -12,22 +12,33 @@ use bytes::Bytes;
 use imprint_proto::batch::{AdmittedBatch, StampedBatch};
 use imprint_proto::envelope;
 use openraft::entry::RaftEntry;
-use openraft::{EntryPayload, Membership};
+use openraft::vote::RaftLeaderId;
+use openraft::{EntryPayload, Membership, RaftTypeConfig, impls};
 
 use super::runtime::SeamRuntime;
 use crate::journal::history::Manifest;
 use crate::journal::{ControlKind, LogPos, NewEntry, RollSettings, StoredEntry, Turn};
 
-openraft::declare_raft_types!(
-    /// One type configuration for every group, the controller's included.
-    pub TypeConfig:
-        D = AppRecord,
-        R = Applied,
-        NodeId = u64,
-        Node = ReplicaNode,
-        LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
-        AsyncRuntime = SeamRuntime,
-);
+/// One type configuration for every group, the controller's included.
+#[derive(Debug, Clone, Copy, Default, Eq, PartialEq, Ord, PartialOrd)]
+pub struct TypeConfig {}
+
+impl RaftTypeConfig for TypeConfig {
+    type D = AppRecord;
+    type R = Applied;
+    type NodeId = u64;
+    type Node = ReplicaNode;
+    type Term = u64;
+    type LeaderId = impls::leader_id_std::LeaderId<u64, u64>;
+    type Vote = impls::Vote<Self::LeaderId>;
+    type Payload = EntryPayload<AppRecord, u64, ReplicaNode>;
+    type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
+    type Responder<T: Send + 'static> = impls::ProgressResponder<Self, T>;
+    /// Not openraft's inline batch, which would enlarge each of the thousands of slots in a replica's command queue.
+    type Batch<T: Send + 'static> = Vec<T>;
+    type AsyncRuntime = SeamRuntime;
+    type ErrorSource = impls::BoxedErrorSource;
+}
 
 pub(crate) type LogId = openraft::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::alias::VoteOf<TypeConfig>;

@@ -91,6 +91,8 @@ pub struct Plan {
     pub max_producers: Option<usize>,
     /// `compaction.map_bytes`
     pub map_bytes: Option<usize>,
+    /// `raft.max_awake_leaders`
+    pub max_awake_leaders: Option<usize>,
     pub duration: Millis,
     /// No client starts a call in this period. Faults go on.
     pub idle: Range<Millis>,
@@ -183,6 +185,7 @@ impl Plan {
             queue: None,
             max_producers: None,
             map_bytes: None,
+            max_awake_leaders: None,
             duration: busy + idle,
             idle: idle_from..idle_from + idle,
             actions: Vec::new(),
@@ -380,6 +383,7 @@ impl Plan {
         let settings = [
             ("limits.max_producers", self.max_producers),
             ("compaction.map_bytes", self.map_bytes),
+            ("raft.max_awake_leaders", self.max_awake_leaders),
         ];
         let set = |(name, value): (_, Option<usize>)| Some((name, value?.to_string()));
         let session = (
@@ -402,6 +406,11 @@ impl Plan {
             .chain([session])
             .chain(tiering)
             .collect()
+    }
+
+    /// In a third of the seeds, a node is crowded as soon as it leads a Raft group that is awake.
+    pub fn choose_crowding(&mut self, rng: &Rng) {
+        self.max_awake_leaders = rng.one_in(3).then_some(0);
     }
 
     /// Half of the topics compress nothing or everything, native batches included.

@@ -69,6 +69,7 @@ pub fn run(seed: u64, variant: &Variant) {
         plan.add_queue(&Rng::new(seed.rotate_left(40)));
     }
     plan.choose_compression(&Rng::new(seed.rotate_left(16)));
+    plan.choose_crowding(&Rng::new(seed.rotate_left(56)));
     plan.maybe_add_operator(&Rng::new(!seed));
     let tier_rng = Rng::new(seed.rotate_left(8) ^ 1);
     if !is_lean {
@@ -76,10 +77,11 @@ pub fn run(seed: u64, variant: &Variant) {
         plan.add_tiering(&tier_rng);
     }
     note!(
-        "{} nodes, {:?}, max_producers {:?}, {:?}",
+        "{} nodes, {:?}, max_producers {:?}, max_awake_leaders {:?}, {:?}",
         plan.nodes,
         plan.topics,
         plan.max_producers,
+        plan.max_awake_leaders,
         plan.tiering
     );
     let mut scenario = Scenario {
@@ -199,6 +201,7 @@ impl Scenario {
                 topic.clone(),
                 disks.collect(),
                 plan.max_producers,
+                plan.max_awake_leaders,
             );
             let task = self.world.spawn_client(create);
             self.join(Liveness, PATIENCE, &[task], "the topic was not created");

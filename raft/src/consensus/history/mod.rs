@@ -40,8 +40,8 @@ pub use tier::{LocalRetention, Swept, TierConfig, TierCounts, TierError, TierSta
 
 pub(super) use directory::Directory;
 
+use super::Group;
 use super::repair::RepairStats;
-use super::{Group, Groups};
 use crate::disk::offloaded;
 use crate::journal::history::{FileHash, Row};
 use crate::journal::{Journal, LogPos};
@@ -153,18 +153,15 @@ impl Drop for ReplicaHistory {
     }
 }
 
-impl Groups {
-    /// Starts the copier of each replica that has got its first manifest, and cancels abandoned steps. Called periodically.
-    pub(super) fn review_histories(&self) {
-        let open = self.open_replicas.read();
-        for group in open.values().filter(|group| group.journal.has_history()) {
-            group.start_copier();
-            group.cancel_abandoned_step();
+impl Group {
+    /// Starts the copier once the replica has its first manifest, and cancels an abandoned step. Called periodically.
+    pub(super) fn review_history(self: &Arc<Self>) {
+        if self.journal.has_history() {
+            self.start_copier();
+            self.cancel_abandoned_step();
         }
     }
-}
 
-impl Group {
     /// Starts the copier if this replica has history and the copier never ran.
     pub(super) fn start_copier(self: &Arc<Self>) {
         let mut task = self.history.copier.lock();

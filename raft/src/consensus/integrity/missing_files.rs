@@ -68,8 +68,11 @@ impl Groups {
                 return;
             }
             small = self.restore_startup_files(small).await;
-            self.check_log_files(look.is_multiple_of(SEALED_CHECK_EVERY_ROUNDS))
-                .await;
+            let every = u64::from(self.pause_factor());
+            if look.is_multiple_of(every) {
+                self.check_log_files(look.is_multiple_of(every * SEALED_CHECK_EVERY_ROUNDS))
+                    .await;
+            }
         }
     }
 

@@ -171,7 +171,10 @@ impl Groups {
                     };
                     tokio::time::sleep(IDLE_PAUSE.min(config.interval)).await;
                 }
-                None => tokio::time::sleep(IDLE_PAUSE.min(config.interval)).await,
+                None => {
+                    let pause = IDLE_PAUSE * self.pause_factor();
+                    tokio::time::sleep(pause.min(config.interval)).await;
+                }
             }
         }
     }

@@ -275,7 +275,7 @@ impl Groups {
     /// Trusts the suspect replicas that have caught up, and lets one vote again if most of its voters are suspect. Called
     /// periodically.
     pub(crate) async fn review_suspect_replicas(&self) {
-        for group in self.all() {
+        for group in self.select(|group| self.suspect_replicas.is_suspect(group.id)) {
             let Some(tail) = self.suspect_replicas.recovery_target(group.id) else {
                 continue;
             };

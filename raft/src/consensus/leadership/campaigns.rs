@@ -2,7 +2,7 @@
 //!
 //! Unbounded, their timers and pre-votes can take so much CPU that every vote times out and none of them ever succeeds.
 
-use crate::consensus::{Group, Groups};
+use crate::consensus::Groups;
 
 /// The most leaderless replicas whose election timers run at once, not counting the controller and sole voters. A paused timer
 /// that has expired fires when it resumes.
@@ -14,7 +14,8 @@ impl Groups {
     /// Runs the election timers of the next [`MAX_RUNNING_ELECTION_TIMERS`] leaderless replicas and pauses the others, except the controller's and
     /// those of sole voters. Called twice per minimum election timeout, with `round` counting up.
     pub(crate) fn rotate_election_timers(&self, round: usize) {
-        let mut waiting = self.select(Group::awaits_election);
+        let mut waiting = self.awake();
+        waiting.retain(|group| group.awaits_election());
         // Each node starts at a different position, so that two rarely campaign in the same Raft group.
         let first = round
             .wrapping_mul(MAX_RUNNING_ELECTION_TIMERS)

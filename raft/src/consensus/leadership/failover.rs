@@ -22,7 +22,7 @@ use crate::consensus::{Group, Groups};
 const INITIAL_CAMPAIGN_SLOT: Duration = Duration::from_millis(20);
 
 /// Elections start in waves of this many, [`ELECTION_BATCH_INTERVAL`] apart.
-const ELECTIONS_PER_BATCH: usize = 16;
+const ELECTIONS_PER_BATCH: usize = 20;
 const ELECTION_BATCH_INTERVAL: Duration = Duration::from_millis(40);
 
 impl Groups {

@@ -1,4 +1,4 @@
-//! The leader's heartbeats and its lease.
+//! The leader's heartbeats.
 //!
 //! One timer per node sends the heartbeats of all Raft groups that are awake. Why not openraft's timer? Its interval is also each
 //! heartbeat's timeout, so a round trip longer than the interval would never renew the lease.
@@ -15,39 +15,51 @@ use futures_util::FutureExt;
 use openraft::{Instant as _, ServerState};
 use tokio::time::Instant;
 
-use super::{Metrics, node_heartbeat::NodeHeartbeats};
+use super::{Metrics, is_quorum, node_heartbeat::NodeHeartbeats};
 use crate::consensus::{Group, Groups, outbound::Pacing};
 
-/// A node is crowded while it leads more than this many Raft groups that are awake. Their heartbeats would take a noticeable share
-/// of a core.
-const MANY_AWAKE_LEADERS: usize = 32;
+/// What a crowded node remembers between two heartbeat intervals.
+#[derive(Default)]
+pub(crate) struct HeartbeatSchedule {
+    visited_all_at: Option<Instant>,
+    /// The Raft groups with a state machine that were awake then.
+    machines: Vec<u64>,
+}
 
 impl Groups {
-    /// The replicas that are awake, and whether the node is crowded.
-    pub(crate) fn awake(&self) -> (Vec<Arc<Group>>, bool) {
-        let awake = self.select(|group| !group.is_asleep());
-        let mut led = awake.iter().filter(|group| group.is_leader());
-        let is_crowded = led.nth(MANY_AWAKE_LEADERS).is_some();
-        (awake, is_crowded)
+    /// The replicas that are awake. A crowded node visits its partitions only once in a quarter of a lease.
+    pub(crate) fn due_for_heartbeats(&self, schedule: &mut HeartbeatSchedule) -> Vec<Arc<Group>> {
+        let is_recent = |at: Instant| at.elapsed() < self.config.election_timeout_max / 4;
+        if self.crowd.is_crowded() && schedule.visited_all_at.is_some_and(is_recent) {
+            let machines = schedule.machines.iter().filter_map(|id| self.get(*id));
+            return machines.filter(|group| !group.is_asleep()).collect();
+        }
+        let awake = self.awake();
+        self.count_crowd(&awake);
+        let machines = awake.iter().filter(|group| group.has_state_machine);
+        *schedule = HeartbeatSchedule {
+            visited_all_at: Some(Instant::now()),
+            machines: machines.map(|group| group.id).collect(),
+        };
+        awake
     }
 
-    /// Sends a heartbeat in each awake group that this node leads and whose followers have not answered recently, and resumes
+    /// Sends a heartbeat in each of these groups that this node leads and whose followers have not answered recently, and resumes
     /// the election timers of woken replicas. Called once per heartbeat interval.
-    pub(crate) fn send_heartbeats(&self) {
-        let (awake, is_crowded) = self.awake();
+    pub(crate) fn send_heartbeats(&self, awake: &[Arc<Group>]) {
+        let is_crowded = self.crowd.is_crowded();
         let linger = Pacing::linger(self.config.election_timeout_min);
         let recently = match is_crowded {
             true => self.config.election_timeout_max / 4,
             false => self.config.heartbeat_interval / 2,
         };
         let mut together = NodeHeartbeats::default();
-        for group in &awake {
+        for group in awake {
             group.resume_election_timer();
             if !group.is_leader() {
                 continue;
             }
-            let standby = group.standby();
-            group.pacing.set(linger, standby, is_crowded);
+            let standby = group.followers.pacing.standby();
             let age = |id| match standby == Some(id) {
                 true => recently.max(self.config.heartbeat_interval / 2 + linger),
                 false => recently,
@@ -91,38 +103,6 @@ impl Group {
 
     /// Whether the nodes that answer pings hold a majority of each voter set.
     pub(crate) fn reaches_quorum(&self, metrics: &Metrics) -> bool {
-        let configs = metrics.membership_config.membership().get_joint_config();
-        configs.iter().all(|voters| {
-            let reached = voters.iter().filter(|id| self.is_reachable(metrics, **id));
-            reached.count() * 2 > voters.len()
-        })
-    }
-
-    /// Whether a quorum has acknowledged this leader recently. It allows less than the whole lease, so that openraft's later
-    /// check passes too.
-    pub(crate) fn has_lease(&self, metrics: &Metrics) -> bool {
-        let configs = metrics.membership_config.membership().get_joint_config();
-        let alone = configs.iter().flatten().all(|id| *id == self.replica);
-        let acked = metrics.last_quorum_acked;
-        alone || acked.is_some_and(|acked| acked.elapsed() < self.lease_duration() * 3 / 4)
-    }
-
-    /// Sends heartbeats until a quorum acknowledges one; openraft rejects proposals without that lease. False on
-    /// timeout, or if this replica no longer leads or reaches a quorum.
-    pub(crate) async fn renew_lease(&self, deadline: Instant) -> bool {
-        let deadline = deadline.min(Instant::now() + self.lease_duration());
-        let outcome = |m: &Metrics| match m.state {
-            ServerState::Leader if self.has_lease(m) => Some(true),
-            ServerState::Leader if self.reaches_quorum(m) => None,
-            _ => Some(false),
-        };
-        loop {
-            self.send_heartbeat();
-            let again = deadline.min(Instant::now() + self.lease_duration() / 4);
-            let is_renewed = self.wait_for_metrics(again, outcome).await;
-            if is_renewed || again == deadline || Instant::now() < again {
-                return is_renewed;
-            }
-        }
+        is_quorum(metrics, |id| self.is_reachable(metrics, id))
     }
 }

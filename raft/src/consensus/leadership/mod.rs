@@ -5,8 +5,10 @@
 
 mod campaigns;
 mod confirmations;
+mod crowd;
 mod failover;
 mod heartbeat;
+mod lease;
 mod node_heartbeat;
 mod progress;
 mod sleep;
@@ -24,10 +26,20 @@ use super::types::TypeConfig;
 
 pub(crate) use campaigns::MAX_PRE_VOTES_IN_FLIGHT;
 pub(crate) use confirmations::Confirmations;
+pub(crate) use crowd::Crowd;
+pub(crate) use heartbeat::HeartbeatSchedule;
+pub(crate) use lease::AssumedReplies;
 pub use progress::ReplicationProgress;
 pub(crate) use sleep::Quiescence;
 
 pub(super) type Metrics = RaftMetrics<TypeConfig>;
+
+/// Whether the replicas that `counts` selects are a majority of each voter set.
+pub(super) fn is_quorum(metrics: &Metrics, counts: impl Fn(u64) -> bool) -> bool {
+    let sets = metrics.membership_config.membership().get_joint_config();
+    sets.iter()
+        .all(|voters| voters.iter().filter(|id| counts(**id)).count() * 2 > voters.len())
+}
 
 impl Group {
     /// openraft's leader lease: for this long after hearing from the leader, a follower votes for nobody else.

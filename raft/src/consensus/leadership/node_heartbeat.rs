@@ -3,7 +3,7 @@
 //! A heartbeat through openraft costs nearly as much as an append. With thousands of partitions awake they would saturate the
 //! processors, time out, and cause elections. So a crowded node lists its partitions in one call to each peer, and a follower that
 //! still has that leader postpones its election timer, as when it wakes. openraft takes no part, so the leader's lease runs out,
-//! and the next write renews it.
+//! and the next write renews it ([`super::lease`]).
 //!
 //! A follower that has another vote or lacks the commit index gets an ordinary heartbeat, and so do all on a node with an older binary.
 
@@ -28,7 +28,10 @@ impl NodeHeartbeats {
     /// Adds a Raft group that this node leads. False if that needs an ordinary heartbeat: a linearizable read may wait for one, and a
     /// leader that waits for its disk must not hold off an election.
     pub(super) fn add(&mut self, group: &Arc<Group>) -> bool {
-        if group.has_state_machine || group.pacing.is_hurried() || !group.journal.has_room() {
+        if group.has_state_machine
+            || group.followers.pacing.is_hurried()
+            || !group.journal.has_room()
+        {
             return false;
         }
         let added = group.with_metrics(|m| {

@@ -78,6 +78,8 @@ impl Group {
         if slept {
             state.phase = Phase::Waking { since: now };
             state.leader_seen_at = Some(now);
+            drop(state);
+            self.crowd.add(self.id);
         }
         slept
     }
@@ -144,6 +146,8 @@ impl Group {
             leader_seen_at: None,
         };
         self.raft.runtime_config().tick(false);
+        drop(state);
+        self.crowd.add(self.id);
     }
 
     /// Whether this replica is awake, does not lead, and has had no sign of a leader for a lease.

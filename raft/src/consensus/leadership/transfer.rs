@@ -28,7 +28,7 @@ impl Group {
             return self.is_leader();
         }
         self.wake();
-        self.pacing.hurry();
+        self.followers.pacing.hurry();
         let (fit, caught_up) =
             tokio::join!(self.can_transfer_to(node), self.wait_for_catch_up(target));
         let term = self.epoch();

@@ -323,6 +323,9 @@ impl Groups {
     /// Advances volume replacement: queries the other voters, opens the replicas whose voters have all answered, and clears
     /// those that have caught up. Called periodically.
     pub(crate) async fn advance_replacement(self: &Arc<Self>) {
+        if !self.volume_replacement.has_happened() {
+            return;
+        }
         self.ask_voters_for_terms().await;
         let begun = self.all().into_iter();
         let brought: Vec<Arc<Group>> = begun

@@ -90,10 +90,7 @@ impl Groups {
         let mut busy: BTreeMap<u64, Instant> = BTreeMap::new();
         let mut retries: BTreeMap<u64, RepairBackoff> = BTreeMap::new();
         let mut holed: BTreeMap<u64, DamagedReplica> = BTreeMap::new();
-        let mut look = tokio::time::interval(REPAIR_CHECK_INTERVAL);
-        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            look.tick().await;
             while let Some(done) = running.try_join_next() {
                 // A cancelled task reports no group, so its entry in `busy` stays until the node stops.
                 if let Ok((group, repaired, max_pause)) = done {
@@ -114,6 +111,9 @@ impl Groups {
                 let (groups, max_pause) = (Arc::clone(&self), work.max_backoff());
                 running.spawn(async move { (id, groups.run_repair_task(work).await, max_pause) });
             }
+            let is_idle = running.is_empty() && holed.is_empty();
+            let factor = if is_idle { self.pause_factor() } else { 1 };
+            tokio::time::sleep(REPAIR_CHECK_INTERVAL * factor).await;
         }
     }
 

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use imprint_proto::ids::NodeId;
+use openraft::raft::VoteRequest;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{TestCluster, batch, deadline, leader};
 use super::links::{Fault, Links, Replicas, ms, timing, write};
-use crate::consensus::Group;
+use crate::consensus::types::Vote;
+use crate::consensus::{Group, ProposeError};
 use crate::disk::{InlineOffload, Io, SimDisk};
 use crate::rpc::methods;
 use crate::seams::SystemClock;
@@ -93,8 +95,13 @@ async fn a_crowded_node_sends_one_heartbeat_for_all_and_is_still_replaced() {
             assert!(staleness.is_some_and(|age| age < ms(500)), "{staleness:?}");
             assert_eq!(group.epoch(), 1);
         }
+    }
+    // The leases have run out, and no heartbeat is sent to renew them. A write is an append and a commit notice.
+    for replicas in &all {
         write(&replicas[&1]).await;
     }
+    let requests = appends_to(&cluster, 2) - before;
+    assert!(requests <= 2 * all.len() as u64, "{requests}");
 
     // One leader stops on a node that lives on.
     let stopped = all[0].remove(&1).expect("the leader");
@@ -102,6 +109,57 @@ async fn a_crowded_node_sends_one_heartbeat_for_all_and_is_still_replaced() {
     stay_awake(&all, 40).await;
     write(&leader(&all[0])).await;
     assert!(all[1..].iter().all(|replicas| replicas[&2].epoch() == 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_that_pings_renewed_confirms_no_read_and_ends_if_no_write_commits() {
+    let cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;
+    cluster.nodes[&1].groups.set_max_awake_leaders(0);
+    let replicas = cluster.open_group(5).await;
+    let group = &replicas[&1];
+    write(group).await;
+    replicas[&2].stop().await;
+    replicas[&3].stop().await;
+    for _ in 0..30 {
+        group.wake();
+        sleep(ms(100)).await;
+    }
+    let soon = || Instant::now() + ms(2000);
+    let renewal = async {
+        sleep(ms(20)).await;
+        group.renew_lease(soon()).await
+    };
+    let (read, is_renewed) = tokio::join!(group.linearize(soon()), renewal);
+    assert!(is_renewed && read.is_err(), "{is_renewed}, {read:?}");
+
+    sleep(ms(2000)).await;
+    let propose = || group.propose(batch(5, b"lost"), None, soon());
+    let (first, second) = (propose().await, propose().await);
+    assert!(matches!(first, Err(ProposeError::Unknown(_))), "{first:?}");
+    assert!(
+        matches!(second, Err(ProposeError::NotLeader { .. })),
+        "{second:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_steps_down_in_its_sleep_is_replaced() {
+    let cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;
+    let replicas = cluster.open_group(5).await;
+    let group = &replicas[&1];
+    write(group).await;
+    sleep(ms(10_000)).await;
+    assert!(replicas.values().all(|group| group.is_asleep()));
+    // As after a transfer whose request was lost.
+    let step_down = VoteRequest {
+        vote: Vote::new(2, replicas[&2].replica_id()),
+        last_log_id: group.with_metrics(|m| m.last_applied),
+        leadership_transfer: true,
+    };
+    let answer = group.raft().vote(step_down).await.expect("running");
+    assert!(answer.vote_granted);
+    sleep(ms(8000)).await;
+    write(&leader(&replicas)).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,328 @@
+//! The registry of the replicas that this node holds.
+//!
+//! Invariants:
+//! * A directory opens only under the replica id that its marker names. A replica on an empty disk
+//!   takes an old id only through volume replacement, which decides when it may vote again.
+//! * At most one replica of a group lives on a node.
+//! * Dropping a group stops its Raft tasks before its files go.
+
+mod open;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use imprint_proto::ids::NodeId;
+use openraft::Config;
+use parking_lot::RwLock;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
+
+use super::catchup::CatchUpLimit;
+use super::group::Group;
+use super::history::NodeHistory;
+use super::integrity::reopen::ReopenRetries;
+use super::integrity::suspect::SuspectReplicas;
+use super::leadership::{Crowd, MAX_PRE_VOTES_IN_FLIGHT};
+use super::membership::assignments::ReplicaAssignments;
+use super::membership::bootstrap::BootstrapLimit;
+use super::membership::volume_replacement::VolumeReplacement;
+use super::repair::{
+    DownGroup, MAX_CONCURRENT_REPAIR_READS, OfflineReplica, RepairCounts, RepairStats,
+};
+use super::replica_locks::ReplicaLocks;
+use super::settings::{GroupsConfig, raft_config};
+use crate::disk::{Io, offloaded};
+use crate::rpc::PeerTable;
+use crate::statelog::{Record, StateLog};
+
+pub use open::{GroupSpec, OpenGroupError};
+
+/// Reads of a deleted replica that are in flight get this long to finish.
+const DELETED_REPLICA_READ_GRACE: Duration = Duration::from_secs(2);
+
+/// Why [`Groups::new`] failed.
+#[derive(Debug, thiserror::Error)]
+pub enum NewGroupsError {
+    #[error("the Raft timing is contradictory: {0}")]
+    Timing(String),
+    #[error(
+        "{}: {source}; put the file back, or begin with an empty directory and `imprint member replace`", path.display()
+    )]
+    Marker {
+        path: PathBuf,
+        source: std::io::Error,
+    },
+}
+
+/// All replicas of this node.
+pub struct Groups {
+    pub(crate) node_id: NodeId,
+    pub(crate) config: GroupsConfig,
+    pub(crate) peers: Arc<PeerTable>,
+    pub(crate) io: Io,
+    pub(super) data_dir: PathBuf,
+    pub(crate) state_log: Arc<StateLog>,
+    pub(crate) suspect_replicas: Arc<SuspectReplicas>,
+    pub(super) volume_replacement: Arc<VolumeReplacement>,
+    raft_config: Arc<Config>,
+    pub(super) catch_up_limit: Arc<CatchUpLimit>,
+    pub(super) history: Arc<NodeHistory>,
+    pub(super) crowd: Arc<Crowd>,
+    pub(super) created_at: Instant,
+    bootstrap_limit: BootstrapLimit,
+    pre_vote_permits: Arc<Semaphore>,
+    pub(super) move_throttle: Arc<CatchUpLimit>,
+    pub(super) assignments: Arc<ReplicaAssignments>,
+    pub(super) open_replicas: RwLock<BTreeMap<u64, Arc<Group>>>,
+    /// Replicas that are too damaged to open and await repair.
+    offline_replicas: RwLock<BTreeMap<u64, Arc<OfflineReplica>>>,
+    /// The last error of each replica that failed to open for a reason other than damage. Retrying is up to the caller.
+    open_errors: RwLock<BTreeMap<u64, String>>,
+    pub(super) reopen_retries: ReopenRetries,
+    /// See [`Groups::set_first_offset`].
+    first_offsets: RwLock<BTreeMap<u64, u64>>,
+    /// Incremented whenever a replica opens, to wake [`Groups::wait_open`].
+    open_counter: watch::Sender<u64>,
+    /// Limits how many repair requests from other nodes are served at once.
+    pub(crate) repair_permits: Semaphore,
+    pub(crate) repair_stats: Arc<RepairStats>,
+    /// Serializes opening, reopening and dropping a replica, each of which takes several steps.
+    pub(super) replica_locks: ReplicaLocks,
+}
+
+impl std::fmt::Debug for Groups {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Groups")
+            .field("node_id", &self.node_id)
+            .field("open", &self.open_replicas.read().len())
+            .finish_non_exhaustive()
+    }
+}
+
+impl Groups {
+    /// Creates an empty registry. The caller must spawn [`Groups::run`].
+    pub fn new(
+        node_id: NodeId,
+        config: GroupsConfig,
+        peers: Arc<PeerTable>,
+        io: Io,
+        data_dir: PathBuf,
+        state: Arc<StateLog>,
+    ) -> Result<Arc<Self>, NewGroupsError> {
+        let raft_config = raft_config(&config)
+            .validate()
+            .map_err(|e| NewGroupsError::Timing(e.to_string()))?;
+        let suspects = SuspectReplicas::load(&io, &data_dir, || state.groups());
+        let renewal =
+            VolumeReplacement::load(&io, &data_dir).map_err(|source| NewGroupsError::Marker {
+                path: VolumeReplacement::path(&data_dir),
+                source,
+            })?;
+        let catch_up = CatchUpLimit::new(config.catch_up_bytes_per_second);
+        let repair_stats = Arc::<RepairStats>::default();
+        let groups = Arc::new(Groups {
+            catch_up_limit: catch_up,
+            crowd: Arc::new(Crowd::new()),
+            created_at: Instant::now(),
+            bootstrap_limit: BootstrapLimit::new(),
+            pre_vote_permits: Arc::new(Semaphore::new(MAX_PRE_VOTES_IN_FLIGHT)),
+            move_throttle: CatchUpLimit::new(0),
+            assignments: Arc::default(),
+            node_id,
+            config,
+            peers,
+            io,
+            data_dir,
+            state_log: state,
+            suspect_replicas: Arc::new(suspects),
+            volume_replacement: Arc::new(renewal),
+            raft_config: Arc::new(raft_config),
+            open_replicas: RwLock::new(BTreeMap::new()),
+            offline_replicas: RwLock::new(BTreeMap::new()),
+            open_errors: RwLock::new(BTreeMap::new()),
+            reopen_retries: ReopenRetries::default(),
+            first_offsets: RwLock::default(),
+            open_counter: watch::Sender::new(0),
+            repair_permits: Semaphore::new(MAX_CONCURRENT_REPAIR_READS),
+            history: Arc::new(NodeHistory::new(Arc::clone(&repair_stats))),
+            repair_stats,
+            replica_locks: ReplicaLocks::default(),
+        });
+        let weak = Arc::downgrade(&groups);
+        groups.io.set_last_words(move |group, failed| {
+            if let Some(groups) = weak.upgrade() {
+                groups.mark_suspect(group, failed);
+            }
+        });
+        Ok(groups)
+    }
+
+    /// The replica of a group on this node, if it is open.
+    pub fn get(&self, group_id: u64) -> Option<Arc<Group>> {
+        self.open_replicas.read().get(&group_id).cloned()
+    }
+
+    /// Waits until a replica is open.
+    pub async fn wait_open(&self, group_id: u64) -> Arc<Group> {
+        let mut opened = self.open_counter.subscribe();
+        loop {
+            if let Some(group) = self.get(group_id) {
+                return group;
+            }
+            // Cannot fail: `self` owns the sender.
+            if opened.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// All open replicas, by group id.
+    pub fn all(&self) -> Vec<Arc<Group>> {
+        self.open_replicas.read().values().cloned().collect()
+    }
+
+    /// The open replicas that `is_wanted` selects. With thousands, this costs less than to filter [`Groups::all`].
+    pub(crate) fn select(&self, is_wanted: impl Fn(&Group) -> bool) -> Vec<Arc<Group>> {
+        let open = self.open_replicas.read();
+        open.values()
+            .filter(|group| is_wanted(group))
+            .cloned()
+            .collect()
+    }
+
+    pub(crate) fn io(&self) -> &Io {
+        &self.io
+    }
+
+    /// Repair and scrub counters since the node started.
+    pub fn repair_counts(&self) -> RepairCounts {
+        let mut counts = self.repair_stats.counts();
+        let rewritten = &self.io().watch.rewritten_segments;
+        counts.segments_repaired += rewritten.load(std::sync::atomic::Ordering::Relaxed);
+        counts
+    }
+
+    /// The replica of `group_id`, if it is too damaged to open.
+    pub(crate) fn offline_replica(&self, group_id: u64) -> Option<Arc<OfflineReplica>> {
+        self.offline_replicas.read().get(&group_id).cloned()
+    }
+
+    pub(crate) fn all_offline(&self) -> Vec<Arc<OfflineReplica>> {
+        self.offline_replicas.read().values().cloned().collect()
+    }
+
+    pub(crate) fn remove_offline(&self, group_id: u64) {
+        self.offline_replicas.write().remove(&group_id);
+    }
+
+    /// The replicas that are out of service: awaiting repair, recovering from a volume replacement, or unable to open.
+    pub fn down_groups(&self) -> Vec<DownGroup> {
+        let damaged = self.all_offline();
+        let damaged = damaged.iter().map(|down| down.describe());
+        let renewing = self.volume_replacement.waiting_statuses().into_iter();
+        let renewing = renewing.map(|(group, state)| DownGroup {
+            group,
+            ranges: Vec::new(),
+            state,
+        });
+        // Each request for a replica that is not open comes here, so the usual case visits no open one.
+        let open = self.volume_replacement.has_happened().then(|| self.all());
+        let brought_on = open
+            .into_iter()
+            .flatten()
+            .filter(|group| group.is_renewing());
+        let brought_on = brought_on.map(|group| DownGroup {
+            group: group.id,
+            ranges: Vec::new(),
+            state: group.replacement_status(),
+        });
+        let refused = self.open_errors.read();
+        let refused = refused.iter().map(|(group, reason)| DownGroup {
+            group: *group,
+            ranges: Vec::new(),
+            state: reason.clone(),
+        });
+        damaged
+            .chain(renewing)
+            .chain(brought_on)
+            .chain(refused)
+            .collect()
+    }
+
+    pub(crate) fn group_dir(&self, group: u64) -> PathBuf {
+        crate::journal::group_dir(&self.data_dir, group)
+    }
+
+    /// Stops a replica and deletes its data.
+    pub async fn drop_group(&self, group_id: u64) -> Result<(), OpenGroupError> {
+        let _turn = self.replica_locks.lock_replica(group_id).await;
+        self.remove_offline(group_id);
+        self.open_errors.write().remove(&group_id);
+        self.volume_replacement.forget(group_id);
+        self.reopen_retries.forget(group_id);
+        self.first_offsets.write().remove(&group_id);
+        self.assignments.remove(group_id);
+        let Some(group) = self.open_replicas.write().remove(&group_id) else {
+            return self.delete_closed_replica(group_id).await;
+        };
+        group.stop().await;
+        let dropped = group.journal.drop_group().await;
+        // An idle stream may hold the replica for any time, and a deleted file keeps its disk space while it is open.
+        let journal = Arc::downgrade(&group.journal);
+        tokio::spawn(async move {
+            tokio::time::sleep(DELETED_REPLICA_READ_GRACE).await;
+            if let Some(journal) = journal.upgrade() {
+                let io = journal.io().clone();
+                let _ = offloaded(&io, move || journal.close_files()).await;
+            }
+        });
+        dropped.map_err(|source| OpenGroupError::Io {
+            group: group_id,
+            source,
+        })
+    }
+
+    /// Deletes a replica that is not open. The drop is recorded in the state log first, so that a partly deleted replica never
+    /// votes.
+    async fn delete_closed_replica(&self, group: u64) -> Result<(), OpenGroupError> {
+        let wrap = |source| OpenGroupError::Io { group, source };
+        if self.state_log.group(group).is_some() {
+            let dropped = self
+                .state_log
+                .append_synced(vec![Record::Dropped { group }]);
+            dropped.await.map_err(wrap)?;
+        }
+        let (disk, dir) = (Arc::clone(&self.io.disk), self.group_dir(group));
+        offloaded(&self.io, move || {
+            if !disk.exists(&dir)? {
+                return Ok(());
+            }
+            disk.remove_dir_all(&dir)?;
+            disk.sync_dir(crate::disk::parent(&dir)?)
+        })
+        .await
+        .and_then(|removed| removed)
+        .map_err(wrap)
+    }
+
+    pub(crate) fn flush_checkpoints(&self) {
+        self.state_log.flush_lazy();
+    }
+
+    /// Stops every replica; their files stay.
+    pub async fn shutdown(&self) {
+        let _turn = self.replica_locks.lock_all().await;
+        let groups = std::mem::take(&mut *self.open_replicas.write());
+        let stops = groups.values().map(|group| async {
+            group.stop().await;
+            group.journal.close().await
+        });
+        for result in futures_util::future::join_all(stops).await {
+            if let Err(error) = result {
+                tracing::warn!(%error, "a journal did not close cleanly; the next start re-checks it");
+            }
+        }
+    }
+}

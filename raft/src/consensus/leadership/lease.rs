@@ -1,0 +1,71 @@
+//! The leader's lease, without which openraft rejects proposals.
+//!
+//! The lease runs out in sleep and on a crowded node, and the next write renews it with a round of heartbeats. That round costs more than
+//! the write, so a crowded node answers it itself if pings show a quorum. The write still needs a quorum to commit, and
+//! [`super::Confirmations`] counts only real replies, so no linearizable read rests on such an answer.
+
+use std::collections::BTreeSet;
+
+use openraft::{Instant as _, ServerState};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::Metrics;
+use crate::consensus::Group;
+use crate::consensus::freshness::last_quorum_contact;
+
+/// The followers whose next heartbeat is answered without being sent.
+#[derive(Default)]
+pub(crate) struct AssumedReplies(Mutex<BTreeSet<u64>>);
+
+impl AssumedReplies {
+    pub(crate) fn take(&self, follower: u64) -> bool {
+        self.0.lock().remove(&follower)
+    }
+}
+
+impl Group {
+    /// Whether a quorum has acknowledged this leader recently. It allows less than the whole lease, so that openraft's later
+    /// check passes too.
+    pub(crate) fn has_lease(&self, metrics: &Metrics) -> bool {
+        let configs = metrics.membership_config.membership().get_joint_config();
+        let alone = configs.iter().flatten().all(|id| *id == self.replica);
+        let acked = metrics.last_quorum_acked;
+        alone || acked.is_some_and(|acked| acked.elapsed() < self.lease_duration() * 3 / 4)
+    }
+
+    /// Sends heartbeats until a quorum acknowledges one. False on timeout, or if this replica no longer leads or reaches a quorum.
+    pub(crate) async fn renew_lease(&self, deadline: Instant) -> bool {
+        let deadline = deadline.min(Instant::now() + self.lease_duration());
+        let outcome = |m: &Metrics| match m.state {
+            ServerState::Leader if self.has_lease(m) => Some(true),
+            ServerState::Leader if self.reaches_quorum(m) => None,
+            _ => Some(false),
+        };
+        let assumed = self.with_metrics(|m| self.followers_to_assume(m));
+        *self.followers.assumed_replies.0.lock() = assumed;
+        loop {
+            self.send_heartbeat();
+            let again = deadline.min(Instant::now() + self.lease_duration() / 4);
+            let is_renewed = self.wait_for_metrics(again, outcome).await;
+            if is_renewed || again == deadline || Instant::now() < again {
+                return is_renewed;
+            }
+        }
+    }
+
+    /// None while an entry is uncommitted: followers that answer pings but take no appends must end the lease.
+    fn followers_to_assume(&self, m: &Metrics) -> BTreeSet<u64> {
+        let now = Instant::now();
+        let is_recent = |heard: Instant| now - heard < self.lease_duration() / 4;
+        let may_assume = self.crowd.is_crowded()
+            && !self.has_state_machine
+            && m.state == ServerState::Leader
+            && m.cluster_committed.map(|id| id.index) == m.last_log_index
+            && last_quorum_contact(m, &self.peers, now).is_some_and(is_recent);
+        let voters = m.membership_config.membership().voter_ids();
+        voters
+            .filter(|id| may_assume && *id != self.replica && self.is_reachable(m, *id))
+            .collect()
+    }
+}

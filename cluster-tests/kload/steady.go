@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/binary"
+	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -73,4 +74,22 @@ func steady(partitions, rate int) workload {
 		c.measureStream(f, s, rate, 2**length)
 		return f
 	}
+}
+
+// curve is a steady load over 12 partitions at rising rates. A figure starts with its offered rate.
+func curve(c cluster, _ float64) figures {
+	const partitions = 12
+	topic, drop := c.topic(partitions)
+	defer drop()
+	s := c.openStream(topic, partitions)
+	defer s.close()
+	all := figures{}
+	for _, rate := range []int{500, 2000, 8000, 32000} {
+		f := figures{}
+		c.measureStream(f, s, rate, *length)
+		for name, value := range f {
+			all[fmt.Sprint(rate, ": ", name)] = value
+		}
+	}
+	return all
 }

@@ -42,7 +42,7 @@ func mix(names []string) []string {
 	// A JIT compiler counts calls, and the other workloads make few requests.
 	mixed := []string{"steady-100"}
 	for _, name := range names {
-		if slices.Contains(standard, name) || name == "many" || name == "memory" {
+		if slices.Contains(standard, name) || name == "curve" || name == "many" || name == "memory" {
 			mixed = append(mixed, standard...)
 		} else {
 			mixed = append(mixed, name)

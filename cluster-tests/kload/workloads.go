@@ -27,6 +27,7 @@ var workloads = map[string]workload{
 	"json-zstd":   bulk(8e6, events, kgo.ZstdCompression()),
 	"steady-100":  steady(100, 5000),
 	"steady-1000": steady(1000, 500),
+	"curve":       curve,
 
 	"many":   many,
 	"memory": memory,

@@ -8,6 +8,8 @@
 
 mod imprint;
 mod kafka;
+mod kload;
+mod pages;
 mod plot;
 mod report;
 mod system;
@@ -53,10 +55,19 @@ struct Args {
     /// Write the plot of latency against throughput to this SVG file
     #[arg(long)]
     plot: Option<PathBuf>,
+    /// Measure Imprint beside its last release, then beside a warm Kafka with one client, and write docs/performance.md's tables, its
+    /// plot and the README's figures
+    #[arg(long, conflicts_with_all = ["systems", "only", "plot"])]
+    write_docs: bool,
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let args = Args::parse();
+    let mut args = Args::parse();
+    if args.write_docs {
+        args.systems.retain(|subject| !subject.is_kafka());
+        let replaced = [Workload::Curve, Workload::KafkaTools, Workload::Many];
+        args.only.retain(|workload| !replaced.contains(workload));
+    }
     let mut report = Report::default();
     // The two Imprint binaries take turns. Idle JVMs use CPU, so each Kafka runs alone.
     let groups: [&[Subject]; 3] = [
@@ -76,6 +87,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
     }
     print!("{}", report.table());
+    if args.write_docs {
+        return pages::write(&report, args.rounds);
+    }
     args.plot
         .map_or(Ok(()), |path| plot::draw(&path, &report.curves))
 }

@@ -39,7 +39,7 @@ pub fn draw(path: &Path, curves: &BTreeMap<Subject, Vec<Point>>) -> Result<(), B
             .label_style(("sans-serif", 16))
             .x_label_formatter(&|rate| format!("{rate:.0}"))
             .y_label_formatter(&|ms| format!("{}", *ms as f32))
-            .x_desc("acknowledged 1 KiB messages a second")
+            .x_desc("records of 1 KiB a second")
             .y_desc(if is_tail { "p99, ms" } else { "p50, ms" })
             .draw()?;
         for (&subject, points) in curves {

@@ -126,10 +126,7 @@ impl Report {
         let Some(middle) = median(&values) else {
             return String::new();
         };
-        let mut cell = shown(middle);
-        if let [min, .., max] = values[..] {
-            cell += &format!(" ({}–{})", shown(min), shown(max));
-        }
+        let mut cell = with_range(&values);
         let is_compared = subject != Subject::Imprint
             && middle > 0.0
             && !figure.starts_with("machine")
@@ -141,12 +138,30 @@ impl Report {
     }
 }
 
-fn median(sorted: &[f64]) -> Option<f64> {
+/// The median, and the range if there are several values.
+pub fn with_range(sorted: &[f64]) -> String {
+    let middle = median(sorted).map(shown).unwrap_or_default();
+    match sorted {
+        [min, .., max] => format!("{middle} ({}–{})", shown(*min), shown(*max)),
+        _ => middle,
+    }
+}
+
+pub fn median(sorted: &[f64]) -> Option<f64> {
     let last = sorted.len().checked_sub(1)?;
     Some(sorted[last / 2].midpoint(sorted[sorted.len() / 2]))
 }
 
-fn shown(value: f64) -> String {
+/// About three significant digits.
+pub fn shown(value: f64) -> String {
+    if value >= 999.5 {
+        let unit = 10_f64.powi(value.log10() as i32 - 2);
+        let mut digits = format!("{:.0}", (value / unit).round() * unit);
+        for comma in (1..digits.len()).rev().skip(2).step_by(3) {
+            digits.insert(comma, ',');
+        }
+        return digits;
+    }
     let decimals = match value {
         0.0 | 100.0.. => 0,
         10.0.. => 1,

@@ -159,8 +159,7 @@ async fn a_pre_vote_is_answered_by_the_peer_itself() {
         .await
         .expect("all nodes are up");
     let mut networks = super::super::network::GroupNetwork {
-        pacing: std::sync::Arc::default(),
-        confirmations: std::sync::Arc::default(),
+        followers: std::sync::Arc::clone(&leading.followers),
         pre_vote_permits: std::sync::Arc::new(tokio::sync::Semaphore::new(1)),
         group: 5,
         peers: std::sync::Arc::clone(&cluster.nodes[&1].peers),

@@ -201,7 +201,6 @@ impl Scenario {
                 topic.clone(),
                 disks.collect(),
                 plan.max_producers,
-                plan.max_awake_leaders,
             );
             let task = self.world.spawn_client(create);
             self.join(Liveness, PATIENCE, &[task], "the topic was not created");

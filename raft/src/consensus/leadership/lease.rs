@@ -4,7 +4,7 @@
 //! the write, so a crowded node answers it itself if pings show a quorum. The write still needs a quorum to commit, and
 //! [`super::Confirmations`] counts only real replies, so no linearizable read rests on such an answer.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
@@ -14,13 +14,14 @@ use super::Metrics;
 use crate::consensus::Group;
 use crate::consensus::freshness::last_quorum_contact;
 
-/// The followers whose next heartbeat is answered without being sent.
+/// The followers whose next heartbeat is answered without being sent, each with the time at which that expires.
 #[derive(Default)]
-pub(crate) struct AssumedReplies(Mutex<BTreeSet<u64>>);
+pub(crate) struct AssumedReplies(Mutex<BTreeMap<u64, Instant>>);
 
 impl AssumedReplies {
     pub(crate) fn take(&self, follower: u64) -> bool {
-        self.0.lock().remove(&follower)
+        let expiry = self.0.lock().remove(&follower);
+        expiry.is_some_and(|expiry| Instant::now() < expiry)
     }
 }
 
@@ -55,7 +56,7 @@ impl Group {
     }
 
     /// None while an entry is uncommitted: followers that answer pings but take no appends must end the lease.
-    fn followers_to_assume(&self, m: &Metrics) -> BTreeSet<u64> {
+    fn followers_to_assume(&self, m: &Metrics) -> BTreeMap<u64, Instant> {
         let now = Instant::now();
         let is_recent = |heard: Instant| now - heard < self.lease_duration() / 4;
         let may_assume = self.crowd.is_crowded()
@@ -66,6 +67,7 @@ impl Group {
         let voters = m.membership_config.membership().voter_ids();
         voters
             .filter(|id| may_assume && *id != self.replica && self.is_reachable(m, *id))
+            .map(|id| (id, now + self.lease_duration() / 4))
             .collect()
     }
 }

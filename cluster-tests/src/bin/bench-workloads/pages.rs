@@ -93,27 +93,22 @@ const HEADLINES: &[[&str; 3]] = &[
 
 /// Runs kload's workloads, and replaces the pages' tables with its results and with `native`.
 pub fn write(native: &Report, rounds: u32) -> Result<(), Box<dyn Error>> {
+    let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
+    let page = root.join("docs/performance.md");
+    replace(&page, "native", &native.table())?;
+
     let mut workloads: Vec<_> = WITH_KAFKA.iter().map(|(workload, ..)| *workload).collect();
     workloads.dedup();
     workloads.push("curve");
     let compared = Results::measure("kafka", rounds, &workloads)?;
-    let alone = Results::measure(
-        "none",
-        1,
-        &["small", "large", "steady-100", "memory", "many"],
-    )?;
-
-    let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
-    let page = root.join("docs/performance.md");
-    replace(
-        &page,
-        "kafka",
-        &table(&compared, WITH_KAFKA, &[IMPRINT, KAFKA], RATIO),
-    )?;
-    replace(&page, "alone", &table(&alone, ALONE, &[], IMPRINT))?;
-    replace(&page, "native", &native.table())?;
+    let with_kafka = table(&compared, WITH_KAFKA, &[IMPRINT, KAFKA], RATIO);
+    replace(&page, "kafka", &with_kafka)?;
     replace(&root.join("README.md"), "headlines", &headlines(&compared))?;
-    plot::draw(&root.join("docs/latency.svg"), &compared.curves())
+    plot::draw(&root.join("docs/latency.svg"), &compared.curves())?;
+
+    let workloads = ["small", "large", "steady-100", "memory", "many"];
+    let alone = Results::measure("none", 1, &workloads)?;
+    replace(&page, "alone", &table(&alone, ALONE, &[], IMPRINT))
 }
 
 /// The medians of `columns`, then the column that the goals apply to, in bold where it misses one.

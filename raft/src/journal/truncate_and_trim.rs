@@ -46,7 +46,10 @@ impl Journal {
     /// trimmed. If `upto` is after the last entry, the end of the log moves there.
     pub async fn purge(self: &Arc<Self>, upto: LogPos) -> io::Result<()> {
         self.enqueue_and_wait(vec![Work::Plan(Box::new(move |journal| {
-            Ok(journal.plan_purge(upto))
+            // Recovery cannot find the producers of purged entries by itself.
+            let mut work = journal.plan_record_has_producers(&mut journal.inner.lock());
+            work.extend(journal.plan_purge(upto));
+            Ok(work)
         }))])
         .await
     }

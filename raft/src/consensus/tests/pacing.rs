@@ -104,8 +104,9 @@ async fn a_crowded_node_sends_one_heartbeat_for_all_and_is_still_replaced() {
     assert!(requests <= 2 * all.len() as u64, "{requests}");
 
     // One leader stops on a node that lives on.
-    let stopped = all[0].remove(&1).expect("the leader");
-    stopped.stop().await;
+    all[0].remove(&1).expect("the leader");
+    let dropped = cluster.nodes[&1].groups.drop_group(1).await;
+    dropped.expect("the replica is deleted");
     stay_awake(&all, 40).await;
     write(&leader(&all[0])).await;
     assert!(all[1..].iter().all(|replicas| replicas[&2].epoch() == 1));
@@ -118,8 +119,10 @@ async fn a_lease_that_pings_renewed_confirms_no_read_and_ends_if_no_write_commit
     let replicas = cluster.open_group(5).await;
     let group = &replicas[&1];
     write(group).await;
-    replicas[&2].stop().await;
-    replicas[&3].stop().await;
+    for node in [2, 3] {
+        let dropped = cluster.nodes[&node].groups.drop_group(5).await;
+        dropped.expect("the replica is deleted");
+    }
     for _ in 0..30 {
         group.wake();
         sleep(ms(100)).await;

@@ -4,7 +4,8 @@
 //! finish interrupted work: a snapshot without its purge, or a purge without its record.
 //!
 //! openraft purges only up to the last snapshot that its core knows, so the task waits for that. [`super::machine`]
-//! decides how far to purge. openraft defers a purge while a lagging follower still needs the entries.
+//! decides how far to purge. openraft defers a purge while a lagging follower still needs the entries, and forgets it if the
+//! leader steps down meanwhile. A partition's segments would then stay, so its task asks until the purge is done.
 
 use std::time::Duration;
 
@@ -18,6 +19,8 @@ use super::types::{TypeConfig, log_id};
 
 /// How long to wait for a snapshot to be built, and then for openraft's core to report it.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a partition's deferred purge is asked for again.
+const PURGE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The most snapshots in one run. More than one is needed only if the log grows as fast as they are written.
 const SNAPSHOTS_PER_RUN: usize = 4;
 
@@ -62,7 +65,12 @@ impl SnapshotTask {
     /// Runs until openraft's core stops.
     async fn run(self) {
         loop {
-            self.machine.wait_for_snapshot_wake().await;
+            let woken = self.machine.wait_for_snapshot_wake();
+            if self.pending_purge().is_some() && !self.machine.has_state_machine() {
+                let _ = tokio::time::timeout(PURGE_RETRY_INTERVAL, woken).await;
+            } else {
+                woken.await;
+            }
             // Boxed, so that the waiting task stays small.
             if Box::pin(self.snapshot_and_purge()).await.is_err() {
                 return;
@@ -81,17 +89,19 @@ impl SnapshotTask {
             // openraft ignores the trigger while another snapshot is being built. The next iteration then triggers again.
             let _ = tokio::time::timeout(SNAPSHOT_TIMEOUT, built.changed()).await;
         }
-        match self.machine.purge_target() {
+        match self.pending_purge() {
             Some(target) => self.purge(target).await,
             None => Ok(()),
         }
     }
 
+    fn pending_purge(&self) -> Option<SnapshotPosition> {
+        let purged = self.machine.journal().purged();
+        let target = self.machine.purge_target();
+        target.filter(|target| Some(target.pos) > purged)
+    }
+
     async fn purge(&self, target: SnapshotPosition) -> Result<(), Fatal<TypeConfig>> {
-        let journal = self.machine.journal();
-        if journal.purged().is_some_and(|purged| purged >= target.pos) {
-            return Ok(());
-        }
         let wanted = Some(log_id(target.pos));
         let known = self.raft.wait(Some(SNAPSHOT_TIMEOUT));
         let known = known.metrics(|m| m.snapshot >= wanted, "the core knows the snapshot");
@@ -99,7 +109,12 @@ impl SnapshotTask {
             // The next run tries again, or ends the task if the core has stopped.
             return Ok(());
         }
-        if self.machine.has_state_machine() && journal.trim(target.next_offset).await.is_err() {
+        if !self.machine.has_state_machine() {
+            // openraft ignores an index that it was asked for before, and lowers this one to its snapshot's.
+            return self.raft.trigger().purge_log(u64::MAX).await;
+        }
+        let trimmed = self.machine.journal().trim(target.next_offset).await;
+        if trimmed.is_err() {
             // The journal has already reported its failure.
             return Ok(());
         }

@@ -128,3 +128,24 @@ async fn a_snapshot_that_takes_eight_seconds_to_send_is_installed() {
     until("it has caught up", || replicas[&3].commit_offset() == 40).await;
     assert_eq!(replicas[&3].epoch(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_steps_down_finishes_the_purge_that_a_follower_had_deferred() {
+    let links = Links::new(ms(2), 1000);
+    let cluster = links.cluster(3, timing()).await;
+    let replicas = cluster.open_group(5).await;
+    let group = &replicas[&1];
+    write(group).await;
+    links.cut(3, &[1, 2], Fault::Freeze);
+    for _ in 0..20 {
+        let proposed = group.propose(batch(5, &[7; 8000]), None, deadline());
+        proposed.await.expect("a majority is up");
+    }
+    group.trim(20, deadline()).await.expect("committed");
+    let purged = |node| replicas[&node].journal().purged();
+    until("the follower has purged", || purged(2).is_some()).await;
+    sleep(ms(100)).await;
+    assert!(purged(1) < purged(2));
+    assert!(group.transfer_leader(NodeId(2)).await);
+    until("the old leader has purged", || purged(1) == purged(2)).await;
+}

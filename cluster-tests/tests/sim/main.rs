@@ -138,7 +138,7 @@ planted_bugs! {
     a_false_truncation_is_caught: "epoch-ends-early" by "I9" from seed 4 with "--kafka",
     a_commit_from_an_old_generation_is_caught: "unfenced-commit" by "I13" from seed 16 with "--kafka",
     a_second_owner_is_caught: "unfenced-commit" by "I13" from seed 0 with "--consumer-protocol",
-    an_unlisted_aborted_transaction_is_caught: "fetch-omits-earlier-aborts" by "I16" from seed 1 with "--kafka",
+    an_unlisted_aborted_transaction_is_caught: "fetch-omits-earlier-aborts" by "I16" from seed 3 with "--kafka",
     a_superseding_aborted_record_is_caught: "aborted-supersedes" by "I17" from seed 2 with "--compaction",
     an_adoption_above_the_stable_offset_is_caught: "adopt-above-stable" by "I17" from seed 3 with "--compaction",
     an_early_tombstone_removal_is_caught: "tombstone-by-append-time" by "I18" from seed 0 with "--compaction",

@@ -3,14 +3,15 @@
 //! | what happens | what follows |
 //! |---|---|
 //! | an answer to a ping | alive |
-//! | `liveness_timeout` without an answer | dead; both connections are closed, so that nothing waits on a dead socket |
-//! | half of it without an answer, while the bulk connection brings bytes | the urgent connection alone is dead: pinged on a new one |
+//! | no answer in time, but other replies or late ones | still alive: one of the two nodes is busy |
+//! | `liveness_timeout` without any reply | dead; both connections are closed, so that nothing waits on a dead socket |
+//! | half of it without a reply on the urgent connection, while the bulk one brings bytes | the urgent connection alone is dead: pinged on a new one |
 //! | the urgent connection ends | pinged at once on a new one |
 //! | that can't be made, or ends again | dead at once |
 //! | the peer says hello to us | pinged at once |
 //! | the answer comes from another process than before | a new process, even if it was never dead |
 //!
-//! Only answers to our own pings count: a peer that reaches us but can't be reached is dead for us, as it can't vote for
+//! Only replies to our own calls count: a peer that reaches us but can't be reached is dead for us, as it can't vote for
 //! us or take our entries.
 //!
 //! Events are differences between two looks at the same board, so a slow subscriber costs nothing and never misses that
@@ -328,13 +329,16 @@ struct Watcher {
 impl Watcher {
     /// One ping; a second one if the first says nothing about the peer yet, but only about its connection.
     async fn round(&mut self) {
-        let bulk_before = self.peer.bulk_received();
+        let (begun, bulk_before) = (Instant::now(), self.peer.bulk_received());
         let mut answer = self.ping(2).await;
         match &answer {
             Err(RpcError::Disconnected { .. }) => answer = self.ping(1).await,
             Err(RpcError::Timeout { phase, .. }) => {
                 // One that is still being made isn't dead.
-                if !phase.is_local() && self.peer.bulk_received() != bulk_before {
+                if !phase.is_local()
+                    && self.peer.last_reply(Class::Urgent) <= Some(begun)
+                    && self.peer.bulk_received() != bulk_before
+                {
                     tracing::info!(peer = %self.node, "only the bulk connection answers; reconnecting the urgent one");
                     self.peer.hang_up_urgent();
                 }
@@ -377,9 +381,20 @@ impl Watcher {
         Ok(())
     }
 
+    /// The latest reply to any call. None while the peer isn't alive.
+    fn last_reply(&self) -> Option<Instant> {
+        let replies = [Class::Urgent, Class::Bulk].map(|class| self.peer.last_reply(class));
+        Some(
+            replies
+                .into_iter()
+                .flatten()
+                .fold(self.last_answer?, Instant::max),
+        )
+    }
+
     /// Until when the peer has to answer to be, or to become, alive. Never close to zero: it may be this node that was paused.
     fn time_left(&self, now: Instant) -> Duration {
-        let since = self.last_answer.unwrap_or(now);
+        let since = self.last_reply().unwrap_or(now);
         (since + self.config.liveness_timeout)
             .saturating_duration_since(now)
             .max(self.config.liveness_timeout / 4)
@@ -389,10 +404,10 @@ impl Watcher {
         let over = match error {
             // The peer's own words: it lives.
             RpcError::Remote { .. } => return self.last_answer = Some(Instant::now()),
-            // Our own queue is full; that alone doesn't say that the peer is dead.
-            RpcError::Overloaded { .. } => self
-                .last_answer
-                .is_some_and(|last| last.elapsed() >= self.config.liveness_timeout),
+            // The ping may only be stuck in a long queue. Failing over from a busy node would make both busier.
+            RpcError::Overloaded { .. } | RpcError::Timeout { .. } => self
+                .last_reply()
+                .is_none_or(|last| last.elapsed() >= self.config.liveness_timeout),
             _ => true,
         };
         if !over {

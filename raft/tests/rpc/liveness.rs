@@ -93,6 +93,28 @@ async fn a_silent_peer_is_dead_after_the_time_and_its_connections_end() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_peer_with_a_long_queue_is_alive_while_it_replies() {
+    let net = MemNet::new();
+    let (a, b, mut events) = watching(&net).await;
+    // The peer reads no ping while it has so many calls to answer.
+    let count = RpcConfig::default().server_in_flight_calls + 50;
+    let call = |_| a.peer(&b).start(HELD, Bytes::new().into(), urgent(60_000));
+    let _calls = Vec::from_iter((0..count).map(call));
+    b.recorder.payloads(count - 50).await;
+    let mut held = b.recorder.take_held();
+    for reply in held.drain(..40) {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        reply.ok(Vec::new());
+    }
+    let stats = a.table.stats().peer(B);
+    assert_eq!((stats.deaths.get(), stats.disconnects.get()), (0, 0));
+    let silent = Instant::now();
+    assert_eq!(events.recv().await, Some(PeerEvent::Down(B)));
+    let after = silent.elapsed().as_millis();
+    assert!((1000..1400).contains(&after), "{after}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_connection_that_ends_alone_is_no_death() {
     let net = MemNet::new();
     let (a, b, mut events) = watching(&net).await;

@@ -345,6 +345,7 @@ async fn read_reply(lane: &PeerChannel, reader: &mut Reader) -> Result<bool, Wir
         }
         Some(Head::Frame(header)) => header,
     };
+    *lane.last_reply.lock() = Some(Instant::now());
     let wire_bytes = u64::from(header.payload_size);
     if !lane.is_awaited(header.correlation_id) {
         reader.skip(wire_bytes).await?;

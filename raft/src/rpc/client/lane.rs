@@ -50,6 +50,7 @@ pub(crate) struct PeerChannel {
     state: Mutex<State>,
     /// Bytes that came in, over all connections.
     pub(crate) received: Arc<AtomicU64>,
+    pub(crate) last_reply: Mutex<Option<Instant>>,
     /// Bytes for replies that callers haven't taken.
     room: Arc<Semaphore>,
     /// Something to send, or the lane closed. Only the driver waits for it.
@@ -128,6 +129,7 @@ impl PeerChannel {
             backoff_max,
             state: Mutex::new(state),
             received: Arc::default(),
+            last_reply: Mutex::default(),
             room: Arc::new(Semaphore::new(config.max_reply_bytes)),
             work: Notify::new(),
             kick: Notify::new(),

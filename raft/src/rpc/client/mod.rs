@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use imprint_proto::ids::NodeId;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::config::RpcConfig;
@@ -283,6 +284,11 @@ impl RpcPeer {
     /// Bytes that the bulk connections brought so far.
     pub(crate) fn bulk_received(&self) -> u64 {
         self.bulk.received()
+    }
+
+    /// When the latest reply began to arrive on a connection of this class, even if its caller had given up.
+    pub(crate) fn last_reply(&self, class: Class) -> Option<Instant> {
+        *self.lane(class).last_reply.lock()
     }
 
     /// Ends the urgent connection alone.

@@ -2,7 +2,7 @@
 //!
 //! | replica | awake | asleep |
 //! |---|---|---|
-//! | leader | now, with a lease and a quorum of live nodes; else its last round trip to a quorum | now, with a quorum of live nodes; else their last ping replies |
+//! | leader | now, with a recent round trip to a quorum and a quorum of live nodes; else that round trip | now, with a quorum of live nodes; else their last ping replies |
 //! | follower | it had applied the leader's commit index, and a majority of nodes answered pings | pings passed to and from the leader's node, and a majority answered |
 //!
 //! Why must a follower that hears its leader also hear a majority? A leader that is cut off with a minority may still
@@ -127,16 +127,27 @@ impl Group {
         let age = |then: Instant| now.saturating_duration_since(then);
         let leads = metrics.state == ServerState::Leader
             && is_of_term(metrics.last_applied.as_ref(), metrics.current_term);
-        // On a crowded node a leader's lease runs out as it does in sleep.
-        let asleep = self.is_asleep() || leads && self.crowd.is_crowded();
-        if leads && (asleep || self.has_lease(&metrics)) && self.reaches_quorum(&metrics) {
+        let asleep = self.is_asleep();
+        // On a crowded node the lease runs out, and the node's heartbeats take its place.
+        let followed = || {
+            let followers = &self.followers.node_heartbeats;
+            quorum_time(&metrics, now, |id| followers.latest(id))
+        };
+        let is_followed = || followed().is_some_and(|at| age(at) < self.usable_lease());
+        if leads
+            && (asleep || self.has_lease(&metrics) || is_followed())
+            && self.reaches_quorum(&metrics)
+        {
             return Some(Duration::ZERO);
         }
         let leader = metrics.current_leader?;
         let majority = last_quorum_contact(&metrics, peers, now)?;
         let heard = match (leads, asleep) {
             (true, true) => majority,
-            (true, false) => now.checked_sub(metrics.last_quorum_acked?.elapsed())?,
+            (true, false) => {
+                let acked = metrics.last_quorum_acked;
+                followed().max(acked.and_then(|at| now.checked_sub(at.elapsed())))?
+            }
             (false, true) => {
                 let membership = metrics.membership_config.membership();
                 peers.in_contact(NodeId(membership.get_node(&leader)?.node_id))?
@@ -156,9 +167,21 @@ pub(super) fn last_quorum_contact(
     now: Instant,
 ) -> Option<Instant> {
     let membership = metrics.membership_config.membership();
+    quorum_time(metrics, now, |id| {
+        peers.answered(NodeId(membership.get_node(&id)?.node_id))
+    })
+}
+
+/// The latest time that a majority of each voter set has reached, given that of each other replica.
+fn quorum_time(
+    metrics: &RaftMetrics<TypeConfig>,
+    now: Instant,
+    time_of: impl Fn(u64) -> Option<Instant>,
+) -> Option<Instant> {
+    let membership = metrics.membership_config.membership();
     let heard = |id: u64| match id == metrics.id {
         true => Some(now),
-        false => peers.answered(NodeId(membership.get_node(&id)?.node_id)),
+        false => time_of(id),
     };
     let majorities = membership.get_joint_config().iter().map(|voters| {
         let mut answers: Vec<Option<Instant>> = voters.iter().copied().map(heard).collect();

@@ -52,6 +52,8 @@ const MIN_LINK_BYTES_PER_MS: usize = 125;
 pub(crate) struct Followers {
     pub(super) pacing: Arc<Pacing>,
     pub(super) confirmations: Confirmations,
+    /// The node heartbeats that followers accepted. They answer from their metrics, so no linearizable read rests on these.
+    pub(super) node_heartbeats: Confirmations,
     pub(super) assumed_replies: AssumedReplies,
 }
 
@@ -60,6 +62,7 @@ impl Followers {
         Arc::new(Self {
             pacing: Arc::new(pacing),
             confirmations: Confirmations::default(),
+            node_heartbeats: Confirmations::default(),
             assumed_replies: AssumedReplies::default(),
         })
     }

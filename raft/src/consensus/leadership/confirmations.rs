@@ -20,11 +20,12 @@ impl Confirmations {
         *latest = sent.max(*latest);
     }
 
+    pub(crate) fn latest(&self, follower: u64) -> Option<Instant> {
+        self.0.lock().get(&follower).copied()
+    }
+
     /// Whether the follower has accepted a request that was sent at or after `time`.
     pub(crate) fn has_confirmed_since(&self, follower: u64, time: Instant) -> bool {
-        self.0
-            .lock()
-            .get(&follower)
-            .is_some_and(|sent| *sent >= time)
+        self.latest(follower) >= Some(time)
     }
 }

@@ -5,6 +5,7 @@
 //! [`super::Confirmations`] counts only real replies, so no linearizable read rests on such an answer.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
@@ -26,13 +27,17 @@ impl AssumedReplies {
 }
 
 impl Group {
-    /// Whether a quorum has acknowledged this leader recently. It allows less than the whole lease, so that openraft's later
-    /// check passes too.
+    /// Less than the whole lease, so that openraft's later check passes too.
+    pub(crate) fn usable_lease(&self) -> Duration {
+        self.lease_duration() * 3 / 4
+    }
+
+    /// Whether a quorum has acknowledged this leader recently.
     pub(crate) fn has_lease(&self, metrics: &Metrics) -> bool {
         let configs = metrics.membership_config.membership().get_joint_config();
         let alone = configs.iter().flatten().all(|id| *id == self.replica);
         let acked = metrics.last_quorum_acked;
-        alone || acked.is_some_and(|acked| acked.elapsed() < self.lease_duration() * 3 / 4)
+        alone || acked.is_some_and(|acked| acked.elapsed() < self.usable_lease())
     }
 
     /// Sends heartbeats until a quorum acknowledges one. False on timeout, or if this replica no longer leads or reaches a quorum.

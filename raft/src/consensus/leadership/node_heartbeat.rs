@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imprint_proto::ids::NodeId;
+use tokio::time::Instant;
 
 use crate::consensus::codec::{LogIdWire, QuiesceItem, QuiesceMessage, QuiesceReply, VoteWire};
 use crate::consensus::quiesce::ask_about_groups;
@@ -62,11 +63,17 @@ impl NodeHeartbeats {
 
 async fn send(peers: Arc<PeerTable>, node: NodeId, items: Vec<(Arc<Group>, QuiesceItem)>) {
     let Some(peer) = peers.get(node) else { return };
-    let (led, groups): (Vec<_>, _) = items.into_iter().unzip();
+    let groups = items.iter().map(|(_, item)| item.clone()).collect();
+    let sent = Instant::now();
     match ask_about_groups(&peers, &peer, methods::HEARTBEATS, groups).await {
         Ok(Some(agreed)) => {
-            let behind = led.iter().zip(agreed).filter(|(_, agreed)| !agreed);
-            let behind = Vec::from_iter(behind.map(|(group, _)| group));
+            let mut behind = Vec::new();
+            for ((group, item), agreed) in items.iter().zip(agreed) {
+                match agreed {
+                    true => group.followers.node_heartbeats.record(item.replica, sent),
+                    false => behind.push(group),
+                }
+            }
             // In turns, since some may never agree.
             let round = peer.stats().method(methods::HEARTBEATS).calls.get() as usize;
             let first = round.wrapping_mul(MAX_ORDINARY_HEARTBEATS) % behind.len().max(1);
@@ -75,7 +82,7 @@ async fn send(peers: Arc<PeerTable>, node: NodeId, items: Vec<(Arc<Group>, Quies
                 .for_each(|group| group.send_heartbeat());
         }
         Ok(None) | Err(RpcError::Remote { .. }) => {
-            led.iter().for_each(|group| group.send_heartbeat());
+            items.iter().for_each(|(group, _)| group.send_heartbeat());
         }
         Err(_) => {}
     }

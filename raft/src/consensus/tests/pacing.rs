@@ -146,6 +146,29 @@ async fn a_lease_that_pings_renewed_confirms_no_read_and_ends_if_no_write_commit
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_crowded_leader_is_stale_once_its_followers_answer_only_pings() {
+    let cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;
+    cluster.nodes[&1].groups.set_max_awake_leaders(0);
+    let replicas = cluster.open_group(5).await;
+    let group = &replicas[&1];
+    write(group).await;
+    let staleness_after_3_s = async || {
+        for _ in 0..30 {
+            group.wake();
+            sleep(ms(100)).await;
+        }
+        group.staleness(&cluster.nodes[&1].peers).expect("known")
+    };
+    assert_eq!(staleness_after_3_s().await, Duration::ZERO);
+    for node in [2, 3] {
+        let dropped = cluster.nodes[&node].groups.drop_group(5).await;
+        dropped.expect("the replica is deleted");
+    }
+    let staleness = staleness_after_3_s().await;
+    assert!((ms(3000)..ms(4000)).contains(&staleness), "{staleness:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_steps_down_in_its_sleep_is_replaced() {
     let cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;
     let replicas = cluster.open_group(5).await;

@@ -64,7 +64,7 @@ impl Groups {
         let mut elections = tokio::time::interval(self.config.election_timeout_min / 2);
         elections.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut schedule = HeartbeatSchedule::default();
-        let (mut round, mut partial_sweeps) = (0_usize, 0_u32);
+        let (mut round, mut sweeps, mut must_ask_about_all) = (0_usize, 0_u32, false);
         loop {
             tokio::select! {
                 biased;
@@ -86,19 +86,20 @@ impl Groups {
                     self.enforce_tail_cache_budget();
                 }
                 _ = sweep.tick() => {
-                    partial_sweeps = partial_sweeps.saturating_add(1);
-                    let is_full = partial_sweeps >= self.pause_factor();
-                    let visited = if is_full { self.all() } else { self.awake() };
-                    for group in &visited {
+                    sweeps = sweeps.wrapping_add(1);
+                    let is_full = sweeps.is_multiple_of(self.pause_factor());
+                    must_ask_about_all |= is_full;
+                    for group in if is_full { self.all() } else { self.awake() } {
                         group.wake_if_leaderless();
                         group.review_history();
                     }
                     // The sweep waits for other nodes, so it runs in its own task, one at a time.
                     while asking.try_join_next().is_some() {}
                     if asking.is_empty() {
-                        if is_full {
-                            partial_sweeps = 0;
-                        }
+                        let visited = match std::mem::take(&mut must_ask_about_all) {
+                            true => self.all(),
+                            false => self.awake(),
+                        };
                         let groups = Arc::clone(&self);
                         asking.spawn(async move {
                             groups.retry_failed_opens().await;

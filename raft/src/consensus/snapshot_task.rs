@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use openraft::errors::Fatal;
+use openraft::metrics::WaitError;
 use tokio::task::JoinHandle;
 
 use super::group::GroupRaft;
@@ -105,9 +106,11 @@ impl SnapshotTask {
         let wanted = Some(log_id(target.pos));
         let known = self.raft.wait(Some(SNAPSHOT_TIMEOUT));
         let known = known.metrics(|m| m.snapshot >= wanted, "the core knows the snapshot");
-        if known.await.is_err() {
-            // The next run tries again, or ends the task if the core has stopped.
-            return Ok(());
+        match known.await {
+            Ok(_) => {}
+            Err(WaitError::ShuttingDown) => return Err(Fatal::Stopped),
+            // The next run tries again.
+            Err(WaitError::Timeout(..)) => return Ok(()),
         }
         if !self.machine.has_state_machine() {
             // openraft ignores an index that it was asked for before, and lowers this one to its snapshot's.

@@ -141,6 +141,8 @@ fn tuned(limits: &Limits) -> Server {
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(FRAME_BYTES)
         .max_concurrent_streams(limits.max_streams)
+        // A client of a busy node may cancel all its calls before they are accepted. By default 20 end the connection.
+        .http2_max_pending_accept_reset_streams(Some(limits.max_streams as usize))
         .http2_max_header_list_size(HEADER_LIST_BYTES)
         .http2_keepalive_interval(Some(KEEPALIVE_EVERY))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))

@@ -256,26 +256,25 @@ fn plan(survey: &Survey, arrange: Arrange<'_>) -> Vec<LeaderTransfer> {
     let mut transfers = Vec::new();
     for internal in [false, true] {
         let (mut groups, mut items, mut pinned) = (Vec::new(), Vec::new(), Vec::new());
-        for (topic, partition) in survey.state.partitions() {
+        let partitions = survey.state.partitions();
+        for (topic, partition) in partitions.filter(|(topic, _)| topic.is_internal() == internal) {
             let id = partition.partition_id;
-            let Some(group) = survey
-                .led
-                .get(&id)
-                .filter(|_| topic.is_internal() == internal)
-            else {
-                continue;
+            let first = partition.replicas.first().map(|first| first.node_id);
+            let (leader, mut candidates) = match (survey.led.get(&id), first) {
+                (Some(group), _) => (group.leader, survey.candidates(group)),
+                // It counts for the node that will lead it if it is new. Otherwise a topic would look uneven while it is created.
+                (None, Some(first)) if survey.silent.is_empty() => (first, Vec::new()),
+                (None, _) => continue,
             };
-            let mut candidates = survey.candidates(group);
             // A move chooses its own leader, so balance leaves it alone. A drain does not wait for it.
             if survey.state.move_of(id).is_some() {
-                candidates.retain(|node| *node != group.leader);
+                candidates.retain(|node| *node != leader);
             }
-            let first = partition.replicas.first().map(|first| first.node_id);
             pinned.push(first.filter(|_| survey.state.is_pinned(id)));
-            groups.push((id, group.leader));
+            groups.push((id, leader));
             items.push(Item {
                 topic: topic.topic_id,
-                holders: vec![group.leader],
+                holders: vec![leader],
                 candidates,
             });
         }
@@ -290,4 +289,60 @@ fn plan(survey: &Survey, arrange: Arrange<'_>) -> Vec<LeaderTransfer> {
     }
     transfers.retain(|transfer| transfer.from_node != transfer.to_node);
     transfers
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::survey::{LedGroup, NodeReport};
+    use super::*;
+    use crate::controller::{Command, ControllerState, CreateTopic, NodeRecord};
+    use std::collections::BTreeMap;
+
+    /// Three healthy nodes and a topic of 30 partitions. `leader` gets a partition's first replica.
+    fn transfers_with(leader: impl Fn(u64) -> Option<u64>) -> usize {
+        let (mut state, mut reports) = (ControllerState::default(), BTreeMap::new());
+        for node_id in 1..=3 {
+            state.apply(Command::RegisterNode(NodeRecord {
+                node_id,
+                storage_id: [1; 16],
+                peer_address: format!("n{node_id}:7461"),
+                listeners: BTreeMap::new(),
+                version: String::new(),
+            }));
+            let report = NodeReport {
+                fit: true,
+                ..NodeReport::default()
+            };
+            reports.insert(node_id, report);
+        }
+        state.apply(Command::CreateTopic(CreateTopic {
+            name: "t".into(),
+            partitions: 30,
+            replication: 3,
+            settings: BTreeMap::new(),
+            token: [0; 16],
+        }));
+        let led = state.partitions().filter_map(|(_, partition)| {
+            let group = LedGroup {
+                leader: leader(partition.replicas[0].node_id)?,
+                epoch: 1,
+                voter_sets: vec![vec![1, 2, 3]],
+                in_sync: BTreeSet::from([1, 2, 3]),
+            };
+            Some((partition.partition_id, group))
+        });
+        let survey = Survey {
+            led: led.collect(),
+            state: state.into(),
+            reports,
+            silent: BTreeMap::new(),
+        };
+        plan(&survey, &|items, _| even::even_out_leaders(items)).len()
+    }
+
+    #[test]
+    fn a_new_topic_is_not_balanced_because_one_node_is_slower_to_lead() {
+        assert_eq!(transfers_with(|first| (first != 3).then_some(first)), 0);
+        assert_eq!(transfers_with(|first| Some(first.min(2))), 10);
+    }
 }

@@ -28,7 +28,7 @@ const RECHECK_EVERY: Duration = Duration::from_millis(200);
 
 envelope! {
     /// One node's reply.
-    #[derive(Debug, Clone, PartialEq)]
+    #[derive(Debug, Clone, Default, PartialEq)]
     pub(crate) struct NodeReport: version 2, compat 0 {
         /// It is ready, and its disk is neither low nor slow.
         fit: bool,

@@ -30,6 +30,8 @@ use uuid::Uuid;
 /// For other nodes to answer; after it, what this node knows must do.
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const PARTITIONS_AT_A_TIME: usize = 32;
+/// Other requests run between so many, since thousands take tens of milliseconds.
+const PARTITIONS_PER_YIELD: u32 = 256;
 const BROKER_ENDPOINT: i8 = 1;
 const CONTROLLER_ENDPOINT: i8 = 2;
 
@@ -280,6 +282,9 @@ pub(super) async fn describe_partition(
     brokers: &[MetadataResponseBroker],
     context: &CallContext,
 ) -> MetadataResponsePartition {
+    if (found.index + 1).is_multiple_of(PARTITIONS_PER_YIELD) {
+        tokio::task::yield_now().await;
+    }
     let leader = call.server().leaders.of(&call.core, &found, context).await;
     let mut partition = MetadataResponsePartition::default()
         .with_partition_index(found.index as i32)

@@ -21,6 +21,8 @@ use tokio::time::Instant;
 const FRESH_FOR: Duration = Duration::from_millis(100);
 /// A local replica learns of a new leader by itself, unless it is cut off. Asking sooner would only add load to an election.
 const FRESH_WITH_REPLICA: Duration = Duration::from_secs(2);
+/// Nobody is asked for this long after the local replica's leader has died. Thousands of questions would delay the response.
+const FAILOVER_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy)]
 pub(super) struct Leader {
@@ -32,6 +34,22 @@ pub(super) struct Leader {
 struct Cached {
     leader: Option<Leader>,
     looked_up: Option<Instant>,
+    /// The term whose leader the local replica last lost, and when that was first seen.
+    failover: Option<(u64, Instant)>,
+}
+
+impl Cached {
+    fn is_failing_over(&mut self, core: &Core, found: &Found) -> bool {
+        let is_dead = |leader| !core.node.is_alive(leader);
+        let replica = core.node.replica(found.group());
+        let Some(replica) = replica.filter(|replica| replica.leader().is_some_and(is_dead)) else {
+            return false;
+        };
+        let term = replica.epoch();
+        self.failover.take_if(|(known, _)| *known != term);
+        let (_, since) = self.failover.get_or_insert((term, Instant::now()));
+        since.elapsed() < FAILOVER_TIME
+    }
 }
 
 #[derive(Default)]
@@ -49,9 +67,12 @@ impl Leaders {
             } else {
                 FRESH_FOR
             };
-            let looked_up = cached.lock().looked_up;
-            if looked_up.is_some_and(|at| at.elapsed() < fresh_for) {
-                return cached.lock().leader;
+            {
+                let mut cached = cached.lock();
+                let is_fresh = cached.looked_up.is_some_and(|at| at.elapsed() < fresh_for);
+                if cached.is_failing_over(core, found) || is_fresh {
+                    return cached.leader;
+                }
             }
             seen = remote(core, found, context).await;
         }

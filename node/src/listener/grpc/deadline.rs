@@ -45,7 +45,7 @@ fn parse(text: &str) -> Option<Duration> {
 
 /// Kept of a client's own time, at most a tenth of it, so that the answer still finds somebody who waits: what hindered a call
 /// says more than that it took too long.
-const FOR_THE_ANSWER: Duration = Duration::from_millis(50);
+const FOR_THE_ANSWER: Duration = Duration::from_millis(200);
 
 /// The time that a call gets; `wait` is what a long poll may wait on top.
 pub(super) fn timeout(metadata: &MetadataMap, limits: &Limits, wait: Duration) -> Duration {

@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 use tonic_health::{ServingStatus, server::HealthReporter};
 
 /// How often readiness is looked at; more often while somebody may wait for it.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const LOOK_EVERY: Duration = Duration::from_millis(200);
 const LOOK_EVERY_UNREADY: Duration = Duration::from_millis(10);
 
 /// Keeps the reporter up to date until the node stops; then reports NOT_SERVING and cancels `stopped`.
@@ -45,10 +45,10 @@ pub(super) async fn follow(core: Arc<Core>, reporter: HealthReporter, stopped: C
         if stopping {
             return stopped.cancel();
         }
-        tokio::time::sleep(match told {
+        let pause = match told {
             Some(true) => LOOK_EVERY,
             _ => LOOK_EVERY_UNREADY,
-        })
-        .await;
+        };
+        let _ = tokio::time::timeout(pause, core.node.stopped()).await;
     }
 }

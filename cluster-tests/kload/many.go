@@ -91,6 +91,7 @@ func (c cluster) failOver(partitions int) time.Duration {
 	brokers := observer.SeedBrokers()
 	led := leaderCounts(brokers[0], topic)
 	victim := slices.Index(led[:], slices.Max(led[:]))
+	defer c.startProfiler("failover")()
 	began := time.Now()
 	c.imprint.kill[victim]()
 	for _, survivor := range slices.Delete(brokers, victim, victim+1) {

@@ -224,7 +224,7 @@ impl Node {
             replicas: Arc::new(replication::RaftReplicas {
                 groups: Arc::clone(&groups),
                 state: Arc::clone(&storage.state),
-                io: seams.io.clone(),
+                io: Arc::new(seams.io.clone()),
                 peers: Arc::clone(&peers),
             }),
             shards: Arc::default(),

@@ -34,7 +34,7 @@ use tokio::{sync::watch, time::Instant};
 /// A group's replica on this node.
 struct RaftReplica {
     group: Arc<Group>,
-    io: Io,
+    io: Arc<Io>,
     peers: Arc<PeerTable>,
 }
 

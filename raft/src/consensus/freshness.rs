@@ -100,8 +100,7 @@ impl Group {
     /// current term.
     pub(crate) fn record_leader_commit(&self, vote: &Vote, commit: Option<&LogId>) {
         let applied = {
-            let metrics = self.raft().metrics();
-            let metrics = metrics.borrow_watched();
+            let metrics = self.metrics.borrow_watched();
             if metrics.vote != *vote || !is_of_term(commit, metrics.current_term) {
                 return;
             }
@@ -121,8 +120,7 @@ impl Group {
     /// How long ago this replica last knew that it was up to date. Zero only on a leader that reaches a quorum. `None` if
     /// unknown: the replica knows no leader, or has not been up to date since it was opened.
     pub fn staleness(&self, peers: &PeerTable) -> Option<Duration> {
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         let now = Instant::now();
         let age = |then: Instant| now.saturating_duration_since(then);
         let leads = metrics.state == ServerState::Leader

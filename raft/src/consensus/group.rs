@@ -12,6 +12,7 @@ use std::sync::atomic::AtomicBool;
 use bytes::Bytes;
 use imprint_proto::batch::AdmittedBatch;
 use imprint_proto::ids::NodeId;
+use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{
     ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError,
@@ -25,6 +26,7 @@ use super::freshness::Freshness;
 use super::history::ReplicaHistory;
 use super::integrity::compare::DisputedSegments;
 use super::integrity::eligibility::LeaderEligibility;
+use super::leadership::Metrics;
 use super::leadership::{Crowd, Quiescence, is_quorum};
 use super::machine::GroupMachine;
 use super::membership::assignments::ReplicaAssignments;
@@ -111,6 +113,8 @@ pub struct Group {
     pub(crate) id: u64,
     pub(crate) replica: u64,
     pub(crate) raft: GroupRaft,
+    /// For reading only. `raft.metrics()` would clone a receiver each time.
+    pub(super) metrics: WatchReceiverOf<TypeConfig, Metrics>,
     pub(crate) journal: Arc<Journal>,
     pub(crate) high_watermark: watch::Receiver<u64>,
     pub(crate) quiescence: Quiescence,
@@ -174,7 +178,7 @@ impl Group {
 
     /// Whether openraft's core has stopped, normally because of a fatal error.
     pub fn has_stopped(&self) -> bool {
-        self.raft.metrics().borrow_watched().running_state.is_err()
+        self.metrics.borrow_watched().running_state.is_err()
     }
 
     /// Why the last repair failed, or else why replication is blocked on damage at the leader. Empty if neither applies.
@@ -203,8 +207,7 @@ impl Group {
 
     /// The current leader's node, as far as this replica knows.
     pub fn leader(&self) -> Option<NodeId> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         let leader = metrics.current_leader?;
         let membership = metrics.membership_config.membership();
         membership
@@ -221,18 +224,17 @@ impl Group {
 
     /// True when this replica leads, as far as it knows.
     pub fn is_leader(&self) -> bool {
-        self.raft.metrics().borrow_watched().state == ServerState::Leader
+        self.metrics.borrow_watched().state == ServerState::Leader
     }
 
     /// The current term.
     pub fn epoch(&self) -> u64 {
-        self.raft.metrics().borrow_watched().current_term
+        self.metrics.borrow_watched().current_term
     }
 
     /// The members: replica id, node id, whether it votes.
     pub fn members(&self) -> Vec<(u64, NodeId, bool)> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let voters: Vec<u64> = membership.voter_ids().collect();
         membership

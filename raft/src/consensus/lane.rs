@@ -67,8 +67,7 @@ impl Group {
     /// [`ProposeError::NotLeader`] if this replica is not the leader.
     pub fn lane(self: &Arc<Self>) -> Result<Lane, ProposeError> {
         let (leads, term) = {
-            let metrics = self.raft().metrics();
-            let metrics = metrics.borrow_watched();
+            let metrics = self.metrics.borrow_watched();
             (metrics.state == ServerState::Leader, metrics.current_term)
         };
         if !leads {
@@ -84,8 +83,7 @@ impl Group {
 
     fn leader_status(&self, term: u64) -> LeaderStatus {
         {
-            let metrics = self.raft().metrics();
-            let metrics = metrics.borrow_watched();
+            let metrics = self.metrics.borrow_watched();
             if metrics.state == ServerState::Leader && metrics.current_term == term {
                 return match self.has_lease(&metrics) {
                     true => LeaderStatus::Leader,

@@ -7,14 +7,15 @@
 //! data never delays them. Deadlines are enforced here, since openraft leaves them to the network.
 //!
 //! A failed call is reported as unreachable, which makes openraft back off, in all cases but a
-//! time-out: a peer that answers late is asked again at once.
+//! time-out: a peer that answers late is asked again at once. Replication to a dead node waits for it instead, since
+//! thousands of partitions that retry would take much of a core.
 
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{FutureExt, Stream, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt, TryFutureExt};
 use imprint_proto::envelope;
 use imprint_proto::ids::NodeId;
 use openraft::OptionalSend;
@@ -47,6 +48,9 @@ const MAX_APPENDS_IN_FLIGHT: usize = 8;
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The slowest link that replication timeouts allow for: 1 Mbit/s. The transport detects a dead link much sooner.
 const MIN_LINK_BYTES_PER_MS: usize = 125;
+
+/// How long one attempt to replicate waits for a dead node. openraft purges no entries that an attempt may still send.
+const DEAD_NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a leader shares with the RPC clients of its followers.
 pub(crate) struct Followers {
@@ -262,7 +266,18 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
         let replies = CoalescingStream::new(input, self.replica, pacing, feedback.clone())
             .then(move |request| network.clone().start_append(request, feedback.clone()))
             .buffered(MAX_APPENDS_IN_FLIGHT);
-        let stream: BoxStream<'s, _> = Box::pin(replies);
+        let mut stream: BoxStream<'s, _> = Box::pin(replies);
+        if !is_heartbeat && !self.peers.is_alive(self.node) {
+            // openraft can cancel the stream, but not the future that returns it.
+            let (peers, node) = (&self.peers, self.node);
+            let when_alive = async move {
+                match tokio::time::timeout(DEAD_NODE_TIMEOUT, peers.wait_alive(node)).await {
+                    Ok(true) => Ok(stream),
+                    _ => Err(unreachable_error(format!("node {node} is dead"))),
+                }
+            };
+            stream = Box::pin(when_alive.try_flatten_stream());
+        }
         Box::pin(async move { Ok(stream) })
     }
 

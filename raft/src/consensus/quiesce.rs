@@ -302,8 +302,7 @@ impl Group {
     /// The quiesce request for this group, if this replica leads and the whole log is applied here and matched by every
     /// member. With `skip_dead`, unreachable members are ignored as long as a quorum is reachable.
     fn quiesce_request(&self, skip_dead: bool) -> Option<QuiesceItem> {
-        let metrics = self.raft().metrics();
-        let m = metrics.borrow_watched();
+        let m = self.metrics.borrow_watched();
         let applied = m.last_applied?;
         let replication = m.replication.as_ref()?;
         let is_skipped = |id| skip_dead && !self.is_reachable(&m, id) && self.reaches_quorum(&m);
@@ -322,9 +321,8 @@ impl Group {
     }
 
     fn quiesce_if_log_matches(&self, item: &QuiesceItem) -> bool {
-        let metrics = self.raft().metrics();
         let same = {
-            let m = metrics.borrow_watched();
+            let m = self.metrics.borrow_watched();
             matches!(m.state, ServerState::Follower | ServerState::Learner)
                 && m.vote == item.vote.vote()
                 && m.last_applied == Some(item.last.log_id())

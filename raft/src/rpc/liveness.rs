@@ -98,6 +98,14 @@ impl Board {
         self.look(|states| states.get(&node).is_some_and(|state| state.alive))
     }
 
+    pub(crate) async fn wait_alive(&self, node: NodeId) -> bool {
+        let Some(mut states) = self.0.read().as_ref().map(watch::Sender::subscribe) else {
+            return false;
+        };
+        let is_alive = |states: &States| states.get(&node).is_some_and(|state| state.alive);
+        states.wait_for(is_alive).await.is_ok()
+    }
+
     pub(crate) fn answered(&self, node: NodeId) -> Option<Instant> {
         self.look(|states| states.get(&node).and_then(|state| state.answered))
     }
@@ -411,7 +419,8 @@ impl Watcher {
             _ => true,
         };
         if !over {
-            return;
+            let replied = self.last_reply();
+            return self.board.note(self.node, |state| state.answered = replied);
         }
         self.last_answer = None;
         if self.board.down(self.node) {

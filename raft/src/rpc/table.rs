@@ -205,7 +205,12 @@ impl PeerTable {
         self.board.is_alive(node)
     }
 
-    /// When the peer answered a ping last.
+    /// Waits until the peer is alive. False if the table is closed first.
+    pub(crate) async fn wait_alive(&self, node: NodeId) -> bool {
+        self.board.wait_alive(node).await
+    }
+
+    /// When the peer last answered a ping or, while pings time out, another call.
     pub fn answered(&self, node: NodeId) -> Option<Instant> {
         self.board.answered(node)
     }

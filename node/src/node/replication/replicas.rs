@@ -25,7 +25,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 pub(in crate::node) struct RaftReplicas {
     pub groups: Arc<Groups>,
     pub state: Arc<StateLog>,
-    pub io: Io,
+    pub io: Arc<Io>,
     pub peers: Arc<PeerTable>,
 }
 
@@ -38,7 +38,7 @@ impl Replicas for RaftReplicas {
         }
         Some(Arc::new(RaftReplica {
             group,
-            io: self.io.clone(),
+            io: Arc::clone(&self.io),
             peers: Arc::clone(&self.peers),
         }))
     }

@@ -244,6 +244,7 @@ impl Groups {
         let group = Arc::new(Group {
             id,
             replica: spec.replica_id,
+            metrics: raft.metrics(),
             raft,
             journal,
             high_watermark: commit,

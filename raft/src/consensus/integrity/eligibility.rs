@@ -87,8 +87,7 @@ impl Group {
 
     /// Candidates for a leadership transfer: the other voters on live nodes, each with its match index, highest first.
     pub fn successors(&self, peers: &PeerTable) -> Vec<(NodeId, u64)> {
-        let metrics = self.raft.metrics();
-        let replication = metrics.borrow_watched().replication.clone();
+        let replication = self.metrics.borrow_watched().replication.clone();
         let reached = |replica: u64| {
             let at = replication.as_ref()?.get(&replica)?.as_ref()?;
             Some(at.index)

@@ -338,8 +338,7 @@ impl Group {
     /// Whether this replica has recovered: it has applied and synced either its log up to `tail` or an entry of a later term.
     /// If `tail` is unknown, it must lead or have caught up with a leader.
     fn has_recovered(&self, tail: RecoveryTarget) -> bool {
-        let metrics = self.raft.metrics();
-        let m = metrics.borrow_watched();
+        let m = self.metrics.borrow_watched();
         let Some(applied) = m.last_applied else {
             return false;
         };

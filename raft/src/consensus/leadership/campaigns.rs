@@ -8,7 +8,7 @@ use crate::consensus::Groups;
 /// that has expired fires when it resumes.
 const MAX_RUNNING_ELECTION_TIMERS: usize = 48;
 /// The most pre-vote requests that a node has in flight.
-pub(crate) const MAX_PRE_VOTES_IN_FLIGHT: usize = 32;
+pub(crate) const MAX_PRE_VOTES_IN_FLIGHT: usize = 64;
 
 impl Groups {
     /// Runs the election timers of the next [`MAX_RUNNING_ELECTION_TIMERS`] leaderless replicas and pauses the others, except the controller's and

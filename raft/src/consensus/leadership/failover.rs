@@ -6,24 +6,32 @@
 //! All followers notice a crash at the same moment, so they campaign in turns to avoid a split vote. The order rotates with the
 //! group id, which spreads the dead node's leaderships. If no turn succeeds, the ordinary election timer takes over.
 //!
-//! Many elections start in waves, because an election that waits for the CPU misses its turn. Raft groups that are awake go first.
+//! Only a few elections run at a time, because one that waits for the CPU misses its turn. Raft groups that are awake go first.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use imprint_proto::ids::NodeId;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
+use super::Metrics;
 use crate::consensus::types::{TypeConfig, Vote};
 use crate::consensus::{Group, Groups};
 
 /// Each candidate's time slot in the first round, excluding round trips: enough to sync a vote. It grows each round.
 const INITIAL_CAMPAIGN_SLOT: Duration = Duration::from_millis(20);
 
-/// Elections start in waves of this many, [`ELECTION_BATCH_INTERVAL`] apart.
-const ELECTIONS_PER_BATCH: usize = 20;
-const ELECTION_BATCH_INTERVAL: Duration = Duration::from_millis(40);
+/// What each other election that runs at the same time adds to the slot.
+const CAMPAIGN_SLOT_PER_ELECTION: Duration = Duration::from_millis(2);
+
+/// The most elections that run at a time after a node's death.
+const MAX_ELECTIONS: usize = 128;
+
+fn is_replaced(old: Vote, current: Vote) -> bool {
+    current.committed && current != old
+}
 
 impl Groups {
     /// Starts an election in every group that `node` leads.
@@ -34,26 +42,39 @@ impl Groups {
             .collect();
         led.retain(|(_, group)| group.leader() == Some(node));
         led.sort_by_cached_key(|(_, group)| group.id != 0 && group.is_asleep());
-        for (position, (vote, group)) in led.into_iter().enumerate() {
-            let delay = ELECTION_BATCH_INTERVAL * (position / ELECTIONS_PER_BATCH) as u32;
-            group.assume_leader_failed(delay);
-            tokio::spawn(group.replace_leader(vote, delay));
+        let permits = Arc::new(Semaphore::new(MAX_ELECTIONS));
+        let others = led.len().min(MAX_ELECTIONS).saturating_sub(1);
+        let slot = INITIAL_CAMPAIGN_SLOT + CAMPAIGN_SLOT_PER_ELECTION * others as u32;
+        for (vote, group) in led {
+            group.assume_leader_failed();
+            tokio::spawn(group.replace_leader(vote, slot, Arc::clone(&permits)));
         }
     }
 }
 
 impl Group {
-    async fn replace_leader(self: Arc<Self>, old: Vote, delay: Duration) {
+    async fn replace_leader(self: Arc<Self>, old: Vote, slot: Duration, permits: Arc<Semaphore>) {
         let leader = old.leader_id.voted_for;
         // A transfer request that names another replica as its target only ends this follower's leader lease.
         let end_lease = TransferLeaderRequest::new(old, leader, None);
         if leader == self.replica || self.raft.handle_transfer_leader(end_lease).await.is_err() {
-            return;
+            return self.begin_failover();
         }
-        if !delay.is_zero() {
-            sleep(delay).await;
+        let _permit = permits.acquire().await;
+        self.begin_failover();
+        // The deadline takes the permit from a replica that waits for its disk.
+        let deadline = Instant::now() + self.lease_duration() * 2;
+        let has_new_leader = |m: &Metrics| is_replaced(old, m.vote).then_some(true);
+        tokio::select! {
+            biased;
+            _ = self.wait_for_metrics(deadline, has_new_leader) => {}
+            () = self.campaign_in_turns(old, slot) => {}
         }
-        let Some((before, candidates, mut turn)) = self.campaign_order(leader) else {
+    }
+
+    async fn campaign_in_turns(&self, old: Vote, slot: Duration) {
+        let leader = old.leader_id.voted_for;
+        let Some((before, candidates, mut turn)) = self.campaign_order(leader, slot) else {
             return;
         };
         let begun = Instant::now();
@@ -67,9 +88,7 @@ impl Group {
                 return;
             };
             let current = vote.leader_id.term;
-            if (vote.committed && vote != old)
-                || self.vote_if_leader_healthy(self.replica).is_some()
-            {
+            if is_replaced(old, vote) || self.vote_if_leader_healthy(self.replica).is_some() {
                 return;
             }
             if current != term {
@@ -132,7 +151,7 @@ impl Group {
 
     /// This replica's position in the campaign order, the number of candidates, and the time slot of each. `None` on a
     /// learner.
-    fn campaign_order(&self, leader: u64) -> Option<(u32, u32, Duration)> {
+    fn campaign_order(&self, leader: u64, slot: Duration) -> Option<(u32, u32, Duration)> {
         let mut voters = self.members();
         voters.retain(|(replica, _, votes)| *votes && *replica != leader);
         let own = voters
@@ -142,7 +161,7 @@ impl Group {
         let round_trips = voters
             .iter()
             .filter_map(|(_, node, _)| self.peers.round_trip(*node));
-        let turn = INITIAL_CAMPAIGN_SLOT + round_trips.max().unwrap_or_default() * 2;
+        let turn = slot + round_trips.max().unwrap_or_default() * 2;
         Some((before as u32, voters.len() as u32, turn))
     }
 }

@@ -48,7 +48,7 @@ impl Group {
     }
 
     pub(super) fn with_metrics<T>(&self, read: impl FnOnce(&Metrics) -> T) -> T {
-        read(&self.raft.metrics().borrow_watched())
+        read(&self.metrics.borrow_watched())
     }
 
     /// Waits until `decide` gives an answer; false if the deadline passes or Raft stops first.

@@ -34,6 +34,8 @@ enum Phase {
     Waking {
         since: Instant,
     },
+    /// Awake, with the election timer off until failover reaches this replica.
+    AwaitingFailover,
     Asleep {
         since: Instant,
     },
@@ -107,7 +109,7 @@ impl Group {
         state.leader_seen_at = Some(now);
         match state.phase {
             Phase::Asleep { .. } => return,
-            Phase::Waking { .. } => {}
+            Phase::Waking { .. } | Phase::AwaitingFailover => {}
             Phase::Awake => self.raft.runtime_config().tick(false),
         }
         state.phase = Phase::Waking { since: now };
@@ -135,19 +137,27 @@ impl Group {
         })
     }
 
-    /// Wakes the replica and stops refusing pre-votes on the leader's behalf. The election timer stays off for `delay` plus
-    /// one lease, while failover runs the election.
-    pub(super) fn assume_leader_failed(&self, delay: Duration) {
+    /// Wakes the replica and stops refusing pre-votes on the leader's behalf. [`Group::begin_failover`] must follow.
+    pub(super) fn assume_leader_failed(&self) {
         let mut state = self.quiescence.0.lock();
-        let now = Instant::now();
         *state = QuiescenceState {
-            phase: Phase::Waking { since: now + delay },
-            last_active_at: now,
+            phase: Phase::AwaitingFailover,
+            last_active_at: Instant::now(),
             leader_seen_at: None,
         };
         self.raft.runtime_config().tick(false);
         drop(state);
         self.crowd.add(self.id);
+    }
+
+    /// Keeps the election timer off for one more lease, while failover runs the election.
+    pub(super) fn begin_failover(&self) {
+        let mut state = self.quiescence.0.lock();
+        if matches!(state.phase, Phase::AwaitingFailover) {
+            state.phase = Phase::Waking {
+                since: Instant::now(),
+            };
+        }
     }
 
     /// Whether this replica is awake, does not lead, and has had no sign of a leader for a lease.

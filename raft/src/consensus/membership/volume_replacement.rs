@@ -459,8 +459,7 @@ fn highest_voted_term(
 impl Group {
     /// Whether this replica knows a leader, and has applied and synced an entry of a term above `voted_term`.
     fn has_applied_term_above(&self, voted_term: u64) -> bool {
-        let metrics = self.raft.metrics();
-        let m = metrics.borrow_watched();
+        let m = self.metrics.borrow_watched();
         let (Some(_), Some(applied)) = (m.current_leader, m.last_applied) else {
             return false;
         };

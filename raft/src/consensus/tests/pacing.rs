@@ -215,6 +215,14 @@ async fn many_partitions_fail_over_once_and_sleep_while_a_node_is_down() {
     .await;
     sleep(ms(3000)).await;
     assert!(asleep(&all) >= 150 - 2 * 32, "{}", asleep(&all));
+    let calls_to_the_dead = || {
+        let peer = cluster.nodes[&2].peers.get(NodeId(1)).expect("a peer");
+        peer.stats().method(methods::APPEND_ENTRIES).calls.get()
+    };
+    sleep(ms(10_000)).await;
+    let before = calls_to_the_dead();
+    sleep(ms(10_000)).await;
+    assert_eq!(calls_to_the_dead(), before);
 
     links.heal();
     for group in away {

@@ -2,7 +2,7 @@
 //!
 //! | replica | awake | asleep |
 //! |---|---|---|
-//! | leader | now, with a recent round trip to a quorum and a quorum of live nodes; else that round trip | now, with a quorum of live nodes; else their last ping replies |
+//! | leader | now, with a recent round trip to a quorum and a quorum of live nodes; else that round trip, or its waking | now, with a quorum of live nodes; else their last ping replies |
 //! | follower | it had applied the leader's commit index, and a majority of nodes answered pings | pings passed to and from the leader's node, and a majority answered |
 //!
 //! Why must a follower that hears its leader also hear a majority? A leader that is cut off with a minority may still
@@ -144,7 +144,9 @@ impl Group {
             (true, true) => majority,
             (true, false) => {
                 let acked = metrics.last_quorum_acked;
-                followed().max(acked.and_then(|at| now.checked_sub(at.elapsed())))?
+                let acked = acked.and_then(|at| now.checked_sub(at.elapsed()));
+                let woke = self.slept_with_quorum_until(&metrics);
+                followed().max(acked).max(woke)?
             }
             (false, true) => {
                 let membership = metrics.membership_config.membership();

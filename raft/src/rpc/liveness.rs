@@ -75,7 +75,9 @@ struct PeerState {
     incarnation: Option<u64>,
     /// When it answered last. Changes without anybody being told.
     answered: Option<Instant>,
-    /// When its own last ping arrived. Not an event either.
+    /// When it last became alive.
+    came_at: Option<Instant>,
+    /// When its own last ping arrived, or a later call. Not an event either.
     pinged: Option<Instant>,
     /// Of the latest pings, newest first; zero where there was none yet.
     round_trips: [Duration; 4],
@@ -96,6 +98,10 @@ impl Default for Board {
 impl Board {
     pub(crate) fn is_alive(&self, node: NodeId) -> bool {
         self.look(|states| states.get(&node).is_some_and(|state| state.alive))
+    }
+
+    pub(crate) fn alive_since(&self, node: NodeId) -> Option<Instant> {
+        self.look(|states| states.get(&node).filter(|state| state.alive)?.came_at)
     }
 
     pub(crate) async fn wait_alive(&self, node: NodeId) -> bool {
@@ -198,6 +204,9 @@ impl Board {
             }
             state.incarnation = Some(incarnation);
             state.alive = true;
+            if *state != before {
+                state.came_at = state.answered;
+            }
             *state != before
         })
     }

@@ -205,6 +205,11 @@ impl PeerTable {
         self.board.is_alive(node)
     }
 
+    /// Since when the peer's present process has been alive without a break.
+    pub(crate) fn alive_since(&self, node: NodeId) -> Option<Instant> {
+        self.board.alive_since(node)
+    }
+
     /// Waits until the peer is alive. False if the table is closed first.
     pub(crate) async fn wait_alive(&self, node: NodeId) -> bool {
         self.board.wait_alive(node).await
@@ -215,7 +220,7 @@ impl PeerTable {
         self.board.answered(node)
     }
 
-    /// When pings last got through in both directions.
+    /// When pings or other calls last got through in both directions.
     pub fn in_contact(&self, node: NodeId) -> Option<Instant> {
         self.board.in_contact(node)
     }
@@ -299,6 +304,7 @@ impl PeerTable {
     pub(crate) fn called_by(&self, node: NodeId) {
         if let Some(peer) = self.get(node) {
             peer.called();
+            self.board.pinged_by(node);
         }
     }
 

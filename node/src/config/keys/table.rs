@@ -50,7 +50,7 @@ keys! {
     RAFT_ELECTION_TIMEOUT_MIN: Duration = "raft.election_timeout_min", duration(50 * MS, 60 * SECOND), "500ms",
         "Minimum time without a heartbeat before a follower starts an election, and the timeout of heartbeats and votes. Use at least 2.5 times the round trip between nodes.";
     RAFT_ELECTION_TIMEOUT_MAX: Duration = "raft.election_timeout_max", duration(50 * MS, 120 * SECOND), "1000ms",
-        "Maximum election timeout; the random spread avoids split votes. Also the leader lease and, from 1s, the timeout of pings.";
+        "Maximum election timeout; the random spread avoids split votes. Also the leader lease and, from 1s, the silence after which a peer counts as dead.";
     RAFT_MAX_AWAKE_LEADERS: u64 = "raft.max_awake_leaders", integer(0, 1_000_000), "32",
         "A node that leads more partitions than this that are awake sends one heartbeat for all, and puts idle ones to sleep after 300 ms.";
 

@@ -263,7 +263,14 @@ fn plan(survey: &Survey, arrange: Arrange<'_>) -> Vec<LeaderTransfer> {
             let (leader, mut candidates) = match (survey.led.get(&id), first) {
                 (Some(group), _) => (group.leader, survey.candidates(group)),
                 // It counts for the node that will lead it if it is new. Otherwise a topic would look uneven while it is created.
-                (None, Some(first)) if survey.silent.is_empty() => (first, Vec::new()),
+                (None, Some(first))
+                    if partition
+                        .replicas
+                        .iter()
+                        .all(|one| survey.reports.contains_key(&one.node_id)) =>
+                {
+                    (first, Vec::new())
+                }
                 (None, _) => continue,
             };
             // A move chooses its own leader, so balance leaves it alone. A drain does not wait for it.

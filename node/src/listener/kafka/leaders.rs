@@ -21,8 +21,8 @@ use tokio::time::Instant;
 const FRESH_FOR: Duration = Duration::from_millis(100);
 /// A local replica learns of a new leader by itself, unless it is cut off. Asking sooner would only add load to an election.
 const FRESH_WITH_REPLICA: Duration = Duration::from_secs(2);
-/// Nobody is asked for this long after the local replica's leader has died. Thousands of questions would delay the response.
-const FAILOVER_TIME: Duration = Duration::from_secs(5);
+/// A local replica whose leader is first found dead gets this much more time. Thousands of questions would delay the response.
+const FAILOVER_TIME: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy)]
 pub(super) struct Leader {
@@ -39,13 +39,8 @@ struct Cached {
 }
 
 impl Cached {
-    fn is_failing_over(&mut self, core: &Core, found: &Found) -> bool {
-        let is_dead = |leader| !core.node.is_alive(leader);
-        let replica = core.node.replica(found.group());
-        let Some(replica) = replica.filter(|replica| replica.leader().is_some_and(is_dead)) else {
-            return false;
-        };
-        let term = replica.epoch();
+    /// Call this when the leader of `term` is dead.
+    fn is_failing_over(&mut self, term: u64) -> bool {
         self.failover.take_if(|(known, _)| *known != term);
         let (_, since) = self.failover.get_or_insert((term, Instant::now()));
         since.elapsed() < FAILOVER_TIME
@@ -59,7 +54,9 @@ impl Leaders {
     /// The last known leader, which may be down.
     pub async fn of(&self, core: &Core, found: &Found, context: &CallContext) -> Option<Leader> {
         let cached = self.0.get(core, found.group());
-        let mut seen = local(core, found);
+        let mut seen = local(core, found).filter(|(leader, term)| {
+            core.node.is_alive(*leader) || cached.lock().is_failing_over(*term)
+        });
         if seen.is_none() {
             let is_hosted = found.nodes().contains(&core.node_id());
             let fresh_for = if is_hosted {
@@ -67,12 +64,9 @@ impl Leaders {
             } else {
                 FRESH_FOR
             };
-            {
-                let mut cached = cached.lock();
-                let is_fresh = cached.looked_up.is_some_and(|at| at.elapsed() < fresh_for);
-                if cached.is_failing_over(core, found) || is_fresh {
-                    return cached.leader;
-                }
+            let looked_up = cached.lock().looked_up;
+            if looked_up.is_some_and(|at| at.elapsed() < fresh_for) {
+                return cached.lock().leader;
             }
             seen = remote(core, found, context).await;
         }
@@ -96,7 +90,7 @@ impl Hints {
     /// The leader that goes with this error, if the local replica knows one that the client can use.
     pub fn add(&mut self, call: &Call, found: &Found, error: ResponseError) -> Option<Leader> {
         let core = &call.core;
-        let (node, term) = local(core, found)?;
+        let (node, term) = local(core, found).filter(|(node, _)| core.node.is_alive(*node))?;
         let helps = match error {
             ResponseError::FencedLeaderEpoch => true,
             // A leader gives it for temporary failures, and a hint would make the client skip its backoff.
@@ -134,7 +128,7 @@ pub(super) use endpoint;
 fn local(core: &Core, found: &Found) -> Option<(NodeId, u64)> {
     let replica = core.node.replica(found.group())?;
     let (term, leader) = (replica.epoch(), replica.leader()?);
-    (replica.epoch() == term && core.node.is_alive(leader)).then_some((leader, term))
+    (replica.epoch() == term).then_some((leader, term))
 }
 
 async fn remote(core: &Core, found: &Found, context: &CallContext) -> Option<(NodeId, u64)> {

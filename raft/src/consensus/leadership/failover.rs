@@ -62,6 +62,10 @@ impl Group {
         }
         let _permit = permits.acquire().await;
         self.begin_failover();
+        // Without a quorum it would only delay the others. Its election timer takes over.
+        if permits.available_permits() == 0 && !self.with_metrics(|m| self.reaches_quorum(m)) {
+            return;
+        }
         // The deadline takes the permit from a replica that waits for its disk.
         let deadline = Instant::now() + self.lease_duration() * 2;
         let has_new_leader = |m: &Metrics| is_replaced(old, m.vote).then_some(true);

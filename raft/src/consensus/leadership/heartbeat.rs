@@ -101,7 +101,7 @@ impl Group {
         })
     }
 
-    /// Whether the nodes that answer pings hold a majority of each voter set.
+    /// Whether the nodes that are alive hold a majority of each voter set.
     pub(crate) fn reaches_quorum(&self, metrics: &Metrics) -> bool {
         is_quorum(metrics, |id| self.is_reachable(metrics, id))
     }

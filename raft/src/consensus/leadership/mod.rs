@@ -68,7 +68,7 @@ impl Group {
         }
     }
 
-    /// Whether a member is this replica, or on a node that answers pings.
+    /// Whether a member is this replica, or on a node that is alive.
     pub(super) fn is_reachable(&self, metrics: &Metrics, replica: u64) -> bool {
         let node = metrics.membership_config.membership().get_node(&replica);
         replica == self.replica

@@ -6,10 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use imprint_proto::ids::NodeId;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::{Metrics, is_quorum};
 use crate::consensus::Group;
 use crate::consensus::peer_query::ask_group_state;
 use crate::consensus::types::{TypeConfig, Vote};
@@ -25,6 +27,8 @@ struct QuiescenceState {
     last_active_at: Instant,
     /// When the leader was last heard from, or assumed alive on waking. `None` at first and once the leader is suspected.
     leader_seen_at: Option<Instant>,
+    /// From when to when it last slept.
+    last_sleep: Option<(Instant, Instant)>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -47,6 +51,7 @@ impl Quiescence {
             phase: Phase::Awake,
             last_active_at: Instant::now(),
             leader_seen_at: None,
+            last_sleep: None,
         }))
     }
 
@@ -76,14 +81,26 @@ impl Group {
         let now = Instant::now();
         let mut state = self.quiescence.0.lock();
         state.last_active_at = now;
-        let slept = matches!(state.phase, Phase::Asleep { .. });
-        if slept {
-            state.phase = Phase::Waking { since: now };
-            state.leader_seen_at = Some(now);
-            drop(state);
-            self.crowd.add(self.id);
-        }
-        slept
+        let Phase::Asleep { since } = state.phase else {
+            return false;
+        };
+        state.phase = Phase::Waking { since: now };
+        state.leader_seen_at = Some(now);
+        state.last_sleep = Some((since, now));
+        drop(state);
+        self.crowd.add(self.id);
+        true
+    }
+
+    /// When this replica last woke, if the nodes of a quorum were alive for all of that sleep. An election would have woken it.
+    pub(crate) fn slept_with_quorum_until(&self, metrics: &Metrics) -> Option<Instant> {
+        let (since, until) = self.quiescence.0.lock().last_sleep?;
+        let stayed = |id| {
+            let node = metrics.membership_config.membership().get_node(&id);
+            let alive_since = node.and_then(|node| self.peers.alive_since(NodeId(node.node_id)));
+            id == self.replica || alive_since.is_some_and(|alive| alive <= since)
+        };
+        is_quorum(metrics, stayed).then_some(until)
     }
 
     /// Wakes the replica for an AppendEntries request. Ignores a late heartbeat sent while the leader was quiescing the group:
@@ -144,6 +161,7 @@ impl Group {
             phase: Phase::AwaitingFailover,
             last_active_at: Instant::now(),
             leader_seen_at: None,
+            last_sleep: None,
         };
         self.raft.runtime_config().tick(false);
         drop(state);

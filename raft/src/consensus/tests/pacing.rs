@@ -169,6 +169,25 @@ async fn a_crowded_leader_is_stale_once_its_followers_answer_only_pings() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn sleep_counts_as_staleness_only_if_the_leader_lost_its_quorum() {
+    let links = Links::new(ms(2), 1000);
+    let cluster = links.cluster(3, timing()).await;
+    let replicas = cluster.open_group(5).await;
+    let group = &replicas[&1];
+    write(group).await;
+    let staleness_on_waking = || {
+        assert!(group.wake());
+        group.staleness(&cluster.nodes[&1].peers).expect("known")
+    };
+    sleep(ms(20_000)).await;
+    assert!(staleness_on_waking() < ms(200));
+    sleep(ms(20_000)).await;
+    links.cut(1, &[2, 3], Fault::Refuse);
+    sleep(ms(2000)).await;
+    assert!(staleness_on_waking() > ms(10_000));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_steps_down_in_its_sleep_is_replaced() {
     let cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;
     let replicas = cluster.open_group(5).await;

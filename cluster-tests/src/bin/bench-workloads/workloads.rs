@@ -233,8 +233,11 @@ impl Run {
     }
 
     fn idle(&mut self, name: &str) {
-        const WATCH: Duration = Duration::from_secs(3);
-        sleep(2 * WATCH);
+        /// Long enough for partitions to go to sleep.
+        const SETTLE: Duration = Duration::from_secs(6);
+        /// CPU time is counted in ticks of 10 ms, and an idle node takes about one a second.
+        const WATCH: Duration = Duration::from_secs(30);
+        sleep(SETTLE);
         let (before, _) = usage(&self.system.pids());
         sleep(WATCH);
         let (after, mib) = usage(&self.system.pids());

@@ -62,4 +62,4 @@ pub use versions::Versions;
 pub use volumes::{Renewal, Volumes};
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

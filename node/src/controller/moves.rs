@@ -225,28 +225,11 @@ impl ControllerState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::{Command, ControllerMachine, CreateTopic, NodeRecord};
+    use crate::controller::{Command, ControllerMachine, tests::with_topic};
 
     /// Three nodes, and partition 1 on node 1.
     fn state() -> ControllerState {
-        let mut state = ControllerState::default();
-        for id in 1..=3_u8 {
-            state.apply(Command::RegisterNode(NodeRecord {
-                node_id: id.into(),
-                storage_id: [id; 16],
-                peer_address: format!("n{id}:7461"),
-                listeners: BTreeMap::new(),
-                version: String::new(),
-            }));
-        }
-        state.apply(Command::CreateTopic(CreateTopic {
-            name: "t".into(),
-            partitions: 1,
-            replication: 1,
-            settings: BTreeMap::new(),
-            token: [0; 16],
-        }));
-        state
+        with_topic(1, 1)
     }
 
     fn start(state: &mut ControllerState, nodes: &[u64]) -> FinishMoves {

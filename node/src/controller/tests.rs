@@ -46,6 +46,20 @@ fn three_nodes() -> ControllerState {
     state
 }
 
+/// Three nodes and the topic `t`, which has segments of 1 MiB.
+pub(crate) fn with_topic(partitions: u32, replication: u32) -> ControllerState {
+    let mut state = three_nodes();
+    let created = state.apply(Command::CreateTopic(CreateTopic {
+        name: "t".into(),
+        partitions,
+        replication,
+        settings: BTreeMap::from([("segment_bytes".into(), "1MiB".into())]),
+        token: [0; 16],
+    }));
+    assert_eq!(created.verdict, Verdict::Done);
+    state
+}
+
 #[test]
 fn ids_are_given_out_once() {
     let mut state = three_nodes();

@@ -356,8 +356,7 @@ async fn remove(core: &Core, group: GroupId) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::{Command, CreateTopic, NodeRecord};
-    use std::collections::BTreeMap;
+    use crate::controller::{Command, tests::with_topic};
 
     fn plan_with(state: &ControllerState, open: &[GroupId], stored: &[GroupId]) -> Plan {
         let present = Present {
@@ -370,30 +369,9 @@ mod tests {
         plan(state, &present)
     }
 
-    fn state() -> ControllerState {
-        let mut state = ControllerState::default();
-        for id in 1..=3 {
-            state.apply(Command::RegisterNode(NodeRecord {
-                node_id: id,
-                storage_id: [1; 16],
-                peer_address: format!("n{id}:7461"),
-                listeners: BTreeMap::new(),
-                version: String::new(),
-            }));
-        }
-        state.apply(Command::CreateTopic(CreateTopic {
-            name: "t".into(),
-            partitions: 3,
-            replication: 2,
-            settings: BTreeMap::from([("segment_bytes".into(), "1MiB".into())]),
-            token: [0; 16],
-        }));
-        state
-    }
-
     #[test]
     fn opens_what_is_placed_here() {
-        let state = state();
+        let state = with_topic(3, 2);
         let all = plan_with(&state, &[], &[]);
         assert_eq!(all.open.len(), 2);
         assert!(all.remove.is_empty());
@@ -408,7 +386,7 @@ mod tests {
 
     #[test]
     fn removes_only_what_was_deleted_for_good() {
-        let mut state = state();
+        let mut state = with_topic(3, 2);
         let open = [GroupId(0), GroupId(1), GroupId(9)];
         assert_eq!(plan_with(&state, &open, &[]).remove, []);
         state.apply(Command::DeleteTopic { name: "t".into() });

@@ -89,17 +89,15 @@ impl Groups {
                     sweeps = sweeps.wrapping_add(1);
                     let is_full = sweeps.is_multiple_of(self.pause_factor());
                     must_ask_about_all |= is_full;
-                    for group in if is_full { self.all() } else { self.awake() } {
+                    let replicas = |all| if all { self.all() } else { self.awake() };
+                    for group in replicas(is_full) {
                         group.wake_if_leaderless();
                         group.review_history();
                     }
                     // The sweep waits for other nodes, so it runs in its own task, one at a time.
                     while asking.try_join_next().is_some() {}
                     if asking.is_empty() {
-                        let visited = match std::mem::take(&mut must_ask_about_all) {
-                            true => self.all(),
-                            false => self.awake(),
-                        };
+                        let visited = replicas(std::mem::take(&mut must_ask_about_all));
                         let groups = Arc::clone(&self);
                         asking.spawn(async move {
                             groups.retry_failed_opens().await;

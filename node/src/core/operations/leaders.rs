@@ -302,33 +302,16 @@ fn plan(survey: &Survey, arrange: Arrange<'_>) -> Vec<LeaderTransfer> {
 mod tests {
     use super::super::survey::{LedGroup, NodeReport};
     use super::*;
-    use crate::controller::{Command, ControllerState, CreateTopic, NodeRecord};
+    use crate::controller::tests::with_topic;
     use std::collections::BTreeMap;
 
     /// Three healthy nodes and a topic of 30 partitions. `leader` gets a partition's first replica.
     fn transfers_with(leader: impl Fn(u64) -> Option<u64>) -> usize {
-        let (mut state, mut reports) = (ControllerState::default(), BTreeMap::new());
-        for node_id in 1..=3 {
-            state.apply(Command::RegisterNode(NodeRecord {
-                node_id,
-                storage_id: [1; 16],
-                peer_address: format!("n{node_id}:7461"),
-                listeners: BTreeMap::new(),
-                version: String::new(),
-            }));
-            let report = NodeReport {
-                fit: true,
-                ..NodeReport::default()
-            };
-            reports.insert(node_id, report);
-        }
-        state.apply(Command::CreateTopic(CreateTopic {
-            name: "t".into(),
-            partitions: 30,
-            replication: 3,
-            settings: BTreeMap::new(),
-            token: [0; 16],
-        }));
+        let state = with_topic(30, 3);
+        let healthy = || NodeReport {
+            fit: true,
+            ..NodeReport::default()
+        };
         let led = state.partitions().filter_map(|(_, partition)| {
             let group = LedGroup {
                 leader: leader(partition.replicas[0].node_id)?,
@@ -341,7 +324,7 @@ mod tests {
         let survey = Survey {
             led: led.collect(),
             state: state.into(),
-            reports,
+            reports: (1..=3).map(|node| (node, healthy())).collect(),
             silent: BTreeMap::new(),
         };
         plan(&survey, &|items, _| even::even_out_leaders(items)).len()

@@ -112,17 +112,27 @@ async fn a_crowded_node_sends_one_heartbeat_for_all_and_is_still_replaced() {
     assert!(all[1..].iter().all(|replicas| replicas[&2].epoch() == 1));
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_lease_that_pings_renewed_confirms_no_read_and_ends_if_no_write_commits() {
+/// Node 1 is crowded, and has written to Raft group 5.
+async fn crowded_leader() -> (TestCluster, Arc<Group>) {
     let cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;
     cluster.nodes[&1].groups.set_max_awake_leaders(0);
-    let replicas = cluster.open_group(5).await;
-    let group = &replicas[&1];
-    write(group).await;
+    let group = Arc::clone(&cluster.open_group(5).await[&1]);
+    write(&group).await;
+    (cluster, group)
+}
+
+/// Their nodes still answer pings.
+async fn drop_followers(cluster: &TestCluster) {
     for node in [2, 3] {
         let dropped = cluster.nodes[&node].groups.drop_group(5).await;
         dropped.expect("the replica is deleted");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_that_pings_renewed_confirms_no_read_and_ends_if_no_write_commits() {
+    let (cluster, group) = crowded_leader().await;
+    drop_followers(&cluster).await;
     for _ in 0..30 {
         group.wake();
         sleep(ms(100)).await;
@@ -147,11 +157,7 @@ async fn a_lease_that_pings_renewed_confirms_no_read_and_ends_if_no_write_commit
 
 #[tokio::test(start_paused = true)]
 async fn a_crowded_leader_is_stale_once_its_followers_answer_only_pings() {
-    let cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;
-    cluster.nodes[&1].groups.set_max_awake_leaders(0);
-    let replicas = cluster.open_group(5).await;
-    let group = &replicas[&1];
-    write(group).await;
+    let (cluster, group) = crowded_leader().await;
     let staleness_after_3_s = async || {
         for _ in 0..30 {
             group.wake();
@@ -160,10 +166,7 @@ async fn a_crowded_leader_is_stale_once_its_followers_answer_only_pings() {
         group.staleness(&cluster.nodes[&1].peers).expect("known")
     };
     assert_eq!(staleness_after_3_s().await, Duration::ZERO);
-    for node in [2, 3] {
-        let dropped = cluster.nodes[&node].groups.drop_group(5).await;
-        dropped.expect("the replica is deleted");
-    }
+    drop_followers(&cluster).await;
     let staleness = staleness_after_3_s().await;
     assert!((ms(3000)..ms(4000)).contains(&staleness), "{staleness:?}");
 }

@@ -3,18 +3,18 @@
 //! Clients ignore metadata whose epoch is lower than one they have seen. So the reported epoch never falls, and a term counts only
 //! once it has a leader: a candidate's may be ahead of the group's.
 
-use super::{
-    Call, cluster,
-    partitions::{Epochs, PerPartition},
-};
+use super::{Call, cluster, partitions::Epochs};
 use crate::{
     core::{Core, Found},
     request_context::CallContext,
 };
-use imprint_proto::ids::NodeId;
+use imprint_proto::ids::{GroupId, NodeId};
 use kafka_protocol::{ResponseError, messages::metadata_response::MetadataResponseBroker};
-use parking_lot::Mutex;
-use std::{collections::BTreeMap, time::Duration};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    time::Duration,
+};
 use tokio::time::Instant;
 
 /// How long other nodes' answers are reused: the default retry backoff of clients.
@@ -47,15 +47,28 @@ impl Cached {
     }
 }
 
+/// The entries are inline. They outlive their topics, and an allocation for each would keep the freed pages around it resident.
 #[derive(Default)]
-pub(super) struct Leaders(PerPartition<Mutex<Cached>>);
+pub(super) struct Leaders(Mutex<HashMap<GroupId, Cached>>);
 
 impl Leaders {
+    /// The entries of deleted partitions are dropped before the map grows.
+    fn cached(&self, core: &Core, group: GroupId) -> MappedMutexGuard<'_, Cached> {
+        let mut all = self.0.lock();
+        if all.len() == all.capacity() && !all.contains_key(&group) {
+            let state = core.controller();
+            let partitions = state.topics.values().flat_map(|topic| &topic.partitions);
+            let live: HashSet<u64> = partitions.map(|partition| partition.partition_id).collect();
+            all.retain(|group, _| live.contains(&group.0));
+        }
+        MutexGuard::map(all, |all| all.entry(group).or_default())
+    }
+
     /// The last known leader, which may be down.
     pub async fn of(&self, core: &Core, found: &Found, context: &CallContext) -> Option<Leader> {
-        let cached = self.0.get(core, found.group());
+        let cached = || self.cached(core, found.group());
         let mut seen = local(core, found).filter(|(leader, term)| {
-            core.node.is_alive(*leader) || cached.lock().is_failing_over(*term)
+            core.node.is_alive(*leader) || cached().is_failing_over(*term)
         });
         if seen.is_none() {
             let is_hosted = found.nodes().contains(&core.node_id());
@@ -64,14 +77,16 @@ impl Leaders {
             } else {
                 FRESH_FOR
             };
-            let looked_up = cached.lock().looked_up;
+            let Cached {
+                leader, looked_up, ..
+            } = *cached();
             if looked_up.is_some_and(|at| at.elapsed() < fresh_for) {
-                return cached.lock().leader;
+                return leader;
             }
             seen = remote(core, found, context).await;
         }
         let seen = seen.map(|(node, term)| (node, Epochs::of(core, found).of_term(term)));
-        let mut cached = cached.lock();
+        let mut cached = cached();
         cached.looked_up = Some(Instant::now());
         if let Some((node, epoch)) = seen
             && cached.leader.is_none_or(|known| known.epoch <= epoch)
@@ -142,4 +157,21 @@ async fn remote(core: &Core, found: &Found, context: &CallContext) -> Option<(No
         }
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_lost_leader_gets_the_failover_time_once() {
+        let mut cached = Cached::default();
+        for term in [1, 2] {
+            assert!(cached.is_failing_over(term));
+            tokio::time::sleep(FAILOVER_TIME / 2).await;
+            assert!(cached.is_failing_over(term));
+            tokio::time::sleep(FAILOVER_TIME / 2).await;
+            assert!(!cached.is_failing_over(term));
+        }
+    }
 }

@@ -1,4 +1,4 @@
-//! What the log APIs share: finding a partition, leader epochs, and state per partition.
+//! What the log APIs share: finding a partition, and leader epochs.
 
 use super::{Call, errors};
 use crate::{
@@ -7,16 +7,8 @@ use crate::{
     failure::Failure,
     request_context::CallContext,
 };
-use imprint_proto::{
-    ids::{GroupId, NodeId},
-    v1,
-};
+use imprint_proto::{ids::NodeId, v1};
 use kafka_protocol::{ResponseError, messages::BrokerId};
-use parking_lot::Mutex;
-use std::{
-    collections::{HashMap, HashSet},
-    sync::Arc,
-};
 
 /// A partition as a request names it.
 #[derive(Clone, Copy)]
@@ -105,21 +97,4 @@ impl Epochs {
 
 pub(super) fn broker_id(node: NodeId) -> BrokerId {
     BrokerId(node.0.try_into().unwrap_or(-1))
-}
-
-/// A value for each partition. Those of deleted partitions are dropped before the map grows.
-#[derive(Default)]
-pub(super) struct PerPartition<T>(Mutex<HashMap<GroupId, Arc<T>>>);
-
-impl<T: Default> PerPartition<T> {
-    pub fn get(&self, core: &Core, group: GroupId) -> Arc<T> {
-        let mut values = self.0.lock();
-        if values.len() == values.capacity() && !values.contains_key(&group) {
-            let state = core.controller();
-            let partitions = state.topics.values().flat_map(|topic| &topic.partitions);
-            let live: HashSet<u64> = partitions.map(|partition| partition.partition_id).collect();
-            values.retain(|group, _| live.contains(&group.0));
-        }
-        Arc::clone(values.entry(group).or_default())
-    }
 }

@@ -38,6 +38,8 @@ pub(crate) fn tune_allocator() {
         unsafe {
             libc::mallopt(libc::M_MMAP_THRESHOLD, 16 << 20);
             libc::mallopt(libc::M_TRIM_THRESHOLD, 32 << 20);
+            // A large calloc clears the padding that it takes from the end of the heap, which makes unused pages resident.
+            libc::mallopt(libc::M_TOP_PAD, 0);
             libc::mallopt(libc::M_ARENA_MAX, arenas);
         }
     }

@@ -24,6 +24,16 @@ pub(super) fn peak_bytes(pid: u32) -> u64 {
     number_after(&status.expect("the node runs"), "VmHWM:") << 10
 }
 
+#[tokio::test]
+async fn an_empty_node_has_a_small_heap() {
+    let cluster = Cluster::start_with(&[("IMPRINT_WORKER_THREADS", "1")]).await;
+    let maps = std::fs::read_to_string(format!("/proc/{}/smaps_rollup", cluster.pid(1)));
+    let maps = maps.expect("the node runs");
+    // Huge pages depend on the kernel's settings.
+    let heap = (number_after(&maps, "Anonymous:") - number_after(&maps, "AnonHugePages:")) << 10;
+    assert!(heap < 10 * MIB, "{heap} bytes");
+}
+
 /// Subscribes and takes nothing. Every other reader asks for less than a batch, and still gets a whole one.
 async fn stall(channel: Channel, reader: u64) {
     let request = v1::SubscribeRequest {

@@ -84,11 +84,41 @@ impl AsyncWrite for Evictable {
         self.stream(cx)?.poll_write(cx, buf)
     }
 
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.stream(cx)?.poll_write_vectored(cx, bufs)
+    }
+
+    /// Otherwise hyper copies each response into a buffer that it keeps for as long as the connection is open.
+    fn is_write_vectored(&self) -> bool {
+        self.stream
+            .as_ref()
+            .is_some_and(BoxStream::is_write_vectored)
+    }
+
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.stream(cx)?.poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.stream(cx)?.poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::AsyncWriteExt;
+
+    #[tokio::test]
+    async fn a_vectored_write_reaches_the_stream_whole() {
+        let (stream, _peer) = tokio::io::duplex(64);
+        let mut stream = Evicting::new(1).admit(Box::new(stream)).await;
+        assert!(stream.is_write_vectored());
+        let parts = [io::IoSlice::new(b"head"), io::IoSlice::new(b"body")];
+        assert_eq!(stream.write_vectored(&parts).await.unwrap(), 8);
     }
 }

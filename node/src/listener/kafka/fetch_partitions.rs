@@ -8,8 +8,8 @@
 //! | the controller's state changes: rights, deletions, moves | all, when a fetch starts or wakes |
 //! | anything else: leader epochs, staleness, a follower to redirect to | all, every 0.5 to 1.5 s while a fetch runs |
 //!
-//! An idle partition holds a subscription to its high watermark, and neither the replica nor a right. Only opening it counts as
-//! reading the replica, so a session that nobody uses is no reader.
+//! An idle partition holds at most a subscription to its high watermark, and neither the replica nor a right. Only opening it counts
+//! as reading the replica, so a session that nobody uses is no reader.
 
 use super::topic_ids::TopicRef;
 use crate::{
@@ -181,6 +181,14 @@ impl Partitions {
         self.by_id.keys().copied().collect()
     }
 
+    /// Drops the subscriptions if all partitions are due anyway. They would keep the memory of deleted partitions resident.
+    /// The next [`Self::take_due`] resets `is_watched`.
+    pub fn drop_expired_watches(&mut self) {
+        if !self.watches.is_empty() && self.check_all_at <= Instant::now() {
+            self.watches.clear();
+        }
+    }
+
     /// Waits until a partition is due. False if its replica was closed, or if there is none to wait for. Safe to cancel.
     pub async fn wait(&mut self) -> bool {
         let change = tokio::select! {
@@ -213,4 +221,22 @@ impl Partitions {
 
 fn bytes_of((topic, _): &Key) -> usize {
     PARTITION_BYTES + topic.as_bytes().len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn subscriptions_are_dropped_only_when_all_partitions_are_due() {
+        let mut partitions = Partitions::new();
+        partitions.check_all_at += CHECK_ALL_EVERY;
+        partitions.watches.push(std::future::pending().boxed());
+        partitions.drop_expired_watches();
+        assert_eq!(partitions.watches.len(), 1);
+        tokio::time::sleep(CHECK_ALL_EVERY).await;
+        partitions.drop_expired_watches();
+        assert!(partitions.watches.is_empty());
+        assert!(partitions.wait().await, "the next fetch does not wait");
+    }
 }

@@ -37,6 +37,8 @@ const OPEN: i32 = 0;
 const NONE: i32 = -1;
 /// A session that was unused for this long gives way to a new one, as in Kafka.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(120);
+/// Well within the reconciler's `RELEASE_MEMORY_AFTER`, after which a deleted topic's memory is returned to the system.
+pub(super) const SWEEP_EVERY: Duration = Duration::from_secs(5);
 /// With the first node of each of its trees.
 const SESSION_BYTES: usize = 2048;
 /// No topic's name is longer, and a session compares names often.
@@ -152,6 +154,13 @@ impl Sessions {
         cache.by_use.insert((session.used, id));
         cache.sessions.insert(id, (session, partitions));
         id
+    }
+
+    /// Frees what unused sessions no longer need. They keep their positions.
+    pub fn sweep(&self) {
+        for (_, partitions) in self.cache.lock().sessions.values_mut() {
+            partitions.drop_expired_watches();
+        }
     }
 
     fn open(&self, call: &Call, user: Option<Arc<str>>, named: Named) -> Fetching {

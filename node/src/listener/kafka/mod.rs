@@ -129,6 +129,7 @@ impl Server {
         ));
         let mut open = JoinSet::new();
         let mut cut = Box::pin(cut_off::next(&self.core));
+        let mut sweeps = tokio::time::interval(fetch_sessions::SWEEP_EVERY);
         loop {
             tokio::select! {
                 biased;
@@ -139,6 +140,7 @@ impl Server {
                     open.abort_all();
                     cut.set(cut_off::next(&self.core));
                 }
+                _ = sweeps.tick() => self.fetch_sessions.sweep(),
                 Some(Ok(stream)) = accepted.next() => {
                     let connection = Connection::new(&self, &stream, &advertised, &stopping);
                     open.spawn(panics::contain(connection::serve(connection, stream)));

@@ -32,7 +32,7 @@ type cell struct {
 	Rounds []float64 `json:"rounds"`
 }
 
-// summarize takes the ratios within each round.
+// summarize takes each ratio as the quotient of the two clusters' medians.
 func summarize(clusters []cluster, names []string, results map[string][][]figures) (r report) {
 	for _, c := range clusters {
 		r.Columns = append(r.Columns, c.name)
@@ -50,9 +50,9 @@ func summarize(clusters []cluster, names []string, results map[string][][]figure
 						add(r.Columns[i], value)
 					}
 				}
-				if len(round) == 2 && round[1][figure] != 0 {
-					add(ratio, round[0][figure]/round[1][figure])
-				}
+			}
+			if len(clusters) == 2 && cells[r.Columns[1]].Median != 0 {
+				add(ratio, cells[r.Columns[0]].Median/cells[r.Columns[1]].Median)
 			}
 			r.Rows = append(r.Rows, row{name, figure, cells})
 		}

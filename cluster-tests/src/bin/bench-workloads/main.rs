@@ -151,7 +151,7 @@ fn rounds(runs: &mut [Run], workloads: &[Workload], args: &Args, report: &mut Re
             }
         }
         for run in runs.iter() {
-            round.relate_to_machine(run.subject, before, tcp);
+            round.add_machine_limits(run.subject, before, tcp);
         }
         let after = machine::disk(dir.path());
         if before.is_like(&after, STEADY) {

@@ -4,63 +4,47 @@ use std::error::Error;
 use std::fmt::Write;
 use std::path::Path;
 
-use crate::kload::{IMPRINT, KAFKA, RATIO, Results};
+use crate::kload::{IMPRINT, KAFKA, Results};
 use crate::plot;
-use crate::report::Report;
-use Goal::{AtLeast, AtMost};
+use crate::report::{Report, quotient};
 
-/// A bound on a ratio to Kafka, or on a figure of Imprint alone.
-#[derive(Clone, Copy)]
-enum Goal {
-    AtLeast(f64),
-    AtMost(f64),
-}
-
-/// A workload of kload, one of its figures, and the goal.
-type Row = (&'static str, &'static str, Option<Goal>);
+/// A workload of kload, and one of its figures.
+type Row = (&'static str, &'static str);
 
 const WITH_KAFKA: &[Row] = &[
-    ("single", "p50 ms", Some(AtMost(1.2))),
-    ("singles-1", "records/s", Some(AtLeast(1.1))),
-    ("singles-16", "records/s", Some(AtLeast(1.1))),
-    ("steady-100", "p50 ms", Some(AtMost(1.2))),
-    ("steady-100", "p99 ms", Some(AtMost(1.0))),
-    ("steady-100", "server cores", None),
-    ("steady-1000", "p50 ms", None),
-    ("steady-1000", "server cores", Some(AtMost(0.4))),
-    ("small", "write: records/s", Some(AtLeast(1.0))),
-    ("small", "read: records/s", Some(AtLeast(0.95))),
-    ("small", "disk: allocated bytes/record", Some(AtMost(1.05))),
-    ("large", "write: records/s", Some(AtLeast(0.9))),
-    ("large", "read: records/s", Some(AtLeast(0.95))),
-    ("large", "disk: allocated bytes/record", Some(AtMost(1.05))),
-    ("json-zstd", "write: records/s", Some(AtLeast(0.9))),
-    ("json-zstd", "write: server µs/record", Some(AtMost(1.2))),
-    ("json-zstd", "read: records/s", Some(AtLeast(0.95))),
-    ("json-zstd", "read: server µs/record", Some(AtMost(2.0))),
-    (
-        "json-zstd",
-        "read: fetched bytes/record",
-        Some(AtMost(1.05)),
-    ),
-    (
-        "json-zstd",
-        "disk: allocated bytes/record",
-        Some(AtMost(1.05)),
-    ),
+    ("single", "p50 ms"),
+    ("singles-1", "records/s"),
+    ("singles-16", "records/s"),
+    ("steady-100", "p50 ms"),
+    ("steady-100", "p99 ms"),
+    ("steady-100", "server cores"),
+    ("steady-1000", "p50 ms"),
+    ("steady-1000", "server cores"),
+    ("small", "write: records/s"),
+    ("small", "read: records/s"),
+    ("small", "disk: allocated bytes/record"),
+    ("large", "write: records/s"),
+    ("large", "read: records/s"),
+    ("large", "disk: allocated bytes/record"),
+    ("json-zstd", "write: records/s"),
+    ("json-zstd", "write: server µs/record"),
+    ("json-zstd", "read: records/s"),
+    ("json-zstd", "read: server µs/record"),
+    ("json-zstd", "read: fetched bytes/record"),
+    ("json-zstd", "disk: allocated bytes/record"),
 ];
 
+/// Omits the peak memory of `many`, whose partitions get too few messages to reach their working size.
 const ALONE: &[Row] = &[
-    ("memory", "memory: idle MiB", None),
-    ("memory", "memory: rested/idle", Some(AtMost(2.0))),
-    ("many", "set-up s", None),
-    ("many", "p50 ms", None),
-    ("many", "p99 ms", None),
-    ("many", "server cores", None),
-    ("many", "elections", Some(AtMost(0.0))),
-    ("many", "memory: peak MiB", Some(AtMost(1536.0))),
-    ("many", "memory: rested/idle", Some(AtMost(2.0))),
-    ("many", "leaders after kill -9, s", Some(AtMost(5.0))),
+    ("memory", "memory: idle MiB"),
+    ("memory", "memory: rested/idle"),
+    ("many", "set-up s"),
+    ("many", "p50 ms"),
+    ("many", "p99 ms"),
+    ("many", "server cores"),
+    ("many", "elections"),
+    ("many", "memory: rested/idle"),
+    ("many", "leaders after kill -9, s"),
 ];
 
 /// The README's rows: a description, the workload and its figure.
@@ -97,40 +81,37 @@ pub fn write(native: &Report, rounds: u32) -> Result<(), Box<dyn Error>> {
     let page = root.join("docs/performance.md");
     replace(&page, "native", &native.table())?;
 
-    let mut workloads: Vec<_> = WITH_KAFKA.iter().map(|(workload, ..)| *workload).collect();
+    let mut workloads: Vec<_> = WITH_KAFKA.iter().map(|(workload, _)| *workload).collect();
     workloads.dedup();
     workloads.push("curve");
     let compared = Results::measure("kafka", rounds, &workloads)?;
-    let with_kafka = table(&compared, WITH_KAFKA, &[IMPRINT, KAFKA], RATIO);
-    replace(&page, "kafka", &with_kafka)?;
+    replace(&page, "kafka", &kafka_table(&compared))?;
     replace(&root.join("README.md"), "headlines", &headlines(&compared))?;
     plot::draw(&root.join("docs/latency.svg"), &compared.curves())?;
 
     let workloads = ["small", "large", "steady-100", "memory", "many"];
     let alone = Results::measure("none", 1, &workloads)?;
-    replace(&page, "alone", &table(&alone, ALONE, &[], IMPRINT))
+    replace(&page, "alone", &alone_table(&alone))
 }
 
-/// The medians of `columns`, then the column that the goals apply to, in bold where it misses one.
-fn table(results: &Results, rows: &[Row], columns: &[&str], judged: &str) -> String {
-    let titles = [columns, &[judged, "goal"]].concat();
-    let alignment = "---:|".repeat(titles.len());
-    let mut table = format!(
-        "| workload | figure | {} |\n|---|---|{alignment}\n",
-        titles.join(" | ")
-    );
-    for (workload, figure, goal) in rows {
-        let rounds = |column| results.rounds(workload, figure, column);
-        let mut cells = Vec::from_iter(columns.iter().map(|column| rounds(column).shown()));
-        let value = rounds(judged);
-        let (is_met, goal) = match *goal {
-            None => (true, String::new()),
-            Some(AtLeast(bound)) => (value.median() >= bound, format!("≥ {bound}")),
-            Some(AtMost(bound)) => (value.median() <= bound, format!("≤ {bound}")),
-        };
-        let bold = if is_met { "" } else { "**" };
-        cells.extend([format!("{bold}{}{bold}", value.with_range()), goal]);
+fn kafka_table(results: &Results) -> String {
+    let mut table =
+        "| workload | figure | Imprint | Kafka | ratio |\n|---|---|---:|---:|---:|\n".to_owned();
+    for (workload, figure) in WITH_KAFKA {
+        let [ours, theirs] =
+            [IMPRINT, KAFKA].map(|column| results.rounds(workload, figure, column));
+        let ratio = quotient(ours.median(), theirs.median());
+        let cells = [ours.with_range(), theirs.with_range(), ratio];
         _ = writeln!(table, "| `{workload}` | {figure} | {} |", cells.join(" | "));
+    }
+    table
+}
+
+fn alone_table(results: &Results) -> String {
+    let mut table = "| workload | figure | Imprint |\n|---|---|---:|\n".to_owned();
+    for (workload, figure) in ALONE {
+        let value = results.rounds(workload, figure, IMPRINT).shown();
+        _ = writeln!(table, "| `{workload}` | {figure} | {value} |");
     }
     table
 }

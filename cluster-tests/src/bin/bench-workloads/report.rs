@@ -21,7 +21,8 @@ impl Subject {
     pub fn title(self) -> &'static str {
         match self {
             Subject::Imprint => "Imprint",
-            Subject::Released => "last release",
+            // The release that `scripts/released-binary.sh` builds by default.
+            Subject::Released => "0.1.4",
             Subject::SyncedKafka => "Kafka, synced",
             Subject::Kafka => "Kafka, default",
         }
@@ -57,26 +58,19 @@ impl Report {
         self.curves.extend(other.curves);
     }
 
-    /// Adds the machine's limits to the figures of one round, with the ratios to them.
-    pub fn relate_to_machine(&mut self, subject: Subject, disk: DiskLimits, tcp_mb_s: f64) {
+    /// Adds the machine's limits to the figures of one round.
+    pub fn add_machine_limits(&mut self, subject: Subject, disk: DiskLimits, tcp_mb_s: f64) {
         self.put(
             subject,
             "machine: 4 KiB append and sync, p50, ms",
             disk.sync_p50_ms,
         );
         let limits = [
-            (
-                WRITE_RATE,
-                "one of three appenders",
-                disk.three_appends_mb_s,
-            ),
-            (READ_RATE, "loopback TCP", tcp_mb_s),
+            ("one of three appenders", disk.three_appends_mb_s),
+            ("loopback TCP", tcp_mb_s),
         ];
-        for (figure, name, limit) in limits {
+        for (name, limit) in limits {
             self.put(subject, &format!("machine: {name}, MB/s"), limit);
-            for rate in self.sorted(subject, figure) {
-                self.put(subject, &format!("{figure}, ratio to {name}"), rate / limit);
-            }
         }
     }
 
@@ -132,7 +126,7 @@ impl Report {
             && !figure.starts_with("machine")
             && !figure.contains("ratio");
         if is_compared && let Some(ours) = median(&self.sorted(Subject::Imprint, figure)) {
-            cell += &format!(" **×{}**", shown(ours / middle));
+            cell += &format!(" **×{}**", quotient(ours, middle));
         }
         cell
     }
@@ -150,6 +144,17 @@ pub fn with_range(sorted: &[f64]) -> String {
 pub fn median(sorted: &[f64]) -> Option<f64> {
     let last = sorted.len().checked_sub(1)?;
     Some(sorted[last / 2].midpoint(sorted[sorted.len() / 2]))
+}
+
+/// The ratio of two figures as they are printed, so that a reader can check it.
+pub fn quotient(ours: f64, theirs: f64) -> String {
+    let printed = |value: f64| {
+        shown(value)
+            .replace(',', "")
+            .parse::<f64>()
+            .unwrap_or(value)
+    };
+    shown(printed(ours) / printed(theirs))
 }
 
 /// About three significant digits.

@@ -23,7 +23,7 @@ pub(crate) mod coordinator;
 mod delete_group;
 mod disk_guard;
 mod fetch;
-mod forwarded;
+pub(crate) mod forwarded;
 mod front;
 mod health;
 mod hosted;

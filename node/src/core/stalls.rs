@@ -12,8 +12,8 @@ use super::{
     verifier::{VerifyTransaction, has_ended},
 };
 use crate::{
-    backend::Replica, controller::GROUPS_TOPIC, core::routing::query::ask_each,
-    forward::internal::Op, request_context::CallContext, transactions::ProducerEpoch,
+    backend::Replica, controller::GROUPS_TOPIC, core::routing::query::ask_each, forward::calls::Op,
+    request_context::CallContext, transactions::ProducerEpoch,
 };
 use imprint_proto::{batch::StampedBatch, ids::GroupId};
 use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};

@@ -9,6 +9,7 @@
 use super::{
     CoreParts,
     access::AuthorizedProducers,
+    forwarded,
     local::LocalNode,
     routing::{
         Router,
@@ -23,11 +24,9 @@ use crate::{
     consumer_groups::Shards,
     controller::TRANSACTIONS_TOPIC,
     failure::{Failure, Reason, Subreason},
-    forward::internal::Op,
     request_context::CallContext,
     transactions::{PARTITIONS, Phase, ProducerEpoch, TransactionsState},
 };
-use bytes::Bytes;
 use imprint_proto::{batch::AdmittedBatch, envelope};
 use imprint_raft::planted::Bug;
 use std::sync::Arc;
@@ -120,7 +119,7 @@ impl Verifier {
         context: &CallContext,
     ) -> Result<Verified, Failure> {
         match Box::pin(self.ask(query, &questions(context))).await {
-            Ok(reply) => envelope::decode(reply).map_err(Failure::internal),
+            Ok(reply) => Ok(reply),
             Err(failure) if failure.reason == Reason::TopicNotFound => Err(query.refusal()),
             // Its leader hint is the coordinator's, and would misdirect the caller.
             Err(failure) if failure.is_safe_to_retry() => Err(Failure::new(
@@ -138,12 +137,12 @@ impl Verifier {
         &self,
         query: &VerifyTransaction,
         context: &CallContext,
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<Verified, Failure> {
         let place = self.coordinator_of(query.producer.id, context).await?;
-        let op = (Op::VerifyTransaction, Effect::Reads);
         let local = |_| self.verify_here(query, context);
-        self.router
-            .ask_leader(&place, op, &|| envelope::encode(query), local, context)
+        let leader = self.router.leader(&place, Effect::Reads, context);
+        leader
+            .call(forwarded::verify_transaction(query), local)
             .await
     }
 
@@ -152,7 +151,7 @@ impl Verifier {
         &self,
         query: &VerifyTransaction,
         context: &CallContext,
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<Verified, Failure> {
         let log = self
             .coordinator_of(query.producer.id, context)
             .await?
@@ -167,7 +166,7 @@ impl Verifier {
             self.authorize(&id, context).await?;
         }
         let number = shard.read(|state| query.answer(state))?;
-        Ok(envelope::encode(&Verified { number }))
+        Ok(Verified { number })
     }
 
     /// Refuses a caller who may not write to the transactional id.

@@ -12,7 +12,7 @@
 //! [`crate::failure::Failure`] decides whether a failed request may be retried: one that was never sent may; one
 //! without a response may only if it is a read.
 
-pub(crate) mod internal;
+pub(crate) mod calls;
 pub mod ops;
 pub(crate) mod wire;
 

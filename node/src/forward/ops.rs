@@ -1,6 +1,6 @@
 //! The messages of forwarded operations.
 
-pub use super::internal::released::Op;
+pub use super::calls::released::Op;
 use bytes::Bytes;
 use imprint_proto::envelope;
 

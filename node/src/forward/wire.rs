@@ -3,7 +3,7 @@
 //! The body stays a part of its own, after the envelope, so that a batch is not copied into it:
 //! a request or reply is `u32 head length | head envelope | body`.
 
-use super::{internal::Op, ops};
+use super::{calls::Op, ops};
 use crate::{
     access::Principal,
     failure::{Failure, Reason},

@@ -5,9 +5,9 @@ use super::{Addresses, NodeError, VERSION, replication::bootstrap_delay};
 use crate::{
     config::{HostPort, NodeConfig},
     controller::{Answer, Command, ControllerMachine, NodeRecord, Verdict},
-    core::{CONTROLLER, Core, replicated::INTERNAL_TOPICS},
+    core::{CONTROLLER, Core, forwarded, replicated::INTERNAL_TOPICS},
     formation::{Formation, FormationRecord, Formed},
-    forward::{ForwardReply, internal::Op, wire},
+    forward::{ForwardReply, wire},
     listener::kafka::registered_name,
     request_context::CallContext,
     tasks::{compaction, membership, reconciler, retention, version},
@@ -94,21 +94,18 @@ impl Boot {
     /// takes the command itself, and only if it leads the controller.
     async fn claim(&self) -> Result<(), NodeError> {
         let mut attempts = Vec::new();
+        let record = envelope::encode(&self.node_record());
+        let command = Command::RegisterNode(self.node_record()).encode();
         for seed in &self.config.seeds {
-            let record = self.node_record();
-            attempts.push((seed.to_string(), Op::Join, envelope::encode(&record)));
-            attempts.push((
-                seed.to_string(),
-                Op::Control,
-                Command::RegisterNode(record).encode(),
-            ));
+            attempts.push((seed.to_string(), forwarded::join(&record)));
+            attempts.push((seed.to_string(), forwarded::control(&command)));
         }
-        for (seed, op, body) in attempts {
+        for (seed, call) in attempts {
             if seed == self.addresses.peer.to_string() {
                 continue;
             }
             let context = CallContext::node(CLAIM_TIMEOUT);
-            let request = wire::encode(op, &context, body);
+            let request = wire::encode(call.op, &context, call.body());
             let options = CallOptions {
                 timeout: CLAIM_TIMEOUT,
                 class: Class::Bulk,

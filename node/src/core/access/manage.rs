@@ -17,14 +17,11 @@ use crate::{
     core::{
         Base, CONTROLLER,
         control::Control,
+        forwarded,
         local::LocalNode,
-        routing::{
-            Router,
-            query::{decode_state, replica_query},
-        },
+        routing::{Router, query::replica_query},
     },
     failure::{Failure, Subreason},
-    forward::internal::Op,
     request_context::CallContext,
     version::{BACKUP_RIGHT, KAFKA_ACCESS},
 };
@@ -336,8 +333,8 @@ impl UserAdmin {
     async fn wait_applied_on(&self, node: NodeId, commit: u64, context: &CallContext) {
         while node != self.node.node_id() && self.node.is_alive(node) {
             let query = replica_query(CONTROLLER, 0, false);
-            let state = self.router.query(node, Op::Describe, query, context);
-            match state.await.and_then(decode_state) {
+            let call = forwarded::describe(&query);
+            match self.router.query(node, call, context).await {
                 Ok(state) if state.commit < commit => tokio::time::sleep(ASK_AGAIN_AFTER).await,
                 _ => return,
             }

@@ -8,19 +8,17 @@ use crate::{
     backend::Replica,
     compaction::{Backlog, why_paused},
     controller::settings::TopicSettings,
+    core::forwarded,
     core::routing::{
-        leader::{Effect, LeaderCall, confirm_leader},
+        leader::{Effect, confirm_leader},
         lookup::{Found, check_not_internal},
         query::ask_each,
     },
     failure::Failure,
-    forward::internal::Op,
     request_context::CallContext,
     version::COMPACTION,
 };
-use bytes::Bytes;
 use imprint_proto::v1;
-use prost::Message;
 use std::sync::Arc;
 
 impl Admin {
@@ -89,18 +87,9 @@ impl Admin {
                 .into_iter()
                 .collect(),
         };
-        let call = LeaderCall {
-            group: found.group(),
-            nodes: &found.nodes(),
-            context,
-            op: Op::Compact,
-            effect: Effect::Repeats,
-            body: &|| request.encode_to_vec().into(),
-        };
         let local = |replica| self.compact_here(replica, found, target, context);
-        let decode =
-            |bytes: Bytes| v1::CompactedPartition::decode(bytes).map_err(Failure::internal);
-        self.router.at_leader(call, local, decode).await
+        let leader = self.router.leader(found, Effect::Repeats, context);
+        leader.call(forwarded::compact(&request), local).await
     }
 
     async fn compact_here(

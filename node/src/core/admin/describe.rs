@@ -8,12 +8,14 @@ use crate::{
         query::{ask_each, state_of},
     },
     failure::Failure,
-    forward::ops::{DamageWire, ReplicaDetails, ReplicaQuery, ReplicaState},
+    forward::{
+        calls::Op,
+        ops::{DamageWire, ReplicaDetails, ReplicaQuery, ReplicaState},
+    },
     request_context::CallContext,
     retention::{NextDeletion, Retention},
 };
 use imprint_proto::{
-    envelope,
     ids::{GroupId, NodeId},
     v1,
 };
@@ -126,35 +128,39 @@ impl Admin {
         node: NodeId,
         context: &CallContext,
     ) -> Result<ReplicaState, Failure> {
-        if node == self.node.node_id() {
-            let replica = self.node.open_replica(found.group())?;
-            return Ok(self.detailed_state(found.group(), replica.as_ref()).await);
-        }
         let query = ReplicaQuery {
             partition_id: found.group().0,
             upto: 0,
             leader_only: false,
             details: true,
         };
-        let query = envelope::encode(&query);
+        if node == self.node.node_id() {
+            return self.state_here(&query, context).await;
+        }
         self.router.describe_at(node, query, context).await
     }
 
-    /// How a replica on this node stands; with the details where it leads.
-    pub(crate) async fn detailed_state(
+    /// The state of a local replica. Only a leader adds the details.
+    pub(crate) async fn state_here(
         &self,
-        group: GroupId,
-        replica: &dyn Replica,
-    ) -> ReplicaState {
-        // First what takes time, so that the offsets aren't older than what is said about them.
-        let details = match replica.is_leader() {
-            true => Some(self.details(group, replica).await),
+        query: &ReplicaQuery,
+        context: &CallContext,
+    ) -> Result<ReplicaState, Failure> {
+        let (group, deadline) = (GroupId(query.partition_id), context.deadline);
+        let replica = self.node.open_replica(group)?;
+        if query.leader_only {
+            let state = self.router.leader_state(replica, Op::Describe, deadline);
+            return state.await;
+        }
+        // The slow lookup goes first, so that the offsets are no older than the details.
+        let details = match query.details && replica.is_leader() {
+            true => Some(self.details(group, replica.as_ref()).await),
             false => None,
         };
-        ReplicaState {
+        Ok(ReplicaState {
             details,
-            ..state_of(replica)
-        }
+            ..state_of(replica.as_ref())
+        })
     }
 
     async fn details(&self, group: GroupId, replica: &dyn Replica) -> ReplicaDetails {

@@ -9,18 +9,16 @@ use super::{
 };
 use crate::{
     backend::Replica,
+    core::forwarded,
     core::routing::{
-        leader::{Effect, LeaderCall, confirm_leader},
+        leader::{Effect, confirm_leader},
         lookup::{Found, check_not_internal},
     },
     failure::{Failure, Reason, Subreason},
-    forward::internal::Op,
     request_context::CallContext,
 };
-use bytes::Bytes;
 use imprint_proto::v1;
 use imprint_raft::{consensus::history::StepError, journal::history::Row};
-use prost::Message;
 use std::{ops::Range, sync::Arc};
 
 impl Admin {
@@ -48,22 +46,15 @@ impl Admin {
         if !may_have_history(&found) {
             return Err(not_lost("the topic has no history files"));
         }
-        let call = LeaderCall {
-            group: found.group(),
-            nodes: &found.nodes(),
-            context,
-            op: Op::GiveUpHistory,
-            effect: if request.dry_run {
-                Effect::Reads
-            } else {
-                Effect::Writes
-            },
-            body: &|| request.encode_to_vec().into(),
-        };
         let local = |replica| Box::pin(self.give_up_here(replica, &found, &request, context));
-        let decode =
-            |bytes: Bytes| v1::GiveUpHistoryResponse::decode(bytes).map_err(Failure::internal);
-        self.router.at_leader(call, local, decode).await
+        let effect = match request.dry_run {
+            true => Effect::Reads,
+            false => Effect::Writes,
+        };
+        let leader = self.router.leader(&found, effect, context);
+        leader
+            .call(forwarded::give_up_history(&request), local)
+            .await
     }
 
     async fn give_up_here(

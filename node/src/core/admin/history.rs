@@ -5,11 +5,11 @@ use crate::{
     backend::Replica,
     controller::settings::COMPACTION,
     core::{
+        forwarded,
         health::{history_problem, upload_problem},
         routing::{lookup::Found, query::replica_query},
     },
     failure::Failure,
-    forward::internal::Op,
     request_context::CallContext,
     tiering::{may_have_objects, wants_uploads},
 };
@@ -19,14 +19,13 @@ use imprint_proto::{
     v1,
 };
 use imprint_raft::journal::history::Row;
-use prost::Message;
 use std::collections::BTreeSet;
 use xxhash_rust::xxh3::xxh3_64;
 
 const MAX_MISSING_NAMES: usize = 16;
 const MAX_LOST_FILES: usize = 64;
 
-/// Whether the partition's replicas may have history. If so, all nodes know [`Op::History`].
+/// Whether the partition's replicas may have history. If so, all nodes know [`forwarded::history`].
 pub(super) fn may_have_history(found: &Found) -> bool {
     let settings = &found.topic.settings;
     settings.contains_key(COMPACTION.name) || may_have_objects(settings)
@@ -47,13 +46,13 @@ impl Admin {
             )
         } else {
             let query = replica_query(found.group(), 0, false);
-            let reply = self.router.query(node, Op::History, query, context).await?;
-            v1::ReplicaHistory::decode(reply).map_err(Failure::internal)?
+            let call = forwarded::history(&query);
+            self.router.query(node, call, context).await?
         };
         Ok(Some(history).filter(|history| !history.manifest_digest.is_empty()))
     }
 
-    /// The reply to [`Op::History`]; empty without history. Reads no file.
+    /// The reply to [`forwarded::history`]; empty without history. Reads no file.
     pub(crate) fn history_here(&self, group: GroupId, replica: &dyn Replica) -> v1::ReplicaHistory {
         let state = replica.history().map(|at| (at.manifest(), at.status()));
         let (manifest, status) = state.unwrap_or_default();

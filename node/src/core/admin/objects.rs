@@ -3,13 +3,12 @@
 use super::Admin;
 use crate::{
     backend::Replica,
-    core::routing::leader::{Effect, LeaderCall, confirm_leader},
+    core::forwarded,
+    core::routing::leader::{Effect, confirm_leader},
     failure::{Failure, Reason, Subreason},
-    forward::internal::Op,
     request_context::CallContext,
     tiering::{self, may_have_objects},
 };
-use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
 use imprint_proto::{
     envelope,
@@ -17,7 +16,6 @@ use imprint_proto::{
     v1,
 };
 use imprint_raft::bucket::Bucket;
-use prost::Message;
 use std::{collections::BTreeSet, fmt::Display, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
@@ -68,20 +66,13 @@ impl Admin {
         if !may_have_objects(&found.topic.settings) {
             return Ok(v1::VerifyObjectsResponse::default());
         }
-        let call = LeaderCall {
-            group: found.group(),
-            nodes: &found.nodes(),
-            context,
-            op: Op::VerifyObjects,
-            effect: Effect::Reads,
-            body: &|| request.encode_to_vec().into(),
-        };
         let local = |replica| {
             self.verify_objects_here(replica, found.group(), request.from_offset, context)
         };
-        let decode =
-            |bytes: Bytes| v1::VerifyObjectsResponse::decode(bytes).map_err(Failure::internal);
-        self.router.at_leader(call, local, decode).await
+        let leader = self.router.leader(&found, Effect::Reads, context);
+        leader
+            .call(forwarded::verify_objects(&request), local)
+            .await
     }
 
     async fn verify_objects_here(
@@ -185,26 +176,16 @@ impl Admin {
         let Some((_, partition)) = found else {
             return delete_unnamed(bucket, &purge, None, context).await;
         };
-        let call = LeaderCall {
-            group: GroupId(purge.partition_id),
-            nodes: &Vec::from_iter(
-                partition
-                    .replicas
-                    .iter()
-                    .map(|replica| NodeId(replica.node_id)),
-            ),
-            context,
-            op: Op::PurgeObjects,
-            effect: Effect::Repeats,
-            body: &|| envelope::encode(&purge),
-        };
         let local = |_| self.purge_here(&purge, context);
-        let decode =
-            |bytes: Bytes| v1::PurgeTieringResponse::decode(bytes).map_err(Failure::internal);
-        self.router.at_leader(call, local, decode).await
+        let nodes = partition.replicas.iter().map(|one| NodeId(one.node_id));
+        let (group, nodes) = (GroupId(purge.partition_id), nodes.collect());
+        let leader = self
+            .router
+            .leader_among(group, nodes, Effect::Repeats, context);
+        leader.call(forwarded::purge_objects(&purge), local).await
     }
 
-    /// Serves [`Op::PurgeObjects`].
+    /// Serves [`forwarded::purge_objects`].
     pub(crate) async fn purge_here(&self, purge: &PurgePartition, context: &CallContext) -> Purged {
         let replica = self.node.open_replica(GroupId(purge.partition_id))?;
         self.node

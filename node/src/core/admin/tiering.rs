@@ -3,8 +3,8 @@
 use super::Admin;
 use crate::{
     controller::tiering::{ResumeTiering, SetBucket},
+    core::forwarded,
     failure::{Failure, Reason},
-    forward::internal::Op,
     request_context::CallContext,
     tiering::{
         Location, NO_BUCKET,
@@ -13,7 +13,7 @@ use crate::{
     version::TIERING,
 };
 use futures_util::future::join_all;
-use imprint_proto::{envelope, ids::NodeId, v1};
+use imprint_proto::{ids::NodeId, v1};
 
 impl Admin {
     pub async fn get_tiering(
@@ -135,11 +135,9 @@ impl Admin {
         if node == self.node.node_id() {
             return self.probe_here(probe, context).await;
         }
-        let reply = self
-            .router
-            .query(node, Op::ProbeBucket, envelope::encode(probe), context)
-            .await;
-        reply.map(drop).map_err(|failure| match failure.reason {
+        let call = forwarded::probe_bucket(probe);
+        let reply = self.router.query(node, call, context).await;
+        reply.map_err(|failure| match failure.reason {
             Reason::InvalidArgument => failure,
             _ => Failure {
                 message: format!(
@@ -151,7 +149,7 @@ impl Admin {
         })
     }
 
-    /// Serves [`Op::ProbeBucket`].
+    /// Serves [`forwarded::probe_bucket`].
     pub(crate) async fn probe_here(
         &self,
         probe: &BucketProbe,

@@ -7,20 +7,18 @@
 use super::Admin;
 use crate::{
     backend::{LogOffsets, Replica},
+    core::forwarded,
     core::routing::{
-        leader::{Effect, LeaderCall, confirm_leader, propose_failure},
+        leader::{Effect, confirm_leader, propose_failure},
         lookup::{Found, check_not_internal},
         position,
         query::ask_each,
     },
     failure::{Failure, Reason},
-    forward::internal::Op,
     metrics::TrimCause,
     request_context::CallContext,
 };
-use bytes::Bytes;
 use imprint_proto::v1;
-use prost::Message;
 use std::{sync::Arc, time::Duration};
 
 /// Markers follow a moment after their commit is acknowledged, so a trim waits this long for them.
@@ -41,17 +39,9 @@ impl Admin {
             .router
             .find(&request.topic, request.partition, context)
             .await?;
-        let nodes = found.nodes();
-        let call = LeaderCall {
-            group: found.group(),
-            nodes: &nodes,
-            context,
-            op: Op::Trim,
-            effect: Effect::Repeats,
-            body: &|| request.encode_to_vec().into(),
-        };
         let local = |replica: Arc<dyn Replica>| self.trim_here(replica, &found, &request, context);
-        self.router.at_leader(call, local, decode_response).await
+        let leader = self.router.leader(&found, Effect::Repeats, context);
+        leader.call(forwarded::trim(&request), local).await
     }
 
     async fn trim_here(
@@ -184,10 +174,6 @@ fn check_given(before: Option<&v1::Position>) -> Result<(), Failure> {
     }
     let problem = "is required";
     Err(Failure::invalid("before", problem))
-}
-
-fn decode_response(bytes: Bytes) -> Result<v1::TrimPartitionResponse, Failure> {
-    v1::TrimPartitionResponse::decode(bytes).map_err(Failure::internal)
 }
 
 fn trimmed(

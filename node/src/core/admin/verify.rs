@@ -12,6 +12,7 @@
 use super::{Admin, history::may_have_history};
 use crate::{
     backend::Replica,
+    core::forwarded,
     core::health::LOST_HISTORY_REMEDY,
     core::routing::{
         leader::read_failure,
@@ -19,12 +20,11 @@ use crate::{
         query::{QUESTIONS_AT_A_TIME, replica_query},
     },
     failure::{Failure, Reason},
-    forward::{internal::Op, ops::ContentsQuery},
+    forward::ops::ContentsQuery,
     request_context::CallContext,
 };
 use futures_util::{StreamExt, stream};
-use imprint_proto::{envelope, ids::NodeId, v1};
-use prost::Message;
+use imprint_proto::{ids::NodeId, v1};
 use sha2::{Digest as _, Sha256};
 use std::{ops::Range, time::Duration};
 use tokio::time::Instant;
@@ -189,19 +189,18 @@ impl Admin {
                 None => self.digest_here(replica, upto, context.deadline).await,
             };
         }
-        let (op, body) = match from {
-            Some(from) => {
-                let query = ContentsQuery {
-                    partition_id: found.group().0,
-                    from,
-                    upto,
-                };
-                (Op::Contents, envelope::encode(&query))
-            }
-            None => (Op::Digest, replica_query(found.group(), upto, false)),
+        let Some(from) = from else {
+            let query = replica_query(found.group(), upto, false);
+            let call = forwarded::digest(&query);
+            return self.router.query(node, call, context).await;
         };
-        let answer = self.router.query(node, op, body, context).await?;
-        v1::ReplicaDigest::decode(answer).map_err(Failure::internal)
+        let query = ContentsQuery {
+            partition_id: found.group().0,
+            from,
+            upto,
+        };
+        let call = forwarded::contents(&query);
+        self.router.query(node, call, context).await
     }
 
     /// A digest of the batches between two offsets, whatever segments they are in.

@@ -9,13 +9,13 @@ use super::Backups;
 use crate::{
     backend::{ProposeError, Replica},
     controller::ControllerState,
+    core::forwarded,
     core::routing::{
-        leader::{Effect, LeaderCall, linearize_failure, propose_failure, transaction_failure},
+        leader::{Effect, linearize_failure, propose_failure, transaction_failure},
         lookup::Found,
         query::questions,
     },
     failure::{Failure, Reason},
-    forward::internal::Op,
     permits::Wanted,
     request_context::CallContext,
     version::PACKED_BATCHES,
@@ -27,7 +27,6 @@ use imprint_proto::{
     v1,
 };
 use imprint_raft::journal::TransactionRefusal;
-use prost::Message;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -48,7 +47,6 @@ impl Backups<'_> {
         };
         let topic = self.router.look_up(&questions(context), look).await?;
         let found = Found { topic, index };
-        let nodes = found.nodes();
         self.disks.check_room_of(&found)?;
         let wanted = Wanted {
             partition_id: found.group().0,
@@ -56,19 +54,12 @@ impl Backups<'_> {
             connection: context.connection.as_ref(),
         };
         let _permit = self.produce.budgets.take(wanted)?;
-        let call = LeaderCall {
-            group: found.group(),
-            nodes: &nodes,
-            context,
-            op: Op::RestoreBatches,
-            effect: Effect::Repeats,
-            body: &|| request.encode_to_vec().into(),
-        };
         let local =
             |replica: Arc<dyn Replica>| self.append_here(replica, &request, &found, context);
-        let decode =
-            |reply: Bytes| v1::RestoreBatchesResponse::decode(reply).map_err(Failure::internal);
-        self.router.at_leader(call, local, decode).await
+        let leader = self.router.leader(&found, Effect::Repeats, context);
+        leader
+            .call(forwarded::restore_batches(&request), local)
+            .await
     }
 
     async fn append_here(

@@ -29,7 +29,7 @@ use crate::{
         settings,
     },
     failure::{Failure, Reason, Subreason},
-    forward::internal::Op,
+    forward::calls::Op,
     request_context::CallContext,
     version::{BACKUP_RIGHT, KAFKA_ACCESS, KAFKA_CONFIGS, PACKED_BATCHES, RESTORE, WIDE_TOPICS},
 };

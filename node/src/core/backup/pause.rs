@@ -7,19 +7,17 @@ use super::Backups;
 use crate::{
     backend::Replica,
     controller::{ControllerState, TopicRecord, settings::COMPACTION},
+    core::forwarded,
     core::routing::{
-        leader::{Effect, LeaderCall},
+        leader::Effect,
         lookup::{Found, all_partitions},
         query::QUESTIONS_AT_A_TIME,
     },
     failure::Failure,
-    forward::internal::Op,
     request_context::CallContext,
 };
-use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use imprint_proto::v1;
-use prost::Message;
 use std::{sync::Arc, time::Duration};
 
 const MAX_PAUSE_MS: u32 = 600_000;
@@ -75,26 +73,17 @@ impl Backups<'_> {
         pause_ms: u32,
         context: &CallContext,
     ) -> Result<v1::PauseCompactionResponse, Failure> {
-        let (group, nodes) = (found.group(), found.nodes());
+        let group = found.group();
         let request = v1::PauseCompactionRequest {
             pause_ms,
             topic: found.topic.name.clone(),
             partition: found.index,
         };
-        let call = LeaderCall {
-            group,
-            nodes: &nodes,
-            context,
-            op: Op::PauseCompaction,
-            effect: Effect::Repeats,
-            body: &|| request.encode_to_vec().into(),
-        };
         let local = |replica: Arc<dyn Replica>| {
             std::future::ready(self.pause_here(replica.as_ref(), group.0, pause_ms))
         };
-        let decode =
-            |reply: Bytes| v1::PauseCompactionResponse::decode(reply).map_err(Failure::internal);
-        let ask = Box::pin(self.router.at_leader(call, local, decode));
+        let leader = self.router.leader(&found, Effect::Repeats, context);
+        let ask = Box::pin(leader.call(forwarded::pause_compaction(&request), local));
         tokio::select! {
             biased;
             () = self.router.deleted(&found) => Ok(v1::PauseCompactionResponse::default()),

@@ -5,11 +5,11 @@ mod member;
 mod placement;
 
 use super::{
-    CONTROLLER, CoreParts,
+    CONTROLLER, CoreParts, forwarded,
     local::LocalNode,
     routing::{
         Router,
-        leader::{Effect, LeaderCall, confirm_leader, pause_to_repeat, propose_failure},
+        leader::{Effect, confirm_leader, pause_to_repeat, propose_failure},
     },
 };
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
         Answer, Command, ControllerState, TopicRecord, Verdict, batch_for, mutation::Mutation,
     },
     failure::{Failure, Reason},
-    forward::{ForwardReply, internal::Op},
+    forward::ForwardReply,
     request_context::CallContext,
     version::VersionBoard,
 };
@@ -120,19 +120,11 @@ impl Control {
     async fn propose(&self, bytes: Bytes, context: &CallContext) -> Result<Bytes, Failure> {
         self.node.check_formed()?;
         let nodes = self.node.cluster.controller_nodes();
-        let call = LeaderCall {
-            group: CONTROLLER,
-            nodes: &nodes,
-            context,
-            op: Op::Control,
-            effect: Effect::Writes,
-            body: &|| bytes.clone(),
-        };
-        let local = |replica: Arc<dyn Replica>| {
-            let bytes = bytes.clone();
-            async move { self.command_here(replica, bytes, context).await }
-        };
-        self.router.at_leader(call, local, Ok).await
+        let local = |replica| self.command_here(replica, bytes.clone(), context);
+        let leader = self
+            .router
+            .leader_among(CONTROLLER, nodes.into(), Effect::Writes, context);
+        leader.call(forwarded::control(&bytes), local).await
     }
 
     /// As [`Control::command`], for commands that find their own first effect when they are given
@@ -170,6 +162,16 @@ impl Control {
                 result => return result,
             }
         }
+    }
+
+    pub(super) async fn command_forwarded(
+        &self,
+        command: Bytes,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
+        self.node.check_formed()?;
+        let replica = self.node.open_replica(CONTROLLER)?;
+        self.command_here(replica, command, context).await
     }
 
     /// Proposes at this node's replica of the controller.

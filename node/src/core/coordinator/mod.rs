@@ -34,6 +34,7 @@ pub(crate) use share::ShareWorker;
 use super::{
     Base,
     control::Control,
+    forwarded::{self, Source},
     local::LocalNode,
     replicated::Host,
     routing::{
@@ -47,14 +48,14 @@ use crate::{
     consumer_groups::{GROUPS_TOPIC, GroupsState, Shards, partition_of, unknown_member},
     controller::{ControllerState, TopicRecord},
     failure::{Failure, Reason},
-    forward::{internal::Op, ops::GroupCallRecord},
+    forward::ops::GroupCallRecord,
     request_context::CallContext,
     retention::RetentionState,
     version::{CONSUMER_GROUPS, KAFKA},
 };
 use bytes::Bytes;
 use calls::GroupCall;
-use imprint_proto::{envelope, v1};
+use imprint_proto::v1;
 use imprint_raft::seams::{Clock, Entropy};
 use leader::refused;
 use prost::Message;
@@ -329,13 +330,14 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<A, Failure> {
         let until = Instant::now() + call.wait().min(self.node.limits().max_wait);
-        let body = || {
+        // Built for each attempt, since the time left to wait shrinks.
+        let record = || {
             let call = call.until(until);
-            envelope::encode(&GroupCallRecord {
+            GroupCallRecord {
                 partition: place.index,
                 method: call.method(),
                 request: call.request(),
-            })
+            }
         };
         let may_repeat = !matches!(call, GroupCall::Delete(_));
         let effect = match may_repeat {
@@ -347,9 +349,11 @@ impl Coordinator {
                 let call = call.until(until);
                 async move { self.carry_out_call(place, replica, call, context).await }
             };
-            let op = (Op::Group, effect);
-            let asked = self.router.ask_leader(place, op, &body, local, context);
-            match asked.await {
+            let leader = self.router.leader(place, effect, context);
+            match leader
+                .call(forwarded::group(Source::Lazy(&record)), local)
+                .await
+            {
                 Ok(answer) => return A::decode(answer).map_err(Failure::internal),
                 Err(failure) if may_repeat && pause_to_repeat(&failure, context).await => {}
                 Err(failure) => return Err(failure),

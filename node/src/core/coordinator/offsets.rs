@@ -15,7 +15,7 @@ use crate::{
         query::{ask_each, questions},
     },
     failure::{Failure, Reason},
-    forward::{internal::Op, ops::PlaceState},
+    forward::{calls::Op, ops::PlaceState},
     request_context::CallContext,
 };
 use imprint_proto::v1::{self, position::At};

@@ -2,13 +2,12 @@
 
 use super::{Fetch, poll::Polled};
 use crate::{
-    core::routing::{leader::Effect, lookup::Found},
+    core::forwarded,
+    core::routing::lookup::Found,
     failure::{Failure, Reason},
-    forward::internal::Op,
     request_context::CallContext,
 };
 use imprint_proto::{ids::NodeId, v1};
-use prost::Message;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -178,12 +177,8 @@ impl Fetch {
         request: &v1::PollRequest,
         context: &CallContext,
     ) -> Result<v1::PollResponse, Failure> {
-        let body = request.encode_to_vec().into();
-        let answer = self
-            .router
-            .forward(node, Op::Poll, context, Effect::Reads, body)
-            .await?;
-        v1::PollResponse::decode(answer)
-            .map_err(|error| Failure::internal(format!("node {node} answered {error}")))
+        let mut call = forwarded::poll(request);
+        call.unreadable = |node, error| Failure::internal(format!("node {node} answered {error}"));
+        self.router.query(node, call, context).await
     }
 }

@@ -3,13 +3,14 @@
 use super::Fetch;
 use crate::{
     backend::Replica,
+    core::forwarded,
     core::routing::{
-        leader::{Effect, LeaderCall, linearize_failure, read_failure_at},
+        leader::{Effect, linearize_failure, read_failure_at},
         lookup::Found,
         query::QUESTIONS_AT_A_TIME,
     },
     failure::{Failure, Reason},
-    forward::internal::Op,
+    forward::calls::Op,
     request_context::CallContext,
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -17,7 +18,6 @@ use imprint_proto::{
     ids::NodeId,
     v1::{self, position::At},
 };
-use prost::Message;
 use std::sync::Arc;
 
 impl Fetch {
@@ -33,23 +33,16 @@ impl Fetch {
             .router
             .find(&request.topic, request.partition, context)
             .await?;
-        let nodes = found.nodes();
-        let call = LeaderCall {
-            group: found.group(),
-            nodes: &nodes,
-            context,
-            op: Op::OffsetForEpoch,
-            effect: Effect::Reads,
-            body: &|| request.encode_to_vec().into(),
-        };
         let local = |replica: Arc<dyn Replica>| async move {
             let confirmed = replica.linearize(context.deadline).await;
             confirmed.map_err(linearize_failure)?;
             let (epoch, end_offset) = replica.end_of_epoch(request.epoch);
             Ok(v1::OffsetForEpochResponse { epoch, end_offset })
         };
-        let decode = |bytes| v1::OffsetForEpochResponse::decode(bytes).map_err(Failure::internal);
-        self.router.at_leader(call, local, decode).await
+        let leader = self.router.leader(&found, Effect::Reads, context);
+        leader
+            .call(forwarded::offset_for_epoch(&request), local)
+            .await
     }
 
     /// The first offsets stamped at or after a time, from any replica that has them. Where one has nothing as late, the leader is
@@ -128,12 +121,8 @@ impl Fetch {
             partitions: vec![found.index],
             timestamp_us,
         };
-        let body = request.encode_to_vec().into();
-        let answer = self
-            .router
-            .forward(node, Op::OffsetForTime, context, Effect::Reads, body)
-            .await?;
-        let answer = v1::OffsetForTimeResponse::decode(answer).map_err(Failure::internal)?;
+        let call = forwarded::offset_for_time(&request);
+        let answer = self.router.query(node, call, context).await?;
         let missing = || Failure::new(Reason::Internal, format!("node {node} returned no offset"));
         answer.offsets.into_iter().next().ok_or_else(missing)
     }

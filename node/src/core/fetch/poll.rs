@@ -28,7 +28,7 @@ use crate::{
         position,
     },
     failure::{Failure, Reason, Subreason},
-    forward::internal::Op,
+    forward::calls::Op,
     permits::Permit,
     request_context::CallContext,
 };

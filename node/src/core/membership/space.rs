@@ -15,7 +15,7 @@ use crate::{
         query::{QUESTIONS_AT_A_TIME, questions},
     },
     failure::{Failure, Subreason},
-    forward::internal::Op,
+    forward::calls::Op,
     request_context::CallContext,
     retention::format::size,
 };

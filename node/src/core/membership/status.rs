@@ -3,14 +3,12 @@
 use super::Membership;
 use crate::{
     controller::{ControllerState, moves::Targets},
+    core::forwarded,
     failure::Failure,
-    forward::internal::Op,
     request_context::CallContext,
 };
-use bytes::Bytes;
 use futures_util::future::join_all;
 use imprint_proto::{ids::NodeId, v1};
-use prost::Message;
 use std::{collections::BTreeMap, time::Duration};
 
 /// A list is returned without the input of a node that takes longer.
@@ -150,24 +148,16 @@ impl Membership {
         if node == self.node.node_id() {
             return self.led.lock().clone();
         }
-        let reply = self
-            .router
-            .query(node, Op::MoveProgress, Bytes::new(), context)
-            .await;
-        let status = reply
-            .ok()
-            .and_then(|bytes| v1::MovesStatus::decode(bytes).ok());
+        let call = forwarded::move_progress(&());
+        let status = self.router.query(node, call, context).await;
         status.unwrap_or_default().moves
     }
 
-    /// The reply to [`Op::MoveProgress`].
-    pub(crate) fn encode_progress(&self) -> Bytes {
-        let moves = self.led.lock().clone();
+    /// The moves of the partitions that this node leads.
+    pub(crate) fn led_moves(&self) -> v1::MovesStatus {
         v1::MovesStatus {
-            moves,
+            moves: self.led.lock().clone(),
             ..v1::MovesStatus::default()
         }
-        .encode_to_vec()
-        .into()
     }
 }

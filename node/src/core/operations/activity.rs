@@ -4,13 +4,12 @@
 
 use super::{
     Operations,
-    survey::{LedGroup, Survey},
+    survey::{LedGroup, REPORT_TIMEOUT, Survey},
 };
 use crate::{
     access::{Resource, Right},
     controller::TopicRecord,
-    core::Core,
-    forward::internal::Op,
+    core::{Core, forwarded},
     request_context::CallContext,
 };
 use futures_util::future::join_all;
@@ -88,7 +87,7 @@ impl Operations {
 }
 
 impl Core {
-    /// The reply to [`Op::Activity`].
+    /// The reply to [`forwarded::activity`].
     pub(crate) fn activity(&self) -> NodeActivity {
         let metrics = self.metrics();
         let mut topics = BTreeMap::new();
@@ -135,8 +134,8 @@ impl Core {
         if node == self.node_id() {
             return Some((node, self.activity()));
         }
-        let reply = self.operations.ask(node, Op::Activity, context);
-        Some((node, envelope::decode(reply.await.ok()?).ok()?))
+        let (call, context) = (forwarded::activity(&()), context.within(REPORT_TIMEOUT));
+        Some((node, self.router.query(node, call, &context).await.ok()?))
     }
 
     /// Asks every live node. Works without a controller leader, and wakes no Raft group.

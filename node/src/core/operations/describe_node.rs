@@ -3,13 +3,11 @@
 use crate::{
     access::{Resource, Right},
     config::keys,
-    core::Core,
+    core::{Core, forwarded},
     failure::Failure,
-    forward::internal::Op,
     request_context::CallContext,
 };
 use imprint_proto::{ids::NodeId, v1};
-use prost::Message;
 
 const MAX_METRICS_BYTES: usize = 8 << 20;
 
@@ -29,9 +27,8 @@ impl Core {
                 format!("there is no node {node}"),
             ));
         }
-        let body = request.encode_to_vec().into();
-        let reply = self.router.query(node, Op::DescribeNode, body, context);
-        v1::NodeDescription::decode(reply.await?).map_err(Failure::internal)
+        let call = forwarded::describe_node(&request);
+        self.router.query(node, call, context).await
     }
 
     pub(in crate::core) fn describe_self(

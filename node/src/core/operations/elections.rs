@@ -7,7 +7,7 @@ use crate::{
         routing::query::{ask_each, replica_query, state_of},
     },
     failure::{Failure, Reason, Subreason},
-    forward::{internal::Op, ops::ReplicaState},
+    forward::{calls::Op, ops::ReplicaState},
     request_context::CallContext,
 };
 use imprint_proto::ids::NodeId;

@@ -8,11 +8,10 @@ use super::{
 use crate::{
     controller::maintenance::SetLeaderBalance,
     core::{
-        CONTROLLER,
+        CONTROLLER, forwarded,
         routing::{leader::Effect, lookup::Found},
     },
     failure::{Failure, Reason, Subreason},
-    forward::internal::Op,
     request_context::CallContext,
 };
 use futures_util::future::join_all;
@@ -176,11 +175,9 @@ impl Operations {
         if leader == self.node.node_id() {
             return self.transfer_here(transfer, context).await;
         }
-        let body = envelope::encode(&transfer);
-        let reply = self
-            .router
-            .forward(leader, Op::TransferLeader, context, Effect::Repeats, body);
-        reply.await.map(drop)
+        let call = forwarded::transfer_leader(&transfer);
+        let reply = self.router.forward(leader, call, Effect::Repeats, context);
+        reply.await
     }
 
     /// Hands over the local replica's leadership, and waits for the election.

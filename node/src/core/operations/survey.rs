@@ -5,12 +5,11 @@ use crate::{
     access::{Resource, Right},
     config::keys,
     controller::{ControllerState, redundancy},
+    core::forwarded,
     failure::Failure,
-    forward::internal::Op,
     request_context::CallContext,
     tls::{NodeTls, expired_certificate},
 };
-use bytes::Bytes;
 use futures_util::future::join_all;
 use imprint_proto::{envelope, ids::NodeId, v1};
 use imprint_raft::disk::SpaceLevel;
@@ -21,7 +20,7 @@ use std::{
 };
 use tokio::time::Instant;
 
-const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A refusal is checked again for this long, since a survey may coincide with a leader transfer.
 const RECHECK_FOR: Duration = Duration::from_secs(1);
 const RECHECK_EVERY: Duration = Duration::from_millis(200);
@@ -186,19 +185,8 @@ impl Operations {
         if node == self.node.node_id() {
             return Ok(self.report());
         }
-        let reply = self.ask(node, Op::Report, context);
-        envelope::decode(reply.await?).map_err(Failure::internal)
-    }
-
-    /// Sends another node a query without a body.
-    pub(super) async fn ask(
-        &self,
-        node: NodeId,
-        op: Op,
-        context: &CallContext,
-    ) -> Result<Bytes, Failure> {
-        let context = context.within(REPORT_TIMEOUT);
-        self.router.query(node, op, Bytes::new(), &context).await
+        let (call, context) = (forwarded::report(&()), context.within(REPORT_TIMEOUT));
+        self.router.query(node, call, &context).await
     }
 
     pub(super) async fn survey(&self, context: &CallContext) -> Survey {

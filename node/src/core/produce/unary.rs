@@ -13,18 +13,16 @@ use super::{
 };
 use crate::{
     backend::Replica,
+    core::forwarded,
     core::routing::{
-        leader::{Effect, LeaderCall},
+        leader::Effect,
         lookup::{Found, check_not_internal},
     },
     failure::{Failure, Reason},
-    forward::internal::Op,
     permits::AppendPermit,
     request_context::CallContext,
 };
-use bytes::Bytes;
 use imprint_proto::{limits::BatchLimits, v1};
-use prost::Message;
 use std::sync::Arc;
 
 impl Produce {
@@ -42,19 +40,14 @@ impl Produce {
             .await?;
         let wanted = wanted(&found, request.batch.len() as u64, context);
         let permit = Arc::new(self.budgets.take(wanted)?);
-        let nodes = found.nodes();
-        let call = LeaderCall {
-            group: found.group(),
-            nodes: &nodes,
-            context,
-            op: Op::Send,
-            effect: Effect::Writes,
-            body: &|| request.encode_to_vec().into(),
-        };
         let local = |replica: Arc<dyn Replica>| {
             self.append_here(replica, &request, &found, &limits, &permit, context)
         };
-        self.router.at_leader(call, local, decode_response).await
+        let mut call = forwarded::send(&request);
+        // The leader reported success, so the batch may be stored.
+        call.unreadable = |_, error| Failure::outcome_unknown(error);
+        let leader = self.router.leader(&found, Effect::Writes, context);
+        leader.call(call, local).await
     }
 
     async fn append_here(
@@ -94,9 +87,4 @@ impl Produce {
         let served_by = self.node.node_ref(self.node.node_id(), &context.listener);
         Ok(acknowledgement(&proposed, served_by))
     }
-}
-
-fn decode_response(bytes: Bytes) -> Result<v1::SendResponse, Failure> {
-    // The other node has answered "done": an answer that can't be read hides a success.
-    v1::SendResponse::decode(bytes).map_err(Failure::outcome_unknown)
 }

@@ -13,7 +13,7 @@ use crate::{
         routing::query::questions,
     },
     failure::Failure,
-    forward::internal::Op,
+    forward::calls::Op,
     queues::{
         DeleteQueue, EditOutcome, Phase, PutQueue, Queue, QueueChange, QueueEdit, QueuesState,
         ReleaseHeld, Span, holder_of,

@@ -8,18 +8,16 @@ use crate::{
     consumer_groups::partition_of,
     controller::TopicRecord,
     core::{
-        Found,
+        Found, forwarded,
         routing::{
             leader::{Effect, confirm_leader, pause_to_repeat},
             query::questions,
         },
     },
     failure::{Failure, Reason},
-    forward::internal::Op,
     queues::{ExchangeId, QueueCommand, QueueEdit, QueuesState},
     request_context::CallContext,
 };
-use bytes::Bytes;
 use imprint_proto::{envelope, ids::GroupId};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -144,11 +142,10 @@ impl Queues {
         call: &QueueCall,
         context: &CallContext,
     ) -> Result<CoordinatorReply, Failure> {
-        let (body, context) = (|| envelope::encode(call), &questions(context));
+        let context = &questions(context);
         let local = |_| self.serve(call, context);
-        let op = (Op::Queue, Effect::Repeats);
-        let reply = Box::pin(self.router.ask_leader(place, op, &body, local, context)).await?;
-        envelope::decode(reply).map_err(Failure::internal)
+        let leader = self.router.leader(place, Effect::Repeats, context);
+        Box::pin(leader.call(forwarded::queue(call), local)).await
     }
 
     /// Serves a request at this node's replica. The node that took the client's call has checked the rights.
@@ -156,9 +153,9 @@ impl Queues {
         &self,
         call: &QueueCall,
         context: &CallContext,
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<CoordinatorReply, Failure> {
         let coordinator = self.host.leader(GroupId(call.partition_id))?;
-        let reply = match &call.request {
+        Ok(match &call.request {
             CoordinatorRequest::Commit(command) => {
                 let command = command.clone();
                 self.commit_here(&coordinator, command, context).await?
@@ -168,8 +165,7 @@ impl Queues {
                 confirm_leader(coordinator.log.replica.as_ref(), context.deadline).await?;
                 inspect(&coordinator, query)
             }
-        };
-        Ok(envelope::encode(&reply))
+        })
     }
 
     pub(super) fn now_us(&self, coordinator: &Coordinator) -> u64 {

@@ -12,7 +12,7 @@ use super::{
     local::LocalNode,
     routing::{
         Router,
-        leader::{Effect, LeaderCall, propose_failure, unknown_outcome},
+        leader::{propose_failure, unknown_outcome},
         lookup::{Found, partitions_of},
     },
 };
@@ -21,7 +21,7 @@ use crate::{
     consumer_groups::Shards,
     controller::{TopicRecord, settings},
     failure::{Failure, Reason},
-    forward::internal::Op,
+    forward::calls::Op,
     replicated::{Creation, Log, NotProposed, Shard, StateMachine},
     request_context::CallContext,
 };
@@ -199,26 +199,6 @@ impl<S: StateMachine> Leader<S> {
 }
 
 impl Router {
-    /// Has a partition's leader serve a request: with `local` on this node, or else by forwarding `body`.
-    pub(super) async fn ask_leader<F: Future<Output = Result<Bytes, Failure>>>(
-        &self,
-        partition: &Found,
-        (op, effect): (Op, Effect),
-        body: &(dyn Fn() -> Bytes + Sync),
-        local: impl Fn(Arc<dyn Replica>) -> F,
-        context: &CallContext,
-    ) -> Result<Bytes, Failure> {
-        let call = LeaderCall {
-            group: partition.group(),
-            nodes: &partition.nodes(),
-            context,
-            op,
-            effect,
-            body,
-        };
-        self.at_leader(call, local, Ok).await
-    }
-
     /// The node that leads a partition, by its own word.
     pub(super) async fn find_leader(
         &self,

@@ -6,14 +6,15 @@
 use super::{FORWARDS_PER_NODE, Router, lookup::Found};
 use crate::{
     backend::{LinearizeError, PeerError, ProducerRefusal, ProposeError, ReadError, Replica},
+    core::forwarded::Call,
     failure::{Failure, Reason, Subreason},
-    forward::{ForwardReply, internal::Op, wire},
+    forward::{ForwardReply, calls::Op, wire},
     request_context::{CallContext, MAX_HOPS},
 };
 use bytes::Bytes;
 use imprint_proto::ids::{GroupId, NodeId};
 use imprint_raft::journal::TransactionRefusal;
-use std::{sync::Arc, time::Duration};
+use std::{borrow::Cow, sync::Arc, time::Duration};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::Instant,
@@ -38,75 +39,125 @@ pub(crate) enum Effect {
     Repeats,
 }
 
-/// One call to be carried out at a group's leader.
-#[derive(Clone, Copy)]
-pub(crate) struct LeaderCall<'a> {
-    pub group: GroupId,
-    /// Where replicas are, the preferred leader first.
-    pub nodes: &'a [NodeId],
-    pub context: &'a CallContext,
-    pub op: Op,
-    pub effect: Effect,
-    /// What is sent to another node, made only when it is.
-    pub body: &'a (dyn Fn() -> Bytes + Sync),
+/// The attempts of one call to reach a Raft group's leader.
+pub(crate) struct LeaderRoute<'a> {
+    router: &'a Router,
+    group: GroupId,
+    /// The nodes with a replica, the preferred leader first.
+    nodes: Cow<'a, [NodeId]>,
+    context: &'a CallContext,
+    effect: Effect,
+    /// The node of the current attempt.
+    target: Option<NodeId>,
+    tries: usize,
+}
+
+enum Attempt {
+    Local(Arc<dyn Replica>),
+    Replied(NodeId, Bytes),
+}
+
+impl LeaderRoute<'_> {
+    /// Runs `local` if this node leads, and otherwise forwards `call`. Compiled once per caller, so the logic is in the other methods.
+    pub async fn call<T, F: Future<Output = Result<T, Failure>>>(
+        mut self,
+        call: Call<'_, impl Sync, T>,
+        local: impl Fn(Arc<dyn Replica>) -> F,
+    ) -> Result<T, Failure> {
+        let (begun, mut previous) = (Instant::now(), None);
+        loop {
+            let result = match self.attempt(call.op, &|| call.body()).await {
+                Ok(Attempt::Local(replica)) => local(replica).await,
+                Ok(Attempt::Replied(node, body)) => call.reply(node, body),
+                Err(failure) => Err(failure),
+            };
+            let Err(failure) = result else {
+                if let Some(node) = self.target {
+                    self.router.remember_leader(self.group, node);
+                }
+                return result;
+            };
+            self.back_off(failure, &mut previous, begun).await?;
+        }
+    }
+
+    async fn attempt(
+        &mut self,
+        op: Op,
+        body: &(dyn Fn() -> Bytes + Sync),
+    ) -> Result<Attempt, Failure> {
+        let (router, group, own) = (self.router, self.group, self.router.node.node_id());
+        self.target = router.leader_guess(group, &self.nodes, self.tries);
+        match self.target {
+            None => Err(Failure::no_leader(router.node.label(group))),
+            Some(node) if node == own => router.node.open_replica(group).map(Attempt::Local),
+            Some(node) if self.context.hops_left == 0 => {
+                let message = format!("node {own} does not lead Raft group {group}");
+                Err(Failure::new(Reason::NotLeader, message).with_leader(Some(node)))
+            }
+            Some(node) => {
+                let reply = router.forward_bytes(node, op, self.context, self.effect, body());
+                Ok(Attempt::Replied(node, reply.await?))
+            }
+        }
+    }
+
+    /// Waits until the next attempt is due, or returns the call's final failure.
+    async fn back_off(
+        &mut self,
+        failure: Failure,
+        previous: &mut Option<Failure>,
+        begun: Instant,
+    ) -> Result<(), Failure> {
+        // A forwarded call is tried once: the node that received the client's call retries.
+        if !worth_another_try(&failure) || self.context.hops_left < MAX_HOPS {
+            let failure = match failure.reason {
+                // The previous failure says why the time ran out.
+                Reason::DeadlineExceeded => previous.take().unwrap_or(failure),
+                _ => failure,
+            };
+            return Err(self.router.finish(failure, self.group, &self.nodes));
+        }
+        let has_new_hint = self.router.note_failure(self.group, self.target, &failure);
+        self.tries += 1;
+        if has_new_hint && self.tries < self.nodes.len() * 2 {
+            return Ok(());
+        }
+        let pause = (begun.elapsed() / 8).clamp(PAUSE_MIN, PAUSE_MAX);
+        if Instant::now() + pause >= self.context.looks_until() {
+            return Err(self.router.finish(failure, self.group, &self.nodes));
+        }
+        *previous = Some(failure);
+        tokio::time::sleep(pause).await;
+        Ok(())
+    }
 }
 
 impl Router {
-    /// Carries a call out at the leader: with `local` if that is this node, else by forwarding;
-    /// `decode` reads a forwarded answer.
-    pub(crate) async fn at_leader<T, F>(
-        &self,
-        call: LeaderCall<'_>,
-        local: impl Fn(Arc<dyn Replica>) -> F,
-        decode: impl Fn(Bytes) -> Result<T, Failure>,
-    ) -> Result<T, Failure>
-    where
-        F: Future<Output = Result<T, Failure>>,
-    {
-        let begun = Instant::now();
-        let mut tries = 0;
-        let mut before = None;
-        loop {
-            let target = self.leader_guess(call.group, call.nodes, tries);
-            let result = match target {
-                Some(node) if node == self.node.node_id() => {
-                    match self.node.open_replica(call.group) {
-                        Ok(replica) => local(replica).await,
-                        Err(failure) => Err(failure),
-                    }
-                }
-                Some(node) => self.pass_on(node, &call).await.and_then(&decode),
-                None => Err(Failure::no_leader(self.node.label(call.group))),
-            };
-            let failure = match result {
-                Ok(answer) => {
-                    if let Some(node) = target {
-                        self.hints.lock().insert(call.group, node);
-                    }
-                    return Ok(answer);
-                }
-                Err(failure) => failure,
-            };
-            // A forwarded call is tried once: the node that took the client's call goes on trying.
-            if !worth_another_try(&failure) || call.context.hops_left < MAX_HOPS {
-                let failure = match failure.reason {
-                    // What took the time says more than that it is over.
-                    Reason::DeadlineExceeded => before.unwrap_or(failure),
-                    _ => failure,
-                };
-                return Err(self.finish(failure, call.group, call.nodes));
-            }
-            let pointed_on = self.note_failure(call.group, target, &failure);
-            tries += 1;
-            if pointed_on && tries < call.nodes.len() * 2 {
-                continue;
-            }
-            let pause = (begun.elapsed() / 8).clamp(PAUSE_MIN, PAUSE_MAX);
-            if Instant::now() + pause >= call.context.looks_until() {
-                return Err(self.finish(failure, call.group, call.nodes));
-            }
-            before = Some(failure);
-            tokio::time::sleep(pause).await;
+    pub(crate) fn leader<'a>(
+        &'a self,
+        partition: &Found,
+        effect: Effect,
+        context: &'a CallContext,
+    ) -> LeaderRoute<'a> {
+        self.leader_among(partition.group(), partition.nodes().into(), effect, context)
+    }
+
+    pub(crate) fn leader_among<'a>(
+        &'a self,
+        group: GroupId,
+        nodes: Cow<'a, [NodeId]>,
+        effect: Effect,
+        context: &'a CallContext,
+    ) -> LeaderRoute<'a> {
+        LeaderRoute {
+            router: self,
+            group,
+            nodes,
+            context,
+            effect,
+            target: None,
+            tries: 0,
         }
     }
 
@@ -151,21 +202,19 @@ impl Router {
         self.hints.lock().insert(group, leader);
     }
 
-    async fn pass_on(&self, node: NodeId, call: &LeaderCall<'_>) -> Result<Bytes, Failure> {
-        if call.context.hops_left == 0 {
-            let message = format!(
-                "node {} does not lead Raft group {}",
-                self.node.node_id(),
-                call.group
-            );
-            return Err(Failure::new(Reason::NotLeader, message).with_leader(Some(node)));
-        }
-        self.forward(node, call.op, call.context, call.effect, (call.body)())
-            .await
+    /// Forwards a call to one node, without retries.
+    pub(crate) async fn forward<T>(
+        &self,
+        node: NodeId,
+        call: Call<'_, impl Sync, T>,
+        effect: Effect,
+        context: &CallContext,
+    ) -> Result<T, Failure> {
+        let reply = self.forward_bytes(node, call.op, context, effect, call.body());
+        call.reply(node, reply.await?)
     }
 
-    /// Has another node carry out a call.
-    pub(crate) async fn forward(
+    async fn forward_bytes(
         &self,
         node: NodeId,
         op: Op,
@@ -178,7 +227,7 @@ impl Router {
             let message = "the deadline passed before the request was forwarded";
             return Err(Failure::new(Reason::DeadlineExceeded, message));
         }
-        let _place = self.forward_place(node, context).await?;
+        let _permit = self.forward_permit(node, context).await?;
         let request = wire::encode(op, context, body);
         self.node.metrics().forwarded_as(op.label());
         let answer = self.peers.forward(node, request, left + ANSWER_GRACE).await;
@@ -203,18 +252,18 @@ impl Router {
     }
 
     /// Waits until there is room for one more forwarded call to that node.
-    async fn forward_place(
+    async fn forward_permit(
         &self,
         node: NodeId,
         context: &CallContext,
     ) -> Result<OwnedSemaphorePermit, Failure> {
-        let places = {
+        let permits = {
             let mut forwards = self.forwards.lock();
             let fresh = || Arc::new(Semaphore::new(FORWARDS_PER_NODE));
             Arc::clone(forwards.entry(node).or_insert_with(fresh))
         };
-        match tokio::time::timeout_at(context.deadline, places.acquire_owned()).await {
-            Ok(Ok(place)) => Ok(place),
+        match tokio::time::timeout_at(context.deadline, permits.acquire_owned()).await {
+            Ok(Ok(permit)) => Ok(permit),
             _ => Err(Failure::new(
                 Reason::OverloadedCalls,
                 format!("too many forwarded requests are in flight to node {node}"),

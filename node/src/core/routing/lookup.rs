@@ -5,7 +5,7 @@ use crate::{
     controller::{ControllerState, PartitionRecord, TopicRecord, is_internal},
     core::CONTROLLER,
     failure::{Failure, Reason},
-    forward::internal::Op,
+    forward::calls::Op,
     request_context::CallContext,
 };
 use imprint_proto::ids::{GroupId, NodeId};

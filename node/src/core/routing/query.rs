@@ -2,24 +2,23 @@
 
 use super::{
     Router,
-    leader::{Effect, LeaderCall, confirm_leader, read_failure},
+    leader::{Effect, confirm_leader, read_failure},
     lookup::{Found, all_partitions},
     position,
 };
 use crate::{
     backend::{DamagedRange, Replica},
     controller::TopicRecord,
+    core::forwarded::{self, Call},
     failure::{Failure, Reason},
     forward::{
-        internal::Op,
+        calls::Op,
         ops::{DamageWire, PlaceQuery, PlaceState, ReplicaQuery, ReplicaState},
     },
     request_context::{CallContext, MAX_HOPS},
 };
-use bytes::Bytes;
-use futures_util::stream::{self, Buffered, Collect, Iter, StreamExt};
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use imprint_proto::{
-    envelope,
     ids::{GroupId, NodeId},
     v1,
 };
@@ -47,16 +46,14 @@ impl Router {
         context: &CallContext,
         op: Op,
     ) -> Result<ReplicaState, Failure> {
-        let call = LeaderCall {
-            group,
-            nodes,
-            context,
-            op,
-            effect: Effect::Reads,
-            body: &|| replica_query(group, 0, true),
+        let query = replica_query(group, 0, true);
+        let call = match op {
+            Op::ReadIndex => forwarded::read_index(&query),
+            _ => forwarded::describe(&query),
         };
         let local = |replica: Arc<dyn Replica>| self.leader_state(replica, op, context.deadline);
-        self.at_leader(call, local, decode_state).await
+        let leader = self.leader_among(group, nodes.into(), Effect::Reads, context);
+        leader.call(call, local).await
     }
 
     /// The leader's state, from the leader; with [`Op::ReadIndex`] only once it is confirmed.
@@ -94,7 +91,7 @@ impl Router {
     pub(crate) async fn describe_at(
         &self,
         node: NodeId,
-        query: Bytes,
+        query: ReplicaQuery,
         context: &CallContext,
     ) -> Result<ReplicaState, Failure> {
         // The question is about that node's replica, so it isn't passed on from there.
@@ -102,18 +99,18 @@ impl Router {
             hops_left: 1,
             ..context.clone()
         };
-        decode_state(self.query(node, Op::Describe, query, &context).await?)
+        self.query(node, forwarded::describe(&query), &context)
+            .await
     }
 
-    /// Forwards a request that changes nothing.
-    pub(crate) async fn query(
+    /// Forwards a call that changes nothing.
+    pub(crate) fn query<T>(
         &self,
         node: NodeId,
-        op: Op,
-        body: Bytes,
+        call: Call<'_, impl Sync, T>,
         context: &CallContext,
-    ) -> Result<Bytes, Failure> {
-        self.forward(node, op, context, Effect::Reads, body).await
+    ) -> impl Future<Output = Result<T, Failure>> {
+        self.forward(node, call, Effect::Reads, context)
     }
 
     /// Asks a partition's leader where a position lies.
@@ -129,18 +126,10 @@ impl Router {
             position: position.encode_to_vec().into(),
             confirm,
         };
-        let (nodes, context) = (found.nodes(), questions(context));
-        let call = LeaderCall {
-            group: found.group(),
-            nodes: &nodes,
-            context: &context,
-            op: Op::Place,
-            effect: Effect::Reads,
-            body: &|| envelope::encode(&query),
-        };
+        let context = questions(context);
         let local = |replica: Arc<dyn Replica>| self.place_here(replica, &query, &context);
-        let decode = |bytes| envelope::decode(bytes).map_err(Failure::internal);
-        self.at_leader(call, local, decode).await
+        let leader = self.leader(found, Effect::Reads, &context);
+        leader.call(forwarded::place(&query), local).await
     }
 
     /// Where a position lies in the log that this node leads.
@@ -240,22 +229,35 @@ impl Router {
 }
 
 /// Runs `asks`, [`QUESTIONS_AT_A_TIME`] at once, and returns their results in order.
-pub(crate) fn ask_each<F: Future>(asks: impl IntoIterator<Item = F>) -> AskEach<F> {
+pub(crate) fn ask_each<'a, T: Send + 'a>(
+    asks: impl IntoIterator<Item: Future<Output = T> + Send + 'a>,
+) -> BoxFuture<'a, Vec<T>> {
     // Collected first: a future that holds the caller's closure cannot be proven `Send`.
-    let asks = stream::iter(Vec::from_iter(asks));
-    asks.buffered(QUESTIONS_AT_A_TIME).collect()
+    let asks = Vec::from_iter(asks.into_iter().map(FutureExt::boxed));
+    Box::pin(async move {
+        let mut results = Vec::new();
+        results.resize_with(asks.len(), || None);
+        let mut tasks = Vec::new();
+        for (ask, result) in asks.into_iter().zip(&mut results) {
+            tasks.push(async move { *result = Some(ask.await) }.boxed());
+        }
+        run_buffered(tasks).await;
+        results.into_iter().flatten().collect()
+    })
 }
 
-type AskEach<F> = Collect<Buffered<Iter<std::vec::IntoIter<F>>>, Vec<<F as Future>::Output>>;
+/// Not generic, so that the stream's large implementation is compiled once.
+fn run_buffered(tasks: Vec<BoxFuture<'_, ()>>) -> BoxFuture<'_, ()> {
+    Box::pin(stream::iter(tasks).buffered(QUESTIONS_AT_A_TIME).collect())
+}
 
-/// The body of a question about one replica.
-pub(crate) fn replica_query(group: GroupId, upto: u64, leader_only: bool) -> Bytes {
-    imprint_proto::envelope::encode(&ReplicaQuery {
+pub(crate) fn replica_query(group: GroupId, upto: u64, leader_only: bool) -> ReplicaQuery {
+    ReplicaQuery {
         partition_id: group.0,
         upto,
         leader_only,
         details: false,
-    })
+    }
 }
 
 /// For questions that a call leads to: they have all hops, wherever the call came from.
@@ -264,10 +266,6 @@ pub(crate) fn questions(context: &CallContext) -> CallContext {
         hops_left: MAX_HOPS,
         ..context.clone()
     }
-}
-
-pub(crate) fn decode_state(bytes: Bytes) -> Result<ReplicaState, Failure> {
-    envelope::decode(bytes).map_err(Failure::internal)
 }
 
 /// How a replica on this node stands.

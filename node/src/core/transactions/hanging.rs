@@ -8,7 +8,7 @@
 use super::{Transactions, calls::Act};
 use crate::{
     core::{
-        Hosted,
+        Hosted, forwarded,
         routing::{
             leader::{Effect, confirm_leader, propose_failure, transaction_failure},
             query::questions,
@@ -16,11 +16,9 @@ use crate::{
         verifier::has_ended,
     },
     failure::{Failure, Reason, Subreason},
-    forward::internal::Op,
     request_context::CallContext,
     transactions::{AbortOpen, Action, Expire, Phase, forced_abort},
 };
-use bytes::Bytes;
 use imprint_proto::{envelope, envelope_enum};
 use imprint_raft::journal::ProducerState;
 use std::time::Duration;
@@ -143,12 +141,9 @@ impl Transactions {
             }
             place => place?,
         };
-        let (op, body) = ((Op::AbortProducer, Effect::Repeats), || {
-            envelope::encode(query)
-        });
         let local = |_| self.abort_here(query, context);
-        let reply = Box::pin(self.router.ask_leader(&place, op, &body, local, context)).await?;
-        let reply: AbortProducerReply = envelope::decode(reply).map_err(Failure::internal)?;
+        let leader = self.router.leader(&place, Effect::Repeats, context);
+        let reply = Box::pin(leader.call(forwarded::abort_producer(query), local)).await?;
         Ok(reply.standing)
     }
 
@@ -157,7 +152,7 @@ impl Transactions {
         &self,
         query: &AbortProducer,
         context: &CallContext,
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<AbortProducerReply, Failure> {
         let context = &questions(context);
         let log = self
             .verifier
@@ -170,7 +165,7 @@ impl Transactions {
             let id = state.id_of_producer(query.producer_id)?;
             Some((state.get(&id)?.clone(), id))
         });
-        let reply = |standing| Ok(envelope::encode(&AbortProducerReply { standing }));
+        let reply = |standing| Ok(AbortProducerReply { standing });
         let Some((latest, id)) = known else {
             return reply(Standing::UnknownProducer);
         };

@@ -13,9 +13,10 @@ mod native;
 mod participant;
 
 pub(crate) use coordinator::check_id;
+pub(super) use hanging::{AbortProducer, AbortProducerReply};
 
 use super::{
-    Base,
+    Base, forwarded,
     local::LocalNode,
     produce::Produce,
     replicated::{Host, Leader},
@@ -30,7 +31,6 @@ use super::{
 use crate::{
     config::keys,
     failure::{Failure, Subreason},
-    forward::internal::Op,
     replicated::StateMachine,
     request_context::CallContext,
     transactions::{Action, TransactionsState},
@@ -89,11 +89,9 @@ impl Transactions {
             request,
         };
         Box::pin(async move {
-            let (op, body) = ((Op::Transaction, effect), || envelope::encode(&call));
             let local = |_| self.serve(&call, context);
-            self.router
-                .ask_leader(place, op, &body, local, context)
-                .await
+            let leader = self.router.leader(place, effect, context);
+            leader.call(forwarded::transaction(&call), local).await
         })
     }
 

@@ -89,43 +89,44 @@ macro_rules! with_calls {
                 commit(CommitOffsetsRequest) -> CommitOffsetsResponse
                     { coordinator.commit_offsets, needs group_and_topics(Read, &r.group, r.offsets.iter().map(|p| &p.topic)) }
                 fetch(FetchOffsetsRequest) -> FetchOffsetsResponse
-                    { visible_offsets, needs group_and_topics(Describe, &r.group, r.partitions.iter().map(|p| &p.topic)) }
-                list(ListGroupsRequest) -> ListGroupsResponse { visible_groups, needs ANY_USER }
-                describe(DescribeGroupRequest) -> GroupDescription { visible_group, needs [(Describe, Group(&r.group))] }
+                    { coordinator.visible_offsets, needs group_and_topics(Describe, &r.group, r.partitions.iter().map(|p| &p.topic)) }
+                list(ListGroupsRequest) -> ListGroupsResponse { coordinator.visible_groups, needs ANY_USER }
+                describe(DescribeGroupRequest) -> GroupDescription { coordinator.visible_group, needs [(Describe, Group(&r.group))] }
                 seek(SeekGroupRequest) -> SeekGroupResponse
                     { coordinator.seek_group,
                       needs group_and_topics(Read, &r.group, r.partitions.iter().map(|p| &p.topic).chain([&r.topic])),
                       audit whole(r) }
                 delete(DeleteGroupRequest) -> DeleteGroupResponse
-                    { delete_any_group, needs [(Delete, Group(&r.group))], audit whole(r) }
+                    { queues.delete_any_group, needs [(Delete, Group(&r.group))], audit whole(r) }
             }
 
             queue_service_server::QueueService {
-                join(JoinQueueRequest) -> JoinQueueResponse { join_queue, needs to_work(r.worker.as_ref()), waits LONG }
-                receive(ReceiveRequest) -> ReceiveResponse { receive, needs to_work(r.worker.as_ref()), waits millis(r.max_wait_ms) }
+                join(JoinQueueRequest) -> JoinQueueResponse { queues.join_queue, needs to_work(r.worker.as_ref()), waits LONG }
+                receive(ReceiveRequest) -> ReceiveResponse { queues.receive, needs to_work(r.worker.as_ref()), waits millis(r.max_wait_ms) }
                 acknowledge(AcknowledgeRequest) -> AcknowledgeResponse
-                    { acknowledge, needs [(Read, Group(&r.group)), (Read, Topic(&r.topic))] }
+                    { queues.acknowledge, needs [(Read, Group(&r.group)), (Read, Topic(&r.topic))] }
                 leave(LeaveQueueRequest) -> LeaveQueueResponse
-                    { leave_queue, needs r.worker.iter().map(|worker| (Read, Group(&worker.group))) }
-                describe(DescribeQueueRequest) -> QueueDescription { describe_queue, needs [(Describe, Group(&r.group))] }
+                    { queues.leave_queue, needs r.worker.iter().map(|worker| (Read, Group(&worker.group))) }
+                describe(DescribeQueueRequest) -> QueueDescription { queues.describe_queue, needs [(Describe, Group(&r.group))] }
                 // The change of the group's configs is audited.
-                configure(ConfigureQueueRequest) -> QueueSettings { configure_queue, needs to_configure_queue(r) }
+                configure(ConfigureQueueRequest) -> QueueSettings { queues.configure_queue, needs to_configure_queue(r) }
                 reset(ResetQueueRequest) -> SeekGroupResponse
-                    { reset_queue, needs [(Read, Group(&r.group)), (Read, Topic(&r.topic))], audit whole(r), waits LONG }
+                    { queues.reset_queue, needs [(Read, Group(&r.group)), (Read, Topic(&r.topic))], audit whole(r), waits LONG }
             }
 
             transaction_service_server::TransactionService {
                 init(InitTransactionsRequest) -> InitTransactionsResponse
-                    { init_transactions, needs [(Write, TransactionalId(&r.transactional_id))] }
-                add(AddToTransactionRequest) -> AddToTransactionResponse { add_to_transaction, needs to_add_partitions(r) }
+                    { transactions.init_transactions, needs [(Write, TransactionalId(&r.transactional_id))] }
+                add(AddToTransactionRequest) -> AddToTransactionResponse { transactions.add_to_transaction, needs to_add_partitions(r) }
                 commit_offsets(CommitTransactionOffsetsRequest) -> CommitTransactionOffsetsResponse
-                    { commit_transaction_offsets, needs to_commit_offsets(r) }
-                end(EndTransactionRequest) -> EndTransactionResponse { end_transaction, needs to_write_as(r.producer.as_ref()) }
-                list(ListTransactionsRequest) -> ListTransactionsResponse { list_transactions, needs ANY_USER }
+                    { transactions.commit_transaction_offsets, needs to_commit_offsets(r) }
+                end(EndTransactionRequest) -> EndTransactionResponse
+                    { transactions.end_transaction, needs to_write_as(r.producer.as_ref()) }
+                list(ListTransactionsRequest) -> ListTransactionsResponse { transactions.list_transactions, needs ANY_USER }
                 describe(DescribeTransactionRequest) -> DescribeTransactionResponse
-                    { describe_transaction, needs [(Describe, TransactionalId(&r.transactional_id))] }
+                    { transactions.describe_transaction, needs [(Describe, TransactionalId(&r.transactional_id))] }
                 abort(AbortTransactionRequest) -> AbortTransactionResponse
-                    { abort_transaction, needs [(Write, TransactionalId(&r.transactional_id))], audit whole(r) }
+                    { transactions.abort_transaction, needs [(Write, TransactionalId(&r.transactional_id))], audit whole(r) }
             }
 
             operations_service_server::OperationsService {
@@ -200,14 +201,14 @@ macro_rules! with_calls {
                 revoke_token(RevokeTokenRequest) -> RevokeTokenResponse
                     { users.revoke_token, needs OPERATOR, audit if token::is_id(&r.id) { whole(r) } else { whole(&Self::default()) } }
                 create_acls(CreateAclsRequest) -> CreateAclsResponse
-                    { users.create_acls, needs OPERATOR, audit each_acl("CreateAcl", &r.acls) }
+                    { users.create_acls, needs OPERATOR, audit acl_audit_lines("CreateAcl", &r.acls) }
                 delete_acls(DeleteAclsRequest) -> DeleteAclsResponse
-                    { users.delete_acls, needs OPERATOR, audit each_acl("DeleteAcl", &r.acls) }
+                    { users.delete_acls, needs OPERATOR, audit acl_audit_lines("DeleteAcl", &r.acls) }
                 list_acls(ListAclsRequest) -> ListAclsResponse { users.list_acls, needs AUDITOR }
                 create_bindings(CreateBindingsRequest) -> CreateBindingsResponse
-                    { users.create_bindings, needs OPERATOR, audit each_binding("CreateBinding", &r.bindings) }
+                    { users.create_bindings, needs OPERATOR, audit binding_audit_lines("CreateBinding", &r.bindings) }
                 delete_bindings(DeleteBindingsRequest) -> DeleteBindingsResponse
-                    { users.delete_bindings, needs OPERATOR, audit each_binding("DeleteBinding", &r.bindings) }
+                    { users.delete_bindings, needs OPERATOR, audit binding_audit_lines("DeleteBinding", &r.bindings) }
                 list_bindings(ListBindingsRequest) -> ListBindingsResponse { users.list_bindings, needs AUDITOR }
             }
         }

@@ -1,8 +1,8 @@
 //! Reads the configs of groups, and changes those of groups and brokers.
 
 use super::{
-    Core,
     access::{Need, Rule, rules::whole},
+    control::Control,
     local::LocalNode,
 };
 use crate::{
@@ -16,11 +16,11 @@ use crate::{
             SESSION_TIMEOUT, SHARE_HEARTBEAT_INTERVAL, SHARE_SESSION_TIMEOUT, SHARE_START,
             ShareStart,
         },
-        mutation::Mutation,
     },
     failure::Failure,
     request_context::CallContext,
 };
+use futures_util::future::BoxFuture;
 use std::{collections::BTreeMap, time::Duration};
 
 /// The configs that are in force for a share group.
@@ -170,60 +170,20 @@ impl Rule for ChangeConfigs {
     }
 }
 
-impl Core {
-    /// Sets a group's configs, or deletes those without a value.
-    pub(crate) async fn change_group_configs(
+impl Control {
+    /// Checks the caller's rights, runs `check`, and commits the change. Audits the result.
+    pub(super) async fn change_configs(
         &self,
-        group: &str,
-        mut edits: BTreeMap<String, Option<String>>,
+        change: &ChangeConfigs,
+        check: BoxFuture<'_, Result<(), Failure>>,
         context: &CallContext,
     ) -> Result<(), Failure> {
-        super::coordinator::any_group(group)?;
-        for (name, value) in &mut edits {
-            *value = GroupConfigs::known(name)?.check_edit(value.as_deref())?;
-        }
-        let change = ChangeConfigs {
-            groups: [(group.to_owned(), edits)].into(),
-            ..ChangeConfigs::default()
-        };
-        let mut after = self.controller().as_ref().clone();
-        change.clone().apply(&mut after)?;
-        GroupConfigs::of(&after, &self.node.settings, group).check()?;
-        self.change_configs(change, context).await
-    }
-
-    /// Checks the caller's rights, and audits the change.
-    pub(crate) async fn change_configs(
-        &self,
-        change: ChangeConfigs,
-        context: &CallContext,
-    ) -> Result<(), Failure> {
-        let action = self.node.access.admit(&change, context)?;
-        let result = match Box::pin(self.check_dead_letter_sources(&change, context)).await {
-            Ok(()) => self.control.mutate(change, context).await,
+        let action = self.node.access.admit(change, context)?;
+        let result = match check.await {
+            Ok(()) => self.mutate(change.clone(), context).await,
             Err(failure) => Err(failure),
         };
         action.ended(result.as_ref().err());
         result.map(drop)
-    }
-
-    /// Dead letters copy messages, so whoever directs them must be allowed to read the group's topics.
-    async fn check_dead_letter_sources(
-        &self,
-        change: &ChangeConfigs,
-        context: &CallContext,
-    ) -> Result<(), Failure> {
-        for (group, edits) in &change.groups {
-            let value = |config: &Definition| edits.get(config.name)?.as_deref();
-            if value(&DEAD_LETTER_TOPIC).is_some_and(|topic| !topic.is_empty())
-                || value(&DEAD_LETTER_COPIES) == Some("true")
-            {
-                let as_node = &CallContext::node(context.left());
-                for queue in self.describe_queues(group, as_node).await? {
-                    self.authorize(context, Right::Read, Resource::Topic(&queue.topic))?;
-                }
-            }
-        }
-        Ok(())
     }
 }

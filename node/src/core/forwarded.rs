@@ -79,7 +79,7 @@ macro_rules! codec {
 macro_rules! check_rights {
     (none, $($unused:tt)*) => {};
     (request, $core:ident, $r:expr, $context:ident) => {
-        $core.check_forwarded(&$r, $context).await?
+        $core.logins.check_forwarded(&$r, $context).await?
     };
     ($other:ident, $core:ident, $r:expr, $context:ident) => {
         check_rights!(request, $core, v1::$other::default(), $context)

@@ -4,7 +4,7 @@ use super::{Core, Items, Polled};
 use crate::{
     access::{Resource, Right},
     config::Limits,
-    controller::ControllerState,
+    controller::{ControllerState, configs::ChangeConfigs},
     failure::Failure,
     metrics::Metrics,
     request_context::{CallContext, Caller},
@@ -105,57 +105,14 @@ impl Core {
         }
     }
 
-    /// A group's committed offsets, in the topics that the caller may describe.
-    pub(super) async fn visible_offsets(
+    /// Changes the configs of groups or brokers, under the caller's rights.
+    pub(crate) async fn change_configs(
         &self,
-        request: v1::FetchOffsetsRequest,
+        change: ChangeConfigs,
         context: &CallContext,
-    ) -> Result<v1::FetchOffsetsResponse, Failure> {
-        let mut response = self.coordinator.fetch_offsets(request, context).await?;
-        response
-            .offsets
-            .retain(|one| self.may(context, Right::Describe, Resource::Topic(&one.topic)));
-        Ok(response)
-    }
-
-    /// A group's members, and its partitions in the topics that the caller may describe.
-    pub(super) async fn visible_group(
-        &self,
-        request: v1::DescribeGroupRequest,
-        context: &CallContext,
-    ) -> Result<v1::GroupDescription, Failure> {
-        let mut group = self.coordinator.describe_group(request, context).await?;
-        let visible = |topic: &str| self.may(context, Right::Describe, Resource::Topic(topic));
-        group.partitions.retain(|one| visible(&one.topic));
-        for member in &mut group.members {
-            member.partitions.retain(|one| visible(&one.topic));
-        }
-        Ok(group)
-    }
-
-    /// The groups that the caller may see, a page at a time; the token of the next page is the last name given.
-    pub(super) async fn visible_groups(
-        &self,
-        mut request: v1::ListGroupsRequest,
-        context: &CallContext,
-    ) -> Result<v1::ListGroupsResponse, Failure> {
-        loop {
-            let mut page = self
-                .coordinator
-                .list_groups(request.clone(), context)
-                .await?;
-            page.groups
-                .retain(|one| self.may(context, Right::Describe, Resource::Group(&one.group)));
-            if page.next_page_token.is_empty() {
-                return Ok(page);
-            }
-            // The token must not name a hidden group.
-            if let Some(last) = page.groups.last() {
-                page.next_page_token = last.group.clone();
-                return Ok(page);
-            }
-            request.page_token = page.next_page_token;
-        }
+    ) -> Result<(), Failure> {
+        let check = Box::pin(self.queues.check_dead_letter_sources(&change, context));
+        self.control.change_configs(&change, check, context).await
     }
 
     pub fn node_id(&self) -> NodeId {

@@ -1,7 +1,7 @@
 //! Request handling, independent of the protocol that a request arrived by.
 //!
 //! ```text
-//! Core ─▶ produce, fetch, admin, coordinator ─▶ control ─▶ routing ─▶ local
+//! Core ─▶ queues, transactions ─▶ produce, fetch, admin, coordinator ─▶ control ─▶ routing ─▶ local
 //! ```
 //!
 //! [`Core`] is the front that the listeners and the handler of forwarded requests share. Each part behind it is a type that uses only
@@ -20,7 +20,6 @@ pub(crate) mod calls;
 pub(crate) mod configs;
 mod control;
 pub(crate) mod coordinator;
-mod delete_group;
 mod disk_guard;
 mod fetch;
 pub(crate) mod forwarded;
@@ -29,7 +28,6 @@ mod health;
 mod hosted;
 mod local;
 pub(crate) mod membership;
-mod native_queue;
 pub(crate) mod operations;
 mod produce;
 pub(crate) mod queues;
@@ -133,7 +131,8 @@ pub struct Core {
     produce: Arc<Produce>,
     fetch: Arc<Fetch>,
     admin: Arc<Admin>,
-    users: access::UserAdmin,
+    pub(crate) users: access::UserAdmin,
+    pub(crate) logins: Arc<access::Logins>,
     pub(crate) operations: operations::Operations,
     pub(crate) membership: membership::Membership,
     pub(crate) health: Arc<Health>,
@@ -172,15 +171,17 @@ impl Core {
             router: &router,
             control: &control,
         };
+        let coordinator = Coordinator::new(&base, &retention);
         Arc::new(Self {
-            transactions: transactions::Transactions::new(&base, &produce),
-            queues: queues::Queues::new(&base, &fetch, &produce),
+            transactions: transactions::Transactions::new(&base, &produce, &coordinator),
+            queues: queues::Queues::new(&base, &fetch, &produce, &coordinator),
             produce,
             membership: membership::Membership::new(&node, &router, &control),
             users: access::UserAdmin::new(&base),
+            logins: access::Logins::new(&base),
             fetch,
             admin: Admin::new(&base, &retention, &compaction),
-            coordinator: Coordinator::new(&base, &retention),
+            coordinator,
             operations: operations::Operations::new(&base, &health),
             health,
             node,

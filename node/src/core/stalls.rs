@@ -7,13 +7,14 @@
 //! that it coordinates.
 
 use super::{
-    Core,
+    Core, LocalNode, Router,
     routing::lookup::{Found, all_partitions, partitions_of},
-    verifier::{VerifyTransaction, has_ended},
+    verifier::{Verifier, VerifyTransaction, has_ended},
 };
 use crate::{
-    backend::Replica, controller::GROUPS_TOPIC, core::routing::query::ask_each, forward::calls::Op,
-    request_context::CallContext, transactions::ProducerEpoch,
+    backend::Replica, consumer_groups::Shards, controller::GROUPS_TOPIC,
+    core::routing::query::ask_each, forward::calls::Op, request_context::CallContext,
+    transactions::ProducerEpoch,
 };
 use imprint_proto::{batch::StampedBatch, ids::GroupId};
 use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
@@ -47,12 +48,18 @@ type Highest = BTreeMap<(u64, u32), (u64, String)>;
 
 /// Runs until it is dropped.
 pub(crate) async fn watch(core: Arc<Core>) {
+    let detector = Detector {
+        node: &core.node,
+        router: &core.router,
+        verifier: &core.transactions.verifier,
+        shards: &core.parts.shards,
+    };
     let (mut held, mut pause) = (BTreeMap::new(), MIN_PAUSE);
     loop {
         tokio::time::sleep(pause).await;
         let began = Instant::now();
-        let mut found = Box::pin(core.stuck_transactions(&mut held)).await;
-        found.extend(Box::pin(core.groups_beyond_the_end()).await);
+        let mut found = Box::pin(detector.stuck_transactions(&mut held)).await;
+        found.extend(Box::pin(detector.groups_beyond_the_end()).await);
         *core.operations.stalls.lock() = found;
         pause = (began.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
     }
@@ -65,10 +72,18 @@ fn context() -> CallContext {
     context
 }
 
-impl Core {
+struct Detector<'a> {
+    node: &'a LocalNode,
+    router: &'a Router,
+    verifier: &'a Verifier,
+    shards: &'a Shards,
+}
+
+impl Detector<'_> {
     async fn stuck_transactions(&self, held: &mut BTreeMap<GroupId, Held>) -> Vec<String> {
         let (before, mut checks) = (std::mem::take(held), Vec::new());
-        for found in self.controller().topics.values().flat_map(all_partitions) {
+        let state = self.node.controller();
+        for found in state.topics.values().flat_map(all_partitions) {
             if let Some(replica) = self.node.led_replica(found.group()) {
                 let earlier = before.get(&found.group()).copied();
                 checks.extend(
@@ -121,7 +136,7 @@ impl Core {
             partition_id,
             marker_number: None,
         };
-        let answer = self.transactions.verifier.verify(&query, &context()).await;
+        let answer = self.verifier.verify(&query, &context()).await;
         held.denials = match answer.is_err_and(|failure| has_ended(&failure)) {
             true => held.denials.saturating_add(1),
             false => 0,
@@ -130,7 +145,7 @@ impl Core {
     }
 
     async fn groups_beyond_the_end(&self) -> Vec<String> {
-        let (state, mut highest) = (self.controller(), Highest::new());
+        let (state, mut highest) = (self.node.controller(), Highest::new());
         for place in partitions_of(&state, GROUPS_TOPIC) {
             if self.node.led_replica(place.group()).is_some() {
                 self.find_highest(place.group(), &mut highest).await;
@@ -147,7 +162,7 @@ impl Core {
     }
 
     async fn find_highest(&self, log: GroupId, highest: &mut Highest) {
-        let (shard, mut after) = (self.parts.shards.of(log), Bound::Unbounded);
+        let (shard, mut after) = (self.shards.of(log), Bound::Unbounded);
         loop {
             let last = shard.read(|state| {
                 let groups = state.groups().range::<String, _>((after, Bound::Unbounded));

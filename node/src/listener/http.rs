@@ -79,7 +79,7 @@ pub(super) async fn log_in(
     if core.node.access.is_required() {
         let credentials = request.headers.remove(header::AUTHORIZATION);
         let credentials = credentials.as_ref().map(|value| value.as_bytes());
-        let login = core.authenticate(&client, credentials).await?;
+        let login = core.logins.authenticate(&client, credentials).await?;
         client = client.with_login(login);
     }
     Ok(Caller::new(Identity::Client(client)).context(timeout))

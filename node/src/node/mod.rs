@@ -366,7 +366,7 @@ fn open_groups(
 
 fn prepare_logins(core: &Arc<Core>, config: &NodeConfig, io: &Io) -> Result<(), NodeError> {
     let first = config.listeners.first();
-    core.prepare_logins(io).map_err(|source| NodeError::Listen {
+    core.logins.prepare(io).map_err(|source| NodeError::Listen {
         address: first.map_or(&config.http, |first| &first.listen).clone(),
         purpose: "clients".to_owned(),
         source,
@@ -445,7 +445,7 @@ fn spawn_tasks(
         seams.io.clone(),
         config.data_dir.clone(),
     ));
-    background.spawn(Arc::clone(core).keep_users_fresh());
+    background.spawn(Arc::clone(&core.logins).keep_users_fresh());
     if let Some(provider) = core.node.access.oidc.clone() {
         background.spawn(provider.follow_keys(seams.io.clone()));
     }

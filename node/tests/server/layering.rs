@@ -1,4 +1,5 @@
 //! No product crate has a dependency cycle between its top-level modules, and no Kafka handler bypasses the rights checks.
+//! Only the listed files add methods to `Core` and to raft's `Group`.
 //!
 //! Dependencies are read from the paths in the source. Comments, tests and hidden re-exports of former paths don't count.
 
@@ -156,4 +157,79 @@ fn kafka_handlers_reach_coordinators_only_through_a_rights_check() {
             assert!(is_checked, "{name} uses {direct}: go through `Call`");
         }
     }
+}
+
+/// Fails if a file of the crate has an inherent `impl` of the type and is not in `allowed`.
+fn assert_extended_only_in(src: &str, name: &str, allowed: &[&str]) {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join(src);
+    let (mut paths, mut found) = (vec![src.clone()], Vec::new());
+    let extends = |code: &String| {
+        code.split("impl ").skip(1).any(|rest| {
+            let target = rest.split('{').next().unwrap_or("");
+            !target.contains(" for ") && target.trim().rsplit("::").next() == Some(name)
+        })
+    };
+    while let Some(path) = paths.pop() {
+        if let Ok(entries) = fs::read_dir(&path) {
+            paths.extend(entries.map(|entry| entry.expect("listed").path()));
+        } else if path.extension() == Some("rs".as_ref()) && statements(&path).iter().any(extends) {
+            found.push(path);
+        }
+    }
+    assert!(!found.is_empty(), "no `impl {name}` was found");
+    found.retain(|path| !allowed.iter().any(|file| src.join(file) == *path));
+    assert!(
+        found.is_empty(),
+        "{found:?} extend `{name}`: put the methods on the type that owns their subject"
+    );
+}
+
+#[test]
+fn only_the_listed_files_extend_core() {
+    let allowed = [
+        "core/access/mod.rs",
+        "core/access/streams.rs",
+        "core/admin/create.rs",
+        "core/admin/delete.rs",
+        "core/admin/dry_run.rs",
+        "core/backup/mod.rs",
+        "core/calls.rs",
+        "core/forwarded.rs",
+        "core/front.rs",
+        "core/hosted.rs",
+        "core/mod.rs",
+        "core/operations/activity.rs",
+        "core/operations/describe_node.rs",
+        "core/released.rs",
+        "listener/grpc/services.rs",
+    ];
+    assert_extended_only_in("src", "Core", &allowed);
+}
+
+#[test]
+fn only_the_listed_files_extend_the_raft_group() {
+    let allowed = [
+        "consensus/freshness.rs",
+        "consensus/group.rs",
+        "consensus/history/released.rs",
+        "consensus/integrity/compare.rs",
+        "consensus/integrity/eligibility.rs",
+        "consensus/integrity/suspect.rs",
+        "consensus/lane.rs",
+        "consensus/leadership/failover.rs",
+        "consensus/leadership/heartbeat.rs",
+        "consensus/leadership/lease.rs",
+        "consensus/leadership/mod.rs",
+        "consensus/leadership/progress.rs",
+        "consensus/leadership/sleep.rs",
+        "consensus/leadership/transfer.rs",
+        "consensus/membership/change.rs",
+        "consensus/membership/volume_replacement.rs",
+        "consensus/quiesce.rs",
+        "consensus/repair/divergence.rs",
+        "consensus/repair/free_space.rs",
+        "consensus/space.rs",
+        "consensus/steps.rs",
+    ];
+    assert_extended_only_in("../raft/src", "Group", &allowed);
 }

@@ -9,7 +9,6 @@ use crate::{
         users::{MAX_ACLS_PER_USER, Users},
     },
     controller::{kafka_access::ChangeBindings, mutation::Mutation},
-    core::Core,
     failure::Failure,
     request_context::CallContext,
 };
@@ -117,15 +116,16 @@ impl Rule for KafkaChange {
     }
 }
 
-impl Core {
+impl UserAdmin {
     /// The latest users, for a caller with this right on them.
     pub(crate) async fn read_users(
         &self,
         right: Right,
         context: &CallContext,
     ) -> Result<Arc<Users>, Failure> {
-        self.authorize(context, right, Resource::Users)?;
-        self.users.current(context).await
+        let needs = [(right, Resource::Users)];
+        self.node.access.check(context, &needs)?;
+        self.current(context).await
     }
 
     /// Applies a change for a caller with this right on the cluster, and audits it.
@@ -136,7 +136,7 @@ impl Core {
         actions: Vec<String>,
         context: &CallContext,
     ) -> Result<(), Failure> {
-        let work = self.users.change(change, context);
+        let work = self.change(change, context);
         self.audited(KafkaChange { right, actions }, context, work)
             .await
     }
@@ -160,10 +160,10 @@ impl Core {
         let work = async {
             for some in grants.chunks(MAX_ACLS_PER_USER) {
                 let request = v1::DeleteAclsRequest { acls: some.into() };
-                self.users.delete_acls(request, context).await?;
+                self.delete_acls(request, context).await?;
             }
             for some in bindings.chunks(MAX_ACLS_PER_USER) {
-                self.users.remove_bindings(some.into(), context).await?;
+                self.remove_bindings(some.into(), context).await?;
             }
             Ok(())
         };

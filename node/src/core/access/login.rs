@@ -2,7 +2,7 @@
 //!
 //! A refusal never says whether the user exists, and never repeats what the client sent.
 
-use super::Access;
+use super::{Access, Rule};
 use crate::{
     access::{
         AuthMethod, Login, Principal,
@@ -13,7 +13,7 @@ use crate::{
         users::{UserRecord, Users, is_sso},
     },
     config::keys,
-    core::Core,
+    core::{Base, LocalNode, Router},
     failure::{Failure, Reason, Subreason},
     oidc::{Refusal, Verified},
     request_context::CallContext,
@@ -23,6 +23,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_raft::{
     disk::{Io, offloaded, read_file},
     panics,
+    seams::Entropy,
 };
 use parking_lot::Mutex;
 use std::{
@@ -174,9 +175,24 @@ impl Access {
     }
 }
 
-impl Core {
+/// Authenticates the clients of every listener.
+pub(crate) struct Logins {
+    pub(super) node: Arc<LocalNode>,
+    router: Arc<Router>,
+    entropy: Arc<dyn Entropy>,
+}
+
+impl Logins {
+    pub(in crate::core) fn new(base: &Base<'_>) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(base.node),
+            router: Arc::clone(base.router),
+            entropy: Arc::clone(&base.parts.entropy),
+        })
+    }
+
     /// Reads the administrator's password file. Called once, before any listener serves.
-    pub(crate) fn prepare_logins(&self, io: &Io) -> io::Result<()> {
+    pub(crate) fn prepare(&self, io: &Io) -> io::Result<()> {
         let passwords = &self.node.access.passwords;
         passwords.io.get_or_init(|| io.clone());
         let Some(path) = self.node.settings.get(keys::AUTH_ADMIN_PASSWORD_FILE) else {
@@ -432,7 +448,26 @@ impl Core {
 
     fn random(&self) -> [u8; 32] {
         let mut bytes = [0; 32];
-        self.parts.entropy.fill(&mut bytes);
+        self.entropy.fill(&mut bytes);
         bytes
+    }
+
+    /// Checks a forwarded request again: the node that admitted it may have missed a revocation.
+    pub(in crate::core) async fn check_forwarded(
+        &self,
+        request: &dyn Rule,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let access = &self.node.access;
+        let Some(principal) = access.client(context) else {
+            return Ok(());
+        };
+        let needs = request.needs(principal);
+        if access.decide(principal, &needs).is_ok() {
+            return Ok(());
+        }
+        // This node may have missed a grant.
+        Box::pin(self.catch_up_with_users()).await?;
+        access.check(context, &needs)
     }
 }

@@ -16,6 +16,7 @@ mod staleness;
 mod streams;
 
 pub(crate) use audit::Action;
+pub(super) use login::Logins;
 pub(super) use manage::UserAdmin;
 pub(super) use producers::AuthorizedProducers;
 pub(crate) use quota::Direction;
@@ -241,25 +242,6 @@ impl Core {
     /// As [`Core::authorize`], for filtering lists: nothing is logged.
     pub(crate) fn may(&self, context: &CallContext, right: Right, resource: Resource<'_>) -> bool {
         self.node.access.may(context, right, resource)
-    }
-
-    /// Checks a forwarded request again: the node that admitted it may have missed a revocation.
-    pub(super) async fn check_forwarded(
-        &self,
-        request: &dyn Rule,
-        context: &CallContext,
-    ) -> Result<(), Failure> {
-        let access = &self.node.access;
-        let Some(principal) = access.client(context) else {
-            return Ok(());
-        };
-        let needs = request.needs(principal);
-        if access.decide(principal, &needs).is_ok() {
-            return Ok(());
-        }
-        // Or it is this node that has missed a grant.
-        Box::pin(self.catch_up_with_users()).await?;
-        access.check(context, &needs)
     }
 
     /// The status as this caller may see it. Every user gets what a client needs to find the nodes.

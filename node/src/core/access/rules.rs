@@ -162,13 +162,13 @@ pub(crate) fn hidden(password: Option<&str>) -> Option<String> {
     password.map(|_| "(hidden)".to_owned())
 }
 
-pub(crate) fn each_acl(action: &str, acls: &[v1::Acl]) -> Vec<String> {
+pub(crate) fn acl_audit_lines(action: &str, acls: &[v1::Acl]) -> Vec<String> {
     let acls = acls.iter().take(MAX_ACLS_PER_USER);
     acls.map(|acl| format!("{action} {}", describe(acl)))
         .collect()
 }
 
-pub(crate) fn each_binding(action: &str, all: &[v1::Binding]) -> Vec<String> {
+pub(crate) fn binding_audit_lines(action: &str, all: &[v1::Binding]) -> Vec<String> {
     let all = all.iter().take(MAX_ACLS_PER_USER);
     all.map(|one| format!("{action} {}", bindings::describe(one)))
         .collect()

@@ -1,9 +1,8 @@
 //! `auth.max_staleness`: a bound on how long a node that is cut off from the controller acts on its last known users and rights.
 
-use super::Access;
+use super::{Access, Logins};
 use crate::{
     config::{Settings, keys},
-    core::Core,
     failure::{Failure, Reason},
 };
 use parking_lot::Mutex;
@@ -46,7 +45,7 @@ impl Access {
     }
 }
 
-impl Core {
+impl Logins {
     /// Catches up with the controller several times within the limit, for as long as the node runs.
     pub(crate) async fn keep_users_fresh(self: Arc<Self>) {
         let Some(staleness) = &self.node.access.staleness else {

@@ -2,6 +2,7 @@
 
 use super::{Coordinator, leader::GroupCoordinator, members::named, no_group, offsets::at_offset};
 use crate::{
+    access::{Resource, Right},
     consumer_groups::{Command, DeleteGroup, Group, Protocol, Slot},
     core::routing::{Router, lookup::Found, query::ask_each},
     failure::Failure,
@@ -245,5 +246,58 @@ impl Coordinator {
         });
         coordinator.propose(&command, context.deadline).await?;
         Ok(v1::DeleteGroupResponse {})
+    }
+
+    /// A group's committed offsets, in the topics that the caller may describe.
+    pub async fn visible_offsets(
+        &self,
+        request: v1::FetchOffsetsRequest,
+        context: &CallContext,
+    ) -> Result<v1::FetchOffsetsResponse, Failure> {
+        let access = &self.node.access;
+        let mut response = self.fetch_offsets(request, context).await?;
+        response
+            .offsets
+            .retain(|one| access.may(context, Right::Describe, Resource::Topic(&one.topic)));
+        Ok(response)
+    }
+
+    /// A group's members, and its partitions in the topics that the caller may describe.
+    pub async fn visible_group(
+        &self,
+        request: v1::DescribeGroupRequest,
+        context: &CallContext,
+    ) -> Result<v1::GroupDescription, Failure> {
+        let access = &self.node.access;
+        let mut group = self.describe_group(request, context).await?;
+        let visible = |topic: &str| access.may(context, Right::Describe, Resource::Topic(topic));
+        group.partitions.retain(|one| visible(&one.topic));
+        for member in &mut group.members {
+            member.partitions.retain(|one| visible(&one.topic));
+        }
+        Ok(group)
+    }
+
+    /// The groups that the caller may see, a page at a time; the token of the next page is the last name given.
+    pub async fn visible_groups(
+        &self,
+        mut request: v1::ListGroupsRequest,
+        context: &CallContext,
+    ) -> Result<v1::ListGroupsResponse, Failure> {
+        let access = &self.node.access;
+        loop {
+            let mut page = self.list_groups(request.clone(), context).await?;
+            page.groups
+                .retain(|one| access.may(context, Right::Describe, Resource::Group(&one.group)));
+            if page.next_page_token.is_empty() {
+                return Ok(page);
+            }
+            // The token must not name a hidden group.
+            if let Some(last) = page.groups.last() {
+                page.next_page_token = last.group.clone();
+                return Ok(page);
+            }
+            request.page_token = page.next_page_token;
+        }
     }
 }

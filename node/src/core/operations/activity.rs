@@ -111,7 +111,7 @@ impl Core {
             let key = (lag.group.to_string(), lag.topic.to_string());
             *lags.entry(key).or_default() += lag.messages;
         }
-        for (group, status) in self.coordinated_queues() {
+        for (group, status) in self.queues.coordinated_queues() {
             *lags.entry((group, status.topic)).or_default() += status.backlog.unwrap_or(0);
         }
         NodeActivity {

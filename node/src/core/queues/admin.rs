@@ -7,19 +7,24 @@ use super::{
 };
 use crate::{
     access::{Resource, Right},
-    controller::QUEUES_TOPIC,
+    controller::{
+        QUEUES_TOPIC,
+        configs::{ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition},
+    },
     core::{
-        Core, Found, ask_each, coordinator::any_group, routing::lookup::partitions_of,
+        Found, ask_each, coordinator::any_group, routing::lookup::partitions_of,
         routing::query::questions,
     },
-    failure::Failure,
+    failure::{Failure, Reason},
     forward::calls::Op,
     queues::{
         DeleteQueue, EditOutcome, Phase, PutQueue, Queue, QueueChange, QueueEdit, QueuesState,
         ReleaseHeld, Span, holder_of,
     },
     request_context::CallContext,
+    version::SHARE_GROUPS,
 };
+use imprint_proto::v1;
 use std::time::Duration;
 
 /// A partition's leader has this long to tell its offsets.
@@ -100,7 +105,6 @@ impl Queues {
         &self,
         place: &Found,
         group: Option<&str>,
-
         context: &CallContext,
     ) -> Result<CoordinatorReply, Failure> {
         let group = group.map(str::to_owned);
@@ -156,9 +160,7 @@ impl Queues {
         let outcomes = self.edit(&place, group, &edits, context).await?;
         Ok(outcomes.iter().any(|outcome| outcome.refusal.is_none()))
     }
-}
 
-impl Core {
     fn check_queue_group(
         &self,
         right: Right,
@@ -181,8 +183,7 @@ impl Core {
         let change = QueueChange::Release(ReleaseHeld {
             holder: holder_of(member),
         });
-        self.queues
-            .change_each(group, partitions, change, context)
+        self.change_each(group, partitions, change, context)
             .await
             .map(drop)
     }
@@ -194,18 +195,18 @@ impl Core {
         context: &CallContext,
     ) -> Result<Vec<QueueStatus>, Failure> {
         self.check_queue_group(Right::Describe, group, context)?;
-        let Some(place) = self.queues.place(group, context).await? else {
+        let Some(place) = self.place(group, context).await? else {
             return Ok(Vec::new());
         };
-        let reply = self.queues.inspect(&place, Some(group), context).await?;
+        let reply = self.inspect(&place, Some(group), context).await?;
         let (state, errors) = (self.node.controller(), &reply.dead_letter_errors);
-        let mut asks = Vec::new();
+        let (access, mut asks) = (&self.node.access, Vec::new());
         for (id, queue) in reply.groups.values().flatten() {
             if let Some(found) = partition_of_queue(&state, *id, queue)
-                && self.may(context, Right::Describe, Resource::Topic(&queue.topic))
+                && access.may(context, Right::Describe, Resource::Topic(&queue.topic))
             {
                 asks.push(async move {
-                    let log = self.queues.log_bounds(&found, context).await;
+                    let log = self.log_bounds(&found, context).await;
                     QueueStatus::new(queue, log, errors.get(id).cloned())
                 });
             }
@@ -235,7 +236,7 @@ impl Core {
                 }),
             ));
         }
-        self.queues.put(group, &edits, context).await
+        self.put(group, &edits, context).await
     }
 
     /// Drops a group's state in these topics, or with `None` in all. Returns whether there was any.
@@ -254,8 +255,7 @@ impl Core {
             Vec::from_iter(topics.iter().flat_map(|topic| partitions_of(&state, topic)))
         });
         let change = QueueChange::Delete(DeleteQueue::ANY);
-        self.queues
-            .change_each(group, partitions.as_deref(), change, context)
+        self.change_each(group, partitions.as_deref(), change, context)
             .await
     }
 
@@ -263,7 +263,7 @@ impl Core {
     pub(crate) fn coordinated_queues(&self) -> Vec<(String, QueueStatus)> {
         let (controller, mut all) = (self.node.controller(), Vec::new());
         for place in partitions_of(&controller, QUEUES_TOPIC) {
-            let Ok(coordinator) = self.queues.host.leader::<QueuesState>(place.group()) else {
+            let Ok(coordinator) = self.host.leader::<QueuesState>(place.group()) else {
                 continue;
             };
             let shard = &coordinator.shard;
@@ -293,5 +293,52 @@ impl Core {
             }
         }
         all
+    }
+
+    /// Deletes a group of any kind. A share group's delivery state goes first, so that a failed deletion can be repeated.
+    pub(in crate::core) async fn delete_any_group(
+        &self,
+        request: v1::DeleteGroupRequest,
+        context: &CallContext,
+    ) -> Result<v1::DeleteGroupResponse, Failure> {
+        if !self.node.controller().versions.is_on(SHARE_GROUPS) {
+            return self.groups.delete_group(request, context).await;
+        }
+        let group = request.group.clone();
+        let is_missing = |failure: &Failure| failure.reason == Reason::GroupNotFound;
+        let delete_queues = || Box::pin(self.delete_queues(&group, None, context));
+        match self.groups.check_idle_share_group(&group, context).await {
+            Ok(()) => _ = delete_queues().await?,
+            Err(failure) if is_missing(&failure) => {}
+            Err(failure) => return Err(failure),
+        }
+        match self.groups.delete_group(request, context).await {
+            // A client can fetch without ever joining.
+            Err(failure) if is_missing(&failure) => match delete_queues().await? {
+                true => Ok(v1::DeleteGroupResponse {}),
+                false => Err(failure),
+            },
+            deleted => deleted,
+        }
+    }
+
+    /// Dead letters copy messages, so whoever directs them must be allowed to read the group's topics.
+    pub(in crate::core) async fn check_dead_letter_sources(
+        &self,
+        change: &ChangeConfigs,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        for (group, edits) in &change.groups {
+            let value = |config: &Definition| edits.get(config.name)?.as_deref();
+            if value(&DEAD_LETTER_TOPIC).is_some_and(|topic| !topic.is_empty())
+                || value(&DEAD_LETTER_COPIES) == Some("true")
+            {
+                let as_node = &CallContext::node(context.left());
+                for queue in self.describe_queues(group, as_node).await? {
+                    self.authorize(context, Right::Read, Resource::Topic(&queue.topic))?;
+                }
+            }
+        }
+        Ok(())
     }
 }

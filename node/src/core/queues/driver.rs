@@ -3,7 +3,7 @@
 
 use super::{Coordinator, Queues, partition_of_queue};
 use crate::{
-    core::{Core, ask_each},
+    core::ask_each,
     failure::{Failure, Reason},
     queues::{DeleteQueue, ExpireLocks, GroupQueues, QueueChange, QueueEdit, QueuesState, Span},
     replicated::StateMachine,
@@ -28,20 +28,20 @@ const FORGET_EVERY: Duration = Duration::from_secs(3600);
 const DEAD_LETTER_WRITERS: usize = 4;
 
 /// Runs until the node stops. Nothing happens before the cluster's first queue.
-pub(in crate::core) async fn run(core: &Core, forget_after: Duration) {
+pub(in crate::core) async fn run(queues: &Queues, forget_after: Duration) {
     let driver = &Driver {
-        core,
+        queues,
         forget_after,
         writers: Semaphore::new(DEAD_LETTER_WRITERS),
     };
-    core.queues
+    queues
         .host
         .drive(|coordinator| lead(driver, coordinator))
         .await;
 }
 
 struct Driver<'a> {
-    core: &'a Core,
+    queues: &'a Queues,
     /// The setting `groups.forget_after`.
     forget_after: Duration,
     writers: Semaphore,
@@ -58,7 +58,7 @@ enum Job {
 
 /// Returns when this node no longer leads.
 async fn lead(driver: &Driver<'_>, coordinator: Coordinator) {
-    let queues = &*driver.core.queues;
+    let queues = driver.queues;
     let (mut jobs, mut running) = (FuturesUnordered::new(), BTreeSet::new());
     while let Some(current) = queues.host.renew(&coordinator) {
         for job in due(queues, &current) {
@@ -93,7 +93,7 @@ fn due(queues: &Queues, coordinator: &Coordinator) -> Vec<Job> {
 }
 
 async fn work(driver: &Driver<'_>, coordinator: &Coordinator, job: Job) -> Job {
-    let queues = &*driver.core.queues;
+    let queues = driver.queues;
     match job {
         Job::Survey => sleep(SURVEY_EVERY).await,
         Job::Forget => sleep((driver.forget_after / 4).clamp(SURVEY_EVERY, FORGET_EVERY)).await,
@@ -160,7 +160,7 @@ async fn survey(queues: &Queues, coordinator: &Coordinator) -> Result<(), Failur
 
 /// Deletes the long unchanged queues of groups that the group coordinator does not know, having expired them.
 async fn forget(driver: &Driver<'_>, coordinator: &Coordinator) -> Result<(), Failure> {
-    let (queues, groups) = (&driver.core.queues, &driver.core.coordinator);
+    let (queues, groups) = (driver.queues, &driver.queues.groups);
     let unchanged_since_us = queues
         .now_us(coordinator)
         .saturating_sub(driver.forget_after.as_micros() as u64);

@@ -1,10 +1,13 @@
 //! A worker's call: it acknowledges messages and acquires more.
 
-use super::dispatcher::{Grant, Order, PendingAck, Waiter};
+use super::{
+    Queues,
+    dispatcher::{Grant, Order, PendingAck, Waiter},
+};
 use crate::{
     access::{Resource, Right},
     core::{
-        Core, Form, Found, access::Direction, coordinator::any_group, fetch::guarded::MAX_THROTTLE,
+        Form, Found, access::Direction, coordinator::any_group, fetch::guarded::MAX_THROTTLE,
         routing::lookup::check_not_internal,
     },
     failure::{Failure, Reason},
@@ -69,10 +72,10 @@ impl Delivery {
     }
 }
 
-impl Core {
+impl Queues {
     /// Needs the read right on the group, and on each topic. Safe to cancel: what was acquired is then given back uncounted.
-    pub(crate) async fn queue_exchange(
-        &self,
+    pub(crate) async fn exchange(
+        self: &Arc<Self>,
         request: QueueRequest,
         context: &CallContext,
     ) -> Result<QueueReply, Failure> {
@@ -80,7 +83,7 @@ impl Core {
         any_group(group)?;
         self.authorize(context, Right::Read, Resource::Group(group))?;
         self.node.check_not_stopping()?;
-        self.queues.place_or_create(group, context).await?;
+        self.place_or_create(group, context).await?;
         let (mut order, mut outcomes, mut fetched) = (Order::default(), Vec::new(), Vec::new());
         for (found, acks) in request.acks {
             let (reply, outcome) = oneshot::channel();
@@ -120,7 +123,7 @@ impl Core {
             }
         }
         let waits = order.waiter.is_some();
-        self.queues.submit(group, order);
+        self.submit(group, order);
         let mut acks = Vec::new();
         for outcome in outcomes {
             let outcome = timeout_at(context.deadline, outcome).await;

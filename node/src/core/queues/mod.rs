@@ -9,7 +9,7 @@
 //! A node has a `dispatcher` for each group that works through it. That reads the log ahead (`reader`), shares it out among the
 //! waiting workers (`plan`), and commits their claims in one command with the acknowledgements that have arrived. The
 //! `coordinator` leads the group's partition of `@queues`; its `driver` times out locks and writes `dead_letters`.
-//! The rules are in [`crate::queues`].
+//! `native` serves the gRPC API. The rules are in [`crate::queues`].
 
 mod admin;
 mod backup;
@@ -19,6 +19,7 @@ mod dead_letters;
 mod dispatcher;
 pub(super) mod driver;
 mod exchange;
+mod native;
 mod plan;
 mod reader;
 mod slot;
@@ -28,6 +29,8 @@ pub(crate) use exchange::{Delivery, QueueFetch, QueueRequest};
 
 use super::{
     Base, Found,
+    control::Control,
+    coordinator::Coordinator as Groups,
     fetch::Fetch,
     local::LocalNode,
     produce::Produce,
@@ -35,9 +38,12 @@ use super::{
     routing::Router,
 };
 use crate::{
+    access::{Resource, Right},
     config::keys,
     controller::ControllerState,
+    failure::Failure,
     queues::{Queue, QueueRules, QueuesState},
+    request_context::CallContext,
 };
 use imprint_raft::seams::{Clock, Entropy};
 use parking_lot::Mutex;
@@ -51,8 +57,10 @@ pub(crate) struct Queues {
     node: Arc<LocalNode>,
     router: Arc<Router>,
     host: Host,
+    control: Arc<Control>,
     fetch: Arc<Fetch>,
     produce: Arc<Produce>,
+    groups: Arc<Groups>,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
     process: OnceLock<u64>,
@@ -66,13 +74,20 @@ pub(crate) struct Queues {
 type Coordinator = Leader<QueuesState>;
 
 impl Queues {
-    pub(super) fn new(base: &Base<'_>, fetch: &Arc<Fetch>, produce: &Arc<Produce>) -> Arc<Self> {
+    pub(super) fn new(
+        base: &Base<'_>,
+        fetch: &Arc<Fetch>,
+        produce: &Arc<Produce>,
+        groups: &Arc<Groups>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(base.node),
             router: Arc::clone(base.router),
             host: Host::new(base),
+            control: Arc::clone(base.control),
             fetch: Arc::clone(fetch),
             produce: Arc::clone(produce),
+            groups: Arc::clone(groups),
             clock: Arc::clone(&base.parts.clock),
             entropy: Arc::clone(&base.parts.entropy),
             process: OnceLock::new(),
@@ -84,6 +99,15 @@ impl Queues {
     /// Tells this start of this node from all others. Never 0.
     fn process(&self) -> u64 {
         *self.process.get_or_init(|| self.entropy.next_u64().max(1))
+    }
+
+    fn authorize(
+        &self,
+        context: &CallContext,
+        right: Right,
+        resource: Resource<'_>,
+    ) -> Result<(), Failure> {
+        self.node.access.check(context, &[(right, resource)])
     }
 
     fn rules(&self, group: &str) -> QueueRules {

@@ -23,7 +23,10 @@ pub(crate) const INTERNAL_TOPICS: [InternalTopic; 3] = [
     }),
     InternalTopic::of::<TransactionsState>(|core, _| Box::pin(transactions::driver::run(core))),
     InternalTopic::of::<QueuesState>(|core, config| {
-        Box::pin(queues::driver::run(core, config.forget_groups_after))
+        Box::pin(queues::driver::run(
+            &core.queues,
+            config.forget_groups_after,
+        ))
     }),
 ];
 

@@ -16,7 +16,9 @@ pub(crate) use coordinator::check_id;
 pub(super) use hanging::{AbortProducer, AbortProducerReply};
 
 use super::{
-    Base, forwarded,
+    Base,
+    coordinator::Coordinator as Groups,
+    forwarded,
     local::LocalNode,
     produce::Produce,
     replicated::{Host, Leader},
@@ -48,6 +50,7 @@ pub(crate) struct Transactions {
     router: Arc<Router>,
     host: Host,
     produce: Arc<Produce>,
+    groups: Arc<Groups>,
     pub(super) verifier: Verifier,
     clock: Arc<dyn Clock>,
     /// The settings of these names in `transactions`.
@@ -59,12 +62,13 @@ pub(crate) struct Transactions {
 type Coordinator = Leader<TransactionsState>;
 
 impl Transactions {
-    pub(super) fn new(base: &Base<'_>, produce: &Arc<Produce>) -> Arc<Self> {
+    pub(super) fn new(base: &Base<'_>, produce: &Arc<Produce>, groups: &Arc<Groups>) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(base.node),
             router: Arc::clone(base.router),
             host: Host::new(base),
             produce: Arc::clone(produce),
+            groups: Arc::clone(groups),
             verifier: Verifier::new(base.parts, base.node, base.router),
             clock: Arc::clone(&base.parts.clock),
             max_timeout: base.node.settings.get(keys::TRANSACTIONS_MAX_TIMEOUT),

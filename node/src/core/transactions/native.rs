@@ -4,7 +4,6 @@ use super::{Transactions, calls::Act, check_id};
 use crate::{
     access::{Resource, Right},
     consumer_groups::pending::AnyCommit,
-    core::Core,
     failure::Failure,
     request_context::CallContext,
     transactions::{AbortOpen, Action, End, Init, ProducerEpoch},
@@ -37,14 +36,14 @@ fn transactional_producer(
     }
 }
 
-impl Core {
+impl Transactions {
     async fn act_on_transaction(
         &self,
         act: Act,
         context: &CallContext,
     ) -> Result<Option<v1::TransactionalIdentity>, Failure> {
         let transactional_id = act.id.clone();
-        let producer = self.transactions.act(act, context).await?;
+        let producer = self.act(act, context).await?;
         Ok(Some(v1::TransactionalIdentity {
             transactional_id,
             producer_id: producer.id,
@@ -61,9 +60,9 @@ impl Core {
         check_id(&id)?;
         let timeout_ms = match request.timeout_ms {
             0 => DEFAULT_TIMEOUT_MS,
-            given => self.transactions.check_timeout(given.into())?,
+            given => self.check_timeout(given.into())?,
         };
-        self.transactions.create_topic(context).await?;
+        self.create_topic(context).await?;
         let action = Action::Init(Init {
             timeout_ms,
             token: request.token,
@@ -89,10 +88,10 @@ impl Core {
         }
         let names = request.partitions.iter();
         let names: Vec<_> = names.map(|p| (p.topic.as_str(), p.partition)).collect();
-        let found = self.transactions.find_participants(&names, context).await?;
+        let found = self.find_participants(&names, context).await?;
         let found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let action = Transactions::add_action(producer, &found, None);
-        self.transactions.act(Act::new(id, action), context).await?;
+        let action = Self::add_action(producer, &found, None);
+        self.act(Act::new(id, action), context).await?;
         Ok(v1::AddToTransactionResponse {})
     }
 
@@ -105,15 +104,14 @@ impl Core {
         let offsets = request
             .offsets
             .ok_or_else(|| Failure::invalid("offsets", "is required"))?;
-        let commit = self.coordinator.whole_commit(offsets, context).await?;
+        let commit = self.groups.whole_commit(offsets, context).await?;
         let place = self
-            .coordinator
+            .groups
             .offsets_partition(&commit.group, context)
             .await?;
-        let action = Transactions::add_action(producer, std::slice::from_ref(&place), None);
-        self.transactions.act(Act::new(id, action), context).await?;
-        self.transactions
-            .stage_offsets(&place, producer, AnyCommit::Native(commit), context)
+        let action = Self::add_action(producer, std::slice::from_ref(&place), None);
+        self.act(Act::new(id, action), context).await?;
+        self.stage_offsets(&place, producer, AnyCommit::Native(commit), context)
             .await?;
         Ok(v1::CommitTransactionOffsetsResponse {})
     }
@@ -149,7 +147,7 @@ impl Core {
             action: Action::Abort(AbortOpen { number }),
             wait_for_markers: true,
         };
-        self.transactions.act(act, context).await?;
+        self.act(act, context).await?;
         tracing::info!(transactional_id = ?id, number, "a transaction was aborted on request");
         Ok(v1::AbortTransactionResponse {})
     }
@@ -159,13 +157,11 @@ impl Core {
         request: v1::DescribeTransactionRequest,
         context: &CallContext,
     ) -> Result<v1::DescribeTransactionResponse, Failure> {
-        let mut described = self
-            .transactions
-            .describe(&request.transactional_id, context)
-            .await?;
+        let mut described = self.describe(&request.transactional_id, context).await?;
+        let access = &self.node.access;
         described
             .partitions
-            .retain(|one| self.may(context, Right::Describe, Resource::Topic(&one.topic)));
+            .retain(|one| access.may(context, Right::Describe, Resource::Topic(&one.topic)));
         Ok(v1::DescribeTransactionResponse {
             transaction: Some(described),
         })
@@ -183,16 +179,13 @@ impl Core {
         // The token is an id, so it has to be one that the caller may see.
         let (mut after, mut transactions) = (request.page_token, Vec::new());
         while transactions.len() <= size {
-            let mut page = self.transactions.list(&after, PAGE_SIZE, context).await?;
+            let mut page = self.list(&after, PAGE_SIZE, context).await?;
             let last = page
                 .get(PAGE_SIZE as usize - 1)
                 .map(|last| last.transactional_id.clone());
             page.retain(|one| {
-                self.may(
-                    context,
-                    Right::Describe,
-                    Resource::TransactionalId(&one.transactional_id),
-                )
+                let id = Resource::TransactionalId(&one.transactional_id);
+                self.node.access.may(context, Right::Describe, id)
             });
             transactions.append(&mut page);
             let Some(last) = last else { break };

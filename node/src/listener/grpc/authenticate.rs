@@ -79,7 +79,10 @@ async fn log_in(core: &Core, head: &mut Parts) -> Result<(), Failure> {
         return Err(Failure::internal("the call has no connection"));
     };
     let header = header.as_ref().map(|value| value.as_bytes());
-    let login = core.authenticate(&caller.principal(), header).await?;
+    let login = core
+        .logins
+        .authenticate(&caller.principal(), header)
+        .await?;
     caller.log_in(login);
     check_has_rule(head.uri.path())
 }

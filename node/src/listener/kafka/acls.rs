@@ -188,12 +188,15 @@ async fn delete_matching(
         .filter_map(|one| one.binding.clone())
         .collect();
     let grants = doomed.iter().flat_map(|one| one.grants.clone()).collect();
-    call.core.remove_acls(grants, bindings, &context).await?;
+    call.core
+        .users
+        .remove_acls(grants, bindings, &context)
+        .await?;
     Ok(results)
 }
 
 async fn list(call: &Call, right: Right, context: &CallContext) -> Result<Vec<Listed>, Failure> {
-    let users = call.core.read_users(right, context).await?;
+    let users = call.core.users.read_users(right, context).await?;
     let mut all = BTreeMap::from_iter(
         users
             .bindings

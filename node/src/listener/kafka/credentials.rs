@@ -36,7 +36,11 @@ pub(super) async fn describe(
     request: DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
     let mut response = DescribeUserScramCredentialsResponse::default();
-    let users = call.core.read_users(Right::Describe, &call.context()).await;
+    let users = call
+        .core
+        .users
+        .read_users(Right::Describe, &call.context())
+        .await;
     (response.error_code, response.error_message) = errors::outcome(&users, errors::code);
     let Ok(users) = users else { return response };
     let mut asked: BTreeMap<StrBytes, usize> = BTreeMap::new();
@@ -114,7 +118,7 @@ async fn change<'a>(
     wanted: &[Wanted<'a>],
 ) -> Result<BTreeMap<&'a StrBytes, (i16, Option<StrBytes>)>, Failure> {
     let context = call.context();
-    let users = call.core.read_users(Right::Alter, &context).await?;
+    let users = call.core.users.read_users(Right::Alter, &context).await?;
     check_entries("credentials", wanted.len(), MAX_USERS)?;
     let mut checked: BTreeMap<&StrBytes, Result<CredentialChange, Refusal>> = BTreeMap::new();
     for one in wanted {
@@ -143,6 +147,7 @@ async fn change<'a>(
         true => Ok(()),
         false => {
             call.core
+                .users
                 .change_users(
                     Right::Alter,
                     ChangeCredentials { changes },

@@ -48,6 +48,7 @@ async fn find(
 ) -> Result<Vec<EntryData>, Failure> {
     let users = call
         .core
+        .users
         .read_users(Right::DescribeConfigs, &call.context())
         .await?;
     check_filter(&request.components)?;
@@ -131,6 +132,7 @@ pub(super) async fn alter(
     if !request.validate_only && !changes.is_empty() {
         stored = call
             .core
+            .users
             .change_users(
                 Right::AlterConfigs,
                 ChangeQuotas { changes },

@@ -226,7 +226,7 @@ impl Connection {
                     .access
                     .refuse_login(&client, "the SASL exchange was not completed"));
             }
-            self.log_in(Box::pin(core.authenticate(&client, None)).await?);
+            self.log_in(Box::pin(core.logins.authenticate(&client, None)).await?);
         }
         let context = self.caller.lock().context(Duration::ZERO);
         core.node.access.check(&context, &[])
@@ -252,12 +252,14 @@ impl Connection {
             Step::First(Mechanism::Plain) => {
                 let (user, password) = plain(message).ok_or_else(malformed)?;
                 (
-                    core.login_with_password(&client, user, password).await?,
+                    core.logins
+                        .login_with_password(&client, user, password)
+                        .await?,
                     String::new(),
                 )
             }
             Step::First(Mechanism::Scram(hash)) => {
-                let challenge = core.begin_scram(&client, hash, message).await?;
+                let challenge = core.logins.begin_scram(&client, hash, message).await?;
                 let reply = challenge.server_first.clone();
                 self.sasl.lock().next = Some(Step::Proof(Box::new(challenge)));
                 return Ok(reply);
@@ -273,7 +275,7 @@ impl Connection {
                 };
             }
             Step::Refused(failure) => return Err(*failure),
-            Step::Proof(challenge) => core.finish_scram(&client, *challenge, message)?,
+            Step::Proof(challenge) => core.logins.finish_scram(&client, *challenge, message)?,
         };
         self.log_in(login);
         Ok(reply)
@@ -281,7 +283,7 @@ impl Connection {
 
     async fn log_in_with_jwt(&self, acts_as: &str, token: &str) -> Result<(), Failure> {
         let (core, client) = (&self.server.core, self.principal());
-        let token = Box::pin(core.verify_jwt(&client, token)).await?;
+        let token = Box::pin(core.logins.verify_jwt(&client, token)).await?;
         let refuse = |problem| Err(core.node.access.refuse_login(&client, problem));
         if !acts_as.is_empty() && token.user.strip_prefix(SSO_PREFIX) != Some(acts_as) {
             return refuse("the authorization id is not the token's user");

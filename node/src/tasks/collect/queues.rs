@@ -8,7 +8,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use std::fmt;
 
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
-    let all = core.coordinated_queues();
+    let all = core.queues.coordinated_queues();
     let max = core.node.settings.get(keys::GROUPS_MAX_SERIES) as usize;
     let help = "Partitions of queues whose series groups.max_series omits";
     super::gauge(

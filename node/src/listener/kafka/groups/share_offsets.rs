@@ -66,7 +66,7 @@ async fn describe_group(
     lags: &mut Vec<i64>,
     context: &CallContext,
 ) -> Result<Vec<DescribedTopic>, Failure> {
-    let queues = Box::pin(call.core.describe_queues(&request.group_id, context)).await?;
+    let queues = Box::pin(call.core.queues.describe_queues(&request.group_id, context)).await?;
     let queues = queues.iter();
     let queues = queues.map(|one| ((one.topic.as_str(), one.partition.cast_signed()), one));
     let queues = BTreeMap::from_iter(queues);
@@ -144,6 +144,7 @@ async fn try_alter(
     let offsets = Vec::from_iter(offsets.into_values());
     if !offsets.is_empty() {
         call.core
+            .queues
             .set_queue_offsets(group, &offsets, &context)
             .await?;
     }
@@ -188,6 +189,7 @@ async fn try_delete(
             let names = std::slice::from_ref(&topic.name);
             if call
                 .core
+                .queues
                 .delete_queues(group, Some(names), &context)
                 .await?
             {

@@ -198,7 +198,7 @@ impl Exchange<'_> {
             acks,
             fetch,
         };
-        let (acks, fetched, lock) = match core.queue_exchange(request, &context).await {
+        let (acks, fetched, lock) = match core.queues.exchange(request, &context).await {
             Ok(reply) => (reply.acks, reply.fetched, reply.lock),
             Err(failure) if !errors::error(&failure).is_retriable() => {
                 return Err((&failure).into());

@@ -231,7 +231,9 @@ pub(super) async fn release(core: &Core, member: &Member, partitions: &[Found]) 
         return;
     }
     let context = CallContext::node(core.limits().default_deadline);
-    let released = core.release_member(&member.group, &member.id, Some(partitions), &context);
+    let released =
+        core.queues
+            .release_member(&member.group, &member.id, Some(partitions), &context);
     let mut stopping = core.node.stopping();
     tokio::select! {
         biased;

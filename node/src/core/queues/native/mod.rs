@@ -6,12 +6,9 @@
 mod admin;
 mod settings;
 
-use super::{
-    Core, Form, Found,
-    coordinator::ShareWorker,
-    queues::{Delivery, QueueFetch, QueueRequest},
-};
+use super::{Delivery, QueueFetch, QueueRequest, Queues};
 use crate::{
+    core::{Form, Found, coordinator::ShareWorker},
     failure::{Failure, Subreason},
     queues::{Ack, AckKind},
     request_context::CallContext,
@@ -22,13 +19,13 @@ use imprint_proto::{
     batch::{FrameView, PRODUCER_HEADER_KEY, StampedBatch},
     v1::{self, QueueAction},
 };
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// In one Receive or Acknowledge: the most that a partition can have in flight.
 const MAX_MESSAGES: u32 = 10_000;
 
-impl Core {
-    pub(super) async fn join_queue(
+impl Queues {
+    pub(in crate::core) async fn join_queue(
         &self,
         request: v1::JoinQueueRequest,
         context: &CallContext,
@@ -39,15 +36,15 @@ impl Core {
         })
     }
 
-    pub(super) async fn receive(
-        &self,
+    pub(in crate::core) async fn receive(
+        self: &Arc<Self>,
         request: v1::ReceiveRequest,
         context: &CallContext,
     ) -> Result<v1::ReceiveResponse, Failure> {
         let worker = required(request.worker)?;
         let (_, partitions) = self.join_as(&worker, context).await?;
         let max_bytes = match request.max_bytes {
-            0 => self.limits().default_poll_bytes,
+            0 => self.node.limits().default_poll_bytes,
             given => given.into(),
         };
         let fetch = QueueFetch {
@@ -65,7 +62,7 @@ impl Core {
             acks: Vec::new(),
             fetch: Some(fetch),
         };
-        let reply = self.queue_exchange(exchange, context).await?;
+        let reply = self.exchange(exchange, context).await?;
         let mut response = v1::ReceiveResponse {
             lock_ms: as_ms(reply.lock),
             ..Default::default()
@@ -90,8 +87,8 @@ impl Core {
         }
     }
 
-    pub(super) async fn acknowledge(
-        &self,
+    pub(in crate::core) async fn acknowledge(
+        self: &Arc<Self>,
         request: v1::AcknowledgeRequest,
         context: &CallContext,
     ) -> Result<v1::AcknowledgeResponse, Failure> {
@@ -113,14 +110,14 @@ impl Core {
             acks: vec![(found, acks)],
             fetch: None,
         };
-        let reply = self.queue_exchange(exchange, context).await?;
+        let reply = self.exchange(exchange, context).await?;
         reply.acks.into_iter().collect::<Result<(), Failure>>()?;
         Ok(v1::AcknowledgeResponse {
             lock_ms: as_ms(reply.lock),
         })
     }
 
-    pub(super) async fn leave_queue(
+    pub(in crate::core) async fn leave_queue(
         &self,
         request: v1::LeaveQueueRequest,
         context: &CallContext,
@@ -130,7 +127,7 @@ impl Core {
         } = required(request.worker)?;
         self.release_member(&group, &member_id, None, context)
             .await?;
-        self.coordinator
+        self.groups
             .leave_share_group(&group, &member_id, context)
             .await?;
         Ok(v1::LeaveQueueResponse {})
@@ -158,7 +155,7 @@ impl Core {
         for topic in &worker.topics {
             partitions.extend(self.router.chosen_partitions(topic, &[], context).await?);
         }
-        let interval = self.coordinator.join_share_group(worker, context).await?;
+        let interval = self.groups.join_share_group(worker, context).await?;
         Ok((interval, partitions))
     }
 }

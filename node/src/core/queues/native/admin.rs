@@ -1,15 +1,16 @@
 //! Describes and resets a queue.
 
+use super::Queues;
 use crate::{
     access::{Resource, Right},
-    core::{Core, ask_each, queues::QueueStatus},
+    core::{ask_each, queues::QueueStatus},
     failure::{Failure, Reason},
     request_context::CallContext,
 };
 use imprint_proto::v1;
 use std::collections::BTreeMap;
 
-impl Core {
+impl Queues {
     pub(in crate::core) async fn describe_queue(
         &self,
         request: v1::DescribeQueueRequest,
@@ -32,7 +33,8 @@ impl Core {
         for one in unread.chain(read.into_iter().map(partition)) {
             partitions.insert((one.topic.clone(), one.partition), one);
         }
-        let shows_settings = self.may(context, Right::DescribeConfigs, Resource::Group(&name));
+        let access = &self.node.access;
+        let shows_settings = access.may(context, Right::DescribeConfigs, Resource::Group(&name));
         Ok(v1::QueueDescription {
             coordinator_node: group.coordinator_node,
             members: group.members,
@@ -58,7 +60,7 @@ impl Core {
         let places = Vec::from_iter(
             partitions
                 .iter()
-                .map(|found| self.coordinator.seek_place(found, position, context)),
+                .map(|found| self.groups.seek_place(found, position, context)),
         );
         let places = ask_each(places).await;
         let before = self.describe_queues(group, context).await?.into_iter();
@@ -85,7 +87,7 @@ impl Core {
             results.push(result);
         }
         if !offsets.is_empty() && !request.dry_run {
-            self.coordinator.make_share_group(group, context).await?;
+            self.groups.make_share_group(group, context).await?;
             self.set_queue_offsets(group, &offsets, context).await?;
         }
         Ok(v1::SeekGroupResponse { results })
@@ -100,7 +102,7 @@ impl Core {
         let request = v1::DescribeGroupRequest {
             group: name.to_owned(),
         };
-        match self.visible_group(request, context).await {
+        match self.groups.visible_group(request, context).await {
             Ok(group) if group.queue => Ok(Some(group)),
             Ok(_) => Err(Failure::new(
                 Reason::GroupNotFound,

@@ -1,19 +1,20 @@
 //! A queue's settings are its group's configs, which have Kafka's names.
 
-use super::as_ms;
+use super::{Queues, as_ms};
 use crate::{
     controller::configs::{
-        DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, ISOLATION_LEVEL, LOCK_DURATION,
-        MAX_IN_FLIGHT, SHARE_START, ShareStart,
+        ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, ISOLATION_LEVEL,
+        LOCK_DURATION, MAX_IN_FLIGHT, SHARE_START, ShareStart,
     },
-    core::{Core, access::rules::named, configs::GroupConfigs},
+    controller::mutation::Mutation,
+    core::{access::rules::named, configs::GroupConfigs, coordinator::any_group},
     failure::Failure,
     request_context::CallContext,
 };
 use imprint_proto::v1::{self, Isolation, queue_settings::Start};
 use std::collections::BTreeMap;
 
-impl Core {
+impl Queues {
     pub(in crate::core) async fn configure_queue(
         &self,
         request: v1::ConfigureQueueRequest,
@@ -42,7 +43,7 @@ impl Core {
 
     /// The start and the isolation level are unset by default, since the default depends on the worker's protocol.
     pub(super) fn queue_settings(&self, group: &str) -> v1::QueueSettings {
-        let (state, configs) = (self.controller(), self.node.share_configs(group));
+        let (state, configs) = (self.node.controller(), self.node.share_configs(group));
         let group = GroupConfigs::of(&state, &self.node.settings, group);
         let isolation = match group.own(&ISOLATION_LEVEL) {
             None => Isolation::Unspecified,
@@ -64,6 +65,28 @@ impl Core {
                 }
             }),
         }
+    }
+
+    /// Sets a group's configs, or deletes those without a value.
+    async fn change_group_configs(
+        &self,
+        group: &str,
+        mut edits: BTreeMap<String, Option<String>>,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        any_group(group)?;
+        for (name, value) in &mut edits {
+            *value = GroupConfigs::known(name)?.check_edit(value.as_deref())?;
+        }
+        let change = ChangeConfigs {
+            groups: [(group.to_owned(), edits)].into(),
+            ..ChangeConfigs::default()
+        };
+        let mut after = self.node.controller().as_ref().clone();
+        change.clone().apply(&mut after)?;
+        GroupConfigs::of(&after, &self.node.settings, group).check()?;
+        let check = Box::pin(self.check_dead_letter_sources(&change, context));
+        self.control.change_configs(&change, check, context).await
     }
 }
 

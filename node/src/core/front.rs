@@ -1,4 +1,4 @@
-//! What listeners use of [`Core`] beside [`Core::call`], and the handlers that hide what the caller may not see.
+//! The methods that listeners use beside [`Core::call`], and the handlers that filter replies by the caller's rights.
 
 use super::{Core, Items, Polled};
 use crate::{
@@ -141,12 +141,12 @@ impl Core {
         self.node.is_stopping()
     }
 
-    /// What a client must stay within.
+    /// The limits on a client's requests.
     pub fn get_limits(&self) -> v1::GetLimitsResponse {
         self.admin.get_limits()
     }
 
-    /// How the cluster stands, as this node sees it. Works without a leader and before formation.
+    /// The cluster's status as this node sees it. Works without a leader and before formation.
     pub fn status(&self, listener: &str) -> v1::GetStatusResponse {
         self.health.status(listener)
     }

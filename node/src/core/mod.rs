@@ -9,7 +9,7 @@
 //!
 //! Invariants:
 //! * A write is repeated inside the node only after a failure that says that nothing was done.
-//! * Nothing above the commit point of the serving replica leaves the node.
+//! * Nothing above the high watermark of the serving replica leaves the node.
 //! * Every call ends by its deadline.
 
 pub(crate) mod access;
@@ -90,10 +90,10 @@ use routing::Router;
 use std::sync::{Arc, atomic::AtomicBool};
 use tokio::sync::watch;
 
-/// The group that holds the controller's state.
+/// The Raft group that holds the controller's state.
 pub const CONTROLLER: GroupId = GroupId(0);
 
-/// What [`Core`] is made of.
+/// The dependencies of [`Core`].
 pub struct CoreParts {
     pub node_id: NodeId,
     pub limits: Limits,
@@ -110,7 +110,7 @@ pub struct CoreParts {
     pub metrics: Arc<Metrics>,
     /// The logical versions that nodes run.
     pub versions: Arc<VersionBoard>,
-    /// Room on every node's disk.
+    /// The disk space of every node.
     pub room: Arc<RoomBoard>,
     /// The state of the internal topics that have replicas here.
     pub shards: Arc<Shards>,
@@ -142,7 +142,7 @@ pub struct Core {
     pub(crate) queues: Arc<queues::Queues>,
 }
 
-/// What most of the core's services are built from.
+/// The dependencies that most services share.
 struct Base<'a> {
     parts: &'a CoreParts,
     node: &'a Arc<LocalNode>,
@@ -208,7 +208,7 @@ impl Core {
         self.router.catch_up_with_controller(context).await
     }
 
-    /// Drops what is remembered of a partition that is no more.
+    /// Drops the cached state of a deleted partition.
     pub(crate) fn forget(&self, group: GroupId) {
         self.produce.budgets.forget(group.0);
         self.fetch.times.forget(group);
@@ -218,7 +218,7 @@ impl Core {
         self.parts.shards.forget(group);
     }
 
-    /// Drops what forwarded requests left behind of deleted partitions, which need not have had a replica here.
+    /// Drops the budgets and leader hints of deleted partitions, which need not have had a replica here.
     pub(crate) fn forget_remote(&self, was_deleted: impl Fn(GroupId) -> bool) {
         self.produce.budgets.retain(|id| !was_deleted(GroupId(id)));
         self.router.retain_hints(|group| !was_deleted(group));

@@ -24,20 +24,20 @@ use tokio::time::Instant;
 const PAUSE_FACTOR: u32 = 20;
 const MIN_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
-/// For one question to another node.
+/// The timeout of one query to another node.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// A transaction whose markers are in flight is not open either, so it has to stay like that for this many rounds.
 const STUCK_AFTER_ROUNDS: u32 = 2;
 /// Read under one lock of a coordinator's state.
 const GROUPS_AT_A_TIME: usize = 256;
-/// Of each kind.
+/// The most reported stalls of each kind.
 const MAX_REPORTED: usize = 20;
 
 /// A last stable offset below the high watermark.
 #[derive(Clone, Copy)]
 struct Held {
     stable: u64,
-    /// Of the transaction that begins there, once it has been read.
+    /// The producer of the transaction that begins at `stable`, once its batch has been read.
     producer: Option<ProducerEpoch>,
     /// For how many rounds its coordinator has denied that it is open.
     denials: u32,

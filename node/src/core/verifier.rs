@@ -141,9 +141,8 @@ impl Verifier {
         let place = self.coordinator_of(query.producer.id, context).await?;
         let local = |_| self.verify_here(query, context);
         let leader = self.router.leader(&place, Effect::Reads, context);
-        leader
-            .call(forwarded::verify_transaction(query), local)
-            .await
+        let call = forwarded::verify_transaction(query);
+        leader.call(call, local).await
     }
 
     /// The coordinator's side.

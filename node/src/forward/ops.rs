@@ -5,47 +5,47 @@ use bytes::Bytes;
 use imprint_proto::envelope;
 
 envelope! {
-    /// A question about one replica.
+    /// A query about one replica.
     #[derive(Debug, Clone, PartialEq)]
     pub struct ReplicaQuery: version 1, compat 0 {
         partition_id: u64,
         /// Digest up to this offset.
         upto: u64,
-        /// Only the leader is to answer; another replica says who leads.
+        /// Only the leader answers; a follower returns a leader hint.
         leader_only: bool,
-        /// Also what has to be looked up. False: an old node asks for none; one that is asked gives none.
+        /// Asks for [`ReplicaDetails`] too. An older node neither sets nor honours this flag.
         #[since(1)]
         details: bool = false,
     }
 }
 
 envelope! {
-    /// A call about consumer groups.
+    /// A request to a consumer group's coordinator.
     #[derive(Debug, Clone, PartialEq)]
     pub struct GroupCallRecord: version 0, compat 0 {
-        /// The partition of the groups' topic that it is about.
+        /// The partition of `@groups` that stores the consumer group.
         partition: u32,
-        /// Which call.
+        /// The method's number.
         method: u32,
-        /// Its request, a protobuf message of the public contract.
+        /// The method's request, a protobuf message of the public API.
         request: Bytes,
     }
 }
 
 envelope! {
-    /// A question about a position in a partition.
+    /// A request to resolve a position to an offset.
     #[derive(Debug, Clone, PartialEq)]
     pub struct PlaceQuery: version 0, compat 0 {
         partition_id: u64,
         /// `imprint.v1.Position`.
         position: Bytes,
-        /// The leader first makes sure that it is one, and knows what is committed.
+        /// The leader first confirms its leadership and high watermark with a quorum.
         confirm: bool,
     }
 }
 
 envelope! {
-    /// A question about the batches between two offsets at which batches begin.
+    /// A query about the batches between two batch boundaries.
     #[derive(Debug, Clone, PartialEq)]
     pub struct ContentsQuery: version 0, compat 0 {
         partition_id: u64,
@@ -55,19 +55,19 @@ envelope! {
 }
 
 envelope! {
-    /// Where a position lies.
+    /// A position's offset, with the log's start and high watermark.
     #[derive(Debug, Clone, PartialEq)]
     pub struct PlaceState: version 0, compat 0 {
         start: u64,
         commit: u64,
         offset: u64,
-        /// Stamp of the first message from there on; `None`: there is none that is committed.
+        /// The timestamp of the first committed message at or after `offset`, if any.
         stamp_us: Option<u64>,
     }
 }
 
 envelope! {
-    /// How one replica stands.
+    /// A replica's leader, offsets and size.
     #[derive(Debug, Clone, PartialEq)]
     pub struct ReplicaState: version 1, compat 0 {
         replica_id: u64,
@@ -80,10 +80,10 @@ envelope! {
         synced: u64,
         bytes: u64,
         segments: u32,
-        /// Where they were asked for. `None`: not asked for, or of an old node; they are shown as not known.
+        /// `None` if the query did not ask for details, or the node is too old to send them.
         #[since(1)]
         details: Option<ReplicaDetails> = None,
-        /// What is damaged there. Empty: nothing that is known of; an old node does not tell, and an old reader shows none.
+        /// The known damaged ranges. An older node neither sends nor shows them.
         #[since(1)]
         damaged: Vec<DamageWire> = Vec::new(),
     }
@@ -100,12 +100,12 @@ envelope! {
 }
 
 envelope! {
-    /// What of a replica has to be looked up.
+    /// The retention state of a replica, which may take a disk read.
     #[derive(Debug, Clone, PartialEq)]
     pub struct ReplicaDetails: version 0, compat 0 {
-        /// Stamp of the first kept message.
+        /// The timestamp of the first retained message.
         oldest_us: Option<u64>,
-        /// What retention deletes next: the offsets below; 0: nothing.
+        /// Retention next deletes the offsets below this one; 0 if no deletion is planned.
         next_upto: u64,
         next_bytes: u64,
         next_due_us: Option<u64>,

@@ -24,7 +24,7 @@ envelope! {
     pub(crate) struct RequestHead: version 2, compat 0 {
         op: u32,
         listener: String,
-        /// Milliseconds left for it.
+        /// The time until the call's deadline.
         timeout_ms: u64,
         hops_left: u8,
         /// The authenticated user. `None`: the node itself, or a client of a node that does not require authentication.
@@ -168,7 +168,7 @@ impl Forwarded {
 /// An hour: more than any deadline or wait that configuration allows.
 const MAX_TIMEOUT_MS: u64 = 3_600_000;
 
-/// What came of a forwarded call.
+/// The result of a forwarded call.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ForwardReply(pub Result<Bytes, Failure>);
 

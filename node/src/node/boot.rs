@@ -19,18 +19,18 @@ use imprint_raft::consensus::{GroupSpec, Groups, OpenGroupError};
 use imprint_raft::rpc::{CallOptions, Class, PeerTable, methods};
 use std::{sync::Arc, time::Duration};
 
-/// One try to register; elections may take a part of it.
+/// The timeout of one attempt to register, which may span an election.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between two tries.
 const REGISTER_PAUSE: Duration = Duration::from_millis(50);
-/// One try to have a new volume taken, at one seed.
+/// The timeout of one attempt to register a new volume through a seed.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before the seeds are asked again.
 const CLAIM_PAUSE: Duration = Duration::from_millis(200);
 /// The controller's log is small.
 pub(super) const CONTROLLER_SEGMENT_BYTES: u64 = 16 << 20;
 
-/// What booting needs.
+/// The dependencies of startup.
 pub(super) struct Boot {
     pub config: NodeConfig,
     pub addresses: Addresses,
@@ -214,7 +214,7 @@ impl Boot {
         }
     }
 
-    /// Tells the controller who this node is and where; until it has heard it.
+    /// Registers this node and its addresses with the controller, with retries.
     async fn register(&self) -> Result<(), NodeError> {
         let command = Command::RegisterNode(self.node_record());
         loop {

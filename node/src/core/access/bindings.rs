@@ -61,7 +61,7 @@ impl UserAdmin {
         Ok(v1::ListBindingsResponse { bindings })
     }
 
-    /// Returns those that existed.
+    /// Returns the bindings that existed.
     pub(super) async fn remove_bindings(
         &self,
         bindings: Vec<Binding>,

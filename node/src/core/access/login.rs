@@ -42,7 +42,7 @@ const HASHERS: usize = 2;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const LIMITED_RETRY_AFTER: Duration = Duration::from_millis(250);
 
-/// What checking passwords needs.
+/// The state that password checks share.
 pub(super) struct Passwords {
     /// The first superuser's, from `auth.admin_password_file`.
     from_file: OnceLock<PasswordRecord>,
@@ -347,7 +347,7 @@ impl Logins {
         }
         access.check_login_rate(client, user)?;
         let turn = access.passwords.turn().await?;
-        // The calls ahead in the queue may have settled it, either way.
+        // An earlier call may meanwhile have verified the password or reached the rate limit.
         if verified() {
             return Ok(login);
         }

@@ -205,7 +205,7 @@ impl Access {
         matches!(login.method, AuthMethod::Oidc { expires_us: Some(end) } if end <= self.clock.now_micros())
     }
 
-    /// Whether what a user authenticated with is still valid.
+    /// Whether the login's credential is still valid.
     fn holds(&self, login: &Login, users: &Users) -> bool {
         let name = &*login.user;
         match &login.method {

@@ -24,7 +24,7 @@ pub(crate) trait Rule: Sync {
         Vec::new()
     }
 
-    /// What counts against the write quota.
+    /// The bytes that count against the write quota.
     fn written_bytes(&self) -> u64 {
         0
     }

@@ -101,7 +101,7 @@ impl Admin {
     ) -> Result<v1::CompactedPartition, Failure> {
         self.node.check_leads(replica.as_ref(), found.group().0)?;
         if target.is_none_or(|target| target > replica.offsets().commit) {
-            // A leader that was just elected may not know yet what is committed.
+            // A new leader may not know the high watermark yet.
             confirm_leader(replica.as_ref(), context.deadline).await?;
         }
         let log = replica.offsets();

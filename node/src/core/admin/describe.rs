@@ -109,7 +109,7 @@ impl Admin {
         }
     }
 
-    /// A replica that lags for want of room is reachable, and yet not well.
+    /// Reports an error for each reachable replica that lags because its disk is full.
     fn note_full_disks(&self, description: &mut v1::PartitionDescription) {
         let end = description.commit_offset;
         for replica in &mut description.replicas {

@@ -52,9 +52,8 @@ impl Admin {
             false => Effect::Writes,
         };
         let leader = self.router.leader(&found, effect, context);
-        leader
-            .call(forwarded::give_up_history(&request), local)
-            .await
+        let call = forwarded::give_up_history(&request);
+        leader.call(call, local).await
     }
 
     async fn give_up_here(
@@ -70,7 +69,7 @@ impl Admin {
         let history = history.ok_or_else(|| not_lost("the partition has no history files"))?;
         let term = history.leader_term();
         let term = term.ok_or_else(|| Failure::no_leader(self.node.label(found.group())))?;
-        // Read first: if a step replaces one of these rows meanwhile, giving it up is void.
+        // Read first: if a manifest change replaces one of these files meanwhile, the entry that gives it up is refused.
         let rows = history.manifest().rows.clone();
         let lost = self.lost_everywhere(found, rows, context).await?;
         let lost = match request.from_offset..request.to_offset {
@@ -88,7 +87,7 @@ impl Admin {
         })
     }
 
-    /// Those of `rows` that every replica reports as lost. There is at least one.
+    /// The history files in `rows` that every replica reports as lost. There is at least one.
     async fn lost_everywhere(
         &self,
         found: &Found,
@@ -123,7 +122,7 @@ impl Admin {
     }
 }
 
-/// The neighbouring rows of `lost` that span exactly `offsets`.
+/// The adjacent history files in `lost` that span exactly `offsets`.
 fn with_offsets(lost: &[Row], offsets: Range<u64>) -> Result<&[Row], Failure> {
     let first = lost.iter().position(|row| row.from == offsets.start);
     let last = lost.iter().position(|row| row.to == offsets.end);

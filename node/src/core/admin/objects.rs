@@ -21,9 +21,9 @@ use tokio::time::{Instant, timeout_at};
 
 const PARTITIONS_AT_A_TIME: usize = 8;
 const DELETES_AT_A_TIME: usize = 8;
-/// A reply ends after the row that brings it to this many.
+/// A reply ends after the history file that brings its problems to this many.
 const MAX_PROBLEMS: usize = 100;
-/// No further row is begun after this, so that a large one has most of the call's time.
+/// No further history file is begun after this time, so that a large one has most of the call's timeout.
 const VERIFY_FOR: Duration = Duration::from_secs(2);
 
 envelope! {
@@ -70,9 +70,8 @@ impl Admin {
             self.verify_objects_here(replica, found.group(), request.from_offset, context)
         };
         let leader = self.router.leader(&found, Effect::Reads, context);
-        leader
-            .call(forwarded::verify_objects(&request), local)
-            .await
+        let call = forwarded::verify_objects(&request);
+        leader.call(call, local).await
     }
 
     async fn verify_objects_here(

@@ -25,7 +25,7 @@ use std::{sync::Arc, time::Duration};
 const MARKER_WAIT: Duration = Duration::from_secs(1);
 
 impl Admin {
-    /// Moves the start of one partition up.
+    /// Advances one partition's start offset.
     pub async fn trim_partition(
         &self,
         request: v1::TrimPartitionRequest,
@@ -92,7 +92,7 @@ impl Admin {
         })
     }
 
-    /// The log's offsets, in which `before` is at or below the commit point.
+    /// The log's offsets, in which `before` is at or below the high watermark.
     async fn log_with(
         &self,
         replica: &dyn Replica,
@@ -103,7 +103,7 @@ impl Admin {
         if before <= log.commit {
             return Ok(log);
         }
-        // A leader that was just elected may not know yet what is committed.
+        // A new leader may not know the high watermark yet.
         confirm_leader(replica, context.deadline).await?;
         let log = replica.offsets();
         if before <= log.commit {

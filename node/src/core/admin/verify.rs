@@ -38,7 +38,7 @@ const INTERNAL_TRIES: u32 = 3;
 /// Bytes of a log with a state that are read at a time.
 const PIECE_BYTES: u64 = 1 << 20;
 
-/// Between two looks whether this replica's disk has what is to be compared.
+/// The pause between checks that the replica has synced the offsets to compare.
 const SYNC_LOOK: Duration = Duration::from_millis(5);
 
 /// How long replicas at different steps of history get to reach the same one, and the pause between two looks.
@@ -279,13 +279,13 @@ async fn check_history_files(replica: &dyn Replica) -> Result<(), Failure> {
     Err(Failure::new(Reason::Corrupt, message))
 }
 
-/// What came of a comparison.
+/// The result of a comparison.
 #[derive(Debug, PartialEq)]
 enum Verdict {
     Equal,
     /// Nothing was found to differ; why not all could be compared.
     Unknown(String),
-    /// What differs or is damaged.
+    /// A description of the difference or damage.
     Fault(String),
 }
 
@@ -380,7 +380,7 @@ fn missing_files(digests: &[Digest]) -> Option<String> {
     })
 }
 
-/// What differs from what most replicas have, or nothing.
+/// Describes any difference from the majority of replicas.
 fn compare<'a>(replicas: impl IntoIterator<Item = &'a v1::ReplicaDigest>) -> String {
     let replicas: Vec<_> = replicas.into_iter().collect();
     let starts = replicas.iter().map(|replica| replica.start_offset);
@@ -394,7 +394,7 @@ fn compare<'a>(replicas: impl IntoIterator<Item = &'a v1::ReplicaDigest>) -> Str
     fewest.into_iter().next().unwrap_or_default()
 }
 
-/// What of two replicas differs from an offset on, at which a segment of both begins.
+/// The difference between two replicas, from an offset at which both begin a segment.
 fn compare_two(a: &v1::ReplicaDigest, b: &v1::ReplicaDigest, from: u64) -> Option<String> {
     if a.start_offset == b.start_offset {
         let differ = a.digest != b.digest;

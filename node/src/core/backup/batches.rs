@@ -57,9 +57,8 @@ impl Backups<'_> {
         let local =
             |replica: Arc<dyn Replica>| self.append_here(replica, &request, &found, context);
         let leader = self.router.leader(&found, Effect::Repeats, context);
-        leader
-            .call(forwarded::restore_batches(&request), local)
-            .await
+        let call = forwarded::restore_batches(&request);
+        leader.call(call, local).await
     }
 
     async fn append_here(

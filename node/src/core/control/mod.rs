@@ -64,7 +64,7 @@ impl Control {
         }
     }
 
-    /// Has the controller carry out a command; a refusal is an `Ok` with its verdict.
+    /// Proposes a command to the controller; a refusal is an `Ok` with its verdict.
     pub async fn command(
         &self,
         command: &Command,
@@ -127,8 +127,7 @@ impl Control {
         leader.call(forwarded::control(&bytes), local).await
     }
 
-    /// As [`Control::command`], for commands that find their own first effect when they are given
-    /// twice: an unknown outcome is tried again until the deadline.
+    /// As [`Control::command`], for idempotent commands: an unknown outcome is retried until the deadline.
     pub async fn repeatable_command(
         &self,
         command: &Command,
@@ -182,7 +181,7 @@ impl Control {
         context: &CallContext,
     ) -> Result<Bytes, Failure> {
         if self.check_command(&command).is_err() {
-            // One that was only just elected may not have applied yet what was decided before.
+            // A new leader may not have applied all committed commands yet.
             confirm_leader(replica.as_ref(), context.deadline).await?;
             self.check_command(&command)?;
         }

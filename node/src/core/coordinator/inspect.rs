@@ -14,10 +14,10 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
 
 /// Groups on a page when the caller doesn't say, and at most.
 pub(super) const PAGE_SIZE: usize = 1000;
-/// Of a local replica that measures lag in place of the leader.
+/// The staleness allowed to a local replica that measures lag in place of the leader.
 const MAX_STALENESS: Duration = Duration::from_secs(1);
 
-/// What is still to be read, from a group's offset and where the log stands.
+/// The offsets between a consumer group's committed offset and the high watermark.
 fn lag(next_offset: Option<u64>, start: u64, commit: u64) -> u64 {
     commit.saturating_sub(next_offset.unwrap_or(start).max(start))
 }

@@ -62,7 +62,7 @@ use prost::Message;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// Between two questions of a heartbeat that may not wait on the other node.
+/// The pause between forwarded heartbeats that may not wait on the coordinator.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(250);
 
 /// Serves consumer group requests, as the group coordinator or by forwarding to it.
@@ -91,7 +91,7 @@ impl Coordinator {
         })
     }
 
-    /// Adds a member to a group, or takes a known one back.
+    /// Adds a member to a consumer group, or lets a known member rejoin.
     pub async fn join_group(
         &self,
         request: v1::JoinGroupRequest,
@@ -103,7 +103,7 @@ impl Coordinator {
             .await
     }
 
-    /// A member's sign of life; waits for a change of its share if it may.
+    /// Renews a group member's session, and may wait for its assignment to change.
     pub async fn group_heartbeat(
         &self,
         request: v1::GroupHeartbeatRequest,
@@ -150,7 +150,7 @@ impl Coordinator {
         }
     }
 
-    /// Takes a member out of its group. One that isn't there has left.
+    /// Removes a group member. Succeeds for an unknown member too.
     pub async fn leave_group(
         &self,
         request: v1::LeaveGroupRequest,
@@ -166,7 +166,7 @@ impl Coordinator {
         }
     }
 
-    /// Notes how far a group has read.
+    /// Commits a consumer group's offsets.
     pub async fn commit_offsets(
         &self,
         request: v1::CommitOffsetsRequest,
@@ -184,7 +184,7 @@ impl Coordinator {
             .await
     }
 
-    /// What a group has committed.
+    /// A consumer group's committed offsets.
     pub async fn fetch_offsets(
         &self,
         request: v1::FetchOffsetsRequest,
@@ -228,7 +228,7 @@ impl Coordinator {
             .await
     }
 
-    /// Forgets a group and its offsets.
+    /// Deletes a consumer group and its offsets.
     pub async fn delete_group(
         &self,
         request: v1::DeleteGroupRequest,
@@ -322,7 +322,7 @@ impl Coordinator {
         Ok(place_in(topic, group))
     }
 
-    /// Has the coordinator carry a call out.
+    /// Runs a call at the coordinator, local or remote.
     async fn ask_group<A: Message + Default>(
         &self,
         place: &Found,
@@ -347,13 +347,11 @@ impl Coordinator {
         loop {
             let local = |replica: Arc<dyn Replica>| {
                 let call = call.until(until);
-                async move { self.carry_out_call(place, replica, call, context).await }
+                async move { self.serve_call(place, replica, call, context).await }
             };
             let leader = self.router.leader(place, effect, context);
-            match leader
-                .call(forwarded::group(Source::Lazy(&record)), local)
-                .await
-            {
+            let remote = forwarded::group(Source::Lazy(&record));
+            match leader.call(remote, local).await {
                 Ok(answer) => return A::decode(answer).map_err(Failure::internal),
                 Err(failure) if may_repeat && pause_to_repeat(&failure, context).await => {}
                 Err(failure) => return Err(failure),
@@ -361,7 +359,7 @@ impl Coordinator {
         }
     }
 
-    /// A call that another node has passed on.
+    /// Serves a forwarded call.
     pub(super) async fn group_call_here(
         &self,
         call: GroupCallRecord,
@@ -373,10 +371,10 @@ impl Coordinator {
             .await?;
         let replica = self.node.open_replica(place.group())?;
         let call = GroupCall::decode(call.method, call.request)?;
-        self.carry_out_call(&place, replica, call, context).await
+        self.serve_call(&place, replica, call, context).await
     }
 
-    async fn carry_out_call(
+    async fn serve_call(
         &self,
         place: &Found,
         replica: Arc<dyn Replica>,

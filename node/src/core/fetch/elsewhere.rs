@@ -13,9 +13,9 @@ use tokio::time::Instant;
 
 /// The pause before another replica is tried when one did not answer.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Between two questions of a poll that may not wait on the other node.
+/// The pause between forwarded polls that may not wait on the other node.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
-/// How long replicas that can't be asked are waited for where all others are damaged.
+/// How long to wait for unreachable replicas when all others are damaged.
 const DAMAGED_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Which replicas have damage at the place that is read.
@@ -38,7 +38,7 @@ impl Damage {
         others.get(tries % others.len().max(1)).copied()
     }
 
-    /// What the caller hears: damage, where all that could be asked have it.
+    /// The caller's failure, which reports damage if every reachable replica is damaged.
     fn answer(self, last: Option<Failure>) -> Failure {
         match (self.found, last) {
             (Some(damage), Some(last)) if is_silence(&last) => Failure {
@@ -64,7 +64,7 @@ fn is_silence(failure: &Failure) -> bool {
 }
 
 impl Fetch {
-    /// Has this node's replica read if there is one, else another. What is damaged at one is read at the next.
+    /// Reads from the local replica if there is one, else from another. A damaged range is read from the next replica.
     pub(super) async fn read_anywhere<T, F>(
         &self,
         found: &Found,
@@ -129,7 +129,7 @@ impl Fetch {
         self.wanted(request, context).wait_for_budget(free).await?;
         let mut head = self.wait_there(node, request, context).await?;
         let batches = std::mem::take(&mut head.batches);
-        // They are here already: what else is read waits for them.
+        // The batches are in memory already, so other reads wait for their budget.
         let held = self.read_budget.take_anyway(batches.len() as u64);
         Ok(Polled {
             head,

@@ -21,8 +21,7 @@ use imprint_proto::{
 use std::sync::Arc;
 
 impl Fetch {
-    /// Where an epoch ended, as the leader knows, once it is confirmed that it leads: a deposed one could take for the end what
-    /// the others have long left behind.
+    /// The end offset of a leader epoch. Leadership is confirmed first, since a deposed leader's log end may be outdated.
     pub async fn offset_for_epoch(
         &self,
         request: v1::OffsetForEpochRequest,
@@ -40,9 +39,8 @@ impl Fetch {
             Ok(v1::OffsetForEpochResponse { epoch, end_offset })
         };
         let leader = self.router.leader(&found, Effect::Reads, context);
-        leader
-            .call(forwarded::offset_for_epoch(&request), local)
-            .await
+        let call = forwarded::offset_for_epoch(&request);
+        leader.call(call, local).await
     }
 
     /// The first offsets stamped at or after a time, from any replica that has them. Where one has nothing as late, the leader is
@@ -139,7 +137,7 @@ impl Fetch {
         })
     }
 
-    /// Start, commit point and end of partitions.
+    /// Start, high watermark and end of partitions.
     pub async fn get_offsets(
         &self,
         request: v1::GetOffsetsRequest,

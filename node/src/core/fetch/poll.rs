@@ -1,6 +1,6 @@
 //! `Poll`: reads committed batches, with optional long polling.
 //!
-//! Any replica serves, only below its own commit point. The answer holds whole batches as they are
+//! Any replica serves, only below its own high watermark. The answer holds whole batches as they are
 //! stored, from the one that has the asked offset; only packed batches are expanded, unless the request sets `packed`.
 //! What is damaged here is served by another replica, unless this one was asked for by name. So is a compacted topic while this
 //! replica is stale.
@@ -46,7 +46,7 @@ const ANSWER_MARGIN: Duration = Duration::from_millis(50);
 /// A replica of a compacted topic serves reads at least this long after it was last up to date.
 const MIN_STALENESS_LIMIT: Duration = Duration::from_secs(10);
 
-/// What a poll answers.
+/// The result of a poll.
 #[derive(Debug)]
 pub struct Polled {
     /// Everything but the batches.
@@ -314,7 +314,7 @@ impl Fetch {
         }
     }
 
-    /// Reads what is below the commit point; while that is too little, waits for more until the
+    /// Reads what is below the high watermark; while that is too little, waits for more until the
     /// time is up, the topic is deleted or the node stops.
     async fn read_when_there(
         &self,
@@ -463,7 +463,7 @@ fn out_of_range(offset: u64, start: u64, end: u64) -> Failure {
     Failure::new(Reason::OffsetOutOfRange, message).with_range(start, end)
 }
 
-/// What a poll asks for, within the limits.
+/// A poll's request, within the node's limits.
 pub(super) struct Wanted {
     pub form: Form,
     pub isolation: v1::Isolation,
@@ -471,7 +471,7 @@ pub(super) struct Wanted {
     pub min_bytes: u64,
     /// Waiting for more to read ends here.
     pub until: Instant,
-    /// Waiting for room to read it into ends here.
+    /// The deadline for waiting on the read budget.
     latest: Instant,
 }
 
@@ -504,7 +504,7 @@ fn nothing(offset: u64) -> ReadBatches {
     }
 }
 
-/// One piece is passed on without a copy.
+/// A single piece is returned without a copy.
 fn concat(pieces: &[Bytes]) -> Bytes {
     match pieces {
         [] => Bytes::new(),

@@ -69,7 +69,7 @@ impl Leaders {
     }
 }
 
-/// What a caller may see of the cluster.
+/// The cluster's activity, filtered by the caller's rights.
 pub(crate) struct Snapshot {
     /// The nodes that replied, and so are counted in the sums.
     pub reporting: Vec<NodeId>,

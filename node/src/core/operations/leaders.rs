@@ -113,7 +113,7 @@ impl Operations {
         fit
     }
 
-    /// Transfers what this node leads, as far as others can take it.
+    /// Transfers this node's leaderships, as far as other nodes can take them.
     pub(crate) async fn shed_leaders(&self, context: &CallContext) {
         let leads = self
             .report()
@@ -139,7 +139,7 @@ impl Operations {
             .await;
     }
 
-    /// What fails, or does not fit before the deadline, is planned again in the next round.
+    /// A transfer that fails, or does not fit before the deadline, is planned again in the next round.
     async fn transfer_all(
         &self,
         survey: &Survey,

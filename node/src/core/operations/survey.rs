@@ -29,9 +29,9 @@ envelope! {
     /// One node's reply.
     #[derive(Debug, Clone, Default, PartialEq)]
     pub(crate) struct NodeReport: version 2, compat 0 {
-        /// It is ready, and its disk is neither low nor slow.
+        /// The node is ready, and its disk is neither low nor slow.
         fit: bool,
-        /// Its setting `balance.leaders`.
+        /// The node's setting `balance.leaders`.
         balances: bool,
         /// The Raft groups whose replica there is open and may lead.
         healthy: BTreeSet<u64>,
@@ -39,10 +39,10 @@ envelope! {
         /// This and the fields after it are unknown for an older node, which counts as having nothing to report.
         #[since(1)]
         certificate_expired: bool = false,
-        /// It runs on earlier contents of its TLS files.
+        /// The node runs on earlier contents of its TLS files.
         #[since(1)]
         tls_files_unusable: bool = false,
-        /// What needs attention while the node still works. Each names the node.
+        /// Problems that don't stop the node from working. Each names the node.
         #[since(1)]
         warnings: Vec<String> = Vec::new(),
         /// Readers that are stuck or would skip messages.

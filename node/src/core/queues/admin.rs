@@ -29,7 +29,7 @@ use std::time::Duration;
 
 /// A partition's leader has this long to tell its offsets.
 const ASK_WITHIN: Duration = Duration::from_secs(2);
-/// In one command.
+/// The most edits in one command.
 const MAX_EDITS: usize = 1000;
 
 /// One group's progress in one partition.
@@ -52,7 +52,7 @@ pub(crate) struct QueueStatus {
     pub exhausted: u64,
     pub redeliveries: u64,
     pub dead_letters_pending: u64,
-    /// Why the last attempt to write them failed.
+    /// Why the last attempt to write dead letters failed.
     pub dead_letter_error: Option<String>,
 }
 

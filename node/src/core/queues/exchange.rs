@@ -34,7 +34,7 @@ pub(crate) struct QueueRequest {
 /// Returns as soon as anything is acquired.
 pub(crate) struct QueueFetch {
     pub partitions: Vec<Found>,
-    /// Of all partitions together.
+    /// The limit for all partitions together.
     pub max_records: u32,
     /// The first batch always fits.
     pub max_bytes: usize,
@@ -43,7 +43,7 @@ pub(crate) struct QueueFetch {
     pub max_wait: Duration,
     /// Starts at the earliest offset and reads committed, unless the group's configs say otherwise.
     pub native_defaults: bool,
-    /// Of the batches. `Filled` is of no use here.
+    /// The form of the returned batches; not `Filled`.
     pub form: Form,
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct QueueReply {
     pub lock: Duration,
 }
 
-/// What a member has acquired in one partition.
+/// The messages that a group member has acquired in one partition.
 pub(crate) struct Delivery {
     /// Ascending. Each offset has a message.
     pub acquired: Vec<Acquired>,

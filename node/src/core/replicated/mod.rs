@@ -1,4 +1,4 @@
-//! What every coordinator needs: creates an internal topic, routes to its leaders, proposes there and runs their drivers.
+//! Shared by the coordinators: creates an internal topic, finds its leaders, proposes there and runs their drivers.
 //!
 //! The state machines' side is in [`crate::replicated`].
 
@@ -199,7 +199,7 @@ impl<S: StateMachine> Leader<S> {
 }
 
 impl Router {
-    /// The node that leads a partition, by its own word.
+    /// Asks the partition's replicas until one says that it leads.
     pub(super) async fn find_leader(
         &self,
         partition: &Found,

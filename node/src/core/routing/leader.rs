@@ -26,16 +26,15 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Pause before a request with an unknown outcome is repeated.
 const REPEAT_AFTER: Duration = Duration::from_millis(50);
 
-/// Added to the time that another node has for a call, so that its own answer of "deadline" still
-/// arrives.
+/// Added to a forwarded call's timeout, so that the other node's own `DEADLINE_EXCEEDED` still arrives.
 const ANSWER_GRACE: Duration = Duration::from_millis(20);
 
-/// Whether a forwarded call changes something: decides what a missing answer means.
+/// Whether a forwarded call changes state, which decides the failure for a missing reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
     Reads,
     Writes,
-    /// Changes something, and when it is carried out again, nothing more.
+    /// An idempotent write.
     Repeats,
 }
 
@@ -182,7 +181,7 @@ impl Router {
             })
     }
 
-    /// Remembers where a failure points to; true if that is somewhere new.
+    /// Stores a failure's leader hint. True if the hint names a node other than `target`.
     fn note_failure(&self, group: GroupId, target: Option<NodeId>, failure: &Failure) -> bool {
         let mut hints = self.hints.lock();
         match failure.leader {
@@ -197,7 +196,7 @@ impl Router {
         }
     }
 
-    /// Notes the leader of a group that isn't hosted here.
+    /// Stores a Raft group's leader hint.
     pub(super) fn remember_leader(&self, group: GroupId, leader: NodeId) {
         self.hints.lock().insert(group, leader);
     }
@@ -251,7 +250,7 @@ impl Router {
         }
     }
 
-    /// Waits until there is room for one more forwarded call to that node.
+    /// Waits until fewer than [`FORWARDS_PER_NODE`] calls to `node` are in flight.
     async fn forward_permit(
         &self,
         node: NodeId,
@@ -324,7 +323,7 @@ fn worth_another_try(failure: &Failure) -> bool {
             | Reason::DiskLow
             | Reason::DeadlineExceeded
             | Reason::NotReady
-            // What is missing before it comes from the caller.
+            // Only the caller can send the missing batches.
             | Reason::SequenceGap
     );
     failure.is_safe_to_retry() && elsewhere
@@ -351,7 +350,7 @@ pub(crate) fn unknown_outcome(detail: String, deadline: bool) -> Failure {
     failure
 }
 
-/// What a proposal's failure means for the caller.
+/// The caller's failure for a failed proposal.
 pub(crate) fn propose_failure(error: ProposeError) -> Failure {
     let message = error.to_string();
     match error {

@@ -111,12 +111,11 @@ pub(crate) fn partition_in(
     })
 }
 
-/// A look at the controller's leader may take this long before an unknown name is called unknown.
+/// The timeout for catching up with the controller.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Router {
-    /// What `look` makes of the controller's state. A refusal only counts once this node has caught up with the
-    /// controller: one that has just started, or lags, doesn't know what was decided long ago.
+    /// Applies `look` to the controller's state. After a failure, catches up and tries once more, since this node may lag.
     pub(crate) async fn look_up<T>(
         &self,
         context: &CallContext,

@@ -26,19 +26,19 @@ use prost::Message;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// Questions to other nodes on behalf of one call, at a time.
+/// The most concurrent queries to other nodes for one call.
 pub(crate) const QUESTIONS_AT_A_TIME: usize = 32;
 
-/// Between two questions after a leader on another node.
+/// The pause between queries for a remote partition's leader.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 /// Partitions of a new topic whose leaders are awaited together.
 const AWAITED_AT_A_TIME: usize = 64;
 
-/// An answer about leadership from another node may take this long before the next one is asked.
+/// The timeout of a leadership query, after which the next replica is asked.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Router {
-    /// How a group's leader stands; with [`Op::ReadIndex`], after it has confirmed that it leads.
+    /// The state of a Raft group's leader; with [`Op::ReadIndex`], after a quorum has confirmed its leadership.
     pub(crate) async fn describe_at_leader(
         &self,
         group: GroupId,
@@ -56,7 +56,7 @@ impl Router {
         leader.call(call, local).await
     }
 
-    /// The leader's state, from the leader; with [`Op::ReadIndex`] only once it is confirmed.
+    /// The leader's side of [`Router::describe_at_leader`].
     pub(crate) async fn leader_state(
         &self,
         replica: Arc<dyn Replica>,
@@ -94,7 +94,7 @@ impl Router {
         query: ReplicaQuery,
         context: &CallContext,
     ) -> Result<ReplicaState, Failure> {
-        // The question is about that node's replica, so it isn't passed on from there.
+        // The query is about that node's replica, so it must not be forwarded again.
         let context = CallContext {
             hops_left: 1,
             ..context.clone()
@@ -113,7 +113,7 @@ impl Router {
         self.forward(node, call, Effect::Reads, context)
     }
 
-    /// Asks a partition's leader where a position lies.
+    /// Resolves a position to an offset at the partition's leader.
     pub(crate) async fn place_of(
         &self,
         found: &Found,
@@ -132,7 +132,7 @@ impl Router {
         leader.call(forwarded::place(&query), local).await
     }
 
-    /// Where a position lies in the log that this node leads.
+    /// Resolves a position in a log that this node leads.
     pub(crate) async fn place_here(
         &self,
         replica: Arc<dyn Replica>,
@@ -148,7 +148,7 @@ impl Router {
         Self::place_in(replica.as_ref(), position).await
     }
 
-    /// Where a position lies in a local replica, which may lag.
+    /// Resolves a position in a local replica, which may lag.
     pub(crate) async fn place_in(
         replica: &dyn Replica,
         position: v1::Position,
@@ -190,7 +190,7 @@ impl Router {
             _ => return Err(not_yet("this node's metadata does not list it yet".into())),
         }
         let partitions = all_partitions(topic);
-        // Each of them polls until its replica is open.
+        // Each wait polls until its replica is open.
         for some in partitions.chunks(AWAITED_AT_A_TIME) {
             let waits = some.iter().map(|found| self.wait_led(found, context));
             let led = futures_util::future::join_all(waits).await;
@@ -260,7 +260,7 @@ pub(crate) fn replica_query(group: GroupId, upto: u64, leader_only: bool) -> Rep
     }
 }
 
-/// For questions that a call leads to: they have all hops, wherever the call came from.
+/// The context for a handler's own requests, which get all hops even if its call was forwarded.
 pub(crate) fn questions(context: &CallContext) -> CallContext {
     CallContext {
         hops_left: MAX_HOPS,
@@ -268,7 +268,7 @@ pub(crate) fn questions(context: &CallContext) -> CallContext {
     }
 }
 
-/// How a replica on this node stands.
+/// The state of a local replica, without details.
 pub(crate) fn state_of(replica: &dyn Replica) -> ReplicaState {
     let log = replica.offsets();
     let (bytes, segments) = replica.size();

@@ -40,7 +40,7 @@ envelope_enum! {
     /// What the coordinator knows of a producer's transaction in a partition.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub(crate) enum Standing: closed {
-        /// It is aborted, and its marker is on the way.
+        /// The transaction is aborted, and its marker is in flight.
         Aborting = 0,
         /// The coordinator knows the producer id, and will send the partition no marker.
         NotParticipant = 1,

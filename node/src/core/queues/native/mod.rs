@@ -187,7 +187,7 @@ fn as_ms(time: Duration) -> u32 {
     u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
 }
 
-/// One for each run of offsets.
+/// One acknowledgement for each run of consecutive offsets.
 fn acks_of(action: QueueAction, mut offsets: Vec<u64>) -> Result<Vec<Ack>, Failure> {
     let kind = match action {
         QueueAction::Accept => AckKind::Accept,

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use imprint_client::v1;
+
+use crate::cluster::Cluster;
 use crate::ledger::Ledger;
 
 pub mod assigned;
@@ -12,6 +15,7 @@ pub mod clients;
 pub mod compacted;
 pub mod configs;
 pub mod consumer_protocol;
+pub mod dead_letters;
 pub mod expired;
 pub mod kafka_group;
 pub mod kafka_records;
@@ -23,6 +27,7 @@ pub mod queues;
 pub mod recreated;
 pub mod restored;
 pub mod restored_topic;
+pub mod rights;
 pub mod tiered;
 pub mod transactions;
 pub mod users;
@@ -90,14 +95,109 @@ impl Expected {
     }
 }
 
-/// The fixtures in the repository, in order.
+/// The data fixtures in the repository, in order.
 pub fn all() -> Vec<PathBuf> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
     let entries = fs::read_dir(dir).expect("the fixtures are in the repository");
     let mut found: Vec<PathBuf> = entries
         .filter_map(|entry| entry.ok().map(|entry| entry.path()))
-        .filter(|path| path.join("expected.json").is_file())
+        .filter(|path| name_of(path).starts_with("data-"))
         .collect();
     found.sort();
     found
+}
+
+fn name_of(fixture: &Path) -> &str {
+    let name = fixture.file_name().and_then(|name| name.to_str());
+    name.expect("a plain name")
+}
+
+/// What a cluster holds. Each has all of the one before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Contents {
+    Version1,
+    Version2,
+    Version3,
+    /// Written during the development of 0.1.4.
+    EarlyVersion4,
+    Version4,
+}
+
+impl Contents {
+    /// What [`write_features`] writes.
+    pub const LATEST: Self = Self::Version4;
+
+    pub fn of(fixture: &Path) -> Self {
+        match name_of(fixture) {
+            "data-v1" => Self::Version1,
+            "data-v2" => Self::Version2,
+            "data-v3" => Self::Version3,
+            "data-v4" => Self::EarlyVersion4,
+            "data-v4-0.1.4" => Self::Version4,
+            other => panic!("the contents of {other} are unknown"),
+        }
+    }
+}
+
+/// Stores the state of every feature but [`moved`], whose pending member keeps a cluster from being healthy. Returns [`TOPIC`], which
+/// is empty. Needs an empty cluster with Kafka listeners and [`producers::LIMIT`].
+pub async fn write_features(cluster: &mut Cluster) -> v1::Topic {
+    restored::write(cluster).await;
+    // Before a node restarts with other settings.
+    producers::write(cluster).await;
+    recreated::write(cluster).await;
+    placement::write(cluster).await;
+    let topic = cluster.create_topic(TOPIC, &[("segment_ms", "1s")]).await;
+    clients::write(cluster).await;
+    kafka_group::write(cluster).await;
+    expired::write(cluster).await;
+    kafka_records::write(cluster).await;
+    packed::write(cluster).await;
+    configs::write(cluster).await;
+    configs::set(cluster, configs::OF_BROKER);
+    consumer_protocol::write(cluster).await;
+    queues::write(cluster).await;
+    dead_letters::write(cluster).await;
+    assigned::write(cluster).await;
+    assigned::pin_again(cluster);
+    compacted::write(cluster).await;
+    transactions::write(cluster).await;
+    restored_topic::write(cluster);
+    tiered::write(cluster).await;
+    tiered::change_prefix(cluster).await;
+    users::write(cluster).await;
+    bindings::write(cluster).await;
+    rights::write(cluster);
+    topic
+}
+
+/// Checks what [`write_features`] stored, except for [`clients`] and [`users`]. It changes some of it, so it passes only once.
+pub async fn check_features(cluster: &Cluster, contents: Contents) {
+    if contents >= Contents::Version3 {
+        expired::check(cluster).await;
+        kafka_records::check(cluster).await;
+        transactions::check(cluster).await;
+        kafka_group::check(cluster).await;
+        placement::check(cluster).await;
+        restored::check(cluster).await;
+    }
+    if contents >= Contents::EarlyVersion4 {
+        producers::check(cluster).await;
+        recreated::check(cluster).await;
+        packed::check(cluster).await;
+        configs::check(cluster).await;
+        consumer_protocol::check(cluster).await;
+        queues::check(cluster).await;
+        bindings::check(cluster).await;
+        assigned::check(cluster).await;
+        compacted::check(cluster);
+        restored_topic::check(cluster);
+        tiered::check(cluster);
+    }
+    if contents >= Contents::Version4 {
+        configs::expect(cluster, configs::OF_BROKER).await;
+        dead_letters::check(cluster).await;
+        tiered::check_prefix(cluster).await;
+        rights::check(cluster).await;
+    }
 }

@@ -17,9 +17,7 @@ use imprint_client::{Position, TrimTopic};
 use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::disk;
 use imprint_cluster_tests::fixture::{
-    Expected, TOPIC, assigned, bindings, clients, compacted, configs, consumer_protocol, expired,
-    kafka_group, kafka_records, moved, packed, placement, producers, queues, recreated, restored,
-    restored_topic, tiered, transactions, users,
+    self, Contents, Expected, TOPIC, clients, moved, producers, tiered,
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
@@ -45,27 +43,7 @@ async fn main() -> ExitCode {
 async fn make(target: &Path) {
     let mut cluster = Cluster::start_kafka(&[producers::LIMIT]).await;
     cluster.wait_version(imprint_node::version::LATEST).await;
-    restored::write(&cluster).await;
-    // Before a node restarts with other settings.
-    producers::write(&cluster).await;
-    recreated::write(&cluster).await;
-    placement::write(&mut cluster).await;
-    let topic = cluster.create_topic(TOPIC, &[("segment_ms", "1s")]).await;
-    clients::write(&cluster).await;
-    kafka_group::write(&cluster).await;
-    expired::write(&cluster).await;
-    kafka_records::write(&cluster).await;
-    packed::write(&cluster).await;
-    configs::write(&cluster).await;
-    consumer_protocol::write(&cluster).await;
-    queues::write(&cluster).await;
-    assigned::write(&cluster).await;
-    compacted::write(&cluster).await;
-    transactions::write(&mut cluster).await;
-    restored_topic::write(&cluster);
-    tiered::write(&cluster).await;
-    users::write(&cluster).await;
-    bindings::write(&cluster).await;
+    let topic = fixture::write_features(&mut cluster).await;
     moved::write(&cluster).await;
     let pace = Pace {
         payload_bytes: 100,
@@ -136,23 +114,8 @@ async fn make(target: &Path) {
     expected.add_to(&mut listed);
     hold_audit(&cluster, &topic, &listed).await;
     clients::check(&cluster).await;
-    kafka_group::check(&cluster).await;
-    producers::check(&cluster).await;
-    recreated::check(&cluster).await;
-    expired::check(&cluster).await;
-    kafka_records::check(&cluster).await;
-    packed::check(&cluster).await;
-    configs::check(&cluster).await;
-    consumer_protocol::check(&cluster).await;
-    queues::check(&cluster).await;
-    assigned::check(&cluster).await;
-    compacted::check(&cluster);
-    transactions::check(&cluster).await;
     moved::check(&cluster).await;
-    placement::check(&cluster).await;
-    restored::check(&cluster).await;
-    restored_topic::check(&cluster);
-    tiered::check(&cluster);
+    fixture::check_features(&cluster, Contents::LATEST).await;
 }
 
 /// Takes out what is made anew.

@@ -1,7 +1,7 @@
 //! Data directories of earlier versions stay readable, and life goes on in them.
 
 use imprint_cluster_tests::cluster::Cluster;
-use imprint_cluster_tests::fixture::{self, Expected, TOPIC, clients, expired, moved};
+use imprint_cluster_tests::fixture::{self, Contents, Expected, TOPIC, clients, moved};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
 use imprint_cluster_tests::load::Load;
@@ -29,33 +29,12 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
         let mut before = Ledger::default();
         expected.add_to(&mut before);
         hold_audit(&cluster, &topic, &before).await;
-        let version = dir
-            .to_str()
-            .and_then(|dir| dir.rsplit_once("data-v")?.1.parse().ok());
-        let version: u32 = version.expect("a fixture is named after its logical version");
-        if version >= 3 {
-            expired::check(&cluster).await;
-            fixture::kafka_records::check(&cluster).await;
-            fixture::transactions::check(&cluster).await;
-            fixture::kafka_group::check(&cluster).await;
+        let contents = Contents::of(&dir);
+        if contents >= Contents::Version3 {
             moved::check(&cluster).await;
-            fixture::placement::check(&cluster).await;
-            fixture::restored::check(&cluster).await;
         }
-        if version >= 4 {
-            fixture::producers::check(&cluster).await;
-            fixture::recreated::check(&cluster).await;
-            fixture::packed::check(&cluster).await;
-            fixture::configs::check(&cluster).await;
-            fixture::consumer_protocol::check(&cluster).await;
-            fixture::queues::check(&cluster).await;
-            fixture::bindings::check(&cluster).await;
-            fixture::assigned::check(&cluster).await;
-            fixture::compacted::check(&cluster);
-            fixture::restored_topic::check(&cluster);
-            fixture::tiered::check(&cluster);
-        }
-        if version >= 2 {
+        fixture::check_features(&cluster, contents).await;
+        if contents >= Contents::Version2 {
             clients::check(&cluster).await;
         }
 
@@ -64,7 +43,7 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
         let mut ledger = load.finish().await;
         expected.add_to(&mut ledger);
         hold_audit(&cluster, &topic, &ledger).await;
-        if version >= 3 {
+        if contents >= Contents::Version3 {
             fixture::users::check(&mut cluster).await;
         }
     }

@@ -6,7 +6,8 @@ use std::path::Path;
 use imprint_client::{BatchBuilder, BatchLimits, Message, SendOptions};
 use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::fixture::{
-    bindings, kafka_group, packed, restored, transactions, users,
+    bindings, compacted, configs, dead_letters, kafka_group, packed, queues, restored, rights,
+    transactions, users,
 };
 use imprint_cluster_tests::tamper::{copy_dir, files_below};
 
@@ -45,7 +46,13 @@ async fn write(shell: &Shell, cluster: &mut Cluster) {
     transactions::store(&mut second, "ledger", "open too").await;
     shell.produce(cluster, "ledger", "after the open ones\n");
     packed::write(cluster).await;
+    compacted::write(cluster).await;
+    configs::write(cluster).await;
+    queues::write(cluster).await;
+    dead_letters::write(cluster).await;
     users::write(cluster).await;
+    bindings::write(cluster).await;
+    rights::write(cluster);
 }
 
 /// Also appends.
@@ -133,6 +140,19 @@ async fn a_backup_of_format_1_is_restored_and_survives_a_crash() {
 async fn a_backup_of_format_2_is_restored_and_survives_a_crash() {
     let mut cluster = restore_fixture("fixtures/backup-v2").await;
     packed::check(&cluster).await;
+    users::check(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_release_0_1_4_is_restored_and_survives_a_crash() {
+    let mut cluster = restore_fixture("fixtures/backup-v2-0.1.4").await;
+    packed::check(&cluster).await;
+    compacted::check(&cluster);
+    configs::check(&cluster).await;
+    queues::check(&cluster).await;
+    dead_letters::check(&cluster).await;
+    bindings::check(&cluster).await;
+    rights::check(&cluster).await;
     users::check(&mut cluster).await;
 }
 

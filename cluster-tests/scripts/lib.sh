@@ -8,7 +8,7 @@ WORK=$TARGET/scripts
 CACHE=${BUILD_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/imprint}
 IMAGE=imprint:dev
 # The releases that programs and data must stay compatible with, newest first.
-RELEASES=(a122153 48542ef)
+RELEASES=(9e011427 a122153 48542ef)
 
 say() { printf '%s\n' "$*" >&2; }
 die() { say "error: $*"; exit 1; }

@@ -1,11 +1,14 @@
 //! Today's binary beside the releases, which `scripts/released-binary.sh` builds from git history.
 
+mod forwarded;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
 use imprint_cluster_tests::fixture::{
-    clients, kafka_group, kafka_records, producers, transactions,
+    self, Contents, clients, dead_letters, kafka_group, kafka_records, producers, queues, tiered,
+    transactions, users,
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::Load;
@@ -15,8 +18,9 @@ use imprint_node::version::LATEST;
 use crate::kafka_clients::sizes::{assert_stored, cluster_with_limit, produce_similar_json};
 use crate::mixed_versions::{TOPIC, refused_envelopes, restart_with};
 
-/// The variables that name the binaries of the last release, and of the release of logical version 2.
+/// The variables that name the binaries of the last release, and of the releases of logical versions 3 and 2.
 pub const LAST: &str = "CLUSTER_TESTS_RELEASED_BIN";
+pub const VERSION_3: &str = "CLUSTER_TESTS_VERSION_3_BIN";
 pub const VERSION_2: &str = "CLUSTER_TESTS_VERSION_2_BIN";
 
 pub fn binary_in(variable: &str) -> PathBuf {
@@ -31,13 +35,13 @@ async fn a_rolling_upgrade_from_version_2_is_rolled_back_half_way_and_then_compl
     let released = binary_in(VERSION_2);
     let mut cluster = Cluster::start_all_with(&released).await;
     clients::write(&cluster).await;
-    upgrade_under_load(&mut cluster, released).await;
+    upgrade_under_load(&mut cluster, released, 2, async |_, _, _| {}).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn a_rolling_upgrade_from_the_last_release_keeps_kafka_groups_and_transactions() {
-    let released = binary_in(LAST);
+async fn a_rolling_upgrade_from_version_3_keeps_kafka_groups_and_transactions() {
+    let released = binary_in(VERSION_3);
     let mut cluster = Cluster::prepare().await;
     (1..=3).for_each(|id| cluster.use_binary(id, released.clone()));
     cluster.enable_kafka();
@@ -47,10 +51,43 @@ async fn a_rolling_upgrade_from_the_last_release_keeps_kafka_groups_and_transact
     kafka_group::write(&cluster).await;
     kafka_records::write(&cluster).await;
     transactions::write(&mut cluster).await;
-    upgrade_under_load(&mut cluster, released).await;
+    upgrade_under_load(&mut cluster, released, 2, async |_, _, _| {}).await;
     kafka_group::check(&cluster).await;
     kafka_records::check(&cluster).await;
     transactions::check(&cluster).await;
+}
+
+/// The logical version stays, so every node can go back.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
+async fn a_rolling_upgrade_from_the_last_release_is_rolled_back_and_calls_are_forwarded_both_ways()
+{
+    let released = binary_in(LAST);
+    let mut cluster = Cluster::prepare().await;
+    (1..=3).for_each(|id| cluster.use_binary(id, released.clone()));
+    cluster.set(&[producers::LIMIT]);
+    cluster.enable_kafka();
+    cluster.start_all().await;
+    cluster.wait_version(4).await;
+    fixture::write_features(&mut cluster).await;
+    let after_restart = async |cluster: &Cluster, pass, id| match (pass, id) {
+        // Node 1 is the only one with its binary.
+        (Pass::Upgrade | Pass::Rollback, 1) => {
+            for (via, leader) in [(1, 3), (3, 1)] {
+                forwarded::exercise(cluster, &format!("{pass:?}-{via}"), via, leader).await;
+            }
+        }
+        (Pass::Rollback, 3) => {
+            queues::check(cluster).await;
+            dead_letters::check(cluster).await;
+            tiered::check(cluster);
+            cluster.imprint_ok(&["verify", "--timeout", "60s"]);
+        }
+        _ => {}
+    };
+    upgrade_under_load(&mut cluster, released, 3, after_restart).await;
+    fixture::check_features(&cluster, Contents::Version4).await;
+    users::check(&mut cluster).await;
 }
 
 /// The old node would not follow a limit entry, so none may be written while it is there.
@@ -58,7 +95,7 @@ async fn a_rolling_upgrade_from_the_last_release_keeps_kafka_groups_and_transact
 #[ignore = "needs the released binary"]
 async fn the_limit_on_producers_waits_for_the_last_node() {
     let mut cluster = Cluster::prepare().await;
-    cluster.use_binary(3, binary_in(LAST));
+    cluster.use_binary(3, binary_in(VERSION_3));
     cluster.start_all().await;
     cluster.wait_version(3).await;
     cluster.set(&[producers::LIMIT]);
@@ -72,18 +109,36 @@ async fn the_limit_on_producers_waits_for_the_last_node() {
     assert!(producers::is_remembered(&cluster, producers::IDS.start).await);
 }
 
-async fn upgrade_under_load(cluster: &mut Cluster, released: PathBuf) {
+#[derive(Debug, Clone, Copy)]
+enum Pass {
+    Upgrade,
+    Rollback,
+    Completion,
+}
+
+/// Upgrades the first `rolled_back` nodes, rolls them back, and upgrades all. `after_restart` gets the pass and the node.
+async fn upgrade_under_load(
+    cluster: &mut Cluster,
+    released: PathBuf,
+    rolled_back: u64,
+    after_restart: impl AsyncFn(&Cluster, Pass, u64),
+) {
     let settings = [("segment_bytes", "64KiB")];
     let topic = cluster.create_topic(TOPIC, &settings).await;
     let load = Load::start(cluster, TOPIC, 3);
-    for (nodes, program) in [(2, binary()), (2, released.clone()), (3, binary())] {
+    for (pass, nodes, program) in [
+        (Pass::Upgrade, rolled_back, binary()),
+        (Pass::Rollback, rolled_back, released.clone()),
+        (Pass::Completion, 3, binary()),
+    ] {
         for id in 1..=nodes {
             restart_with(cluster, &load, id, program.clone()).await;
             cluster.imprint_ok(&["cluster", "wait-ready", "--timeout", "60s"]);
-        }
-        for id in 1..=3 {
-            let refused = refused_envelopes(cluster, id);
-            assert!(refused.is_empty(), "node {id} cannot read {refused:?}");
+            after_restart(cluster, pass, id).await;
+            for id in 1..=3 {
+                let refused = refused_envelopes(cluster, id);
+                assert!(refused.is_empty(), "node {id} cannot read {refused:?}");
+            }
         }
     }
     cluster.wait_version(LATEST).await;
@@ -106,8 +161,7 @@ async fn upgrade_under_load(cluster: &mut Cluster, released: PathBuf) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
 async fn released_nodes_replicate_and_serve_a_batch_above_their_own_limit() {
-    let released = std::env::var_os("CLUSTER_TESTS_RELEASED_BIN");
-    let released = PathBuf::from(released.expect("CLUSTER_TESTS_RELEASED_BIN is set"));
+    let released = binary_in(VERSION_3);
     let mut cluster = Cluster::prepare().await;
     cluster.set(&[("IMPRINT_BALANCE_LEADERS", "false")]);
     cluster.use_binary(2, released.clone());
@@ -137,7 +191,7 @@ async fn released_nodes_replicate_and_serve_a_batch_above_their_own_limit() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary and Java"]
 async fn released_tools_read_and_back_up_packed_batches() {
-    let (released, dir) = (binary_in(LAST), tempfile::TempDir::new().unwrap());
+    let (released, dir) = (binary_in(VERSION_3), tempfile::TempDir::new().unwrap());
     let run = |program: &Path, cluster: &Cluster, line: &str, status: i32| {
         run_in(dir.path(), program, cluster, line, status)
     };
@@ -180,7 +234,7 @@ async fn released_tools_read_and_back_up_packed_batches() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
 async fn an_upgrade_compacts_nothing_until_told_and_the_release_then_reads_past_gaps() {
-    let (released, dir) = (binary_in(LAST), tempfile::TempDir::new().unwrap());
+    let (released, dir) = (binary_in(VERSION_3), tempfile::TempDir::new().unwrap());
     let current = binary().canonicalize().unwrap();
     let mut cluster = Cluster::start_all_with(&released).await;
     cluster.wait_version(3).await;

@@ -1,0 +1,201 @@
+//! Has one node forward every kind of call to another.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use imprint_client::{Client, ClientOptions, PollOptions, Position, SendOptions, v1};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE, eventually};
+use imprint_cluster_tests::fixture::{tiered, transactions};
+use imprint_cluster_tests::load::{batch_of, payloads_in};
+use imprint_cluster_tests::tamper::noise;
+
+/// All that 0.1.4 knows but `join`, which only a new volume sends.
+const OPERATIONS: &str = "send poll control describe read_index digest trim group place contents offset_for_epoch \
+    offset_for_time report transfer_leader activity describe_node move_progress transaction verify_transaction abort_producer \
+    restore_batches pause_compaction compact history give_up_history probe_bucket purge_objects verify_objects queue";
+
+struct Route<'a> {
+    cluster: &'a Cluster,
+    /// Begins the names of topics, groups and transactional ids.
+    name: &'a str,
+    via: u64,
+    leader: u64,
+}
+
+/// Makes `leader` lead everything, and sends the calls to `via`. Needs the contents of a fixture, and a new `name`.
+pub async fn exercise(cluster: &Cluster, name: &str, via: u64, leader: u64) {
+    eprintln!("{name}: node {via} forwards to node {leader}");
+    let route = Route {
+        cluster,
+        name,
+        via,
+        leader,
+    };
+    let others = Vec::from_iter((1..=3).filter(|id| *id != leader));
+    for id in &others {
+        route.run(&format!("member drain {id} --force --wait"));
+    }
+    let before = route.counts();
+    route.messages().await;
+    route.history().await;
+    route.status().await;
+    for id in &others {
+        route.run(&format!("member undrain {id}"));
+    }
+    route.transactions().await;
+    let counts = OPERATIONS.split(' ').zip(route.counts()).zip(before);
+    let unused = counts.filter_map(|((operation, now), then)| (now == then).then_some(operation));
+    assert_eq!(Vec::from_iter(unused), [""; 0], "not forwarded");
+}
+
+impl Route<'_> {
+    /// A topic with one replica, so that reads are forwarded too.
+    async fn messages(&self) {
+        let (topic, leader) = (self.name, self.leader);
+        self.run(&format!("topic create {topic} -r 1"));
+        self.run(&format!("topic move {topic} --to {leader} --wait"));
+        for (offset, payload) in (0..).zip([b"a", b"b", b"c"]) {
+            assert_eq!(self.send(payload).await, offset);
+        }
+        self.run(&format!("topic trim {topic} --before 1 --yes"));
+        let (client, options) = (self.client(), PollOptions::default());
+        let reply = client.poll(topic, 0, Position::First, options).await;
+        assert_eq!(payloads_in(reply.unwrap().batches), [b"b", b"c"]);
+        let log = self.client().offsets(topic, &[], None).await.unwrap();
+        assert_eq!((log[0].start_offset, log[0].end_offset), (1, 3));
+        let epoch = self.client().offset_for_epoch(topic, 0, 1000).await;
+        assert_eq!(epoch.unwrap().end_offset, 3);
+        for (time, offset) in [(1, 1), (u64::MAX / 2, 3)] {
+            let found = self.client().offsets_for_time(topic, &[], time).await;
+            assert_eq!(found.unwrap()[0].offset, offset);
+        }
+        for (kind, seek) in [("group", "seek"), ("queue", "reset")] {
+            let group = format!("{topic}-{kind}");
+            let consume = format!("consume {topic} --{kind} {group} -e");
+            assert_eq!(self.run(&consume), "b\nc\n");
+            self.run(&format!("group {seek} {group} {topic} --to 2 --yes"));
+            assert_eq!(self.run(&consume), "c\n");
+            assert!(self.run(&format!("group describe {group}")).contains(topic));
+            assert!(self.run("group list").contains(&group));
+        }
+
+        // Only the leader knows that a move is copying. The throttle applies to what has left the tail cache of 4 MiB.
+        for _ in 0..24 {
+            self.send(&noise(256 << 10)).await;
+        }
+        self.run("cluster moves throttle 64KiB");
+        self.run(&format!("topic set-replication {topic} 3"));
+        eventually("the move reports its progress", async || {
+            let status = self.client().admin().list_moves().await.unwrap();
+            status.moves.iter().any(|one| one.total_bytes > 0)
+        })
+        .await;
+        self.run("cluster moves throttle 0");
+        self.run("cluster moves --wait");
+    }
+
+    /// Compaction, backups and the bucket.
+    async fn history(&self) {
+        let (topic, dir) = (format!("{}-compacted", self.name), self.cluster.dir());
+        let (lines, vault) = (dir.join("lines"), dir.join("vault"));
+        let (lines, vault) = (lines.display(), vault.display());
+        std::fs::write(lines.to_string(), "a=0\nb=1\na=2\n").unwrap();
+        self.run(&format!(
+            "topic create {topic} --set cleanup_policy=compact"
+        ));
+        self.run(&format!("produce {topic} -K = --file {lines}"));
+        self.run(&format!("topic compact {topic} --wait"));
+        let give_up = v1::GiveUpHistoryRequest {
+            topic: topic.clone(),
+            dry_run: true,
+            ..Default::default()
+        };
+        let refused = self.client().admin().give_up_history(give_up).await;
+        assert_eq!(refused.unwrap_err().reason(), Some("HISTORY_NOT_LOST"));
+        self.run(&format!("backup {vault}"));
+        self.run(&format!(
+            "restore {vault} --topic {topic} --as {topic}-copy"
+        ));
+        assert_eq!(self.run(&format!("consume {topic}-copy -e")), "1\n2\n");
+
+        self.run(&format!("cluster tiering {}", tiered::URL));
+        self.run(&format!("verify {} --remote", tiered::TOPIC));
+        let purged = self.client().admin().purge_tiering(true).await.unwrap();
+        assert_eq!((purged.objects, purged.kept_objects), (0, 2));
+    }
+
+    /// The calls that ask every node.
+    async fn status(&self) {
+        for line in ["verify", "cluster status", "topic describe events"] {
+            self.run(line);
+        }
+        let admin = self.client().admin();
+        let status = admin.replication_status().await.unwrap();
+        assert_eq!(status.leaderless_partitions, 0);
+        let request = v1::DescribeNodeRequest {
+            node_id: self.leader,
+            ..Default::default()
+        };
+        let described = admin.describe_node(request).await.unwrap();
+        assert_eq!(described.node_id, self.leader);
+        eventually("the console has every node's activity", async || {
+            let mut stream = TcpStream::connect(&self.cluster.node(self.via).http).unwrap();
+            let request = "GET /console/api/cluster HTTP/1.1\r\nHost: localhost\r\nImprint-Console: 1\r\nConnection: close\r\n\r\n";
+            stream.write_all(request.as_bytes()).unwrap();
+            let mut page = String::new();
+            stream.read_to_string(&mut page).unwrap();
+            page.contains(r#""reporting":["1","2","3"]"#)
+        })
+        .await;
+    }
+
+    /// The partition's leader asks the coordinator, so here `via` leads the partition.
+    async fn transactions(&self) {
+        let (id, via) = (&format!("{}-atomic", self.name), self.via);
+        self.run(&format!("topic create {id} --set transactions=true"));
+        for node in [self.leader, via] {
+            self.run(&format!("leader transfer {id} --to {node}"));
+        }
+        let mut producer = transactions::start(self.cluster, id).await;
+        transactions::store(&mut producer, id, "committed").await;
+        producer.commit().await.unwrap();
+        transactions::store(&mut producer, id, "aborted").await;
+        self.run(&format!("transaction describe {id}"));
+        assert!(self.run("transaction list --open").contains(id));
+        transactions::abort_in_partition(self.cluster, id, id).await;
+        assert_eq!(self.run(&format!("consume {id} -e")), "committed\n");
+    }
+
+    /// A new client, which has not learned who leads.
+    fn client(&self) -> Client {
+        let options = ClientOptions {
+            deadline: PATIENCE,
+            ..ClientOptions::default()
+        };
+        Client::connect(&[&self.cluster.node(self.via).client], options).unwrap()
+    }
+
+    async fn send(&self, payload: &[u8]) -> u64 {
+        let (client, batch) = (self.client(), batch_of(payload));
+        let sent = client.send(self.name, 0, &batch, SendOptions::default());
+        sent.await.unwrap().base_offset
+    }
+
+    #[track_caller]
+    fn run(&self, line: &str) -> String {
+        let args = Vec::from_iter(line.split(' ').chain(["--timeout", "60s"]));
+        let output = self.cluster.imprint_at(self.via, &args);
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// The metric's line for each of [`OPERATIONS`].
+    fn counts(&self) -> Vec<Option<String>> {
+        let page = self.cluster.metrics(self.via);
+        Vec::from_iter(OPERATIONS.split(' ').map(|operation| {
+            let series = format!("imprint_forwarded_calls_total{{operation=\"{operation}\"}}");
+            let line = page.lines().find(|line| line.starts_with(&series));
+            line.map(str::to_owned)
+        }))
+    }
+}

@@ -1,9 +1,8 @@
-//! Every type of this crate that travels or rests in an envelope, for the corpus. A test compares the list with the source.
+//! This crate's envelope types, for the corpus. A test compares the list with the source.
 
 use crate::batch::producer::ProducerRecord;
 use crate::envelope::Kind;
 
-/// Every type.
 pub fn all() -> Vec<Kind> {
     vec![
         Kind::of::<ProducerRecord>(),

@@ -1,8 +1,6 @@
-//! Names and positions as types of their own.
+//! Newtypes for ids and positions.
 //!
-//! An offset is the client's, an index is Raft's, a file position is a byte in a file; as bare
-//! integers they would mix without a complaint. The number inside is public: these types prevent
-//! confusion, they do not hide anything.
+//! They keep client offsets, Raft indexes and file positions from being mixed up. The inner number is public: the types hide nothing.
 
 use std::fmt;
 
@@ -14,12 +12,11 @@ macro_rules! number {
         pub struct $name(pub u64);
 
         impl $name {
-            /// The bare number.
             pub const fn get(self) -> u64 {
                 self.0
             }
 
-            /// This value moved up by `count`, or `None` where that would wrap.
+            /// `None` on overflow.
             pub const fn checked_add(self, count: u64) -> Option<Self> {
                 match self.0.checked_add(count) {
                     Some(sum) => Some(Self(sum)),
@@ -55,7 +52,7 @@ macro_rules! number {
 }
 
 number! {
-    /// A process with a data directory; given by the operator, at least 1.
+    /// Identifies a node: a process with a data directory. Assigned by the operator; at least 1.
     NodeId
 }
 number! {
@@ -63,33 +60,31 @@ number! {
     GroupId
 }
 number! {
-    /// A member of a Raft group. Given out by the controller and never used twice, so that a
-    /// replica placed again on the same node is a stranger to the old one's votes.
+    /// A member of a Raft group. The controller never reuses an id, so a new replica on the same node does not inherit the old one's votes.
     ReplicaId
 }
 number! {
-    /// A message's place in its partition, as clients see it.
+    /// A message's position in its partition, as clients see it.
     Offset
 }
 number! {
-    /// An entry's place in a Raft log.
+    /// An entry's index in a Raft log.
     LogIndex
 }
 number! {
-    /// A leader's term, as clients see it.
+    /// The leader epoch that clients see: the leader's Raft term.
     Epoch
 }
 number! {
-    /// A byte in a file.
+    /// A byte position in a file.
     FilePos
 }
 number! {
-    /// Microseconds since the start of 1970, UTC.
+    /// Microseconds since the Unix epoch.
     TimestampMicros
 }
 
-/// The name of one data directory, drawn at random when it was first written. A node that comes
-/// back with another one has lost its data.
+/// The id of a data directory, chosen at random when it is first written. A node that returns with another id has lost its data.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StorageId(pub [u8; 16]);
 

@@ -1,18 +1,18 @@
-//! Every byte that crosses a boundary of Imprint.
+//! Imprint's wire formats and stored batch format.
 //!
-//! * [`batch`]: the one layout messages travel and rest in, from the producer's builder through
+//! * [`batch`]: the one format in which messages are sent and stored, from the producer's builder through
 //!   admission and stamping to the follower's check.
-//! * [`envelope`](mod@envelope) and [`frame`]: what nodes say to each other, and how it is framed on a connection.
+//! * [`envelope`](mod@envelope) and [`frame`]: messages between nodes, and their framing on a connection.
 //! * [`kafka`]: Kafka's requests and record batches.
 //! * [`packing`]: compression of a native batch, and expansion of a packed one.
 //! * [`compaction`]: rewriting batches to the records that survive.
 //! * [`v1`]: the generated gRPC contract with clients and operators.
 //! * [`ids`] and [`limits`]: the positions and the bounds that all of the above share.
 //!
-//! Invariants: decoding never panics, whatever the input; nothing is allocated for a count or a
-//! length that the input has not paid for with bytes; what was encoded decodes to the same value.
+//! Invariants: decoding never panics, whatever the input; nothing is allocated for a count or a length that exceeds the input; an
+//! encoded value decodes to the same value.
 //!
-//! What this crate must not know: files, sockets, clocks, Raft.
+//! This crate must not depend on files, sockets, clocks or Raft.
 
 pub mod batch;
 pub mod compaction;

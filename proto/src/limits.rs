@@ -1,7 +1,7 @@
 //! Every bound of the wire formats, with its reason.
 //!
-//! A limit is inclusive: the value itself is accepted, one more is refused. What an operator may
-//! change has a default and a ceiling; the rest is fixed. `GetLimits` reports them to clients.
+//! A limit is inclusive: the value itself is accepted, one more is refused. A configurable limit has a default and a ceiling; the
+//! others are fixed. `GetLimits` reports them to clients.
 
 /// Bytes of the batch header.
 pub(crate) const HEADER_LEN: usize = 256;
@@ -16,14 +16,13 @@ const MIB: u64 = 1024 * KIB;
 /// Bytes of one gRPC message that a client accepts unless told otherwise.
 pub const GRPC_DEFAULT_MESSAGE_BYTES: u64 = 4 * MIB;
 
-/// Room beside the batch in a gRPC message, for topic, positions and epochs.
+/// Bytes reserved in a gRPC message for the fields other than the batch: topic, positions and epochs.
 pub const GRPC_WRAPPER_BYTES: u64 = 4 * KIB;
 
 /// Bytes of a batch, header included: the most that passes gRPC clients which keep their defaults.
 pub const DEFAULT_MAX_BATCH_BYTES: u64 = GRPC_DEFAULT_MESSAGE_BYTES - GRPC_WRAPPER_BYTES;
 
-/// The most that `max_batch_bytes` may be set to. A batch is held in memory whole on its way
-/// through, several of them at once, and a follower reads none that is longer.
+/// The most that `max_batch_bytes` may be set to. Nodes hold several whole batches in memory at once, and a follower refuses a longer one.
 pub const CEILING_MAX_BATCH_BYTES: u64 = 64 * MIB;
 
 /// The least that `max_batch_bytes` may be set to: the header and one frame with an empty payload.
@@ -32,7 +31,7 @@ pub const FLOOR_MAX_BATCH_BYTES: u64 = (HEADER_LEN + FRAME_HEADER_LEN) as u64;
 /// Bytes that the records of a packed Kafka batch may decompress to. Bounds the time that one batch takes to check.
 pub const DEFAULT_MAX_INFLATED_BYTES: u64 = 128 * MIB;
 
-/// Messages of a batch. Bounds what is kept per frame while a batch is admitted (8 bytes each).
+/// Messages of a batch. Bounds the memory for frame checksums during admission (8 bytes each).
 pub const DEFAULT_MAX_MESSAGES: u32 = 1_000_000;
 
 /// Bytes of one message's user headers; they are walked at admission, payloads are not.
@@ -54,8 +53,8 @@ pub const MAX_TOPIC_NAME_BYTES: u32 = 249;
 /// allows 1,000.
 pub const MAX_PARTITIONS_PER_TOPIC: u32 = 5000;
 
-/// Batches of an idempotent producer that a partition remembers: a repeat of one of them is answered with its offsets. More
-/// than any client has in flight at a time.
+/// Batches of an idempotent producer that a partition remembers: a retry of one of them is answered with its offsets. More than any
+/// client has in flight at a time.
 pub const REMEMBERED_BATCHES: usize = 32;
 
 /// Bytes of a partition's producer table until an entry in its log raises the limit, from logical version 4: some 900 busy
@@ -65,11 +64,10 @@ pub const MAX_PRODUCER_TABLE_BYTES: usize = 1 << 20;
 /// Microseconds after its last batch in a partition that a producer is forgotten there: longer than anybody retries.
 pub const PRODUCER_EXPIRY_US: u64 = 7 * 24 * 3600 * 1_000_000;
 
-/// Bytes of a producer's name; as a topic's.
+/// Bytes of a producer's name, the same as for a topic.
 pub const MAX_PRODUCER_NAME_BYTES: u32 = 249;
 
-/// Names of producers that the cluster keeps. One that was asked for within [`PRODUCER_EXPIRY_US`] is never dropped for
-/// another.
+/// Producer names that the cluster keeps. A name used within [`PRODUCER_EXPIRY_US`] is never evicted.
 pub const MAX_PRODUCER_NAMES: usize = 10_000;
 
 /// Bytes of one frame's payload between nodes, before and after decompression: a batch at its
@@ -80,8 +78,7 @@ pub const DEFAULT_MAX_FRAME_BYTES: u32 = (CEILING_MAX_BATCH_BYTES + 8 * MIB) as 
 /// gain is less than a packet.
 pub const DEFAULT_COMPRESS_MIN_BYTES: usize = 1024;
 
-/// Envelopes inside envelopes. The deepest of ours has four; a type that contains itself stops
-/// here instead of at the end of the stack.
+/// The nesting depth of envelopes. Our deepest type has four levels; the limit keeps a recursive type from overflowing the stack.
 pub const MAX_ENVELOPE_DEPTH: u32 = 32;
 
 const _: () = {
@@ -94,7 +91,7 @@ const _: () = {
     assert!(DEFAULT_MAX_POLL_BYTES >= DEFAULT_MAX_BATCH_BYTES);
 };
 
-/// What admission and the builder hold a batch to.
+/// The limits that admission and the builder enforce on a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchLimits {
     /// Bytes of the whole batch, header included.
@@ -119,8 +116,7 @@ impl Default for BatchLimits {
 }
 
 impl BatchLimits {
-    /// Bytes that a batch may have: `max_batch_bytes`, but never more than the ceiling, since no
-    /// follower would take it.
+    /// Bytes that a batch may have: `max_batch_bytes`, but never more than the ceiling, above which followers refuse a batch.
     pub fn batch_bytes(&self) -> u64 {
         self.max_batch_bytes.min(CEILING_MAX_BATCH_BYTES)
     }

@@ -5,7 +5,7 @@ use crate::batch::{AdmittedBatch, Codec, Encoding, PackedError, StampedBatch};
 use crate::kafka::{Pieces, highest_time};
 
 impl AdmittedBatch {
-    /// Packs a native producer's batch. Returns it unchanged if that makes it no smaller, or if it is any other batch.
+    /// Packs a native producer's batch. Returns the batch unchanged if packing makes it no smaller, or if it is not a native producer's.
     #[must_use]
     pub fn compress(self, codec: Codec) -> Self {
         let times = highest_time(self.frames(), self.header().origin_timestamp);
@@ -17,8 +17,8 @@ impl AdmittedBatch {
 }
 
 impl StampedBatch {
-    /// The batch's messages as plain batches, or *pieces*, from the first piece that ends after `from_offset`. A plain batch is its own only
-    /// piece. The pieces depend on nothing but the batch, so they are the same on every replica and client.
+    /// The batch's messages as plain batches, or *pieces*, from the first piece that ends after `from_offset`. A plain batch is its
+    /// own only piece. The pieces depend only on the batch, so they are the same on every replica and client.
     ///
     /// Kafka records are cut into pieces of at most [`DEFAULT_MAX_BATCH_BYTES`](crate::limits::DEFAULT_MAX_BATCH_BYTES), or of
     /// one larger record. Each has the producer header, with its own first sequence.
@@ -53,7 +53,7 @@ impl std::fmt::Debug for Expansion {
 }
 
 impl Expansion {
-    /// Also keeps the state, unless the piece is the last.
+    /// Produces the next piece, and saves `state` unless that piece is the last.
     fn next_piece(&mut self, state: State) -> Result<StampedBatch, PackedError> {
         let piece;
         (piece, self.state) = match state {

@@ -136,7 +136,7 @@ pub struct AdmittedBatch {
     header: BatchHeader,
     blob: Bytes,
     checksum_input: ChecksumInput,
-    /// The header and checksum input that a packed batch had in plain form, if it was packed from that.
+    /// The header and checksum input of the plain batch that this one was packed from, if any.
     plain: Option<Box<(BatchHeader, ChecksumInput)>>,
     producer: Option<StampWithFlags>,
     ticket: Option<Ticket>,
@@ -176,12 +176,12 @@ impl AdmittedBatch {
         allowed: u8,
     ) -> Result<Self, (AdmissionError, Bytes)> {
         match validate_batch(&bytes, limits, allowed) {
-            Ok((mut header, seal, producer)) => {
+            Ok((mut header, checksum_input, producer)) => {
                 header.partition_id = partition_id;
                 Ok(Self {
                     header,
                     blob: bytes.slice(HEADER_LEN..),
-                    checksum_input: seal,
+                    checksum_input,
                     producer,
                     plain: None,
                     ticket: None,
@@ -200,12 +200,12 @@ impl AdmittedBatch {
     /// # Errors
     /// As [`StampedBatch::verify_unbound`].
     pub fn restored(bytes: Bytes, partition_id: u64) -> Result<Self, BatchError> {
-        let (mut header, seal) = super::stamp::verify_batch(&bytes)?;
+        let (mut header, checksum_input) = super::stamp::verify_batch(&bytes)?;
         header.partition_id = partition_id;
         Ok(Self {
             header,
             blob: bytes.slice(HEADER_LEN..),
-            checksum_input: seal,
+            checksum_input,
             producer: None,
             plain: None,
             ticket: None,
@@ -223,14 +223,14 @@ impl AdmittedBatch {
     pub(super) fn from_assembled(
         header: BatchHeader,
         blob: Bytes,
-        seal: ChecksumInput,
+        checksum_input: ChecksumInput,
     ) -> Result<Self, ProducerHeaderError> {
         let frames = FrameIter::new(&blob, header.message_count);
         let producer = ProducerStamp::from_frames(frames, TRANSACTIONAL_FLAG)?;
         Ok(Self {
             header,
             blob,
-            checksum_input: seal,
+            checksum_input,
             producer,
             plain: None,
             ticket: None,
@@ -239,8 +239,7 @@ impl AdmittedBatch {
         })
     }
 
-    /// Makes this packed batch stand for `plain`, whose messages it holds: it passes the same checks at append, and is a retry
-    /// of whatever `plain` is a retry of.
+    /// Marks this batch as the packed form of `plain`, so that append checks and deduplicates both alike.
     #[must_use]
     pub fn packed_from(self, plain: Self) -> Self {
         assert!(self.is_packed() && !plain.is_packed());
@@ -263,8 +262,8 @@ impl AdmittedBatch {
     /// Whether this batch has the same messages as the one that is stored at this offset and timestamp with this
     /// [`StampedBatch::retry_checksum`]. For a native producer it does not matter whether or how either was packed.
     pub fn is_retry_of(&self, base_offset: u64, base_timestamp: u64, retry_checksum: u64) -> bool {
-        let as_plain = |(header, seal): &(BatchHeader, ChecksumInput)| {
-            seal.checksum_of_copy(&BatchHeader {
+        let as_plain = |(header, checksum_input): &(BatchHeader, ChecksumInput)| {
+            checksum_input.checksum_of_copy(&BatchHeader {
                 base_offset,
                 base_timestamp,
                 ..*header
@@ -386,8 +385,8 @@ impl AdmittedBatch {
             };
             return Err((error, self));
         }
-        let mut seal = self.checksum_input;
-        header.batch_checksum = seal.checksum(&header);
+        let mut checksum_input = self.checksum_input;
+        header.batch_checksum = checksum_input.checksum(&header);
         Ok(StampedBatch::from_stamped(header, self.blob))
     }
 }
@@ -398,8 +397,8 @@ fn validate_batch(
     allowed_flags: u8,
 ) -> Result<(BatchHeader, ChecksumInput, Option<StampWithFlags>), AdmissionError> {
     let header = validate_header(bytes, limits)?;
-    let mut seal = validate_frames(&header, &bytes[HEADER_LEN..], limits)?;
-    let computed = seal.checksum(&header);
+    let mut checksum_input = validate_frames(&header, &bytes[HEADER_LEN..], limits)?;
+    let computed = checksum_input.checksum(&header);
     if computed != header.batch_checksum {
         return Err(AdmissionError::BatchChecksum {
             stored: header.batch_checksum,
@@ -421,7 +420,7 @@ fn validate_batch(
     let frames = FrameIter::new(&bytes[HEADER_LEN..], header.message_count);
     let producer =
         ProducerStamp::from_frames(frames, allowed_flags).map_err(AdmissionError::Producer)?;
-    Ok((header, seal, producer))
+    Ok((header, checksum_input, producer))
 }
 
 /// Checks admission rules 1 to 5.
@@ -468,19 +467,19 @@ fn validate_frames(
     blob: &[u8],
     limits: &BatchLimits,
 ) -> Result<ChecksumInput, AdmissionError> {
-    let mut seal = ChecksumInput::for_frames(header.message_count, blob.len());
+    let mut checksum_input = ChecksumInput::for_frames(header.message_count, blob.len());
     let mut least_delta = u32::MAX;
     let mut fault = LowestRuleViolation::default();
     for (index, frame) in (0..).zip(Frames::new(blob, header.message_count)) {
         let frame = frame?;
-        seal.push(frame.checksum);
+        checksum_input.push(frame.checksum);
         least_delta = least_delta.min(frame.timestamp_delta);
         fault.check_frame(index, &frame, limits);
     }
     if least_delta != 0 && fault.is_lower_rule(9) {
         return Err(AdmissionError::NoEarliest { least: least_delta });
     }
-    fault.0.map_or(Ok(seal), Err)
+    fault.0.map_or(Ok(checksum_input), Err)
 }
 
 /// The violation of the lowest-numbered rule so far. If several frames break that rule, the first frame's.

@@ -14,9 +14,9 @@ use super::{
 use crate::wire::wire_len;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Takes the parts of frames, to store or only to measure them.
+/// Receives the parts of frames, to write them or only to count their bytes.
 pub(crate) trait FrameSink {
-    /// Bytes so far. Those of a batch include its header.
+    /// The bytes so far. An [`Assembler`] includes the batch header.
     fn length(&self) -> u64;
 
     fn begin_frame(&mut self, timestamp_delta: u32, payload: &[u8]);
@@ -208,7 +208,7 @@ impl FrameSink for Measure {
     }
 }
 
-/// Stored bytes of a header beside its name and value.
+/// Stored bytes of a user header in addition to its name and value.
 pub(crate) const HEADER_OVERHEAD: usize = 10;
 
 #[inline]

@@ -76,7 +76,6 @@ impl ProducerBatch {
         self.0
     }
 
-    /// Iterates over the messages.
     pub fn frames(&self) -> FrameIter<'_> {
         FrameIter::new(&self.0[HEADER_LEN..], self.header().message_count)
     }
@@ -116,10 +115,10 @@ impl ProducerBatch {
             HEADER_LEN + CHECKSUM_POS,
             &checksum.to_le_bytes(),
         );
-        let mut seal = ChecksumInput::for_frames(header.message_count, bytes.len());
-        seal.push(checksum);
-        frames.for_each(|frame| seal.push(frame.checksum));
-        header.batch_checksum = seal.checksum(&header);
+        let mut checksum_input = ChecksumInput::for_frames(header.message_count, bytes.len());
+        checksum_input.push(checksum);
+        frames.for_each(|frame| checksum_input.push(frame.checksum));
+        header.batch_checksum = checksum_input.checksum(&header);
         write_at(&mut bytes, 0, &header.encode());
         Ok(Self(Bytes::from(bytes)))
     }
@@ -215,7 +214,6 @@ impl BatchBuilder {
         u32::try_from(self.frames.len()).unwrap_or(u32::MAX)
     }
 
-    /// Whether there is no message yet.
     pub fn is_empty(&self) -> bool {
         self.frames.is_empty()
     }
@@ -288,7 +286,7 @@ impl BatchBuilder {
         self.bytes.extend_from_slice(message.payload);
         let headers_at = self.bytes.len();
         user_headers::encode_into(message.headers, &mut self.bytes);
-        let place = match self.producer_header_slot {
+        let value_at = match self.producer_header_slot {
             Some(ProducerHeaderSlot::Unreserved) => {
                 Some(producer::reserve_producer_header(&mut self.bytes))
             }
@@ -312,7 +310,7 @@ impl BatchBuilder {
             PAYLOAD_LENGTH_POS,
             &(message.payload.len() as u32).to_le_bytes(),
         );
-        if let Some(at) = place {
+        if let Some(at) = value_at {
             self.producer_header_slot = Some(ProducerHeaderSlot::ReservedAt(at));
         }
         Ok(())
@@ -353,21 +351,21 @@ impl BatchBuilder {
         if self.frames.is_empty() {
             return Err(BuildError::NoMessages);
         }
-        let mut seal = self.finish_frames();
+        let mut checksum_input = self.finish_frames();
         let mut header = BatchHeader {
             origin_timestamp: self.min_timestamp_us,
             batch_length: self.len_bytes(),
             message_count: self.count(),
             ..BatchHeader::default()
         };
-        header.batch_checksum = seal.checksum(&header);
+        header.batch_checksum = checksum_input.checksum(&header);
         write_at(&mut self.bytes, 0, &header.encode());
         Ok(ProducerBatch(Bytes::from(self.bytes)))
     }
 
     /// Fills in each frame's timestamp delta and checksum.
     fn finish_frames(&mut self) -> ChecksumInput {
-        let mut seal = ChecksumInput::for_frames(self.count(), self.bytes.len());
+        let mut checksum_input = ChecksumInput::for_frames(self.count(), self.bytes.len());
         for (at, &(start, time)) in self.frames.iter().enumerate() {
             let end = self
                 .frames
@@ -379,9 +377,9 @@ impl BatchBuilder {
             write_at(frame, TIMESTAMP_DELTA_POS, &distance.to_le_bytes());
             let checksum = xxh3_64(&frame[CHECKSUMMED_FROM..]);
             write_at(frame, CHECKSUM_POS, &checksum.to_le_bytes());
-            seal.push(checksum);
+            checksum_input.push(checksum);
         }
-        seal
+        checksum_input
     }
 }
 

@@ -107,7 +107,6 @@ impl BatchHeader {
         put(MESSAGE_COUNT_POS, &self.message_count.to_le_bytes());
     }
 
-    /// The header as bytes.
     pub fn encode(&self) -> [u8; HEADER_LEN] {
         let mut out = [0; HEADER_LEN];
         self.encode_into(&mut out);

@@ -113,7 +113,7 @@ impl Ticket {
     }
 }
 
-/// Tells which batches of a poll reply an application may see.
+/// Decides which batches of a poll reply an application may see.
 #[derive(Debug)]
 pub struct TransactionFilter(Vec<AbortedTransaction>);
 

@@ -153,7 +153,6 @@ impl StampedBatch {
         self.header().verify_chain(expected_offset, last_timestamp)
     }
 
-    /// The decoded header.
     pub fn header(&self) -> &BatchHeader {
         self.prefix.header()
     }
@@ -198,7 +197,7 @@ impl StampedBatch {
         self.prefix.is_packed()
     }
 
-    /// What [`AdmittedBatch::is_retry_of`](super::AdmittedBatch::is_retry_of) recognizes a retry of this batch by.
+    /// The checksum by which [`AdmittedBatch::is_retry_of`](super::AdmittedBatch::is_retry_of) recognizes a retry of this batch.
     pub fn retry_checksum(&self) -> u64 {
         let packed = self.packed().ok().flatten();
         let sent = packed.and_then(|packed| packed.plain_checksum());
@@ -295,20 +294,20 @@ fn decode_prefix_and_check_length(bytes: &[u8]) -> Result<BatchPrefix, BatchErro
 pub(super) fn verify_batch(bytes: &[u8]) -> Result<(BatchHeader, ChecksumInput), BatchError> {
     let prefix = decode_prefix_and_check_length(bytes)?;
     let header = *prefix.header();
-    let mut seal = verify_frames(&prefix, &bytes[HEADER_LEN..])?;
-    let computed = seal.checksum(&header);
+    let mut checksum_input = verify_frames(&prefix, &bytes[HEADER_LEN..])?;
+    let computed = checksum_input.checksum(&header);
     if computed != header.batch_checksum {
         return Err(BatchError::BatchChecksum {
             stored: header.batch_checksum,
             computed,
         });
     }
-    Ok((header, seal))
+    Ok((header, checksum_input))
 }
 
 fn verify_frames(prefix: &BatchPrefix, blob: &[u8]) -> Result<ChecksumInput, BatchError> {
     let header = prefix.header();
-    let mut seal = ChecksumInput::for_frames(header.message_count, blob.len());
+    let mut checksum_input = ChecksumInput::for_frames(header.message_count, blob.len());
     for (index, frame) in (0..).zip(Frames::new(blob, header.message_count)) {
         let frame = frame?;
         if frame.offset_delta != index && !prefix.is_packed() {
@@ -323,9 +322,9 @@ fn verify_frames(prefix: &BatchPrefix, blob: &[u8]) -> Result<ChecksumInput, Bat
                 computed,
             });
         }
-        seal.push(stored);
+        checksum_input.push(stored);
     }
-    Ok(seal)
+    Ok(checksum_input)
 }
 
 /// The length of the batch at the start of `bytes`, which must hold at least its header.

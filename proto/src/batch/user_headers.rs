@@ -74,8 +74,7 @@ impl fmt::Debug for HeaderKind {
     }
 }
 
-/// What is wrong with a block of user headers. `at` is the byte of the block where the field
-/// begins.
+/// Why a block of user headers is invalid. `at` is the byte of the block where the field begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeadersError {
     /// The whole block is longer than a message's headers may be.

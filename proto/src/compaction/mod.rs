@@ -1,4 +1,4 @@
-//! What compaction does to batches: listing their records, rewriting them to their survivors, and standing in for removed offsets.
+//! Compaction of batches: listing their records, rewriting them to the surviving records, and filling in removed offsets.
 //!
 //! Spans still tile the log after compaction. A rewritten batch ends at its last survivor, and removed offsets join the `skip`
 //! of the next one. Where no rewritten batch follows, an *empty batch* spans them.

@@ -9,12 +9,12 @@ use crate::kafka::{self, EXTRA_HEADER, KEY_HEADER, StoredRecords, extra_of, has_
 use bytes::BufMut;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// What decides a record's fate.
+/// The fields by which compaction keeps or removes a record.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Record<'a> {
     pub offset: u64,
-    /// As a Kafka consumer sees it. An empty key is a key.
+    /// The key as a Kafka consumer sees it. An empty key is not null.
     pub key: Option<&'a [u8]>,
     /// The value is null, which is not the same as empty.
     pub is_tombstone: bool,
@@ -136,8 +136,8 @@ fn for_each_frame(
     Ok(())
 }
 
-/// A frame's headers without its extra, if `without_extra`, and without any of the producer header's name. Admission looks for
-/// that name only on the first frame, but after a rewrite any frame may be first.
+/// A frame's user headers, except any named like the producer header, and except the extra if `without_extra`. Admission looks for
+/// the producer header only on the first frame, but after a rewrite any frame may be first.
 pub(super) fn own_headers<'a>(
     frame: &FrameView<'a>,
     mut without_extra: bool,

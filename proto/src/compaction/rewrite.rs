@@ -19,7 +19,7 @@ use crate::kafka::{
 use crate::limits::{DEFAULT_MAX_BATCH_BYTES, KAFKA_HEADER_LEN};
 use std::ops::Range;
 
-/// Uncompressed bytes of one batch's survivors, unless it has only one. The rest is for the wrapper and a new extra.
+/// The limit on a batch's uncompressed survivors, unless it has only one. Leaves space for the wrapper and a new extra.
 const MAX_SURVIVOR_BYTES: usize = DEFAULT_MAX_BATCH_BYTES as usize - 1024;
 
 /// Takes consecutive batches of a partition, and writes batches that tile the same offsets.
@@ -28,7 +28,7 @@ const MAX_SURVIVOR_BYTES: usize = DEFAULT_MAX_BATCH_BYTES as usize - 1024;
 #[derive(Debug)]
 pub struct Rewriter {
     partition_id: u64,
-    /// From the end of the output to the end of the input.
+    /// The offsets from the end of the output to the end of the input.
     removed: Range<u64>,
     /// The server time of the last input.
     timestamp_us: u64,
@@ -46,7 +46,7 @@ struct Source<'a> {
 struct Survivors {
     /// Kafka records or frames, uncompressed.
     bytes: Vec<u8>,
-    /// From the first to after the last.
+    /// From the first survivor's offset to the offset after the last.
     offsets: Range<u64>,
     count: u32,
     plain_length: u64,
@@ -202,7 +202,7 @@ impl Rewriter {
             self.write_empty(offsets.start, out);
         }
         let packed = survivors.pack(source, self.removed.start);
-        // Without a gap, plain batches can say the same. They are smaller for a single record, which may be near a size limit.
+        // Survivors without a gap can be stored plain. That is smaller for a single record, which may be near a size limit.
         let is_dense = offsets.end - offsets.start == u64::from(survivors.count);
         let may_be_plain =
             self.removed.start == offsets.start || packed.len() > DEFAULT_MAX_BATCH_BYTES;
@@ -268,7 +268,7 @@ impl Survivors {
         let (begins_run, before) = (self.begins_run(offset), self.bytes.len());
         let origin_us = piece.header().origin_timestamp;
         let offset_delta = self.add(offset, create_time(origin_us, frame, extra.as_ref()));
-        // The first frame of each piece says which time all of its records have.
+        // The first frame of each piece carries the LogAppendTime flag for all of its records.
         let (had_extra, mut extra) = (extra.is_some(), extra.unwrap_or_default());
         let changes_extra = begins_run && extra.log_append_time != log_append_time;
         put_frame(&mut self.bytes, frame, offset_delta, |headers| {

@@ -1,4 +1,4 @@
-//! What a declaration says about a type, and which declarations are refused.
+//! Metadata of envelope types, and the compile-time checks of their declarations.
 
 use super::{Envelope, EnvelopeError, Field, Shape, Specimens, decode, encode, encode_as};
 use bytes::Bytes;
@@ -8,17 +8,17 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FieldInfo {
     pub name: &'static str,
-    /// Its type as it stands in the source.
+    /// The field's type as written in the source.
     pub ty: &'static str,
-    /// The version that brought it.
+    /// The version that added the field.
     pub since: u8,
-    /// Whether it may be absent at the end of a scope.
+    /// Whether the field may be absent at the end of a scope.
     pub has_default: bool,
-    /// Whether a comment says what it means.
+    /// Whether the field has a doc comment.
     pub is_documented: bool,
 }
 
-/// What is wrong with a declaration.
+/// Why a declaration is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeclarationFault {
     CompatAboveVersion,
@@ -29,7 +29,7 @@ pub enum DeclarationFault {
 }
 
 impl DeclarationFault {
-    /// What the compiler says.
+    /// The message of the compile error.
     pub const fn text(self) -> &'static str {
         match self {
             Self::CompatAboveVersion => "compat is newer than version",
@@ -42,7 +42,7 @@ impl DeclarationFault {
 }
 
 impl FieldInfo {
-    /// The first thing that is wrong with a type of these versions and fields.
+    /// The first fault in a declaration with these versions and fields.
     pub const fn fault(version: u8, compat: u8, fields: &[Self]) -> Option<DeclarationFault> {
         if compat > version {
             return Some(DeclarationFault::CompatAboveVersion);
@@ -70,30 +70,29 @@ impl FieldInfo {
     }
 }
 
-/// Stops the compiler at a declaration with a fault; for the declaring macros.
+/// Fails compilation if the declaration of `T` is invalid. Called by the declaring macros.
 pub const fn assert_declared<T: Envelope>() {
     if let Some(fault) = FieldInfo::fault(T::VERSION, T::COMPAT, T::FIELDS) {
         panic!("{}", fault.text());
     }
 }
 
-/// A type with a version as a value, so that a crate can list all that it has.
+/// A runtime descriptor of an envelope type, so that a crate can list its types.
 #[derive(Clone, Copy, Debug)]
 pub struct Kind {
     pub name: &'static str,
     pub version: u8,
     pub compat: u8,
     pub fields: &'static [FieldInfo],
-    /// Reads a plain envelope of it and writes what was read.
+    /// Decodes a plain envelope of this type and encodes the value again.
     pub rewrite: fn(Bytes) -> Result<Bytes, EnvelopeError>,
-    /// A value in a plain envelope, as a writer of the version given writes it.
+    /// Encodes a sample value in a plain envelope, as a writer of the given version would.
     pub specimen: fn(Shape, u8) -> Bytes,
-    /// The types inside of it, with their versions.
+    /// The nested envelope types, with their versions.
     pub nested: fn() -> BTreeMap<&'static str, u8>,
 }
 
 impl Kind {
-    /// Describes a type.
     pub const fn of<T: Envelope>() -> Self {
         Self {
             name: T::NAME,
@@ -108,19 +107,18 @@ impl Kind {
 }
 
 fn nested<T: Field>() -> BTreeMap<&'static str, u8> {
-    // Of this shape, every list has items and every optional has its value.
+    // In this shape no list is empty and no optional is `None`, so nested types are reached.
     let mut made = Specimens::new(Shape::Full);
     T::specimen(&mut made);
     made.nested_types().clone()
 }
 
-/// A reader of bytes from outside that does more than to read one envelope, as a value, so that a
-/// crate can list all that it has.
+/// A descriptor of a decoder whose untrusted input is more than one envelope, so that a crate can list those for fuzzing.
 #[derive(Clone, Copy, Debug)]
 pub struct Decoder {
     pub name: &'static str,
-    /// Reads bytes; whether they were understood.
+    /// Decodes the bytes, and returns whether they were valid.
     pub read: fn(Bytes) -> bool,
-    /// Bytes that it understands, each in another way.
+    /// Valid inputs, one for each form that the decoder accepts.
     pub seeds: fn() -> Vec<Bytes>,
 }

@@ -1,7 +1,6 @@
 //! One error kind per rule of the envelope's reader.
 
-/// Why bytes are not the value they should be. Deterministic in the bytes: the same bytes fail
-/// again. On a connection it means that the stream can't be trusted any more.
+/// Why an envelope can't be decoded. The same bytes always give the same error. A connection can't be trusted after one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EnvelopeError {
     /// The outermost header does not fit in the buffer.
@@ -11,21 +10,21 @@ pub enum EnvelopeError {
         needed: usize,
         left: usize,
     },
-    /// R1.
+    /// The envelope's size exceeds the buffer (R1).
     #[error("{ty}: size {size} exceeds the buffer, which has {left} bytes left")]
     SizeExceedsBuffer {
         ty: &'static str,
         size: u32,
         left: usize,
     },
-    /// R2.
+    /// A nested envelope crosses its parent's end (R2).
     #[error("{ty}: size {size} crosses its parent's end, {left} bytes away")]
     CrossesParent {
         ty: &'static str,
         size: u32,
         left: usize,
     },
-    /// R3.
+    /// The writer's compat is newer than the reader's version (R3).
     #[error("{ty}: written for readers from version {writer_compat}, this one is {reader_version}")]
     WriterTooNew {
         ty: &'static str,
@@ -33,21 +32,21 @@ pub enum EnvelopeError {
         writer_compat: u8,
         reader_version: u8,
     },
-    /// R4.
+    /// The writer's version is older than the reader's compat (R4).
     #[error("{ty}: written by version {writer_version}, this reader goes back to {reader_compat}")]
     WriterTooOld {
         ty: &'static str,
         writer_version: u8,
         reader_compat: u8,
     },
-    /// The body is not what its checksum says.
+    /// The body does not match its CRC.
     #[error("{ty}: stored CRC {stored:#010x}, computed {computed:#010x}")]
     Checksum {
         ty: &'static str,
         stored: u32,
         computed: u32,
     },
-    /// R5.
+    /// A field crosses the end of its envelope (R5).
     #[error("{ty}.{field}: needs {needed} bytes, its scope has {left} left")]
     Spill {
         ty: &'static str,
@@ -55,7 +54,7 @@ pub enum EnvelopeError {
         needed: u64,
         left: usize,
     },
-    /// R6.
+    /// Bytes follow the outermost envelope (R6).
     #[error("{ty}: {left} bytes left after the outermost envelope")]
     BytesLeft { ty: &'static str, left: usize },
     /// The scope ended before a field that every writer writes.
@@ -64,7 +63,7 @@ pub enum EnvelopeError {
         ty: &'static str,
         field: &'static str,
     },
-    /// A bool, or the mark of an optional, that is neither 0 nor 1.
+    /// A bool, or the presence byte of an optional, that is neither 0 nor 1.
     #[error("{ty}.{field}: {value:#04x} is neither 0 nor 1")]
     NotBool {
         ty: &'static str,
@@ -97,7 +96,7 @@ pub enum EnvelopeError {
         field: &'static str,
         nanos: i64,
     },
-    /// Envelopes inside envelopes beyond the limit.
+    /// Envelopes are nested deeper than the limit.
     #[error("{ty}: nested more than {limit} deep")]
     TooDeep { ty: &'static str, limit: u32 },
 }
@@ -109,10 +108,10 @@ macro_rules! rules {
         pub enum Rule { $($(#[$doc])* $rule,)* }
 
         impl Rule {
-            /// All of them, in the order of their numbers.
+            /// Every rule, in the order of the discriminants.
             pub const ALL: &'static [Self] = &[$(Self::$rule,)*];
 
-            /// A short name: a metric's label.
+            /// The rule's label in metrics.
             pub const fn label(self) -> &'static str {
                 match self { $(Self::$rule => $label,)* }
             }
@@ -146,7 +145,7 @@ rules! {
 }
 
 impl EnvelopeError {
-    /// Whether the two ends are of versions that do not go together, as against damaged bytes.
+    /// Whether the cause is incompatible versions of writer and reader, rather than damaged bytes.
     pub const fn is_version_mismatch(&self) -> bool {
         matches!(self, Self::WriterTooNew { .. } | Self::WriterTooOld { .. })
     }

@@ -1,4 +1,4 @@
-//! The encodings of the types that fields are made of.
+//! The encodings of field types.
 
 use super::{EnvelopeError, Field, Scope, Specimens};
 use crate::ids::{
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Every byte of it differs, so that a change of their order shows in a specimen.
+/// All of its bytes differ, so that a change of byte order shows in a specimen.
 const FULL: u128 = 0x100f_0e0d_0c0b_0a09_0807_0605_0403_0201;
 
 macro_rules! numbers {
@@ -110,7 +110,7 @@ impl Field for bool {
 impl Field for Duration {
     const MIN_LEN: usize = 8;
 
-    /// Longer than an `i64` of nanoseconds (292 years) is written as that.
+    /// Saturates at `i64::MAX` nanoseconds (292 years).
     fn put(&self, out: &mut Vec<u8>) {
         i64::try_from(self.as_nanos()).unwrap_or(i64::MAX).put(out);
     }
@@ -216,7 +216,7 @@ impl<A: Field, B: Field> Field for (A, B) {
     }
 }
 
-/// Bytes of memory for each byte on the wire that a list may take before any of it was read.
+/// The most memory that a list may preallocate for each byte on the wire.
 const MEMORY_PER_BYTE: usize = 16;
 
 impl<T: Field> Field for Vec<T> {
@@ -229,14 +229,14 @@ impl<T: Field> Field for Vec<T> {
 
     fn get(scope: &mut Scope<'_>) -> Result<Self, EnvelopeError> {
         let count = scope.take_count(T::MIN_LEN)?;
-        // An item may be larger in memory than on the wire. Where it can't be by much, the list gets its place at once, since
-        // one that grows is there twice while it moves. Else no more than the scope has bytes: what is beyond grows as it is read.
+        // An item may be larger in memory than on the wire. If the ratio is small, allocate the whole list at once, since growing
+        // it briefly holds two copies. Otherwise preallocate no more bytes than the scope has left.
         let is_modest = size_of::<T>() <= MEMORY_PER_BYTE * T::MIN_LEN;
-        let room = match is_modest {
+        let capacity = match is_modest {
             true => count,
             false => scope.left() / size_of::<T>().max(1),
         };
-        let mut items = Self::with_capacity(count.min(room));
+        let mut items = Self::with_capacity(count.min(capacity));
         for _ in 0..count {
             items.push(T::get(scope)?);
         }

@@ -1,15 +1,14 @@
-//! The declarations: a type's version, its compat and its fields in one place.
+//! Macros that declare a type's version, compat and fields in one place.
 
-/// Declares a struct that travels in an envelope.
+/// Declares a struct that is encoded as an envelope.
 ///
-/// Fields are public and encoded in the order in which they stand. A field with a default may be
-/// absent at the end of a scope. `since(N)` says in which version a field came; such a field needs
-/// a default, and a comment that says what the default means: a reader of an old value goes on with
-/// the default, and an old reader goes on as if it stood there.
+/// Fields are public and encoded in declaration order. A field with a default may be absent at the end of a scope. `since(N)` names
+/// the version that added a field. Such a field needs a default, and a comment on the default's meaning: a new reader of an old
+/// value gets the default, and an old reader behaves as if the field had it.
 ///
 /// ```
 /// imprint_proto::envelope! {
-///     /// What a node says about itself.
+///     /// The status that a node reports.
 ///     #[derive(Clone, Debug, PartialEq)]
 ///     pub struct Status: version 1, compat 0 {
 ///         id: i32,
@@ -28,8 +27,7 @@
 ///
 /// # What does not compile?
 ///
-/// A declaration that breaks a rule of [`FieldInfo::fault`](crate::envelope::FieldInfo::fault). A
-/// late field without a default:
+/// A declaration that breaks a rule of [`FieldInfo::fault`](crate::envelope::FieldInfo::fault). An added field without a default:
 ///
 /// ```compile_fail,E0080
 /// imprint_proto::envelope! {
@@ -37,7 +35,7 @@
 /// }
 /// ```
 ///
-/// A late field that does not say what its default means:
+/// An added field without a comment on its default:
 ///
 /// ```compile_fail,E0080
 /// imprint_proto::envelope! {
@@ -53,7 +51,7 @@
 /// }
 /// ```
 ///
-/// Fields that are not in the order of their versions: that is one that was put in, not appended.
+/// Fields out of version order, because one was inserted rather than appended:
 ///
 /// ```compile_fail,E0080
 /// imprint_proto::envelope! {
@@ -77,7 +75,7 @@
 /// }
 /// ```
 ///
-/// And the one that they all were before their one fault:
+/// The same declaration without any of these faults compiles:
 ///
 /// ```
 /// imprint_proto::envelope! {
@@ -186,10 +184,10 @@ macro_rules! envelope {
     };
 }
 
-/// Declares an enum of envelopes: one of several messages, told apart by a pinned number.
+/// Declares a tagged union of envelopes. Each variant has a fixed tag.
 ///
-/// It is an envelope itself, of the number as `i32` and the message with its own header. A number
-/// that the reader does not know is refused: write a new one only once everyone can read it.
+/// The union is itself an envelope, of the tag as `i32` and then the message with its own header. Readers refuse an unknown tag, so
+/// write a new one only once every node can read it.
 ///
 /// ```
 /// # imprint_proto::envelope! {
@@ -214,7 +212,7 @@ macro_rules! envelope {
 /// # Ok::<(), imprint_proto::envelope::EnvelopeError>(())
 /// ```
 ///
-/// Two messages of one number do not compile, but for that this is the same:
+/// Two variants with the same tag do not compile:
 ///
 /// ```compile_fail
 /// # imprint_proto::envelope! { pub struct Create: version 0, compat 0 { name: String } }
@@ -295,7 +293,7 @@ macro_rules! envelope_union {
     };
 }
 
-/// Declares an enum without data that is a field: an `i32` on the wire, each value pinned.
+/// Declares an enum without data, for use as a field. Each variant is encoded as a fixed `i32`.
 ///
 /// `closed`: an unknown value is refused. `open`: it is kept as `Other`, so that it survives a
 /// reader that does not know it.

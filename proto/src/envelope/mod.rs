@@ -5,9 +5,9 @@
 //! checksummed = [version u8][compat u8][size u32][crc32c u32][body]
 //! ```
 //!
-//! `size` counts the body, the CRC covers the body alone. Fields follow one another in declared
-//! order, without tags. A type says its version, the oldest reader version it is still safe for
-//! (`compat`), and its fields, in one place: [`envelope!`](crate::envelope!).
+//! `size` counts the body, the CRC covers the body alone. Fields follow one another in declared order, without tags. A type
+//! declares its version, the oldest reader version it is still safe for (`compat`), and its fields, in one place:
+//! [`envelope!`](crate::envelope!).
 //!
 //! # What may change?
 //!
@@ -15,10 +15,10 @@
 //! old value takes the default, whose comment says what it means. Never reorder, never change a
 //! field's meaning; `compat` goes up only for a break, and then old readers refuse the value.
 //!
-//! Each crate lists its types ([`Kind`]), and keeps bytes of every version of each in its `corpus`
-//! directory; tests hold the two and the declarations together.
+//! Each crate lists its types ([`Kind`]), and keeps bytes of every version of each in its `corpus` directory; tests check the list
+//! and the corpus against the declarations.
 //!
-//! # Can what was read be changed under another reader?
+//! # Can one reader change another's decoded bytes?
 //!
 //! No: byte strings are slices of the input that share its memory, and [`Bytes`] gives no way to
 //! write to memory that is shared.
@@ -37,7 +37,7 @@
 //!
 //! # Which rules does a reader apply?
 //!
-//! In this order, each its own [`EnvelopeError`]; the CRC is checked after R4, before any field.
+//! In this order, each with its own [`EnvelopeError`]. The CRC is checked after the versions and before any field.
 //!
 //! | rule | refused |
 //! |---|---|
@@ -48,16 +48,14 @@
 //! | R5 | a field spills over its own scope |
 //! | R6 | bytes are left after the outermost envelope |
 //!
-//! A scope that ends between fields leaves the rest at their defaults; unknown bytes at the end of
-//! a scope are skipped. Every count and length is held against the bytes left in its scope before
-//! anything is allocated.
+//! A scope that ends between fields leaves the rest at their defaults; unknown bytes at the end of a scope are skipped. Every count
+//! and length is compared with the bytes left in its scope before anything is allocated.
 //!
 //! # How are fields encoded?
 //!
-//! Numbers fixed-width little-endian; bool and the mark of an optional one byte, 0 or 1; enums
-//! `i32`; strings, bytes, vectors and maps with a `u32` length or count in front, maps in strictly
-//! ascending key order; durations `i64` nanoseconds; 16-byte ids raw; envelopes with their header.
-//! So equal values have equal bytes.
+//! Numbers fixed-width little-endian; bool and the presence byte of an optional one byte, 0 or 1; enums `i32`; strings, bytes,
+//! vectors and maps with a `u32` length or count in front, maps in strictly ascending key order; durations `i64` nanoseconds;
+//! 16-byte ids raw; envelopes with their header. So equal values have equal bytes.
 
 mod declared;
 mod error;
@@ -86,13 +84,13 @@ pub const HEADER_LEN: usize = 6;
 /// Bytes of a checksummed envelope's header.
 pub const CHECKED_HEADER_LEN: usize = 10;
 
-/// A value that can stand in an envelope's body.
+/// A value that can be a field of an envelope.
 pub trait Field: Sized {
     /// The fewest bytes that a value takes. A count of values that can't fit is refused before
     /// anything is allocated for it. At least 1.
     const MIN_LEN: usize;
 
-    /// Appends the value.
+    /// Appends the encoded value to `out`.
     fn put(&self, out: &mut Vec<u8>);
 
     /// Takes the value from the front of the scope.
@@ -101,12 +99,11 @@ pub trait Field: Sized {
     /// Any rule of the reader that the bytes break.
     fn get(scope: &mut Scope<'_>) -> Result<Self, EnvelopeError>;
 
-    /// A value for the corpus and the fuzzers.
+    /// A sample value for the corpus and the fuzzers.
     fn specimen(of: &mut Specimens) -> Self;
 }
 
-/// A type with a version. Implemented by [`envelope!`](crate::envelope!) and
-/// [`envelope_union!`](crate::envelope_union!) rather than by hand.
+/// A versioned type. Implemented by [`envelope!`](crate::envelope!) and [`envelope_union!`](crate::envelope_union!) rather than by hand.
 pub trait Envelope: Field {
     /// The type's name, for errors.
     const NAME: &'static str;
@@ -115,7 +112,7 @@ pub trait Envelope: Field {
     /// The oldest version whose readers understand what this build writes, and the oldest writer
     /// that this build reads.
     const COMPAT: u8;
-    /// The fields in their order; of a union, its messages.
+    /// The fields in declaration order, or a union's variants.
     const FIELDS: &'static [FieldInfo];
 
     /// Appends the body as a writer of `version` would: without the fields that came later.
@@ -147,20 +144,19 @@ impl Header {
     }
 }
 
-/// The value in a plain envelope.
+/// Encodes the value in a plain envelope.
 pub fn encode<T: Envelope>(value: &T) -> Bytes {
     encode_as(value, spoken::<T>())
 }
 
-/// The value as an older writer would have written it: what came after that version is left out.
-/// Values nested in it are of the present version all the same.
+/// Encodes the value as a writer of `version` would, without later fields. Nested envelopes keep their current version.
 pub fn encode_as<T: Envelope>(value: &T, version: u8) -> Bytes {
     let mut out = Vec::new();
     put_envelope(value, version, Header::Plain, &mut out);
     Bytes::from(out)
 }
 
-/// The value in an envelope with a checksum: for what rests on disk.
+/// Encodes the value in a checksummed envelope, for data on disk.
 pub fn encode_checked<T: Envelope>(value: &T) -> Bytes {
     let mut out = Vec::new();
     put_envelope(value, spoken::<T>(), Header::Checked, &mut out);
@@ -183,11 +179,10 @@ pub fn decode_checked<T: Envelope>(bytes: Bytes) -> Result<T, EnvelopeError> {
     scope::read_whole(&bytes, Header::Checked).inspect_err(refused::count)
 }
 
-/// Reads a plain envelope from the front of `bytes` and gives what follows it back: for a payload
-/// of an envelope with batches behind it, which thus need no copy on either side.
+/// Reads a plain envelope from the front of `bytes`, and also returns the rest. So batches can follow an envelope without a copy.
 ///
 /// # Errors
-/// The first rule that is broken, R6 aside.
+/// The first rule that is broken. Trailing bytes are allowed.
 pub fn decode_prefix<T: Envelope>(bytes: Bytes) -> Result<(T, Bytes), EnvelopeError> {
     let (value, end) = scope::read_front(&bytes, Header::Plain).inspect_err(refused::count)?;
     Ok((value, bytes.slice(end..)))
@@ -196,13 +191,13 @@ pub fn decode_prefix<T: Envelope>(bytes: Bytes) -> Result<(T, Bytes), EnvelopeEr
 /// As [`decode_prefix`], for a checksummed envelope: records back to back in a file.
 ///
 /// # Errors
-/// The first rule that is broken, R6 aside.
+/// The first rule that is broken. Trailing bytes are allowed.
 pub fn decode_checked_prefix<T: Envelope>(bytes: Bytes) -> Result<(T, Bytes), EnvelopeError> {
     let (value, end) = scope::read_front(&bytes, Header::Checked).inspect_err(refused::count)?;
     Ok((value, bytes.slice(end..)))
 }
 
-/// Appends a value in a plain envelope, header included: what a nested envelope looks like.
+/// Appends a value in a plain envelope, header included, as a field of another envelope.
 pub fn put_nested<T: Envelope>(value: &T, out: &mut Vec<u8>) {
     put_envelope(value, spoken::<T>(), Header::Plain, out);
 }

@@ -1,4 +1,4 @@
-//! The reader's view of a buffer: where it stands, and where its scope ends.
+//! The decoder's cursor: its position in the buffer, and the end of the current envelope.
 //!
 //! Each envelope is a scope of its own. Entering one narrows the end, leaving it restores the
 //! parent's and moves past whatever the child did not read. Nothing is ever read with the parent's
@@ -9,7 +9,7 @@ use crate::limits::MAX_ENVELOPE_DEPTH;
 use crate::wire::{array, u32_at};
 use bytes::Bytes;
 
-/// Where a reader stands. Invariant: `at <= end <= input.len()`.
+/// A cursor that is bounded by the current envelope. Invariant: `at <= end <= input.len()`.
 #[derive(Debug)]
 pub struct Scope<'a> {
     input: &'a Bytes,
@@ -29,7 +29,7 @@ pub(super) fn read_whole<T: Envelope>(input: &Bytes, kind: Header) -> Result<T, 
     }
 }
 
-/// Reads one envelope from the front of the input, and says where it ends.
+/// Reads one envelope from the front of the input, and also returns its end position.
 pub(super) fn read_front<T: Envelope>(
     input: &Bytes,
     kind: Header,
@@ -65,7 +65,7 @@ impl<'a> Scope<'a> {
         self.left() == 0
     }
 
-    /// Whether a field of `T` that came in version `since` is not there for this reader: it takes its default.
+    /// Whether a field that `T` gained in version `since` is absent or unknown to this reader, and so takes its default.
     pub fn is_without<T: Envelope>(&self, since: u8) -> bool {
         self.is_at_end() || since > spoken::<T>()
     }
@@ -106,7 +106,7 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// Moves past the next `len` bytes and says where they begin.
+    /// Moves past the next `len` bytes and returns their start position.
     fn advance(&mut self, len: usize) -> Result<usize, EnvelopeError> {
         if len > self.left() {
             return Err(self.spill(len as u64));
@@ -119,16 +119,16 @@ impl<'a> Scope<'a> {
     /// Takes `N` bytes.
     ///
     /// # Errors
-    /// R5 where the scope has fewer.
+    /// [`EnvelopeError::Spill`] if the scope has too few bytes left.
     pub fn take<const N: usize>(&mut self) -> Result<[u8; N], EnvelopeError> {
         let start = self.advance(N)?;
         Ok(array(self.input, start))
     }
 
-    /// Takes a length and as many bytes.
+    /// Takes a byte string with a `u32` length prefix.
     ///
     /// # Errors
-    /// R5 where the scope has fewer.
+    /// [`EnvelopeError::Spill`] if the scope has too few bytes left.
     pub fn take_slice(&mut self) -> Result<&'a [u8], EnvelopeError> {
         let len = u32::from_le_bytes(self.take()?) as usize;
         let start = self.advance(len)?;
@@ -138,7 +138,7 @@ impl<'a> Scope<'a> {
     /// As [`Scope::take_slice`], as a slice that shares the input's memory.
     ///
     /// # Errors
-    /// R5 where the scope has fewer.
+    /// [`EnvelopeError::Spill`] if the scope has too few bytes left.
     pub fn take_bytes(&mut self) -> Result<Bytes, EnvelopeError> {
         let len = u32::from_le_bytes(self.take()?) as usize;
         let start = self.advance(len)?;
@@ -148,7 +148,7 @@ impl<'a> Scope<'a> {
     /// Takes a count of items of at least `min_len` bytes each.
     ///
     /// # Errors
-    /// R5 where so many can't fit in the scope.
+    /// [`EnvelopeError::Spill`] if that many items do not fit in the scope.
     pub fn take_count(&mut self, min_len: usize) -> Result<usize, EnvelopeError> {
         let count = u32::from_le_bytes(self.take()?);
         let needed = u64::from(count).saturating_mul(min_len.max(1) as u64);
@@ -158,7 +158,7 @@ impl<'a> Scope<'a> {
         Ok(count as usize)
     }
 
-    /// Takes an envelope: header, rules, fields, and whatever its end leaves unread.
+    /// Takes an envelope: checks its header, reads its fields, and skips unknown bytes at its end.
     pub(super) fn envelope<T: Envelope>(&mut self, kind: Header) -> Result<T, EnvelopeError> {
         let child_end = self.enter::<T>(kind)?;
         let (end, names) = (self.end, self.names());
@@ -171,7 +171,7 @@ impl<'a> Scope<'a> {
         Ok(value)
     }
 
-    /// Reads a header and applies R1 to R4 and the CRC. Says where the envelope ends.
+    /// Reads a header and checks the nesting depth, size, versions and CRC. Returns the envelope's end position.
     fn enter<T: Envelope>(&mut self, kind: Header) -> Result<usize, EnvelopeError> {
         let ty = T::NAME;
         if self.depth >= MAX_ENVELOPE_DEPTH {
@@ -200,7 +200,7 @@ impl<'a> Scope<'a> {
         Ok(end)
     }
 
-    /// R1 and R2.
+    /// Checks that a body of `size` bytes fits in the buffer (R1) and in the parent envelope (R2).
     fn check_bounds(&self, ty: &'static str, size: u32) -> Result<(), EnvelopeError> {
         let left_in_buffer = self.input.len() - self.at;
         if size as usize > left_in_buffer {
@@ -221,7 +221,7 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// R3 and R4.
+/// Checks that the writer is neither too new (R3) nor too old (R4) for this reader.
 fn check_versions<T: Envelope>(writer_version: u8, writer_compat: u8) -> Result<(), EnvelopeError> {
     let reader_version = spoken::<T>();
     if writer_compat > reader_version {

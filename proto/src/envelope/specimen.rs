@@ -1,30 +1,29 @@
-//! Values of every type, made without anybody writing them down: for the corpus and the fuzzers.
+//! Specimens: generated sample values of every type, for the corpus and the fuzzers.
 //!
-//! The same shape gives the same value in every build, since the corpus keeps its bytes; a change
-//! here changes them all. Values need not make sense to whoever gets them, only to the encoding.
+//! A shape must give the same value in every build, since the corpus stores its bytes: a change here changes the whole corpus.
+//! Values need only be encodable, not meaningful.
 
 use super::Envelope;
 use std::collections::BTreeMap;
 
-/// Envelopes in one another beyond this get no more items: a type may contain itself.
+/// Beyond this nesting depth, lists and optionals are empty, because a type may contain itself.
 const MAX_DEPTH: u32 = 4;
 
-/// What sort of value is made.
+/// The kind of sample value to generate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
     /// Zero, empty, none; and each declared default.
     Defaults,
-    /// Everything is there, and no two numbers are alike.
+    /// Every list and optional is filled, and numbers differ from each other.
     Full,
     /// The ends of each range, long byte strings, text outside of ASCII.
     Edge,
 }
 
 impl Shape {
-    /// All of them.
     pub const ALL: [Self; 3] = [Self::Defaults, Self::Full, Self::Edge];
 
-    /// Its name in the corpus.
+    /// The shape's name in the corpus.
     pub const fn label(self) -> &'static str {
         match self {
             Self::Defaults => "defaults",
@@ -34,7 +33,7 @@ impl Shape {
     }
 }
 
-/// Makes the fields of one value, one after the other.
+/// Generates the fields of one sample value, in order.
 #[derive(Debug)]
 pub struct Specimens {
     shape: Shape,
@@ -44,7 +43,6 @@ pub struct Specimens {
 }
 
 impl Specimens {
-    /// Makes values of one shape.
     pub const fn new(shape: Shape) -> Self {
         Self {
             shape,
@@ -54,7 +52,7 @@ impl Specimens {
         }
     }
 
-    /// The types that were made inside of the first one, with their versions.
+    /// The envelope types generated inside the outermost one, with their versions.
     pub fn nested_types(&self) -> &BTreeMap<&'static str, u8> {
         &self.nested
     }
@@ -64,7 +62,7 @@ impl Specimens {
         self.shape == Shape::Defaults
     }
 
-    /// A value by shape; each is told how many were made before it.
+    /// Calls the function for this shape, with the number of values generated so far, this one included.
     pub fn choose<T>(
         &mut self,
         defaults: fn(u128) -> T,
@@ -80,7 +78,7 @@ impl Specimens {
         make(self.made)
     }
 
-    /// One of so many variants.
+    /// Picks an index below `variants`.
     pub fn choice(&mut self, variants: usize) -> usize {
         let number = self.choose(|_| 0, |n| n, |_| u128::MAX);
         (number % variants as u128) as usize
@@ -94,7 +92,7 @@ impl Specimens {
         self.choose(|_| 0, |_| 2, |_| 1)
     }
 
-    /// A value of a type with a version.
+    /// Generates an envelope, and records its type if it is nested.
     pub fn nested<T: Envelope>(&mut self) -> T {
         if self.depth > 0 {
             self.nested.insert(T::NAME, T::VERSION);

@@ -1,13 +1,12 @@
-//! Which version of a type this build speaks: the declared one.
+//! The version of a type that this build reads and writes: normally the declared one.
 //!
-//! But for the binary that stands for the release before in tests of mixed clusters (feature `previous-version`). It is built from
-//! the present source, and reads and writes the types below as that release did: what was appended since is not written, and is
-//! skipped where it is met.
+//! The exception is the feature `previous-version`, which imitates an older release in tests of mixed clusters. That build reads
+//! and writes the types below at their older versions: it omits later fields when writing, and skips them when reading.
 
 use super::Envelope;
 
-/// Types that have grown since the release before, and the version that they had.
-/// They go by crate and [`Envelope::NAME`], which stay the same when a type moves to another module.
+/// The types that have gained fields since the imitated release, with their versions in it. They are identified by crate and
+/// [`Envelope::NAME`], which stay the same when a type moves to another module.
 pub const PREVIOUS_VERSIONS: &[(&str, &str, u8)] = &[
     ("imprint_node", "AnswerRecord", 0),
     ("imprint_node", "StateRecord", 0),

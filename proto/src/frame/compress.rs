@@ -1,23 +1,22 @@
-//! Compressing payloads, and decompressing them without trusting what they claim.
+//! Compression of payloads, and decompression that does not trust their declared size.
 
 use super::Compression;
 use bytes::Bytes;
 use std::io::{Read as _, Write as _};
 
-/// The level that zstd calls fast and good enough; payloads are compressed on the sending path.
+/// A fast zstd level, because payloads are compressed on the send path.
 const LEVEL: i32 = 1;
 
-/// The greatest window, as a power of two, that a payload may ask the decoder to keep. At our level
-/// zstd writes at most 2^19; the rest is room for a later choice of level.
+/// The log2 of the largest window that a payload may require. Our level needs at most 2^19; the rest allows for a higher level.
 const MAX_WINDOW_LOG: u32 = 23;
 
 /// Why a payload could not be compressed or decompressed.
 #[derive(Debug, thiserror::Error)]
 pub enum CompressError {
-    /// Decompressed, the payload would be larger than this end reads.
+    /// Decompressed, the payload would be larger than the receiver's limit.
     #[error("decompressed payload exceeds {limit} bytes")]
     TooLarge { limit: u32 },
-    /// Not what zstd wrote.
+    /// The payload is not valid zstd, or the library failed.
     #[error("zstd failed")]
     Zstd(#[source] std::io::Error),
 }
@@ -33,7 +32,7 @@ pub struct Compressed {
 /// passed through as it is.
 ///
 /// # Errors
-/// [`CompressError::Zstd`] where zstd can't work, for want of memory say.
+/// [`CompressError::Zstd`] if zstd fails, for example for lack of memory.
 pub fn compress(parts: Vec<Bytes>, min_bytes: usize) -> Result<Compressed, CompressError> {
     let size: usize = parts.iter().map(Bytes::len).sum();
     let plain = |parts| Compressed {
@@ -61,8 +60,7 @@ fn zstd_parts(parts: &[Bytes]) -> std::io::Result<Vec<u8>> {
     encoder.finish()
 }
 
-/// The payload as it was before it was sent. What zstd says about the size is not believed: reading
-/// stops at `limit` bytes.
+/// Decompresses a received payload. Stops at `limit` bytes, whatever size the zstd frame declares.
 ///
 /// # Errors
 /// [`CompressError::TooLarge`] beyond the limit, [`CompressError::Zstd`] on damaged data.

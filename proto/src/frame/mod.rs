@@ -10,10 +10,10 @@
 //! | 14 | 4 | correlation id |
 //! | 18 | 8 | XXH64, seed 0, of the payload as sent |
 //!
-//! The header's checksum covers neither the version nor itself. So the version is looked at first:
-//! a peer of another version gets an answer, and need not agree on what else there is.
+//! The header's checksum covers neither the version nor itself. The version is checked first, so that a peer with another version
+//! gets an answer even if the rest of its header differs.
 //!
-//! What is not here: connections, method ids, statuses; those belong to the transport.
+//! Connections, method ids and statuses belong to the transport.
 
 mod compress;
 
@@ -58,9 +58,8 @@ impl Compression {
 /// Why a frame was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// Another version: answer with status 505, skip the payload, keep the connection. Only where
-    /// `checksum_holds` is the header laid out as ours is and `payload_size` to be believed;
-    /// otherwise close.
+    /// Another frame version. If `checksum_holds`, the header has our layout and `payload_size` can be trusted: answer with status
+    /// 505, skip the payload and keep the connection. Otherwise close the connection.
     #[error("frame version {found}, this build speaks {FRAME_VERSION}")]
     Version {
         found: u8,
@@ -68,21 +67,20 @@ pub enum FrameError {
         payload_size: u32,
         checksum_holds: bool,
     },
-    /// The header is damaged: close.
+    /// The header is damaged: close the connection.
     #[error("stored header checksum {stored:#010x}, computed {computed:#010x}")]
     HeaderChecksum { stored: u32, computed: u32 },
-    /// A compression that this build does not know: close.
+    /// A compression that this build does not know: close the connection.
     #[error("unknown compression {found}")]
     Compression { found: u8 },
-    /// The payload is larger than this end reads: refuse before any memory is reserved.
+    /// The payload is larger than the receiver's limit: refuse before any memory is reserved.
     #[error("payload of {payload_size} bytes, limit {limit}")]
     TooLarge { payload_size: u32, limit: u32 },
-    /// The payload is damaged: close.
+    /// The payload is damaged: close the connection.
     #[error("stored payload checksum {stored:#018x}, computed {computed:#018x}")]
     PayloadChecksum { stored: u64, computed: u64 },
 }
 
-/// The header of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHeader {
     /// [`FRAME_VERSION`], in any header that was decoded.
@@ -99,7 +97,7 @@ pub struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// The header in front of a payload that is sent as it is, in the parts given.
+    /// The header for the payload that consists of `parts`, which are already compressed as `compression` says.
     pub fn for_payload(
         compression: Compression,
         meta: u32,
@@ -134,7 +132,7 @@ impl FrameHeader {
     /// Reads a header: the version first, then the checksum, then the compression.
     ///
     /// # Errors
-    /// The first of these that does not hold.
+    /// The first of these checks that fails.
     pub fn decode(bytes: &[u8; FRAME_HEADER_LEN]) -> Result<Self, FrameError> {
         let (stored, computed) = (u32_at(bytes, 1), crc32c::crc32c(&bytes[5..]));
         let payload_size = u32_at(bytes, 6);
@@ -162,7 +160,7 @@ impl FrameHeader {
         })
     }
 
-    /// Reads the header at the front of `bytes`; `None` where it is not all there yet.
+    /// Reads the header at the front of `bytes`; `None` if the header is incomplete.
     ///
     /// # Errors
     /// As [`FrameHeader::decode`].
@@ -170,7 +168,7 @@ impl FrameHeader {
         (bytes.len() >= FRAME_HEADER_LEN).then(|| Self::decode(&array(bytes, 0)))
     }
 
-    /// Refuses a payload that is larger than this end reads, before memory is reserved for it.
+    /// Refuses a payload that is larger than the receiver's limit, before memory is reserved for it.
     ///
     /// # Errors
     /// [`FrameError::TooLarge`].
@@ -184,7 +182,7 @@ impl FrameHeader {
         Ok(())
     }
 
-    /// Checks the payload as it was received.
+    /// Verifies the checksum of a received payload, before decompression.
     ///
     /// # Errors
     /// [`FrameError::PayloadChecksum`].

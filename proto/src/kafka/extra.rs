@@ -46,7 +46,7 @@ impl ExtraBuilder {
 }
 
 crate::envelope! {
-    /// The value of the header.
+    /// The value of [`EXTRA_HEADER`].
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub(crate) struct KafkaExtra: version 0, compat 0 {
         null_value: bool,
@@ -68,7 +68,7 @@ impl KafkaExtra {
         envelope::decode_checked(Bytes::copy_from_slice(value)).ok()
     }
 
-    /// Whether the value is null. The flag means nothing beside a payload.
+    /// Whether the value is null. The flag is ignored unless the payload is empty.
     pub(crate) fn nulls(&self, payload: &[u8]) -> bool {
         self.null_value && payload.is_empty()
     }

@@ -23,7 +23,7 @@ const RESERVED_PREFIX: &[u8] = b"imprint.";
 /// Enough for the producer header and a small extra.
 const FIRST_FRAME_RESERVE: usize = 128;
 
-/// What the partition and its topic demand of a batch.
+/// The partition's and topic's requirements on a batch.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct ImportOptions {
@@ -35,7 +35,7 @@ pub struct ImportOptions {
     pub require_keys: bool,
     /// The earliest and the latest timestamp that a record may have. -1, which is none, always passes.
     pub timestamps_ms: Option<(i64, i64)>,
-    /// Of each record of a compressed batch, without its length field.
+    /// The size limit of each record of a compressed batch, without its length field.
     pub max_decompressed_record_bytes: Option<usize>,
 }
 
@@ -72,7 +72,7 @@ impl RecordBatch {
         Self::parse_spanning(bytes, None)
     }
 
-    /// `offsets` is how many the batch takes, if that may be more than its records.
+    /// As [`RecordBatch::parse`]. `offsets` is the number of offsets that the batch takes, which exceeds its records after compaction.
     pub(super) fn parse_spanning(bytes: &Bytes, offsets: Option<u32>) -> Result<Self, RecordError> {
         use RecordError::{Invalid, Truncated};
         let mut header = Reader(bytes);
@@ -220,7 +220,7 @@ impl RecordBatch {
     }
 }
 
-/// What a batch's records must satisfy together, whether it is stored plain or packed.
+/// The checks of a batch's records that plain and packed storage share.
 pub(super) struct RecordChecks<'a> {
     options: &'a ImportOptions,
     count: u32,
@@ -341,7 +341,7 @@ pub(crate) struct Record<'a> {
     value: Option<&'a [u8]>,
     header_count: usize,
     headers: Reader<'a>,
-    /// Admission ignores it: the position in a producer's batch decides the offset.
+    /// Ignored at admission: the record's position in a producer's batch decides the offset.
     pub offset_delta: i64,
     /// The record's bytes between its length and its offset delta, and after that.
     around_offset_delta: [&'a [u8]; 2],
@@ -466,7 +466,7 @@ impl<'a> Record<'a> {
         Ok(())
     }
 
-    /// Returns the headers that belong in the extra.
+    /// Adds the headers that a frame can hold, and returns the others, encoded for the extra.
     fn write_headers(&self, out: &mut impl FrameSink, limit: u64) -> Result<Vec<u8>, RecordError> {
         let malformed = || RecordError::Record { index: self.index };
         let (mut headers, mut displaced) = (self.headers, Vec::new());

@@ -38,7 +38,7 @@ use crate::batch::ProducerHeaderError;
 /// The header that holds a record's key.
 pub(crate) const KEY_HEADER: &str = "imprint.key";
 
-/// Invalid records that an error names.
+/// The most invalid records that one error lists.
 pub const MAX_REPORTED_RECORDS: usize = 1000;
 
 /// The record batch format.

@@ -14,7 +14,7 @@ use crate::batch::{AdmittedBatch, Codec, Encoding};
 use crate::envelope;
 use crate::limits::{BatchLimits, DEFAULT_MAX_INFLATED_BYTES};
 
-/// More than a packed batch adds to a record batch.
+/// An upper bound on the bytes that packing adds to a record batch.
 const WRAPPER_RESERVE: u64 = 512;
 
 /// How [`RecordBatch::pack`] treats compression.
@@ -36,7 +36,7 @@ impl Default for PackOptions {
     }
 }
 
-/// What a pass over the records found.
+/// The result of a pass over the records.
 struct Survey {
     plain_length: u64,
     max_timestamp_ms: i64,
@@ -108,7 +108,7 @@ impl RecordBatch {
             .map_err(RecordError::Producer)
     }
 
-    /// `None` if the batch must be stored plain.
+    /// Checks the records and measures their expansion. `None` if the batch must be stored plain.
     fn measure(
         &self,
         options: &ImportOptions,

@@ -1,4 +1,4 @@
-//! The expansion of a packed record batch, and where it is cut.
+//! Expands a packed record batch to plain batches (pieces), and decides where each piece ends.
 
 use super::import::{Record, RecordBatch};
 use super::{RecordError, stored::StoredRecords};
@@ -17,10 +17,10 @@ const _: () = assert!(
     "stored plain lengths depend on where expansions are cut"
 );
 
-/// Measures an expansion. Packing, rewriting and expanding all cut with it, so they agree.
+/// Splits an expansion into pieces and counts their bytes. Packing, rewriting and expanding share it, so that they agree.
 #[derive(Clone, Copy)]
 pub(crate) struct Cuts {
-    /// `None` while it is unknown: each record is then measured as if its time were near the origin.
+    /// The batch's origin timestamp. `None` while unknown: each record is then measured as if its time were near the origin.
     origin_us: Option<u64>,
     log_append_time: bool,
     /// The batch header and the producer header.

@@ -65,7 +65,7 @@ pub fn render(batch: &StampedBatch, leader_epoch: i32, out: &mut Vec<u8>) {
     let sequenced = producer.filter(|_| marker.is_none());
     header.put_i32(sequenced.map_or(-1, |stamp| stamp.first_sequence as i32));
     header.put_u32(batch.message_count());
-    seal(&mut out[start..], batch.base_offset(), leader_epoch);
+    finish_header(&mut out[start..], batch.base_offset(), leader_epoch);
 }
 
 /// A record batch without records, which moves a consumer's position past the span of an empty batch.
@@ -76,7 +76,7 @@ pub(super) fn empty_record_batch(batch: &StampedBatch, leader_epoch: i32) -> [u8
     header.put_i16(0);
     header.put_u32(batch.span() - 1);
     (&mut out[RECORDS_AT - size_of::<u32>()..]).put_u32(0);
-    seal(&mut out, batch.base_offset(), leader_epoch);
+    finish_header(&mut out, batch.base_offset(), leader_epoch);
     out
 }
 
@@ -102,7 +102,7 @@ pub(super) fn server_time(batch: &StampedBatch) -> i64 {
 }
 
 /// Fills in the fields up to the CRC.
-fn seal(batch: &mut [u8], base_offset: u64, leader_epoch: i32) {
+fn finish_header(batch: &mut [u8], base_offset: u64, leader_epoch: i32) {
     let (length, crc) = (
         batch.len() - LENGTH_COVERS,
         crc32c::crc32c(&batch[CRC_COVERS..]),

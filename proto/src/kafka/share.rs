@@ -80,7 +80,7 @@ impl Addition {
         if version >= 2 { self.len } else { 0 }
     }
 
-    /// What precedes the addition, its `len` bytes, and the rest.
+    /// Splits `message` into the bytes before the addition, the addition's `len` bytes, and the rest.
     fn split<'a>(&self, message: &'a [u8], len: usize) -> Option<[&'a [u8]; 3]> {
         let ((first, strings, last), mut rest) = (self.after, Reader(message));
         rest.take(first)?;

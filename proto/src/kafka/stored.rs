@@ -20,7 +20,7 @@ pub(crate) struct StoredRecords {
     first_offset: u64,
     /// The offsets that the remaining records may have.
     unread: std::ops::Range<u64>,
-    /// Of the next record.
+    /// The index of the next record.
     pub(super) index: u32,
 }
 
@@ -59,7 +59,7 @@ impl StoredRecords {
         self.index == self.batch.count
     }
 
-    /// Shows `take` the next record and its offset, and moves past it if that returns true.
+    /// Calls `take` with the next record and its offset, and advances if it returns true.
     #[inline]
     pub fn offer(
         &mut self,
@@ -86,7 +86,7 @@ impl StoredRecords {
     }
 }
 
-/// The header of the record batch `original` for other `records`, as `packed` describes them, and without a producer.
+/// Rewrites the header of the record batch `original` for the surviving `records`, which `packed` describes. Clears the producer.
 pub(crate) fn rewritten_header(
     original: &[u8],
     packed: &PackedRecord,

@@ -16,7 +16,7 @@ pub(super) struct RecordStream {
 
 enum Source {
     Uncompressed(Bytes),
-    /// With the output that is not consumed yet.
+    /// The decompressor, and its output that is not consumed yet.
     Compressed(Inflater, Vec<u8>),
 }
 

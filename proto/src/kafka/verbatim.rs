@@ -1,4 +1,4 @@
-//! What Kafka's readers get of a packed batch: its record batch, and its timestamps.
+//! Serves a packed batch to Kafka consumers: its record batch, and its timestamps.
 
 use super::render::{empty_record_batch, highest_time, server_time, timestamps};
 use super::{CRC_COVERS, LENGTH_COVERS, LOG_APPEND_TIME, RECORDS_AT};
@@ -79,7 +79,7 @@ pub fn record_times(
     })
 }
 
-/// Sets two fields of a record batch's header, and the length and CRC that go with them and `records`.
+/// Sets the attributes and highest timestamp in a record batch's header, and recomputes its length and CRC for `records`.
 pub(super) fn amend(
     header: &mut [u8; RECORDS_AT],
     attributes: i16,

@@ -43,7 +43,7 @@ impl Codec {
         Self::ALL.into_iter().find(|codec| *codec as u8 == number)
     }
 
-    /// `None` if that saves nothing, or the library fails; the caller then stores `input` as it is.
+    /// `None` if compression saves nothing or fails; the caller then stores `input` uncompressed.
     pub(crate) fn compress(self, input: &[u8]) -> Option<Vec<u8>> {
         let compressed = match self {
             Self::Gzip => gzip(input).ok(),
@@ -90,7 +90,7 @@ fn zstd(input: &[u8]) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// Idle zstd contexts. Setting one up costs more than a small batch does.
+/// Idle zstd contexts. Creating one costs more than compressing a small batch.
 pub(super) struct Pool<K, T>(Mutex<Vec<(K, T)>>);
 
 impl<K: PartialEq + Copy, T> Pool<K, T> {

@@ -1,6 +1,6 @@
 //! The frames encoding: a native batch, compressed.
 //!
-//! Until compaction rewrites it (see `runs`), its expansion is not cut. The batch was admitted whole, within its topic's limit, so it is what consumers would have got.
+//! Until compaction rewrites the batch (see `runs`), it expands to one piece: the plain batch that was admitted within its topic's limit.
 
 use super::{Codec, Encoding, Inflater, Packed, PackedError, PackedRecord, Wrapper};
 use crate::batch::frame::{CHECKSUMMED_FROM, Frames};
@@ -12,7 +12,7 @@ use crate::batch::{
 use crate::limits::DEFAULT_MAX_BATCH_BYTES;
 
 impl AdmittedBatch {
-    /// `None` if packing makes the batch no smaller, or it is not a native producer's.
+    /// The packed form of this batch; `None` if that is no smaller, or the batch is not a native producer's.
     pub(crate) fn compressed(
         &self,
         codec: Codec,
@@ -81,7 +81,7 @@ pub(crate) fn expand(batch: &StampedBatch, packed: &Packed) -> Result<StampedBat
         .map_err(|(error, _)| PackedError::payload(error))
 }
 
-/// Also checks that `count` plain frames fill the blob.
+/// Recomputes the zeroed frame checksums, and checks that `count` plain frames fill the blob.
 fn restore_checksums(blob: &mut [u8], count: u32) -> Result<ChecksumInput, PackedError> {
     let (mut checksum_input, mut at) = (ChecksumInput::for_frames(count, blob.len()), 0);
     for index in 0..count {

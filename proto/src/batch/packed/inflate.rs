@@ -18,8 +18,8 @@ const SNAPPY_MAX_RATIO: usize = 22;
 const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
-/// By the window that they were used for. A context with a larger buffer accepts matches beyond the declared window, so it could
-/// admit a frame that a new context can't read.
+/// Idle contexts, keyed by the window that they were used for. A context with a larger buffer accepts matches beyond the declared
+/// window, so it could admit a frame that a new context can't read.
 static DECOMPRESSORS: Pool<Window, DCtx<'static>> = Pool::new();
 
 #[derive(Debug, thiserror::Error)]
@@ -76,7 +76,7 @@ impl Inflater {
         })
     }
 
-    /// About the bytes that inflating a regular stream holds at a time.
+    /// The approximate peak memory, in bytes, for decompressing a regular stream.
     pub fn memory(codec: Codec, input: &[u8], limit: u64) -> u64 {
         let window = match codec {
             Codec::Gzip => CHUNK as u64,
@@ -94,7 +94,7 @@ impl Inflater {
         window + 4 * CHUNK as u64
     }
 
-    /// Final only after the end was read.
+    /// Whether all Kafka consumers read the stream alike. Final only once the end has been read.
     pub fn is_regular(&self) -> bool {
         self.regular
     }
@@ -200,7 +200,7 @@ fn is_xerial(input: &[u8]) -> bool {
     input.starts_with(&XERIAL_HEADER[..XERIAL_MAGIC_LEN])
 }
 
-/// The first block, and what follows it.
+/// Splits off the first length-prefixed block.
 fn split_xerial(blocks: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = blocks.split_first_chunk()?;
     rest.split_at_checked(u32::from_be_bytes(*len) as usize)
@@ -270,12 +270,12 @@ fn zstd_content_size(frame: &[u8]) -> Option<u64> {
     zstd_safe::get_frame_content_size(frame).ok()?
 }
 
-/// The library refuses a larger window, unless the whole frame fits the caller's buffer. So a consumer may refuse what we read.
+/// libzstd refuses a larger window unless the whole frame fits the caller's buffer, so a consumer may refuse a frame that we read.
 const MAX_ZSTD_WINDOW_BYTES: u64 = 128 << 20;
 
-/// The library touches only as much of a window as there is output.
+/// A streaming zstd decoder. libzstd touches only as much of the window as it has output.
 struct Zstd {
-    /// `None` after the end, when it is back in the pool.
+    /// `None` after the end of the input, when the context is back in the pool.
     context: Option<DCtx<'static>>,
     /// `None` unless the input is one frame whose window every consumer accepts.
     window: Option<Window>,
@@ -300,7 +300,7 @@ impl Zstd {
         })
     }
 
-    /// False after the last frame's end.
+    /// Appends the next decompressed bytes to `out`. False after the last frame's end.
     fn step(&mut self, out: &mut Vec<u8>) -> Result<bool, InflateError> {
         let Some(context) = &mut self.context else {
             return Ok(false);

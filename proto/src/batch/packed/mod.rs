@@ -13,7 +13,7 @@
 //! After [compaction](crate::compaction) a batch may have fewer records than offsets. The first record is then `skip` offsets
 //! into the span, the offset deltas in the payload count from it and have gaps, and the last record ends the span.
 //!
-//! Invariant: whatever was packed can be expanded, with [`StampedBatch::expand`], to the messages that a plain batch would hold.
+//! Invariant: every packed batch can be expanded, with [`StampedBatch::expand`], to the messages that a plain batch would hold.
 
 mod codec;
 pub(crate) mod frames;
@@ -57,7 +57,7 @@ crate::envelope! {
     }
 }
 
-/// What a packed frame's payload is.
+/// The format of a packed frame's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Encoding {
@@ -149,7 +149,7 @@ impl Packed {
         self.record.plain_checksum
     }
 
-    /// About the bytes that an [`Expansion`](crate::packing::Expansion) holds beside the piece that it yields.
+    /// The approximate memory that an [`Expansion`](crate::packing::Expansion) needs in addition to the piece that it yields.
     pub fn working_memory(&self) -> u64 {
         let (Some(codec), plain) = (self.codec, self.plain_length()) else {
             return 0;
@@ -223,7 +223,7 @@ impl Packed {
 }
 
 impl StampedBatch {
-    /// `None` for a plain batch. Does not decompress.
+    /// Reads the packed header, without decompressing. `None` for a plain batch.
     ///
     /// # Errors
     /// The packed header is missing, or describes something that this release can't read.
@@ -261,13 +261,13 @@ impl StampedBatch {
     }
 }
 
-/// Everything of a packed batch but its payload.
+/// The fields of a packed batch other than its payload.
 pub(crate) struct Wrapper<'a> {
     pub record: PackedRecord,
     /// The value of the producer header.
     pub producer: Option<&'a [u8]>,
     pub partition_id: u64,
-    /// That of the plain batch.
+    /// The plain batch's origin timestamp.
     pub origin_timestamp: u64,
 }
 
@@ -284,7 +284,7 @@ impl Wrapper<'_> {
         (HEADER_LEN + FRAME_HEADER_LEN + payload + producer + packed) as u64
     }
 
-    /// Copies the parts of the payload, so that the batch does not keep a request's buffer alive.
+    /// Builds the packed batch. Copies the payload, so that the batch does not keep a request's buffer alive.
     pub fn wrap(&self, payload: &[&[u8]]) -> Result<AdmittedBatch, ProducerHeaderError> {
         self.assemble(self.record.records, payload)
             .finish(self.partition_id, self.origin_timestamp)

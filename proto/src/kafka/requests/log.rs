@@ -18,5 +18,5 @@ pub(super) const APIS: &[Api] = &[
     api(ApiKey::ShareAcknowledge, 1, 2, &[Str, Str, I32, Since(2, &I8), ACKNOWLEDGEMENTS]),
 ];
 
-/// By topic and partition. The types are a list of bytes, which costs no more when decoded.
+/// Acknowledgement batches by topic and partition. Their types count as a blob, since they take no more memory when decoded.
 const ACKNOWLEDGEMENTS: Field = Structs(&[UUID, Structs(&[I32, Structs(&[I64, I64, Blob])])]);

@@ -1,7 +1,7 @@
 //! The supported requests, and a check of their counts and lengths.
 //!
 //! `kafka-protocol` allocates an array by its claimed count, so a tiny request could abort the process. [`check`] walks a request
-//! first and allocates nothing. What passes has every element that it claims, and is safe to decode.
+//! first and allocates nothing. A request that passes has every element that it claims, and is safe to decode.
 
 mod access;
 mod cluster;
@@ -15,7 +15,7 @@ use Field::{Blob, Fixed, In, List, Nullable, Since, Str, Struct, Structs, Tag};
 use kafka_protocol::messages::ApiKey;
 use std::ops::RangeInclusive;
 
-/// Array elements and tagged fields in one request. Each costs about 100 bytes when decoded.
+/// The limit on array elements and tagged fields in one request. Each costs about 100 bytes when decoded.
 pub const MAX_ELEMENTS: usize = 100_000;
 
 /// Why a request can't be decoded.
@@ -120,7 +120,7 @@ fn specimen_of(fields: &[Field], version: i16, flexible: bool) -> Vec<u8> {
     out
 }
 
-/// As much of a field's type as it takes to skip it.
+/// A field's wire type, in just enough detail to skip the field.
 enum Field {
     Fixed(usize),
     Str,
@@ -130,7 +130,7 @@ enum Field {
     Struct(&'static [Field]),
     /// A byte, which is 1 if the field follows and -1 if not.
     Nullable(&'static Field),
-    /// A tagged field that the decoder knows. It reads one by its type and ignores the size, so the two must agree.
+    /// A tagged field that the decoder knows. The decoder reads it by its type and ignores the size, so the two must agree.
     Tag(u8, &'static Field),
     /// Present only from the first version to the second.
     In(i16, i16, &'static Field),
@@ -196,7 +196,7 @@ const fn api(key: ApiKey, min: i16, max: i16, fields: &'static [Field]) -> Api {
     }
 }
 
-/// The table, a file for each family. Before raising a version, declare each new tagged field as a [`Tag`].
+/// All supported APIs, from one file for each family. Before raising a version, declare each new tagged field as a [`Tag`].
 fn apis() -> impl Iterator<Item = &'static Api> {
     [
         log::APIS,

@@ -92,7 +92,7 @@ impl Groups {
                     let replicas = |all| if all { self.all() } else { self.awake() };
                     for group in replicas(is_full) {
                         group.wake_if_leaderless();
-                        group.review_history();
+                        group.history().review();
                     }
                     // The sweep waits for other nodes, so it runs in its own task, one at a time.
                     while asking.try_join_next().is_some() {}

@@ -241,7 +241,7 @@ impl Groups {
         // query none. A core that has already stopped also ends this wait.
         let _ = raft.metrics().changed().await;
         let keeper = snapshot_task::spawn(raft.clone(), machine);
-        let group = Arc::new(Group {
+        let group = Arc::new_cyclic(|group| Group {
             id,
             replica: spec.replica_id,
             metrics: raft.metrics(),
@@ -259,7 +259,7 @@ impl Groups {
             snapshot_files: files,
             assignments: Arc::clone(&self.assignments),
             snapshot_task: keeper,
-            history,
+            history: history.owned_by(group),
             leader_eligibility: LeaderEligibility::default(),
             has_diverged: AtomicBool::new(false),
             repair_error: parking_lot::Mutex::default(),
@@ -270,7 +270,7 @@ impl Groups {
         });
         self.restrict_if_suspect(&group);
         self.restrict_if_replaced(&group);
-        group.start_copier();
+        group.history().start_copier();
         // A replica on a replaced volume never bootstraps its Raft group; the other members do, if that is still needed.
         let founds = spec.bootstrap_delay.filter(|_| !group.is_renewing());
         if let Some(delay) = founds {

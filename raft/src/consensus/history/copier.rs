@@ -7,12 +7,13 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
+use super::History;
 use super::directory::{Directory, StepFailure};
 use super::download::download;
-use crate::consensus::Group;
+use super::proposer::WeakReplica;
 use crate::disk::{OpenMode, SpaceLevel, is_no_space, read_in_chunks};
 use crate::journal::history::{FileHash, Manifest, Pending, Row};
 use crate::journal::quarantine::QuarantineReason;
@@ -80,20 +81,21 @@ enum Next {
 }
 
 /// Runs until it is aborted. Holds the replica only during a pass.
-pub(super) async fn run(group: Weak<Group>) {
+pub(super) async fn run(replica: WeakReplica) {
     let (mut pause, mut contradicted) = (RETRY_AFTER, BTreeSet::new());
-    while let Some(group) = group.upgrade() {
-        let directory = Arc::clone(&group.history.directory);
-        let mut manifests = group.journal.watch_manifest();
+    while let Some(held) = replica.upgrade() {
+        let history = held.history();
+        let directory = Arc::clone(&history.state.directory);
+        let mut manifests = history.journal.watch_manifest();
         let manifest = Arc::clone(&manifests.borrow_and_update());
         let mut pass = Pass {
-            group: &group,
+            history,
             directory: &directory,
             manifest,
             contradicted: &mut contradicted,
         };
         let next = Box::pin(pass.run()).await;
-        drop(group);
+        drop(held);
         pause = match next {
             Next::RetryCorrupt => pause.max(CORRUPT_RETRY_AFTER),
             _ => pause.min(RETRY_AFTER_MAX),
@@ -118,7 +120,7 @@ pub(super) async fn run(group: Weak<Group>) {
 }
 
 struct Pass<'a> {
-    group: &'a Group,
+    history: History<'a>,
     directory: &'a Arc<Directory>,
     manifest: Arc<Manifest>,
     /// The adopted files, by `.seg` hash, whose local segment differs and is already quarantined.
@@ -132,7 +134,7 @@ impl Pass<'_> {
             Err(error) => (Next::Retry, format!("history files: {error}")),
         };
         if self.directory.set_row_error(&error) && !error.is_empty() {
-            let group = self.group.id;
+            let group = self.history.group;
             tracing::warn!(group, %error, "a replica lacks history files; retrying");
         }
         next
@@ -155,14 +157,14 @@ impl Pass<'_> {
     /// Frees disk space before anything is copied.
     async fn check_and_tidy(&self) -> io::Result<()> {
         for _ in 0..self.directory.run(Directory::run_requested_checks).await? {
-            self.group.history.node.stats.record_damage_found();
+            self.history.state.node.stats.record_damage_found();
         }
         let has_manifests = self.directory.run(Directory::tidy).await?;
         if self.directory.has_damage() {
-            self.group.history.tier.repair_wake.notify_one();
+            self.history.state.tier.repair_wake.notify_one();
         }
         if !has_manifests {
-            self.group.journal.repair_manifest_copies().await?;
+            self.history.journal.repair_manifest_copies().await?;
         }
         self.release_segments().await.map(drop)
     }
@@ -170,7 +172,7 @@ impl Pass<'_> {
     async fn obtain_outputs(&mut self, pending: &Pending) -> Next {
         let mut outputs = pending.step.outputs.iter();
         while let Some(row) = outputs.find(|row| !self.directory.has_row(row)) {
-            let _permit = self.group.history.node.step_permits.acquire().await;
+            let _permit = self.history.state.node.step_permits.acquire().await;
             let Err(error) = self.obtain(row, Some(pending)).await else {
                 continue;
             };
@@ -196,11 +198,11 @@ impl Pass<'_> {
                 continue;
             }
             // Each pass obtains at least one row, so that a run of steps does not starve the catch-up.
-            let is_outdated = self.group.journal.manifest().last != self.manifest.last;
+            let is_outdated = self.history.journal.manifest().last != self.manifest.last;
             if obtained == ROWS_PER_PASS || obtained > 0 && is_outdated {
                 return (Next::Continue, reason);
             }
-            let _permit = self.group.history.node.catch_up_permits.acquire().await;
+            let _permit = self.history.state.node.catch_up_permits.acquire().await;
             let error = match self.obtain(row, None).await {
                 Ok(()) => {
                     obtained += 1;
@@ -245,7 +247,7 @@ impl Pass<'_> {
         }
         for (name, file) in row.files() {
             if !self.directory.has(file.hash) {
-                download(self.group, &name, file).await?;
+                download(self.history, &name, file).await?;
             }
         }
         Ok(())
@@ -257,7 +259,7 @@ impl Pass<'_> {
         row: &Row,
         pending: Option<&Pending>,
     ) -> Result<bool, CopyError> {
-        let journal = &self.group.journal;
+        let journal = self.history.journal;
         if !journal.has_segment(row.from)
             || journal.closed_end() < row.to
             || self.contradicted.contains(&row.segment.hash)
@@ -269,8 +271,9 @@ impl Pass<'_> {
             return Err(CopyError::Unavailable(reason));
         }
         // Until a batch after it is committed, the journal may still extend the file with zeros, or cut those off.
-        let is_final = self.group.commit_offset() > row.to && journal.synced_offset() > row.to;
-        let scratch = self.group.history_scratch().await?;
+        let is_final =
+            self.history.raft.high_watermark() > row.to && journal.synced_offset() > row.to;
+        let scratch = self.history.scratch().await?;
         let wanted = row.clone();
         let adopt = move |directory: &Directory| {
             adopt_segment(directory, &wanted, is_final, scratch.paths())
@@ -282,7 +285,7 @@ impl Pass<'_> {
             Adoption::OtherIndex(path) => (path, false),
         };
         let error = CopyError::Contradiction(path.clone());
-        tracing::error!(group = self.group.id, %error, "replicas disagree: run imprint verify");
+        tracing::error!(group = self.history.group, %error, "replicas disagree: run imprint verify");
         self.directory.raise_alarm(row.to, error.to_string());
         if pending.is_some() {
             return Err(error);
@@ -298,7 +301,7 @@ impl Pass<'_> {
 
     /// Raises the journal's start to the first missing row that its segments may still stand in for, or to the history end.
     async fn release_segments(&self) -> io::Result<Next> {
-        let journal = &self.group.journal;
+        let journal = self.history.journal;
         let (start, has_space) = (
             journal.start_offset(),
             journal.io().space.level() == SpaceLevel::Enough,
@@ -313,7 +316,7 @@ impl Pass<'_> {
         let upto = rows.iter().find(is_awaited).map(|row| row.from);
         let upto = upto.unwrap_or(self.manifest.end());
         if upto > start {
-            self.group.release_segments(upto).await?;
+            self.history.raft.release_segments(upto).await?;
         }
         // A manifest that came with a snapshot is ahead of the log for a while.
         Ok(match journal.start_offset() < upto {

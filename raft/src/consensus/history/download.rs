@@ -12,17 +12,24 @@ use imprint_proto::batch::{HEADER_LEN, StampedBatch, peek_length, split_batches}
 use imprint_proto::ids::NodeId;
 use sha2::{Digest, Sha256};
 
-use super::Scratch;
 use super::copier::CopyError;
 use super::directory::{Directory, find_file};
 use super::rpc::{MAX_READ_BYTES, Purpose, ReadFileError};
-use crate::consensus::Group;
+use super::{History, Scratch};
 use crate::disk::{DiskFile, OpenMode, SpaceLevel};
 use crate::journal::history::{FileHash, FileRef};
 
 /// Fetches `file` and installs it as `name`.
-pub(super) async fn download(group: &Group, name: &str, file: FileRef) -> Result<(), CopyError> {
-    let download = Download { group, name, file };
+pub(super) async fn download(
+    history: History<'_>,
+    name: &str,
+    file: FileRef,
+) -> Result<(), CopyError> {
+    let download = Download {
+        history,
+        name,
+        file,
+    };
     download.check_wanted()?;
     let is_repair = download.directory().is_damaged(file.hash);
     let scratch = download.fetch().await?;
@@ -31,14 +38,14 @@ pub(super) async fn download(group: &Group, name: &str, file: FileRef) -> Result
         move |directory: &Directory| directory.install(&scratch.segment_path(), &name, file.hash);
     download.directory().run(install).await?;
     if is_repair {
-        group.history.node.stats.record_repair(file.bytes);
-        tracing::info!(group = group.id, file = %file.hash, "a damaged history file was repaired from other replicas");
+        history.state.node.stats.record_repair(file.bytes);
+        tracing::info!(group = history.group, file = %file.hash, "a damaged history file was repaired from other replicas");
     }
     Ok(())
 }
 
 struct Download<'a> {
-    group: &'a Group,
+    history: History<'a>,
     name: &'a str,
     file: FileRef,
 }
@@ -48,18 +55,20 @@ type Holder = Option<NodeId>;
 
 impl Download<'_> {
     fn directory(&self) -> &Arc<Directory> {
-        &self.group.history.directory
+        &self.history.state.directory
     }
 
     /// Fails if the file is no longer needed, or must not use the remaining disk space.
     fn check_wanted(&self) -> Result<(), CopyError> {
-        if find_file(&self.group.journal.manifest(), self.file.hash).is_none() {
+        if find_file(&self.history.journal.manifest(), self.file.hash).is_none() {
             return Err(CopyError::Obsolete);
         }
-        match self.group.journal.io().space.level() {
+        match self.history.journal.io().space.level() {
             SpaceLevel::Full => Err(CopyError::DiskFull),
             // As with its log, a move pauses before it harms the node's other replicas.
-            SpaceLevel::Low if !self.group.is_voter(self.group.replica) => Err(CopyError::DiskLow),
+            SpaceLevel::Low if !self.history.raft.is_voter(self.history.replica) => {
+                Err(CopyError::DiskLow)
+            }
             _ => Ok(()),
         }
     }
@@ -71,7 +80,7 @@ impl Download<'_> {
         let (mut failures, mut absent) = (Vec::new(), 0);
         // Kept when a replica fails, so that the next one continues where it ended.
         let mut output = None;
-        for node in self.group.history_sources() {
+        for node in self.history.raft.other_nodes() {
             match self.fetch_from(node, &mut output).await? {
                 Ok(scratch) => return Ok(scratch),
                 Err(ReadFileError::Damaged) => damaged.push(Some(node)),
@@ -104,18 +113,21 @@ impl Download<'_> {
         node: NodeId,
         output: &mut Option<Output>,
     ) -> Result<Result<Scratch, ReadFileError>, CopyError> {
-        let (group, FileRef { hash, bytes }) = (self.group, self.file);
+        let (history, FileRef { hash, bytes }) = (self.history, self.file);
         loop {
             self.check_wanted()?;
             let at = output.as_ref().map_or(0, |output| output.len);
-            let chunk = match group.read_chunk(node, hash, at..bytes, Purpose::Copy).await {
+            let chunk = match history
+                .read_chunk(node, hash, at..bytes, Purpose::Copy)
+                .await
+            {
                 Ok(chunk) => chunk,
                 Err(ReadFileError::Busy) => continue,
                 Err(error) => return Ok(Err(error)),
             };
             let before = match output.take() {
                 Some(before) => before,
-                None => Output::create(group).await?,
+                None => Output::create(history).await?,
             };
             let after = before.append(self.directory(), chunk).await?;
             if after.len < bytes {
@@ -124,14 +136,14 @@ impl Download<'_> {
                 return Ok(Ok(scratch));
             } else {
                 // If this request is lost, that replica's scrub finds the damage later.
-                let _ = group.read_chunk(node, hash, 0..1, Purpose::Check).await;
+                let _ = history.read_chunk(node, hash, 0..1, Purpose::Check).await;
                 return Ok(Err(ReadFileError::Damaged));
             }
         }
     }
 
     async fn piece_together(&self, holders: &[Holder]) -> Result<Option<Scratch>, CopyError> {
-        let mut output = Output::create(self.group).await?;
+        let mut output = Output::create(self.history).await?;
         while output.len < self.file.bytes {
             self.check_wanted()?;
             let piece = match self.name.ends_with(".seg") {
@@ -155,7 +167,7 @@ impl Download<'_> {
             for len in [first.max(MAX_READ_BYTES), first] {
                 let window = self.read(*holder, at..at.saturating_add(len)).await;
                 let Some(window) = window else { continue };
-                let verify = |batch| StampedBatch::verify(batch, self.group.id).ok();
+                let verify = |batch| StampedBatch::verify(batch, self.history.group).ok();
                 let batches = split_batches(window.clone()).map_while(|batch| verify(batch.ok()?));
                 let valid: u64 = batches.map(|batch| batch.len()).sum();
                 if valid > 0 {
@@ -183,8 +195,8 @@ impl Download<'_> {
     async fn read(&self, holder: Holder, range: Range<u64>) -> Option<Bytes> {
         let range = range.start..range.end.min(self.file.bytes);
         if let Some(node) = holder {
-            let (group, hash) = (self.group, self.file.hash);
-            let read = group.read_range(node, hash, range, Purpose::Salvage);
+            let (history, hash) = (self.history, self.file.hash);
+            let read = history.read_range(node, hash, range, Purpose::Salvage);
             return read.await.ok();
         }
         let (name, len) = (self.name.to_owned(), range.end - range.start);
@@ -208,8 +220,8 @@ struct Output {
 }
 
 impl Output {
-    async fn create(group: &Group) -> io::Result<Self> {
-        let scratch = group.history_scratch().await?;
+    async fn create(history: History<'_>) -> io::Result<Self> {
+        let scratch = history.scratch().await?;
         let create = move |directory: &Directory| {
             Ok(Self {
                 file: directory.create(&scratch.segment_path())?,
@@ -218,7 +230,7 @@ impl Output {
                 len: 0,
             })
         };
-        group.history.directory.run(create).await
+        history.state.directory.run(create).await
     }
 
     async fn append(mut self, directory: &Arc<Directory>, bytes: Bytes) -> io::Result<Self> {

@@ -3,22 +3,19 @@
 //! It is an ordinary compaction step, so replicas, readers and backups treat the offsets as removed ones.
 
 use std::io;
-use std::sync::Arc;
 
 use imprint_proto::compaction::empty_batches;
 
-use super::{Directory, Scratch, StepError};
-use crate::consensus::Group;
+use super::{Directory, History, Scratch, StepError};
 use crate::journal::history::{FileBuilder, Row, Step};
 
-impl Group {
+impl History<'_> {
     /// Gives up the records of `row`, as the leader of `term`. The caller has found it in every replica's
     /// [`HistoryStatus::lost`](super::HistoryStatus::lost). Ends with `NotWanted` if this replica gets the files meanwhile.
-    #[doc(hidden)]
-    pub async fn give_up_row(self: &Arc<Self>, term: u64, row: &Row) -> Result<(), StepError> {
-        let (directory, lost) = (&self.history.directory, row.clone());
+    pub async fn give_up(&self, term: u64, row: &Row) -> Result<(), StepError> {
+        let (directory, lost) = (&self.state.directory, row.clone());
         let files = |error: io::Error| StepError::Files(error.to_string());
-        let scratch = self.history_scratch().await.map_err(files)?;
+        let scratch = self.scratch().await.map_err(files)?;
         let write =
             move |directory: &Directory| Ok((write_empty(directory, &lost, &scratch)?, scratch));
         let (empty, scratch) = directory.run(write).await.map_err(files)?;
@@ -26,10 +23,9 @@ impl Group {
         let is_same = empty.segment == row.segment;
         let step = Step::compact(std::slice::from_ref(row), empty);
         let is_wanted = || is_same || !directory.has_row(row);
-        self.run_history_step(term, step, Some(scratch), is_wanted)
-            .await?;
+        self.change(term, step, Some(scratch), is_wanted).await?;
         tracing::warn!(
-            group = self.id, offsets = ?row.offsets(), records = row.records,
+            group = self.group, offsets = ?row.offsets(), records = row.records,
             "an operator gave up a lost history file"
         );
         Ok(())

@@ -7,6 +7,8 @@
 //! | `directory` | the local files, and which of them are intact |
 //! | `download` | fetches a file from other replicas |
 //! | `give_up` | replaces a file that every replica has lost with an empty one |
+//! | `proposer` | the few operations of Raft that [`History`] may use |
+//! | `released` | the public methods of `Group`, which delegate to [`History`] |
 //! | `rpc` | the two requests between replicas |
 //! | `tier` | copies of the files in a bucket |
 //!
@@ -20,14 +22,16 @@ mod copier;
 mod directory;
 mod download;
 mod give_up;
+mod proposer;
+mod released;
 pub(crate) mod rpc;
 mod step;
 mod tier;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -40,11 +44,12 @@ pub use tier::{LocalRetention, Swept, TierConfig, TierCounts, TierError, TierSta
 
 pub(super) use directory::Directory;
 
-use super::Group;
 use super::repair::RepairStats;
 use crate::disk::offloaded;
 use crate::journal::history::{FileHash, Row};
 use crate::journal::{Journal, LogPos};
+use crate::rpc::PeerTable;
+use proposer::{Proposer, WeakReplica};
 
 /// The most rows that a node obtains at once for pending steps, and the most for catch-up and repair. Each holds about 1 MiB.
 const MAX_CONCURRENT_COPIES: usize = 4;
@@ -100,6 +105,7 @@ pub(super) struct ReplicaHistory {
     /// By replica id, the bytes of history that each had at the last check before a change of voters.
     pub copied_bytes: Mutex<BTreeMap<u64, u64>>,
     tier: tier::ReplicaTier,
+    owner: WeakReplica,
 }
 
 enum CopierTask {
@@ -124,7 +130,14 @@ impl ReplicaHistory {
             voters_lock: tokio::sync::Mutex::default(),
             copied_bytes: Mutex::default(),
             tier: tier::ReplicaTier::default(),
+            owner: WeakReplica::default(),
         }
+    }
+
+    /// Sets the replica that the background tasks work on.
+    pub fn owned_by(mut self, group: &Weak<super::Group>) -> Self {
+        self.owner = WeakReplica::new(group);
+        self
     }
 
     /// Stops the copier, and waits until it changes no more names.
@@ -153,9 +166,20 @@ impl Drop for ReplicaHistory {
     }
 }
 
-impl Group {
+/// One replica's history and tiering operations, over its journal and a narrow view of its Raft.
+#[derive(Clone, Copy)]
+pub(super) struct History<'a> {
+    group: u64,
+    replica: u64,
+    journal: &'a Arc<Journal>,
+    peers: &'a PeerTable,
+    state: &'a ReplicaHistory,
+    raft: Proposer<'a>,
+}
+
+impl History<'_> {
     /// Starts the copier once the replica has its first manifest, and cancels an abandoned step. Called periodically.
-    pub(super) fn review_history(self: &Arc<Self>) {
+    pub fn review(&self) {
         if self.journal.has_history() {
             self.start_copier();
             self.cancel_abandoned_step();
@@ -163,60 +187,54 @@ impl Group {
     }
 
     /// Starts the copier if this replica has history and the copier never ran.
-    pub(super) fn start_copier(self: &Arc<Self>) {
-        let mut task = self.history.copier.lock();
+    pub fn start_copier(&self) {
+        let mut task = self.state.copier.lock();
         if matches!(*task, CopierTask::NotStarted) && self.journal.has_history() {
-            let (copier, repair) = (
-                copier::run(Arc::downgrade(self)),
-                tier::repair(Arc::downgrade(self)),
-            );
+            let owner = &self.state.owner;
+            let (copier, repair) = (copier::run(owner.clone()), tier::repair(owner.clone()));
             let running = tokio::spawn(futures_util::future::join(copier, repair));
             *task = CopierTask::Running(running.abort_handle());
         }
     }
 
     /// Has the copier, if there is one, list its directory again.
-    pub(super) fn look_for_history_files(&self) {
-        self.history.directory.copier_wake.notify_one();
+    pub fn rescan(&self) {
+        self.state.directory.copier_wake.notify_one();
     }
 
-    #[doc(hidden)]
-    pub fn history_status(&self) -> HistoryStatus {
-        let mut status = self.history.directory.status();
+    pub fn status(&self) -> HistoryStatus {
+        let mut status = self.state.directory.status();
         if status.error.is_empty() {
             status
                 .error
-                .clone_from(&self.history.tier.repair_error.lock());
+                .clone_from(&self.state.tier.repair_error.lock());
         }
         status
     }
 
     /// The total length of the files that a new replica copies: those of the rows that are not uploaded.
-    #[doc(hidden)]
-    pub fn history_bytes(&self) -> u64 {
+    pub fn bytes_to_copy(&self) -> u64 {
         let manifest = self.journal.manifest();
         let rows = manifest.rows.iter().filter(|row| !row.is_uploaded());
         rows.map(|row| row.segment.bytes + row.index.bytes).sum()
     }
 
     /// Has a history file hashed again, and replaced if it is damaged or gone. Never blocks.
-    #[doc(hidden)]
-    pub fn report_history_damage(&self, file: FileHash) {
-        if self.history.directory.has(file) {
-            self.history.directory.request_check(file);
+    pub fn report_damage(&self, file: FileHash) {
+        if self.state.directory.has(file) {
+            self.state.directory.request_check(file);
         }
     }
 
     /// Hashes the local files of all rows, and returns the damaged and the absent ones, unless evicted. Their repair follows.
-    #[doc(hidden)]
-    pub async fn check_history_files(&self) -> Vec<FileHash> {
+    pub async fn check_files(&self) -> Vec<FileHash> {
         let mut bad = Vec::new();
         let mut rows = self.journal.manifest().rows.clone();
-        rows.retain(|row| !self.history.directory.is_evicted(row));
+        rows.retain(|row| !self.state.directory.is_evicted(row));
         for row in rows {
             let all: Vec<_> = row.files().map(|(_, file)| file.hash).into();
             let check = move |directory: &Directory| Ok(directory.scrub(&row, &mut |_| true));
-            bad.extend(self.history.directory.run(check).await.unwrap_or(all));
+            bad.extend(self.state.directory.run(check).await.unwrap_or(all));
         }
         // A step or a trim may have removed files meanwhile.
         let manifest = self.journal.manifest();
@@ -226,10 +244,9 @@ impl Group {
     }
 
     /// Reserves temporary names for the files of one row. The partition must have history.
-    #[doc(hidden)]
-    pub async fn history_scratch(&self) -> io::Result<Scratch> {
-        let ids = &self.history.node.next_scratch_id;
+    pub async fn scratch(&self) -> io::Result<Scratch> {
+        let ids = &self.state.node.next_scratch_id;
         let id = ids.fetch_add(1, Ordering::Relaxed);
-        Scratch::reserve(&self.history.directory, id).await
+        Scratch::reserve(&self.state.directory, id).await
     }
 }

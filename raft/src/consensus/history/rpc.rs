@@ -11,10 +11,11 @@ use bytes::Bytes;
 use imprint_proto::envelope;
 use imprint_proto::ids::NodeId;
 
+use super::History;
 use super::directory::{Directory, find_file};
+use crate::consensus::Groups;
 use crate::consensus::catchup::CatchUpLimit;
 use crate::consensus::repair::acquire_permit;
-use crate::consensus::{Group, Groups};
 use crate::disk::{OpenMode, is_media_error};
 use crate::journal::LogPos;
 use crate::journal::history::{FileHash, Manifest, Row};
@@ -107,18 +108,9 @@ pub struct HistoryState {
     pub missing: Vec<FileHash>,
 }
 
-impl Group {
-    /// The nodes of the other replicas: live ones first, and among those the leader's.
-    #[doc(hidden)]
-    pub fn history_sources(&self) -> Vec<NodeId> {
-        let (mut nodes, leader) = (self.assignments.other_nodes(self.id), self.leader());
-        nodes.sort_by_cached_key(|node| (!self.peers.is_alive(*node), Some(*node) != leader));
-        nodes
-    }
-
+impl History<'_> {
     /// Reads exactly `bytes` of a history file on `node`, for a client. The caller must verify them.
-    #[doc(hidden)]
-    pub async fn read_history_file(
+    pub async fn read_for_client(
         &self,
         node: NodeId,
         file: FileHash,
@@ -128,9 +120,8 @@ impl Group {
         read.map_err(|error| error.to_string())
     }
 
-    #[doc(hidden)]
-    pub async fn history_state_of(&self, node: NodeId) -> Result<HistoryState, String> {
-        let reply = self.ask_history_state(node, true).await?;
+    pub async fn state_of(&self, node: NodeId) -> Result<HistoryState, String> {
+        let reply = self.ask_state(node, true).await?;
         let manifest = reply.manifest.ok_or("the reply lacks the manifest")?;
         manifest.check().map_err(|error| error.to_string())?;
         Ok(HistoryState {
@@ -139,13 +130,13 @@ impl Group {
         })
     }
 
-    pub(super) async fn ask_history_state(
+    pub(super) async fn ask_state(
         &self,
         node: NodeId,
         with_manifest: bool,
     ) -> Result<HistoryStateReply, String> {
         let message = envelope::encode(&HistoryStateMessage {
-            group: self.id,
+            group: self.group,
             with_manifest,
         });
         let options = match with_manifest {
@@ -196,7 +187,7 @@ impl Group {
     ) -> Result<Bytes, ReadFileError> {
         let max_bytes = (range.end - range.start).min(MAX_READ_BYTES);
         let message = envelope::encode(&ReadFileMessage {
-            group: self.id,
+            group: self.group,
             reader: self.replica,
             file,
             position: range.start,
@@ -223,8 +214,8 @@ impl Group {
         }
     }
 
-    pub(super) fn own_history_state(&self, with_manifest: bool) -> HistoryStateReply {
-        let (manifest, directory) = (self.journal.manifest(), &self.history.directory);
+    pub(super) fn own_state(&self, with_manifest: bool) -> HistoryStateReply {
+        let (manifest, directory) = (self.journal.manifest(), &self.state.directory);
         let outputs = manifest.pending.as_ref().map(|p| &p.step.outputs[..]);
         let of_rows = directory.missing(&manifest.rows);
         let of_outputs = directory.missing(outputs.unwrap_or_default());
@@ -240,13 +231,6 @@ impl Group {
             manifest: with_manifest.then(|| Manifest::clone(&manifest)),
             missing: missing.map(|file| file.hash).collect(),
         }
-    }
-
-    pub(super) fn is_voter(&self, replica: u64) -> bool {
-        self.with_metrics(|m| {
-            let membership = m.membership_config.membership();
-            membership.voter_ids().any(|id| id == replica)
-        })
     }
 }
 
@@ -272,8 +256,8 @@ pub(in crate::consensus) fn serve_history_state(groups: &Groups, payload: Bytes,
     let Some(group) = groups.get(message.group) else {
         return refuse_unknown(message.group, reply);
     };
-    group.start_copier();
-    let state = group.own_history_state(message.with_manifest);
+    group.history().start_copier();
+    let state = group.history().own_state(message.with_manifest);
     reply.ok(vec![envelope::encode(&state)]);
 }
 
@@ -291,18 +275,19 @@ pub(in crate::consensus) async fn serve_read_file(
         return refuse_unknown(message.group, reply);
     };
     let is = |purpose: Purpose| message.purpose == purpose as u8;
-    let (hash, directory) = (message.file, &group.history.directory);
+    let history = group.history();
+    let (hash, directory) = (message.file, &history.state.directory);
     if is(Purpose::Check) {
-        group.report_history_damage(hash);
+        history.report_damage(hash);
     }
     if is(Purpose::CheckObject) {
-        group.suspect_object(hash);
+        history.suspect_object(hash);
     }
     let is_damaged = directory.is_damaged(hash);
     if is_damaged && !is(Purpose::Salvage) && !is(Purpose::Client) {
         return reply.error(status::HANDLER_FAILED, "the file is damaged");
     }
-    let Some((name, file)) = find_file(&group.journal.manifest(), hash) else {
+    let Some((name, file)) = find_file(&history.journal.manifest(), hash) else {
         return reply.error(status::NOT_READY, "its manifest does not name the file");
     };
     if !is_damaged && !directory.has(hash) {
@@ -314,7 +299,7 @@ pub(in crate::consensus) async fn serve_read_file(
         return reply.error(status::NOT_READY, "the range is outside of the file");
     }
     let limit = groups
-        .copy_limit(&group, &message)
+        .copy_limit(history, &message)
         .filter(|_| !is(Purpose::Client));
     if let Some(limit) = limit {
         let patience =
@@ -341,7 +326,7 @@ pub(in crate::consensus) async fn serve_read_file(
             reply.error(status::NOT_READY, &error.to_string());
         }
         _ => {
-            group.report_history_damage(hash);
+            history.report_damage(hash);
             reply.error(status::HANDLER_FAILED, "the file can't be read");
         }
     }
@@ -349,11 +334,11 @@ pub(in crate::consensus) async fn serve_read_file(
 
 impl Groups {
     /// The rate limit for copying this file to this replica, if one applies.
-    fn copy_limit(&self, group: &Group, message: &ReadFileMessage) -> Option<&CatchUpLimit> {
-        if !group.is_voter(message.reader) {
+    fn copy_limit(&self, history: History<'_>, message: &ReadFileMessage) -> Option<&CatchUpLimit> {
+        if !history.raft.is_voter(message.reader) {
             return Some(&self.move_throttle);
         }
-        let manifest = group.journal.manifest();
+        let manifest = history.journal.manifest();
         let mut outputs = manifest.pending.iter().flat_map(|p| &p.step.outputs);
         let has = |row: &Row| [row.segment.hash, row.index.hash].contains(&message.file);
         (!outputs.any(has)).then_some(&*self.catch_up_limit)

@@ -1,7 +1,7 @@
 //! The leader's side of a step: Prepare, wait until a majority has the files, Commit.
 //!
 //! A step that fails, or whose caller or leader is gone, just stays pending. Whoever leads then cancels it:
-//! see [`Group::cancel_abandoned_step`].
+//! see [`History::cancel_abandoned_step`].
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,15 +12,14 @@ use futures_util::future::join_all;
 use imprint_proto::ids::NodeId;
 use tokio::time::Instant;
 
-use super::Scratch;
 use super::directory::Directory;
 use super::rpc::HistoryStateReply;
-use crate::consensus::{Group, ProposeError};
+use super::{History, Scratch};
+use crate::consensus::ProposeError;
 use crate::journal::LogPos;
 use crate::journal::history::{MAX_ROWS, MAX_STEP_ROWS, Manifest, Step, StepFault};
 use crate::planted::Bug;
 
-pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two rounds of asking the voters: this share of the step's time so far, within the two bounds.
 const POLL_SHARE: u32 = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -79,7 +78,7 @@ enum Progress {
 
 /// A step between its Prepare and its Commit.
 struct Prepared<'a> {
-    group: &'a Group,
+    history: History<'a>,
     id: LogPos,
     /// The manifest's last entry before the Prepare.
     before: Option<LogPos>,
@@ -87,12 +86,11 @@ struct Prepared<'a> {
     timeout: Duration,
 }
 
-impl Group {
+impl History<'_> {
     /// Adopts the next closed segments below the last stable offset, in one step, and returns their number. With none to adopt
     /// it wakes nothing.
-    #[doc(hidden)]
     pub async fn adopt(
-        self: &Arc<Self>,
+        &self,
         term: u64,
         is_wanted: impl Fn() -> bool + Send + Sync,
     ) -> Result<usize, StepError> {
@@ -109,7 +107,7 @@ impl Group {
             self.check_still_wanted(term, &is_wanted)?;
             let range = offsets.clone();
             let build = move |directory: &Directory| directory.build_from_segment(range);
-            match self.history.directory.run(build).await {
+            match self.state.directory.run(build).await {
                 Ok(segment) => hashed.push(segment),
                 Err(_) if !hashed.is_empty() => break,
                 Err(_) if self.journal.log_start() >= offsets.end => return Err(StepError::Void),
@@ -120,15 +118,15 @@ impl Group {
             }
         }
         let hashed = Arc::new(hashed);
-        self.history.directory.offer_segments(&hashed);
+        self.state.directory.offer_segments(&hashed);
         let rows = hashed.iter().map(|(built, _)| built.row.clone()).collect();
-        let step = self.run_history_step(term, Step::adopt(rows), None, is_wanted);
+        let step = self.change(term, Step::adopt(rows), None, is_wanted);
         step.await.map(|_| hashed.len())
     }
 
     /// The offsets of the segments that the next adoption takes.
     fn adoptable_segments(&self) -> Vec<Range<u64>> {
-        let (journal, commit) = (&self.journal, self.commit_offset());
+        let (journal, commit) = (&self.journal, self.raft.high_watermark());
         let stable = match Bug::AdoptAboveStable.is_planted() {
             true => Some(commit),
             false => journal.stable_offset(commit),
@@ -158,15 +156,14 @@ impl Group {
 
     /// Runs one step as the leader of `term`, and returns the manifest after it. `built` holds the files of a compaction's
     /// output. `is_wanted` is asked before the Prepare, while waiting, and before the Commit.
-    #[doc(hidden)]
-    pub async fn run_history_step(
-        self: &Arc<Self>,
+    pub async fn change(
+        &self,
         term: u64,
         step: Step,
         built: Option<Scratch>,
         is_wanted: impl Fn() -> bool + Send + Sync,
     ) -> Result<Arc<Manifest>, StepError> {
-        let _only_step = self.history.step_lock.lock().await;
+        let _only_step = self.state.step_lock.lock().await;
         let _offered = match built {
             Some(built) => Some(self.offer_output(&step, built).await?),
             None => None,
@@ -183,14 +180,13 @@ impl Group {
             _ => StepError::Void,
         })?;
         let bytes: u64 = step.outputs.iter().map(|row| row.segment.bytes).sum();
-        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
-        let id = self.prepare_step(step, deadline).await?;
+        let id = self.raft.prepare(step).await?;
         if id.term != term {
             return Err(StepError::NotLeader);
         }
         self.start_copier();
         let prepared = Prepared {
-            group: self,
+            history: *self,
             id,
             before: before.last,
             since: Instant::now(),
@@ -212,9 +208,9 @@ impl Group {
             let mut files = paths.iter().zip(files);
             files.try_for_each(|(path, file)| directory.verify_and_sync(path, file))
         };
-        let verified = self.history.directory.run(verify).await;
+        let verified = self.state.directory.run(verify).await;
         verified.map_err(|error| StepError::Files(error.to_string()))?;
-        self.history.directory.offer(row, &built);
+        self.state.directory.offer(row, &built);
         Ok(built)
     }
 
@@ -223,7 +219,7 @@ impl Group {
         term: u64,
         is_wanted: &impl Fn() -> bool,
     ) -> Result<(), StepError> {
-        if self.leader_term() != Some(term) || self.has_stopped() {
+        if !self.raft.leads_in(term) {
             return Err(StepError::NotLeader);
         }
         is_wanted().then_some(()).ok_or(StepError::NotWanted)
@@ -242,33 +238,35 @@ impl Group {
     }
 
     /// On the leader, cancels a pending step that nobody runs, so that the replicas delete its files.
-    pub(super) fn cancel_abandoned_step(self: &Arc<Self>) {
-        if self.journal.manifest().pending.is_none() || !self.is_leader() {
+    pub(super) fn cancel_abandoned_step(&self) {
+        if self.journal.manifest().pending.is_none() || !self.raft.is_leader() {
             return;
         }
-        let Ok(only_step) = Arc::clone(&self.history.step_lock).try_lock_owned() else {
+        let Ok(only_step) = Arc::clone(&self.state.step_lock).try_lock_owned() else {
             return;
         };
-        let group = Arc::clone(self);
+        let Some(replica) = self.state.owner.upgrade() else {
+            return;
+        };
         tokio::spawn(async move {
-            let deadline = Instant::now() + PROPOSAL_TIMEOUT;
-            if let Err(error) = group.prepare_step(Step::cancel(), deadline).await {
-                tracing::debug!(group = group.id, %error, "a pending step is cancelled later");
+            let History { group, raft, .. } = replica.history();
+            if let Err(error) = raft.prepare(Step::cancel()).await {
+                tracing::debug!(group, %error, "a pending step is cancelled later");
             }
             drop(only_step);
         });
     }
 
     /// The short state of each of `members`, by replica id, with its node.
-    async fn history_states(
+    async fn states_of(
         &self,
         members: impl Iterator<Item = (u64, NodeId)>,
     ) -> BTreeMap<u64, (NodeId, Result<HistoryStateReply, String>)> {
         let ask = |(replica, node): (u64, NodeId)| async move {
             let state = if replica == self.replica {
-                Ok(self.own_history_state(false))
+                Ok(self.own_state(false))
             } else if self.peers.is_alive(node) {
-                self.ask_history_state(node, false).await
+                self.ask_state(node, false).await
             } else {
                 Err("it is down".to_owned())
             };
@@ -284,7 +282,7 @@ impl Group {
 
     /// Of the voters that a change would leave, the ids of those that lack a history file. `last_commit` is the content of
     /// `voters_lock`, which the caller holds.
-    pub(in crate::consensus) async fn voters_without_history(
+    pub async fn voters_without_files(
         &self,
         voters: Vec<(u64, NodeId)>,
         last_commit: Option<LogPos>,
@@ -300,13 +298,13 @@ impl Group {
             let has_outputs = state.has_outputs || !is_in_doubt;
             state.last >= manifest.last && state.missing_bytes == 0 && has_outputs
         };
-        let mut states = self.history_states(voters.into_iter()).await;
-        let total = self.history_bytes();
+        let mut states = self.states_of(voters.into_iter()).await;
+        let total = self.bytes_to_copy();
         let copied = states.iter().filter_map(|(id, (_, state))| {
             let state = state.as_ref().ok().filter(|state| state.last.is_some())?;
             Some((*id, total.saturating_sub(state.missing_bytes)))
         });
-        *self.history.copied_bytes.lock() = copied.collect();
+        *self.state.copied_bytes.lock() = copied.collect();
         states.retain(|_, (_, state)| !state.as_ref().is_ok_and(has_all));
         states.into_keys().collect()
     }
@@ -322,14 +320,14 @@ impl Prepared<'_> {
     ) -> Result<(), StepError> {
         let (mut hopeful_at, mut majority_at) = (self.since, None);
         loop {
-            self.group.check_still_pending(self.id, is_wanted)?;
+            self.history.check_still_pending(self.id, is_wanted)?;
             let voters = self.ask_voters().await;
             let count = |is: fn(&Progress) -> bool| voters.values().filter(|(_, p)| is(p)).count();
             let complete = count(|p| *p == Progress::Complete);
             let copying = count(|p| *p == Progress::Copying);
             let willing = count(|p| !matches!(p, Progress::Refused(_)));
             let majority = voters.len() / 2 + 1;
-            let own = voters.get(&self.group.replica).map(|(_, own)| own);
+            let own = voters.get(&self.history.replica).map(|(_, own)| own);
             if let Some(Progress::Refused(reason)) = own {
                 return Err(StepError::Files(reason.clone()));
             }
@@ -355,9 +353,8 @@ impl Prepared<'_> {
     }
 
     async fn ask_voters(&self) -> Voters {
-        let members = self.group.members().into_iter();
-        let voters = members.filter_map(|(id, node, votes)| votes.then_some((id, node)));
-        let states = self.group.history_states(voters).await.into_iter();
+        let voters = self.history.raft.voters();
+        let states = self.history.states_of(voters).await.into_iter();
         states
             .map(|(id, (node, state))| (id, (node, self.progress(state))))
             .collect()
@@ -376,7 +373,7 @@ impl Prepared<'_> {
                 false => Progress::Behind("it has not applied the step".to_owned()),
             };
         }
-        let is_leader = state.replica == self.group.replica;
+        let is_leader = state.replica == self.history.replica;
         match state {
             _ if state.has_outputs => Progress::Complete,
             _ if state.is_refusal => Progress::Refused(state.error),
@@ -394,10 +391,9 @@ impl Prepared<'_> {
         counted: &Voters,
         is_wanted: &(impl Fn() -> bool + Sync),
     ) -> Result<bool, StepError> {
-        let group = self.group;
-        let mut last_commit = group.history.voters_lock.lock().await;
-        let deadline = Instant::now() + group.lease_duration() * 2;
-        let current = group.confirmed_membership(self.id.term, deadline).await;
+        let history = self.history;
+        let mut last_commit = history.state.voters_lock.lock().await;
+        let current = history.raft.confirmed_membership(self.id.term).await;
         let Some([voters]) = current.as_ref().map(|m| &m.get_joint_config()[..]) else {
             return Ok(false);
         };
@@ -406,10 +402,9 @@ impl Prepared<'_> {
         if !has_majority && !Bug::CommitBeforeCopy.is_planted() {
             return Ok(false);
         }
-        group.check_still_pending(self.id, is_wanted)?;
+        history.check_still_pending(self.id, is_wanted)?;
         *last_commit = Some(self.id);
-        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
-        match group.commit_step(self.id, deadline).await? {
+        match history.raft.commit(self.id).await? {
             true => Ok(true),
             false => Err(StepError::Void),
         }

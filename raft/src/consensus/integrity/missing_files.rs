@@ -87,9 +87,7 @@ impl Groups {
 
     async fn check_log_files(&self, sealed_too: bool) {
         if sealed_too {
-            self.all()
-                .iter()
-                .for_each(|group| group.look_for_history_files());
+            self.all().iter().for_each(|group| group.history().rescan());
         }
         let state = Arc::clone(&self.state_log);
         let journals: Vec<_> = self.all().iter().map(|g| Arc::clone(g.journal())).collect();

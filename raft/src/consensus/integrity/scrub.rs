@@ -266,7 +266,10 @@ impl Groups {
 
     fn sealed_bytes(&self) -> u64 {
         let groups = self.all();
-        groups.iter().map(|group| group.local_bytes()).sum()
+        groups
+            .iter()
+            .map(|group| group.history().local_bytes())
+            .sum()
     }
 
     async fn scrub_segment(&self, group: &Arc<Group>, segment: &SegmentInfo, rate: u64) {

@@ -208,7 +208,8 @@ impl Group {
                 }
                 let last_commit = self.history.voters_lock.lock().await;
                 let voters = goal.voters.iter().map(|id| (*id, goal.node_of(*id)));
-                let lacking = self.voters_without_history(voters.collect(), *last_commit);
+                let history = self.history();
+                let lacking = history.voters_without_files(voters.collect(), *last_commit);
                 if let Some(id) = blocking_voter(current.membership(), goal, lacking.await) {
                     return Ok(Some(Reconfigured::WaitsFor(goal.node_of(id))));
                 }

@@ -5,8 +5,7 @@
 
 use super::TierError;
 use super::store::Object;
-use crate::consensus::Group;
-use crate::consensus::history::Directory;
+use crate::consensus::history::{Directory, History};
 use crate::disk::SpaceLevel;
 use crate::journal::history::Row;
 use crate::planted::Bug;
@@ -25,11 +24,10 @@ pub struct LocalRetention {
     pub prefix: String,
 }
 
-impl Group {
+impl History<'_> {
     /// Drops the uploaded rows that `keep` does not cover, and any while the disk is low, oldest first. Returns the bytes freed.
-    #[doc(hidden)]
     pub async fn evict(&self, keep: LocalRetention) -> Result<u64, TierError> {
-        let (manifest, directory) = (self.journal.manifest(), &self.history.directory);
+        let (manifest, directory) = (self.journal.manifest(), &self.state.directory);
         let (local, mut freed) = (self.local_bytes(), 0);
         // A row whose segment the journal still serves shares its disk space with that.
         let released = self.journal.start_offset();
@@ -67,7 +65,7 @@ impl Group {
     /// False if an object of `row` is missing or altered.
     async fn is_in_bucket(&self, row: &Row) -> Result<bool, TierError> {
         let store = self.tier_store();
-        for object in Object::of_row(self.id, row) {
+        for object in Object::of_row(self.group, row) {
             if self.has_fault(row) {
                 break;
             }

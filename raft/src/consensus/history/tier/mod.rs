@@ -37,9 +37,9 @@ pub use sweep::Swept;
 
 pub(super) use repair::run as repair;
 
-use super::StepError;
+use super::{History, StepError};
 use crate::bucket::{Bucket, BucketError};
-use crate::consensus::{Group, Groups};
+use crate::consensus::Groups;
 use crate::journal::LogPos;
 use crate::journal::history::FileHash;
 use store::Store;
@@ -176,8 +176,8 @@ impl Groups {
     }
 }
 
-impl Group {
+impl History<'_> {
     fn tier_store(&self) -> Arc<Store> {
-        self.history.node.tier.store()
+        self.state.node.tier.store()
     }
 }

@@ -1,4 +1,4 @@
-//! Serves a replica's [`LogReader`] the files that it lacks. Those of uploaded rows come through the node's cache, from a peer
+//! Serves a replica's `LogReader` the files that it lacks. Those of uploaded rows come through the node's cache, from a peer
 //! that still has them or else from the bucket.
 //!
 //! A reader that goes from one range to the next has later ranges loaded ahead, across files, and more the longer it does.
@@ -6,10 +6,9 @@
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -20,11 +19,10 @@ use tokio::time::Instant;
 use super::cache::{KEPT_FROM_READERS, Key, Need, Outcome, Slot};
 use super::repair::Fault;
 use super::store::{Object, Store};
-use crate::consensus::Group;
+use crate::consensus::history::History;
+use crate::consensus::history::proposer::WeakReplica;
 use crate::consensus::history::rpc::{Purpose, ReadFileError};
-use crate::journal::history::{
-    FileCopies, FileHash, FileRef, LogReader, RemoteBytes, RemoteFiles, Row,
-};
+use crate::journal::history::{FileHash, FileRef, RemoteBytes, Row};
 
 /// The most ranges of batches that are loaded ahead of one reader.
 const MAX_READ_AHEAD: usize = 8;
@@ -54,23 +52,10 @@ impl SkippedPeers {
     }
 }
 
-impl Group {
-    /// Reads the whole log, wherever its files are.
-    #[doc(hidden)]
-    pub fn log(self: &Arc<Self>) -> LogReader<'_> {
-        LogReader::new(&self.journal, self)
-    }
-
-    /// `None` if a read at `offset` would not wait for the bucket. Otherwise the load has started, and goes on if the future is
-    /// dropped. Ask again when that ends. Never blocks.
-    #[doc(hidden)]
-    pub fn remote_wait(self: &Arc<Self>, offset: u64) -> Option<BoxFuture<'static, ()>> {
-        self.log().remote_wait(offset)
-    }
-
+impl History<'_> {
     async fn range_from_peers(&self, key: Key) -> Option<(Bytes, NodeId)> {
-        let skipped = &self.history.tier.skipped_peers;
-        for peer in self.history_sources() {
+        let skipped = &self.state.tier.skipped_peers;
+        for peer in self.raft.other_nodes() {
             if skipped.contains(key.file, peer) {
                 continue;
             }
@@ -85,45 +70,18 @@ impl Group {
         }
         None
     }
-}
 
-#[async_trait]
-impl FileCopies for Arc<Group> {
-    fn peers(&self) -> Vec<NodeId> {
-        self.history_sources()
-    }
-
-    async fn read_at(&self, peer: NodeId, file: FileHash, bytes: Range<u64>) -> io::Result<Bytes> {
-        let read = self.read_history_file(peer, file, bytes).await;
-        read.map_err(io::Error::other)
-    }
-
-    fn report_damage(&self, file: FileHash) {
-        self.report_history_damage(file);
-    }
-
-    fn remote(&self) -> Option<&dyn RemoteFiles> {
-        Some(self)
-    }
-}
-
-#[async_trait]
-impl RemoteFiles for Arc<Group> {
-    fn is_local(&self, file: FileHash) -> bool {
-        self.history.directory.has(file)
-    }
-
-    fn range_bytes(&self) -> u64 {
+    pub fn range_bytes(&self) -> u64 {
         self.tier_store().cache.range_bytes
     }
 
-    fn start(
+    pub fn start_load(
         &self,
         row: &Row,
         file: FileHash,
         bytes: Range<u64>,
     ) -> Option<BoxFuture<'static, ()>> {
-        let (reader, mut wait) = (Reader::new(self, row), None);
+        let (reader, mut wait) = (Reader::new(*self, row), None);
         // More might never be in the cache at once.
         let most = reader.store.cache.capacity / reader.store.cache.range_bytes / 2;
         for key in reader.keys(file, bytes).take(most as usize) {
@@ -139,8 +97,13 @@ impl RemoteFiles for Arc<Group> {
         wait
     }
 
-    async fn read(&self, row: &Row, file: FileHash, range: Range<u64>) -> io::Result<RemoteBytes> {
-        let reader = Reader::new(self, row);
+    pub async fn read_remote(
+        &self,
+        row: &Row,
+        file: FileHash,
+        range: Range<u64>,
+    ) -> io::Result<RemoteBytes> {
+        let reader = Reader::new(*self, row);
         let (mut bytes, mut peer) = (Vec::new(), None);
         for key in reader.keys(file, range.clone()) {
             let slot = reader.wait_for_slot(key).await?;
@@ -157,7 +120,7 @@ impl RemoteFiles for Arc<Group> {
         Ok(RemoteBytes { bytes, peer })
     }
 
-    fn reject(
+    pub fn reject_remote(
         &self,
         row: &Row,
         file: FileHash,
@@ -165,9 +128,9 @@ impl RemoteFiles for Arc<Group> {
         peer: Option<NodeId>,
         found: &io::Error,
     ) -> io::Error {
-        let text = match (peer, Object::of_file(self.id, row, file)) {
+        let text = match (peer, Object::of_file(self.group, row, file)) {
             (Some(peer), _) => {
-                self.history.tier.skipped_peers.add(file, peer);
+                self.state.tier.skipped_peers.add(file, peer);
                 format!("history file {file} on node {peer}: {found}")
             }
             (None, Some(object)) => {
@@ -176,7 +139,7 @@ impl RemoteFiles for Arc<Group> {
             }
             (None, None) => found.to_string(),
         };
-        let reader = Reader::new(self, row);
+        let reader = Reader::new(*self, row);
         for key in reader.keys(file, bytes) {
             reader
                 .store
@@ -189,15 +152,19 @@ impl RemoteFiles for Arc<Group> {
 
 /// Gets the ranges of one uploaded row.
 struct Reader<'a> {
-    group: &'a Arc<Group>,
+    history: History<'a>,
     store: Arc<Store>,
     row: &'a Row,
 }
 
 impl<'a> Reader<'a> {
-    fn new(group: &'a Arc<Group>, row: &'a Row) -> Self {
-        let store = group.tier_store();
-        Self { group, store, row }
+    fn new(history: History<'a>, row: &'a Row) -> Self {
+        let store = history.tier_store();
+        Self {
+            history,
+            store,
+            row,
+        }
     }
 
     fn keys(&self, file: FileHash, bytes: Range<u64>) -> impl Iterator<Item = Key> + Send + use<> {
@@ -247,7 +214,7 @@ impl<'a> Reader<'a> {
         let before =
             |file: FileRef, end: u64| self.store.cache.keys(file, end.checked_sub(1)?..end).next();
         before(self.row.segment, key.start).or_else(|| {
-            let manifest = self.group.journal.manifest();
+            let manifest = self.history.journal.manifest();
             let file = manifest.row_at(self.row.from.checked_sub(1)?)?.segment;
             before(file, file.bytes)
         })
@@ -255,7 +222,7 @@ impl<'a> Reader<'a> {
 
     /// Starts loading the ranges after `key`, and the indexes of their files, while there is room. `None` at the end.
     fn read_ahead(&self, key: Key, run: usize) -> Option<()> {
-        let (manifest, cache) = (self.group.journal.manifest(), &self.store.cache);
+        let (manifest, cache) = (self.history.journal.manifest(), &self.store.cache);
         let (mut row, mut at) = (self.row, key.end);
         let load = |row: &Row, key| {
             self.get_or_load(row, key, Need::ReadAhead, run + 1)
@@ -263,7 +230,7 @@ impl<'a> Reader<'a> {
         };
         for _ in 0..MAX_READ_AHEAD.min(2 * run) {
             if at == row.segment.bytes {
-                let is_evicted = |row: &&Row| self.group.history.directory.is_evicted(row);
+                let is_evicted = |row: &&Row| self.history.state.directory.is_evicted(row);
                 (row, at) = (manifest.row_at(row.to).filter(is_evicted)?, 0);
                 cache
                     .keys(row.index, 0..row.index.bytes)
@@ -278,29 +245,24 @@ impl<'a> Reader<'a> {
 
     fn get_or_load(&self, row: &Row, key: Key, need: Need, run: usize) -> Option<Slot> {
         self.store.cache.get_or_load(key, need, run, || {
-            let object = Object::of_file(self.group.id, row, key.file);
-            load(
-                Arc::downgrade(self.group),
-                Arc::clone(&self.store),
-                object,
-                key,
-            )
-            .boxed()
+            let object = Object::of_file(self.history.group, row, key.file);
+            let owner = self.history.state.owner.clone();
+            load(owner, Arc::clone(&self.store), object, key).boxed()
         })
     }
 }
 
 /// Does not hold the replica while it waits for the bucket.
-async fn load(group: Weak<Group>, store: Arc<Store>, object: Option<Object>, key: Key) -> Outcome {
+async fn load(owner: WeakReplica, store: Arc<Store>, object: Option<Object>, key: Key) -> Outcome {
     let object = object.ok_or("the file is not uploaded")?;
-    if let Some(group) = group.upgrade()
-        && let Some((bytes, peer)) = group.range_from_peers(key).await
+    if let Some(held) = owner.upgrade()
+        && let Some((bytes, peer)) = held.history().range_from_peers(key).await
     {
         return Ok((bytes, Some(peer)));
     }
     let result = store.get(&object, key.start..key.end).await;
-    if let Some(group) = group.upgrade() {
-        group.note_get(&object, result.as_ref().err());
+    if let Some(held) = owner.upgrade() {
+        held.history().note_get(&object, result.as_ref().err());
     }
     result
         .map(|bytes| (bytes, None))

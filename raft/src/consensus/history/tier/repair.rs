@@ -9,7 +9,7 @@
 //! This runs beside the copier, which must not wait for the bucket.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
@@ -17,11 +17,11 @@ use futures_util::TryStreamExt;
 use super::TierError;
 use super::store::Object;
 use crate::bucket::BucketError;
-use crate::consensus::Group;
-use crate::consensus::history::Directory;
 use crate::consensus::history::copier::CopyError;
 use crate::consensus::history::download::download;
+use crate::consensus::history::proposer::{HeldReplica, WeakReplica};
 use crate::consensus::history::rpc::Purpose;
+use crate::consensus::history::{Directory, History};
 use crate::journal::history::{FileHash, Row};
 
 /// The pause after a pass that failed; doubles up to the maximum.
@@ -41,19 +41,19 @@ pub(super) enum Fault {
 }
 
 /// Runs until it is aborted. Holds the replica only during a pass.
-pub(in crate::consensus::history) async fn run(group: Weak<Group>) {
-    let wake = |group: Arc<Group>| Arc::clone(&group.history.tier.repair_wake);
-    let Some(wake) = group.upgrade().map(wake) else {
+pub(in crate::consensus::history) async fn run(replica: WeakReplica) {
+    let wake = |held: HeldReplica| Arc::clone(&held.history().state.tier.repair_wake);
+    let Some(wake) = replica.upgrade().map(wake) else {
         return;
     };
     loop {
         wake.notified().await;
         let mut pause = RETRY_AFTER;
-        while let Some(group) = group.upgrade() {
-            if Box::pin(group.repair_uploaded_rows()).await {
+        while let Some(held) = replica.upgrade() {
+            if Box::pin(held.history().repair_uploaded_rows()).await {
                 break;
             }
-            drop(group);
+            drop(held);
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(RETRY_AFTER_MAX);
         }
@@ -61,15 +61,15 @@ pub(in crate::consensus::history) async fn run(group: Weak<Group>) {
 }
 
 /// The methods that only use memory.
-impl Group {
+impl History<'_> {
     fn fault(&self, object: &Object) -> Option<Fault> {
-        let faults = self.history.tier.faults.lock();
+        let faults = self.state.tier.faults.lock();
         faults.get(&(object.file.hash, object.prepare)).copied()
     }
 
     /// Whether an object of `row` is bad or suspect.
     pub(super) fn has_fault(&self, row: &Row) -> bool {
-        let faults = self.history.tier.faults.lock();
+        let faults = self.state.tier.faults.lock();
         row.object.as_ref().is_some_and(|id| {
             let mut files = [row.segment.hash, row.index.hash].into_iter();
             files.any(|file| faults.contains_key(&(file, id.prepare)))
@@ -81,7 +81,7 @@ impl Group {
         if !self.has_fault(row) {
             return Vec::new();
         }
-        let objects = Object::of_row(self.id, row).into_iter();
+        let objects = Object::of_row(self.group, row).into_iter();
         objects
             .filter(|object| self.is_bad(object))
             .map(|object| object.name)
@@ -93,7 +93,7 @@ impl Group {
     }
 
     pub(super) fn set_fault(&self, object: &Object, fault: Option<Fault>) {
-        let (tier, before) = (&self.history.tier, self.fault(object));
+        let (tier, before) = (&self.state.tier, self.fault(object));
         if before == fault || (before, fault) == (Some(Fault::Altered), Some(Fault::Suspect)) {
             return;
         }
@@ -102,12 +102,12 @@ impl Group {
             Some(fault) => drop(tier.faults.lock().insert(key, fault)),
             None => {
                 tier.faults.lock().remove(&key);
-                self.history.directory.forget_lost(object.file.hash);
+                self.state.directory.forget_lost(object.file.hash);
             }
         }
         if self.is_bad(object) {
             tracing::error!(
-                group = self.id,
+                group = self.group,
                 object = object.name,
                 ?fault,
                 "an object in the bucket is bad"
@@ -124,14 +124,14 @@ impl Group {
         let manifest = self.journal.manifest();
         let mut rows = manifest.rows.iter();
         let row = rows.find(|row| row.segment.hash == file || row.index.hash == file);
-        let Some(object) = row.and_then(|row| Object::of_file(self.id, row, file)) else {
+        let Some(object) = row.and_then(|row| Object::of_file(self.group, row, file)) else {
             return;
         };
         match self.fault(&object) {
             None => self.set_fault(&object, Some(Fault::Suspect)),
             Some(Fault::Altered) => {
-                self.history.tier.to_check.lock().insert(file);
-                self.history.tier.repair_wake.notify_one();
+                self.state.tier.to_check.lock().insert(file);
+                self.state.tier.repair_wake.notify_one();
             }
             // These are checked anyway.
             Some(Fault::Missing | Fault::Suspect) => {}
@@ -154,17 +154,16 @@ impl Group {
     }
 }
 
-impl Group {
+impl History<'_> {
     /// Reads the objects of `row` whole, and describes each that is missing or altered. Fails if the bucket does not answer.
-    #[doc(hidden)]
-    pub async fn verify_row(&self, row: &Row) -> Result<Vec<String>, TierError> {
+    pub async fn verify_objects(&self, row: &Row) -> Result<Vec<String>, TierError> {
         let mut bad = Vec::new();
-        for object in Object::of_row(self.id, row) {
+        for object in Object::of_row(self.group, row) {
             if let Some(found) = self.verify_object(&object).await? {
                 bad.push(found.to_string());
                 // Also if it was known: a peer may have restarted since.
-                self.history.tier.unreported.lock().insert(object.file.hash);
-                self.history.tier.repair_wake.notify_one();
+                self.state.tier.unreported.lock().insert(object.file.hash);
+                self.state.tier.repair_wake.notify_one();
             }
         }
         // A trim and a sweep may have come meanwhile.
@@ -174,9 +173,9 @@ impl Group {
 
     /// Has the peers check the objects whose state has changed, so that the leader and whoever has a copy act on it.
     async fn report_objects(&self) {
-        let files = std::mem::take(&mut *self.history.tier.unreported.lock());
+        let files = std::mem::take(&mut *self.state.tier.unreported.lock());
         for file in files {
-            for peer in self.history_sources() {
+            for peer in self.raft.other_nodes() {
                 // A peer that misses this finds out when it reads or evicts the row.
                 let _ = self
                     .read_chunk(peer, file, 0..1, Purpose::CheckObject)
@@ -209,8 +208,8 @@ impl Group {
     async fn repair_uploaded_rows(&self) -> bool {
         let (manifest, directory, tier) = (
             self.journal.manifest(),
-            &self.history.directory,
-            &self.history.tier,
+            &self.state.directory,
+            &self.state.tier,
         );
         let is_damaged = |row: &Row| {
             directory.is_damaged(row.segment.hash) || directory.is_damaged(row.index.hash)
@@ -221,7 +220,7 @@ impl Group {
                 && row.is_uploaded()
                 && (self.has_fault(row) || is_damaged(row))
             {
-                let _permit = self.history.node.tier.repair_permits.acquire().await;
+                let _permit = self.state.node.tier.repair_permits.acquire().await;
                 if let Err(error) = self.repair_row(row).await {
                     failures.push(format!("offsets {}..{}: {error}", row.from, row.to));
                 }
@@ -232,7 +231,7 @@ impl Group {
         let error = failures.into_iter().next().unwrap_or_default();
         let before = std::mem::replace(&mut *tier.repair_error.lock(), error.clone());
         if before != error && !error.is_empty() {
-            tracing::warn!(group = self.id, %error, "an uploaded history file can't be repaired; retrying");
+            tracing::warn!(group = self.group, %error, "an uploaded history file can't be repaired; retrying");
         }
         // A missing object may come back, as when a shared directory is mounted late.
         error.is_empty()
@@ -244,7 +243,7 @@ impl Group {
     }
 
     fn forget_replaced_objects(&self) {
-        let mut faults = self.history.tier.faults.lock();
+        let mut faults = self.state.tier.faults.lock();
         let manifest = self.journal.manifest();
         let keys = |row: &Row| {
             let prepare = row.object.as_ref()?.prepare;
@@ -255,9 +254,9 @@ impl Group {
     }
 
     async fn repair_row(&self, row: &Row) -> Result<(), String> {
-        let (mut objects, directory) = (Object::of_row(self.id, row), &self.history.directory);
+        let (mut objects, directory) = (Object::of_row(self.group, row), &self.state.directory);
         for object in &objects {
-            let (to_check, file) = (&self.history.tier.to_check, object.file.hash);
+            let (to_check, file) = (&self.state.tier.to_check, object.file.hash);
             let is_due = matches!(self.fault(object), Some(Fault::Missing | Fault::Suspect))
                 || to_check.lock().contains(&file);
             // If the bucket does not answer, the next pass asks again.
@@ -278,7 +277,7 @@ impl Group {
     }
 
     async fn restore_file(&self, row: &Row, object: &Object) -> Result<(), String> {
-        let from_peers = match download(self, &object.file_name, object.file).await {
+        let from_peers = match download(*self, &object.file_name, object.file).await {
             Ok(()) | Err(CopyError::Obsolete) => return Ok(()),
             Err(error @ (CopyError::Lost { .. } | CopyError::Unavailable(_))) => error,
             Err(error) => return Err(error.to_string()),
@@ -289,7 +288,7 @@ impl Group {
             return error.map_or(Ok(()), |error| Err(format!("{from_peers}; {error}")));
         }
         if matches!(from_peers, CopyError::Lost { .. }) {
-            self.history.directory.set_lost(object.file.hash, row);
+            self.state.directory.set_lost(object.file.hash, row);
         }
         Err(format!(
             "object {} is missing or altered, and {from_peers}",
@@ -298,8 +297,8 @@ impl Group {
     }
 
     async fn copy_from_bucket(&self, object: &Object) -> Result<(), TierError> {
-        let (store, directory) = (self.tier_store(), &self.history.directory);
-        let scratch = self.history_scratch().await?;
+        let (store, directory) = (self.tier_store(), &self.state.directory);
+        let scratch = self.scratch().await?;
         let path = scratch.segment_path();
         let output = directory
             .run(move |directory: &Directory| directory.create(&path))
@@ -324,8 +323,8 @@ impl Group {
             installed => installed?,
         }
         if is_repair {
-            self.history.node.stats.record_repair(file.bytes);
-            tracing::info!(group = self.id, file = %file.hash, "a damaged history file was repaired from the bucket");
+            self.state.node.stats.record_repair(file.bytes);
+            tracing::info!(group = self.group, file = %file.hash, "a damaged history file was repaired from the bucket");
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! Where a replica's log is: on its disk, in the bucket, or both.
 
-use crate::consensus::Group;
+use crate::consensus::history::History;
 use crate::journal::history::Row;
 
 /// One replica's view.
@@ -23,9 +23,8 @@ pub struct TierStatus {
     pub bad_objects: Vec<String>,
 }
 
-impl Group {
+impl History<'_> {
     /// Uses only memory.
-    #[doc(hidden)]
     pub fn tier_status(&self) -> TierStatus {
         let (manifest, segments) = (self.journal.manifest(), self.journal.segments());
         let (uploaded, waiting): (Vec<&Row>, Vec<&Row>) =
@@ -40,7 +39,7 @@ impl Group {
             .filter(|s| s.sealed && s.end_offset > manifest.end());
         let last_evicted = uploaded
             .iter()
-            .rfind(|row| !self.history.directory.has(row.segment.hash));
+            .rfind(|row| !self.state.directory.has(row.segment.hash));
         TierStatus {
             local_bytes: self.local_bytes(),
             remote_bytes: bytes(&uploaded),
@@ -56,12 +55,12 @@ impl Group {
     }
 
     /// See [`TierStatus::local_bytes`].
-    pub(in crate::consensus) fn local_bytes(&self) -> u64 {
+    pub fn local_bytes(&self) -> u64 {
         let (manifest, segments) = (self.journal.manifest(), self.journal.segments());
         let rows = manifest
             .rows
             .iter()
-            .map(|row| self.history.directory.local_bytes(row));
+            .map(|row| self.state.directory.local_bytes(row));
         let later = segments
             .iter()
             .filter(|s| manifest.rows.is_empty() || s.end_offset > manifest.end());

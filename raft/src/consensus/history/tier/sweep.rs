@@ -13,7 +13,8 @@ use tokio::time::Instant;
 
 use super::TierError;
 use super::store::Store;
-use crate::consensus::{Group, Groups};
+use crate::consensus::Groups;
+use crate::consensus::history::History;
 use crate::journal::LogPos;
 use crate::journal::history::{Manifest, ObjectId, object_dir};
 use crate::planted::Bug;
@@ -80,11 +81,10 @@ impl Store {
     }
 }
 
-impl Group {
+impl History<'_> {
     /// Sweeps this partition's objects under `prefix`. An `interval` of zero deletes at the first finding.
-    #[doc(hidden)]
     pub async fn sweep(&self, prefix: &str, mut interval: Duration) -> Result<Swept, TierError> {
-        let (store, dir) = (self.tier_store(), object_dir(prefix, self.id));
+        let (store, dir) = (self.tier_store(), object_dir(prefix, self.group));
         let mut manifest = self.journal.manifest();
         if Bug::SweepPendingObject.is_planted() {
             let without_step = Manifest {
@@ -95,9 +95,9 @@ impl Group {
         }
         let is_covered = |prepare| Some(prepare) <= manifest.last;
         let mut found = store.uploads_in(&dir, is_covered).await?;
-        let named = manifest.named_objects(self.id);
+        let named = manifest.named_objects(self.group);
         found.retain(|name| !named.contains(name));
-        let garbage = &self.history.tier.garbage;
+        let garbage = &self.state.tier.garbage;
         let (due, waiting) = garbage.take_due(&dir, found, interval);
         let deleted = store.delete_all(due.clone()).await?;
         garbage.forget(&due);

@@ -3,16 +3,11 @@
 //! It counts no copies, so it does not keep the voters from changing. A step that fails is cancelled like any other, and the
 //! sweep deletes what it has put.
 
-use std::sync::Arc;
 use std::time::Duration;
-
-use tokio::time::Instant;
 
 use super::TierError;
 use super::store::{Object, Store};
-use crate::consensus::Group;
-use crate::consensus::history::step::PROPOSAL_TIMEOUT;
-use crate::consensus::history::{Directory, StepError};
+use crate::consensus::history::{Directory, History, StepError};
 use crate::disk::OpenMode;
 use crate::journal::history::{MAX_PREFIX_BYTES, MAX_STEP_ROWS, ObjectId, Row, Step, object_dir};
 
@@ -21,12 +16,11 @@ const UPLOAD_BYTES: u64 = 64 << 20;
 /// How often a running upload checks that it can still be committed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Group {
+impl History<'_> {
     /// Uploads the next rows in one step, as the leader of `term`, and returns their number. With none to upload it wakes
     /// nothing. `is_wanted` is asked before the Prepare, while uploading, and before the Commit.
-    #[doc(hidden)]
     pub async fn upload(
-        self: &Arc<Self>,
+        &self,
         term: u64,
         prefix: &str,
         is_wanted: impl Fn() -> bool + Send + Sync,
@@ -38,20 +32,17 @@ impl Group {
         if self.rows_to_upload(prefix).is_empty() {
             return Ok(0);
         }
-        let _permit = self.history.node.tier.upload_permits.acquire().await;
+        let _permit = self.state.node.tier.upload_permits.acquire().await;
         let store = self.tier_store();
         // During an outage, an attempt then costs no Raft entry and delays no adoption.
-        store.probe(&object_dir(prefix, self.id)).await?;
-        let _only_step = self.history.step_lock.lock().await;
+        store.probe(&object_dir(prefix, self.group)).await?;
+        let _only_step = self.state.step_lock.lock().await;
         self.check_still_wanted(term, &is_wanted)?;
         let rows = self.rows_to_upload(prefix);
         if rows.is_empty() {
             return Ok(0);
         }
-        let prepared = self.prepare_step(
-            Step::upload(&rows, prefix),
-            Instant::now() + PROPOSAL_TIMEOUT,
-        );
+        let prepared = self.raft.prepare(Step::upload(&rows, prefix));
         let prepare = prepared.await.map_err(StepError::from)?;
         if prepare.term != term {
             return Err(StepError::NotLeader.into());
@@ -70,7 +61,7 @@ impl Group {
                 break;
             }
         }
-        let committed = self.commit_step(prepare, Instant::now() + PROPOSAL_TIMEOUT);
+        let committed = self.raft.commit(prepare);
         match committed.await.map_err(StepError::from)? {
             true => Ok(rows.len()),
             false => Err(StepError::Void.into()),
@@ -83,7 +74,7 @@ impl Group {
             (!row.is_uploaded()
                 || row.is_under_other_prefix(prefix)
                 || !self.bad_objects(row).is_empty())
-                && self.history.directory.has_row(row)
+                && self.state.directory.has_row(row)
         };
         let (manifest, mut bytes) = (self.journal.manifest(), 0);
         let rows = manifest.rows.iter().skip_while(|row| !is_due(row));
@@ -100,11 +91,11 @@ impl Group {
 
     async fn put_rows(&self, store: &Store, rows: &[Row], id: &ObjectId) -> Result<(), TierError> {
         for row in rows {
-            for object in Object::of_upload(self.id, row, id) {
+            for object in Object::of_upload(self.group, row, id) {
                 let result = self.put_and_read_back(store, &object).await;
                 if matches!(result, Err(TierError::Local(_) | TierError::Altered { .. })) {
                     // The local file may be the cause.
-                    self.report_history_damage(object.file.hash);
+                    self.report_damage(object.file.hash);
                 }
                 result?;
             }
@@ -119,7 +110,7 @@ impl Group {
                 .disk()
                 .open(&directory.path_of(&name), OpenMode::Read)
         };
-        let file = self.history.directory.run(open).await?;
+        let file = self.state.directory.run(open).await?;
         store.put(io, object, file).await?;
         store.verify(io, object).await
     }

@@ -1,0 +1,98 @@
+//! All that history may ask of its replica's Raft. The fields here are private, so that no other file reaches [`Group`] through them.
+
+use std::io;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use imprint_proto::ids::NodeId;
+use tokio::time::Instant;
+
+use super::History;
+use crate::consensus::types::StoredMembership;
+use crate::consensus::{Group, ProposeError};
+use crate::journal::LogPos;
+use crate::journal::history::Step;
+
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Proposes manifest changes, and reads the leadership, the membership and the high watermark.
+#[derive(Clone, Copy)]
+pub(super) struct Proposer<'a>(&'a Group);
+
+impl<'a> Proposer<'a> {
+    pub fn new(group: &'a Group) -> Self {
+        Self(group)
+    }
+
+    pub fn prepare(self, step: Step) -> impl Future<Output = Result<LogPos, ProposeError>> {
+        self.0.prepare_step(step, Instant::now() + PROPOSAL_TIMEOUT)
+    }
+
+    pub fn commit(self, id: LogPos) -> impl Future<Output = Result<bool, ProposeError>> {
+        self.0.commit_step(id, Instant::now() + PROPOSAL_TIMEOUT)
+    }
+
+    pub fn release_segments(self, upto: u64) -> impl Future<Output = io::Result<()>> {
+        self.0.release_segments(upto)
+    }
+
+    pub fn high_watermark(self) -> u64 {
+        self.0.commit_offset()
+    }
+
+    pub fn is_leader(self) -> bool {
+        self.0.is_leader()
+    }
+
+    pub fn leads_in(self, term: u64) -> bool {
+        self.0.leader_term() == Some(term) && !self.0.has_stopped()
+    }
+
+    pub fn is_voter(self, replica: u64) -> bool {
+        self.0.with_metrics(|m| {
+            let membership = m.membership_config.membership();
+            membership.voter_ids().any(|id| id == replica)
+        })
+    }
+
+    /// The replica id and node of each voter.
+    pub fn voters(self) -> impl Iterator<Item = (u64, NodeId)> {
+        let members = self.0.members().into_iter();
+        members.filter_map(|(id, node, votes)| votes.then_some((id, node)))
+    }
+
+    pub async fn confirmed_membership(self, term: u64) -> Option<Arc<StoredMembership>> {
+        let deadline = Instant::now() + self.0.lease_duration() * 2;
+        self.0.confirmed_membership(term, deadline).await
+    }
+
+    /// The nodes of the other replicas: live ones first, and among those the leader's.
+    pub fn other_nodes(self) -> Vec<NodeId> {
+        let (mut nodes, leader) = (self.0.assignments.other_nodes(self.0.id), self.0.leader());
+        nodes.sort_by_cached_key(|node| (!self.0.peers.is_alive(*node), Some(*node) != leader));
+        nodes
+    }
+}
+
+/// A background task's reference to its replica, which does not keep the replica in memory.
+#[derive(Clone, Default)]
+pub(super) struct WeakReplica(Weak<Group>);
+
+impl WeakReplica {
+    pub fn new(group: &Weak<Group>) -> Self {
+        Self(Weak::clone(group))
+    }
+
+    pub fn upgrade(&self) -> Option<HeldReplica> {
+        self.0.upgrade().map(HeldReplica)
+    }
+}
+
+/// Keeps a replica in memory while a task uses its history.
+pub(super) struct HeldReplica(Arc<Group>);
+
+impl HeldReplica {
+    pub fn history(&self) -> History<'_> {
+        self.0.history()
+    }
+}

@@ -1,0 +1,207 @@
+//! The public history and tiering methods of [`Group`]. Each only delegates; [`History`] has the code and its documentation.
+//!
+//! The list of public items is ordered by `impl` block, so merging these blocks would change it.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use imprint_proto::ids::NodeId;
+
+use super::proposer::Proposer;
+use super::{History, HistoryState, HistoryStatus, Scratch, StepError};
+use super::{LocalRetention, Swept, TierError, TierStatus};
+use crate::consensus::Group;
+use crate::journal::history::{
+    FileCopies, FileHash, LogReader, Manifest, RemoteBytes, RemoteFiles, Row, Step,
+};
+
+#[doc(hidden)]
+impl Group {
+    pub(in crate::consensus) fn history(&self) -> History<'_> {
+        History {
+            group: self.id,
+            replica: self.replica,
+            journal: &self.journal,
+            peers: &self.peers,
+            state: &self.history,
+            raft: Proposer::new(self),
+        }
+    }
+
+    pub fn history_status(&self) -> HistoryStatus {
+        self.history().status()
+    }
+
+    pub fn history_bytes(&self) -> u64 {
+        self.history().bytes_to_copy()
+    }
+
+    pub fn report_history_damage(&self, file: FileHash) {
+        self.history().report_damage(file);
+    }
+
+    pub async fn check_history_files(&self) -> Vec<FileHash> {
+        self.history().check_files().await
+    }
+
+    pub async fn history_scratch(&self) -> io::Result<Scratch> {
+        self.history().scratch().await
+    }
+}
+
+#[doc(hidden)]
+impl Group {
+    pub async fn adopt(
+        self: &Arc<Self>,
+        term: u64,
+        is_wanted: impl Fn() -> bool + Send + Sync,
+    ) -> Result<usize, StepError> {
+        self.history().adopt(term, is_wanted).await
+    }
+
+    pub async fn run_history_step(
+        self: &Arc<Self>,
+        term: u64,
+        step: Step,
+        built: Option<Scratch>,
+        is_wanted: impl Fn() -> bool + Send + Sync,
+    ) -> Result<Arc<Manifest>, StepError> {
+        self.history().change(term, step, built, is_wanted).await
+    }
+}
+
+#[doc(hidden)]
+impl Group {
+    pub async fn give_up_row(self: &Arc<Self>, term: u64, row: &Row) -> Result<(), StepError> {
+        self.history().give_up(term, row).await
+    }
+}
+
+#[doc(hidden)]
+impl Group {
+    pub fn history_sources(&self) -> Vec<NodeId> {
+        self.history().raft.other_nodes()
+    }
+
+    pub async fn read_history_file(
+        &self,
+        node: NodeId,
+        file: FileHash,
+        bytes: Range<u64>,
+    ) -> Result<Bytes, String> {
+        self.history().read_for_client(node, file, bytes).await
+    }
+
+    pub async fn history_state_of(&self, node: NodeId) -> Result<HistoryState, String> {
+        self.history().state_of(node).await
+    }
+}
+
+#[doc(hidden)]
+impl Group {
+    pub async fn upload(
+        self: &Arc<Self>,
+        term: u64,
+        prefix: &str,
+        is_wanted: impl Fn() -> bool + Send + Sync,
+    ) -> Result<usize, TierError> {
+        self.history().upload(term, prefix, is_wanted).await
+    }
+}
+
+#[doc(hidden)]
+impl Group {
+    pub async fn evict(&self, keep: LocalRetention) -> Result<u64, TierError> {
+        self.history().evict(keep).await
+    }
+}
+
+#[doc(hidden)]
+impl Group {
+    pub async fn sweep(&self, prefix: &str, interval: Duration) -> Result<Swept, TierError> {
+        self.history().sweep(prefix, interval).await
+    }
+}
+
+#[doc(hidden)]
+impl Group {
+    pub async fn verify_row(&self, row: &Row) -> Result<Vec<String>, TierError> {
+        self.history().verify_objects(row).await
+    }
+}
+
+#[doc(hidden)]
+impl Group {
+    pub fn tier_status(&self) -> TierStatus {
+        self.history().tier_status()
+    }
+}
+
+#[doc(hidden)]
+impl Group {
+    /// Reads the whole log, wherever its files are.
+    pub fn log(self: &Arc<Self>) -> LogReader<'_> {
+        LogReader::new(&self.journal, self)
+    }
+
+    /// `None` if a read at `offset` would not wait for the bucket. Otherwise the load has started, and continues if the future is
+    /// dropped. Call again when the future ends. Never blocks.
+    pub fn remote_wait(self: &Arc<Self>, offset: u64) -> Option<BoxFuture<'static, ()>> {
+        self.log().remote_wait(offset)
+    }
+}
+
+#[async_trait]
+impl FileCopies for Arc<Group> {
+    fn peers(&self) -> Vec<NodeId> {
+        self.history_sources()
+    }
+
+    async fn read_at(&self, peer: NodeId, file: FileHash, bytes: Range<u64>) -> io::Result<Bytes> {
+        let read = self.history().read_for_client(peer, file, bytes).await;
+        read.map_err(io::Error::other)
+    }
+
+    fn report_damage(&self, file: FileHash) {
+        self.report_history_damage(file);
+    }
+
+    fn remote(&self) -> Option<&dyn RemoteFiles> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl RemoteFiles for Arc<Group> {
+    fn is_local(&self, file: FileHash) -> bool {
+        self.history.directory.has(file)
+    }
+
+    fn range_bytes(&self) -> u64 {
+        self.history().range_bytes()
+    }
+
+    fn start(&self, row: &Row, file: FileHash, at: Range<u64>) -> Option<BoxFuture<'static, ()>> {
+        self.history().start_load(row, file, at)
+    }
+
+    async fn read(&self, row: &Row, file: FileHash, range: Range<u64>) -> io::Result<RemoteBytes> {
+        self.history().read_remote(row, file, range).await
+    }
+
+    fn reject(
+        &self,
+        row: &Row,
+        file: FileHash,
+        bytes: Range<u64>,
+        peer: Option<NodeId>,
+        found: &io::Error,
+    ) -> io::Error {
+        self.history().reject_remote(row, file, bytes, peer, found)
+    }
+}

@@ -1,8 +1,8 @@
 //! The task that makes a replica's `history/` match its manifest.
 //!
-//! A pass obtains the missing files, those of the pending step first. It takes each from the first of these that has it: this
-//! replica's own build, its own segment, another replica. Then it lets the journal drop the segments that history covers, and
-//! deletes the files that are no longer needed. It leaves out uploaded rows, so it never waits for the bucket. With nothing missing, it waits for a change and uses no timer.
+//! A pass obtains the missing files, those of the pending manifest change first. The sources, in order, are this replica's
+//! compaction output, its own segment and another replica. The pass then releases the journal's segments that history covers,
+//! and deletes unneeded files. It skips uploaded files, so it never waits for the bucket. An idle copier uses no timer.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::History;
-use super::directory::{Directory, StepFailure};
+use super::directory::{ChangeFailure, Directory};
 use super::download::download;
 use super::proposer::WeakReplica;
 use crate::disk::{OpenMode, SpaceLevel, is_no_space, read_in_chunks};
@@ -25,9 +25,9 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(4);
 /// copy can't be read while its replica replaces it with a repaired one.
 const CORRUPT_RETRY_AFTER: Duration = Duration::from_secs(2);
 const CORRUPT_RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
-/// A pass ends after obtaining this many rows, so that the files that they replace are deleted during a long catch-up. It also
-/// ends after this many failures that would probably repeat for the next row.
-const ROWS_PER_PASS: usize = 64;
+/// A pass ends after obtaining this many history files, so that the files that they replace are deleted during a long catch-up.
+/// A pass also ends after this many failures that would probably repeat for the next file.
+const FILES_PER_PASS: usize = 64;
 
 /// Why a file was not obtained.
 #[derive(Debug, thiserror::Error)]
@@ -71,7 +71,7 @@ impl CopyError {
     }
 }
 
-/// What a pass left to do, least urgent first.
+/// When the next pass runs, least urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Next {
     WaitForChange,
@@ -133,25 +133,25 @@ impl Pass<'_> {
             Ok(outcome) => outcome,
             Err(error) => (Next::Retry, format!("history files: {error}")),
         };
-        if self.directory.set_row_error(&error) && !error.is_empty() {
+        if self.directory.set_copy_error(&error) && !error.is_empty() {
             let group = self.history.group;
             tracing::warn!(group, %error, "a replica lacks history files; retrying");
         }
         next
     }
 
-    /// Also returns why a row is still missing, or an empty text.
+    /// Also returns why a history file is still missing, or an empty string.
     async fn match_manifest(&mut self) -> io::Result<(Next, String)> {
         self.check_and_tidy().await?;
         let manifest = Arc::clone(&self.manifest);
-        let for_step = match &manifest.pending {
+        let for_change = match &manifest.pending {
             Some(pending) => self.obtain_outputs(pending).await,
             None => Next::WaitForChange,
         };
-        let (for_rows, error) = self.obtain_rows(&manifest.rows).await;
+        let (for_files, error) = self.obtain_files(&manifest.rows).await;
         let for_journal = self.release_segments().await?;
         self.directory.run(Directory::tidy).await?;
-        Ok((for_step.max(for_rows).max(for_journal), error))
+        Ok((for_change.max(for_files).max(for_journal), error))
     }
 
     /// Frees disk space before anything is copied.
@@ -171,12 +171,12 @@ impl Pass<'_> {
 
     async fn obtain_outputs(&mut self, pending: &Pending) -> Next {
         let mut outputs = pending.step.outputs.iter();
-        while let Some(row) = outputs.find(|row| !self.directory.has_row(row)) {
-            let _permit = self.history.state.node.step_permits.acquire().await;
+        while let Some(row) = outputs.find(|row| !self.directory.has_files(row)) {
+            let _permit = self.history.state.node.change_permits.acquire().await;
             let Err(error) = self.obtain(row, Some(pending)).await else {
                 continue;
             };
-            self.directory.set_step_failure(Some(StepFailure {
+            self.directory.set_change_failure(Some(ChangeFailure {
                 prepare: pending.id,
                 reason: error.to_string(),
                 is_refusal: error.is_refusal(),
@@ -186,20 +186,20 @@ impl Pass<'_> {
                 _ => Next::Retry,
             };
         }
-        self.directory.set_step_failure(None);
+        self.directory.set_change_failure(None);
         Next::WaitForChange
     }
 
-    async fn obtain_rows(&mut self, rows: &[Row]) -> (Next, String) {
+    async fn obtain_files(&mut self, rows: &[Row]) -> (Next, String) {
         let (mut next, mut reason, mut obtained) = (Next::WaitForChange, String::new(), 0);
         let mut failures = 0;
         for row in rows {
-            if self.directory.has_row(row) || row.is_uploaded() {
+            if self.directory.has_files(row) || row.is_uploaded() {
                 continue;
             }
-            // Each pass obtains at least one row, so that a run of steps does not starve the catch-up.
+            // Each pass obtains at least one history file, so that frequent manifest changes do not starve the catch-up.
             let is_outdated = self.history.journal.manifest().last != self.manifest.last;
-            if obtained == ROWS_PER_PASS || obtained > 0 && is_outdated {
+            if obtained == FILES_PER_PASS || obtained > 0 && is_outdated {
                 return (Next::Continue, reason);
             }
             let _permit = self.history.state.node.catch_up_permits.acquire().await;
@@ -227,18 +227,19 @@ impl Pass<'_> {
                 }
             }
             (next, failures) = (Next::Retry, failures + 1);
-            if is_outdated || failures == ROWS_PER_PASS {
+            if is_outdated || failures == FILES_PER_PASS {
                 break;
             }
         }
         (next, reason)
     }
 
-    /// Obtains the missing files of a row, or of an output of `pending`.
+    /// Obtains the missing segment and index of `row`, which is in the manifest or an output of `pending`.
     async fn obtain(&mut self, row: &Row, pending: Option<&Pending>) -> Result<(), CopyError> {
         if let Some(built) = self.directory.offered(row) {
             let row = row.clone();
-            let install = move |directory: &Directory| install_row(directory, &row, built.paths());
+            let install =
+                move |directory: &Directory| install_files(directory, &row, built.paths());
             return Ok(self.directory.run(install).await?);
         }
         let is_adopted = pending.map_or(row.generation.is_none(), |p| p.step.is_adoption());
@@ -270,7 +271,7 @@ impl Pass<'_> {
             let reason = "the segment is still being written".to_owned();
             return Err(CopyError::Unavailable(reason));
         }
-        // Until a batch after it is committed, the journal may still extend the file with zeros, or cut those off.
+        // Until a later batch is committed, the journal may still extend the file with zeros, or cut those off.
         let is_final =
             self.history.raft.high_watermark() > row.to && journal.synced_offset() > row.to;
         let scratch = self.history.scratch().await?;
@@ -299,7 +300,7 @@ impl Pass<'_> {
         Ok(false)
     }
 
-    /// Raises the journal's start to the first missing row that its segments may still stand in for, or to the history end.
+    /// Raises the journal's start to the first missing history file that its segments may still serve, or to the history end.
     async fn release_segments(&self) -> io::Result<Next> {
         let journal = self.history.journal;
         let (start, has_space) = (
@@ -310,7 +311,7 @@ impl Pass<'_> {
             row.to > start
                 && !row.is_uploaded()
                 && (has_space || row.generation.is_none())
-                && !self.directory.has_row(row)
+                && !self.directory.has_files(row)
         };
         let rows = &self.manifest.rows;
         let upto = rows.iter().find(is_awaited).map(|row| row.from);
@@ -377,12 +378,12 @@ fn adopt_segment(
     let index = directory.create(index_copy)?;
     directory.write(index.as_ref(), &built.index, 0)?;
     index.sync_all()?;
-    install_row(directory, row, temporary)?;
+    install_files(directory, row, temporary)?;
     Ok(Adoption::Done)
 }
 
-/// Gives those of two hashed and synced files their final names that are missing. Blocks.
-fn install_row(directory: &Directory, row: &Row, temporary: [PathBuf; 2]) -> io::Result<()> {
+/// Renames a hashed and synced segment and index to their final names, skipping one that is already intact. Blocks.
+fn install_files(directory: &Directory, row: &Row, temporary: [PathBuf; 2]) -> io::Result<()> {
     for (path, (name, file)) in temporary.iter().zip(row.files()) {
         if !directory.has(file.hash) {
             directory.install(path, &name, file.hash)?;

@@ -1,6 +1,6 @@
 //! A replica's `history/` directory, and which of its files are intact.
 //!
-//! Only the copier gives or removes a final name, except for the eviction and repair of uploaded rows.
+//! Only the copier gives or removes a final name, except for the eviction and repair of uploaded history files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -39,30 +39,30 @@ struct Inventory {
     intact: BTreeSet<FileHash>,
     /// Files that exist, and failed a check.
     damaged: BTreeSet<FileHash>,
-    /// Files of which no replica had a good copy, with their rows. An entry stays until the file or a replacement is here.
+    /// Files of which no replica had a good copy, with their manifest entries. Each stays until the file or a replacement is here.
     lost: BTreeMap<FileHash, Row>,
     to_check: BTreeSet<FileHash>,
     live_scratch_ids: BTreeSet<u64>,
-    /// The files that this replica built for a step, by their `.seg` hash.
+    /// The files that this replica built for a manifest change, by their `.seg` hash.
     built: Option<(FileHash, Weak<Scratch>)>,
     /// The segments that this replica hashed for the adoption that it leads, with their paths.
     hashed_segments: Weak<Vec<(Built, PathBuf)>>,
-    row_error: String,
-    step_failure: Option<StepFailure>,
+    copy_error: String,
+    change_failure: Option<ChangeFailure>,
     /// The end offset of a local segment that contradicts an adoption, and the alarm's text.
     alarm: Option<(u64, String)>,
 }
 
-/// Why this replica lacks a file of a pending step.
+/// Why this replica lacks a file of a pending manifest change.
 #[derive(Debug, Clone)]
-pub(super) struct StepFailure {
+pub(super) struct ChangeFailure {
     pub prepare: LogPos,
     pub reason: String,
     /// The cause is on this node, so waiting is unlikely to help.
     pub is_refusal: bool,
 }
 
-/// Temporary names for the two files of a row. Files that still have them are deleted after this is dropped.
+/// Temporary names for a history file's segment and index. Files that still have them are deleted after this is dropped.
 pub struct Scratch {
     directory: Arc<Directory>,
     id: u64,
@@ -159,8 +159,8 @@ impl Directory {
         self.inventory.lock().intact.contains(&file)
     }
 
-    pub(super) fn has_row(&self, row: &Row) -> bool {
-        self.inventory.lock().has_row(row)
+    pub(super) fn has_files(&self, row: &Row) -> bool {
+        self.inventory.lock().has_files(row)
     }
 
     pub(super) fn is_damaged(&self, file: FileHash) -> bool {
@@ -198,11 +198,11 @@ impl Directory {
     pub(super) fn status(&self) -> HistoryStatus {
         let manifest = self.journal.manifest();
         let missing = self.missing(&manifest.rows);
-        let (start, step) = (self.journal.start_offset(), self.step_failure(&manifest));
+        let (start, step) = (self.journal.start_offset(), self.change_failure(&manifest));
         let inventory = self.inventory.lock();
-        let row_error = Some(&inventory.row_error).filter(|error| !error.is_empty());
+        let copy_error = Some(&inventory.copy_error).filter(|error| !error.is_empty());
         let alarm = inventory.alarm.as_ref().filter(|(end, _)| start < *end);
-        let error = row_error.or(alarm.map(|(_, text)| text)).cloned();
+        let error = copy_error.or(alarm.map(|(_, text)| text)).cloned();
         let refusal = step.filter(|step| step.is_refusal).map(|step| step.reason);
         let is_lost = |row: &&Row| {
             let mut files = [row.segment.hash, row.index.hash].into_iter();
@@ -218,15 +218,15 @@ impl Directory {
         }
     }
 
-    /// The last failure to obtain a file of the step that is pending in `manifest`.
-    pub(super) fn step_failure(&self, manifest: &Manifest) -> Option<StepFailure> {
+    /// The last failure to obtain a file of the manifest change that is pending in `manifest`.
+    pub(super) fn change_failure(&self, manifest: &Manifest) -> Option<ChangeFailure> {
         let pending = manifest.pending.as_ref()?;
-        let failure = self.inventory.lock().step_failure.clone();
+        let failure = self.inventory.lock().change_failure.clone();
         failure.filter(|failure| failure.prepare == pending.id)
     }
 
-    pub(super) fn set_step_failure(&self, failure: Option<StepFailure>) {
-        self.inventory.lock().step_failure = failure;
+    pub(super) fn set_change_failure(&self, failure: Option<ChangeFailure>) {
+        self.inventory.lock().change_failure = failure;
     }
 
     pub(super) fn set_lost(&self, file: FileHash, row: &Row) {
@@ -238,8 +238,8 @@ impl Directory {
     }
 
     /// Returns whether the text changed.
-    pub(super) fn set_row_error(&self, error: &str) -> bool {
-        std::mem::replace(&mut self.inventory.lock().row_error, error.to_owned()) != error
+    pub(super) fn set_copy_error(&self, error: &str) -> bool {
+        std::mem::replace(&mut self.inventory.lock().copy_error, error.to_owned()) != error
     }
 
     /// Raises an alarm that lasts while the journal has offsets below `end`.
@@ -247,7 +247,7 @@ impl Directory {
         self.inventory.lock().alarm = Some((end, text));
     }
 
-    /// Lets the copier take the files of `row` from `built`, which are hashed and synced, for as long as that exists.
+    /// Lets the copier take the files of `row` from `built`, which are hashed and synced, for as long as `built` exists.
     pub(super) fn offer(&self, row: &Row, built: &Arc<Scratch>) {
         self.inventory.lock().built = Some((row.segment.hash, Arc::downgrade(built)));
     }
@@ -274,7 +274,7 @@ impl Directory {
         self.copier_wake.notify_one();
     }
 
-    /// Of `names`, those to remove. They stop counting as intact. Also returns the offsets that an operator has given up.
+    /// Returns the `names` to delete, which stop counting as intact, and the offsets that an operator has given up.
     ///
     /// The manifest is read under the inventory's lock. Otherwise a new Prepare could name a file again, and the leader be told
     /// that it is here, just before it is deleted.
@@ -283,7 +283,7 @@ impl Directory {
         let mut inventory = self.inventory.lock();
         let manifest = self.journal.manifest();
         let files = inventory
-            .unevicted_rows(&manifest, &names)
+            .unevicted_files(&manifest, &names)
             .into_iter()
             .flat_map(Row::files);
         let (named, hashes): (BTreeSet<_>, BTreeSet<_>) =
@@ -300,7 +300,7 @@ impl Directory {
                 // A replaced file stays until its replacement is here: after the loss of a majority it may be all that is left.
                 Some(from) => {
                     let is_awaited =
-                        |row: &Row| has_space && !row.is_uploaded() && !inventory.has_row(row);
+                        |row: &Row| has_space && !row.is_uploaded() && !inventory.has_files(row);
                     !named.contains(name) && !manifest.row_at(from).is_some_and(is_awaited)
                 }
             }
@@ -319,7 +319,7 @@ impl Directory {
             let now = manifest.row_at(row.to - 1);
             // An upload since then shows that a replica had the file.
             let now = now.filter(|now| !now.is_uploaded() || now.object == row.object);
-            !inventory.intact.contains(file) && now.is_some_and(|now| !inventory.has_row(now))
+            !inventory.intact.contains(file) && now.is_some_and(|now| !inventory.has_files(now))
         });
         inventory.lost = lost;
         (names, given_up)
@@ -332,8 +332,8 @@ fn leading_number(name: &str) -> Option<u64> {
 }
 
 impl Inventory {
-    /// The named rows, without the uploaded ones that have no file here or among `names`. Those may be tens of thousands.
-    fn unevicted_rows<'a>(&self, manifest: &'a Manifest, names: &[String]) -> Vec<&'a Row> {
+    /// The manifest's history files, except uploaded ones that are neither here nor among `names`: there may be tens of thousands.
+    fn unevicted_files<'a>(&self, manifest: &'a Manifest, names: &[String]) -> Vec<&'a Row> {
         let listed: BTreeSet<u64> = names
             .iter()
             .filter_map(|name| leading_number(name))
@@ -352,7 +352,7 @@ impl Inventory {
         self.intact.contains(&file) || self.damaged.contains(&file)
     }
 
-    fn has_row(&self, row: &Row) -> bool {
+    fn has_files(&self, row: &Row) -> bool {
         self.intact.contains(&row.segment.hash) && self.intact.contains(&row.index.hash)
     }
 }
@@ -398,7 +398,7 @@ impl Directory {
         };
         let manifest = self.journal.manifest();
         let mut found = Vec::new();
-        let rows = self.inventory.lock().unevicted_rows(&manifest, &names);
+        let rows = self.inventory.lock().unevicted_files(&manifest, &names);
         for (name, file) in rows.into_iter().flat_map(Row::files) {
             if names.binary_search(&name).is_err() {
                 self.forget_vanished(&name, file.hash);
@@ -436,8 +436,8 @@ impl Directory {
         remove.remove(&file);
     }
 
-    /// Updates the inventory, and deletes temporary files and those that the manifest no longer needs. What is left of
-    /// offsets that were given up is quarantined instead. Returns whether both copies of the manifest exist.
+    /// Updates the inventory, and deletes temporary files and those that the manifest no longer needs. Files of
+    /// offsets that were given up are quarantined instead. Returns whether both copies of the manifest exist.
     pub(super) fn tidy(&self) -> io::Result<bool> {
         let names = self.list()?;
         let manifest_files = names.iter().filter(|name| is_manifest_file(name)).count();
@@ -523,7 +523,7 @@ impl Directory {
         }
     }
 
-    /// As [`Journal::build_from_segment`], and has the journal mark any damage, so that it is repaired.
+    /// As [`Journal::build_from_segment`], and has the journal record any damage, so that it is repaired.
     pub(super) fn build_from_segment(&self, offsets: Range<u64>) -> io::Result<(Built, PathBuf)> {
         let base = offsets.start;
         let built = self.journal.build_from_segment(offsets);
@@ -582,7 +582,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Deletes the files of `row`, the index first. That needs no sync: an eviction that a crash undoes is repeated.
+    /// Deletes the files of `row`, the index first. No sync is needed: an eviction that a crash undoes is repeated.
     pub(super) fn evict(&self, row: &Row) -> io::Result<()> {
         let _comparing = self.comparing.lock();
         self.change_names(|disk| {

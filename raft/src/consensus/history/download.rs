@@ -1,6 +1,6 @@
 //! Fetches a history file from other replicas. Only its hash decides whether the result is kept.
 //!
-//! Each replica is tried in turn. If every copy within reach is damaged, the file is pieced together from them: a `.seg` from
+//! Each replica is tried in turn. If every reachable copy is damaged, the file is pieced together from them: a `.seg` from
 //! the batches that are valid in some copy, an `.idx` from the bytes on which most copies agree.
 
 use std::io;
@@ -78,7 +78,7 @@ impl Download<'_> {
         let is_damaged_here = self.directory().is_damaged(self.file.hash);
         let mut damaged: Vec<Holder> = Vec::from_iter(is_damaged_here.then_some(None));
         let (mut failures, mut absent) = (Vec::new(), 0);
-        // Kept when a replica fails, so that the next one continues where it ended.
+        // Kept when a replica fails, so that the next one continues at the same position.
         let mut output = None;
         for node in self.history.raft.other_nodes() {
             match self.fetch_from(node, &mut output).await? {
@@ -107,7 +107,7 @@ impl Download<'_> {
         Err(CopyError::Unavailable(failures.join("; ")))
     }
 
-    /// Appends to `output` what it lacks. The inner error is the other replica's.
+    /// Appends the rest of the file from `node` to `output`. The inner error is the other replica's.
     async fn fetch_from(
         &self,
         node: NodeId,
@@ -156,7 +156,7 @@ impl Download<'_> {
         Ok(output.finish(self.directory(), self.file.hash).await?)
     }
 
-    /// One or more batches from position `at`, from the first copy in which that one is valid.
+    /// One or more batches from position `at`, from the first copy in which the batch at `at` is valid.
     async fn valid_batches(&self, holders: &[Holder], at: u64) -> Option<Bytes> {
         for holder in holders {
             let header = self.read(*holder, at..at + HEADER_LEN as u64).await;
@@ -178,7 +178,7 @@ impl Download<'_> {
         None
     }
 
-    /// Some bytes from position `at`, each as most copies have it.
+    /// Bytes from position `at`, each with the value that most copies have.
     async fn majority_bytes(&self, holders: &[Holder], at: u64) -> Option<Bytes> {
         let mut copies: Vec<Bytes> = Vec::new();
         for holder in holders {
@@ -243,7 +243,7 @@ impl Output {
         directory.run(append).await
     }
 
-    /// Syncs the file. `None` if it has another hash.
+    /// Syncs the file. `None` if its hash is not `hash`.
     async fn finish(
         self,
         directory: &Arc<Directory>,

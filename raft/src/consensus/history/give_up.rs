@@ -1,6 +1,6 @@
-//! Replaces a row whose files every replica has lost with one that spans the same offsets and has no record.
+//! Replaces a history file that every replica has lost with one that spans the same offsets and has no record.
 //!
-//! It is an ordinary compaction step, so replicas, readers and backups treat the offsets as removed ones.
+//! The manifest change is an ordinary compaction, so replicas, readers and backups treat the offsets as removed ones.
 
 use std::io;
 
@@ -22,7 +22,7 @@ impl History<'_> {
         // A file that had no records may be its own replacement.
         let is_same = empty.segment == row.segment;
         let step = Step::compact(std::slice::from_ref(row), empty);
-        let is_wanted = || is_same || !directory.has_row(row);
+        let is_wanted = || is_same || !directory.has_files(row);
         self.change(term, step, Some(scratch), is_wanted).await?;
         tracing::warn!(
             group = self.group, offsets = ?row.offsets(), records = row.records,
@@ -32,7 +32,7 @@ impl History<'_> {
     }
 }
 
-/// Writes the files of a row without records, in place of `lost`. Blocks.
+/// Writes a history file without records, to replace `lost`. Blocks.
 fn write_empty(directory: &Directory, lost: &Row, scratch: &Scratch) -> io::Result<Row> {
     let group = directory.journal().group();
     let (mut builder, mut segment) = (FileBuilder::new(group, lost.from), Vec::new());

@@ -1,8 +1,9 @@
-//! Replicates the files of a partition's [history](crate::journal::history), whose manifest goes through Raft.
+//! Replicates the files of a partition's [history](crate::journal::history), whose manifest goes through Raft. A history
+//! file ([`Row`]) is a segment and its index: two files on disk, each with its own hash.
 //!
 //! | module | job |
 //! |---|---|
-//! | `step` | the leader's side: Prepare, wait for the copies, Commit; and the same check before a change of voters |
+//! | `step` | the leader's side of a manifest change: Prepare, wait for the copies, Commit; and the check before a change of voters |
 //! | `copier` | one task per replica with history, which makes its directory match its manifest |
 //! | `directory` | the local files, and which of them are intact |
 //! | `download` | fetches a file from other replicas |
@@ -14,8 +15,8 @@
 //!
 //! Invariants:
 //! * A file gets its final name only after it was hashed and synced, and is reported only after its name is durable.
-//! * Commit is proposed only when a majority of the voters has reported the step's files, and the voters change only when a
-//!   majority of the new ones has all files. One lock keeps the two apart.
+//! * Commit is proposed only when a majority of the voters has reported the manifest change's files, and the voters change only
+//!   when a majority of the new ones has all files. One lock keeps the two apart.
 //! * Copying uses no Raft message, so it does not wake a Raft group.
 
 mod copier;
@@ -51,10 +52,10 @@ use crate::journal::{Journal, LogPos};
 use crate::rpc::PeerTable;
 use proposer::{Proposer, WeakReplica};
 
-/// The most rows that a node obtains at once for pending steps, and the most for catch-up and repair. Each holds about 1 MiB.
+/// The most history files that a node copies at once for pending manifest changes, and again for catch-up. Each holds about 1 MiB.
 const MAX_CONCURRENT_COPIES: usize = 4;
 
-/// The files of its manifest's rows that a replica lacks.
+/// The files that a replica's manifest names and the replica lacks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HistoryStatus {
@@ -63,16 +64,16 @@ pub struct HistoryStatus {
     pub missing_bytes: u64,
     /// The files that exist, and failed a check.
     pub damaged: Vec<FileHash>,
-    /// The rows with a file of which neither this replica nor, when it asked, any other had a good copy.
+    /// The history files whose segment or index had no good copy, here or on any other replica when last asked.
     pub lost: Vec<Row>,
     /// Why copying is stuck, or that a local segment contradicts an adoption. Empty otherwise.
     pub error: String,
 }
 
-/// What the replicas of one node share.
+/// The copy limits, counters and bucket that a node's replicas share.
 pub(super) struct NodeHistory {
-    /// Separate from `catch_up_permits`, so that throttled copies do not delay a step.
-    step_permits: Semaphore,
+    /// Separate from `catch_up_permits`, so that throttled copies do not delay a manifest change.
+    change_permits: Semaphore,
     pub catch_up_permits: Semaphore,
     /// Not per replica: a reopened replica must not reuse a name that a writer of the old one still has.
     next_scratch_id: AtomicU64,
@@ -83,7 +84,7 @@ pub(super) struct NodeHistory {
 impl NodeHistory {
     pub fn new(stats: Arc<RepairStats>) -> Self {
         Self {
-            step_permits: Semaphore::new(MAX_CONCURRENT_COPIES),
+            change_permits: Semaphore::new(MAX_CONCURRENT_COPIES),
             catch_up_permits: Semaphore::new(MAX_CONCURRENT_COPIES),
             next_scratch_id: AtomicU64::new(0),
             stats,
@@ -97,12 +98,12 @@ pub(super) struct ReplicaHistory {
     pub node: Arc<NodeHistory>,
     pub directory: Arc<Directory>,
     copier: Mutex<CopierTask>,
-    /// Held from before a Prepare until its step has ended.
-    step_lock: Arc<tokio::sync::Mutex<()>>,
-    /// Held from counting copies until the Commit or membership entry that relies on the count is applied. Holds the last step
-    /// for which a Commit was proposed.
+    /// Held from before a Prepare until its manifest change has ended.
+    change_lock: Arc<tokio::sync::Mutex<()>>,
+    /// Held from counting copies until the Commit or membership entry that relies on the count is applied. Holds the last manifest
+    /// change for which a Commit was proposed.
     pub voters_lock: tokio::sync::Mutex<Option<LogPos>>,
-    /// By replica id, the bytes of history that each had at the last check before a change of voters.
+    /// By replica id, the bytes of history that the replica had at the last check before a change of voters.
     pub copied_bytes: Mutex<BTreeMap<u64, u64>>,
     tier: tier::ReplicaTier,
     owner: WeakReplica,
@@ -126,7 +127,7 @@ impl ReplicaHistory {
             node: Arc::clone(node),
             directory,
             copier: Mutex::new(CopierTask::NotStarted),
-            step_lock: Arc::default(),
+            change_lock: Arc::default(),
             voters_lock: tokio::sync::Mutex::default(),
             copied_bytes: Mutex::default(),
             tier: tier::ReplicaTier::default(),
@@ -140,7 +141,7 @@ impl ReplicaHistory {
         self
     }
 
-    /// Stops the copier, and waits until it changes no more names.
+    /// Stops the copier, and waits until no file can be created, renamed or deleted any more.
     pub async fn stop(&self) {
         if self.abort_copier() || self.directory.journal().has_history() {
             let directory = Arc::clone(&self.directory);
@@ -149,7 +150,7 @@ impl ReplicaHistory {
         }
     }
 
-    /// True if it was running.
+    /// True if the copier was running.
     fn abort_copier(&self) -> bool {
         let before = std::mem::replace(&mut *self.copier.lock(), CopierTask::Stopped);
         let CopierTask::Running(task) = before else {
@@ -178,11 +179,11 @@ pub(super) struct History<'a> {
 }
 
 impl History<'_> {
-    /// Starts the copier once the replica has its first manifest, and cancels an abandoned step. Called periodically.
+    /// Starts the copier once the replica has its first manifest, and cancels an abandoned manifest change. Called periodically.
     pub fn review(&self) {
         if self.journal.has_history() {
             self.start_copier();
-            self.cancel_abandoned_step();
+            self.cancel_abandoned_change();
         }
     }
 
@@ -212,7 +213,7 @@ impl History<'_> {
         status
     }
 
-    /// The total length of the files that a new replica copies: those of the rows that are not uploaded.
+    /// The total length of the files that a new replica copies: the history files that are not uploaded.
     pub fn bytes_to_copy(&self) -> u64 {
         let manifest = self.journal.manifest();
         let rows = manifest.rows.iter().filter(|row| !row.is_uploaded());
@@ -226,7 +227,7 @@ impl History<'_> {
         }
     }
 
-    /// Hashes the local files of all rows, and returns the damaged and the absent ones, unless evicted. Their repair follows.
+    /// Hashes all local history files, and returns the damaged and the absent ones, unless evicted. Their repair follows.
     pub async fn check_files(&self) -> Vec<FileHash> {
         let mut bad = Vec::new();
         let mut rows = self.journal.manifest().rows.clone();
@@ -236,14 +237,14 @@ impl History<'_> {
             let check = move |directory: &Directory| Ok(directory.scrub(&row, &mut |_| true));
             bad.extend(self.state.directory.run(check).await.unwrap_or(all));
         }
-        // A step or a trim may have removed files meanwhile.
+        // A manifest change or a trim may have removed files meanwhile.
         let manifest = self.journal.manifest();
         let is_in = |row: &Row, file| row.segment.hash == file || row.index.hash == file;
         bad.retain(|file| manifest.rows.iter().any(|row| is_in(row, *file)));
         bad
     }
 
-    /// Reserves temporary names for the files of one row. The partition must have history.
+    /// Reserves temporary names for one history file's segment and index. The partition must have history.
     pub async fn scratch(&self) -> io::Result<Scratch> {
         let ids = &self.state.node.next_scratch_id;
         let id = ids.fetch_add(1, Ordering::Relaxed);

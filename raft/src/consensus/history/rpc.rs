@@ -1,7 +1,7 @@
-//! The two requests between replicas, both sides: how far a replica's history is, and a byte range of a file.
+//! The two requests between replicas, both sides: the state of a replica's history, and a byte range of a file.
 //!
 //! Neither wakes a Raft group. The sender of a file applies the limits: a learner's copies count against the move throttle, and
-//! a voter's against the catch-up limit, unless a pending step waits for them.
+//! a voter's against the catch-up limit, unless a pending manifest change waits for them.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -37,17 +37,17 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// The reply to [`HistoryStateMessage`]. All of it refers to one manifest.
+    /// The reply to [`HistoryStateMessage`]. Every field refers to one manifest.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct HistoryStateReply: version 0, compat 0 {
         replica: u64,
         /// The last entry in the manifest.
         last: Option<LogPos>,
-        /// The total length of the rows' files that are absent or damaged.
+        /// The total length of the history files that are absent or damaged, and not uploaded.
         missing_bytes: u64,
-        /// Whether the outputs of the pending step are durable here.
+        /// Whether the outputs of the pending manifest change are durable here.
         has_outputs: bool,
-        /// Why it lacks an output; empty if nothing has failed.
+        /// Why the replica lacks an output; empty if nothing has failed.
         error: String,
         /// The cause of `error` is on that node, so waiting is unlikely to help.
         is_refusal: bool,
@@ -89,7 +89,7 @@ pub(super) enum Purpose {
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReadFileError {
-    /// The request waited too long for a rate limit or its turn, and may be repeated at once.
+    /// The request waited too long for a rate limit or a read permit, and may be repeated at once.
     #[error("it is busy")]
     Busy,
     #[error("its copy is damaged")]
@@ -100,7 +100,7 @@ pub(super) enum ReadFileError {
     Other(String),
 }
 
-/// Another replica's manifest, and the files of its rows and its pending step that the replica lacks.
+/// Another replica's manifest, and the files that the replica lacks, including those of a pending manifest change.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct HistoryState {
@@ -217,14 +217,14 @@ impl History<'_> {
     pub(super) fn own_state(&self, with_manifest: bool) -> HistoryStateReply {
         let (manifest, directory) = (self.journal.manifest(), &self.state.directory);
         let outputs = manifest.pending.as_ref().map(|p| &p.step.outputs[..]);
-        let of_rows = directory.missing(&manifest.rows);
+        let of_files = directory.missing(&manifest.rows);
         let of_outputs = directory.missing(outputs.unwrap_or_default());
-        let failure = directory.step_failure(&manifest);
-        let missing = of_rows.iter().chain(&of_outputs).filter(|_| with_manifest);
+        let failure = directory.change_failure(&manifest);
+        let missing = of_files.iter().chain(&of_outputs).filter(|_| with_manifest);
         HistoryStateReply {
             replica: self.replica,
             last: manifest.last,
-            missing_bytes: of_rows.iter().map(|file| file.bytes).sum(),
+            missing_bytes: of_files.iter().map(|file| file.bytes).sum(),
             has_outputs: of_outputs.is_empty(),
             is_refusal: failure.as_ref().is_some_and(|failure| failure.is_refusal),
             error: failure.map(|failure| failure.reason).unwrap_or_default(),
@@ -302,9 +302,9 @@ pub(in crate::consensus) async fn serve_read_file(
         .copy_limit(history, &message)
         .filter(|_| !is(Purpose::Client));
     if let Some(limit) = limit {
-        let patience =
+        let max_wait =
             Duration::from_millis(u64::from(message.timeout_ms.min(BULK_TIMEOUT_MS) / 2));
-        let allowed = tokio::time::timeout(patience, limit.wait_until_allowed());
+        let allowed = tokio::time::timeout(max_wait, limit.wait_until_allowed());
         if allowed.await.is_err() {
             return reply.error(status::TIMED_OUT, "the rate limit is used up");
         }

@@ -1,7 +1,7 @@
-//! The leader's side of a step: Prepare, wait until a majority has the files, Commit.
+//! The leader's side of a manifest change ([`Step`]): Prepare, wait until a majority has the files, Commit.
 //!
-//! A step that fails, or whose caller or leader is gone, just stays pending. Whoever leads then cancels it:
-//! see [`History::cancel_abandoned_step`].
+//! A manifest change that fails, or whose caller or leader is gone, stays pending. The current leader then cancels it:
+//! see [`History::cancel_abandoned_change`].
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,22 +20,22 @@ use crate::journal::LogPos;
 use crate::journal::history::{MAX_ROWS, MAX_STEP_ROWS, Manifest, Step, StepFault};
 use crate::planted::Bug;
 
-/// The pause between two rounds of asking the voters: this share of the step's time so far, within the two bounds.
-const POLL_SHARE: u32 = 16;
+/// The pause between two rounds of asking the voters: the time since the Prepare divided by this, within the two bounds.
+const POLL_DIVISOR: u32 = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
-/// How long after a majority the leader waits for the other voters that are copying.
+/// How long after a majority has the files the leader waits for the other voters that are copying.
 const WAIT_FOR_ALL: Duration = Duration::from_secs(60);
-/// A voter counts as copying for this long after the Prepare, although it has not applied it or has had an error.
+/// A voter counts as copying for this long after the Prepare, even if it has not applied that entry or reports an error.
 const START_GRACE: Duration = Duration::from_secs(2);
-/// A step fails after this long without a majority that has the files or is copying them.
+/// A manifest change fails after this long without a majority that has the files or is copying them.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// A step fails after this long plus a second per MiB, even if a majority is copying.
+/// A manifest change fails after this long plus a second per MiB, even if a majority is copying.
 const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 /// An adoption takes no further segment once it has this many bytes, so that little work is lost if it fails.
 const ADOPTION_BYTES: u64 = 256 << 20;
 
-/// Why a step did not take effect. Only after `Unknown` may it still do so.
+/// Why a manifest change did not take effect. Only after `Unknown` may it still do so.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StepError {
@@ -66,17 +66,17 @@ impl From<ProposeError> for StepError {
     }
 }
 
-/// How far one voter is with the files of a step.
+/// One voter's progress in copying the files of a manifest change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Progress {
     Complete,
     Copying,
-    /// Not worth waiting for, but it may yet get the files.
+    /// Not worth waiting for, but the voter may yet get the files.
     Behind(String),
     Refused(String),
 }
 
-/// A step between its Prepare and its Commit.
+/// A manifest change between its Prepare and its Commit.
 struct Prepared<'a> {
     history: History<'a>,
     id: LogPos,
@@ -87,8 +87,8 @@ struct Prepared<'a> {
 }
 
 impl History<'_> {
-    /// Adopts the next closed segments below the last stable offset, in one step, and returns their number. With none to adopt
-    /// it wakes nothing.
+    /// Adopts the next closed segments below the last stable offset, in one manifest change, and returns their number. With
+    /// none to adopt, the Raft group is not woken.
     pub async fn adopt(
         &self,
         term: u64,
@@ -137,25 +137,25 @@ impl History<'_> {
         if limit <= from {
             return Vec::new();
         }
-        let mut unproved = journal.unverified_segments();
-        unproved.extend(journal.damage().iter().map(|bad| bad.segment_base));
+        let mut unverified = journal.unverified_segments();
+        unverified.extend(journal.damage().iter().map(|bad| bad.segment_base));
         let mut bytes = 0;
         let segments = journal.segments().into_iter();
         segments
             .filter(|s| s.end_offset > from.max(s.base_offset))
-            .take_while(|s| s.end_offset <= limit && !unproved.contains(&s.base_offset))
+            .take_while(|s| s.end_offset <= limit && !unverified.contains(&s.base_offset))
             .take_while(|s| {
-                let has_room = bytes < ADOPTION_BYTES;
+                let fits = bytes < ADOPTION_BYTES;
                 bytes += s.bytes;
-                has_room
+                fits
             })
             .take(MAX_STEP_ROWS)
             .map(|s| s.base_offset..s.end_offset)
             .collect()
     }
 
-    /// Runs one step as the leader of `term`, and returns the manifest after it. `built` holds the files of a compaction's
-    /// output. `is_wanted` is asked before the Prepare, while waiting, and before the Commit.
+    /// Runs one manifest change as the leader of `term`, and returns the resulting manifest. `built` holds the files of a
+    /// compaction's output. `is_wanted` is asked before the Prepare, while waiting, and before the Commit.
     pub async fn change(
         &self,
         term: u64,
@@ -163,14 +163,14 @@ impl History<'_> {
         built: Option<Scratch>,
         is_wanted: impl Fn() -> bool + Send + Sync,
     ) -> Result<Arc<Manifest>, StepError> {
-        let _only_step = self.state.step_lock.lock().await;
+        let _only_change = self.state.change_lock.lock().await;
         let _offered = match built {
             Some(built) => Some(self.offer_output(&step, built).await?),
             None => None,
         };
         self.check_still_wanted(term, &is_wanted)?;
         let before = self.journal.manifest();
-        // Giving up a lost file is the only rewrite while rows are in the bucket.
+        // Giving up a lost file is the only rewrite while history files are in the bucket.
         let rewrites = !step.is_adoption() && step.outputs.iter().any(|row| row.records > 0);
         if rewrites && before.has_uploads() {
             return Err(StepError::NotWanted);
@@ -237,12 +237,12 @@ impl History<'_> {
         }
     }
 
-    /// On the leader, cancels a pending step that nobody runs, so that the replicas delete its files.
-    pub(super) fn cancel_abandoned_step(&self) {
+    /// On the leader, cancels a pending manifest change that no task runs, so that the replicas delete its files.
+    pub(super) fn cancel_abandoned_change(&self) {
         if self.journal.manifest().pending.is_none() || !self.raft.is_leader() {
             return;
         }
-        let Ok(only_step) = Arc::clone(&self.state.step_lock).try_lock_owned() else {
+        let Ok(only_change) = Arc::clone(&self.state.change_lock).try_lock_owned() else {
             return;
         };
         let Some(replica) = self.state.owner.upgrade() else {
@@ -253,11 +253,11 @@ impl History<'_> {
             if let Err(error) = raft.prepare(Step::cancel()).await {
                 tracing::debug!(group, %error, "a pending step is cancelled later");
             }
-            drop(only_step);
+            drop(only_change);
         });
     }
 
-    /// The short state of each of `members`, by replica id, with its node.
+    /// The node and history state, without the manifest, of each of `members`, by replica id.
     async fn states_of(
         &self,
         members: impl Iterator<Item = (u64, NodeId)>,
@@ -280,7 +280,7 @@ impl History<'_> {
         join_all(asks).await.into_iter().collect()
     }
 
-    /// Of the voters that a change would leave, the ids of those that lack a history file. `last_commit` is the content of
+    /// The ids of those of the future `voters` that lack a history file. `last_commit` is the content of
     /// `voters_lock`, which the caller holds.
     pub async fn voters_without_files(
         &self,
@@ -318,7 +318,7 @@ impl Prepared<'_> {
         &self,
         is_wanted: &(impl Fn() -> bool + Sync),
     ) -> Result<(), StepError> {
-        let (mut hopeful_at, mut majority_at) = (self.since, None);
+        let (mut progress_at, mut majority_at) = (self.since, None);
         loop {
             self.history.check_still_pending(self.id, is_wanted)?;
             let voters = self.ask_voters().await;
@@ -339,15 +339,15 @@ impl Prepared<'_> {
                 return Ok(());
             }
             if copying > 0 && complete + copying >= majority {
-                hopeful_at = Instant::now();
+                progress_at = Instant::now();
             }
             if willing < majority
-                || hopeful_at.elapsed() >= STALL_TIMEOUT
+                || progress_at.elapsed() >= STALL_TIMEOUT
                 || self.since.elapsed() >= self.timeout
             {
                 return Err(StepError::NoMajority(describe(&voters)));
             }
-            let pause = self.since.elapsed() / POLL_SHARE;
+            let pause = self.since.elapsed() / POLL_DIVISOR;
             tokio::time::sleep(pause.clamp(POLL_INTERVAL, POLL_INTERVAL_MAX)).await;
         }
     }
@@ -366,7 +366,7 @@ impl Prepared<'_> {
             Err(reason) => return Progress::Behind(reason),
         };
         let is_starting = self.since.elapsed() < START_GRACE;
-        // A later entry leaves the step pending, or else makes its Commit void.
+        // A later entry leaves the manifest change pending, or else makes its Commit ineffective.
         if state.last < Some(self.id) {
             return match is_starting && state.last >= self.before {
                 true => Progress::Copying,
@@ -411,7 +411,7 @@ impl Prepared<'_> {
     }
 }
 
-/// Why the voters that lack the files do.
+/// Lists why each voter that lacks the files does not have them.
 fn describe(voters: &Voters) -> String {
     let reason = |(node, progress): &(NodeId, Progress)| match progress {
         Progress::Complete => None,

@@ -3,7 +3,7 @@
 //! A range is charged from the start of its load, so loads in flight count against the capacity. Each load is a task of its own,
 //! which all readers of the range share, and which goes on if they give up.
 //!
-//! Room is made by dropping the least recently used ranges. One that nobody has read to its end is kept for a moment: with more
+//! Memory is freed by dropping the least recently used ranges. One that nobody has read to its end is kept for a moment: with more
 //! readers than ranges, each would otherwise drop what the others are about to read.
 
 use std::collections::BTreeMap;
@@ -23,8 +23,8 @@ use crate::journal::history::{FileHash, FileRef};
 
 /// The cache holds at least this many ranges.
 const MIN_RANGES: u64 = 4;
-/// An entry is charged at least this share of a range, which bounds the number of entries.
-const MIN_CHARGE_SHARE: u64 = 64;
+/// An entry is charged at least a range divided by this, which bounds the number of entries.
+const MIN_CHARGE_DIVISOR: u64 = 64;
 /// How long after its last use a range that is not read to its end is kept from readers, and from read-ahead.
 pub(super) const KEPT_FROM_READERS: Duration = Duration::from_secs(1);
 const KEPT_FROM_READ_AHEAD: Duration = Duration::from_secs(5);
@@ -63,13 +63,13 @@ impl Slot {
     }
 }
 
-/// Who wants a range, which decides what may be dropped for it.
+/// Why a range is loaded, which decides the entries that may be dropped for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
     /// Uses at most half of the cache.
     ReadAhead,
     Reader,
-    /// A reader that has waited for room. It may drop any range that is loaded.
+    /// A reader that has waited for free memory. It may drop any range that is loaded.
     Overdue,
 }
 
@@ -97,7 +97,7 @@ impl Entry {
         self.has_failed() && (!self.is_needed || self.used_at.elapsed() >= kept)
     }
 
-    fn may_go_for(&self, need: Need) -> bool {
+    fn is_evictable_for(&self, need: Need) -> bool {
         let kept = match need {
             Need::ReadAhead => KEPT_FROM_READ_AHEAD,
             Need::Reader => KEPT_FROM_READERS,
@@ -162,10 +162,10 @@ impl Cache {
     }
 
     fn charge(&self, key: &Key) -> u64 {
-        (key.end - key.start).max(self.range_bytes / MIN_CHARGE_SHARE)
+        (key.end - key.start).max(self.range_bytes / MIN_CHARGE_DIVISOR)
     }
 
-    /// The range's slot, after starting `load` if it had none; `None` if there is no room. Read-ahead passes its reader's `run`.
+    /// The range's slot, after starting `load` if it had none; `None` if the cache is full. Read-ahead passes its reader's `run`.
     pub fn get_or_load(
         self: &Arc<Self>,
         key: Key,
@@ -183,7 +183,7 @@ impl Cache {
             }
             return Some(entry.slot.clone());
         }
-        if !self.make_room(&mut entries, self.charge(&key), need) {
+        if !self.free_memory(&mut entries, self.charge(&key), need) {
             return None;
         }
         let (done, waiting) = watch::channel(None);
@@ -209,13 +209,13 @@ impl Cache {
         Some(slot)
     }
 
-    fn make_room(&self, entries: &mut Entries, bytes: u64, need: Need) -> bool {
+    fn free_memory(&self, entries: &mut Entries, bytes: u64, need: Need) -> bool {
         entries.retain(|_, entry| !entry.is_expired_failure());
         let mut used = self.charged(entries) + bytes;
         let mut victims: Vec<_> = entries
             .iter()
-            .filter(|(_, entry)| !entry.has_failed() && entry.may_go_for(need))
-            .map(|(key, entry)| (!entry.may_go_for(Need::Reader), entry.used_at, *key))
+            .filter(|(_, entry)| !entry.has_failed() && entry.is_evictable_for(need))
+            .map(|(key, entry)| (!entry.is_evictable_for(Need::Reader), entry.used_at, *key))
             .collect();
         let freeable: u64 = victims.iter().map(|(_, _, key)| self.charge(key)).sum();
         let limit = match need {
@@ -258,7 +258,7 @@ impl Cache {
         }
     }
 
-    /// Drops the range's bytes. With an `error`, readers get that for a moment.
+    /// Drops the range's bytes. With an `error`, readers get the error for a moment.
     pub fn reject(&self, key: Key, error: Option<&str>) {
         let mut entries = self.entries.lock();
         let Some(entry) = entries
@@ -283,7 +283,7 @@ mod tests {
 
     use super::*;
 
-    /// Room for four ranges.
+    /// A cache of four ranges.
     fn cache() -> Arc<Cache> {
         let config = TierConfig {
             cache_bytes: 400,

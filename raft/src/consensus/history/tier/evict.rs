@@ -1,7 +1,7 @@
-//! Drops a replica's copies of uploaded rows. Each replica decides alone.
+//! Drops a replica's copies of uploaded history files. Each replica decides alone.
 //!
-//! Just before a row goes, the bucket must show this node both objects with the right length. So nothing goes during an outage,
-//! or on a node that has the wrong bucket or credentials.
+//! Just before an eviction, the bucket must show this node both objects with the right length. So nothing is evicted during an
+//! outage, or on a node that has the wrong bucket or credentials.
 
 use super::TierError;
 use super::store::Object;
@@ -10,26 +10,26 @@ use crate::disk::SpaceLevel;
 use crate::journal::history::Row;
 use crate::planted::Bug;
 
-/// What a replica keeps on its disk. The default is everything.
+/// Which uploaded history files a replica keeps on its disk. The default is all.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LocalRetention {
-    /// A row goes once its last server time is below this.
+    /// A history file is evicted once its last server time is below this.
     pub before_us: Option<u64>,
-    /// A row goes if at least this much of the log stays on the disk.
+    /// A history file is evicted if at least this much of the log stays on the disk.
     pub bytes: Option<u64>,
-    /// Rows go, whatever their age, until this much is freed. It lets a node act before its disk is low.
+    /// History files are evicted, whatever their age, until this much is freed. This lets a node act before its disk is low.
     pub shortfall_bytes: u64,
-    /// The prefix of new objects. A row under another one goes only if the disk is low: the cluster of which this one is a copy
-    /// may delete its objects.
+    /// The prefix of new objects. A history file under another prefix is evicted only if the disk is low: the cluster of
+    /// which this one is a copy may delete its objects.
     pub prefix: String,
 }
 
 impl History<'_> {
-    /// Drops the uploaded rows that `keep` does not cover, and any while the disk is low, oldest first. Returns the bytes freed.
+    /// Evicts the uploaded files that `keep` does not cover, and any while the disk is low, oldest first. Returns the bytes freed.
     pub async fn evict(&self, keep: LocalRetention) -> Result<u64, TierError> {
         let (manifest, directory) = (self.journal.manifest(), &self.state.directory);
         let (local, mut freed) = (self.local_bytes(), 0);
-        // A row whose segment the journal still serves shares its disk space with that.
+        // A history file may share its disk space with a segment that the journal still serves.
         let released = self.journal.start_offset();
         for row in manifest.rows.iter().take_while(|row| row.to <= released) {
             let bytes = directory.local_bytes(row);

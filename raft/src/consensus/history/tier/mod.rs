@@ -3,17 +3,17 @@
 //! | module | job |
 //! |---|---|
 //! | `store` | the calls to the bucket, each with a timeout |
-//! | `upload` | the leader's step: Prepare, put, read back, Commit |
-//! | `evict` | each replica drops its copies of uploaded rows |
+//! | `upload` | the leader's manifest change: Prepare, put, read back, Commit |
+//! | `evict` | each replica drops its copies of uploaded history files |
 //! | `read`, `cache` | reads of evicted files, from a peer or the bucket |
-//! | `repair` | finds missing and altered objects, and brings their files and damaged ones back |
+//! | `repair` | finds missing and altered objects, and restores their files and damaged local copies |
 //! | `sweep` | deletes the objects that no manifest names |
 //! | `status` | local and remote bytes |
 //!
 //! Invariants:
-//! * A row names an object only after that was read back with the right hash.
-//! * An uploaded row is complete without a local file. A replica therefore stores nothing about what it has evicted.
-//! * Only an upload waits for the bucket while it holds a lock that others need, and that is its partition's step lock.
+//! * The manifest names an object only after the object was read back with the right hash.
+//! * An uploaded history file is complete without a local copy. A replica therefore stores no record of its evictions.
+//! * Only an upload waits for the bucket while it holds a lock that others need, and that is its partition's `change_lock`.
 
 mod cache;
 mod evict;
@@ -46,7 +46,7 @@ use store::Store;
 
 /// The most uploads of a node at once. Each holds a few ranges in memory.
 const MAX_CONCURRENT_UPLOADS: usize = 4;
-/// The most uploaded rows that a node repairs at once.
+/// The most uploaded history files that a node repairs at once.
 const MAX_CONCURRENT_REPAIRS: usize = 2;
 
 /// How a node uses its bucket.
@@ -78,7 +78,7 @@ impl Default for TierConfig {
 #[non_exhaustive]
 pub struct TierCounts {
     pub uploaded_bytes: u64,
-    /// Includes what uploads and checks read back.
+    /// Includes the bytes that uploads and checks read back.
     pub downloaded_bytes: u64,
     pub evicted_bytes: u64,
     pub deleted_objects: u64,
@@ -113,7 +113,7 @@ impl From<std::io::Error> for TierError {
     }
 }
 
-/// What the replicas of one node share.
+/// The bucket and the limits that a node's replicas share.
 pub(super) struct NodeTier {
     store: RwLock<Arc<Store>>,
     upload_permits: Semaphore,
@@ -140,7 +140,7 @@ impl NodeTier {
     }
 }
 
-/// What one replica has found out since it opened.
+/// One replica's findings about objects and peers since it opened.
 #[derive(Default)]
 pub(super) struct ReplicaTier {
     /// By file and upload.

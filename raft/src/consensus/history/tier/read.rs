@@ -1,7 +1,7 @@
-//! Serves a replica's `LogReader` the files that it lacks. Those of uploaded rows come through the node's cache, from a peer
+//! Serves a replica's `LogReader` the files that it lacks. Uploaded files come through the node's cache, from a peer
 //! that still has them or else from the bucket.
 //!
-//! A reader that goes from one range to the next has later ranges loaded ahead, across files, and more the longer it does.
+//! A reader that goes from one range to the next has later ranges loaded ahead, across files, and more as it continues.
 
 use std::collections::VecDeque;
 use std::io;
@@ -26,8 +26,8 @@ use crate::journal::history::{FileHash, FileRef, RemoteBytes, Row};
 
 /// The most ranges of batches that are loaded ahead of one reader.
 const MAX_READ_AHEAD: usize = 8;
-/// How often a reader looks for room in a full cache.
-const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How often a reader looks for free memory in a full cache.
+const FULL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a peer is not asked for a file that it lacked or sent wrong bytes of.
 const PEER_SKIPPED_FOR: Duration = Duration::from_secs(30);
 const MAX_SKIPPED_PEERS: usize = 128;
@@ -90,7 +90,7 @@ impl History<'_> {
                 Some(Slot::Done(Err(_))) => break,
                 Some(loading) => wait = Some(loading.outcome().map(drop).boxed()),
                 None => {
-                    return wait.or_else(|| Some(tokio::time::sleep(ROOM_POLL_INTERVAL).boxed()));
+                    return wait.or_else(|| Some(tokio::time::sleep(FULL_POLL_INTERVAL).boxed()));
                 }
             }
         }
@@ -150,7 +150,7 @@ impl History<'_> {
     }
 }
 
-/// Gets the ranges of one uploaded row.
+/// Gets the ranges of one uploaded history file.
 struct Reader<'a> {
     history: History<'a>,
     store: Arc<Store>,
@@ -189,11 +189,11 @@ impl<'a> Reader<'a> {
                 let what = "the cache of remote reads is full of requests that the bucket has not answered";
                 return Err(io::Error::other(what));
             }
-            tokio::time::sleep(ROOM_POLL_INTERVAL).await;
+            tokio::time::sleep(FULL_POLL_INTERVAL).await;
         }
     }
 
-    /// The slot of a range that a reader needs; `None` if there is no room.
+    /// The slot of a range that a reader needs; `None` if the cache is full.
     fn need(&self, key: Key, need: Need) -> Option<Slot> {
         let slot = self.get_or_load(self.row, key, need, 0)?;
         let is_batches = key.file == self.row.segment.hash;
@@ -209,7 +209,7 @@ impl<'a> Reader<'a> {
         Some(slot)
     }
 
-    /// The range of batches before `key`, which may be the last of the previous row.
+    /// The range of batches before `key`, which may be the last of the previous history file.
     fn previous(&self, key: Key) -> Option<Key> {
         let before =
             |file: FileRef, end: u64| self.store.cache.keys(file, end.checked_sub(1)?..end).next();
@@ -220,7 +220,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Starts loading the ranges after `key`, and the indexes of their files, while there is room. `None` at the end.
+    /// Starts loading the ranges after `key`, and the indexes of their files, until the cache is full. `None` if it stops early.
     fn read_ahead(&self, key: Key, run: usize) -> Option<()> {
         let (manifest, cache) = (self.history.journal.manifest(), &self.store.cache);
         let (mut row, mut at) = (self.row, key.end);

@@ -1,12 +1,12 @@
-//! Missing and altered objects, and damaged copies of uploaded rows.
+//! Missing and altered objects, and damaged copies of uploaded history files.
 //!
 //! | found | what a replica does |
 //! |---|---|
 //! | its own copy is damaged | fetches it from a peer, or else from the bucket |
-//! | an object is missing or altered | tells its peers; keeps its copy, or fetches one from a peer; a leader then uploads the row again |
-//! | neither the bucket nor a peer has the file | reports the row as lost, so that an operator can give it up |
+//! | an object is missing or altered | tells its peers; keeps its copy, or fetches one from a peer; a leader then uploads the file again |
+//! | neither the bucket nor a peer has the file | reports the history file as lost, so that an operator can give it up |
 //!
-//! This runs beside the copier, which must not wait for the bucket.
+//! The repair runs beside the copier, which must not wait for the bucket.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::journal::history::{FileHash, Row};
 /// The pause after a pass that failed; doubles up to the maximum.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(16);
-/// A pass ends after this many rows have failed.
+/// A pass ends after this many history files have failed.
 const FAILURES_PER_PASS: usize = 64;
 
 /// What is wrong with an object.
@@ -36,7 +36,7 @@ pub(super) enum Fault {
     Missing,
     /// Some of its bytes failed a check, which may have been the network's fault.
     Suspect,
-    /// It has another hash. It is read whole again only if an operator or a peer asks.
+    /// The object has the wrong hash. It is read whole again only if an operator or a peer asks.
     Altered,
 }
 
@@ -50,7 +50,7 @@ pub(in crate::consensus::history) async fn run(replica: WeakReplica) {
         wake.notified().await;
         let mut pause = RETRY_AFTER;
         while let Some(held) = replica.upgrade() {
-            if Box::pin(held.history().repair_uploaded_rows()).await {
+            if Box::pin(held.history().repair_uploaded_files()).await {
                 break;
             }
             drop(held);
@@ -119,7 +119,7 @@ impl History<'_> {
         tier.repair_wake.notify_one();
     }
 
-    /// A peer has found the object of `file` bad, or good again. Has it checked.
+    /// Schedules a check of the object of `file`, which a peer has found bad, or good again.
     pub(in crate::consensus::history) fn suspect_object(&self, file: FileHash) {
         let manifest = self.journal.manifest();
         let mut rows = manifest.rows.iter();
@@ -138,7 +138,7 @@ impl History<'_> {
         }
     }
 
-    /// Records what reading a range of `object` has shown.
+    /// Updates the fault of `object` from the result of reading a range.
     pub(super) fn note_get(&self, object: &Object, error: Option<&TierError>) {
         let fault = match error {
             Some(TierError::Bucket {
@@ -146,7 +146,7 @@ impl History<'_> {
                 ..
             }) => Fault::Missing,
             Some(TierError::Altered { .. }) => Fault::Suspect,
-            // It is back, but its content is not known.
+            // The object is back, but its content is not known.
             None if self.fault(object) == Some(Fault::Missing) => Fault::Suspect,
             _ => return,
         };
@@ -161,7 +161,7 @@ impl History<'_> {
         for object in Object::of_row(self.group, row) {
             if let Some(found) = self.verify_object(&object).await? {
                 bad.push(found.to_string());
-                // Also if it was known: a peer may have restarted since.
+                // Even if the fault was known: a peer may have restarted since.
                 self.state.tier.unreported.lock().insert(object.file.hash);
                 self.state.tier.repair_wake.notify_one();
             }
@@ -171,12 +171,12 @@ impl History<'_> {
         Ok(bad)
     }
 
-    /// Has the peers check the objects whose state has changed, so that the leader and whoever has a copy act on it.
+    /// Has the peers check the objects whose state has changed, so that the leader and the replicas with a copy repair them.
     async fn report_objects(&self) {
         let files = std::mem::take(&mut *self.state.tier.unreported.lock());
         for file in files {
             for peer in self.raft.other_nodes() {
-                // A peer that misses this finds out when it reads or evicts the row.
+                // A peer that misses this finds out when it reads or evicts the file.
                 let _ = self
                     .read_chunk(peer, file, 0..1, Purpose::CheckObject)
                     .await;
@@ -184,7 +184,7 @@ impl History<'_> {
         }
     }
 
-    /// Hashes the object, and records and returns what is wrong with it.
+    /// Hashes the object, and records and returns its fault.
     async fn verify_object(&self, object: &Object) -> Result<Option<TierError>, TierError> {
         let found = self
             .tier_store()
@@ -205,7 +205,7 @@ impl History<'_> {
     }
 
     /// Returns whether nothing is left to retry.
-    async fn repair_uploaded_rows(&self) -> bool {
+    async fn repair_uploaded_files(&self) -> bool {
         let (manifest, directory, tier) = (
             self.journal.manifest(),
             &self.state.directory,
@@ -221,7 +221,7 @@ impl History<'_> {
                 && (self.has_fault(row) || is_damaged(row))
             {
                 let _permit = self.state.node.tier.repair_permits.acquire().await;
-                if let Err(error) = self.repair_row(row).await {
+                if let Err(error) = self.repair_files(row).await {
                     failures.push(format!("offsets {}..{}: {error}", row.from, row.to));
                 }
             }
@@ -253,7 +253,7 @@ impl History<'_> {
         faults.retain(|key, _| named.contains(key));
     }
 
-    async fn repair_row(&self, row: &Row) -> Result<(), String> {
+    async fn repair_files(&self, row: &Row) -> Result<(), String> {
         let (mut objects, directory) = (Object::of_row(self.group, row), &self.state.directory);
         for object in &objects {
             let (to_check, file) = (&self.state.tier.to_check, object.file.hash);

@@ -3,21 +3,21 @@
 use crate::consensus::history::History;
 use crate::journal::history::Row;
 
-/// One replica's view.
+/// One replica's local and uploaded bytes and offsets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TierStatus {
     /// The history files on this disk, and the segments after them.
     pub local_bytes: u64,
-    /// The files of the uploaded rows.
+    /// The uploaded history files.
     pub remote_bytes: u64,
-    /// The rows and sealed segments that are not uploaded.
+    /// The history files and sealed segments that are not uploaded.
     pub lag_bytes: u64,
-    /// The last server time of the oldest row that is not uploaded.
+    /// The last server time of the oldest history file that is not uploaded.
     pub lag_since_us: Option<u64>,
     /// No offset from here on is evicted.
     pub local_start: u64,
-    /// The offset after the last uploaded row.
+    /// The offset after the last uploaded history file.
     pub remote_end: Option<u64>,
     /// The objects that this replica has found missing or altered.
     pub bad_objects: Vec<String>,

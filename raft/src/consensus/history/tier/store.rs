@@ -24,7 +24,7 @@ const PUT_CHUNK_BYTES: u64 = 1 << 20;
 /// The requests in flight while an object is read whole.
 const RANGES_IN_FLIGHT: usize = 2;
 
-/// One file of a row in the bucket.
+/// A history file's segment or index in the bucket.
 #[derive(Debug, Clone)]
 pub(super) struct Object {
     pub name: String,
@@ -35,7 +35,7 @@ pub(super) struct Object {
 }
 
 impl Object {
-    /// The two that the upload `id` makes of `row`.
+    /// The two objects that the upload `id` makes of `row`.
     pub fn of_upload(group: u64, row: &Row, id: &ObjectId) -> Vec<Self> {
         let object = |(name, (file_name, file))| Self {
             name,
@@ -139,7 +139,7 @@ impl Store {
         }
     }
 
-    /// Reads exactly `range`. One that reaches the file's end also checks the object's length.
+    /// Reads exactly `range`. A range that reaches the file's end also checks the object's length.
     pub async fn get(&self, object: &Object, range: Range<u64>) -> Result<Bytes, TierError> {
         let asked = range.start..range.end + u64::from(range.end == object.file.bytes);
         let get = self.bucket()?.get(&object.name, asked);

@@ -1,8 +1,8 @@
-//! Deletes the objects of trimmed rows, of uploads that were not committed, and of deleted partitions.
+//! Deletes the objects of trimmed history files, of uploads that were not committed, and of deleted partitions.
 //!
 //! An object whose Prepare a manifest covers, and which that manifest does not name, is never named again. So even a deposed
-//! leader deletes nothing that is needed. An object must still be found so twice, an interval apart, since a replica that lags
-//! may be reading it. A name that no upload gives is left alone.
+//! leader deletes nothing that is needed. An object must still be found unneeded twice, an interval apart, since a lagging
+//! replica may be reading it. An object whose name is not that of an upload is left alone.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::planted::Bug;
 
 const DELETES_IN_FLIGHT: usize = 8;
 
-/// What a sweep did.
+/// The result of a sweep.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Swept {
     /// The objects that it deleted.
@@ -30,12 +30,12 @@ pub struct Swept {
     pub waiting: usize,
 }
 
-/// What sweeps have found to be garbage, and when they first did.
+/// The unneeded objects or directories, and when a sweep first found each.
 #[derive(Default)]
 pub(super) struct Garbage(Mutex<BTreeMap<String, Instant>>);
 
 impl Garbage {
-    /// Records that `found` is all the garbage in `dir`. Returns what was also found `interval` ago, and how much was not.
+    /// Records that `found` is all the garbage in `dir`. Returns the names known for at least `interval`, and the number of the others.
     fn take_due(&self, dir: &str, found: Vec<String>, interval: Duration) -> (Vec<String>, usize) {
         let (mut known, now, dir) = (self.0.lock(), Instant::now(), format!("{dir}/"));
         let dated = |name| (known.get(&name).copied().unwrap_or(now), name);
@@ -87,11 +87,11 @@ impl History<'_> {
         let (store, dir) = (self.tier_store(), object_dir(prefix, self.group));
         let mut manifest = self.journal.manifest();
         if Bug::SweepPendingObject.is_planted() {
-            let without_step = Manifest {
+            let without_change = Manifest {
                 pending: None,
                 ..Manifest::clone(&manifest)
             };
-            (manifest, interval) = (without_step.into(), Duration::ZERO);
+            (manifest, interval) = (without_change.into(), Duration::ZERO);
         }
         let is_covered = |prepare| Some(prepare) <= manifest.last;
         let mut found = store.uploads_in(&dir, is_covered).await?;

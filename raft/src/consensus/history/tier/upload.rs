@@ -1,7 +1,7 @@
-//! The leader's upload step: Prepare, put each file, read it back, Commit.
+//! The leader's manifest change for an upload: Prepare, put each file, read it back, Commit.
 //!
-//! It counts no copies, so it does not keep the voters from changing. A step that fails is cancelled like any other, and the
-//! sweep deletes what it has put.
+//! An upload counts no copies, so it does not keep the voters from changing. A failed one is cancelled like any other manifest
+//! change, and the sweep deletes its objects.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use crate::consensus::history::{Directory, History, StepError};
 use crate::disk::OpenMode;
 use crate::journal::history::{MAX_PREFIX_BYTES, MAX_STEP_ROWS, ObjectId, Row, Step, object_dir};
 
-/// A step takes no further row once it has this many bytes, so that little work is lost if it fails.
+/// An upload takes no further history file once it has this many bytes, so that little work is lost if it fails.
 const UPLOAD_BYTES: u64 = 64 << 20;
 /// How often a running upload checks that it can still be committed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl History<'_> {
-    /// Uploads the next rows in one step, as the leader of `term`, and returns their number. With none to upload it wakes
-    /// nothing. `is_wanted` is asked before the Prepare, while uploading, and before the Commit.
+    /// Uploads the next history files in one manifest change, as the leader of `term`, and returns their number. With none to
+    /// upload, the Raft group is not woken. `is_wanted` is asked before the Prepare, while uploading, and before the Commit.
     pub async fn upload(
         &self,
         term: u64,
@@ -29,16 +29,16 @@ impl History<'_> {
             let what = format!("the prefix {prefix:?} must have 1 to {MAX_PREFIX_BYTES} bytes");
             return Err(TierError::Local(what));
         }
-        if self.rows_to_upload(prefix).is_empty() {
+        if self.files_to_upload(prefix).is_empty() {
             return Ok(0);
         }
         let _permit = self.state.node.tier.upload_permits.acquire().await;
         let store = self.tier_store();
         // During an outage, an attempt then costs no Raft entry and delays no adoption.
         store.probe(&object_dir(prefix, self.group)).await?;
-        let _only_step = self.state.step_lock.lock().await;
+        let _only_change = self.state.change_lock.lock().await;
         self.check_still_wanted(term, &is_wanted)?;
-        let rows = self.rows_to_upload(prefix);
+        let rows = self.files_to_upload(prefix);
         if rows.is_empty() {
             return Ok(0);
         }
@@ -51,7 +51,7 @@ impl History<'_> {
             prefix: prefix.to_owned(),
             prepare,
         };
-        let mut transfer = Box::pin(self.put_rows(&store, &rows, &id));
+        let mut transfer = Box::pin(self.put_files(&store, &rows, &id));
         loop {
             let done = tokio::time::timeout(CHECK_INTERVAL, &mut transfer).await;
             // First, since a trim also deletes the files.
@@ -68,28 +68,28 @@ impl History<'_> {
         }
     }
 
-    /// The first neighbouring rows that are here, and have no good objects under `prefix`.
-    fn rows_to_upload(&self, prefix: &str) -> Vec<Row> {
+    /// The first consecutive history files that are here, and have no good objects under `prefix`.
+    fn files_to_upload(&self, prefix: &str) -> Vec<Row> {
         let is_due = |row: &&Row| {
             (!row.is_uploaded()
                 || row.is_under_other_prefix(prefix)
                 || !self.bad_objects(row).is_empty())
-                && self.state.directory.has_row(row)
+                && self.state.directory.has_files(row)
         };
         let (manifest, mut bytes) = (self.journal.manifest(), 0);
         let rows = manifest.rows.iter().skip_while(|row| !is_due(row));
         rows.take_while(is_due)
             .take_while(|row| {
-                let has_room = bytes < UPLOAD_BYTES;
+                let fits = bytes < UPLOAD_BYTES;
                 bytes += row.segment.bytes;
-                has_room
+                fits
             })
             .take(MAX_STEP_ROWS)
             .cloned()
             .collect()
     }
 
-    async fn put_rows(&self, store: &Store, rows: &[Row], id: &ObjectId) -> Result<(), TierError> {
+    async fn put_files(&self, store: &Store, rows: &[Row], id: &ObjectId) -> Result<(), TierError> {
         for row in rows {
             for object in Object::of_upload(self.group, row, id) {
                 let result = self.put_and_read_back(store, &object).await;

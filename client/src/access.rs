@@ -2,8 +2,8 @@
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::unary::{Policy, call};
-use imprint_proto::v1::{self, access_service_client::AccessServiceClient as Service};
+use crate::unary::Policy;
+use imprint_proto::v1;
 
 /// Manages users, API tokens and ACLs. Most calls need `admin` on the cluster.
 #[derive(Debug, Clone)]
@@ -27,7 +27,8 @@ impl Access {
     /// `USER_EXISTS`, `ACCESS_LIMIT`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown, the
     /// user may have been created: check with [`Access::list_users`].
     pub async fn create_user(&self, request: v1::CreateUserRequest) -> Result<(), ClientError> {
-        call!(self.client, Service.create_user(request), Policy::once())
+        self.client
+            .ask_with(request, Policy::once())
             .await
             .map(drop)
     }
@@ -38,7 +39,8 @@ impl Access {
     /// `USER_NOT_FOUND`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown, the change may
     /// have been applied.
     pub async fn update_user(&self, request: v1::UpdateUserRequest) -> Result<(), ClientError> {
-        call!(self.client, Service.update_user(request), Policy::once())
+        self.client
+            .ask_with(request, Policy::once())
             .await
             .map(drop)
     }
@@ -50,7 +52,8 @@ impl Access {
     /// have been deleted.
     pub async fn delete_user(&self, name: &str) -> Result<(), ClientError> {
         let request = v1::DeleteUserRequest { name: name.into() };
-        call!(self.client, Service.delete_user(request), Policy::once())
+        self.client
+            .ask_with(request, Policy::once())
             .await
             .map(drop)
     }
@@ -60,11 +63,7 @@ impl Access {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn list_users(&self) -> Result<Vec<v1::User>, ClientError> {
-        Ok(
-            call!(self.client, Service.list_users(v1::ListUsersRequest {}))
-                .await?
-                .users,
-        )
+        Ok(self.client.ask(v1::ListUsersRequest {}).await?.users)
     }
 
     /// This client's user and rights.
@@ -72,7 +71,7 @@ impl Access {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn who_am_i(&self) -> Result<v1::WhoAmIResponse, ClientError> {
-        call!(self.client, Service.who_am_i(v1::WhoAmIRequest {})).await
+        self.client.ask(v1::WhoAmIRequest {}).await
     }
 
     /// Creates an API token. Its secret cannot be retrieved again.
@@ -84,7 +83,7 @@ impl Access {
         &self,
         request: v1::CreateTokenRequest,
     ) -> Result<v1::CreateTokenResponse, ClientError> {
-        call!(self.client, Service.create_token(request), Policy::once()).await
+        self.client.ask_with(request, Policy::once()).await
     }
 
     /// Revokes the token with this id.
@@ -94,7 +93,8 @@ impl Access {
     /// have been revoked.
     pub async fn revoke_token(&self, id: &str) -> Result<(), ClientError> {
         let request = v1::RevokeTokenRequest { id: id.into() };
-        call!(self.client, Service.revoke_token(request), Policy::once())
+        self.client
+            .ask_with(request, Policy::once())
             .await
             .map(drop)
     }
@@ -106,9 +106,7 @@ impl Access {
     /// the rights may have been granted; repeating the call is safe.
     pub async fn grant(&self, acls: Vec<v1::Acl>) -> Result<(), ClientError> {
         let request = v1::CreateAclsRequest { acls };
-        call!(self.client, Service.create_acls(request))
-            .await
-            .map(drop)
+        self.client.ask(request).await.map(drop)
     }
 
     /// Revokes exactly these ACLs, and returns those that existed.
@@ -116,13 +114,11 @@ impl Access {
     /// # Errors
     /// The [common errors](ClientError#common-errors). If the outcome is unknown, the ACLs may have been revoked.
     pub async fn revoke(&self, acls: Vec<v1::Acl>) -> Result<Vec<v1::Acl>, ClientError> {
-        Ok(call!(
-            self.client,
-            Service.delete_acls(v1::DeleteAclsRequest { acls }),
-            Policy::once()
-        )
-        .await?
-        .deleted)
+        Ok(self
+            .client
+            .ask_with(v1::DeleteAclsRequest { acls }, Policy::once())
+            .await?
+            .deleted)
     }
 
     /// Lists the ACLs of one user, or of all users.
@@ -131,11 +127,7 @@ impl Access {
     /// The [common errors](ClientError#common-errors).
     pub async fn list_acls(&self, user: Option<&str>) -> Result<Vec<v1::Acl>, ClientError> {
         let user = user.unwrap_or_default().to_owned();
-        Ok(
-            call!(self.client, Service.list_acls(v1::ListAclsRequest { user }))
-                .await?
-                .acls,
-        )
+        Ok(self.client.ask(v1::ListAclsRequest { user }).await?.acls)
     }
 
     /// Adds ACL bindings with Kafka's meaning, all or none.
@@ -145,9 +137,7 @@ impl Access {
     /// been added; repeating the call is safe.
     pub async fn create_bindings(&self, bindings: Vec<v1::Binding>) -> Result<(), ClientError> {
         let request = v1::CreateBindingsRequest { bindings };
-        call!(self.client, Service.create_bindings(request))
-            .await
-            .map(drop)
+        self.client.ask(request).await.map(drop)
     }
 
     /// Removes exactly these bindings, and returns those that existed.
@@ -159,12 +149,7 @@ impl Access {
         bindings: Vec<v1::Binding>,
     ) -> Result<Vec<v1::Binding>, ClientError> {
         let request = v1::DeleteBindingsRequest { bindings };
-        let response = call!(
-            self.client,
-            Service.delete_bindings(request),
-            Policy::once()
-        )
-        .await?;
+        let response = self.client.ask_with(request, Policy::once()).await?;
         Ok(response.deleted)
     }
 
@@ -174,8 +159,6 @@ impl Access {
     /// The [common errors](ClientError#common-errors).
     pub async fn list_bindings(&self) -> Result<Vec<v1::Binding>, ClientError> {
         let request = v1::ListBindingsRequest {};
-        Ok(call!(self.client, Service.list_bindings(request))
-            .await?
-            .bindings)
+        Ok(self.client.ask(request).await?.bindings)
     }
 }

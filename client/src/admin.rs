@@ -5,9 +5,8 @@
 
 use crate::client::{Client, Position};
 use crate::error::ClientError;
-use crate::unary::{Policy, call};
+use crate::unary::Policy;
 use imprint_proto::v1;
-use imprint_proto::v1::admin_service_client::AdminServiceClient as Service;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -67,7 +66,7 @@ impl Admin {
             settings: new.settings,
         };
         let policy = Policy::once_for_partitions(new.partitions).large_replies(&self.client);
-        let reply = call!(self.client, Service.create_topic(request), policy).await?;
+        let reply = self.client.ask_with(request, policy).await?;
         Ok(reply.topic.unwrap_or_default())
     }
 
@@ -79,7 +78,7 @@ impl Admin {
         let request = v1::GetTopicRequest {
             name: name.to_owned(),
         };
-        let reply = call!(self.client, Service.get_topic(request), self.policy()).await?;
+        let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(reply.topic.unwrap_or_default())
     }
 
@@ -94,7 +93,7 @@ impl Admin {
                 page_token,
                 ..v1::ListTopicsRequest::default()
             };
-            let reply = call!(self.client, Service.list_topics(request), self.policy()).await?;
+            let reply = self.client.ask_with(request, self.policy()).await?;
             topics.extend(reply.topics);
             page_token = reply.next_page_token;
             if page_token.is_empty() {
@@ -119,7 +118,7 @@ impl Admin {
             set,
             unset,
         };
-        let reply = call!(self.client, Service.update_topic(request), self.policy()).await?;
+        let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(reply.topic.unwrap_or_default())
     }
 
@@ -139,7 +138,7 @@ impl Admin {
             before: Some(trim.before.into()),
             dry_run: trim.dry_run,
         };
-        let reply = call!(self.client, Service.trim_topic(request), self.policy()).await?;
+        let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(reply.partitions)
     }
 
@@ -189,7 +188,7 @@ impl Admin {
         &self,
         request: v1::CompactTopicRequest,
     ) -> Result<Vec<v1::CompactedPartition>, ClientError> {
-        let reply = call!(self.client, Service.compact_topic(request), self.policy()).await?;
+        let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(reply.partitions)
     }
 
@@ -203,12 +202,7 @@ impl Admin {
         &self,
         request: v1::GiveUpHistoryRequest,
     ) -> Result<Vec<v1::LostFile>, ClientError> {
-        let reply = call!(
-            self.client,
-            Service.give_up_history(request),
-            Policy::once()
-        )
-        .await?;
+        let reply = self.client.ask_with(request, Policy::once()).await?;
         Ok(reply.files)
     }
 
@@ -218,7 +212,7 @@ impl Admin {
     /// The [common errors](ClientError#common-errors).
     pub async fn features(&self) -> Result<v1::FeaturesStatus, ClientError> {
         let request = v1::GetFeaturesRequest {};
-        call!(self.client, Service.get_features(request), self.policy()).await
+        self.client.ask_with(request, self.policy()).await
     }
 
     /// Switches a feature on or off.
@@ -235,7 +229,7 @@ impl Admin {
             name: name.to_owned(),
             on,
         };
-        call!(self.client, Service.set_feature(request), self.policy()).await
+        self.client.ask_with(request, self.policy()).await
     }
 
     /// Permanently retires the lost volume of a node that is down, so that it can rejoin under its id with an empty data
@@ -250,7 +244,7 @@ impl Admin {
         dry_run: bool,
     ) -> Result<v1::ReplaceVolumeResponse, ClientError> {
         let request = v1::ReplaceVolumeRequest { node_id, dry_run };
-        call!(self.client, Service.replace_volume(request), self.policy()).await
+        self.client.ask_with(request, self.policy()).await
     }
 
     /// Deletes a topic and everything in it.
@@ -263,7 +257,7 @@ impl Admin {
             name: name.to_owned(),
         };
         let policy = Policy::once().large_replies(&self.client);
-        call!(self.client, Service.delete_topic(request), policy).await?;
+        self.client.ask_with(request, policy).await?;
         Ok(())
     }
 
@@ -278,12 +272,7 @@ impl Admin {
         let request = v1::DescribePartitionsRequest {
             topic: topic.to_owned(),
         };
-        let reply = call!(
-            self.client,
-            Service.describe_partitions(request),
-            self.policy()
-        )
-        .await?;
+        let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(reply.partitions)
     }
 
@@ -293,7 +282,7 @@ impl Admin {
     /// The [common errors](ClientError#common-errors).
     pub async fn status(&self) -> Result<v1::GetStatusResponse, ClientError> {
         let request = v1::GetStatusRequest {};
-        let reply = call!(self.client, Service.get_status(request), self.policy()).await?;
+        let reply = self.client.ask_with(request, self.policy()).await?;
         for node in &reply.nodes {
             self.client.learn_node(node.node_id, &node.client_address);
         }
@@ -306,7 +295,7 @@ impl Admin {
     /// The [common errors](ClientError#common-errors).
     pub async fn limits(&self) -> Result<v1::GetLimitsResponse, ClientError> {
         let request = v1::GetLimitsRequest {};
-        call!(self.client, Service.get_limits(request), self.policy()).await
+        self.client.ask_with(request, self.policy()).await
     }
 
     /// Compares the replicas of a topic's partitions, or of all topics if `topic` is empty. The servers read all the data that
@@ -327,7 +316,7 @@ impl Admin {
             wait,
             ..self.policy()
         };
-        let reply = call!(self.client, Service.verify(request), policy).await?;
+        let reply = self.client.ask_with(request, policy).await?;
         Ok(reply.partitions)
     }
 

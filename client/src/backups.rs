@@ -3,8 +3,8 @@
 use crate::client::{Client, partition_key};
 use crate::error::ClientError;
 use crate::routes::Want;
-use crate::unary::{Policy, call};
-use imprint_proto::v1::{self, backup_service_client::BackupServiceClient as Service};
+use crate::unary::Policy;
+use imprint_proto::v1;
 use std::time::Duration;
 
 /// Exports a cluster's metadata, and fills an empty cluster or one topic.
@@ -51,12 +51,7 @@ impl Backups {
             pause_ms: u32::try_from(pause.as_millis()).unwrap_or(u32::MAX),
             ..v1::PauseCompactionRequest::default()
         };
-        let reply = call!(
-            self.client,
-            Service.pause_compaction(request),
-            self.policy()
-        )
-        .await?;
+        let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(reply.partitions)
     }
 
@@ -66,7 +61,7 @@ impl Backups {
     /// `CLIENT_TOO_OLD` if a topic has the setting `compaction`, or one of the [common errors](ClientError#common-errors).
     pub async fn checkpoint(&self) -> Result<v1::Checkpoint, ClientError> {
         let request = v1::GetCheckpointRequest::default();
-        call!(self.client, Service.get_checkpoint(request), self.policy()).await
+        self.client.ask_with(request, self.policy()).await
     }
 
     /// As [`Backups::checkpoint`], for a caller that copies with [`Client::poll_stored`] and compares each reply's `generation`
@@ -76,7 +71,7 @@ impl Backups {
     /// The [common errors](ClientError#common-errors).
     pub async fn checkpoint_with_compaction(&self) -> Result<v1::Checkpoint, ClientError> {
         let request = v1::GetCheckpointRequest { compaction: true };
-        call!(self.client, Service.get_checkpoint(request), self.policy()).await
+        self.client.ask_with(request, self.policy()).await
     }
 
     /// The committed offsets of all consumer groups.
@@ -106,7 +101,7 @@ impl Backups {
         let (mut groups, mut partition) = (Vec::new(), 0);
         loop {
             let request = v1::ExportOffsetsRequest { partition, ..first };
-            let reply = call!(self.client, Service.export_offsets(request), self.policy()).await?;
+            let reply = self.client.ask_with(request, self.policy()).await?;
             if reply.queues != first.queues {
                 // The node is of a release without share groups.
                 return Ok(groups);
@@ -128,7 +123,7 @@ impl Backups {
         &self,
         request: v1::BeginRestoreRequest,
     ) -> Result<v1::BeginRestoreResponse, ClientError> {
-        call!(self.client, Service.begin_restore(request), self.policy()).await
+        self.client.ask_with(request, self.policy()).await
     }
 
     /// Appends batches with their original offsets and timestamps, and returns the partition's high watermark.
@@ -145,7 +140,7 @@ impl Backups {
             want: Want::Leader(key.clone()),
             ..self.policy()
         };
-        let reply = call!(self.client, Service.restore_batches(request), policy).await?;
+        let reply = self.client.ask_with(request, policy).await?;
         if let Some(leader) = &reply.served_by {
             self.client.learn_leader(&key, leader);
         }
@@ -161,9 +156,7 @@ impl Backups {
         &self,
         request: v1::RestoreOffsetsRequest,
     ) -> Result<(), ClientError> {
-        call!(self.client, Service.restore_offsets(request), self.policy())
-            .await
-            .map(drop)
+        self.client.ask_with(request, self.policy()).await.map(drop)
     }
 
     /// Opens the restored topics to clients.
@@ -175,9 +168,7 @@ impl Backups {
         let request = v1::FinishRestoreRequest {
             backup_id: backup_id.to_owned(),
         };
-        call!(self.client, Service.finish_restore(request), self.policy())
-            .await
-            .map(drop)
+        self.client.ask_with(request, self.policy()).await.map(drop)
     }
 
     /// Creates one topic of a backup, closed to clients, in a cluster that may be in use.
@@ -189,12 +180,7 @@ impl Backups {
         &self,
         request: v1::BeginTopicRestoreRequest,
     ) -> Result<v1::BeginTopicRestoreResponse, ClientError> {
-        call!(
-            self.client,
-            Service.begin_topic_restore(request),
-            self.policy()
-        )
-        .await
+        self.client.ask_with(request, self.policy()).await
     }
 
     /// Opens a restored topic to clients.
@@ -209,12 +195,6 @@ impl Backups {
     ) -> Result<(), ClientError> {
         let topic = topic.to_owned();
         let request = v1::FinishTopicRestoreRequest { topic, topic_id };
-        call!(
-            self.client,
-            Service.finish_topic_restore(request),
-            self.policy()
-        )
-        .await
-        .map(drop)
+        self.client.ask_with(request, self.policy()).await.map(drop)
     }
 }

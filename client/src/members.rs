@@ -5,8 +5,8 @@
 
 use crate::admin::Admin;
 use crate::error::ClientError;
-use crate::unary::{Policy, call};
-use imprint_proto::v1::{self, member_service_client::MemberServiceClient as Service};
+use crate::unary::Policy;
+use imprint_proto::v1;
 
 /// Enough for a list of several hundred thousand moves.
 const MAX_REPLY_BYTES: usize = 64 << 20;
@@ -25,13 +25,11 @@ impl Admin {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn list_members(&self) -> Result<Vec<v1::ClusterMember>, ClientError> {
-        Ok(call!(
-            self.client,
-            Service.list_members(v1::ListMembersRequest {}),
-            policy()
-        )
-        .await?
-        .members)
+        Ok(self
+            .client
+            .ask_with(v1::ListMembersRequest {}, policy())
+            .await?
+            .members)
     }
 
     /// Allows a node to join. It then starts on an empty data directory, with any members as its seeds.
@@ -50,7 +48,7 @@ impl Admin {
             peer_address: peer_address.to_owned(),
             dry_run,
         };
-        call!(self.client, Service.add_member(request), policy()).await
+        self.client.ask_with(request, policy()).await
     }
 
     /// Starts moving a node's replicas away, after which the node is removed. The node may be down.
@@ -69,7 +67,7 @@ impl Admin {
             dry_run,
             cancel: false,
         };
-        call!(self.client, Service.remove_member(request), policy()).await
+        self.client.ask_with(request, policy()).await
     }
 
     /// Keeps a node that is leaving, and cancels the moves away from it.
@@ -87,7 +85,7 @@ impl Admin {
             dry_run,
             cancel: true,
         };
-        call!(self.client, Service.remove_member(request), policy()).await
+        self.client.ask_with(request, policy()).await
     }
 
     /// Starts to move partitions to the given nodes, all or nothing.
@@ -101,7 +99,7 @@ impl Admin {
         dry_run: bool,
     ) -> Result<v1::MovesStatus, ClientError> {
         let request = v1::MoveReplicasRequest { moves, dry_run };
-        call!(self.client, Service.move_replicas(request), policy()).await
+        self.client.ask_with(request, policy()).await
     }
 
     /// Starts to change a topic's replication factor.
@@ -120,7 +118,7 @@ impl Admin {
             replication,
             dry_run,
         };
-        call!(self.client, Service.set_replication(request), policy()).await
+        self.client.ask_with(request, policy()).await
     }
 
     /// The moves in progress, and what blocks them.
@@ -128,12 +126,9 @@ impl Admin {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn list_moves(&self) -> Result<v1::MovesStatus, ClientError> {
-        call!(
-            self.client,
-            Service.list_moves(v1::ListMovesRequest {}),
-            policy()
-        )
-        .await
+        self.client
+            .ask_with(v1::ListMovesRequest {}, policy())
+            .await
     }
 
     /// Returns moving partitions to their original nodes. Empty `partitions` means all of the topic; an empty `topic`
@@ -153,7 +148,7 @@ impl Admin {
             partitions,
             dry_run,
         };
-        call!(self.client, Service.cancel_moves(request), policy()).await
+        self.client.ask_with(request, policy()).await
     }
 
     /// Limits the rate at which each node sends data to new replicas; 0 means no limit.
@@ -166,6 +161,6 @@ impl Admin {
         bytes_per_second: u64,
     ) -> Result<v1::MovesStatus, ClientError> {
         let request = v1::SetMoveThrottleRequest { bytes_per_second };
-        call!(self.client, Service.set_move_throttle(request), policy()).await
+        self.client.ask_with(request, policy()).await
     }
 }

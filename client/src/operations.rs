@@ -2,9 +2,8 @@
 
 use crate::admin::Admin;
 use crate::error::ClientError;
-use crate::unary::{Policy, call};
+use crate::unary::Policy;
 use imprint_proto::v1;
-use imprint_proto::v1::operations_service_client::OperationsServiceClient as Service;
 
 impl Admin {
     /// Grows a topic to `total` partitions, which are usable when this returns. Keys then map to other partitions.
@@ -26,7 +25,7 @@ impl Admin {
             dry_run,
         };
         let policy = Policy::once_for_partitions(total);
-        call!(self.client, Service.add_partitions(request), policy).await
+        self.client.ask_with(request, policy).await
     }
 
     /// Moves a partition's leadership to a node, by default to the in-sync follower that leads the fewest partitions.
@@ -48,7 +47,7 @@ impl Admin {
             to_node: to.unwrap_or(0),
             dry_run,
         };
-        call!(self.client, Service.transfer_leader(request)).await
+        self.client.ask(request).await
     }
 
     /// Turns automatic leader balancing on or off for the whole cluster.
@@ -58,9 +57,7 @@ impl Admin {
     /// call is safe.
     pub async fn set_leader_balance(&self, enabled: bool) -> Result<(), ClientError> {
         let request = v1::SetLeaderBalanceRequest { enabled };
-        call!(self.client, Service.set_leader_balance(request))
-            .await
-            .map(|_| ())
+        self.client.ask(request).await.map(|_| ())
     }
 
     /// One node's version, problems and effective settings. Node 0 is whichever answers.
@@ -72,7 +69,7 @@ impl Admin {
         request: v1::DescribeNodeRequest,
     ) -> Result<v1::NodeDescription, ClientError> {
         let policy = Policy::idempotent().large_replies(&self.client);
-        call!(self.client, Service.describe_node(request), policy).await
+        self.client.ask_with(request, policy).await
     }
 
     /// The replica moves that would even out nodes and racks. Nothing is changed.
@@ -80,11 +77,7 @@ impl Admin {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn plan_rebalance(&self) -> Result<v1::RebalancePlan, ClientError> {
-        call!(
-            self.client,
-            Service.plan_rebalance(v1::PlanRebalanceRequest {})
-        )
-        .await
+        self.client.ask(v1::PlanRebalanceRequest {}).await
     }
 
     /// Starts the moves of a plan. [`Admin::list_moves`] shows their progress.
@@ -148,7 +141,7 @@ impl Admin {
         &self,
         request: v1::DrainRequest,
     ) -> Result<v1::DrainStatus, ClientError> {
-        call!(self.client, Service.drain(request)).await
+        self.client.ask(request).await
     }
 
     /// Ends or cancels a drain.
@@ -161,7 +154,7 @@ impl Admin {
             node_id: node,
             dry_run: false,
         };
-        call!(self.client, Service.undrain(request)).await
+        self.client.ask(request).await
     }
 
     /// Whether every Raft group keeps a quorum of in-sync replicas without these nodes.
@@ -173,7 +166,7 @@ impl Admin {
         let request = v1::CanStopRequest {
             node_ids: nodes.to_vec(),
         };
-        call!(self.client, Service.can_stop(request)).await
+        self.client.ask(request).await
     }
 
     /// Leaders and replicas by node, and the partitions that are leaderless, under-replicated or moving.
@@ -181,10 +174,6 @@ impl Admin {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn replication_status(&self) -> Result<v1::ReplicationStatus, ClientError> {
-        call!(
-            self.client,
-            Service.get_replication_status(v1::GetReplicationStatusRequest {})
-        )
-        .await
+        self.client.ask(v1::GetReplicationStatusRequest {}).await
     }
 }

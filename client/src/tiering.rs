@@ -2,9 +2,8 @@
 
 use crate::admin::Admin;
 use crate::error::ClientError;
-use crate::unary::{Policy, call};
+use crate::unary::Policy;
 use imprint_proto::v1;
-use imprint_proto::v1::operations_service_client::OperationsServiceClient as Service;
 use std::time::Duration;
 
 /// For calls that wait for the bucket.
@@ -21,7 +20,7 @@ impl Admin {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn tiering(&self) -> Result<v1::TieringStatus, ClientError> {
-        call!(self.client, Service.get_tiering(v1::GetTieringRequest {})).await
+        self.client.ask(v1::GetTieringRequest {}).await
     }
 
     /// Sets the bucket, `s3://BUCKET/PREFIX` or a directory that all nodes share, once every node has proved access.
@@ -33,7 +32,7 @@ impl Admin {
         let request = v1::SetTieringRequest {
             url: url.to_owned(),
         };
-        call!(self.client, Service.set_tiering(request), patient()).await
+        self.client.ask_with(request, patient()).await
     }
 
     /// Resumes uploads and deletes, under a new prefix, after a restore from copies or a forced recovery.
@@ -41,12 +40,9 @@ impl Admin {
     /// # Errors
     /// As for [`Admin::set_tiering`].
     pub async fn resume_tiering(&self) -> Result<v1::TieringStatus, ClientError> {
-        call!(
-            self.client,
-            Service.resume_tiering(v1::ResumeTieringRequest {}),
-            patient()
-        )
-        .await
+        self.client
+            .ask_with(v1::ResumeTieringRequest {}, patient())
+            .await
     }
 
     /// Deletes the objects under old prefixes that this cluster does not need. Repeat it while the reply is `incomplete`.
@@ -57,12 +53,9 @@ impl Admin {
         &self,
         dry_run: bool,
     ) -> Result<v1::PurgeTieringResponse, ClientError> {
-        call!(
-            self.client,
-            Service.purge_tiering(v1::PurgeTieringRequest { dry_run }),
-            patient()
-        )
-        .await
+        self.client
+            .ask_with(v1::PurgeTieringRequest { dry_run }, patient())
+            .await
     }
 
     /// Has a partition's leader read all its objects and check their hashes, in as many calls as that takes.
@@ -82,7 +75,7 @@ impl Admin {
                 partition,
                 from_offset,
             };
-            let page = call!(self.client, Service.verify_objects(request), patient()).await?;
+            let page = self.client.ask_with(request, patient()).await?;
             sum.objects += page.objects;
             sum.bytes += page.bytes;
             sum.problems.extend(page.problems);

@@ -2,9 +2,7 @@
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::unary::call;
 use imprint_proto::v1;
-use imprint_proto::v1::transaction_service_client::TransactionServiceClient as Service;
 use std::time::Duration;
 
 /// Low-level transaction calls, for operators and for programs that build their own batches.
@@ -34,7 +32,7 @@ impl Transactions {
                 page_size: 0,
                 page_token,
             };
-            let reply = call!(self.client, Service.list(request)).await?;
+            let reply = self.client.ask(request).await?;
             all.extend(reply.transactions);
             page_token = reply.next_page_token;
             if page_token.is_empty() {
@@ -51,7 +49,7 @@ impl Transactions {
         let request = v1::DescribeTransactionRequest {
             transactional_id: id.to_owned(),
         };
-        let reply = call!(self.client, Service.describe(request)).await?;
+        let reply = self.client.ask(request).await?;
         Ok(reply.transaction.unwrap_or_default())
     }
 
@@ -65,7 +63,7 @@ impl Transactions {
             transactional_id: id.to_owned(),
             number,
         };
-        call!(self.client, Service.abort(request)).await.map(drop)
+        self.client.ask(request).await.map(drop)
     }
 
     /// Takes over a transactional id: fences its previous producer and aborts that producer's open transaction.
@@ -85,7 +83,7 @@ impl Transactions {
                 .max(1),
             token: self.client.options().ambient.random_u64(),
         };
-        let reply = call!(self.client, Service.init(request)).await?;
+        let reply = self.client.ask(request).await?;
         Ok(reply.producer.unwrap_or_default())
     }
 
@@ -108,7 +106,7 @@ impl Transactions {
                 partition,
             }],
         };
-        call!(self.client, Service.add(request)).await.map(drop)
+        self.client.ask(request).await.map(drop)
     }
 
     /// Adds a consumer group's offsets to the producer's transaction, and opens one if none is open.
@@ -126,9 +124,7 @@ impl Transactions {
             producer: Some(producer.clone()),
             offsets: Some(offsets),
         };
-        call!(self.client, Service.commit_offsets(request))
-            .await
-            .map(drop)
+        self.client.ask(request).await.map(drop)
     }
 
     /// Commits or aborts, and returns the identity for the next transaction.
@@ -141,7 +137,7 @@ impl Transactions {
         &self,
         request: v1::EndTransactionRequest,
     ) -> Result<v1::TransactionalIdentity, ClientError> {
-        let reply = call!(self.client, Service.end(request)).await?;
+        let reply = self.client.ask(request).await?;
         Ok(reply.producer.unwrap_or_default())
     }
 }

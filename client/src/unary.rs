@@ -1,13 +1,17 @@
-//! Declares a unary call: its service, its method and how it is retried.
+//! Unary calls, and how they are retried.
 
 use crate::client::{ALL_THE_TIME, Client, Plan, timed};
 use crate::error::ClientError;
 use crate::options::RetryUnknown;
-use crate::pool::Channel;
 use crate::retry::Repeat;
 use crate::routes::Want;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use imprint_proto::unary::{self, Encoded, Method};
+use std::any::Any;
 use std::time::Duration;
-use tonic::{Request, Response, Status};
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::{Response, Status, client::Grpc};
 
 /// The default deadline suffices to create this many partitions.
 const MAX_PARTITIONS_WITHIN_DEADLINE: u32 = 1000;
@@ -62,47 +66,53 @@ impl Policy {
     }
 }
 
+/// A decoded response, without its type.
+type AnyResponse = Box<dyn Any + Send>;
+
 impl Client {
-    /// One call of any service.
-    pub(crate) async fn ask<Q, T, F, A>(
+    /// Makes an idempotent call. The request's type selects the method.
+    pub(crate) async fn ask<R: Method>(&self, request: R) -> Result<R::Response, ClientError> {
+        self.ask_with(request, Policy::idempotent()).await
+    }
+
+    pub(crate) async fn ask_with<R: Method>(
         &self,
+        request: R,
         policy: Policy,
-        request: Q,
-        method: F,
-    ) -> Result<T, ClientError>
-    where
-        Q: Clone,
-        F: Fn(Channel, Request<Q>) -> A,
-        A: Future<Output = Result<Response<T>, Status>>,
-    {
+    ) -> Result<R::Response, ClientError> {
+        let request = Bytes::from({ request }.encode_to_vec());
+        let decode =
+            |response| Ok(Box::new(unary::decode::<R::Response>(response)?) as AnyResponse);
+        let response = self.ask_encoded(R::PATH, request, policy, decode).await?;
+        Ok(*response.downcast().expect("`decode` made this type"))
+    }
+
+    /// Neither generic nor `async`, so that the retry loop is compiled once, in this crate.
+    #[inline(never)]
+    fn ask_encoded(
+        &self,
+        path: &'static str,
+        request: Bytes,
+        policy: Policy,
+        decode: fn(Bytes) -> Result<AnyResponse, Status>,
+    ) -> BoxFuture<'_, Result<AnyResponse, ClientError>> {
+        let limit = policy.max_reply_bytes;
         let plan = Plan {
             want: policy.want,
             repeat: policy.repeat,
             wait: policy.wait,
         };
-        self.call(plan, |channel, budget| {
-            method(channel, timed(request.clone(), budget))
-        })
-        .await
+        Box::pin(self.call(plan, move |channel, budget| {
+            let request = timed(request.clone(), budget);
+            async move {
+                let mut grpc = Grpc::new(channel).max_decoding_message_size(limit);
+                let ready = grpc.ready().await;
+                ready
+                    .map_err(|error| Status::unknown(format!("Service was not ready: {error}")))?;
+                let path = PathAndQuery::from_static(path);
+                let response = grpc.unary(request, path, Encoded).await?;
+                decode(response.into_inner()).map(Response::new)
+            }
+        }))
     }
 }
-
-/// `call!(client, Service.method(request), policy)`; without a policy the call is idempotent.
-macro_rules! call {
-    ($client:expr, $service:ident.$method:ident($request:expr)) => {
-        $crate::unary::call!(
-            $client,
-            $service.$method($request),
-            $crate::unary::Policy::idempotent()
-        )
-    };
-    ($client:expr, $service:ident.$method:ident($request:expr), $policy:expr) => {{
-        let policy: $crate::unary::Policy = $policy;
-        let limit = policy.max_reply_bytes;
-        $client.ask(policy, $request, move |channel, request| async move {
-            let mut service = $service::new(channel).max_decoding_message_size(limit);
-            service.$method(request).await
-        })
-    }};
-}
-pub(crate) use call;

@@ -7,9 +7,8 @@ use crate::error::{ClientError, Outcome};
 use crate::options::ClientOptions;
 use crate::partition::TopicPartition;
 use crate::routes::Want;
-use crate::unary::{Policy, call};
+use crate::unary::Policy;
 use imprint_proto::v1;
-use imprint_proto::v1::group_service_client::GroupServiceClient as Service;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -62,7 +61,7 @@ impl Groups {
                 page_size: 0,
                 page_token,
             };
-            let reply = call!(self.client, Service.list(request), self.policy()).await?;
+            let reply = self.client.ask_with(request, self.policy()).await?;
             groups.extend(reply.groups);
             page_token = reply.next_page_token;
             if page_token.is_empty() {
@@ -79,7 +78,7 @@ impl Groups {
         let request = v1::DescribeGroupRequest {
             group: group.to_owned(),
         };
-        call!(self.client, Service.describe(request), self.policy()).await
+        self.client.ask_with(request, self.policy()).await
     }
 
     /// Resets committed offsets, forwards or backwards. Each partition succeeds or fails independently; one that a member
@@ -101,7 +100,7 @@ impl Groups {
             to: Some(seek.to.into()),
             dry_run: seek.dry_run,
         };
-        let reply = call!(self.client, Service.seek(request), self.policy()).await?;
+        let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(reply.results)
     }
 
@@ -114,7 +113,7 @@ impl Groups {
         let request = v1::DeleteGroupRequest {
             group: group.to_owned(),
         };
-        let deleted = call!(self.client, Service.delete(request), self.policy()).await;
+        let deleted = self.client.ask_with(request, self.policy()).await;
         match deleted {
             // Assume that an earlier attempt, whose reply was lost, deleted the group.
             Err(error)
@@ -142,7 +141,7 @@ impl Groups {
             group: group.to_owned(),
             partitions: partitions.iter().map(v1::TopicPartition::from).collect(),
         };
-        let reply = call!(self.client, Service.fetch(request), self.policy()).await?;
+        let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(reply.offsets)
     }
 
@@ -157,7 +156,7 @@ impl Groups {
         &self,
         request: v1::CommitOffsetsRequest,
     ) -> Result<Vec<v1::CommitResult>, ClientError> {
-        let reply = call!(self.client, Service.commit(request), self.policy()).await?;
+        let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(reply.results)
     }
 
@@ -169,7 +168,7 @@ impl Groups {
         &self,
         request: v1::JoinGroupRequest,
     ) -> Result<v1::GroupAssignment, ClientError> {
-        let answer = call!(self.client, Service.join(request), self.policy()).await?;
+        let answer = self.client.ask_with(request, self.policy()).await?;
         self.remember_coordinator(&answer);
         Ok(answer)
     }
@@ -183,7 +182,7 @@ impl Groups {
             wait,
             ..self.policy()
         };
-        let answer = call!(self.client, Service.heartbeat(request), policy).await?;
+        let answer = self.client.ask_with(request, policy).await?;
         self.remember_coordinator(&answer);
         Ok(answer)
     }
@@ -201,7 +200,7 @@ impl Groups {
             group: group.to_owned(),
             member_id: member_id.to_owned(),
         };
-        call!(self.client, Service.leave(request), self.policy()).await?;
+        self.client.ask_with(request, self.policy()).await?;
         Ok(())
     }
 

@@ -6,9 +6,8 @@ use crate::group::SeekGroup;
 use crate::options::{ClientOptions, RetryUnknown};
 use crate::retry::{self, Repeat};
 use crate::routes::Want;
-use crate::unary::{Policy, call};
+use crate::unary::Policy;
 use imprint_proto::v1;
-use imprint_proto::v1::queue_service_client::QueueServiceClient as Service;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -60,7 +59,7 @@ impl Queues {
         let request = v1::DescribeQueueRequest {
             group: group.to_owned(),
         };
-        call!(self.client, Service.describe(request), self.policy()).await
+        self.client.ask_with(request, self.policy()).await
     }
 
     /// Changes the settings that are set, and returns all. The queue need not exist yet.
@@ -111,7 +110,7 @@ impl Queues {
             to: Some(seek.to.into()),
             dry_run: seek.dry_run,
         };
-        let reply = call!(self.client, Service.reset(request), self.policy()).await?;
+        let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(reply.results)
     }
 
@@ -126,7 +125,7 @@ impl Queues {
         let request = v1::JoinQueueRequest {
             worker: Some(worker),
         };
-        call!(self.client, Service.join(request)).await
+        self.client.ask(request).await
     }
 
     /// Joins, then locks and returns messages. Nothing renews their locks.
@@ -141,7 +140,7 @@ impl Queues {
             wait: Duration::from_millis(request.max_wait_ms.into()),
             ..self.policy()
         };
-        let reply = call!(self.client, Service.receive(request), policy).await?;
+        let reply = self.client.ask_with(request, policy).await?;
         if let Some(leader) = &reply.leader {
             self.leader.store(leader.node_id, Ordering::Relaxed);
             self.client.learn_node(leader.node_id, &leader.address);
@@ -165,7 +164,7 @@ impl Queues {
         let request = v1::LeaveQueueRequest {
             worker: Some(worker),
         };
-        call!(self.client, Service.leave(request)).await.map(drop)
+        self.client.ask(request).await.map(drop)
     }
 
     /// Retries after a lost reply, since the first attempt may not have arrived. If it did, the worker no longer holds the
@@ -184,7 +183,7 @@ impl Queues {
                 },
                 ..self.policy()
             };
-            let attempt = call!(self.client, Service.acknowledge(request.clone()), policy);
+            let attempt = self.client.ask_with(request.clone(), policy);
             let result = match &lost_reply {
                 None => attempt.await,
                 // Each attempt would get a whole deadline of its own.
@@ -221,7 +220,7 @@ impl Queues {
         &self,
         request: v1::ConfigureQueueRequest,
     ) -> Result<v1::QueueSettings, ClientError> {
-        call!(self.client, Service.configure(request)).await
+        self.client.ask(request).await
     }
 
     fn policy(&self) -> Policy {

@@ -25,7 +25,7 @@ use crate::{
     tiering::Location,
 };
 use futures_util::future::BoxFuture;
-use imprint_proto::v1;
+use imprint_proto::{unary::Method, v1};
 use prost::Message;
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ macro_rules! with_calls {
         $consumer! {
             r, caller:
 
-            log_service_server::LogService {
+            LogService {
                 send(SendRequest) -> SendResponse { produce.send, needs [(Write, Topic(&r.topic))], writes r.batch.len() }
                 poll(PollRequest) -> PollResponse { poll_whole, needs to_poll(&r.topic, r.backup), waits millis(r.max_wait_ms) }
                 get_offsets(GetOffsetsRequest) -> GetOffsetsResponse { fetch.get_offsets, needs [(Describe, Topic(&r.topic))] }
@@ -51,7 +51,7 @@ macro_rules! with_calls {
                     { produce.init_producer, needs named(&r.name).map(|name| (Write, TransactionalId(name))) }
             } + streams [send_stream(SendStreamRequest) -> SendStreamResponse] + readers [poll_stream subscribe]
 
-            admin_service_server::AdminService {
+            AdminService {
                 create_topic(CreateTopicRequest) -> CreateTopicResponse
                     { admin.create_topic, needs [(Create, WholeTopic(&r.name))], audit whole(r), waits LONG }
                 get_topic(GetTopicRequest) -> GetTopicResponse { visible_topic, needs [(Describe, Topic(&r.name))] }
@@ -79,7 +79,7 @@ macro_rules! with_calls {
                     { admin.verify, needs [(Alter, named(&r.topic).map_or(Everything, Topic))], audit whole(r), waits LONG }
             }
 
-            group_service_server::GroupService {
+            GroupService {
                 join(JoinGroupRequest) -> GroupAssignment
                     { coordinator.join_group, needs group_and_topics(Read, &r.group, r.topics.iter()), waits LONG }
                 heartbeat(GroupHeartbeatRequest) -> GroupAssignment
@@ -100,7 +100,7 @@ macro_rules! with_calls {
                     { queues.delete_any_group, needs [(Delete, Group(&r.group))], audit whole(r) }
             }
 
-            queue_service_server::QueueService {
+            QueueService {
                 join(JoinQueueRequest) -> JoinQueueResponse { queues.join_queue, needs to_work(r.worker.as_ref()), waits LONG }
                 receive(ReceiveRequest) -> ReceiveResponse { queues.receive, needs to_work(r.worker.as_ref()), waits millis(r.max_wait_ms) }
                 acknowledge(AcknowledgeRequest) -> AcknowledgeResponse
@@ -114,7 +114,7 @@ macro_rules! with_calls {
                     { queues.reset_queue, needs [(Read, Group(&r.group)), (Read, Topic(&r.topic))], audit whole(r), waits LONG }
             }
 
-            transaction_service_server::TransactionService {
+            TransactionService {
                 init(InitTransactionsRequest) -> InitTransactionsResponse
                     { transactions.init_transactions, needs [(Write, TransactionalId(&r.transactional_id))] }
                 add(AddToTransactionRequest) -> AddToTransactionResponse { transactions.add_to_transaction, needs to_add_partitions(r) }
@@ -129,7 +129,7 @@ macro_rules! with_calls {
                     { transactions.abort_transaction, needs [(Write, TransactionalId(&r.transactional_id))], audit whole(r) }
             }
 
-            operations_service_server::OperationsService {
+            OperationsService {
                 add_partitions(AddPartitionsRequest) -> AddPartitionsResponse
                     { grown_topic, needs [(Alter, Topic(&r.topic))], audit whole(r), waits LONG }
                 transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse
@@ -156,7 +156,7 @@ macro_rules! with_calls {
                     { admin.verify_objects, needs [(Alter, Topic(&r.topic))], audit whole(r), waits LONG }
             }
 
-            member_service_server::MemberService {
+            MemberService {
                 list_members(ListMembersRequest) -> ListMembersResponse { membership.list_members, needs OBSERVER }
                 add_member(AddMemberRequest) -> AddMemberResponse { membership.add_member, needs OPERATOR, audit whole(r) }
                 remove_member(RemoveMemberRequest) -> MovesStatus { membership.remove_member, needs OPERATOR, audit whole(r) }
@@ -167,7 +167,7 @@ macro_rules! with_calls {
                 set_move_throttle(SetMoveThrottleRequest) -> MovesStatus { membership.set_move_throttle, needs OPERATOR, audit whole(r) }
             }
 
-            backup_service_server::BackupService {
+            BackupService {
                 pause_compaction(PauseCompactionRequest) -> PauseCompactionResponse { backups().pause_compaction, needs BACKUP }
                 get_checkpoint(GetCheckpointRequest) -> Checkpoint { backups().get_checkpoint, needs BACKUP, audit whole(r) }
                 export_offsets(ExportOffsetsRequest) -> ExportOffsetsResponse { backups().export_offsets, needs BACKUP }
@@ -188,7 +188,7 @@ macro_rules! with_calls {
                     { backups().finish_topic_restore, needs to_restore_topic(&r.topic), audit whole(r), waits LONG }
             }
 
-            access_service_server::AccessService {
+            AccessService {
                 create_user(CreateUserRequest) -> CreateUserResponse
                     { users.create_user, needs OPERATOR, audit whole(&Self { password: hidden(r.password.as_deref()), ..r.clone() }) }
                 update_user(UpdateUserRequest) -> UpdateUserResponse
@@ -225,9 +225,7 @@ fn millis(ms: u32) -> Duration {
 
 /// The request of a unary call.
 #[diagnostic::on_unimplemented(note = "add a row to the table in core/calls.rs")]
-pub(crate) trait Unary: Rule {
-    type Response;
-
+pub(crate) trait Unary: Rule + Method {
     /// How long the call may take beyond the default deadline.
     fn wait(&self) -> Duration {
         Duration::ZERO
@@ -252,7 +250,7 @@ impl Core {
 
 macro_rules! implement {
     ($r:ident, $caller:ident: $(
-        $module:ident::$service:ident {$(
+        $service:ident {$(
             $method:ident($request:ident) -> $response:ident {
                 $($handler:ident $(($($argument:tt)*))?).+, needs $needs:expr
                 $(, audit $actions:expr)? $(, writes $bytes:expr)? $(, waits $wait:expr)?
@@ -280,8 +278,6 @@ macro_rules! implement {
 
         #[allow(unused_variables, reason = "not every wait depends on the request")]
         impl Unary for v1::$request {
-            type Response = v1::$response;
-
             $(fn wait(&self) -> Duration {
                 let $r = self;
                 $wait

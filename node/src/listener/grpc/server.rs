@@ -7,17 +7,13 @@ use super::{
 use crate::{config::Limits, core::Core};
 use imprint_proto::limits::DEFAULT_MAX_BATCH_BYTES;
 use imprint_proto::v1::{
-    FILE_DESCRIPTOR_SET, access_service_server::AccessServiceServer,
-    admin_service_server::AdminServiceServer, backup_service_server::BackupServiceServer,
-    group_service_server::GroupServiceServer, log_service_server::LogServiceServer,
-    member_service_server::MemberServiceServer, operations_service_server::OperationsServiceServer,
-    queue_service_server::QueueServiceServer, transaction_service_server::TransactionServiceServer,
+    FILE_DESCRIPTOR_SET, backup_service_server, log_service_server::LogServiceServer,
 };
 use imprint_raft::seams::Listener;
 use std::{future::Future, sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
-use tonic::{codec::CompressionEncoding, transport::Server};
+use tonic::{service::Routes, transport::Server};
 
 /// Room beside the batch in a message: names, numbers, the field's own header.
 const WRAPPER_BYTES: u64 = 64 << 10;
@@ -36,10 +32,11 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 macro_rules! decompressing {
     ($service:expr) => {
         $service
-            .accept_compressed(CompressionEncoding::Gzip)
-            .accept_compressed(CompressionEncoding::Zstd)
+            .accept_compressed(tonic::codec::CompressionEncoding::Gzip)
+            .accept_compressed(tonic::codec::CompressionEncoding::Zstd)
     };
 }
+pub(super) use decompressing;
 
 /// What serving one listener needs; the semaphores are shared by all listeners of a node.
 pub struct ServerParts {
@@ -87,15 +84,12 @@ pub async fn serve(
         core: Arc::clone(&parts.core),
         max_request,
     };
-    let admin = AdminServiceServer::new(services.clone());
-    let members = MemberServiceServer::new(services.clone());
-    let groups = GroupServiceServer::new(services.clone());
-    let queues = QueueServiceServer::new(services.clone());
-    let operations = OperationsServiceServer::new(services.clone());
-    let transactions = TransactionServiceServer::new(services.clone());
-    let access = AccessServiceServer::new(services.clone());
-    let backups = BackupServiceServer::new(services)
-        .max_decoding_message_size(message_bytes(ceiling.bytes.max(DEFAULT_MAX_BATCH_BYTES)));
+    let max_restore = message_bytes(ceiling.bytes.max(DEFAULT_MAX_BATCH_BYTES));
+    let others = axum::Router::new().fallback(move |request: axum::extract::Request| {
+        let service = request.uri().path().split('/').nth(1);
+        let is_backup = service == Some(backup_service_server::SERVICE_NAME);
+        services.route(request, is_backup.then_some(max_restore))
+    });
     let observe = Observe {
         metrics,
         places: parts.calls,
@@ -105,15 +99,8 @@ pub async fn serve(
     let mut server = tuned(&limits)
         .layer(observe)
         .layer(Authenticate(Arc::clone(&parts.core)))
+        .add_routes(Routes::from(others))
         .add_service(log)
-        .add_service(decompressing!(admin))
-        .add_service(decompressing!(groups))
-        .add_service(decompressing!(queues))
-        .add_service(decompressing!(access))
-        .add_service(decompressing!(backups))
-        .add_service(decompressing!(transactions))
-        .add_service(decompressing!(members))
-        .add_service(decompressing!(operations))
         .add_service(decompressing!(health));
     if let (Ok(v1), Ok(v1alpha)) = (reflection().build_v1(), reflection().build_v1alpha()) {
         server = server

@@ -1,6 +1,6 @@
 //! The services of the public contract, over [`Core`]; what carries batches to readers is in `readers`.
 
-use super::deadline;
+use super::{deadline, server::decompressing};
 use crate::{
     access::Principal,
     core::{
@@ -11,40 +11,50 @@ use crate::{
     failure::{Failure, Reason},
     request_context::{CallContext, Caller, Identity},
 };
+use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
+use imprint_proto::unary::{Encoded, Method, decode};
 use imprint_proto::v1;
+use prost::Message;
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, LazyLock},
 };
 use tokio::time::Instant;
-use tonic::{Code, Request, Response, Status, Streaming, codegen::BoxStream};
+use tonic::codegen::{BoxFuture, BoxStream, http};
+use tonic::{Code, Request, Response, Status, Streaming, body::Body, server::Grpc};
 
-/// Implements every service of `imprint.v1`.
+/// Serves the rows of the table of calls: those of the log service through its generated server, the others through [`Services::route`].
 #[derive(Clone)]
 pub(super) struct Services(pub Arc<Core>);
 
+/// Serves one method, from its encoded request to its encoded response.
+type Handler = fn(Services, Request<Bytes>) -> BoxFuture<Response<Bytes>, Status>;
+
 macro_rules! services {
-    ($r:ident, $caller:ident: $(
-        $module:ident::$service:ident { $($method:ident($request:ident) -> $response:ident $row:tt)* }
-        $(+ streams [$($stream:ident($input:ident) -> $output:ident)*] + readers [$($reader:ident)*])?
-    )*) => {
-        $(#[tonic::async_trait]
-        impl v1::$module::$service for Services {
-            $(async fn $method(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
+    ($r:ident, $caller:ident:
+        LogService { $($log_method:ident($log_request:ident) -> $log_response:ident $log_row:tt)* }
+        + streams [$($stream:ident($input:ident) -> $output:ident)*] + readers [$($reader:ident)*]
+        $($service:ident { $($method:ident($request:ident) -> $response:ident $row:tt)* })*
+    ) => {
+        #[tonic::async_trait]
+        impl v1::log_service_server::LogService for Services {
+            $(async fn $log_method(&self, request: Request<v1::$log_request>) -> Result<Response<v1::$log_response>, Status> {
                 self.unary(request).await
             })*
 
-            $($(async fn $stream(&self, request: Request<Streaming<v1::$input>>) -> Result<Response<BoxStream<v1::$output>>, Status> {
+            $(async fn $stream(&self, request: Request<Streaming<v1::$input>>) -> Result<Response<BoxStream<v1::$output>>, Status> {
                 $stream(&self.0, request)
-            })*)?
-        })*
+            })*
+        }
 
-        /// The methods of each service, by their names in Rust.
-        const METHODS: &[(&str, &[&str])] = &[$((
-            v1::$module::SERVICE_NAME,
-            &[$(stringify!($method),)* $($(stringify!($stream),)* $(stringify!($reader),)*)?],
-        ),)*];
+        /// The methods of the log service, by their names in Rust.
+        const LOG_METHODS: &[&str] = &[$(stringify!($log_method),)* $(stringify!($stream),)* $(stringify!($reader),)*];
+
+        /// The methods of the other services, by path.
+        static HANDLERS: LazyLock<BTreeMap<&str, Handler>> = LazyLock::new(|| {
+            BTreeMap::from([$($((v1::$request::PATH, Services::unary_encoded::<v1::$request> as Handler),)*)*])
+        });
     };
 }
 
@@ -53,7 +63,8 @@ with_calls!(services);
 /// Whether a path is a method of the table, or reflection.
 pub(super) fn has_rule(path: &str) -> bool {
     static PATHS: LazyLock<BTreeSet<String>> = LazyLock::new(|| {
-        let reflection: [(&str, &[&str]); 2] = [
+        let generated: [(&str, &[&str]); 3] = [
+            (v1::log_service_server::SERVICE_NAME, LOG_METHODS),
             (
                 "grpc.reflection.v1.ServerReflection",
                 &["server_reflection_info"],
@@ -64,7 +75,7 @@ pub(super) fn has_rule(path: &str) -> bool {
             ),
         ];
         let mut paths = BTreeSet::new();
-        for (service, methods) in METHODS.iter().chain(&reflection) {
+        for (service, methods) in generated {
             paths.extend(
                 methods
                     .iter()
@@ -73,7 +84,7 @@ pub(super) fn has_rule(path: &str) -> bool {
         }
         paths
     });
-    PATHS.contains(path)
+    PATHS.contains(path) || HANDLERS.contains_key(path)
 }
 
 fn camel_case(name: &str) -> String {
@@ -84,6 +95,32 @@ fn camel_case(name: &str) -> String {
 }
 
 impl Services {
+    /// Serves a call of any service but the log's.
+    pub(super) async fn route(
+        self,
+        request: http::Request<axum::body::Body>,
+        max_request: Option<usize>,
+    ) -> http::Response<Body> {
+        let Some(&handler) = HANDLERS.get(request.uri().path()) else {
+            return Status::unimplemented("").into_http();
+        };
+        let method = tower::service_fn(move |request| handler(self.clone(), request));
+        let grpc = Grpc::new(Encoded).apply_max_message_size_config(max_request, None);
+        decompressing!(grpc).unary(method, request).await
+    }
+
+    fn unary_encoded<R: Unary>(
+        self,
+        request: Request<Bytes>,
+    ) -> BoxFuture<Response<Bytes>, Status> {
+        Box::pin(async move {
+            let (metadata, extensions, message) = request.into_parts();
+            let request = Request::from_parts(metadata, extensions, decode::<R>(message)?);
+            let response = self.unary(request).await?.into_inner();
+            Ok(Response::new(response.encode_to_vec().into()))
+        })
+    }
+
     async fn unary<R: Unary>(&self, request: Request<R>) -> Result<Response<R::Response>, Status> {
         let (context, request) = open(&self.0, request);
         let result = self.0.call(request, &context).await;

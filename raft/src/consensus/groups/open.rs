@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use imprint_proto::ids::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Config, Raft};
@@ -141,7 +142,7 @@ impl Groups {
         }
         let spec = self.defer_open_until_terms_known(spec)?;
         let id = spec.group_id;
-        let started = self.start_replica(spec).await;
+        let started = self.start_boxed(spec).await;
         match &started {
             Err(error) if !matches!(error, OpenGroupError::Damaged { .. }) => {
                 self.open_errors.write().insert(id, with_causes(error));
@@ -155,6 +156,12 @@ impl Groups {
         self.crowd.add(group.id);
         self.open_counter.send_modify(|count| *count += 1);
         Ok(group)
+    }
+
+    /// An `async fn` is compiled in the crate that awaits it. This plain function keeps openraft's core in this crate.
+    #[inline(never)]
+    fn start_boxed(&self, spec: GroupSpec) -> BoxFuture<'_, Result<Arc<Group>, OpenGroupError>> {
+        Box::pin(self.start_replica(spec))
     }
 
     async fn start_replica(&self, spec: GroupSpec) -> Result<Arc<Group>, OpenGroupError> {

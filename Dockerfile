@@ -16,13 +16,17 @@ RUN mkdir /skeleton \
  && cp --parents -t /skeleton /src/raft/no-histogram/src/lib.rs
 
 FROM ${RUST_IMAGE} AS build
+# A profile of Cargo.toml.
+ARG BUILD_PROFILE=release
 WORKDIR /src
 COPY --from=skeleton /skeleton/src .
-RUN cargo build --release --locked -p imprint-node --bin imprint
+RUN cargo build --profile "$BUILD_PROFILE" --locked -p imprint-node --bin imprint
 COPY . .
 # Cargo compares modification times, and the sources may be older than the empty files that they replace.
 RUN find . -path ./target -prune -o -path ./raft/no-histogram -prune -o -name '*.rs' -exec touch {} + \
- && cargo build --release --locked -p imprint-node --bin imprint
+ && cargo build --profile "$BUILD_PROFILE" --locked -p imprint-node --bin imprint \
+ && mv "target/$BUILD_PROFILE/imprint" /imprint \
+ && rm -r target
 
 FROM ${RUNTIME_IMAGE}
 RUN groupadd --system --gid 7460 imprint \
@@ -42,4 +46,4 @@ CMD ["serve"]
 # For backups to S3.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY LICENSE /usr/share/doc/imprint/
-COPY --from=build /src/target/release/imprint /usr/local/bin/imprint
+COPY --from=build /imprint /usr/local/bin/imprint

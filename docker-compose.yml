@@ -39,8 +39,8 @@ services:
     <<: *node
     build:
       context: .
-      # Set these variables to build on other base images.
-      args: [RUST_IMAGE, RUNTIME_IMAGE]
+      # Set these variables to build on other base images, or with another cargo profile.
+      args: [RUST_IMAGE, RUNTIME_IMAGE, BUILD_PROFILE]
     environment:
       <<: *environment
       IMPRINT_NODE_ID: "1"

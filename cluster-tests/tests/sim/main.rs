@@ -4,11 +4,13 @@ mod deliveries;
 
 use std::process::{Command, Output};
 
+/// Runs the simulator that `CLUSTER_TESTS_SIM` names, or else the unoptimised one of this build.
 fn sim(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_sim"))
+    let named = std::env::var_os("CLUSTER_TESTS_SIM");
+    Command::new(named.unwrap_or(env!("CARGO_BIN_EXE_sim").into()))
         .args(args)
         .output()
-        .expect("the simulator is built beside this test")
+        .expect("the simulator is built")
 }
 
 fn text(bytes: &[u8]) -> String {

@@ -74,8 +74,8 @@ pub fn binary() -> PathBuf {
     beside.expect("build it first: cargo build -p imprint-node --bin imprint")
 }
 
-/// The binary that runs one logical version less: `CLUSTER_TESTS_PREVIOUS_BIN`, or the one that `.ci/run tool-tests` puts beside this
-/// test.
+/// The binary that runs one logical version less: `CLUSTER_TESTS_PREVIOUS_BIN`, or the one that `.ci/run previous-version` puts
+/// beside this test.
 pub fn previous_binary() -> PathBuf {
     if let Some(path) = std::env::var_os("CLUSTER_TESTS_PREVIOUS_BIN") {
         return path.into();

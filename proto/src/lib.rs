@@ -6,7 +6,7 @@
 //! * [`kafka`]: Kafka's requests and record batches.
 //! * [`packing`]: compression of a native batch, and expansion of a packed one.
 //! * [`compaction`]: rewriting batches to the records that survive.
-//! * [`v1`]: the generated gRPC contract with clients and operators. [`unary`] sends and serves its unary calls.
+//! * [`v1`]: the generated gRPC contract with clients and operators.
 //! * [`ids`] and [`limits`]: the positions and the bounds that all of the above share.
 //!
 //! Invariants: decoding never panics, whatever the input; nothing is allocated for a count or a length that exceeds the input; an
@@ -23,6 +23,7 @@ pub mod ids;
 pub mod kafka;
 pub mod limits;
 pub mod packing;
+#[doc(hidden)]
 pub mod unary;
 mod wire;
 

@@ -1,8 +1,7 @@
-//! Reads the configs of groups, and changes those of groups and brokers.
+//! Reads the configs of groups, and says which rights a change of group or broker configs needs.
 
 use super::{
     access::{Need, Rule, rules::whole},
-    control::Control,
     local::LocalNode,
 };
 use crate::{
@@ -18,9 +17,7 @@ use crate::{
         },
     },
     failure::Failure,
-    request_context::CallContext,
 };
-use futures_util::future::BoxFuture;
 use std::{collections::BTreeMap, time::Duration};
 
 /// The configs that are in force for a share group.
@@ -167,23 +164,5 @@ impl Rule for ChangeConfigs {
 
     fn actions(&self) -> Vec<String> {
         whole(self).into()
-    }
-}
-
-impl Control {
-    /// Checks the caller's rights, runs `check`, and commits the change. Audits the result.
-    pub(super) async fn change_configs(
-        &self,
-        change: &ChangeConfigs,
-        check: BoxFuture<'_, Result<(), Failure>>,
-        context: &CallContext,
-    ) -> Result<(), Failure> {
-        let action = self.node.access.admit(change, context)?;
-        let result = match check.await {
-            Ok(()) => self.mutate(change.clone(), context).await,
-            Err(failure) => Err(failure),
-        };
-        action.ended(result.as_ref().err());
-        result.map(drop)
     }
 }

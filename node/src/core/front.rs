@@ -111,8 +111,7 @@ impl Core {
         change: ChangeConfigs,
         context: &CallContext,
     ) -> Result<(), Failure> {
-        let check = Box::pin(self.queues.check_dead_letter_sources(&change, context));
-        self.control.change_configs(&change, check, context).await
+        self.queues.change_configs(change, context).await
     }
 
     pub fn node_id(&self) -> NodeId {

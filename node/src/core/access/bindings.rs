@@ -16,7 +16,7 @@ use imprint_proto::v1;
 use std::{collections::BTreeSet, sync::Arc};
 
 impl UserAdmin {
-    pub async fn create_bindings(
+    pub(in crate::core) async fn create_bindings(
         &self,
         request: v1::CreateBindingsRequest,
         context: &CallContext,
@@ -39,7 +39,7 @@ impl UserAdmin {
         Ok(v1::CreateBindingsResponse {})
     }
 
-    pub async fn delete_bindings(
+    pub(in crate::core) async fn delete_bindings(
         &self,
         request: v1::DeleteBindingsRequest,
         context: &CallContext,
@@ -51,7 +51,7 @@ impl UserAdmin {
         Ok(v1::DeleteBindingsResponse { deleted })
     }
 
-    pub async fn list_bindings(
+    pub(in crate::core) async fn list_bindings(
         &self,
         _request: v1::ListBindingsRequest,
         context: &CallContext,

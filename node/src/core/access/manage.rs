@@ -52,7 +52,7 @@ impl UserAdmin {
         }
     }
 
-    pub async fn create_user(
+    pub(in crate::core) async fn create_user(
         &self,
         request: v1::CreateUserRequest,
         context: &CallContext,
@@ -75,7 +75,7 @@ impl UserAdmin {
         Ok(v1::CreateUserResponse {})
     }
 
-    pub async fn update_user(
+    pub(in crate::core) async fn update_user(
         &self,
         request: v1::UpdateUserRequest,
         context: &CallContext,
@@ -99,7 +99,7 @@ impl UserAdmin {
         Ok(v1::UpdateUserResponse {})
     }
 
-    pub async fn delete_user(
+    pub(in crate::core) async fn delete_user(
         &self,
         request: v1::DeleteUserRequest,
         context: &CallContext,
@@ -111,7 +111,7 @@ impl UserAdmin {
         Ok(v1::DeleteUserResponse {})
     }
 
-    pub async fn list_users(
+    pub(in crate::core) async fn list_users(
         &self,
         _request: v1::ListUsersRequest,
         context: &CallContext,
@@ -136,7 +136,7 @@ impl UserAdmin {
         })
     }
 
-    pub async fn who_am_i(
+    pub(in crate::core) async fn who_am_i(
         &self,
         _request: v1::WhoAmIRequest,
         context: &CallContext,
@@ -163,7 +163,7 @@ impl UserAdmin {
         })
     }
 
-    pub async fn create_token(
+    pub(in crate::core) async fn create_token(
         &self,
         request: v1::CreateTokenRequest,
         context: &CallContext,
@@ -198,7 +198,7 @@ impl UserAdmin {
         Ok(response)
     }
 
-    pub async fn revoke_token(
+    pub(in crate::core) async fn revoke_token(
         &self,
         request: v1::RevokeTokenRequest,
         context: &CallContext,
@@ -218,7 +218,7 @@ impl UserAdmin {
         Ok(v1::RevokeTokenResponse {})
     }
 
-    pub async fn create_acls(
+    pub(in crate::core) async fn create_acls(
         &self,
         request: v1::CreateAclsRequest,
         context: &CallContext,
@@ -232,7 +232,7 @@ impl UserAdmin {
         Ok(v1::CreateAclsResponse {})
     }
 
-    pub async fn delete_acls(
+    pub(in crate::core) async fn delete_acls(
         &self,
         request: v1::DeleteAclsRequest,
         context: &CallContext,
@@ -264,7 +264,7 @@ impl UserAdmin {
         Ok(v1::DeleteAclsResponse { deleted })
     }
 
-    pub async fn list_acls(
+    pub(in crate::core) async fn list_acls(
         &self,
         request: v1::ListAclsRequest,
         context: &CallContext,

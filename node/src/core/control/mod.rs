@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 /// The client of the controller: proposes its commands and gates features.
 pub(crate) struct Control {
-    pub(super) node: Arc<LocalNode>,
+    node: Arc<LocalNode>,
     router: Arc<Router>,
     clock: Arc<dyn Clock>,
     versions: Arc<VersionBoard>,

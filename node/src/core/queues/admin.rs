@@ -322,8 +322,23 @@ impl Queues {
         }
     }
 
+    /// Changes the configs of groups or brokers. Checks the caller's rights, and audits the change.
+    pub(in crate::core) async fn change_configs(
+        &self,
+        change: ChangeConfigs,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let action = self.node.access.admit(&change, context)?;
+        let result = match Box::pin(self.check_dead_letter_sources(&change, context)).await {
+            Ok(()) => self.control.mutate(change, context).await,
+            Err(failure) => Err(failure),
+        };
+        action.ended(result.as_ref().err());
+        result.map(drop)
+    }
+
     /// Dead letters copy messages, so whoever directs them must be allowed to read the group's topics.
-    pub(in crate::core) async fn check_dead_letter_sources(
+    async fn check_dead_letter_sources(
         &self,
         change: &ChangeConfigs,
         context: &CallContext,

@@ -234,21 +234,7 @@ pub(crate) fn ask_each<'a, T: Send + 'a>(
 ) -> BoxFuture<'a, Vec<T>> {
     // Collected first: a future that holds the caller's closure cannot be proven `Send`.
     let asks = Vec::from_iter(asks.into_iter().map(FutureExt::boxed));
-    Box::pin(async move {
-        let mut results = Vec::new();
-        results.resize_with(asks.len(), || None);
-        let mut tasks = Vec::new();
-        for (ask, result) in asks.into_iter().zip(&mut results) {
-            tasks.push(async move { *result = Some(ask.await) }.boxed());
-        }
-        run_buffered(tasks).await;
-        results.into_iter().flatten().collect()
-    })
-}
-
-/// Not generic, so that the stream's large implementation is compiled once.
-fn run_buffered(tasks: Vec<BoxFuture<'_, ()>>) -> BoxFuture<'_, ()> {
-    Box::pin(stream::iter(tasks).buffered(QUESTIONS_AT_A_TIME).collect())
+    Box::pin(stream::iter(asks).buffered(QUESTIONS_AT_A_TIME).collect())
 }
 
 pub(crate) fn replica_query(group: GroupId, upto: u64, leader_only: bool) -> ReplicaQuery {

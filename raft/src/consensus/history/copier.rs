@@ -7,13 +7,13 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::History;
 use super::directory::{ChangeFailure, Directory};
 use super::download::download;
-use super::proposer::WeakReplica;
+use crate::consensus::Group;
 use crate::disk::{OpenMode, SpaceLevel, is_no_space, read_in_chunks};
 use crate::journal::history::{FileHash, Manifest, Pending, Row};
 use crate::journal::quarantine::QuarantineReason;
@@ -81,7 +81,7 @@ enum Next {
 }
 
 /// Runs until it is aborted. Holds the replica only during a pass.
-pub(super) async fn run(replica: WeakReplica) {
+pub(super) async fn run(replica: Weak<Group>) {
     let (mut pause, mut contradicted) = (RETRY_AFTER, BTreeSet::new());
     while let Some(held) = replica.upgrade() {
         let history = held.history();

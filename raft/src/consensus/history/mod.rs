@@ -50,7 +50,7 @@ use crate::disk::offloaded;
 use crate::journal::history::{FileHash, Row};
 use crate::journal::{Journal, LogPos};
 use crate::rpc::PeerTable;
-use proposer::{Proposer, WeakReplica};
+use proposer::Proposer;
 
 /// The most history files that a node copies at once for pending manifest changes, and again for catch-up. Each holds about 1 MiB.
 const MAX_CONCURRENT_COPIES: usize = 4;
@@ -106,7 +106,8 @@ pub(super) struct ReplicaHistory {
     /// By replica id, the bytes of history that the replica had at the last check before a change of voters.
     pub copied_bytes: Mutex<BTreeMap<u64, u64>>,
     tier: tier::ReplicaTier,
-    owner: WeakReplica,
+    /// For background tasks, which must not keep the replica in memory.
+    owner: Weak<super::Group>,
 }
 
 enum CopierTask {
@@ -131,13 +132,13 @@ impl ReplicaHistory {
             voters_lock: tokio::sync::Mutex::default(),
             copied_bytes: Mutex::default(),
             tier: tier::ReplicaTier::default(),
-            owner: WeakReplica::default(),
+            owner: Weak::new(),
         }
     }
 
     /// Sets the replica that the background tasks work on.
     pub fn owned_by(mut self, group: &Weak<super::Group>) -> Self {
-        self.owner = WeakReplica::new(group);
+        self.owner = group.clone();
         self
     }
 

@@ -1,13 +1,12 @@
-//! All that history may ask of its replica's Raft. The fields here are private, so that no other file reaches [`Group`] through them.
+//! All that history may ask of its replica's Raft.
 
 use std::io;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use imprint_proto::ids::NodeId;
 use tokio::time::Instant;
 
-use super::History;
 use crate::consensus::types::StoredMembership;
 use crate::consensus::{Group, ProposeError};
 use crate::journal::LogPos;
@@ -17,13 +16,9 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Proposes manifest changes, and reads the leadership, the membership and the high watermark.
 #[derive(Clone, Copy)]
-pub(super) struct Proposer<'a>(&'a Group);
+pub(super) struct Proposer<'a>(pub &'a Group);
 
-impl<'a> Proposer<'a> {
-    pub fn new(group: &'a Group) -> Self {
-        Self(group)
-    }
-
+impl Proposer<'_> {
     pub fn prepare(self, step: Step) -> impl Future<Output = Result<LogPos, ProposeError>> {
         self.0.prepare_step(step, Instant::now() + PROPOSAL_TIMEOUT)
     }
@@ -71,28 +66,5 @@ impl<'a> Proposer<'a> {
         let (mut nodes, leader) = (self.0.assignments.other_nodes(self.0.id), self.0.leader());
         nodes.sort_by_cached_key(|node| (!self.0.peers.is_alive(*node), Some(*node) != leader));
         nodes
-    }
-}
-
-/// A background task's reference to its replica, which does not keep the replica in memory.
-#[derive(Clone, Default)]
-pub(super) struct WeakReplica(Weak<Group>);
-
-impl WeakReplica {
-    pub fn new(group: &Weak<Group>) -> Self {
-        Self(Weak::clone(group))
-    }
-
-    pub fn upgrade(&self) -> Option<HeldReplica> {
-        self.0.upgrade().map(HeldReplica)
-    }
-}
-
-/// Keeps a replica in memory while a task uses its history.
-pub(super) struct HeldReplica(Arc<Group>);
-
-impl HeldReplica {
-    pub fn history(&self) -> History<'_> {
-        self.0.history()
     }
 }

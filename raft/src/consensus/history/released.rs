@@ -1,6 +1,4 @@
 //! The public history and tiering methods of [`Group`]. Each only delegates; [`History`] has the code and its documentation.
-//!
-//! The list of public items is ordered by `impl` block, so merging these blocks would change it.
 
 use std::io;
 use std::ops::Range;
@@ -16,9 +14,7 @@ use super::proposer::Proposer;
 use super::{History, HistoryState, HistoryStatus, Scratch, StepError};
 use super::{LocalRetention, Swept, TierError, TierStatus};
 use crate::consensus::Group;
-use crate::journal::history::{
-    FileCopies, FileHash, LogReader, Manifest, RemoteBytes, RemoteFiles, Row, Step,
-};
+use crate::journal::history::{FileCopies, FileHash, LogReader, Manifest, RemoteFiles, Row, Step};
 
 #[doc(hidden)]
 impl Group {
@@ -29,7 +25,7 @@ impl Group {
             journal: &self.journal,
             peers: &self.peers,
             state: &self.history,
-            raft: Proposer::new(self),
+            raft: Proposer(self),
         }
     }
 
@@ -52,10 +48,7 @@ impl Group {
     pub async fn history_scratch(&self) -> io::Result<Scratch> {
         self.history().scratch().await
     }
-}
 
-#[doc(hidden)]
-impl Group {
     pub async fn adopt(
         self: &Arc<Self>,
         term: u64,
@@ -73,17 +66,11 @@ impl Group {
     ) -> Result<Arc<Manifest>, StepError> {
         self.history().change(term, step, built, is_wanted).await
     }
-}
 
-#[doc(hidden)]
-impl Group {
     pub async fn give_up_row(self: &Arc<Self>, term: u64, row: &Row) -> Result<(), StepError> {
         self.history().give_up(term, row).await
     }
-}
 
-#[doc(hidden)]
-impl Group {
     pub fn history_sources(&self) -> Vec<NodeId> {
         self.history().raft.other_nodes()
     }
@@ -100,10 +87,7 @@ impl Group {
     pub async fn history_state_of(&self, node: NodeId) -> Result<HistoryState, String> {
         self.history().state_of(node).await
     }
-}
 
-#[doc(hidden)]
-impl Group {
     pub async fn upload(
         self: &Arc<Self>,
         term: u64,
@@ -112,38 +96,23 @@ impl Group {
     ) -> Result<usize, TierError> {
         self.history().upload(term, prefix, is_wanted).await
     }
-}
 
-#[doc(hidden)]
-impl Group {
     pub async fn evict(&self, keep: LocalRetention) -> Result<u64, TierError> {
         self.history().evict(keep).await
     }
-}
 
-#[doc(hidden)]
-impl Group {
     pub async fn sweep(&self, prefix: &str, interval: Duration) -> Result<Swept, TierError> {
         self.history().sweep(prefix, interval).await
     }
-}
 
-#[doc(hidden)]
-impl Group {
     pub async fn verify_row(&self, row: &Row) -> Result<Vec<String>, TierError> {
         self.history().verify_objects(row).await
     }
-}
 
-#[doc(hidden)]
-impl Group {
     pub fn tier_status(&self) -> TierStatus {
         self.history().tier_status()
     }
-}
 
-#[doc(hidden)]
-impl Group {
     /// Reads the whole log, wherever its files are.
     pub fn log(self: &Arc<Self>) -> LogReader<'_> {
         LogReader::new(&self.journal, self)
@@ -173,35 +142,5 @@ impl FileCopies for Arc<Group> {
 
     fn remote(&self) -> Option<&dyn RemoteFiles> {
         Some(self)
-    }
-}
-
-#[async_trait]
-impl RemoteFiles for Arc<Group> {
-    fn is_local(&self, file: FileHash) -> bool {
-        self.history.directory.has(file)
-    }
-
-    fn range_bytes(&self) -> u64 {
-        self.history().range_bytes()
-    }
-
-    fn start(&self, row: &Row, file: FileHash, at: Range<u64>) -> Option<BoxFuture<'static, ()>> {
-        self.history().start_load(row, file, at)
-    }
-
-    async fn read(&self, row: &Row, file: FileHash, range: Range<u64>) -> io::Result<RemoteBytes> {
-        self.history().read_remote(row, file, range).await
-    }
-
-    fn reject(
-        &self,
-        row: &Row,
-        file: FileHash,
-        bytes: Range<u64>,
-        peer: Option<NodeId>,
-        found: &io::Error,
-    ) -> io::Error {
-        self.history().reject_remote(row, file, bytes, peer, found)
     }
 }

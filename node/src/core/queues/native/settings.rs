@@ -85,8 +85,7 @@ impl Queues {
         let mut after = self.node.controller().as_ref().clone();
         change.clone().apply(&mut after)?;
         GroupConfigs::of(&after, &self.node.settings, group).check()?;
-        let check = Box::pin(self.check_dead_letter_sources(&change, context));
-        self.control.change_configs(&change, check, context).await
+        self.change_configs(change, context).await
     }
 }
 

@@ -6,9 +6,10 @@
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -19,10 +20,10 @@ use tokio::time::Instant;
 use super::cache::{KEPT_FROM_READERS, Key, Need, Outcome, Slot};
 use super::repair::Fault;
 use super::store::{Object, Store};
+use crate::consensus::Group;
 use crate::consensus::history::History;
-use crate::consensus::history::proposer::WeakReplica;
 use crate::consensus::history::rpc::{Purpose, ReadFileError};
-use crate::journal::history::{FileHash, FileRef, RemoteBytes, Row};
+use crate::journal::history::{FileHash, FileRef, RemoteBytes, RemoteFiles, Row};
 
 /// The most ranges of batches that are loaded ahead of one reader.
 const MAX_READ_AHEAD: usize = 8;
@@ -70,21 +71,23 @@ impl History<'_> {
         }
         None
     }
+}
 
-    pub fn range_bytes(&self) -> u64 {
-        self.tier_store().cache.range_bytes
+#[async_trait]
+impl RemoteFiles for Arc<Group> {
+    fn is_local(&self, file: FileHash) -> bool {
+        self.history().state.directory.has(file)
     }
 
-    pub fn start_load(
-        &self,
-        row: &Row,
-        file: FileHash,
-        bytes: Range<u64>,
-    ) -> Option<BoxFuture<'static, ()>> {
-        let (reader, mut wait) = (Reader::new(*self, row), None);
+    fn range_bytes(&self) -> u64 {
+        self.history().tier_store().cache.range_bytes
+    }
+
+    fn start(&self, row: &Row, file: FileHash, at: Range<u64>) -> Option<BoxFuture<'static, ()>> {
+        let (reader, mut wait) = (Reader::new(self.history(), row), None);
         // More might never be in the cache at once.
         let most = reader.store.cache.capacity / reader.store.cache.range_bytes / 2;
-        for key in reader.keys(file, bytes).take(most as usize) {
+        for key in reader.keys(file, at).take(most as usize) {
             match reader.need(key, Need::Reader) {
                 Some(Slot::Done(Ok(_))) => {}
                 Some(Slot::Done(Err(_))) => break,
@@ -97,13 +100,8 @@ impl History<'_> {
         wait
     }
 
-    pub async fn read_remote(
-        &self,
-        row: &Row,
-        file: FileHash,
-        range: Range<u64>,
-    ) -> io::Result<RemoteBytes> {
-        let reader = Reader::new(*self, row);
+    async fn read(&self, row: &Row, file: FileHash, range: Range<u64>) -> io::Result<RemoteBytes> {
+        let reader = Reader::new(self.history(), row);
         let (mut bytes, mut peer) = (Vec::new(), None);
         for key in reader.keys(file, range.clone()) {
             let slot = reader.wait_for_slot(key).await?;
@@ -120,7 +118,7 @@ impl History<'_> {
         Ok(RemoteBytes { bytes, peer })
     }
 
-    pub fn reject_remote(
+    fn reject(
         &self,
         row: &Row,
         file: FileHash,
@@ -128,18 +126,19 @@ impl History<'_> {
         peer: Option<NodeId>,
         found: &io::Error,
     ) -> io::Error {
-        let text = match (peer, Object::of_file(self.group, row, file)) {
+        let history = self.history();
+        let text = match (peer, Object::of_file(history.group, row, file)) {
             (Some(peer), _) => {
-                self.state.tier.skipped_peers.add(file, peer);
+                history.state.tier.skipped_peers.add(file, peer);
                 format!("history file {file} on node {peer}: {found}")
             }
             (None, Some(object)) => {
-                self.set_fault(&object, Some(Fault::Suspect));
+                history.set_fault(&object, Some(Fault::Suspect));
                 format!("{}: {found}", object.altered())
             }
             (None, None) => found.to_string(),
         };
-        let reader = Reader::new(*self, row);
+        let reader = Reader::new(history, row);
         for key in reader.keys(file, bytes) {
             reader
                 .store
@@ -253,7 +252,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Does not hold the replica while it waits for the bucket.
-async fn load(owner: WeakReplica, store: Arc<Store>, object: Option<Object>, key: Key) -> Outcome {
+async fn load(owner: Weak<Group>, store: Arc<Store>, object: Option<Object>, key: Key) -> Outcome {
     let object = object.ok_or("the file is not uploaded")?;
     if let Some(held) = owner.upgrade()
         && let Some((bytes, peer)) = held.history().range_from_peers(key).await

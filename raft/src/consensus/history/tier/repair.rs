@@ -9,7 +9,7 @@
 //! The repair runs beside the copier, which must not wait for the bucket.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
@@ -17,9 +17,9 @@ use futures_util::TryStreamExt;
 use super::TierError;
 use super::store::Object;
 use crate::bucket::BucketError;
+use crate::consensus::Group;
 use crate::consensus::history::copier::CopyError;
 use crate::consensus::history::download::download;
-use crate::consensus::history::proposer::{HeldReplica, WeakReplica};
 use crate::consensus::history::rpc::Purpose;
 use crate::consensus::history::{Directory, History};
 use crate::journal::history::{FileHash, Row};
@@ -41,8 +41,8 @@ pub(super) enum Fault {
 }
 
 /// Runs until it is aborted. Holds the replica only during a pass.
-pub(in crate::consensus::history) async fn run(replica: WeakReplica) {
-    let wake = |held: HeldReplica| Arc::clone(&held.history().state.tier.repair_wake);
+pub(in crate::consensus::history) async fn run(replica: Weak<Group>) {
+    let wake = |held: Arc<Group>| Arc::clone(&held.history().state.tier.repair_wake);
     let Some(wake) = replica.upgrade().map(wake) else {
         return;
     };

@@ -8,8 +8,8 @@
 //! | `directory` | the local files, and which of them are intact |
 //! | `download` | fetches a file from other replicas |
 //! | `give_up` | replaces a file that every replica has lost with an empty one |
-//! | `proposer` | the few operations of Raft that [`History`] may use |
-//! | `released` | the public methods of `Group`, which delegate to [`History`] |
+//! | `proposer` | the few operations of Raft that `History` may use |
+//! | `released` | the public methods of `Group`, which delegate to `History` |
 //! | `rpc` | the two requests between replicas |
 //! | `tier` | copies of the files in a bucket |
 //!

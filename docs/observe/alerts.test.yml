@@ -88,6 +88,23 @@ tests:
               runbook_url: docs/operations.md#node-alerts
       - {alertname: ImprintPeerUnreachable, eval_time: 6m}
 
+  - name: one alert names a sick node, however many see it
+    interval: 1m
+    input_series:
+      - {series: 'imprint_node_sick{job="imprint", instance="a", node="3", cause="cannot_dial"}', values: 0 1x2 0}
+      - {series: 'imprint_node_sick{job="imprint", instance="b", node="3", cause="cannot_dial"}', values: 0 1x2 0}
+      - {series: 'imprint_node_sick{job="imprint", instance="b", node="1", cause="slow_disk"}', values: 0 1 0x2}
+    alert_rule_test:
+      - {alertname: ImprintNodeSick, eval_time: 1m}
+      - alertname: ImprintNodeSick
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, node: "3", cause: cannot_dial}
+            exp_annotations:
+              summary: "Node 3 is not fit to lead: cannot_dial."
+              runbook_url: docs/operations.md#node-alerts
+      - {alertname: ImprintNodeSick, eval_time: 4m}
+
   - name: descriptors run low
     interval: 1m
     input_series:

@@ -42,6 +42,14 @@ groups:
           summary: "{{ $labels.instance }} cannot reach a node that is running."
           runbook_url: docs/operations.md#node-alerts
 
+      - alert: ImprintNodeSick
+        expr: max by (job, node, cause) (imprint_node_sick) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} is not fit to lead: {{ $labels.cause }}."
+          runbook_url: docs/operations.md#node-alerts
+
       - alert: ImprintFileDescriptorsLow
         expr: imprint_process_open_files / imprint_process_max_open_files > 0.9
         for: 5m

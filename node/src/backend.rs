@@ -478,6 +478,20 @@ pub trait Peers: Send + Sync {
     fn cannot_dial_us(&self, _node: NodeId) -> bool {
         false
     }
+    /// Why a peer, or this node, is not fit to lead.
+    fn sickness(&self, _node: NodeId) -> Option<imprint_raft::rpc::Sickness> {
+        None
+    }
+    /// Whether this node is sick while a majority of the nodes works without it.
+    fn is_sidelined(&self) -> bool {
+        false
+    }
+    /// How long a peer may be silent.
+    fn liveness_timeout(&self) -> Duration {
+        Duration::from_secs(1)
+    }
+    /// Has the pings say whether this node's disk is slow.
+    fn set_slow_disk(&self, _is_slow: bool) {}
     /// One sentence for each link that is too slow for the configured timeouts.
     fn slow_links(&self) -> Vec<String> {
         Vec::new()

@@ -73,6 +73,14 @@ pub enum Bug {
     ArchiveBeforeDeadLetter,
     /// A queue accepts the acknowledgement of a message that another member holds.
     AcknowledgeUnheld,
+    /// Followers sleep on under a leader that answers their pings but cannot connect to them.
+    SleepHidesFailedDials,
+    /// A replica learns of a new term only once it has synced its vote.
+    DeposedLeaderWaitsForDisk,
+    /// A peer is alive as long as small pings pass, although large messages are lost.
+    SmallPingsProveLink,
+    /// Followers rely on shared heartbeats and sleep while their leader's disk hangs.
+    BlockedLeaderIsVouchedFor,
 }
 
 #[cfg(debug_assertions)]

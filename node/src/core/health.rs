@@ -18,7 +18,7 @@ use imprint_proto::{
     ids::{GroupId, NodeId},
     v1,
 };
-use imprint_raft::{consensus::history::HistoryStatus, seams::Clock};
+use imprint_raft::{consensus::history::HistoryStatus, rpc::Sickness, seams::Clock};
 use std::sync::{
     Arc, OnceLock,
     atomic::{AtomicBool, Ordering},
@@ -197,6 +197,12 @@ impl Health {
             .collect();
         let state = self.node.controller();
         problems.extend(self.clock.iter().flat_map(|clock| clock.problems()));
+        problems.extend(
+            state
+                .nodes
+                .keys()
+                .filter_map(|node| self.link_problem(*node)),
+        );
         problems.extend(state.unfinished_restores());
         problems.extend(self.tiering_problem());
         let renewals = state.volumes.renewals().keys();
@@ -242,6 +248,13 @@ impl Health {
         problems.extend(self.node.peers.slow_links());
         problems.truncate(MAX_PROBLEMS);
         problems
+    }
+
+    /// A node that is down, or has a slow disk, is named by its status.
+    fn link_problem(&self, node: NodeId) -> Option<String> {
+        let (own, sickness) = (self.node.node_id(), self.node.peers.sickness(node)?);
+        let is_named = matches!(sickness, Sickness::Down | Sickness::SlowDisk);
+        (!is_named).then(|| format!("node {node} {sickness}, as seen from node {own}"))
     }
 
     /// Damaged ranges of open replicas, and replicas that are closed because of damage or have stopped.

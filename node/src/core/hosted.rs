@@ -117,6 +117,16 @@ impl Core {
         self.router.state_at(found, node, context).await
     }
 
+    /// Whether the replica lacks `offset`, and is not getting the records that another node may have.
+    pub(crate) fn would_wait_in_vain(
+        &self,
+        Hosted { found, replica }: &Hosted,
+        offset: u64,
+    ) -> bool {
+        let ahead = || self.node.node_ahead_of(replica.as_ref(), &found.nodes());
+        !replica.is_leader() && offset >= replica.offsets().commit && ahead().is_some()
+    }
+
     /// A follower in `rack` that has `offset` and that the client can reach, if this is a leader in another rack.
     pub(crate) async fn follower_in_rack(
         &self,
@@ -134,6 +144,7 @@ impl Core {
         for node in hosted.found.nodes() {
             if state.rack(node) == Some(rack)
                 && self.node.is_alive(node)
+                && self.node.is_fit(node)
                 && is_reachable(node)
                 && let Ok(follower) = self.replica_state(&hosted.found, node, context).await
                 && follower.leader == own.0

@@ -1,8 +1,11 @@
 //! Which majorities this node reaches. A Raft leader that has lost its majority still calls itself leader, so every view that names
-//! a leader checks here.
+//! a leader checks here. Reads check whether another node is ahead.
 
 use super::{Found, local::LocalNode};
-use crate::controller::{ControllerState, PartitionRecord};
+use crate::{
+    backend::Replica,
+    controller::{ControllerState, PartitionRecord},
+};
 use imprint_proto::ids::NodeId;
 use std::time::Duration;
 
@@ -36,6 +39,53 @@ impl LocalNode {
     pub(crate) fn is_in_minority(&self) -> bool {
         !self.reaches_most(self.controller().nodes.keys().copied())
             && !self.reaches_most(self.cluster.controller_nodes().into_iter())
+    }
+
+    pub(crate) fn is_fit(&self, node: NodeId) -> bool {
+        self.peers.sickness(node).is_none()
+    }
+
+    /// Whether this node is sick while a majority works without it. Its clients are better served by another.
+    pub(crate) fn is_sidelined(&self) -> bool {
+        self.peers.is_sidelined()
+    }
+
+    /// Whether the cluster works, or may work, without this node.
+    pub(crate) fn is_left_out(&self) -> bool {
+        self.is_sidelined() || self.is_in_minority()
+    }
+
+    /// Ends a wait for this node's own replicas, which may never catch up.
+    pub(crate) async fn until_left_out(&self) {
+        loop {
+            tokio::time::sleep(CHECK_EVERY / 10).await;
+            if self.is_left_out() {
+                return;
+            }
+        }
+    }
+
+    /// Another of `nodes` that may have messages which the local replica is not getting.
+    pub(crate) fn node_ahead_of(&self, replica: &dyn Replica, nodes: &[NodeId]) -> Option<NodeId> {
+        let (own, leader) = (self.node_id(), replica.leader());
+        let limit = self.peers.liveness_timeout() * 3 / 2;
+        let is_stale = || replica.staleness().map(|age| age >= limit);
+        let mut others = nodes.iter().copied().filter(|node| *node != own);
+        match leader {
+            Some(leader) if leader == own => None,
+            Some(leader) if self.is_alive(leader) => {
+                // A deposed leader whose disk hangs has never been up to date as a follower.
+                let is_stale = is_stale().unwrap_or_else(|| self.is_sidelined());
+                let lags = is_stale || self.peers.cannot_dial_us(leader);
+                lags.then_some(leader)
+            }
+            // The others may still reach the leader.
+            Some(_) if is_stale() == Some(true) && self.reaches_most(nodes.iter().copied()) => {
+                others.find(|node| self.is_alive(*node))
+            }
+            Some(_) => None,
+            None => others.find(|node| self.peers.cannot_dial_us(*node)),
+        }
     }
 
     fn reaches_most(&self, nodes: impl Iterator<Item = NodeId>) -> bool {

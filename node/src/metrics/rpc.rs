@@ -4,7 +4,7 @@
 
 use crate::metrics::scrape::{counters, gauges};
 use imprint_raft::rpc::stats::{MethodStats, PeerStats, ServedStats, ServerStats};
-use imprint_raft::rpc::{Class, PeerTable, Phase, RpcPeer};
+use imprint_raft::rpc::{Class, PeerTable, Phase, RpcPeer, Sickness};
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 use std::{
     fmt,
@@ -297,6 +297,21 @@ fn lanes(encoder: &mut DescriptorEncoder<'_>, table: &PeerTable) -> fmt::Result 
     Ok(())
 }
 
+/// A node that is down has no series here: its own scrape fails.
+fn sick_nodes(encoder: &mut DescriptorEncoder<'_>, table: &PeerTable) -> fmt::Result {
+    use Sickness::*;
+    let nodes = table.nodes().into_iter().chain([table.own_hello().node_id]);
+    let rows = nodes.flat_map(|node| {
+        let found = table.sickness(node);
+        [LosesLargeMessages, CannotDial, SlowDisk, PartlyCut].map(|cause| {
+            let labels = vec![("node", node.to_string()), ("cause", cause.name().into())];
+            (labels, f64::from(found == Some(cause)))
+        })
+    });
+    let help = "1 while this node finds a node unfit to lead, by cause";
+    gauges(encoder, "node_sick", help, rows)
+}
+
 fn server(encoder: &mut DescriptorEncoder<'_>, stats: &ServerStats) -> fmt::Result {
     for (name, help, read) in SERVER {
         counters(encoder, name, help, [(Labels::new(), read(stats))])?;
@@ -338,6 +353,7 @@ impl Collector for RpcCollector {
         peers(&mut encoder, &of)?;
         calls(&mut encoder, &of)?;
         lanes(&mut encoder, &table)?;
+        sick_nodes(&mut encoder, &table)?;
         server(&mut encoder, &stats.server)
     }
 }

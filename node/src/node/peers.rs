@@ -7,7 +7,7 @@ use crate::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use imprint_proto::ids::NodeId;
-use imprint_raft::rpc::{CallOptions, Class, PeerTable, RpcConfig, RpcError, methods};
+use imprint_raft::rpc::{CallOptions, Class, PeerTable, RpcConfig, RpcError, Sickness, methods};
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -81,12 +81,28 @@ impl Peers for RaftPeers {
     }
 
     fn cannot_dial_us(&self, node: NodeId) -> bool {
-        let patience = self.table.config().liveness_timeout * 2;
+        let patience = self.liveness_timeout() * 2;
         self.is_alive(node)
             && self
                 .table
                 .in_contact(node)
                 .is_none_or(|at| at.elapsed() > patience)
+    }
+
+    fn sickness(&self, node: NodeId) -> Option<Sickness> {
+        self.table.sickness(node)
+    }
+
+    fn is_sidelined(&self) -> bool {
+        self.table.is_sidelined()
+    }
+
+    fn liveness_timeout(&self) -> Duration {
+        self.table.config().liveness_timeout
+    }
+
+    fn set_slow_disk(&self, is_slow: bool) {
+        self.table.set_slow_disk(is_slow);
     }
 
     fn slow_links(&self) -> Vec<String> {

@@ -163,7 +163,7 @@ impl Lane for consensus::Lane {
     ) -> Result<BoxFuture<'static, Appended>, ProposeError> {
         let submitted = consensus::Lane::submit(self, batch, expected_offset, deadline).await;
         let submitted = submitted.map_err(|error| propose_error(error, deadline))?;
-        let outcome = submitted.appended();
+        let outcome = self.outcome_of(submitted);
         Ok(Box::pin(
             outcome.map(move |result| appended(result, deadline)),
         ))

@@ -1,8 +1,8 @@
 //! Monitors this node's free disk space and sync latency.
 //!
 //! Every second, sooner near a floor, and right after a write runs out of space, it updates the level and the reserve
-//! file and retries logs that wait for space. A node that is low on space transfers leadership to replicas that have enough. A node with a
-//! slow sync does so once, until the disk has recovered.
+//! file and retries logs that wait for space. A node that is low on space transfers leadership to replicas that have enough. A slow disk is
+//! only reported: Raft then moves the leaders, as from any sick node.
 //!
 //! A disk that blocks all threads blocks this task too. That is harmless: nothing is written, and heartbeats stop. The
 //! timeout after which the process exits has its own thread, in `serve`.
@@ -11,7 +11,10 @@ use crate::{
     backend::Replica,
     config::{format_duration, format_size},
     core::{CONTROLLER, Core},
-    disk_space::{Floors, RoomBoard, Verdict},
+    disk_space::{
+        Floors, RoomBoard, Verdict,
+        latency::{Latency, Speed},
+    },
 };
 use imprint_proto::ids::NodeId;
 use imprint_raft::disk::{Io, OpenMode, SpaceLevel, offloaded};
@@ -65,7 +68,7 @@ fn made_reserve(io: &Io, path: &Path, floors: &Floors) -> io::Result<bool> {
     Ok(true)
 }
 
-/// The task that watches free disk space and sync latency, and transfers leadership when either is bad.
+/// The task that watches free disk space and sync latency, and transfers leadership when space is short.
 pub(crate) struct Monitor {
     pub io: Io,
     pub dir: PathBuf,
@@ -80,7 +83,7 @@ impl Monitor {
         self.io.space.attend();
         let monitor = Arc::new(self);
         let syncs = Arc::clone(&monitor);
-        tokio::join!(monitor.watch_room(), syncs.watch_syncs());
+        tokio::join!(monitor.watch_room(), syncs.watch_latency());
     }
 
     fn board(&self) -> &RoomBoard {
@@ -149,11 +152,7 @@ impl Monitor {
         led.retain(|replica| {
             self.core.disks.judge_room(&replica.voter_nodes()) == Verdict::HandOver
         });
-        self.hand_over_all(&led).await;
-    }
-
-    /// Concurrently: each transfer takes a round trip, and may wait for its target to catch up.
-    async fn hand_over_all(&self, led: &[Arc<dyn Replica>]) {
+        // Concurrently: each transfer takes a round trip, and may wait for its target to catch up.
         futures_util::future::join_all(led.iter().map(|replica| self.hand_over(replica.as_ref())))
             .await;
     }
@@ -173,32 +172,27 @@ impl Monitor {
         }
     }
 
-    async fn watch_syncs(&self) {
-        let mut slow = false;
+    async fn watch_latency(&self) {
+        let (mut latency, mut before) = (Latency::default(), Speed::Normal);
         loop {
             tokio::time::sleep(SYNCS_EVERY).await;
-            let late = self
-                .io
-                .watch
-                .oldest()
-                .filter(|o| o.pending >= self.slow_sync);
-            match late {
-                Some(late) if !slow => {
-                    slow = true;
-                    let (path, what) = (late.path.display().to_string(), late.what);
-                    let limit = format_duration(self.slow_sync);
-                    tracing::warn!(%path, what, pending = ?late.pending, %limit, "the disk is slow: transferring leadership");
-                    self.board().set_slow(true);
-                    self.core.metrics().slow_disk();
-                    self.hand_over_all(&self.core.node.led_replicas()).await;
-                }
-                None if slow => {
-                    slow = false;
-                    self.board().set_slow(false);
-                    tracing::info!("disk latency has recovered");
-                }
-                _ => {}
+            let slowest = self.io.watch.slowest();
+            let late = slowest.filter(|op| op.pending >= self.slow_sync);
+            let speed = latency.observe(tokio::time::Instant::now(), late.is_some());
+            if speed == before {
+                continue;
             }
+            if let Some(late) = late {
+                let (path, what) = (late.path.display().to_string(), late.what);
+                let limit = format_duration(self.slow_sync);
+                tracing::warn!(%path, what, pending = ?late.pending, %limit, "the disk is slow");
+                self.core.metrics().slow_disk();
+            } else if before == Speed::Slow {
+                tracing::info!("disk latency has recovered");
+            }
+            before = speed;
+            self.board().set_speed(speed);
+            self.core.parts.peers.set_slow_disk(speed == Speed::Slow);
         }
     }
 }

@@ -15,6 +15,7 @@ pub const PREVIOUS_VERSIONS: &[(&str, &str, u8)] = &[
     ("imprint_node", "WhoIsReply", 0),
     ("imprint_node", "RoomNote", 0),
     ("imprint_raft", "GroupStateReply", 1),
+    ("imprint_raft", "PingMessage", 0),
     ("imprint_raft", "SnapshotBody", 0),
 ];
 

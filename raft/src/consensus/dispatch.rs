@@ -112,6 +112,7 @@ impl RaftDispatcher {
                 return reply.error(status::HANDLER_FAILED, &e.to_string());
             }
         };
+        group.latest_term.note_leader(&request.vote);
         group.record_leader_commit(&request.vote, request.leader_commit.as_ref());
         group.wake_for_append(&request);
         if is_heartbeat(&group, &request) {
@@ -208,11 +209,19 @@ impl RaftDispatcher {
             return reply.error(status::HANDLER_FAILED, &e.to_string());
         }
         let vote = message.vote.vote();
+        let Some(install) = group.snapshot_installs.try_begin() else {
+            let reason = "this replica is still installing a snapshot";
+            return reply.error(status::NOT_READY, reason);
+        };
         tokio::spawn(async move {
+            let _install = install;
             group.wake();
-            let _under_way = group.snapshot_installs.begin();
             match group.raft().install_full_snapshot(vote, snapshot).await {
                 Ok(response) => {
+                    // openraft skips a snapshot whose entries are committed here, and answers before they are synced.
+                    if let Err(e) = group.journal.drain().await {
+                        return reply.error(status::HANDLER_FAILED, &e.to_string());
+                    }
                     let response = VoteReply {
                         vote: VoteWire::from(&response.vote),
                         granted: true,

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use imprint_proto::ids::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{Instant as _, RaftMetrics, ServerState};
+use openraft::{Instant as _, RaftMetrics};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -123,8 +123,8 @@ impl Group {
         let metrics = self.metrics.borrow_watched();
         let now = Instant::now();
         let age = |then: Instant| now.saturating_duration_since(then);
-        let leads = metrics.state == ServerState::Leader
-            && is_of_term(metrics.last_applied.as_ref(), metrics.current_term);
+        let leads =
+            self.leads(&metrics) && is_of_term(metrics.last_applied.as_ref(), metrics.current_term);
         let asleep = self.is_asleep();
         // On a crowded node the lease runs out, and the node's heartbeats take its place.
         let followed = || {

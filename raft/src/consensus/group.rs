@@ -12,13 +12,13 @@ use std::sync::atomic::AtomicBool;
 use bytes::Bytes;
 use imprint_proto::batch::AdmittedBatch;
 use imprint_proto::ids::NodeId;
+use openraft::Raft;
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{
     ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError,
 };
 use openraft::raft::ReadPolicy;
-use openraft::{Raft, ServerState};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
@@ -27,7 +27,7 @@ use super::history::ReplicaHistory;
 use super::integrity::compare::DisputedSegments;
 use super::integrity::eligibility::LeaderEligibility;
 use super::leadership::Metrics;
-use super::leadership::{Crowd, Quiescence, is_quorum};
+use super::leadership::{Crowd, LatestTerm, Quiescence, is_quorum};
 use super::machine::GroupMachine;
 use super::membership::assignments::ReplicaAssignments;
 use super::network::Followers;
@@ -118,6 +118,7 @@ pub struct Group {
     pub(crate) journal: Arc<Journal>,
     pub(crate) high_watermark: watch::Receiver<u64>,
     pub(crate) quiescence: Quiescence,
+    pub(super) latest_term: Arc<LatestTerm>,
     pub(super) crowd: Arc<Crowd>,
     pub(super) followers: Arc<Followers>,
     pub(super) peers: Arc<PeerTable>,
@@ -208,7 +209,8 @@ impl Group {
     /// The current leader's node, as far as this replica knows.
     pub fn leader(&self) -> Option<NodeId> {
         let metrics = self.metrics.borrow_watched();
-        let leader = metrics.current_leader?;
+        let heard = self.latest_term.ahead_of(&metrics);
+        let leader = heard.map_or(metrics.current_leader, |heard| heard.leader)?;
         let membership = metrics.membership_config.membership();
         membership
             .get_node(&leader)
@@ -224,12 +226,14 @@ impl Group {
 
     /// True when this replica leads, as far as it knows.
     pub fn is_leader(&self) -> bool {
-        self.metrics.borrow_watched().state == ServerState::Leader
+        self.with_metrics(|m| self.leads(m))
     }
 
     /// The current term.
     pub fn epoch(&self) -> u64 {
-        self.metrics.borrow_watched().current_term
+        let metrics = self.metrics.borrow_watched();
+        let heard = self.latest_term.ahead_of(&metrics);
+        heard.map_or(metrics.current_term, |heard| heard.term)
     }
 
     /// The members: replica id, node id, whether it votes.
@@ -271,12 +275,16 @@ impl Group {
     pub async fn wait_leader(&self, deadline: Instant) -> Option<NodeId> {
         let mut metrics = self.raft.metrics();
         loop {
+            let heard = self.latest_term.changed();
             // The leader's replica id may be known before the membership entry that names its node arrives.
             if let Some(node) = self.leader() {
                 return Some(node);
             }
-            let changed = tokio::time::timeout_at(deadline, metrics.changed());
-            changed.await.ok()?.ok()?;
+            tokio::select! {
+                biased;
+                changed = tokio::time::timeout_at(deadline, metrics.changed()) => changed.ok()?.ok()?,
+                () = heard => {}
+            }
         }
     }
 
@@ -415,12 +423,17 @@ impl Group {
         self.wake();
         let mut tries = 0;
         loop {
-            let write = tokio::time::timeout_at(deadline, self.raft.client_write(record()));
-            let error = match write.await {
-                Ok(Ok(response)) => {
+            let Some(term) = self.published_term() else {
+                let leader = self.leader();
+                return Err(ProposeError::NotLeader { leader });
+            };
+            let write = self.unless_deposed(term, self.raft.client_write(record()));
+            let error = match tokio::time::timeout_at(deadline, write).await {
+                Ok(Some(Ok(response))) => {
                     return Ok((response.log_id.leader_id.term, response.data));
                 }
-                Ok(Err(error)) => error,
+                Ok(Some(Err(error))) => error,
+                Ok(None) => return Err(deposed()),
                 Err(_) => return Err(ProposeError::Unknown("the deadline passed".into())),
             };
             if !lease_expired(&error) || tries == LEASE_RETRIES || !self.renew_lease(deadline).await
@@ -429,6 +442,13 @@ impl Group {
             }
             tries += 1;
         }
+    }
+
+    /// The current term, unless the core is still saving a later one and so takes no request.
+    fn published_term(&self) -> Option<u64> {
+        let metrics = self.metrics.borrow_watched();
+        let is_current = self.latest_term.ahead_of(&metrics).is_none();
+        is_current.then_some(metrics.current_term)
     }
 
     /// Confirms by a round trip to a majority that this replica leads, and waits until everything
@@ -440,9 +460,15 @@ impl Group {
         if self.is_isolated_leader() {
             return Err(LinearizeError::Failed("no majority answered".into()));
         }
-        match tokio::time::timeout_at(deadline, self.read_index()).await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) => Err(match error.into_forward_to_leader() {
+        let not_leader = || LinearizeError::NotLeader {
+            leader: self.leader().filter(|_| !self.is_leader()),
+        };
+        let term = self.published_term().ok_or_else(not_leader)?;
+        let confirm = self.unless_deposed(term, self.read_index());
+        match tokio::time::timeout_at(deadline, confirm).await {
+            Ok(Some(Ok(()))) => Ok(()),
+            Ok(None) => Err(not_leader()),
+            Ok(Some(Err(error))) => Err(match error.into_forward_to_leader() {
                 Some(forward) => LinearizeError::NotLeader {
                     leader: leader_node(&forward),
                 },
@@ -458,10 +484,12 @@ impl Group {
     ) -> Result<(), RaftError<TypeConfig, LinearizableReadError<TypeConfig>>> {
         let begun = Instant::now();
         loop {
+            let term = self.epoch();
             self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await?;
             let confirmations = &self.followers.confirmations;
             let confirms = |id| id == self.replica || confirmations.has_confirmed_since(id, begun);
-            if self.with_metrics(|m| is_quorum(m, confirms)) {
+            // Replies in a later term say nothing about this read index.
+            if self.with_metrics(|m| m.current_term == term && is_quorum(m, confirms)) {
                 return Ok(());
             }
         }
@@ -533,6 +561,11 @@ pub(super) fn to_appended(epoch: u64, messages: u32, applied: Applied) -> Append
         }),
         other => Err(unexpected_result(&other)),
     }
+}
+
+/// The next leader may have the entry, so this is never "not leader".
+pub(super) fn deposed() -> ProposeError {
+    ProposeError::Unknown("this replica has lost its leadership".into())
 }
 
 pub(super) fn unexpected_result(applied: &Applied) -> ProposeError {

@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use imprint_proto::batch::AdmittedBatch;
 use imprint_proto::ids::NodeId;
-use openraft::ServerState;
 use openraft::alias::OneshotReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
@@ -20,7 +19,7 @@ use openraft::raft::ClientWriteResult;
 use tokio::time::Instant;
 
 use super::group::{
-    Appended, Group, ProposeError, Proposed, propose_error, refusal_as_text, to_appended,
+    Appended, Group, ProposeError, Proposed, deposed, propose_error, refusal_as_text, to_appended,
 };
 use super::types::{AppRecord, CommittedLeaderId, TypeConfig};
 use crate::journal::Row;
@@ -68,7 +67,7 @@ impl Group {
     pub fn lane(self: &Arc<Self>) -> Result<Lane, ProposeError> {
         let (leads, term) = {
             let metrics = self.metrics.borrow_watched();
-            (metrics.state == ServerState::Leader, metrics.current_term)
+            (self.leads(&metrics), metrics.current_term)
         };
         if !leads {
             let leader = self.leader();
@@ -84,7 +83,7 @@ impl Group {
     fn leader_status(&self, term: u64) -> LeaderStatus {
         {
             let metrics = self.metrics.borrow_watched();
-            if metrics.state == ServerState::Leader && metrics.current_term == term {
+            if self.leads(&metrics) && metrics.current_term == term {
                 return match self.has_lease(&metrics) {
                     true => LeaderStatus::Leader,
                     false => LeaderStatus::NeedsLeaseRenewal,
@@ -139,13 +138,24 @@ impl Lane {
         let (responder, answer) = ProgressResponder::complete_only();
         let leadership = CommittedLeaderId { term: self.term };
         let write = self.group.raft().write(record).with_leader(leadership);
-        let sent = write.responder(responder).await;
+        let send = write.responder(responder).into_future();
+        let sent = self.group.unless_deposed(self.term, send).await;
+        let sent = sent.ok_or_else(deposed)?;
         sent.map_err(|fatal| ProposeError::Stopped(fatal.to_string()))?;
         Ok(Submitted::UnderWay {
             answer,
             messages,
             deadline,
         })
+    }
+
+    /// As [`Submitted::appended`], but ends with an unknown outcome once this replica is deposed and cannot learn the result.
+    pub fn outcome_of(&self, submitted: Submitted) -> impl Future<Output = Appended> + use<> {
+        let (group, term) = (Arc::clone(&self.group), self.term);
+        async move {
+            let outcome = group.unless_deposed(term, submitted.appended()).await;
+            outcome.unwrap_or_else(|| Err(deposed()))
+        }
     }
 
     async fn renew_lease(&self, deadline: Instant) -> Result<(), ProposeError> {

@@ -10,8 +10,9 @@
 //! | an append or a vote request | any | wakes; a late heartbeat is ignored |
 //! | a write or linearizable read | leader | wakes and renews the lease |
 //! | the leader's node dies or restarts | follower | wakes and fails over |
+//! | the leader's node is sick | follower | the same, if the fit voters are a quorum |
 //! | it knows no leader | any | wakes and campaigns |
-//! | a peer comes back | leader with a replica there | wakes and sends a heartbeat |
+//! | a peer comes back, or cannot dial this node | leader with a replica there | wakes and sends a heartbeat |
 //! | no leader heard since it opened, and it may not campaign | any | asks the members for the group's state |
 //! | asked for the group's state | leader | wakes and sends a heartbeat |
 //!
@@ -35,7 +36,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::codec::{LogIdWire, QuiesceItem, QuiesceMessage, QuiesceReply, VoteWire};
 use super::group::Group;
 use super::groups::Groups;
-use super::leadership::HeartbeatSchedule;
+use super::leadership::{HeartbeatSchedule, SickChecks};
 use super::peer_query::ask_group_states;
 use crate::rpc::{CallOptions, Class, PeerEvent, PeerTable, RpcError, RpcPeer, methods};
 
@@ -63,7 +64,7 @@ impl Groups {
         heartbeats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut elections = tokio::time::interval(self.config.election_timeout_min / 2);
         elections.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut schedule = HeartbeatSchedule::default();
+        let (mut schedule, mut sick) = (HeartbeatSchedule::default(), SickChecks::default());
         let (mut round, mut sweeps, mut must_ask_about_all) = (0_usize, 0_u32, false);
         loop {
             tokio::select! {
@@ -80,6 +81,7 @@ impl Groups {
                 _ = elections.tick() => {
                     round = round.wrapping_add(1);
                     self.rotate_election_timers(round);
+                    self.replace_sick_leaders(&mut sick);
                 }
                 _ = marks.tick() => {
                     self.flush_checkpoints();
@@ -142,7 +144,7 @@ impl Groups {
     }
 
     /// Resumes replication to `node` at once in the groups that this node leads.
-    fn resume_replication_to(&self, node: NodeId) {
+    pub(super) fn resume_replication_to(&self, node: NodeId) {
         for group in self.all() {
             let there = group.members().into_iter().find(|(_, at, _)| *at == node);
             if let Some((replica, ..)) = there
@@ -304,7 +306,7 @@ impl Group {
         let applied = m.last_applied?;
         let replication = m.replication.as_ref()?;
         let is_skipped = |id| skip_dead && !self.is_reachable(&m, id) && self.reaches_quorum(&m);
-        let whole = m.state == ServerState::Leader
+        let whole = self.leads(&m)
             && m.last_log_index == Some(applied.index)
             && m.cluster_committed == Some(applied)
             && replication

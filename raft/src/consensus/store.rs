@@ -25,6 +25,7 @@ use openraft::{EntryPayload, OptionalSend, impls};
 use tokio::sync::watch;
 
 use super::catchup::{CatchUpLimit, QuorumMonitor};
+use super::leadership::LatestTerm;
 use super::types::{
     AppRecord, Entry, LogId, TypeConfig, Vote, from_journal, log_id, log_pos, to_journal,
 };
@@ -63,6 +64,7 @@ pub(crate) struct LogStore {
     /// While true, single-entry reads of batches return a [`LogStore::term_only_entry`]. Cleared once openraft has loaded the
     /// terms.
     is_starting: Arc<AtomicBool>,
+    pub(super) latest_term: Arc<LatestTerm>,
 }
 
 impl LogStore {
@@ -79,6 +81,7 @@ impl LogStore {
             quorum_monitor: Arc::default(),
             snapshot_installs,
             is_starting: Arc::default(),
+            latest_term: Arc::default(),
         }
     }
 
@@ -264,10 +267,12 @@ impl SnapshotInstalls {
         SnapshotInstalls(Arc::new(watch::Sender::new(0)))
     }
 
-    /// Counts one installation until the guard is dropped.
-    pub(crate) fn begin(&self) -> SnapshotInstallGuard {
-        self.0.send_modify(|count| *count += 1);
-        SnapshotInstallGuard(self.clone())
+    /// Counts an installation until the guard is dropped. `None` while another is in progress: with a second snapshot in its
+    /// queue, openraft may apply entries that it has already forgotten, and panic.
+    pub(crate) fn try_begin(&self) -> Option<SnapshotInstallGuard> {
+        let begin = |count: &mut usize| std::mem::replace(count, 1) == 0;
+        let was_idle = self.0.send_if_modified(begin);
+        was_idle.then(|| SnapshotInstallGuard(self.clone()))
     }
 
     async fn wait_until_idle(&self) {
@@ -415,6 +420,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        self.latest_term.note_term(vote.leader_id.term);
         let record = VoteRecord {
             term: vote.leader_id.term,
             voted_for: Some(vote.leader_id.voted_for),

@@ -49,6 +49,8 @@ pub struct DiskWatch {
     clock: Arc<dyn Clock>,
     /// Operations in flight by sequence number, so oldest first: start time in microseconds, operation and path.
     in_flight: Mutex<InFlightOps>,
+    /// The same for reads that may wait for the device.
+    reads_in_flight: Mutex<InFlightOps>,
     syncs: AtomicU64,
     failures: AtomicU64,
     written_bytes: AtomicU64,
@@ -70,6 +72,7 @@ impl DiskWatch {
         Self {
             clock,
             in_flight: Mutex::default(),
+            reads_in_flight: Mutex::default(),
             syncs: AtomicU64::new(0),
             failures: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
@@ -81,7 +84,17 @@ impl DiskWatch {
 
     /// The change that has been in flight for the longest time.
     pub fn oldest(&self) -> Option<PendingChange> {
-        let (begun, what, path) = self.in_flight.lock().by_sequence.values().next().cloned()?;
+        self.oldest_of(&self.in_flight)
+    }
+
+    /// The change or read that has been in flight for the longest time.
+    pub fn slowest(&self) -> Option<PendingChange> {
+        let both = [&self.in_flight, &self.reads_in_flight].map(|ops| self.oldest_of(ops));
+        both.into_iter().flatten().max_by_key(|op| op.pending)
+    }
+
+    fn oldest_of(&self, ops: &Mutex<InFlightOps>) -> Option<PendingChange> {
+        let (begun, what, path) = ops.lock().by_sequence.values().next().cloned()?;
         let micros = self.clock.steady_micros().saturating_sub(begun);
         Some(PendingChange {
             path: path.to_path_buf(),
@@ -106,6 +119,30 @@ impl DiskWatch {
         let _ = self.on_sync.set(Box::new(observer));
     }
 
+    fn begin(&self, ops: &Mutex<InFlightOps>, path: &Arc<Path>, what: &'static str) -> u64 {
+        let op = (self.clock.steady_micros(), what, Arc::clone(path));
+        let mut ops = ops.lock();
+        let id = ops.next_sequence;
+        ops.next_sequence += 1;
+        ops.by_sequence.insert(id, op);
+        id
+    }
+
+    /// Counts a sync as in flight until the result is called. For simulated disks, whose operations take no time themselves.
+    #[doc(hidden)]
+    pub fn simulate_sync(self: &Arc<Self>, path: &Path) -> impl FnOnce() + Send + use<> {
+        let id = self.begin(&self.in_flight, &path.into(), "sync");
+        let watch = Arc::clone(self);
+        move || drop(watch.in_flight.lock().by_sequence.remove(&id))
+    }
+
+    fn track_read<T>(&self, path: &Arc<Path>, read: impl FnOnce() -> T) -> T {
+        let id = self.begin(&self.reads_in_flight, path, "read");
+        let result = read();
+        self.reads_in_flight.lock().by_sequence.remove(&id);
+        result
+    }
+
     /// Runs a modifying operation, tracking it while in flight and counting a failure.
     fn track_mutation<T>(
         &self,
@@ -113,16 +150,7 @@ impl DiskWatch {
         what: &'static str,
         act: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
-        let begun = self.clock.steady_micros();
-        let id = {
-            let mut pending = self.in_flight.lock();
-            let id = pending.next_sequence;
-            pending.next_sequence += 1;
-            pending
-                .by_sequence
-                .insert(id, (begun, what, Arc::clone(path)));
-            id
-        };
+        let id = self.begin(&self.in_flight, path, what);
         let result = act();
         self.in_flight.lock().by_sequence.remove(&id);
         if result.is_err() {
@@ -357,7 +385,8 @@ impl WatchedFile {
 
 impl DiskFile for WatchedFile {
     fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
-        let got = self.inner.read_at(buf, pos)?;
+        let read = || self.inner.read_at(buf, pos);
+        let got = self.watch.track_read(&self.path, read)?;
         self.watch
             .read_bytes
             .fetch_add(got as u64, Ordering::Relaxed);
@@ -365,7 +394,8 @@ impl DiskFile for WatchedFile {
     }
 
     fn read_to_vec(&self, len: usize, pos: u64) -> io::Result<Vec<u8>> {
-        let buf = self.inner.read_to_vec(len, pos)?;
+        let read = || self.inner.read_to_vec(len, pos);
+        let buf = self.watch.track_read(&self.path, read)?;
         self.watch
             .read_bytes
             .fetch_add(buf.len() as u64, Ordering::Relaxed);

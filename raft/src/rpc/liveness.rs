@@ -6,6 +6,7 @@
 //! | no answer in time, but other replies or late ones | still alive: one of the two nodes is busy |
 //! | `liveness_timeout` without any reply | dead; both connections are closed, so that nothing waits on a dead socket |
 //! | half of it without a reply on the urgent connection, while the bulk one brings bytes | the urgent connection alone is dead: pinged on a new one |
+//! | a bulk connection is silent | pings to each peer are padded until one is answered: a path that loses large packets then counts as dead |
 //! | the urgent connection ends | pinged at once on a new one |
 //! | that can't be made, or ends again | dead at once |
 //! | the peer says hello to us | pinged at once |
@@ -30,17 +31,39 @@ use tokio::time::{Instant, sleep_until};
 
 use super::client::{CallOptions, Class, RpcPeer};
 use super::config::{MAX_PING_EXTRA_BYTES, RpcConfig};
-use super::error::RpcError;
+use super::error::{Phase, RpcError};
+use super::fitness::Reports;
 use super::methods;
+
+/// More than a jumbo frame holds.
+static PADDING: [u8; 10 << 10] = [0; 10 << 10];
 
 imprint_proto::envelope! {
     /// A ping, and its answer.
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub(crate) struct PingMessage: version 0, compat 0 {
+    #[derive(Debug, Clone, Default, PartialEq, Eq)]
+    pub(crate) struct PingMessage: version 1, compat 0 {
         /// Of the sender's process.
         incarnation: u64,
         /// What the sender's hook put in.
         extra: Bytes,
+        /// Tests whether large messages pass. A padded ping gets a padded answer, except from an old node.
+        #[since(1)]
+        padding: Bytes = Bytes::new(),
+        /// This and the later fields are an answer's report. An old node has none, and an old reader goes by liveness alone.
+        #[since(1)]
+        has_slow_disk: bool = false,
+        /// The sender cannot reach a node with a lower id that one of its peers vouches for.
+        #[since(1)]
+        is_partly_cut: bool = false,
+        /// The node that pinged is not alive for the sender.
+        #[since(1)]
+        cannot_reach_you: bool = false,
+        /// Most nodes are alive for the sender.
+        #[since(1)]
+        reaches_majority: bool = false,
+        /// The nodes that are alive for the sender, and reach a majority.
+        #[since(1)]
+        vouches_for: Vec<u64> = Vec::new(),
     }
 }
 
@@ -81,6 +104,8 @@ struct PeerState {
     pinged: Option<Instant>,
     /// Of the latest pings, newest first; zero where there was none yet.
     round_trips: [Duration; 4],
+    /// It is dead although it says hello, since padded pings get no answer.
+    loses_large_messages: bool,
 }
 
 type States = BTreeMap<NodeId, PeerState>;
@@ -122,6 +147,20 @@ impl Board {
                 .get(&node)
                 .and_then(|state| state.answered.min(state.pinged))
         })
+    }
+
+    /// For how long the peer has answered without a call of its own arriving.
+    pub(super) fn only_answers_for(&self, node: NodeId) -> Duration {
+        let since_call = |states: &States| {
+            let state = states.get(&node)?;
+            let called = state.pinged.max(state.came_at)?;
+            Some(state.answered?.saturating_duration_since(called))
+        };
+        self.look(since_call).unwrap_or_default()
+    }
+
+    pub(super) fn loses_large_messages(&self, node: NodeId) -> bool {
+        self.look(|states| Some(states.get(&node)?.loses_large_messages)) == Some(true)
     }
 
     pub(crate) fn round_trip(&self, node: NodeId) -> Option<Duration> {
@@ -198,6 +237,7 @@ impl Board {
         self.change(|states| {
             let state = states.entry(node).or_default();
             state.answered = Some(Instant::now());
+            state.loses_large_messages = false;
             let before = *state;
             if state.incarnation.is_some_and(|known| known != incarnation) {
                 state.new_processes += 1;
@@ -280,29 +320,35 @@ pub(crate) trait PingSource: Send + Sync {
 }
 
 /// A ping of this node to `to`.
-pub(crate) fn ping_payload(source: &dyn PingSource, to: NodeId) -> Bytes {
+pub(crate) fn ping_payload(source: &dyn PingSource, to: NodeId, is_padded: bool) -> Bytes {
     let extra = source.hook().map(|hook| hook.ping(to)).unwrap_or_default();
-    message(source.incarnation(), extra)
+    envelope::encode(&message(source.incarnation(), extra, is_padded))
 }
 
 /// The answer to a ping of `from`, with what `hook` adds.
-pub(crate) fn answer_payload(
+pub(crate) fn answer(
     incarnation: u64,
     from: NodeId,
     ping: PingMessage,
     hook: Option<Arc<dyn PingHook>>,
-) -> Bytes {
+) -> PingMessage {
+    let is_padded = !ping.padding.is_empty();
     let extra = hook.map(|hook| hook.answer(from, ping.extra));
-    message(incarnation, extra.unwrap_or_default())
+    message(incarnation, extra.unwrap_or_default(), is_padded)
 }
 
-fn message(incarnation: u64, extra: Bytes) -> Bytes {
+fn message(incarnation: u64, extra: Bytes, is_padded: bool) -> PingMessage {
     let extra = if extra.len() > MAX_PING_EXTRA_BYTES {
         Bytes::new()
     } else {
         extra
     };
-    envelope::encode(&PingMessage { incarnation, extra })
+    PingMessage {
+        incarnation,
+        extra,
+        padding: Bytes::from_static(if is_padded { &PADDING } else { &[] }),
+        ..PingMessage::default()
+    }
 }
 
 /// Pings one peer for as long as it is in the table.
@@ -310,13 +356,16 @@ pub(crate) async fn watch_peer(
     node: NodeId,
     peer: Arc<RpcPeer>,
     board: Arc<Board>,
+    reports: Arc<Reports>,
     source: Arc<dyn PingSource>,
     config: Arc<RpcConfig>,
 ) {
     let mut watcher = Watcher {
+        silences_checked: peer.bulk_silences(),
         node,
         peer,
         board,
+        reports,
         source,
         config,
         last_answer: None,
@@ -337,10 +386,13 @@ struct Watcher {
     node: NodeId,
     peer: Arc<RpcPeer>,
     board: Arc<Board>,
+    reports: Arc<Reports>,
     source: Arc<dyn PingSource>,
     config: Arc<RpcConfig>,
     /// None while the peer isn't alive.
     last_answer: Option<Instant>,
+    /// The count of silent bulk connections when the last answered ping was sent.
+    silences_checked: u64,
 }
 
 impl Watcher {
@@ -370,18 +422,21 @@ impl Watcher {
     }
 
     /// Waits for the answer for one `part`th of the time that is left.
-    async fn ping(&self, part: u32) -> Result<(), RpcError> {
+    async fn ping(&mut self, part: u32) -> Result<(), RpcError> {
         let begun = Instant::now();
         let options = CallOptions {
             timeout: self.time_left(begun) / part,
             class: Class::Urgent,
             compress: false,
         };
-        let payload = ping_payload(self.source.as_ref(), self.node);
+        let silences = self.peer.bulk_silences();
+        let is_padded = silences != self.silences_checked;
+        let payload = ping_payload(self.source.as_ref(), self.node, is_padded);
         let reply = self
             .peer
             .call(methods::PING, payload.into(), options)
             .await?;
+        self.silences_checked = silences;
         let Ok(answer) = envelope::decode::<PingMessage>(reply) else {
             // It answers, whatever it means by it.
             return Ok(());
@@ -391,6 +446,10 @@ impl Watcher {
         self.board.measured(self.node, begun.elapsed());
         if self.board.up(self.node, answer.incarnation) {
             tracing::info!(peer = %self.node, incarnation = answer.incarnation, "peer is alive");
+        }
+        if self.reports.read(self.node, &answer, &self.board) {
+            // The node that it cannot reach may lose large packets, and this one would go on vouching for it.
+            self.peer.count_bulk_silence();
         }
         if let Some(hook) = self.source.hook() {
             hook.answered(self.node, answer.extra);
@@ -433,9 +492,19 @@ impl Watcher {
         }
         self.last_answer = None;
         if self.board.down(self.node) {
+            self.reports.clear(self.node, &self.board);
             self.peer.stats().deaths.one();
             tracing::warn!(peer = %self.node, %error, "peer is dead");
             self.peer.hang_up();
+        } else if self.peer.bulk_silences() != self.silences_checked {
+            // The connection is newer than the death, so its hello has passed.
+            let loses = match error {
+                RpcError::Timeout { phase, .. } if *phase == Phase::Reply => true,
+                RpcError::Unreachable { .. } => false,
+                _ => return,
+            };
+            self.board
+                .note(self.node, |state| state.loses_large_messages = loses);
         }
     }
 }

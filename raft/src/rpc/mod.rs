@@ -22,6 +22,7 @@
 mod client;
 mod config;
 mod error;
+mod fitness;
 pub mod hello;
 pub(crate) mod liveness;
 pub mod methods;
@@ -38,6 +39,7 @@ pub use config::{
     ConfigError, MAX_HELLO_BYTES, MAX_PING_EXTRA_BYTES, REPLY_CHARGED_FROM, RpcConfig, STALL_BYTES,
 };
 pub use error::{Phase, RpcError};
+pub use fitness::Sickness;
 pub use hello::{Hello, HelloCheck, HelloSource, Refusal};
 pub use liveness::{PeerEvent, PeerEvents, PingHook};
 pub use notices::Notices;

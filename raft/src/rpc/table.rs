@@ -18,10 +18,9 @@ use tokio_util::task::AbortOnDropHandle;
 use super::client::{CallOptions, Context, Payload, PeerAddress, RpcPeer};
 use super::config::RpcConfig;
 use super::error::RpcError;
+use super::fitness::Reports;
 use super::hello::{Hello, HelloCheck, HelloSource};
-use super::liveness::{
-    Board, PeerEvents, PingHook, PingMessage, PingSource, answer_payload, watch_peer,
-};
+use super::liveness::{Board, PeerEvents, PingHook, PingMessage, PingSource, answer, watch_peer};
 use super::methods;
 use super::stats::RpcStats;
 use crate::seams::{Net, Wrap};
@@ -42,7 +41,8 @@ pub struct TableParts {
 pub struct PeerTable {
     own: NodeId,
     context: Arc<Context>,
-    board: Arc<Board>,
+    pub(super) board: Arc<Board>,
+    pub(super) reports: Arc<Reports>,
     pings: Arc<Pings>,
     entries: Mutex<Entries>,
     /// The cluster's setting: see [`methods::COMPRESSIBLE`].
@@ -99,6 +99,7 @@ impl PeerTable {
             hello: Arc::clone(&parts.hello),
             hook: Mutex::new(None),
         });
+        let reports = Reports::new(parts.node_id, parts.config.liveness_timeout);
         let context = Context {
             pings: Arc::clone(&pings) as Arc<dyn PingSource>,
             net: parts.net,
@@ -106,11 +107,13 @@ impl PeerTable {
             check: parts.check,
             config: Arc::new(parts.config),
             stats: Arc::default(),
+            bulk_silences: Default::default(),
         };
         Arc::new(PeerTable {
             own: parts.node_id,
             context: Arc::new(context),
             board: Arc::default(),
+            reports: Arc::new(reports),
             pings,
             entries: Mutex::default(),
             compress_replication: AtomicBool::new(false),
@@ -152,10 +155,12 @@ impl PeerTable {
                 addr,
             },
         );
+        self.reports.clear(node, &self.board);
         let watcher = watch_peer(
             node,
             Arc::clone(&peer),
             Arc::clone(&self.board),
+            Arc::clone(&self.reports),
             Arc::clone(&self.pings) as Arc<dyn PingSource>,
             Arc::clone(&self.context.config),
         );
@@ -171,6 +176,7 @@ impl PeerTable {
         if let Some(entry) = entry {
             entry.peer.close();
             self.board.remove(node);
+            self.reports.remove(node);
         }
     }
 
@@ -337,11 +343,13 @@ impl PeerTable {
     /// node must not keep it from as many as a stranger makes up.
     pub(crate) fn answer_ping(&self, from: NodeId, ping: PingMessage) -> Bytes {
         let known = self.entries.lock().nodes.contains_key(&from);
+        let hook = self.pings.hook().filter(|_| known);
+        let mut answer = answer(self.pings.incarnation(), from, ping, hook);
         if known {
             self.board.pinged_by(from);
+            self.reports.write(from, &mut answer, &self.board);
         }
-        let hook = self.pings.hook().filter(|_| known);
-        answer_payload(self.pings.incarnation(), from, ping, hook)
+        imprint_proto::envelope::encode(&answer)
     }
 
     /// Ends all connections; calls fail from now on, no peer can be added, and subscriptions end after their last events.

@@ -74,7 +74,7 @@ keys! {
     STORAGE_DISK_HARD_FLOOR: Option<u64> = "storage.disk_hard_floor", optional_size(0, 16 * 1024 * GIB), "",
         "Free disk space below which this node appends no new messages; reads, consumer groups, trims and deletes continue. Must be below storage.disk_soft_floor. Clears 10% above the floor. Default: 2% of the disk, between 32 MiB and 1 GiB, at most an eighth of the disk.";
     STORAGE_SLOW_SYNC: Duration = "storage.slow_sync", duration(100 * MS, 60 * SECOND), "1s",
-        "A write or sync that takes this long makes the node transfer leadership.";
+        "A read, write or sync that takes this long moves leadership to nodes whose disks are not slow.";
     STORAGE_STUCK_SYNC: Duration = "storage.stuck_sync", duration(SECOND, 3600 * SECOND), "20s",
         "A write or sync that takes this long ends the process with exit code 13.";
     STORAGE_SCRUB_BYTES_PER_SECOND: u64 = "storage.scrub_bytes_per_second", size(0, 10 * GIB), "16MiB",

@@ -347,10 +347,10 @@ impl Fetch {
                 _ = stopping.wait_for(|stopping| *stopping) => return Ok((read, held)),
                 () = self.router.moved_away(found) => return Err(self.closed_meanwhile(found)),
                 () = self.router.deleted(found) => return Err(Failure::topic_not_found(&found.topic.name)),
-                changed = tokio::time::timeout_at(want.until, next_commit(replica, &mut commit)) => match changed {
-                    Ok(Ok(())) => {}
-                    Ok(Err(_)) => return Err(self.closed_meanwhile(found)),
-                    Err(_) => return Ok((read, held)),
+                changed = tokio::time::timeout_at(want.until, self.next_commit(found, replica, &mut commit)) => match changed {
+                    Ok(Some(Ok(()))) => {}
+                    Ok(Some(Err(_))) => return Err(self.closed_meanwhile(found)),
+                    Ok(None) | Err(_) => return Ok((read, held)),
                 }
             }
         }
@@ -409,6 +409,25 @@ impl Fetch {
         Some((read, held))
     }
 
+    /// Waits for the high watermark to move. `None` if the next poll had better go to another node.
+    async fn next_commit(
+        &self,
+        found: &Found,
+        replica: &dyn Replica,
+        commit: &mut watch::Receiver<u64>,
+    ) -> Option<Result<(), watch::error::RecvError>> {
+        loop {
+            match tokio::time::timeout(STILL_READING_EVERY, commit.changed()).await {
+                Ok(changed) => return Some(changed),
+                Err(_) if self.node.node_ahead_of(replica, &found.nodes()).is_some() => {
+                    return None;
+                }
+                // The replica counts a reader only for a short time after each subscription.
+                Err(_) => drop(replica.watch_commit()),
+            }
+        }
+    }
+
     fn closed_meanwhile(&self, found: &Found) -> Failure {
         let (node, group) = (self.node.node_id(), found.group());
         let message = format!("node {node}'s replica of Raft group {group} was closed");
@@ -443,19 +462,6 @@ pub(super) fn checked_staleness(
         }
     };
     Err(Failure::new(Reason::ReplicaNotOpen, message))
-}
-
-/// Waits for the high watermark to move. The replica counts a reader only for a short time after each subscription.
-async fn next_commit(
-    replica: &dyn Replica,
-    commit: &mut watch::Receiver<u64>,
-) -> Result<(), watch::error::RecvError> {
-    loop {
-        match tokio::time::timeout(STILL_READING_EVERY, commit.changed()).await {
-            Ok(changed) => return changed,
-            Err(_) => drop(replica.watch_commit()),
-        }
-    }
 }
 
 fn out_of_range(offset: u64, start: u64, end: u64) -> Failure {

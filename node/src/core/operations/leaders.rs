@@ -93,7 +93,10 @@ impl Operations {
     ) -> BTreeSet<u64> {
         let survey = self.survey(context).await;
         let mut fit: BTreeSet<u64> = survey.reports.keys().copied().collect();
-        fit.retain(|node| survey.reports[node].balances && survey.unfit(*node).is_none());
+        fit.retain(|node| {
+            let report = &survey.reports[node];
+            report.balances && !report.is_recovering && survey.unfit(*node).is_none()
+        });
         let transfers = plan(&survey, &|items, pinned| {
             for (item, pinned) in items.iter_mut().zip(pinned) {
                 item.candidates

@@ -28,8 +28,8 @@ const RECHECK_EVERY: Duration = Duration::from_millis(200);
 envelope! {
     /// One node's reply.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub(crate) struct NodeReport: version 2, compat 0 {
-        /// The node is ready, and its disk is neither low nor slow.
+    pub(crate) struct NodeReport: version 3, compat 0 {
+        /// The node is ready, not sick, and not low on disk space.
         fit: bool,
         /// The node's setting `balance.leaders`.
         balances: bool,
@@ -51,6 +51,9 @@ envelope! {
         /// The Raft groups whose replica there lacks history files. It is not in sync, whatever its log has.
         #[since(2)]
         lacks_history: BTreeSet<u64> = BTreeSet::new(),
+        /// Its disk was slow lately, so leader balance passes it over. An old reader gives it leaders at once.
+        #[since(3)]
+        is_recovering: bool = false,
     }
 }
 
@@ -150,7 +153,10 @@ impl Operations {
             ));
         }
         let mut report = NodeReport {
-            fit: disk.level == SpaceLevel::Enough && !disk.slow && self.health.readiness().is_ok(),
+            fit: disk.level == SpaceLevel::Enough
+                && !disk.slow
+                && self.node.is_fit(self.node.node_id())
+                && self.health.readiness().is_ok(),
             balances: self.node.settings.get(keys::BALANCE_LEADERS),
             healthy: BTreeSet::new(),
             led: BTreeMap::new(),
@@ -159,6 +165,7 @@ impl Operations {
             warnings,
             stalls: self.stalls.lock().clone(),
             lacks_history: BTreeSet::new(),
+            is_recovering: self.router.room.is_recovering(),
         };
         report.warnings.extend(self.health.capacity_warnings());
         for (group, replica) in self.node.open_replicas() {

@@ -23,6 +23,8 @@ use tokio::{
 /// The pause between tries is an eighth of the time waited so far, within these bounds, so it adds little to a failover.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// How long a node that the majority works without looks for a leader. Its client then tries another node.
+const LEFT_OUT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before a request with an unknown outcome is repeated.
 const REPEAT_AFTER: Duration = Duration::from_millis(50);
 
@@ -123,7 +125,9 @@ impl LeaderRoute<'_> {
             return Ok(());
         }
         let pause = (begun.elapsed() / 8).clamp(PAUSE_MIN, PAUSE_MAX);
-        if Instant::now() + pause >= self.context.looks_until() {
+        let others_know_better =
+            begun.elapsed() >= LEFT_OUT_TIMEOUT && self.router.node.is_left_out();
+        if others_know_better || Instant::now() + pause >= self.context.looks_until() {
             return Err(self.router.finish(failure, self.group, &self.nodes));
         }
         *previous = Some(failure);
@@ -281,12 +285,7 @@ impl Router {
             && nodes.contains(&self.node.node_id())
             && let Some(replica) = self.node.replica(found.group())
         {
-            // A replica that its leader cannot connect to would never see a new message.
-            let is_ahead = |node: &NodeId| self.node.peers.cannot_dial_us(*node);
-            let ahead = match replica.leader() {
-                Some(leader) => Some(leader).filter(is_ahead),
-                None => nodes.iter().copied().find(is_ahead),
-            };
+            let ahead = self.node.node_ahead_of(replica.as_ref(), &nodes);
             return ahead.or(Some(self.node.node_id()));
         }
         if tries > 0 {

@@ -187,12 +187,17 @@ impl Router {
         let local = self.node.open_replica(CONTROLLER)?;
         let mut commit = local.watch_commit();
         let caught_up = commit.wait_for(|commit| *commit >= state.commit);
-        match tokio::time::timeout_at(context.deadline, caught_up).await {
-            Ok(Ok(_)) => {
+        let has_caught_up = tokio::select! {
+            biased;
+            seen = tokio::time::timeout_at(context.deadline, caught_up) => matches!(seen, Ok(Ok(_))),
+            () = self.node.until_left_out() => false,
+        };
+        match has_caught_up {
+            true => {
                 self.knows_topics.store(true, Ordering::Release);
                 Ok(())
             }
-            _ => Err(Failure::new(
+            false => Err(Failure::new(
                 Reason::NotReady,
                 format!(
                     "node {} has not caught up with the controller yet",

@@ -168,7 +168,20 @@ impl Router {
         })
     }
 
+    /// Waits until this node knows a leader of each partition. A node that is left out may never, and the others serve the topic.
     pub(crate) async fn wait_usable(
+        &self,
+        topic: &Arc<TopicRecord>,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        tokio::select! {
+            biased;
+            led = self.wait_all_led(topic, context) => led,
+            () = self.node.until_left_out() => Ok(()),
+        }
+    }
+
+    async fn wait_all_led(
         &self,
         topic: &Arc<TopicRecord>,
         context: &CallContext,

@@ -48,7 +48,7 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
         }
         _ => all_topics(call).await,
     };
-    let is_cut_off = cut_off::is_cut_off(&call.core).await;
+    let knows_too_little = cut_off::knows_too_little(&call.core).await;
     let (brokers, context) = (brokers(call), call.context_for(ASK_TIMEOUT));
     let mut topics = Vec::new();
     for topic in resolved {
@@ -62,7 +62,7 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
             Err(refused) => refused,
         });
     }
-    if is_cut_off && !names_all_leaders(&topics) {
+    if knows_too_little && !names_all_leaders(&topics) {
         call.disconnect();
     }
     let asked = request.include_cluster_authorized_operations;

@@ -3,6 +3,8 @@
 //! Clients keep asking the broker that they are connected to, and forget every broker that its Metadata omits. Only a closed connection
 //! makes them try another. So a node closes its connections when it is cut off, which also ends requests that wait for a quorum. After
 //! that it closes any connection that asks what it cannot know. Partitions that have their majority on its side stay usable.
+//!
+//! A sidelined node, which is sick while the majority works, also closes a connection that asks what it cannot know.
 
 use crate::core::Core;
 use kafka_protocol::messages::ApiKey;
@@ -13,8 +15,13 @@ use tokio::time::{Instant, sleep};
 const GRACE: Duration = Duration::from_secs(1);
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 
+/// Whether other nodes know more of the cluster than this one.
+pub(super) async fn knows_too_little(core: &Core) -> bool {
+    core.node.is_sidelined() || is_cut_off(core).await
+}
+
 /// Whether this node is in a minority, and stays there for [`GRACE`].
-pub(super) async fn is_cut_off(core: &Core) -> bool {
+async fn is_cut_off(core: &Core) -> bool {
     let until = Instant::now() + GRACE;
     while core.node.is_in_minority() {
         if Instant::now() >= until {
@@ -40,5 +47,5 @@ pub(super) async fn refuses(core: &Core, key: ApiKey) -> bool {
     matches!(
         key,
         ApiKey::FindCoordinator | ApiKey::InitProducerId | ApiKey::DescribeCluster
-    ) && is_cut_off(core).await
+    ) && knows_too_little(core).await
 }

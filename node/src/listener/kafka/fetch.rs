@@ -339,6 +339,9 @@ async fn open(
         return Err(ResponseError::NotLeaderOrFollower);
     }
     let offset = u64::try_from(wanted.offset).map_err(|_| ResponseError::OffsetOutOfRange)?;
+    if call.core.would_wait_in_vain(&hosted, offset) {
+        return Err(ResponseError::NotLeaderOrFollower);
+    }
     let is_reachable = |node| call.broker(node).is_some();
     let redirect = call
         .core

@@ -209,7 +209,7 @@ impl Collector for NodeCollector {
             ),
             (
                 "disk_slow",
-                "1 while a write or sync has been in flight for too long",
+                "1 until 5 s after a read, write or sync has been in flight for too long",
                 u64::from(disk.slow),
             ),
             (

@@ -256,6 +256,7 @@ impl Groups {
             journal,
             high_watermark: commit,
             quiescence: Quiescence::new(),
+            latest_term: Arc::clone(&store.latest_term),
             followers,
             crowd: Arc::clone(&self.crowd),
             peers: Arc::clone(&self.peers),

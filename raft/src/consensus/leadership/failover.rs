@@ -36,11 +36,16 @@ fn is_replaced(old: Vote, current: Vote) -> bool {
 impl Groups {
     /// Starts an election in every group that `node` leads.
     pub(crate) fn fail_over_from(&self, node: NodeId) {
+        self.fail_over_where(node, |_| true);
+    }
+
+    /// The same in the Raft groups that `is_wanted` selects.
+    pub(super) fn fail_over_where(&self, node: NodeId, is_wanted: impl Fn(&Group) -> bool) {
         let groups = self.all().into_iter();
         let mut led: Vec<_> = groups
             .map(|group| (group.with_metrics(|m| m.vote), group))
             .collect();
-        led.retain(|(_, group)| group.leader() == Some(node));
+        led.retain(|(_, group)| group.leader() == Some(node) && is_wanted(group));
         led.sort_by_cached_key(|(_, group)| group.id != 0 && group.is_asleep());
         let permits = Arc::new(Semaphore::new(MAX_ELECTIONS));
         let others = led.len().min(MAX_ELECTIONS).saturating_sub(1);

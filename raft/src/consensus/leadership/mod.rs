@@ -8,17 +8,19 @@ mod confirmations;
 mod crowd;
 mod failover;
 mod heartbeat;
+mod latest_term;
 mod lease;
 mod node_heartbeat;
 mod progress;
+mod sick;
 mod sleep;
 mod transfer;
 
 use std::time::Duration;
 
 use imprint_proto::ids::NodeId;
-use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{RaftMetrics, ServerState};
 use tokio::time::{Instant, timeout_at};
 
 use super::group::Group;
@@ -28,8 +30,10 @@ pub(crate) use campaigns::MAX_PRE_VOTES_IN_FLIGHT;
 pub(crate) use confirmations::Confirmations;
 pub(crate) use crowd::Crowd;
 pub(crate) use heartbeat::HeartbeatSchedule;
+pub(crate) use latest_term::LatestTerm;
 pub(crate) use lease::AssumedReplies;
 pub use progress::ReplicationProgress;
+pub(crate) use sick::SickChecks;
 pub(crate) use sleep::Quiescence;
 
 pub(super) type Metrics = RaftMetrics<TypeConfig>;
@@ -49,6 +53,36 @@ impl Group {
 
     pub(super) fn with_metrics<T>(&self, read: impl FnOnce(&Metrics) -> T) -> T {
         read(&self.metrics.borrow_watched())
+    }
+
+    /// Whether this replica leads, and has heard of no later term.
+    pub(super) fn leads(&self, metrics: &Metrics) -> bool {
+        metrics.state == ServerState::Leader && self.latest_term.ahead_of(metrics).is_none()
+    }
+
+    /// Runs a request of the leader of `term`. `None` if the term has ended and the request is not answered soon after: this replica
+    /// may be unable to learn the outcome, because its core waits for the disk or the new leader cannot reach it.
+    pub(super) async fn unless_deposed<T>(
+        &self,
+        term: u64,
+        request: impl Future<Output = T>,
+    ) -> Option<T> {
+        let deposed = async {
+            self.latest_term.passes(term).await;
+            // Boxed, since this future is part of every request.
+            Box::pin(async {
+                tokio::time::sleep(self.lease_duration() / 4).await;
+                if self.with_metrics(|m| self.latest_term.ahead_of(m).is_none()) {
+                    tokio::time::sleep(self.lease_duration()).await;
+                }
+            })
+            .await;
+        };
+        tokio::select! {
+            biased;
+            answer = request => Some(answer),
+            () = deposed => None,
+        }
     }
 
     /// Waits until `decide` gives an answer; false if the deadline passes or Raft stops first.

@@ -94,6 +94,7 @@ impl Groups {
         let agrees = |item: &QuiesceItem| {
             let group = self.get(item.group)?;
             let (vote, committed) = (item.vote.vote(), Some(item.last.log_id()));
+            group.latest_term.note_leader(&vote);
             let knows = group.with_metrics(|m| {
                 let follows = group.replica == item.replica && m.vote == vote;
                 follows.then_some(m.local_committed >= committed)

@@ -11,6 +11,7 @@ use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::sick::should_replace_leader;
 use super::{Metrics, is_quorum};
 use crate::consensus::Group;
 use crate::consensus::peer_query::ask_group_state;
@@ -149,9 +150,17 @@ impl Group {
         let seen = self.quiescence.0.lock().leader_seen_at?;
         self.with_metrics(|m| {
             let leader = m.current_leader?;
-            let healthy = seen.elapsed() < self.lease_duration() && self.is_reachable(m, leader);
+            let healthy = seen.elapsed() < self.lease_duration()
+                && self.is_reachable(m, leader)
+                && !should_replace_leader(m, &self.peers);
             (healthy && leader != candidate).then_some(m.vote)
         })
+    }
+
+    /// Whether this replica sleeps or has heard from its leader lately, so that its election timer will not fire.
+    pub(super) fn relies_on_leader(&self) -> bool {
+        let seen = self.quiescence.0.lock().leader_seen_at;
+        self.is_asleep() || seen.is_some_and(|seen| seen.elapsed() < self.lease_duration())
     }
 
     /// Wakes the replica and stops refusing pre-votes on the leader's behalf. [`Group::begin_failover`] must follow.

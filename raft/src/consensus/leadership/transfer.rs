@@ -31,7 +31,9 @@ impl Group {
         self.followers.pacing.hurry();
         let (fit, caught_up) =
             tokio::join!(self.can_transfer_to(node), self.wait_for_catch_up(target));
-        let term = self.epoch();
+        let Some(term) = self.leader_term() else {
+            return false;
+        };
         if !fit || !caught_up || self.raft.trigger().transfer_leader(target).await.is_err() {
             return false;
         }

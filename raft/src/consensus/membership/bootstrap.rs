@@ -12,13 +12,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use imprint_proto::ids::NodeId;
+use openraft::entry::RaftEntry;
 use openraft::errors::InitializeError;
+use openraft::raft::AppendEntriesRequest;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::consensus::group::Group;
+use crate::consensus::leadership::Metrics;
 use crate::consensus::peer_query::ask_group_state;
-use crate::consensus::types::ReplicaNode;
+use crate::consensus::types::{Entry, ReplicaNode, log_id};
+use crate::journal::LogPos;
 use crate::rpc::PeerTable;
 
 /// The delay between two polls of the other members. Doubles up to [`POLL_INTERVAL_MAX`].
@@ -69,10 +73,38 @@ impl Bootstrap {
         while !self.is_done().await {
             if self.is_open_on_majority().await {
                 self.initialize().await;
-                return;
+                break;
             }
             tokio::time::sleep(interval).await;
             interval = (interval * 2).min(POLL_INTERVAL_MAX);
+        }
+        self.await_first_entry().await;
+    }
+
+    /// A member that has voted can no longer initialize, and without the membership it cannot campaign. So if its leader falls sick
+    /// before that entry has arrived, the member appends it in the leader's name. Every leader's log begins with it.
+    async fn await_first_entry(&self) {
+        let group = &self.group;
+        let has_log = |m: &Metrics| m.last_log_index.map(|_| true);
+        while !group.has_stopped() && group.journal.last().is_none() {
+            let deadline = Instant::now() + group.lease_duration();
+            if group.wait_for_metrics(deadline, has_log).await || Instant::now() < deadline {
+                return;
+            }
+            let vote = group.with_metrics(|m| m.vote);
+            let leader = self.members.get(&vote.leader_id.voted_for);
+            let is_sick = leader.is_some_and(|(node, _)| self.peers.sickness(*node).is_some());
+            if vote.committed && is_sick {
+                let first = log_id(LogPos::default());
+                let request = AppendEntriesRequest {
+                    vote,
+                    prev_log_id: None,
+                    entries: vec![Entry::new_membership(first, self.nodes().into())],
+                    leader_commit: None,
+                };
+                // A refusal means that another leader has been elected, which sends the entry.
+                let _ = group.raft().append_entries(request).await;
+            }
         }
     }
 
@@ -100,9 +132,8 @@ impl Bootstrap {
         reply.is_some_and(|reply| reply.open.first() == Some(&true))
     }
 
-    async fn initialize(&self) {
-        let members: BTreeMap<u64, ReplicaNode> = self
-            .members
+    fn nodes(&self) -> BTreeMap<u64, ReplicaNode> {
+        self.members
             .iter()
             .map(|(replica, (node, address))| {
                 let node = ReplicaNode {
@@ -111,8 +142,11 @@ impl Bootstrap {
                 };
                 (*replica, node)
             })
-            .collect();
-        match self.group.raft().initialize(members).await {
+            .collect()
+    }
+
+    async fn initialize(&self) {
+        match self.group.raft().initialize(self.nodes()).await {
             Ok(()) => tracing::info!(group = self.group.id(), "wrote the first membership"),
             // Another member was faster: its log or vote has arrived meanwhile.
             Err(e) if matches!(e.api_error(), Some(InitializeError::NotAllowed(_))) => {}

@@ -137,7 +137,7 @@ fn refused_error(error: impl ToString) -> ReconfigureError {
 impl Group {
     /// The current term, if this replica is the leader.
     pub fn leader_term(&self) -> Option<u64> {
-        self.with_metrics(|m| (m.state == openraft::ServerState::Leader).then_some(m.current_term))
+        self.with_metrics(|m| self.leads(m).then_some(m.current_term))
     }
 
     /// Whether this leader's last membership entry, committed or not, is the goal.

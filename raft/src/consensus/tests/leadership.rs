@@ -204,3 +204,80 @@ async fn a_failed_transfer_ends_even_if_only_the_old_leader_can_lead() {
     write(old).await;
     assert!(failed.elapsed() < ms(2500), "{:?}", failed.elapsed());
 }
+
+#[tokio::test(start_paused = true)]
+async fn replies_from_before_a_read_do_not_confirm_it() {
+    let links = Links::new(ms(20), 1000);
+    let cluster = links.cluster(3, timing()).await;
+    let replicas = cluster.open_group(5).await;
+    sleep(ms(500)).await;
+    let old = &replicas[&1];
+    let replace_and_read = async {
+        // Both followers have answered the write, and neither reply has arrived.
+        sleep(ms(16)).await;
+        for follower in [2, 3] {
+            links.block(1, follower, Fault::Freeze);
+            links.block(follower, 1, Fault::Refuse);
+        }
+        successor(&replicas).await;
+        assert!(
+            old.is_leader() && !old.is_isolated_leader(),
+            "it has not noticed"
+        );
+        // The first reply commits the write. openraft credits the second with the time of the commit notice.
+        let deliver = async {
+            sleep(ms(2)).await;
+            links.heal();
+            links.block(1, 3, Fault::Freeze);
+            sleep(ms(2)).await;
+            links.heal();
+        };
+        tokio::join!(old.linearize(deadline()), deliver).0
+    };
+    let early = old.propose(batch(5, b"early"), None, deadline());
+    let (written, read) = tokio::join!(early, replace_and_read);
+    written.expect("the delayed replies commit it");
+    read.expect_err("it lacks an acknowledged write");
+}
+
+/// Waits until the nodes have acted on their reports, and returns the leader's node and term.
+async fn leadership_with_slow_disks(slow: &[u64], idle: Duration) -> (Option<NodeId>, u64) {
+    let cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;
+    let replicas = cluster.open_group(5).await;
+    sleep(idle).await;
+    let term = replicas[&3].epoch();
+    for node in slow {
+        cluster.nodes[node].peers.set_slow_disk(true);
+        // Equally slow nodes notice it one after another.
+        sleep(ms(100)).await;
+    }
+    sleep(ms(10_000)).await;
+    (replicas[&3].leader(), replicas[&3].epoch() - term)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_with_a_slow_disk_gives_way_only_to_a_fit_quorum() {
+    for idle in AWAKE_AND_ASLEEP {
+        let moved = leadership_with_slow_disks(&[1], idle).await;
+        assert_eq!(moved, (Some(NodeId(2)), 1));
+        for slow in [&[2][..], &[1, 2], &[1, 2, 3]] {
+            let stayed = leadership_with_slow_disks(slow, idle).await;
+            assert_eq!(stayed, (Some(NodeId(1)), 0), "{slow:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sleeping_leader_that_cannot_be_dialled_learns_of_its_successor() {
+    let links = Links::new(ms(2), 1000);
+    let cluster = links.cluster(3, timing()).await;
+    let replicas = cluster.open_group(5).await;
+    sleep(ms(8000)).await;
+    assert!(replicas[&1].is_asleep());
+    for follower in [2, 3] {
+        links.block(follower, 1, Fault::Refuse);
+    }
+    successor(&replicas).await;
+    sleep(ms(2000)).await;
+    assert!(!replicas[&1].is_leader());
+}

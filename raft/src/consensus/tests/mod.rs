@@ -19,6 +19,7 @@ mod renewal;
 mod repair;
 mod replication;
 mod slow_links;
+mod snapshot_replies;
 mod snapshots;
 mod states;
 mod suspect;

@@ -9,6 +9,7 @@
 //! other one does.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use imprint_proto::envelope;
@@ -19,6 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::call::{Failure, Outcome, Received};
 use super::lane::{PeerChannel, Sending};
 use super::{CallOptions, Class, PeerShared};
+use crate::planted::Bug;
 use crate::rpc::config::{MAX_HELLO_BYTES, REPLY_CHARGED_FROM};
 use crate::rpc::error::Phase;
 use crate::rpc::hello::{self, ErrorReply, HELLO_CORRELATION, Hello, HelloRequest};
@@ -264,7 +266,7 @@ async fn is_silent(lane: &Arc<PeerChannel>, peer: &PeerShared) -> bool {
         class: lane.class,
         compress: false,
     };
-    let parts = vec![ping_payload(peer.context.pings.as_ref(), node)];
+    let parts = vec![ping_payload(peer.context.pings.as_ref(), node, false)];
     // If too much waits to be written already, the writer sees to it.
     let Ok(ping) = lane.begin(methods::PING, parts, &options) else {
         return false;
@@ -283,6 +285,8 @@ async fn is_silent(lane: &Arc<PeerChannel>, peer: &PeerShared) -> bool {
             (received, since) = (lane.received(), Instant::now());
         } else if since.elapsed() >= limit && call.sent_for().is_some_and(|sent| sent >= limit) {
             return true;
+        } else if lane.class == Class::Bulk && !Bug::SmallPingsProveLink.is_planted() {
+            peer.context.bulk_silences.fetch_add(1, Ordering::Relaxed);
         }
     }
 }

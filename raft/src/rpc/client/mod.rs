@@ -12,6 +12,7 @@ mod queue;
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -90,6 +91,8 @@ pub(crate) struct Context {
     pub(crate) pings: Arc<dyn PingSource>,
     pub(crate) config: Arc<RpcConfig>,
     pub(crate) stats: Arc<RpcStats>,
+    /// Rises whenever a bulk connection is silent. The cause may be this node's own MTU, so it concerns all peers.
+    pub(crate) bulk_silences: AtomicU64,
 }
 
 /// What a peer's two drivers share with its callers.
@@ -289,6 +292,16 @@ impl RpcPeer {
     /// When the latest reply began to arrive on a connection of this class, even if its caller had given up.
     pub(crate) fn last_reply(&self, class: Class) -> Option<Instant> {
         *self.lane(class).last_reply.lock()
+    }
+
+    /// How often a bulk connection of this node, to any peer, was silent.
+    pub(crate) fn bulk_silences(&self) -> u64 {
+        self.shared.context.bulk_silences.load(Relaxed)
+    }
+
+    /// Has the next ping to every peer padded.
+    pub(crate) fn count_bulk_silence(&self) {
+        self.shared.context.bulk_silences.fetch_add(1, Relaxed);
     }
 
     /// Ends the urgent connection alone.

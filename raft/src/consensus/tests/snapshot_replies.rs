@@ -1,0 +1,118 @@
+//! Snapshots that openraft would acknowledge too early, or queue behind another.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use super::super::network::{Followers, GroupNetwork};
+use super::super::outbound::Pacing;
+use super::super::snapshot::DecodedSnapshot;
+use super::super::{Group, GroupsConfig, ReplicaNode};
+use super::cluster::{TestCluster, leader, until};
+use super::links::{Replicas, ms, write};
+use super::suspect::io_on;
+use crate::disk::SimDisk;
+use crate::disk::sim::Call;
+use crate::journal::{Cut, LogPos};
+
+const GROUP: u64 = 5;
+
+/// Three replicas that have synced and applied one message, with a follower's node and disk.
+async fn with_one_message() -> (TestCluster, Replicas, u64, SimDisk) {
+    let disks: BTreeMap<u64, SimDisk> = (1..=3).map(|id| (id, SimDisk::new())).collect();
+    let cluster = TestCluster::start_on(3, GroupsConfig::default(), |id| io_on(&disks[&id])).await;
+    let replicas = cluster.open_group(GROUP).await;
+    write(&leader(&replicas)).await;
+    let has_it = |g: &Arc<Group>| g.commit_offset() == 1 && g.journal().synced_offset() == 1;
+    until("all have it", || replicas.values().all(has_it)).await;
+    let follower = replicas.iter().find(|(_, group)| !group.is_leader());
+    let follower = *follower.expect("two of three follow").0;
+    (cluster, replicas, follower, disks[&follower].clone())
+}
+
+/// Sends node `to` a snapshot that ends at `upto`. True if it is acknowledged.
+async fn send_snapshot(cluster: &TestCluster, leading: &Group, to: u64, upto: LogPos) -> bool {
+    let cut = Cut {
+        upto,
+        next_offset: leading.journal().next_offset(),
+        last_stamp_us: 0,
+        membership: leading.journal().last_membership(upto.index),
+        settings: None,
+        producers: Bytes::new(),
+    };
+    let snapshot = DecodedSnapshot::from_snapshot_point(cut).expect("a valid membership");
+    let node = &cluster.nodes[&(leading.replica_id() - 100)];
+    let mut network = GroupNetwork {
+        group: GROUP,
+        pre_vote_permits: Arc::new(Semaphore::new(1)),
+        peers: Arc::clone(&node.peers),
+        followers: Followers::new(Pacing::new(&node.groups)),
+    };
+    let target = ReplicaNode {
+        node_id: to,
+        address: String::new(),
+    };
+    let mut client = network.new_client(100 + to, &target).await;
+    let (vote, never) = (leading.with_metrics(|m| m.vote), std::future::pending());
+    let sent = client.full_snapshot(
+        vote,
+        snapshot.into_openraft(),
+        never,
+        RPCOption::new(ms(5000)),
+    );
+    sent.await.is_ok()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_skipped_snapshot_is_acknowledged_only_once_its_entries_are_synced() {
+    let (cluster, replicas, node, disk) = with_one_message().await;
+    let (leading, follower) = (leader(&replicas), &replicas[&node]);
+    let (stall, stalled) = std::sync::mpsc::channel::<()>();
+    disk.set_fault(Some(Box::new(move |call, path: &Path| {
+        if call == Call::Sync && path.extension().is_some_and(|ext| ext == "seg") {
+            // Returns when `stall` is dropped.
+            let _ = stalled.recv();
+        }
+        None
+    })));
+    write(&leading).await;
+    until("it knows of the commit", || follower.commit_offset() == 2).await;
+    let last = leading.journal().last().expect("written");
+    assert!(follower.journal().synced() < Some(last));
+
+    let mut sent = Box::pin(send_snapshot(&cluster, &leading, node, last));
+    let early = timeout(ms(300), &mut sent).await;
+    early.expect_err("answered before the sync");
+    drop(stall);
+    assert!(sent.await);
+    assert!(follower.journal().synced() >= Some(last));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_snapshot_is_refused_while_another_is_being_installed() {
+    let (cluster, replicas, node, disk) = with_one_message().await;
+    let leading = leader(&replicas);
+    let space = &cluster.nodes[&node].groups.io.space;
+    space.attend();
+    disk.set_fault(Some(Box::new(|call, path: &Path| {
+        let full = call == Call::Write && path.to_string_lossy().contains("snapshot");
+        full.then(|| io::ErrorKind::StorageFull.into())
+    })));
+    let last = leading.journal().last().expect("written");
+    let send = |index| send_snapshot(&cluster, &leading, node, LogPos { index, ..last });
+    let second = async {
+        until("the first waits for space", || space.waiting() > 0).await;
+        let answer = timeout(ms(2000), send(last.index + 20)).await;
+        disk.set_fault(None);
+        space.retry();
+        answer
+    };
+    let (first, second) = tokio::join!(send(last.index + 10), second);
+    assert_eq!((first, second.ok()), (true, Some(false)));
+}

@@ -157,6 +157,10 @@ planted_bugs! {
     an_acceptance_before_its_commit_is_caught: "accept-before-commit" by "I23" from seed 6 with "--queues",
     an_acknowledgement_by_a_stranger_is_caught: "acknowledge-unheld" by "I24" from seed 3 with "--queues",
     a_lost_dead_letter_is_caught: "archive-before-dead-letter" by "I25" from seed 2 with "--queues",
+    sleep_under_a_leader_that_cannot_dial_is_caught: "sleep-hides-failed-dials" by "I26" from seed 239 with "--lasting",
+    a_deposed_leader_that_waits_for_its_disk_is_caught: "deposed-leader-waits" by "I26" from seed 212 with "--lasting",
+    a_link_that_passes_only_pings_is_caught: "small-pings-prove-link" by "I26" from seed 231 with "--lasting",
+    a_shared_heartbeat_for_a_blocked_leader_is_caught: "blocked-leader-vouched-for" by "I26" from seed 230 with "--lasting",
 }
 
 #[test]

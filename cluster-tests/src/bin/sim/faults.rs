@@ -3,7 +3,7 @@
 use crate::check::Model;
 use crate::history::note;
 use crate::world::bucket::Trouble;
-use crate::world::drive::CAPACITY_BYTES;
+use crate::world::drive::{CAPACITY_BYTES, Stall};
 use crate::world::{Host, Link, Machine, Millis, Rng, Stop, World};
 
 #[derive(Debug, Clone, Copy)]
@@ -35,6 +35,24 @@ pub enum Fault {
     },
     BitFlip,
     Bucket(Trouble),
+    DiskStall(Stall),
+    /// The connections that the node dials to its peers are dropped.
+    CannotDial,
+    CannotDialOnePeer,
+    /// Those that its peers dial to it are.
+    CannotAccept,
+    /// One of its connections with a peer.
+    HangingConnection,
+    /// Packets above the usual MTU are lost between the node and its peers.
+    BlackHole {
+        outbound: bool,
+        inbound: bool,
+    },
+    /// Its links to its peers are cut and whole in turns.
+    Flap {
+        every: Millis,
+    },
+    Starve,
 }
 
 /// Which links of a node are cut. Clients still reach it, except with `Clients`.
@@ -58,6 +76,7 @@ pub enum Target {
     Leader,
     /// The leader of the longest partition of a topic that is not in the plan.
     LeaderOf(&'static str),
+    Controller,
     All,
 }
 
@@ -70,6 +89,7 @@ impl Target {
             Self::Node(host) => return vec![host],
             Self::All => return world.nodes(),
             Self::Leader => Some(rng.pick(&model.partitions()).id),
+            Self::Controller => Some(0),
             Self::LeaderOf(topic) => longest_partition(world, topic),
         };
         let leader = raft_group.and_then(|id| world.leader(id));
@@ -189,6 +209,37 @@ impl Fault {
                     model.transactions.flip_bits(disk, rng);
                 }
                 later(|_| {})
+            }
+            Self::DiskStall(stall) => {
+                world.machine(host).drive.set_stall(Some(stall));
+                later(|machine| machine.drive.set_stall(None))
+            }
+            Self::CannotDial | Self::CannotDialOnePeer | Self::CannotAccept => {
+                let links = match self {
+                    Self::CannotDial => one_way(&[host], &peers),
+                    Self::CannotDialOnePeer => one_way(&[host], &peers[..1]),
+                    _ => one_way(&peers, &[host]),
+                };
+                let drop_dials = |link: &mut Link| link.drops_dials = true;
+                on_links(world, links, drop_dials, |link| link.drops_dials = false)
+            }
+            Self::HangingConnection => {
+                world.network.lock().hang_connection(host);
+                Box::new(|world| world.network.lock().end_hangs())
+            }
+            Self::BlackHole { outbound, inbound } => {
+                let mut links = all_links;
+                links.retain(|(from, _)| if *from == host { outbound } else { inbound });
+                let limit = |link: &mut Link| link.max_segment_bytes = Some(1400);
+                on_links(world, links, limit, |link| link.max_segment_bytes = None)
+            }
+            Self::Flap { every } => {
+                let flap = |link: &mut Link| link.flaps_every = Some(every);
+                on_links(world, all_links, flap, |link| link.flaps_every = None)
+            }
+            Self::Starve => {
+                world.machine(host).is_starved = true;
+                later(|machine| machine.is_starved = false)
             }
             Self::Bucket(trouble) => {
                 world.bucket.lock().troubles.push((host, trouble));

@@ -47,7 +47,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 33] = [
+const BUGS: [(&str, Bug); 37] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -84,6 +84,10 @@ const BUGS: [(&str, Bug); 33] = [
     ("accept-before-commit", Bug::AcceptBeforeCommit),
     ("acknowledge-unheld", Bug::AcknowledgeUnheld),
     ("archive-before-dead-letter", Bug::ArchiveBeforeDeadLetter),
+    ("sleep-hides-failed-dials", Bug::SleepHidesFailedDials),
+    ("deposed-leader-waits", Bug::DeposedLeaderWaitsForDisk),
+    ("small-pings-prove-link", Bug::SmallPingsProveLink),
+    ("blocked-leader-vouched-for", Bug::BlockedLeaderIsVouchedFor),
 ];
 
 /// What a history depends on besides the seed.
@@ -116,6 +120,9 @@ struct Variant {
     /// Run a work queue in place of the readers and consumer groups; implies --lean
     #[arg(long, conflicts_with = "consumer_protocol")]
     queues: bool,
+    /// Keep one node sick until the end, while clients must be served; implies --lean
+    #[arg(long, conflicts_with_all = ["compaction", "queues", "flip_bit"])]
+    lasting: bool,
 }
 
 impl Variant {
@@ -134,6 +141,7 @@ impl Variant {
         arguments.extend(self.compaction.then(|| "--compaction".to_owned()));
         arguments.extend(self.lean.then(|| "--lean".to_owned()));
         arguments.extend(self.queues.then(|| "--queues".to_owned()));
+        arguments.extend(self.lasting.then(|| "--lasting".to_owned()));
         arguments
     }
 

@@ -10,9 +10,11 @@ use crate::check::queue::Settings;
 use crate::faults::{Cut, Fault, Target};
 use crate::workload::kafka::group::{Protocol, SESSION_TIMEOUT_MS};
 use crate::workload::kafka::producer::MAX_BATCH_BYTES;
+use crate::workload::probes::{Operation, Probe};
 use crate::workload::queue::DEAD_LETTERS;
 use crate::workload::{Role, WorkerKind, operator::Operator, transactions};
 use crate::world::bucket::Trouble;
+use crate::world::drive::Stall;
 use crate::world::{Host, Millis, Rng, Stop};
 
 /// Long enough for Raft groups to go to sleep.
@@ -101,7 +103,9 @@ pub struct Plan {
     unreliable: Host,
 }
 
-const FAULTS: &[fn(&Rng) -> Fault] = &[
+type DrawFault = fn(&Rng) -> Fault;
+
+const FAULTS: &[DrawFault] = &[
     |rng| Fault::Stop(power_loss(rng)),
     |_| Fault::Stop(Stop::Kill),
     |_| Fault::Stop(Stop::Graceful),
@@ -128,6 +132,41 @@ const FAULTS: &[fn(&Rng) -> Fault] = &[
     },
     |_| Fault::BitFlip,
 ];
+
+/// Longer than any run.
+const FOR_EVER: Millis = 3_600_000;
+
+/// Each with the time within which clients must be served. Only silence shows a lost connection, and a slow link is silent too.
+const LASTING_FAULTS: &[(DrawFault, Millis)] = &[
+    (|rng| disk_stall(rng.pick(&[1500, 4000]), rng), 5000),
+    (|rng| disk_stall(FOR_EVER, rng), 5000),
+    (|_| Fault::CannotDial, 5000),
+    (|_| Fault::CannotAccept, 5000),
+    (|_| Fault::HangingConnection, 10_000),
+    (
+        |rng| {
+            let (outbound, inbound) = rng.pick(&[(true, true), (true, false), (false, true)]);
+            Fault::BlackHole { outbound, inbound }
+        },
+        10_000,
+    ),
+    (
+        |rng| Fault::Flap {
+            every: rng.pick(&[300, 900, 2000]),
+        },
+        5000,
+    ),
+    (|_| Fault::Partition(Cut::OnePeer), 5000),
+    (|_| Fault::CannotDialOnePeer, 5000),
+    (|_| Fault::Starve, 5000),
+];
+
+fn disk_stall(ms: Millis, rng: &Rng) -> Fault {
+    Fault::DiskStall(Stall {
+        ms,
+        awaits_snapshot: rng.one_in(2),
+    })
+}
 
 const TROUBLES: [Trouble; 9] = [
     Trouble::Down,
@@ -328,6 +367,43 @@ impl Plan {
             ]);
             self.add_for(Target::LeaderOf(topic), fault, rng);
         }
+    }
+
+    /// One fault on one node takes the place of all others, and lasts until the end. Probes must be served meanwhile.
+    pub fn make_one_node_sick(&mut self, rng: &Rng) {
+        let (fault, within) = rng.pick(LASTING_FAULTS);
+        let (second, its_state) = rng.pick(&[
+            (Operation::CommitOffset, Target::LeaderOf("@groups")),
+            (Operation::Transaction, Target::LeaderOf("@transactions")),
+            (Operation::Queue, Target::LeaderOf(QUEUE_STATE)),
+            (Operation::CreateTopic, Target::Controller),
+        ]);
+        let mut targets = vec![its_state, its_state, Target::Controller];
+        for operation in [Operation::WriteAndRead, second] {
+            for is_kafka in [false, true] {
+                let probe = Probe {
+                    operation,
+                    is_kafka,
+                    within,
+                };
+                self.roles.push(Role::Probe(probe));
+                targets.push(Target::LeaderOf(probe.name()));
+            }
+        }
+        self.topics.truncate(1);
+        // In a third of the plans, the fault begins while the Raft groups sleep.
+        let mut from = rng.within(2000..3000);
+        self.idle = from..from;
+        if rng.one_in(3) {
+            self.idle.end += IDLE;
+            from = self.idle.end - rng.within(0..1500);
+        }
+        self.duration = from.max(self.idle.end) + within + 2000;
+        self.actions = vec![Action {
+            during: from..self.duration,
+            fault: fault(rng),
+            target: rng.pick(&targets),
+        }];
     }
 
     /// Whether the main clients use a compacted topic.

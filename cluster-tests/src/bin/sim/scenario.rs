@@ -49,9 +49,9 @@ pub fn run(seed: u64, variant: &Variant) {
     }
     let has_transactions = variant.transactions || seed % 10 == 7;
     let compacts = variant.compaction
-        || seed % 7 == 6 && !variant.consumer_protocol
+        || seed % 7 == 6 && !variant.consumer_protocol && !variant.lasting
         || variant.queues && has_transactions;
-    let is_lean = variant.lean || variant.queues;
+    let is_lean = variant.lean || variant.queues || variant.lasting;
     let has_consumer_protocol = variant.consumer_protocol || seed % 20 == 16 && !compacts;
     if variant.kafka || matches!(seed % 10, 3 | 8) || has_consumer_protocol {
         plan.add_kafka_clients(&Rng::new(seed.rotate_left(32)));
@@ -70,7 +70,10 @@ pub fn run(seed: u64, variant: &Variant) {
     }
     plan.choose_compression(&Rng::new(seed.rotate_left(16)));
     plan.choose_crowding(&Rng::new(seed.rotate_left(56)));
-    plan.maybe_add_operator(&Rng::new(!seed));
+    match variant.lasting {
+        true => plan.make_one_node_sick(&Rng::new(!seed)),
+        false => plan.maybe_add_operator(&Rng::new(!seed)),
+    }
     let tier_rng = Rng::new(seed.rotate_left(8) ^ 1);
     if !is_lean {
         plan.add_side_topic(&tier_rng);
@@ -204,6 +207,12 @@ impl Scenario {
             );
             let task = self.world.spawn_client(create);
             self.join(Liveness, PATIENCE, &[task], "the topic was not created");
+        }
+        for role in &plan.roles {
+            if let Role::Probe(probe) = role {
+                let task = self.world.spawn_client(probe.set_up(self.actor()));
+                self.join(Liveness, PATIENCE, &[task], "the topic was not created");
+            }
         }
         if let Some(settings) = plan.queue {
             let task = self

@@ -53,6 +53,7 @@ pub enum Invariant {
     QueueDeliveries,
     QueueLocks,
     QueueOutcomes,
+    Availability,
 }
 
 impl fmt::Display for Invariant {
@@ -84,6 +85,7 @@ impl fmt::Display for Invariant {
             Self::QueueDeliveries => "I23 (queue deliveries)",
             Self::QueueLocks => "I24 (queue locks)",
             Self::QueueOutcomes => "I25 (queue outcomes)",
+            Self::Availability => "I26 (availability)",
         })
     }
 }

@@ -4,6 +4,7 @@ pub mod admin;
 mod consumer_groups;
 pub mod kafka;
 pub mod operator;
+pub mod probes;
 pub mod queue;
 mod readers;
 pub mod tables;
@@ -71,6 +72,7 @@ pub enum Role {
     /// Takes messages from the queue.
     Worker(WorkerKind, Settings),
     QueueMonitor(Settings),
+    Probe(probes::Probe),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,6 +114,7 @@ impl Role {
                 WorkerKind::Kafka => Box::pin(kafka::share::consume(&actor, lock)).await,
             },
             Self::QueueMonitor(settings) => Box::pin(queue::monitor(&actor, settings)).await,
+            Self::Probe(probe) => Box::pin(probe.run(&actor)).await,
         }
     }
 
@@ -168,33 +171,41 @@ async fn sleep(ms: Millis) {
     tokio::time::sleep(Duration::from_millis(ms)).await;
 }
 
+fn connect(
+    nodes: &[Host],
+    network: &Arc<Mutex<Network>>,
+    mut options: ClientOptions,
+    rng: &Rng,
+) -> Client {
+    options.ambient = Arc::new(rng.fork());
+    let servers = Vec::from_iter(nodes.iter().map(|node| format!("{node}:{CLIENT_PORT}")));
+    let interface = Interface {
+        host: Host::CLIENTS,
+        network: Arc::clone(network),
+    };
+    Client::connect_with(&servers, options, Arc::new(interface)).expect("valid addresses")
+}
+
 impl Actor {
     pub fn new(world: &World, shared: &Rc<Shared>, is_compacted: bool, rng: Rng) -> Self {
         let options = ClientOptions {
             deadline: DEADLINE,
-            ambient: Arc::new(rng.fork()),
             ..ClientOptions::default()
-        };
-        let servers: Vec<_> = world
-            .nodes()
-            .iter()
-            .map(|node| format!("{node}:{CLIENT_PORT}"))
-            .collect();
-        let interface = Interface {
-            host: Host::CLIENTS,
-            network: Arc::clone(&world.network),
         };
         Self {
             id: shared.actors.replace(shared.actors.get() + 1),
             is_compacted,
             slowness: 1,
-            client: Client::connect_with(&servers, options, Arc::new(interface))
-                .expect("valid addresses"),
+            client: connect(&world.nodes(), &world.network, options, &rng),
             nodes: world.nodes(),
             rng,
             shared: Rc::clone(shared),
             network: Arc::clone(&world.network),
         }
+    }
+
+    fn client_with(&self, options: ClientOptions) -> Client {
+        connect(&self.nodes, &self.network, options, &self.rng)
     }
 
     /// Waits for a random time, and through an idle period. False once the workload is over.

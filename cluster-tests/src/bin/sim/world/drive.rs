@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use imprint_raft::disk::sim::Call;
-use imprint_raft::disk::{Offload, SimDisk, Space};
+use imprint_raft::disk::{DiskWatch, Offload, SimDisk, Space};
 use imprint_raft::journal::history::is_manifest_file;
 use parking_lot::Mutex;
 
@@ -26,6 +26,14 @@ pub fn state_dir() -> PathBuf {
     Path::new(DATA_DIR).join("state")
 }
 
+/// Every disk job takes this long, reads included.
+#[derive(Debug, Clone, Copy)]
+pub struct Stall {
+    pub ms: Millis,
+    /// It begins once a snapshot is written, so that it hits the purge.
+    pub awaits_snapshot: bool,
+}
+
 pub struct Drive {
     pub disk: SimDisk,
     rng: Rng,
@@ -38,6 +46,9 @@ struct State {
     jobs: BTreeMap<(Millis, u64), Job>,
     submitted: u64,
     extra_latency: Millis,
+    stall: Option<Stall>,
+    /// Of the running process. It sees a stalled job as a sync in flight.
+    watch: Option<Arc<DiskWatch>>,
     full: bool,
     /// How long the process lives on after its next write of a manifest, and then when it dies.
     manifest_stall: Option<Millis>,
@@ -69,6 +80,9 @@ impl State {
             return Some(io::Error::other("the node has crashed"));
         }
         let name = path.file_name().and_then(|name| name.to_str());
+        if let Some(stall) = &mut self.stall {
+            stall.awaits_snapshot &= !name.is_some_and(|name| name.starts_with("snapshot"));
+        }
         if call == Call::Write && name.is_some_and(is_manifest_file) {
             if let Some(stall) = self.manifest_stall.take() {
                 self.dies_at = Some(now() + stall);
@@ -102,6 +116,19 @@ impl Drive {
     /// Each disk job takes up to this much longer.
     pub fn set_extra_latency(&self, latency: Millis) {
         self.state.lock().extra_latency = latency;
+    }
+
+    /// `None` ends the stall, also for the jobs that wait.
+    pub fn set_stall(&self, stall: Option<Stall>) {
+        let mut state = self.state.lock();
+        state.stall = stall;
+        let jobs = std::mem::take(&mut state.jobs).into_iter();
+        let latest = stall.map_or(now(), |_| Millis::MAX);
+        state.jobs = BTreeMap::from_iter(jobs.map(|((due, id), job)| ((due.min(latest), id), job)));
+    }
+
+    pub(super) fn report_to(&self, watch: &Arc<DiskWatch>) {
+        self.state.lock().watch = Some(Arc::clone(watch));
     }
 
     /// At zero, writes to a Raft group's files fail.
@@ -167,13 +194,21 @@ impl Drive {
 }
 
 impl Offload for Drive {
-    fn run(&self, job: Job) {
+    fn run(&self, mut job: Job) {
         let mut state = self.state.lock();
         state.submitted += 1;
-        let key = (
-            now() + self.rng.within(0..3 + state.extra_latency),
-            state.submitted,
-        );
+        let mut due = now() + self.rng.within(0..3 + state.extra_latency);
+        if let Some(stall) = state.stall.filter(|stall| !stall.awaits_snapshot)
+            && let Some(watch) = &state.watch
+        {
+            let (end_sync, stalled) = (watch.simulate_sync(Path::new(DATA_DIR)), job);
+            due += stall.ms;
+            job = Box::new(move || {
+                end_sync();
+                stalled();
+            });
+        }
+        let key = (due, state.submitted);
         state.jobs.insert(key, job);
     }
 

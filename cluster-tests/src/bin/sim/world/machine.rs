@@ -32,6 +32,9 @@ const HTTP_PORT: u16 = 7462;
 /// How long a crash waits for the disk change that it is meant to interrupt.
 const CRASH_WITHIN: Millis = 150;
 
+const STARVED_RUN: Millis = 50;
+const STARVED_PERIOD: Millis = 400;
+
 /// How a process ends.
 #[derive(Debug, Clone, Copy)]
 pub enum Stop {
@@ -89,6 +92,8 @@ pub struct Machine {
     stops: u32,
     pauses: u32,
     frozen: bool,
+    /// The process runs only for [`STARVED_RUN`] of each [`STARVED_PERIOD`].
+    pub is_starved: bool,
 }
 
 /// Default timing. Sizes are the smallest allowed, so that a short run reads from disk and meets the limits.
@@ -185,6 +190,7 @@ impl Machine {
             stops: 0,
             pauses: 0,
             frozen: false,
+            is_starved: false,
         }
     }
 
@@ -242,18 +248,23 @@ impl Machine {
     }
 
     pub(super) fn next_disk_job(&self) -> Option<Millis> {
-        self.drive.next_due().filter(|_| self.pauses == 0)
+        self.drive.next_due().filter(|_| !self.is_paused())
+    }
+
+    fn is_paused(&self) -> bool {
+        self.pauses > 0 || self.is_starved && now() % STARVED_PERIOD >= STARVED_RUN
     }
 
     pub(super) fn run_until(&mut self, time: Millis) {
         if self.running.is_none() && self.stops == 0 && self.service == Service::Member {
             self.start();
         }
+        let is_paused = self.is_paused();
         let Some(running) = &mut self.running else {
             return;
         };
         set_running_host(Some(self.host));
-        let was_frozen = std::mem::replace(&mut self.frozen, self.pauses > 0);
+        let was_frozen = std::mem::replace(&mut self.frozen, is_paused);
         if !self.frozen {
             if was_frozen {
                 running.process.skip_to_now();
@@ -296,6 +307,7 @@ impl Machine {
             self.drive.clone(),
             self.clock.clone(),
         );
+        self.drive.report_to(&io.watch);
         let seams = Seams {
             io: io.with_fatal_hook(Arc::new(exited)),
             net: Arc::new(self.interface.clone()),

@@ -28,6 +28,12 @@ pub struct Link {
     pub cuts: u32,
     pub delay: Millis,
     pub bytes_per_ms: Option<u64>,
+    /// Drops both directions of the connections that the sender dials. Those that it accepts work.
+    pub drops_dials: bool,
+    /// Larger segments never arrive.
+    pub max_segment_bytes: Option<usize>,
+    /// It is cut and whole in turns, for this long each.
+    pub flaps_every: Option<Millis>,
 }
 
 /// One end of a connection, and the index of the pipe that it writes to.
@@ -62,6 +68,8 @@ struct Pipe {
     reader_closed: bool,
     /// The receiver has dropped the connection, and the writer knows.
     broken: bool,
+    /// Nothing arrives, while other connections work.
+    hangs: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
@@ -166,7 +174,7 @@ impl Network {
             if at > now() {
                 return;
             }
-            let passes = self.passes(self.pipes[socket.0].from, self.pipes[socket.0].to);
+            let passes = self.next_packet_passes(socket);
             let pipe = &mut self.pipes[socket.0];
             if !passes {
                 pipe.retransmit_after = FIRST_RETRANSMIT.max(pipe.retransmit_after * 2);
@@ -195,7 +203,44 @@ impl Network {
     }
 
     fn passes(&mut self, from: Host, to: Host) -> bool {
-        self.link(from, to).cuts == 0 && !self.powered_off.contains(&to)
+        let link = *self.link(from, to);
+        let is_down = link.flaps_every.is_some_and(|time| now() / time % 2 == 1);
+        link.cuts == 0 && !is_down && !self.powered_off.contains(&to)
+    }
+
+    fn next_packet_passes(&mut self, socket: Socket) -> bool {
+        let pipe = &self.pipes[socket.0];
+        let (from, to, hangs) = (pipe.from, pipe.to, pipe.hangs);
+        let len = match pipe.in_flight.front() {
+            Some((_, Packet::Data { bytes, .. })) => bytes.len(),
+            _ => 0,
+        };
+        // The first pipe of a connection is the dialler's.
+        let dialled = &self.pipes[socket.0 & !1];
+        let is_dropped = self.link(dialled.from, dialled.to).drops_dials;
+        let fits = self
+            .link(from, to)
+            .max_segment_bytes
+            .is_none_or(|max| len <= max);
+        !hangs && !is_dropped && fits && self.passes(from, to)
+    }
+
+    /// Makes one open connection between `host` and another node hang.
+    pub fn hang_connection(&mut self, host: Host) {
+        let is_wanted = |first: &usize| {
+            let ends = [self.pipes[*first].from, self.pipes[*first].to];
+            let is_open = !self.pipes[*first].reader_closed && !self.pipes[first + 1].reader_closed;
+            is_open && ends.contains(&host) && !ends.contains(&Host::CLIENTS)
+        };
+        let open = Vec::from_iter((0..self.pipes.len()).step_by(2).filter(is_wanted));
+        let first = self.rng.pick(&open);
+        for pipe in &mut self.pipes[first..first + 2] {
+            pipe.hangs = true;
+        }
+    }
+
+    pub fn end_hangs(&mut self) {
+        self.pipes.iter_mut().for_each(|pipe| pipe.hangs = false);
     }
 
     fn send(&mut self, socket: Socket, packet: Packet) {
@@ -229,7 +274,7 @@ impl Network {
         to: Host,
         port: u16,
     ) -> Option<io::Result<Socket>> {
-        if !self.passes(from, to) || !self.passes(to, from) {
+        if !self.passes(from, to) || !self.passes(to, from) || self.link(from, to).drops_dials {
             return None;
         }
         let Some(backlog) = self.listeners.get_mut(&(to, port)) else {

@@ -74,7 +74,7 @@ impl<'a> Client<'a> {
     }
 
     /// After a failure it starts again from the bootstrap servers.
-    async fn ask_any<R: Api>(&mut self, request: &R) -> Option<R::Response> {
+    pub async fn ask_any<R: Api>(&mut self, request: &R) -> Option<R::Response> {
         let node = self.actor.rng.pick(&self.brokers);
         let response = self.connections.call(node, request).await;
         if response.is_none() {

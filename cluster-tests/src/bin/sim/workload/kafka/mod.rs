@@ -5,6 +5,7 @@
 mod client;
 pub mod consumer;
 pub mod group;
+pub mod probes;
 pub mod producer;
 mod sender;
 pub mod share;

@@ -39,6 +39,7 @@ versions! {
     AddOffsetsToTxnRequest: 3,
     AddPartitionsToTxnRequest: 3,
     ConsumerGroupHeartbeatRequest: 1,
+    CreateTopicsRequest: 7,
     EndTxnRequest: 3,
     FetchRequest: 12,
     FindCoordinatorRequest: 3,
@@ -91,6 +92,11 @@ impl<'a> Connections<'a> {
             request_timeout: Duration::from_millis(actor.rng.pick(&[1200, 3000])),
             are_flaky: actor.rng.one_in(3),
         }
+    }
+
+    /// From now on only the node or the network ends a request within 30 s.
+    pub fn wait_like_java(&mut self) {
+        (self.request_timeout, self.are_flaky) = (Duration::from_secs(30), false);
     }
 
     pub async fn connect(&mut self, node: Host) -> Option<()> {

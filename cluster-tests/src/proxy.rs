@@ -1,4 +1,4 @@
-//! The links between nodes: TCP proxies that can be cut, delayed and limited in bandwidth.
+//! The links between nodes: TCP proxies that can be cut, delayed, limited in bandwidth and made to lose packets.
 //!
 //! Every node is known to the others by its proxy's address. A proxy learns who dials from the hello
 //! that opens each connection, so a link is a pair of nodes and can be cut alone.
@@ -25,6 +25,9 @@ const WINDOW_CHUNKS: usize = 256;
 /// How much a link queues ahead, so that a late timer costs no bandwidth.
 const QUEUE: Duration = Duration::from_millis(10);
 
+/// The largest packet that Ethernet carries.
+pub const MTU: usize = 1500;
+
 /// From one node to another.
 type Way = (u64, u64);
 
@@ -44,7 +47,29 @@ struct Proxy {
 struct Network {
     /// Diallers that cannot reach a node.
     cut: watch::Sender<BTreeSet<Way>>,
+    losses: watch::Sender<Losses>,
     shape: Mutex<Shape>,
+}
+
+/// What never arrives. As with TCP, the connection stays open and all that follows on it waits.
+#[derive(Default)]
+struct Losses {
+    /// The most bytes that pass at once.
+    packet_limits: BTreeMap<Way, usize>,
+    /// By dialler and listener: the connections from before this time hang.
+    hung_before: BTreeMap<Way, Instant>,
+}
+
+/// A connection's dialler and listener, and when it was made.
+type Origin = (Way, Instant);
+
+impl Losses {
+    fn passes(&self, way: Way, (dialled, at): Origin, bytes: usize) -> bool {
+        self.packet_limits
+            .get(&way)
+            .is_none_or(|limit| bytes <= *limit)
+            && self.hung_before.get(&dialled).is_none_or(|hung| at > *hung)
+    }
 }
 
 #[derive(Default)]
@@ -121,8 +146,21 @@ impl Links {
         others.for_each(|other| self.cut(node, *other));
     }
 
-    /// Restores all links that were cut. Delay and bandwidth stay.
+    /// Holds back what `from` sends to `to` in pieces of more than `bytes`, as a wrong MTU would.
+    pub fn limit_packets(&self, from: u64, to: u64, bytes: usize) {
+        let limit = |losses: &mut Losses| losses.packet_limits.extend([((from, to), bytes)]);
+        self.network.losses.send_modify(limit);
+    }
+
+    /// Silences the connections that `from` has made to `to`. New ones work.
+    pub fn hang_connections(&self, from: u64, to: u64) {
+        let hang = |losses: &mut Losses| losses.hung_before.extend([((from, to), Instant::now())]);
+        self.network.losses.send_modify(hang);
+    }
+
+    /// Ends all cuts and losses. Delay and bandwidth stay.
     pub fn heal(&self) {
+        self.network.losses.send_replace(Losses::default());
         self.network.cut.send_modify(BTreeSet::clear);
     }
 }
@@ -154,8 +192,9 @@ impl Network {
             dialler.set_nodelay(true)?;
             target.set_nodelay(true)?;
             let (near, far) = (dialler.split(), target.split());
-            let requests = self.carry((from, node), hello.as_slice().chain(near.0), far.1);
-            let replies = self.carry((node, from), far.0, near.1);
+            let origin = ((from, node), Instant::now());
+            let requests = self.carry((from, node), origin, hello.as_slice().chain(near.0), far.1);
+            let replies = self.carry((node, from), origin, far.0, near.1);
             tokio::try_join!(requests, replies).map(drop)
         };
         let mut cut = self.cut.subscribe();
@@ -171,6 +210,7 @@ impl Network {
     async fn carry(
         &self,
         way: Way,
+        origin: Origin,
         mut from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
     ) -> io::Result<()> {
@@ -187,8 +227,11 @@ impl Network {
             io::Result::Ok(())
         };
         let deliver = async {
+            let mut losses = self.losses.subscribe();
             while let Some((arrives, chunk)) = arriving.recv().await {
                 wait_until(arrives).await;
+                let passes = |losses: &Losses| losses.passes(way, origin, chunk.len());
+                losses.wait_for(passes).await.map_err(io::Error::other)?;
                 to.write_all(&chunk).await?;
             }
             to.shutdown().await

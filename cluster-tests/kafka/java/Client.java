@@ -1,5 +1,7 @@
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import java.io.BufferedReader;
+import java.io.InputStreamReader;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -33,7 +35,8 @@ final class Client {
     private static void produce(Properties config, String topic) throws Exception {
         try (var producer = new KafkaProducer<>(config, new StringSerializer(), new StringSerializer())) {
             var sent = new ArrayList<Future<?>>();
-            for (var line : new String(System.in.readAllBytes(), UTF_8).split("\n")) {
+            var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
+            for (var line = input.readLine(); line != null; line = input.readLine()) {
                 var fields = line.split("\t");
                 var record = new ProducerRecord<>(topic, null, Long.valueOf(fields[1]), fields[0], fields[3]);
                 for (var header : fields[2].split(",")) {

@@ -92,7 +92,12 @@ async fn main() -> ExitCode {
 }
 
 async fn soak(seed: u64, length: Duration) -> Result<(), String> {
-    let mut cluster = Cluster::start_with(&[("IMPRINT_STORAGE_RETENTION_CHECK", "1s")]).await;
+    let mut cluster = Cluster::start_with(&[
+        ("IMPRINT_STORAGE_RETENTION_CHECK", "1s"),
+        // The runtime of larger machines.
+        ("IMPRINT_WORKER_THREADS", "4"),
+    ])
+    .await;
     let topic = cluster.create_topic(TOPIC, &SETTINGS).await;
     let load = Load::start_paced(&cluster, TOPIC, WRITERS, PACE);
     let readers = Readers::start(&cluster, TOPIC, READERS);

@@ -28,8 +28,9 @@ fn strict() -> bool {
     std::env::var_os("CLUSTER_TESTS_STRICT").is_some()
 }
 
-async fn start() -> (Cluster, v1::Topic) {
-    let cluster = Cluster::start().await;
+/// One worker thread selects tokio's single-threaded runtime. Half of the tests use each runtime, whatever the machine.
+async fn start(worker_threads: &str) -> (Cluster, v1::Topic) {
+    let cluster = Cluster::start_with(&[("IMPRINT_WORKER_THREADS", worker_threads)]).await;
     let topic = cluster
         .create_topic(TOPIC, &[("segment_bytes", "64KiB")])
         .await;
@@ -38,7 +39,7 @@ async fn start() -> (Cluster, v1::Topic) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_loses_nothing_and_comes_back_identical() {
-    let (mut cluster, topic) = start().await;
+    let (mut cluster, topic) = start("4").await;
     let load = Load::start(&cluster, TOPIC, 4);
     let mut gaps = Vec::new();
     for round in 1..=rounds() {
@@ -71,7 +72,7 @@ async fn a_killed_leader_loses_nothing_and_comes_back_identical() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_killed_at_once_lose_nothing() {
-    let (mut cluster, topic) = start().await;
+    let (mut cluster, topic) = start("1").await;
     let load = Load::start(&cluster, TOPIC, 4);
     for round in 1..=rounds() {
         load.wait_for(50).await;
@@ -87,7 +88,7 @@ async fn all_killed_at_once_lose_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_cut_off_is_replaced_and_follows_after_healing() {
-    let (cluster, topic) = start().await;
+    let (cluster, topic) = start("4").await;
     let load = Load::start(&cluster, TOPIC, 4);
     load.wait_for(50).await;
     let leader = cluster.leader_of(TOPIC).await;
@@ -101,7 +102,7 @@ async fn a_leader_cut_off_is_replaced_and_follows_after_healing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_leader_is_replaced_and_follows_when_it_wakes() {
-    let (cluster, topic) = start().await;
+    let (cluster, topic) = start("1").await;
     let load = Load::start(&cluster, TOPIC, 4);
     load.wait_for(50).await;
     let leader = cluster.leader_of(TOPIC).await;
@@ -115,7 +116,7 @@ async fn a_paused_leader_is_replaced_and_follows_when_it_wakes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_stops_in_good_order_and_needs_nothing_that_can_be_rebuilt() {
-    let (mut cluster, topic) = start().await;
+    let (mut cluster, topic) = start("4").await;
     let load = Load::start(&cluster, TOPIC, 2);
     for id in NODES {
         load.wait_for(20).await;
@@ -137,7 +138,7 @@ async fn a_node_stops_in_good_order_and_needs_nothing_that_can_be_rebuilt() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_emptied_data_directory_is_not_taken_for_the_old_node() {
-    let (mut cluster, _topic) = start().await;
+    let (mut cluster, _topic) = start("1").await;
     cluster.kill(3);
     std::fs::remove_dir_all(&cluster.node(3).data_dir).expect("a killed node's directory");
     cluster.start_node(3);

@@ -12,11 +12,11 @@ use imprint_cluster_tests::load::Load;
 const TOPIC: &str = "events";
 
 /// What happens to every fdatasync of a process, until it is dropped.
-struct Fault(Child);
+pub struct Fault(Child);
 
 impl Fault {
     /// Attaches to a process.
-    fn inject(pid: u32, what: &str) -> Fault {
+    pub fn inject(pid: u32, what: &str) -> Fault {
         let strace = Command::new("strace")
             .args(["-f", "-o", "/dev/null", "-e", "trace=fdatasync", "-e"])
             .arg(format!("inject=fdatasync:{what}"))

@@ -38,6 +38,7 @@ mod refusals;
 mod released;
 mod restored;
 mod retention;
+mod sick;
 mod terms;
 mod tiering;
 mod tls;

@@ -1,0 +1,160 @@
+//! One node stays sick while the others serve clients, with default settings.
+
+mod stalls;
+
+use std::time::Duration;
+
+use imprint_client::{NewTopic, v1};
+use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::hold::hold_audit;
+use imprint_cluster_tests::load::{Load, Pace};
+use imprint_cluster_tests::proxy::MTU;
+
+use crate::disk_faults::Fault;
+
+const TOPIC: &str = "events";
+/// The harness would otherwise raise it.
+const DEFAULT_SLOW_SYNC: (&str, &str) = ("IMPRINT_STORAGE_SLOW_SYNC", "1s");
+
+fn others(node: u64) -> impl Iterator<Item = u64> {
+    (1..=3).filter(move |other| *other != node)
+}
+
+async fn create_topic(cluster: &Cluster, partitions: u32) -> v1::Topic {
+    let new = NewTopic {
+        name: TOPIC.into(),
+        partitions,
+        replication: 3,
+        settings: Default::default(),
+    };
+    let created = cluster.client().admin().create_topic(new).await;
+    created.expect("a new topic")
+}
+
+/// Node 3 leads the partition, and no balance takes it away.
+async fn led_by_node_3() -> (Cluster, v1::Topic) {
+    let cluster = Cluster::start().await;
+    let topic = create_topic(&cluster, 1).await;
+    cluster.imprint_ok(&["leader", "transfer", TOPIC, "--to", "3"]);
+    (cluster, topic)
+}
+
+fn large_writes(cluster: &Cluster) -> Load {
+    let pace = Pace {
+        payload_bytes: 2 * MTU,
+        pause: Duration::from_millis(10),
+    };
+    Load::start_paced(cluster, TOPIC, 3, pace)
+}
+
+/// Waits until node 1's health and metrics name the cause, and nodes 1 and 2 are ready.
+async fn expect_sick_node_3(cluster: &Cluster, words: &str, cause: &str) {
+    let series = format!("imprint_node_sick{{node=\"3\",cause=\"{cause}\"}} 1");
+    eventually(&series, async || cluster.metrics(1).contains(&series)).await;
+    eventually(words, async || {
+        let health = cluster.imprint_at(1, &["cluster", "health", "--timeout", "3s"]);
+        let text = String::from_utf8_lossy(&health.stdout);
+        !health.status.success() && text.contains(&format!("node 3 {words}"))
+    })
+    .await;
+    for node in others(3) {
+        let ready = cluster.imprint_at(node, &["cluster", "wait-ready", "--local"]);
+        assert!(ready.status.success(), "{ready:?}");
+    }
+}
+
+async fn heal_and_audit(mut cluster: Cluster, topic: &v1::Topic, load: Load) {
+    cluster.links.heal();
+    cluster.wait_ready().await;
+    hold_audit(&cluster, topic, &load.finish().await).await;
+    cluster.imprint_ok(&["cluster", "wait-ready", "--timeout", "60s"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sleeping_leader_that_cannot_dial_is_replaced() {
+    let (cluster, topic) = led_by_node_3().await;
+    tokio::time::sleep(Duration::from_secs(7)).await;
+    others(3).for_each(|other| cluster.links.block(3, other));
+    let load = large_writes(&cluster);
+    load.wait_for(50).await;
+    expect_sick_node_3(
+        &cluster,
+        "accepts connections but makes none",
+        "cannot_dial",
+    )
+    .await;
+    heal_and_audit(cluster, &topic, load).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_large_packets_are_lost_is_replaced() {
+    let (cluster, topic) = led_by_node_3().await;
+    let load = large_writes(&cluster);
+    load.wait_for(20).await;
+    for other in others(3) {
+        cluster.links.limit_packets(3, other, MTU);
+        cluster.links.limit_packets(other, 3, MTU);
+    }
+    load.wait_for(50).await;
+    // Only a node with something large to send finds the cause.
+    cluster.imprint_ok(&["leader", "transfer", TOPIC, "--to", "1"]);
+    let words = "answers small messages but not large ones";
+    expect_sick_node_3(&cluster, words, "loses_large_messages").await;
+    heal_and_audit(cluster, &topic, load).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn of_two_nodes_that_reach_only_the_third_one_gives_way() {
+    let (cluster, topic) = led_by_node_3().await;
+    let load = large_writes(&cluster);
+    cluster.links.cut(2, 3);
+    expect_sick_node_3(
+        &cluster,
+        "cannot reach a node that others reach",
+        "partly_cut",
+    )
+    .await;
+    eventually("another node leads", async || {
+        cluster.leader_of(TOPIC).await != 3
+    })
+    .await;
+    load.wait_for(50).await;
+    heal_and_audit(cluster, &topic, load).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs strace and root"]
+async fn the_leaders_of_a_slow_disk_spread_and_do_not_return_at_once() {
+    let cluster =
+        Cluster::start_with(&[DEFAULT_SLOW_SYNC, ("IMPRINT_BALANCE_INTERVAL", "1s")]).await;
+    let topic = create_topic(&cluster, 30).await;
+    let load = Load::start(&cluster, TOPIC, 2);
+    let count = async |node| {
+        let admin = cluster.client().admin();
+        let partitions = admin.describe_partitions(TOPIC).await.unwrap_or_default();
+        partitions
+            .iter()
+            .filter(|one| one.leader_node == node)
+            .count()
+    };
+    eventually("node 3 leads a third", async || count(3).await == 10).await;
+    cluster.imprint_ok(&["leader", "balance", "off"]);
+    let fault = Fault::inject(cluster.pid(3), "delay_enter=3000000");
+    eventually("the others lead all", async || {
+        count(1).await + count(2).await == 30
+    })
+    .await;
+    let on_node_1 = count(1).await;
+    assert!((12..=18).contains(&on_node_1), "{on_node_1} of 30");
+    expect_sick_node_3(&cluster, "has a slow disk", "slow_disk").await;
+
+    drop(fault);
+    cluster.imprint_ok(&["leader", "balance", "on"]);
+    eventually("the disk recovers", async || {
+        cluster.metrics(3).contains("imprint_disk_slow 0")
+    })
+    .await;
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    assert_eq!(count(3).await, 0, "the quiet period has not passed");
+    hold_audit(&cluster, &topic, &load.finish().await).await;
+}

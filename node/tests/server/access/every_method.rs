@@ -1,7 +1,8 @@
 //! Every gRPC method and HTTP route, at every node: anonymously, without each right that it needs, and with exactly those.
 
 use super::{Need, Secured, User, X};
-use bytes::{Buf, BufMut};
+use bytes::Bytes;
+use imprint_proto::unary::Encoded;
 use imprint_proto::v1::{
     self,
     AclResource::{Cluster, Group, Topic, TransactionalId},
@@ -10,11 +11,7 @@ use imprint_proto::v1::{
 use prost::{Message, encoding};
 use prost_types::{FileDescriptorProto, FileDescriptorSet, field_descriptor_proto::Type};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tonic::{
-    Code, Request, Status,
-    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
-    transport::Channel,
-};
+use tonic::{Code, Request, Status, transport::Channel};
 
 /// What a method needs; `None` if it is served anonymously.
 #[rustfmt::skip]
@@ -186,13 +183,13 @@ async fn call(
 ) -> Result<(), Status> {
     let mut client = tonic::client::Grpc::new(channel.clone());
     client.ready().await.unwrap();
-    let messages = tokio_stream::once(message.to_vec());
+    let messages = tokio_stream::once(Bytes::copy_from_slice(message));
     let request = match user {
         Some(user) => user.request(messages),
         None => Request::new(messages),
     };
     let mut responses = client
-        .streaming(request, path.parse().unwrap(), Raw)
+        .streaming(request, path.parse().unwrap(), Encoded)
         .await?
         .into_inner();
     let first = responses.message().await?.unwrap_or_default();
@@ -207,42 +204,5 @@ async fn call(
         "" => Ok(()),
         "PERMISSION_DENIED" => Err(Status::permission_denied(polled.error)),
         _ => Err(Status::unknown(polled.error)),
-    }
-}
-
-/// Passes encoded messages through.
-struct Raw;
-
-impl Codec for Raw {
-    type Encode = Vec<u8>;
-    type Decode = Vec<u8>;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for Raw {
-    type Item = Vec<u8>;
-    type Error = Status;
-
-    fn encode(&mut self, item: Vec<u8>, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        out.put_slice(&item);
-        Ok(())
-    }
-}
-
-impl Decoder for Raw {
-    type Item = Vec<u8>;
-    type Error = Status;
-
-    fn decode(&mut self, input: &mut DecodeBuf<'_>) -> Result<Option<Vec<u8>>, Status> {
-        Ok(Some(input.copy_to_bytes(input.remaining()).to_vec()))
     }
 }

@@ -1,6 +1,6 @@
 //! What must hold once faults have stopped, asked of every node through its client interface.
 //!
-//! A send whose outcome is unknown may or may not be stored, at most once. Everything else is strict:
+//! A send whose outcome is unknown may be stored once, at any later time, or never. Everything else is strict:
 //! what was acknowledged stands at its offset with its bytes on every node, offsets are dense, nothing
 //! is stored that nobody sent or that was refused, nothing is stored twice, and each producer's messages
 //! keep their order. A node may lag, and then serves a prefix; it may never serve anything else. Only
@@ -274,9 +274,14 @@ fn check_order(node: u64, log: &NodeLog, ledger: &Ledger) -> Result<(), AuditErr
     for (who, sent) in ledger.by_producer() {
         places.extend(sent.iter().enumerate().map(|(n, text)| (text, (who, n))));
     }
-    let mut last = BTreeMap::new();
-    for (who, n) in log.payloads.values().filter_map(|text| places.get(text)) {
-        if last.insert(who, n).is_some_and(|before| before > n) {
+    let mut newest = BTreeMap::new();
+    for (offset, text) in &log.payloads {
+        let Some((who, n)) = places.get(text) else {
+            continue;
+        };
+        let newest = newest.entry(who).or_insert(n);
+        *newest = n.max(newest);
+        if *newest > n && ledger.by_offset().contains_key(offset) {
             return Err(Broken(format!(
                 "node {node}: producer {who}'s messages are out of order"
             )));
@@ -405,12 +410,14 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_order_is_found() {
+    fn only_a_message_of_unknown_outcome_may_follow_a_later_one() {
         let (mut log, mut ledger) = sound();
         ledger.sent(1, "e");
         ledger.sent(1, "f");
         log.payloads.insert(4, "f".into());
         log.payloads.insert(5, "e".into());
+        assert_eq!(check_log(1, &log, &ledger), Ok(()));
+        ledger.acknowledged(5, "e");
         assert!(is_broken(&log, &ledger));
     }
 

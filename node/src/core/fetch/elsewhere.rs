@@ -63,6 +63,12 @@ fn is_silence(failure: &Failure) -> bool {
     )
 }
 
+pub(super) fn at_offset(offset: u64) -> v1::Position {
+    v1::Position {
+        at: Some(v1::position::At::Offset(offset)),
+    }
+}
+
 impl Fetch {
     /// Reads from the local replica if there is one, else from another. A damaged range is read from the next replica.
     pub(super) async fn read_anywhere<T, F>(
@@ -125,12 +131,29 @@ impl Fetch {
         context: &CallContext,
     ) -> Result<Polled, Failure> {
         // A long poll cannot hold a share while it waits on the other node, but none starts while the budget is used up.
-        let free = self.read_budget.wait_below_limit();
-        self.wanted(request, context).wait_for_budget(free).await?;
+        let (budget, want) = (&self.read_budget, self.wanted(request, context));
+        want.wait_for_budget(budget.wait_below_limit()).await?;
         let mut head = self.wait_there(node, request, context).await?;
+        let bytes = head.batches.len() as u64;
+        let mut held = match budget.take(bytes) {
+            Some(held) => held,
+            None if bytes == 0 => budget.take_anyway(0),
+            // Other replies took the budget meanwhile. This one is dropped, and read again when it fits.
+            None => {
+                let again = v1::PollRequest {
+                    position: Some(at_offset(head.position_offset)),
+                    max_bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
+                    max_wait_ms: 0,
+                    ..request.clone()
+                };
+                drop(head);
+                let held = want.wait_for_budget(budget.take_when_free(bytes)).await?;
+                head = self.wait_there(node, &again, context).await?;
+                held
+            }
+        };
         let batches = std::mem::take(&mut head.batches);
-        // The batches are in memory already, so other reads wait for their budget.
-        let held = self.read_budget.take_anyway(batches.len() as u64);
+        held.settle(batches.len() as u64);
         Ok(Polled {
             head,
             batches: vec![batches],
@@ -164,9 +187,7 @@ impl Fetch {
                 return Ok(answer);
             }
             // From where the first answer pointed to: "the end" must not move while waiting.
-            request.position = Some(v1::Position {
-                at: Some(v1::position::At::Offset(answer.position_offset)),
-            });
+            request.position = Some(at_offset(answer.position_offset));
             tokio::time::sleep(ASK_AGAIN_AFTER).await;
         }
     }

@@ -6,6 +6,7 @@
 
 use super::{
     Fetch,
+    elsewhere::at_offset,
     expand::Form,
     guarded::MAX_THROTTLE,
     isolation::visible_end,
@@ -252,9 +253,7 @@ impl Fetch {
             topic: hosted.found.topic.name.clone(),
             partition: hosted.found.index,
             isolation: isolation.into(),
-            position: Some(v1::Position {
-                at: Some(v1::position::At::Offset(offset)),
-            }),
+            position: Some(at_offset(offset)),
             max_bytes: u32::try_from(max_bytes.max(1)).unwrap_or(u32::MAX),
             packed: form == Form::Stored,
             gaps: true,

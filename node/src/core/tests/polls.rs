@@ -252,6 +252,31 @@ async fn many_waiting_polls_leave_room_for_other_calls() {
     assert!(started.elapsed() < Duration::from_millis(300));
 }
 
+#[tokio::test(start_paused = true)]
+async fn forwarded_polls_that_wake_together_stay_within_the_read_budget() {
+    let cluster = FakeCluster::start(3).await;
+    create(&cluster, 3, "t", 1, 1).await;
+    let core = cluster.core(2);
+    let (budget, batch) = (core.read_budget(), batch(100));
+    let _others = budget.take_anyway(budget.limit() - 2 * batch.len() as u64);
+    let read = async |_| {
+        let waiting = v1::PollRequest {
+            max_wait_ms: 20_000,
+            ..poll(At::Last(0))
+        };
+        let polled = core.poll_in_pieces(waiting, &short(60_000)).await;
+        let polled = polled.expect("woken");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        assert!(budget.used() <= budget.limit());
+        assert_eq!(offsets(polled.into_response().batches).len(), 100);
+    };
+    let write = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        core.send(send(batch), &context()).await.expect("sent");
+    };
+    tokio::join!(futures_util::future::join_all((0..20).map(read)), write);
+}
+
 /// A time-out would hide the damage.
 #[tokio::test(start_paused = true)]
 async fn damage_is_told_though_a_replica_cannot_be_asked() {

@@ -1,6 +1,7 @@
 //! One node stays sick while the others serve clients, with default settings.
 
 mod stalls;
+mod wide;
 
 use std::time::Duration;
 

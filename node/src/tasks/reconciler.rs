@@ -298,6 +298,11 @@ async fn open(
     if let Some(offset) = state.sections.restore.first_offsets.get(&group.0) {
         replicas.set_first_offset(group, *offset);
     }
+    // A node can fall sick after the plan, since a wide topic takes long to open.
+    let mut nodes = partition.replicas.iter().map(|one| one.node_id);
+    if let Some(first) = nodes.find(|id| core.node.is_fit(NodeId(*id))) {
+        replica.preferred = first == node;
+    }
     let is_added = state.is_adding(partition, node);
     let opening = async {
         let machine = machine_of(core, topic, group)?;

@@ -33,6 +33,7 @@ all() { render "${ALL[@]}" "$@"; }
 lint() { helm lint --strict --kube-version 1.28.0 "$CHART" --set image.repository=imprint "$@"; }
 pod_template() { all --set "replicas=$1" -s templates/nodes.yaml | sed -n '/^  template:/,$p' | grep .; }
 same_pods() { pod_template 3 >"$work/three" && pod_template 5 | diff "$work/three" -; }
+has_no_affinity() { render "$@" >"$work/shared" && ! grep podAntiAffinity "$work/shared"; }
 packaged() { helm package "$CHART" -d "$work" && CHART=$work/imprint-$(version).tgz all; }
 
 check "the defaults pass the lint" lint
@@ -44,6 +45,13 @@ check "a large number stays whole" prints '"IMPRINT_LIMITS_MAX_CONNECTIONS", val
 check "a nested setting is a variable" prints '"IMPRINT_KAFKA_AUTO_CREATE_TOPICS", value: "true"' all
 check "a setting overrides the chart's" prints '"IMPRINT_AUTH_REQUIRED", value: "false"' all --set settings.auth.required=false
 check "probes follow tls.http" prints 'path: /readyz, port: http, scheme: HTTP}' all --set settings.tls.http=off
+echo 'settings: {tls.http: off}' >"$work/off.yml"
+check "YAML's off stays off" prints '"IMPRINT_TLS_HTTP", value: "off"' all -f "$work/off.yml"
+check "probes follow YAML's off" prints 'path: /readyz, port: http, scheme: HTTP}' all -f "$work/off.yml"
+check "each node has a worker to itself" prints '"requiredDuringSchedulingIgnoredDuringExecution":[{"labelSelector"' render
+check "a given affinity is kept beside that" prints '"topologyKey":"rack"},{"labelSelector"' \
+  render --set 'affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey=rack'
+check "nodes may share workers on request" has_no_affinity --set spread.hosts=DoNotSchedule
 check "jobs log in as the first administrator" prints 'value: "root"' all -s templates/users.yaml
 check "each load balancer has its annotation" prints '"name":"lb-3"' all
 check "the certificate has each outside name" prints kafka-3.example.com all -s templates/certificates.yaml

@@ -21,6 +21,10 @@ main() {
   secure
 }
 
+# The test's cluster has one worker.
+helm() { if [[ $1 == install ]]; then command helm "$@" --set spread.hosts=DoNotSchedule; else command helm "$@"; fi; }
+export -f helm
+
 plaintext() {
   use_namespace plain
   check "the manual's first commands deliver a message" prints hello manual install

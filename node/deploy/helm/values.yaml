@@ -36,9 +36,10 @@ jobResources:
 # How long a pod that is told to stop waits until the other nodes can do without it.
 safeStopSeconds: 120
 
-# DoNotSchedule insists on an even spread, ScheduleAnyway prefers it.
+# DoNotSchedule insists on an even spread, ScheduleAnyway prefers it. Both let nodes share a worker, whose loss may then be that of a
+# majority. OnePerWorker is only for hosts.
 spread:
-  hosts: DoNotSchedule
+  hosts: OnePerWorker
   zones: ScheduleAnyway
 # These two apply to the jobs too.
 nodeSelector: {}

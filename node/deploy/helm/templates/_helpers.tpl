@@ -57,6 +57,9 @@ labels:
 {{ include "imprint.variables" (list $name $value) }}
 {{- else if kindIs "slice" $value }}
 {{ $name }}: {{ join "," $value | quote }}
+{{- else if and (eq (toString $value) "false") (regexMatch "^IMPRINT_(TLS_(MODE|CLIENT|KAFKA|HTTP|PEER)|LOG_LEVEL)$" $name) }}
+{{- /* YAML reads a bare `off` as false. */}}
+{{ $name }}: "off"
 {{- else if kindIs "string" $value }}
 {{ $name }}: {{ quote $value }}
 {{- else if not (kindIs "invalid" $value) }}

@@ -5,6 +5,7 @@ use super::{
     certificate::{Certificate, Holder, NODE_URI},
     expiry::{Expiring, Expiry, Item},
     files::{Files, LoadError, Side, Sides},
+    rekeyed::{self, AnyOf},
     revocation::Lists,
 };
 use crate::config::{NodeConfig, Settings, keys};
@@ -17,7 +18,7 @@ use rustls::{
         Resumption, VerifierBuilderError, WebPkiServerVerifier, danger::ServerCertVerifier,
         verify_server_cert_signed_by_trust_anchor,
     },
-    pki_types::UnixTime,
+    pki_types::{CertificateDer, UnixTime},
     server::{
         NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier,
     },
@@ -78,13 +79,9 @@ impl Source {
             clients: self.parts(Port::Client, &files, &mut expiring)?,
             peers: self.parts(Port::Peer, &files, &mut expiring)?,
         };
-        let of_servers =
-            WebPkiServerVerifier::builder_with_provider(parts.peers.roots.clone(), tls::provider())
-                .with_crls(parts.peers.lists.all.clone())
-                .allow_unknown_revocation_status()
-                .build()
-                .map_err(|error| unusable_lists(&self.sides.peers, &error))?;
-        self.check_as_peers_do(&parts.peers, &of_servers)?;
+        let of_servers = server_verifier(&parts.peers)
+            .map_err(|error| unusable_lists(&self.sides.peers, &error))?;
+        self.check_as_peers_do(&parts.peers, of_servers.as_ref())?;
         Ok(Material {
             files,
             servers: Port::ALL.map(|port| self.server(port, parts.at(port))),
@@ -123,8 +120,9 @@ impl Source {
         });
         let lists = lists.transpose()?.unwrap_or_default();
         let parts = Parts {
-            of_clients: client_verifier(port, &roots, &lists)
+            of_clients: client_verifier(port, &authorities, &lists)
                 .map_err(|error| unusable_lists(side, &error))?,
+            authorities,
             roots,
             identity,
             lists,
@@ -135,7 +133,7 @@ impl Source {
             (
                 Item::Ca,
                 side.ca.as_ref(),
-                Some(Expiry::first_of(&authorities)),
+                Some(Expiry::first_of(&parts.authorities)),
             ),
             (Item::List, side.crl.as_ref(), parts.lists.expires),
         ];
@@ -154,7 +152,7 @@ impl Source {
     fn check_as_peers_do(
         &self,
         parts: &Parts,
-        of_servers: &WebPkiServerVerifier,
+        of_servers: &dyn ServerCertVerifier,
     ) -> Result<(), LoadError> {
         let Some((node, address)) = &self.peer else {
             return Ok(());
@@ -217,12 +215,13 @@ impl Source {
     fn peer_client(
         &self,
         parts: &Parts,
-        of_servers: Arc<WebPkiServerVerifier>,
+        of_servers: Arc<dyn ServerCertVerifier>,
     ) -> Arc<ClientConfig> {
         let mut config = ClientConfig::builder_with_details(tls::provider(), self.time.clone())
             .with_safe_default_protocol_versions()
             .expect(HAS_VERSIONS)
-            .with_webpki_verifier(of_servers)
+            .dangerous()
+            .with_custom_certificate_verifier(of_servers)
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(parts.identity.clone())));
         config.resumption = Resumption::disabled();
         Arc::new(config)
@@ -231,7 +230,8 @@ impl Source {
 
 /// The parsed files of one side.
 struct Parts {
-    /// Empty without a CA file.
+    /// Both are empty without a CA file.
+    authorities: Vec<CertificateDer<'static>>,
     roots: Arc<RootCertStore>,
     identity: Arc<CertifiedKey>,
     lists: Lists,
@@ -257,20 +257,41 @@ impl Parts {
     }
 }
 
+fn roots_of(authorities: &[CertificateDer<'static>]) -> Arc<RootCertStore> {
+    let mut roots = RootCertStore::empty();
+    // They were checked with their file.
+    roots.add_parsable_certificates(authorities.iter().cloned());
+    Arc::new(roots)
+}
+
 fn client_verifier(
     port: Port,
-    roots: &Arc<RootCertStore>,
+    authorities: &[CertificateDer<'static>],
     lists: &Lists,
 ) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), tls::provider())
-        .with_crls(lists.all.clone())
-        .allow_unknown_revocation_status();
-    match port {
-        Port::Peer => builder.build(),
-        _ if roots.is_empty() => Ok(WebPkiClientVerifier::no_client_auth()),
-        // A client may log in with a password or a token instead.
-        Port::Client | Port::Kafka | Port::Http => builder.allow_unauthenticated().build(),
+    let verifiers = rekeyed::split(authorities).into_iter().map(|set| {
+        let builder = WebPkiClientVerifier::builder_with_provider(roots_of(&set), tls::provider())
+            .with_crls(lists.of(&set))
+            .allow_unknown_revocation_status();
+        match port {
+            Port::Peer => builder.build(),
+            _ if set.is_empty() => Ok(WebPkiClientVerifier::no_client_auth()),
+            // A client may log in with a password or a token instead.
+            Port::Client | Port::Kafka | Port::Http => builder.allow_unauthenticated().build(),
+        }
+    });
+    Ok(Arc::new(AnyOf(verifiers.collect::<Result<_, _>>()?)))
+}
+
+fn server_verifier(parts: &Parts) -> Result<Arc<dyn ServerCertVerifier>, VerifierBuilderError> {
+    let mut verifiers: Vec<Arc<dyn ServerCertVerifier>> = Vec::new();
+    for set in rekeyed::split(&parts.authorities) {
+        let builder = WebPkiServerVerifier::builder_with_provider(roots_of(&set), tls::provider())
+            .with_crls(parts.lists.of(&set))
+            .allow_unknown_revocation_status();
+        verifiers.push(builder.build()?);
     }
+    Ok(Arc::new(AnyOf(verifiers)))
 }
 
 /// Given a CA, only a revocation list keeps a verifier from being built.

@@ -17,6 +17,7 @@ mod listener;
 mod material;
 mod metrics;
 mod peer;
+mod rekeyed;
 mod revocation;
 mod stream;
 mod subject;

@@ -15,7 +15,7 @@ use std::{
 };
 use x509_parser::{
     error::X509Error, oid_registry::OID_X509_EXT_ISSUER_DISTRIBUTION_POINT, parse_x509_certificate,
-    parse_x509_crl,
+    parse_x509_crl, revocation_list::CertificateRevocationList,
 };
 
 const NO_LIST: &str = "expected revocation lists in PEM (BEGIN X509 CRL), or one in DER";
@@ -23,7 +23,8 @@ const NO_LIST: &str = "expected revocation lists in PEM (BEGIN X509 CRL), or one
 /// The contents of one file.
 #[derive(Default)]
 pub(super) struct Lists {
-    pub all: Vec<CertificateRevocationListDer<'static>>,
+    /// Each with the public key of the trusted CA that signed it, if one did.
+    all: Vec<(CertificateRevocationListDer<'static>, Option<Vec<u8>>)>,
     /// The first of their next updates.
     pub expires: Option<Expiry>,
 }
@@ -32,12 +33,12 @@ impl Lists {
     /// Refuses what rustls would notice only in handshakes, or not at all.
     pub fn parse(file: &[u8], authorities: &[CertificateDer<'_>]) -> Result<Self, String> {
         let pem: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(file).collect();
-        let mut all = pem.map_err(|_| NO_LIST)?;
-        if all.is_empty() {
-            all.push(file.to_vec().into());
+        let mut given = pem.map_err(|_| NO_LIST)?;
+        if given.is_empty() {
+            given.push(file.to_vec().into());
         }
-        let (mut scopes, mut expiries) = (BTreeSet::new(), Vec::new());
-        for der in &all {
+        let (mut all, mut scopes, mut expiries) = (Vec::new(), BTreeSet::new(), Vec::new());
+        for der in &given {
             let Ok(([], list)) = parse_x509_crl(der) else {
                 return Err(NO_LIST.to_owned());
             };
@@ -48,27 +49,60 @@ impl Lists {
                      `crlnumber` in its configuration for that"
                 ));
             };
+            let signer = signer_of(&list, authorities).map_err(|()| {
+                format!("the list of {issuer:?} is not signed by the trusted CA of that name")
+            })?;
             let mut extensions = list.extensions().iter();
             let part = extensions.find(|one| one.oid == OID_X509_EXT_ISSUER_DISTRIBUTION_POINT);
-            if !scopes.insert((issuer.clone(), part.map(|part| part.value.to_vec()))) {
+            let part = part.map(|part| part.value.to_vec());
+            if !scopes.insert((issuer.clone(), signer.clone(), part)) {
                 return Err(format!("has two lists of {issuer:?}; keep only the latest"));
             }
-            let is_forged = authorities
-                .iter()
-                .filter_map(|der| parse_x509_certificate(der).ok())
-                .filter(|(_, ca)| ca.subject().as_raw() == list.issuer().as_raw())
-                .map(|(_, ca)| list.verify_signature(ca.public_key()))
-                .any(|verified| verified == Err(X509Error::SignatureVerificationError));
-            if is_forged {
-                return Err(format!(
-                    "the list of {issuer:?} is not signed by the trusted CA of that name"
-                ));
-            }
+            all.push((der.clone(), signer));
             expiries.push(Expiry::of(list.last_update().timestamp(), next.timestamp()));
         }
         let expires = expiries.into_iter().min_by_key(|expiry| expiry.at);
         Ok(Self { all, expires })
     }
+
+    /// The lists for a verifier that trusts these CAs. Those that other trusted CAs signed are left out.
+    pub fn of(
+        &self,
+        authorities: &[CertificateDer<'_>],
+    ) -> Vec<CertificateRevocationListDer<'static>> {
+        let parsed = authorities
+            .iter()
+            .filter_map(|der| parse_x509_certificate(der).ok());
+        let keys = Vec::from_iter(parsed.map(|(_, ca)| ca.public_key().raw.to_vec()));
+        let own = self.all.iter();
+        let own = own.filter(|(_, signer)| signer.as_ref().is_none_or(|key| keys.contains(key)));
+        own.map(|(der, _)| der.clone()).collect()
+    }
+}
+
+/// The key of the trusted CA that signed a list; `None` for the list of an intermediate CA. Fails if the CAs of its issuer's name all
+/// have other keys.
+fn signer_of(
+    list: &CertificateRevocationList<'_>,
+    authorities: &[CertificateDer<'_>],
+) -> Result<Option<Vec<u8>>, ()> {
+    let mut signer = Ok(None);
+    let mut is_uncheckable = false;
+    for (_, ca) in authorities
+        .iter()
+        .filter_map(|der| parse_x509_certificate(der).ok())
+    {
+        if ca.subject().as_raw() != list.issuer().as_raw() {
+            continue;
+        }
+        match list.verify_signature(ca.public_key()) {
+            Ok(()) => return Ok(Some(ca.public_key().raw.to_vec())),
+            Err(X509Error::SignatureVerificationError) => signer = Err(()),
+            // rustls knows more algorithms, and checks it in each handshake.
+            Err(_) => is_uncheckable = true,
+        }
+    }
+    if is_uncheckable { Ok(None) } else { signer }
 }
 
 /// Tells an open connection that the other side's certificate has been revoked since the handshake.

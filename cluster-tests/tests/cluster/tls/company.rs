@@ -307,3 +307,44 @@ fn incomplete_settings_are_refused() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs openssl"]
+async fn two_keys_of_one_ca_each_have_their_revocation_list() {
+    let mut cluster = prepared().await;
+    cluster.issue(&["--client=app"]);
+    fs::create_dir(cluster.dir().join("new")).unwrap();
+    openssl(&cluster, &format!("{P256} -out new/ca.key"));
+    openssl(
+        &cluster,
+        "x509 -in tls/ca.crt -signkey new/ca.key -clrext -days 90 -out new/bare.crt",
+    );
+    openssl(
+        &cluster,
+        "x509 -x509toreq -in new/bare.crt -signkey new/ca.key -out new/ca.csr",
+    );
+    openssl(
+        &cluster,
+        "req -x509 -in new/ca.csr -key new/ca.key -days 90 -out new/ca.crt",
+    );
+    for name in ["kept", "lost"] {
+        openssl(&cluster, &format!("{P256} -out new/{name}.key"));
+        let signed = "-CA new/ca.crt -CAkey new/ca.key -addext basicConstraints=CA:FALSE";
+        openssl(
+            &cluster,
+            &format!("req -key new/{name}.key -out new/{name}.crt -subj /CN={name} {signed}"),
+        );
+    }
+    revoke(&cluster, "tls", &["app"], "");
+    revoke(&cluster, "new", &["lost"], "");
+    for file in ["ca.crt", "crl.pem"] {
+        let both = ["tls", "new"].map(|ca| fs::read(cluster.dir().join(ca).join(file)).unwrap());
+        fs::write(cluster.dir().join(file), both.concat()).unwrap();
+    }
+    cluster.set(&[("IMPRINT_TLS_CA", "ca.crt"), ("IMPRINT_TLS_CRL", "crl.pem")]);
+    cluster.start_all().await;
+    for (kept, revoked) in [("tls/admin", "tls/app"), ("new/kept", "new/lost")] {
+        whoami(&cluster, kept, 0, "");
+        whoami(&cluster, revoked, 4, "rejects our certificate as revoked");
+    }
+}

@@ -77,9 +77,24 @@ impl Admin {
     pub async fn get_topic(&self, name: &str) -> Result<v1::Topic, ClientError> {
         let request = v1::GetTopicRequest {
             name: name.to_owned(),
+            detect_key_hash: false,
         };
         let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(reply.topic.unwrap_or_default())
+    }
+
+    /// The hash that put most of a topic's recent keys in their partitions: a name in [`Partitioner::NAMED`](crate::Partitioner::NAMED),
+    /// or `other`. `None` if there is nothing to tell by.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, or one of the [common errors](ClientError#common-errors).
+    pub async fn key_hash(&self, topic: &str) -> Result<Option<String>, ClientError> {
+        let request = v1::GetTopicRequest {
+            name: topic.to_owned(),
+            detect_key_hash: true,
+        };
+        let reply = self.client.ask_with(request, self.policy()).await?;
+        Ok(Some(reply.key_hash).filter(|hash| !hash.is_empty()))
     }
 
     /// Lists all topics.

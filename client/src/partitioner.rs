@@ -38,6 +38,8 @@ pub enum Partitioner {
     Xxh3,
     /// The default of Kafka's Java client.
     Murmur2,
+    /// The default of librdkafka, and so of kcat and most clients in Python, Go and .NET that wrap it.
+    Crc32,
 }
 
 impl Partitioner {
@@ -46,8 +48,16 @@ impl Partitioner {
         match self {
             Self::Xxh3 => partition_for_key(key, partitions),
             Self::Murmur2 => (murmur2(key) & 0x7fff_ffff) % partitions.max(1),
+            Self::Crc32 => crc32fast::hash(key) % partitions.max(1),
         }
     }
+
+    /// Every partitioner, with its name in `GetTopicResponse.key_hash`.
+    pub const NAMED: &[(&str, Self)] = &[
+        ("xxh3", Self::Xxh3),
+        ("murmur2", Self::Murmur2),
+        ("crc32", Self::Crc32),
+    ];
 }
 
 /// 32-bit MurmurHash2 with Kafka's seed.

@@ -169,6 +169,23 @@ test("a topic is created and messages are produced only after a confirmation, an
   assert.doesNotMatch(audit, /private/);
 });
 
+test("a tombstone goes to the partition that the topic's producers chose for its key", async (page) => {
+  await cluster.run("topic create java -p 6");
+  await cluster.run("produce java -K : --partitioner murmur2", Array.from({ length: 30 }, (_, key) => `key${key}:v`).join("\n"));
+  await open(page, "topics/java");
+  await press(page, "Produce message");
+  await fill(page, { key: "key1" });
+  await see(page, "recent keys fit murmur2");
+  await page.getByLabel("Tombstone").check();
+  await review(page, "produce-hash");
+  await press(page, "Review");
+  await press(page, "Confirm");
+  await see(page, "Stored at offset");
+  const all = (await cluster.run("consume java -e -o json")).split("\n").map((line) => JSON.parse(line));
+  const [value, tombstone] = all.filter((one) => one.key === "key1");
+  assert.equal(tombstone.partition, value.partition);
+});
+
 test("a reset shows the new offsets first, and is refused while a member reads", async (page) => {
   await open(page, "groups/billing");
   const committed = column(card(page, "Offsets"), 4);

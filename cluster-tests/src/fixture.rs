@@ -28,6 +28,7 @@ pub mod recreated;
 pub mod restored;
 pub mod restored_topic;
 pub mod rights;
+pub mod safeguards;
 pub mod tiered;
 pub mod transactions;
 pub mod users;
@@ -121,11 +122,11 @@ pub enum Contents {
     /// Written during the development of 0.1.4.
     EarlyVersion4,
     Version4,
+    Version5,
 }
 
 impl Contents {
-    /// What [`write_features`] writes.
-    pub const LATEST: Self = Self::Version4;
+    pub const LATEST: Self = Self::Version5;
 
     pub fn of(fixture: &Path) -> Self {
         match name_of(fixture) {
@@ -134,14 +135,15 @@ impl Contents {
             "data-v3" => Self::Version3,
             "data-v4" => Self::EarlyVersion4,
             "data-v4-0.1.4" => Self::Version4,
+            "data-v5" => Self::Version5,
             other => panic!("the contents of {other} are unknown"),
         }
     }
 }
 
 /// Stores the state of every feature but [`moved`], whose pending member keeps a cluster from being healthy. Returns [`TOPIC`], which
-/// is empty. Needs an empty cluster with Kafka listeners and [`producers::LIMIT`].
-pub async fn write_features(cluster: &mut Cluster) -> v1::Topic {
+/// is empty. Needs an empty cluster with Kafka listeners and [`producers::LIMIT`]. It writes at least version 4.
+pub async fn write_features(cluster: &mut Cluster, contents: Contents) -> v1::Topic {
     restored::write(cluster).await;
     // Before a node restarts with other settings.
     producers::write(cluster).await;
@@ -158,6 +160,9 @@ pub async fn write_features(cluster: &mut Cluster) -> v1::Topic {
     consumer_protocol::write(cluster).await;
     queues::write(cluster).await;
     dead_letters::write(cluster).await;
+    if contents >= Contents::Version5 {
+        safeguards::write(cluster).await;
+    }
     assigned::write(cluster).await;
     assigned::pin_again(cluster);
     compacted::write(cluster).await;
@@ -199,5 +204,8 @@ pub async fn check_features(cluster: &Cluster, contents: Contents) {
         dead_letters::check(cluster).await;
         tiered::check_prefix(cluster).await;
         rights::check(cluster).await;
+    }
+    if contents >= Contents::Version5 {
+        safeguards::check(cluster).await;
     }
 }

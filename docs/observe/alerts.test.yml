@@ -374,6 +374,21 @@ tests:
               runbook_url: docs/operations.md#client-alerts
       - {alertname: ImprintQueueStalled, eval_time: 17m}
 
+  - name: a queue drops a message
+    interval: 1m
+    input_series:
+      - {series: 'imprint_queue_dropped_total{job="imprint", instance="a", group="q", topic="t", partition="0"}', values: 3x5 4x20}
+    alert_rule_test:
+      - {alertname: ImprintQueueDropsMessages, eval_time: 5m}
+      - alertname: ImprintQueueDropsMessages
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, group: q, topic: t}
+            exp_annotations:
+              summary: "Queue q has dropped messages of t: it has no dead-letter topic."
+              runbook_url: docs/operations.md#client-alerts
+      - {alertname: ImprintQueueDropsMessages, eval_time: 25m}
+
   - name: a limit is nearly reached, and alerts once for all replicas
     interval: 1m
     input_series:

@@ -190,6 +190,13 @@ groups:
           summary: "Queue {{ $labels.group }} makes no progress in {{ $labels.topic }}/{{ $labels.partition }}."
           runbook_url: docs/operations.md#client-alerts
 
+      - alert: ImprintQueueDropsMessages
+        expr: max by (job, group, topic) (increase(imprint_queue_dropped_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Queue {{ $labels.group }} has dropped messages of {{ $labels.topic }}: it has no dead-letter topic."
+          runbook_url: docs/operations.md#client-alerts
+
       - alert: ImprintTransactionStuck
         expr: imprint_transaction_oldest_open_seconds > 3600
         for: 2m

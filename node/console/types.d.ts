@@ -15,6 +15,8 @@ export interface Responses {
   transactions: { transactions: Transaction[]; next: string };
   transaction: Transaction;
   access: Access;
+  /** Empty if there is nothing to tell by. */
+  "key-hash": { key_hash: string };
 }
 
 /** The responses to requests with a body. */
@@ -203,6 +205,7 @@ export interface QueuePartition {
   accepted: number;
   rejected: number;
   exhausted: number;
+  dropped: number;
   dead_letter_error: string;
 }
 
@@ -256,6 +259,9 @@ export interface Reset {
   partition: number;
   from: string | null;
   to: string;
+  /** Where a time lies by each clock, if that is known. */
+  by_server_time: string | null;
+  by_record_time: string | null;
   problem: string;
 }
 

@@ -305,6 +305,10 @@ pub trait Replica: Send + Sync {
     fn ticket_for(&self, _batch: &AdmittedBatch) -> Option<Ticket> {
         None
     }
+    /// Whether the producer has a transaction open in the log, in this epoch.
+    fn has_open_transaction(&self, _stamp: imprint_proto::batch::ProducerStamp) -> bool {
+        false
+    }
     /// The producers that the log remembers.
     fn producer_states(&self) -> Vec<imprint_raft::journal::ProducerState> {
         Vec::new()

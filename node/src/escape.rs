@@ -20,6 +20,19 @@ pub(crate) fn lines(text: &str) -> String {
     text.split('\n').map(line).collect::<Vec<_>>().join("\n")
 }
 
+/// As [`line`], for a message's bytes. Newlines and tabs stay, and bytes that are not UTF-8 become `\xHH`.
+pub(crate) fn bytes(bytes: &[u8]) -> String {
+    let mut escaped = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for piece in chunk.valid().split_inclusive(['\n', '\t']) {
+            let text = piece.trim_end_matches(['\n', '\t']);
+            escaped.extend([&line(text), &piece[text.len()..]]);
+        }
+        escaped.push_str(&chunk.invalid().escape_ascii().to_string());
+    }
+    escaped
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -30,5 +43,6 @@ mod tests {
         assert_eq!(escaped, r#"é"日\u{1b}[31m\r\n\u{9b}\u{202e}"#);
         assert_eq!(line(&escaped), escaped);
         assert_eq!(lines("a\t\nb\n"), "a\\t\nb\n");
+        assert_eq!(bytes(b"a\t\x1b[2J\n\x9b"), "a\t\\u{1b}[2J\n\\x9b");
     }
 }

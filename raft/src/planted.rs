@@ -81,6 +81,8 @@ pub enum Bug {
     SmallPingsProveLink,
     /// Followers rely on shared heartbeats and sleep while their leader's disk hangs.
     BlockedLeaderIsVouchedFor,
+    /// An EndTxn of transaction version 2 leaves the producer's epoch as it is.
+    EndKeepsEpoch,
 }
 
 #[cfg(debug_assertions)]

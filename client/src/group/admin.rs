@@ -88,6 +88,25 @@ impl Groups {
     /// `TOPIC_NOT_FOUND`, `GROUP_LIMIT`, or one of the [common errors](ClientError#common-errors). With [`Outcome::Unknown`]
     /// the offsets may have been reset. Also check each result's `reason`: a refused partition does not fail the call.
     pub async fn seek(&self, seek: SeekGroup) -> Result<Vec<v1::SeekResult>, ClientError> {
+        self.seek_by(seek, false).await
+    }
+
+    /// As [`Groups::seek`], but a time is compared with the records' own timestamps, as by Kafka's tools.
+    ///
+    /// # Errors
+    /// As [`Groups::seek`]. A server before 0.1.5 uses server time, and its results have no `record_time_offset`.
+    pub async fn seek_by_record_time(
+        &self,
+        seek: SeekGroup,
+    ) -> Result<Vec<v1::SeekResult>, ClientError> {
+        self.seek_by(seek, true).await
+    }
+
+    async fn seek_by(
+        &self,
+        seek: SeekGroup,
+        by_record_time: bool,
+    ) -> Result<Vec<v1::SeekResult>, ClientError> {
         let named = |partition: &u32| v1::TopicPartition {
             topic: seek.topic.clone(),
             partition: *partition,
@@ -99,6 +118,7 @@ impl Groups {
             topic: seek.topic.clone(),
             to: Some(seek.to.into()),
             dry_run: seek.dry_run,
+            by_record_time,
         };
         let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(reply.results)

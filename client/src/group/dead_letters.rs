@@ -21,6 +21,12 @@ use std::sync::Arc;
 /// how much was kept.
 pub const DEAD_LETTER_HEADERS: &str = "imprint.dead.";
 
+/// Whether a header describes a dead letter, whether a consumer group wrote it or a queue. A new dead letter keeps none of these,
+/// so that a producer cannot choose its origin.
+pub fn is_dead_letter_header(key: &[u8]) -> bool {
+    key.starts_with(DEAD_LETTER_HEADERS.as_bytes()) || key.starts_with(b"__dlq.errors.")
+}
+
 /// Dead-letter settings: after how many deliveries a message is skipped, and which topic receives its copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeadLetters {
@@ -203,9 +209,7 @@ fn headers_to_copy(message: &Received) -> impl Iterator<Item = UserHeaderView<'_
         .map_while(Result::ok)
         .filter(|header| {
             let name = header.key_str().unwrap_or_default();
-            name != KEY_HEADER
-                && name != PRODUCER_HEADER_KEY
-                && !name.starts_with(DEAD_LETTER_HEADERS)
+            name != KEY_HEADER && name != PRODUCER_HEADER_KEY && !is_dead_letter_header(header.key)
         })
 }
 

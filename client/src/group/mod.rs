@@ -41,7 +41,7 @@ mod starts;
 mod transactional;
 
 pub use admin::{Groups, SeekGroup};
-pub use dead_letters::{DEAD_LETTER_HEADERS, DeadLetters};
+pub use dead_letters::{DEAD_LETTER_HEADERS, DeadLetters, is_dead_letter_header};
 pub use error::GroupError;
 pub use events::{GroupEvents, Revoked};
 pub use options::GroupOptions;

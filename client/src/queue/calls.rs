@@ -103,12 +103,32 @@ impl Queues {
     /// `GROUP_HAS_MEMBERS`, `TOPIC_NOT_FOUND`, or one of the [common errors](ClientError#common-errors). Also check each result's
     /// `reason`: a refused partition does not fail the call.
     pub async fn reset(&self, seek: SeekGroup) -> Result<Vec<v1::SeekResult>, ClientError> {
+        self.reset_by(seek, false).await
+    }
+
+    /// As [`Queues::reset`], but a time is compared with the records' own timestamps, as by Kafka's tools.
+    ///
+    /// # Errors
+    /// As [`Queues::reset`]. A server before 0.1.5 uses server time, and its results have no `record_time_offset`.
+    pub async fn reset_by_record_time(
+        &self,
+        seek: SeekGroup,
+    ) -> Result<Vec<v1::SeekResult>, ClientError> {
+        self.reset_by(seek, true).await
+    }
+
+    async fn reset_by(
+        &self,
+        seek: SeekGroup,
+        by_record_time: bool,
+    ) -> Result<Vec<v1::SeekResult>, ClientError> {
         let request = v1::ResetQueueRequest {
             group: seek.group,
             topic: seek.topic,
             partitions: seek.partitions,
             to: Some(seek.to.into()),
             dry_run: seek.dry_run,
+            by_record_time,
         };
         let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(reply.results)

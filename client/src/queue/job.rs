@@ -44,16 +44,21 @@ pub struct Job {
     /// When the lock expires. Closed once it is gone.
     expiry: watch::Receiver<Instant>,
     locks: Arc<Locks>,
+    /// The delivery limit, if the queue has no dead-letter topic.
+    drops_at: Option<u32>,
 }
 
 impl Job {
     pub(super) fn new(
         locks: &Arc<Locks>,
         message: v1::QueueMessage,
-        lock_time: Duration,
+        reply: &v1::ReceiveResponse,
         max_handling: Duration,
     ) -> Job {
-        let topic_id = message.topic_id;
+        let (topic_id, lock_time) = (
+            message.topic_id,
+            Duration::from_millis(reply.lock_ms.into()),
+        );
         let message = Received::from_queue(message);
         let (claim, expiry) = locks.insert(&message, topic_id, lock_time, max_handling);
         Job {
@@ -61,6 +66,7 @@ impl Job {
             claim,
             expiry,
             locks: Arc::clone(locks),
+            drops_at: reply.drops.then_some(reply.delivery_limit),
         }
     }
 
@@ -78,6 +84,23 @@ impl Job {
     /// See [`AckError`]. The message returns anyway when its lock expires.
     pub async fn release(self) -> Result<(), AckError> {
         self.finish(Verdict::Release).await
+    }
+
+    /// Returns a message that the worker could not begin to process. Unlike a release, this uses up none of its deliveries.
+    ///
+    /// # Errors
+    /// As [`Job::release`].
+    pub async fn give_back(self) -> Result<(), AckError> {
+        self.locks.undo(&self.claim, self.deliveries).await
+    }
+
+    /// Whether this verdict loses the message: it is rejected or at the delivery limit, and the queue has no dead-letter topic.
+    pub fn is_dropped_by(&self, verdict: Verdict) -> bool {
+        self.drops_at.is_some_and(|limit| match verdict {
+            Verdict::Accept => false,
+            Verdict::Release => self.deliveries >= limit,
+            Verdict::Reject => true,
+        })
     }
 
     /// Holds the message for `delay` and then releases it, in the background: a back-off that delays no other job. Closing the

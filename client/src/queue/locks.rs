@@ -232,8 +232,26 @@ impl Locks {
 
     /// Returns the lock time.
     async fn call(&self, claims: &[Claim], action: QueueAction) -> Result<Duration, AckError> {
+        let request = self.request(claims, action)?;
+        let reply = self.queues.send_acknowledgement(request).await?;
+        Ok(Duration::from_millis(reply.lock_ms.into()))
+    }
+
+    /// Releases a message so that its delivery, which has this count, does not count.
+    pub async fn undo(&self, claim: &Claim, deliveries: u32) -> Result<(), AckError> {
+        self.remove(claim).then_some(()).ok_or(AckError::NotHeld)?;
+        let mut request = self.request(std::slice::from_ref(claim), QueueAction::Release)?;
+        request.undo_delivery = deliveries;
+        self.queues.acknowledge(request).await
+    }
+
+    fn request(
+        &self,
+        claims: &[Claim],
+        action: QueueAction,
+    ) -> Result<v1::AcknowledgeRequest, AckError> {
         let (partition, topic_id) = &claims.first().ok_or(AckError::NotHeld)?.message.0;
-        let request = v1::AcknowledgeRequest {
+        Ok(v1::AcknowledgeRequest {
             group: self.worker.group.clone(),
             member_id: self.worker.member_id.clone(),
             topic: partition.topic.to_string(),
@@ -241,9 +259,8 @@ impl Locks {
             partition: partition.partition,
             offsets: claims.iter().map(|claim| claim.message.1).collect(),
             action: action.into(),
-        };
-        let reply = self.queues.send_acknowledgement(request).await?;
-        Ok(Duration::from_millis(reply.lock_ms.into()))
+            undo_delivery: 0,
+        })
     }
 
     fn update(&self, claim: &Claim, change: impl FnOnce(&mut Lock)) {

@@ -222,10 +222,10 @@ impl Worker {
             max_wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
         };
         AbortOnDropHandle::new(tokio::spawn(async move {
-            let reply = locks.queues.receive(request).await?;
-            let lock_time = Duration::from_millis(reply.lock_ms.into());
-            let job = |message| Job::new(&locks, message, lock_time, max_handling);
-            Ok(reply.messages.into_iter().map(job).collect())
+            let mut reply = locks.queues.receive(request).await?;
+            let messages = std::mem::take(&mut reply.messages).into_iter();
+            let job = |message| Job::new(&locks, message, &reply, max_handling);
+            Ok(messages.map(job).collect())
         }))
     }
 }

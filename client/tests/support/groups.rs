@@ -267,6 +267,7 @@ impl GroupService for Service {
                 next_offset: next,
                 reason: if owned { "PARTITION_OWNED" } else { "" }.to_owned(),
                 error: if owned { "a member reads it" } else { "" }.to_owned(),
+                ..v1::SeekResult::default()
             });
         }
         Ok(Response::new(v1::SeekGroupResponse { results }))

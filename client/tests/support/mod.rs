@@ -443,7 +443,10 @@ impl AdminService for Service {
             partitions: (0..count).map(partition).collect(),
             ..v1::Topic::default()
         };
-        Ok(Response::new(v1::GetTopicResponse { topic: Some(topic) }))
+        Ok(Response::new(v1::GetTopicResponse {
+            topic: Some(topic),
+            ..Default::default()
+        }))
     }
 
     async fn get_status(

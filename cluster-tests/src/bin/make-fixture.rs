@@ -43,7 +43,7 @@ async fn main() -> ExitCode {
 async fn make(target: &Path) {
     let mut cluster = Cluster::start_kafka(&[producers::LIMIT]).await;
     cluster.wait_version(imprint_node::version::LATEST).await;
-    let topic = fixture::write_features(&mut cluster).await;
+    let topic = fixture::write_features(&mut cluster, Contents::LATEST).await;
     moved::write(&cluster).await;
     let pace = Pace {
         payload_bytes: 100,

@@ -23,6 +23,8 @@ pub const LAST: &str = "CLUSTER_TESTS_RELEASED_BIN";
 pub const VERSION_3: &str = "CLUSTER_TESTS_VERSION_3_BIN";
 pub const VERSION_2: &str = "CLUSTER_TESTS_VERSION_2_BIN";
 
+const MAX_VERSION: &str = "IMPRINT_CLUSTER_MAX_VERSION";
+
 pub fn binary_in(variable: &str) -> PathBuf {
     let path = std::env::var_os(variable);
     path.unwrap_or_else(|| panic!("{variable} is not set"))
@@ -57,7 +59,7 @@ async fn a_rolling_upgrade_from_version_3_keeps_kafka_groups_and_transactions() 
     transactions::check(&cluster).await;
 }
 
-/// The logical version stays, so every node can go back.
+/// The logical version is held until then, so every node can go back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
 async fn a_rolling_upgrade_from_the_last_release_is_rolled_back_and_calls_are_forwarded_both_ways()
@@ -65,11 +67,11 @@ async fn a_rolling_upgrade_from_the_last_release_is_rolled_back_and_calls_are_fo
     let released = binary_in(LAST);
     let mut cluster = Cluster::prepare().await;
     (1..=3).for_each(|id| cluster.use_binary(id, released.clone()));
-    cluster.set(&[producers::LIMIT]);
+    cluster.set(&[producers::LIMIT, (MAX_VERSION, "4")]);
     cluster.enable_kafka();
     cluster.start_all().await;
     cluster.wait_version(4).await;
-    fixture::write_features(&mut cluster).await;
+    fixture::write_features(&mut cluster, Contents::Version4).await;
     let after_restart = async |cluster: &Cluster, pass, id| match (pass, id) {
         // Node 1 is the only one with its binary.
         (Pass::Upgrade | Pass::Rollback, 1) => {
@@ -131,6 +133,9 @@ async fn upgrade_under_load(
         (Pass::Rollback, rolled_back, released.clone()),
         (Pass::Completion, 3, binary()),
     ] {
+        if matches!(pass, Pass::Completion) {
+            cluster.set(&[(MAX_VERSION, &LATEST.to_string())]);
+        }
         for id in 1..=nodes {
             restart_with(cluster, &load, id, program.clone()).await;
             cluster.imprint_ok(&["cluster", "wait-ready", "--timeout", "60s"]);

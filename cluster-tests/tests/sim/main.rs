@@ -141,6 +141,7 @@ planted_bugs! {
     a_commit_from_an_old_generation_is_caught: "unfenced-commit" by "I13" from seed 16 with "--kafka",
     a_second_owner_is_caught: "unfenced-commit" by "I13" from seed 0 with "--consumer-protocol",
     an_unlisted_aborted_transaction_is_caught: "fetch-omits-earlier-aborts" by "I16" from seed 3 with "--kafka",
+    a_transaction_torn_by_a_late_request_is_caught: "end-keeps-epoch" by "I16" from seed 0 with "--kafka",
     a_superseding_aborted_record_is_caught: "aborted-supersedes" by "I17" from seed 2 with "--compaction",
     an_adoption_above_the_stable_offset_is_caught: "adopt-above-stable" by "I17" from seed 3 with "--compaction",
     an_early_tombstone_removal_is_caught: "tombstone-by-append-time" by "I18" from seed 0 with "--compaction",

@@ -2,13 +2,20 @@
 
 /** @import { Context } from "../main.js" */
 import { Action } from "../action.js";
-import { post } from "../api.js";
-import { h } from "../dom.js";
+import { call, post } from "../api.js";
+import { h, redraw } from "../dom.js";
 import { Form, pairs, partitionOptions } from "../form.js";
 import { integer } from "../format.js";
 import { badge, card, facts, messageAt, notice } from "../widgets.js";
 
 const MAX_SHOWN_CHARACTERS = 2000;
+/** By the name that the server has for them. `other` leaves the choice to the user. */
+const HASHES = new Map([
+  ["xxh3", "XXH3 of the key, as Imprint's clients"],
+  ["murmur2", "murmur2 of the key, as Kafka's Java client"],
+  ["crc32", "CRC32 of the key, as librdkafka"],
+  ["other", "Hand"],
+]);
 
 /**
  * @param {Context} context
@@ -16,30 +23,45 @@ const MAX_SHOWN_CHARACTERS = 2000;
  */
 export function produceAction({ session, cluster, signal }, topic) {
   return new Action(session, "Produce message", () => {
-    const form = new Form({ key: "", partition: "0", value: "", tombstone: "", headers: "" });
+    const form = new Form({ key: "", hash: "", partition: "0", value: "", tombstone: "", headers: "" });
     const { values } = form;
     const count = cluster.data?.topics.find((one) => one.name === topic)?.partitions ?? 1;
+    let fitting = "";
+    const detected = call("key-hash", { name: topic }, signal)
+      .then((reply) => (fitting = reply.key_hash))
+      .catch(() => undefined)
+      .finally(() => {
+        values.hash ||= fitting || "xxh3";
+        redraw();
+      });
+    const isByHand = () => !values.key || values.hash === "other";
+    const advice = () => {
+      if (fitting === "other") return "The topic's recent keys fit none of these hashes.";
+      return fitting && `The topic's recent keys fit ${fitting}.`;
+    };
     const fields = () => [
       form.input("Key", "key", { placeholder: "None", required: Boolean(values.tombstone), autofocus: true }),
-      values.key
-        ? h("p.muted", {}, "The key chooses the partition.")
-        : form.select("Partition", "partition", partitionOptions([...Array(count).keys()])),
+      Boolean(values.key) && form.select("Choose the partition by", "hash", [...HASHES]),
+      Boolean(values.key && fitting) && h("p.muted", {}, advice()),
+      isByHand() && form.select("Partition", "partition", partitionOptions([...Array(count).keys()])),
       form.input("Value", "value", { rows: 8, disabled: Boolean(values.tombstone) }, "textarea"),
       form.checkbox("Tombstone: deletes the key in a compacted topic", "tombstone"),
       form.pairs("Headers, one name=value per line", "headers", "content-type=application/json"),
     ];
-    function review() {
+    async function review() {
+      await detected;
       const { key } = values;
+      const hash = isByHand() ? null : values.hash;
       const [value, headers] = [values.tombstone ? null : values.value, pairs(values.headers)];
       const all = facts([
         ["Topic", h("b", {}, topic)],
-        ["Partition", key ? "Chosen by the key" : values.partition],
+        ["Partition", hash ? `Chosen by the key's ${hash}` : values.partition],
         ["Key", shown(key, "none")],
         ["Value", value === null ? badge("warning", "tombstone") : shown(value, "empty")],
       ]);
       async function apply() {
-        const partition = key ? 0 : Number(values.partition);
-        const sent = await post("produce", { topic, partition, key, value, headers: Object.fromEntries(headers) }, signal);
+        const place = { topic, partition: Number(values.partition), key_hash: hash };
+        const sent = await post("produce", { ...place, key, value, headers: Object.fromEntries(headers) }, signal);
         const href = messageAt(topic, sent.partition, sent.offset);
         return notice(
           "good",
@@ -49,7 +71,9 @@ export function produceAction({ session, cluster, signal }, topic) {
         );
       }
       const question = h("p", {}, "Write this message? Consumers will receive it, and it cannot be taken back.");
-      return { summary: [question, h("div.card", {}, all), headers.length > 0 && card("Headers", null, facts(headers))], apply };
+      const warning = Boolean(hash && fitting && hash !== fitting) && notice("warning", advice());
+      const details = [h("div.card", {}, all), headers.length > 0 && card("Headers", null, facts(headers))];
+      return { summary: [question, warning, ...details], apply };
     }
     return { form: fields, review };
   });

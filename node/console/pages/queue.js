@@ -44,7 +44,9 @@ export function queueView(history, name) {
     const total = (of) => integer(sum(data.partitions.map((one) => of(one) ?? 0)));
     const unknown = data.partitions.filter((one) => one.start !== null && one.backlog === null).length;
     const stuck = data.partitions.find((one) => one.dead_letter_error);
+    const dropped = sum(data.partitions.map((one) => one.dropped));
     return [
+      dropped > 0 && notice("warning", `${plural(dropped, "message")} dropped at the delivery limit, without a dead-letter topic.`),
       unknown > 0 && notice("warning", `The backlog of ${plural(unknown, "unavailable partition")} is unknown.`),
       stuck && notice("warning", `Dead letters cannot be written: ${stuck.dead_letter_error}`),
       stats({

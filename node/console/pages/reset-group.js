@@ -2,6 +2,7 @@
 
 /** @import { Remote } from "../api.js" */
 /** @import { Context } from "../main.js" */
+/** @import { Column } from "../table.js" */
 /** @import { Group, Queue, Reset } from "../types.js" */
 import { Action } from "../action.js";
 import { post } from "../api.js";
@@ -12,6 +13,7 @@ import { Table } from "../table.js";
 import { card, notice, problemLines } from "../widgets.js";
 
 const TARGETS = Object.entries({ start: "The oldest message", end: "The end", time: "A time", offset: "An offset" });
+const CLOCKS = Object.entries({ server: "Server time: the append", record: "Record time: the producer's, as in Kafka" });
 
 /**
  * @param {Context} context
@@ -25,7 +27,8 @@ export function resetGroupAction({ session, signal }, name, group) {
     const queue = Boolean(group.data?.queue);
     const topics = Map.groupBy(known, (one) => one.topic);
     const [first = ""] = topics.keys();
-    const form = new Form({ topic: first, partition: "", to: "start", time: localTime(Date.now() - 3_600_000), offset: "" });
+    const time = localTime(Date.now() - 3_600_000);
+    const form = new Form({ topic: first, partition: "", to: "start", time, clock: "server", offset: "" });
     const { values } = form;
     const fields = () => {
       const partitions = topics.get(values.topic)?.map((one) => one.partition) ?? [];
@@ -36,6 +39,7 @@ export function resetGroupAction({ session, signal }, name, group) {
         form.select("Partition", "partition", [["", "All"], ...partitionOptions(partitions)]),
         form.select("Reset to", "to", TARGETS),
         values.to === "time" && form.input("Local time", "time", { ...TIME, required: true }),
+        values.to === "time" && form.select("Clock", "clock", CLOCKS),
         values.to === "offset" && form.input("Offset", "offset", { ...OFFSET, required: true }),
       ];
     };
@@ -48,6 +52,7 @@ export function resetGroupAction({ session, signal }, name, group) {
         topic,
         partition: values.partition ? Number(values.partition) : null,
         to: to ?? values.to,
+        by_record_time: values.clock === "record",
       };
       const planned = await post("reset-group", { ...request, dry_run: true }, signal);
       async function apply() {
@@ -79,6 +84,12 @@ export function resetGroupAction({ session, signal }, name, group) {
  */
 function changes(topic, results) {
   const [failed, moved] = [results.filter((one) => one.problem), results.filter((one) => !one.problem)];
+  const clocksDiffer = moved.some((one) => one.by_record_time !== null && one.by_record_time !== one.by_server_time);
+  /** @type {Column<Reset>[]} */
+  const clocks = [
+    { title: "By server time", numeric: true, cell: (one) => integer(one.by_server_time) },
+    { title: "By record time", numeric: true, cell: (one) => integer(one.by_record_time) },
+  ];
   /** @type {Table<Reset>} */
   const table = new Table(
     [
@@ -86,6 +97,7 @@ function changes(topic, results) {
       { title: "Effect", cell: effect },
       { title: "Old offset", numeric: true, cell: (one) => integer(one.from) },
       { title: "New offset", numeric: true, cell: (one) => integer(one.to) },
+      ...(clocksDiffer ? clocks : []),
     ],
     undefined,
     moved.length,

@@ -182,7 +182,7 @@ The input is split at the delimiter, and each line is one message. Payloads are 
 return of a Windows line ending (`--delimiter '\\r\\n'` removes it). `consume` writes the delimiter after each payload, so input \
 without a final newline gains one. For an exact copy of any input, use `produce --keep-delimiter` and `consume --delimiter ''`.
 
-`--input json` reads `payload`, `key` and `headers` as `consume -o json` and `kcat -J` write them. A null payload is a Kafka \
+`--input json` reads `payload` (or `value`), `key` and `headers` as `consume -o json` and `kcat -J` write them. A null payload is a Kafka \
 tombstone; an object, array, number or boolean is stored as its JSON text. `headers` is an object, an array of alternating names \
 and values, or an array of objects, each with a `key` and either a `value`, or a `value_kind` such as uint32 and a `value_text`. \
 The copy gets its own partition, offset and ID. To preserve partitions, copy one at a time with `-p` on both sides. JSON and keyed \
@@ -212,9 +212,9 @@ pub struct ProduceArgs {
     /// Send each empty payload as a tombstone, which deletes its key in a compacted topic
     #[arg(long, short = 'Z')]
     pub tombstones: bool,
-    /// How keys map to partitions
-    #[arg(long, value_name = "HASH", value_enum, ignore_case = true, default_value_t = KeyHash::Xxh3)]
-    pub partitioner: KeyHash,
+    /// How keys map to partitions [default: xxh3, with a warning if the topic's recent keys fit another]
+    #[arg(long, value_name = "HASH", value_enum, ignore_case = true)]
+    pub partitioner: Option<KeyHash>,
     /// Input format
     #[arg(long, value_name = "FORMAT", value_enum, ignore_case = true, default_value_t = InputFormat::Lines)]
     pub input: InputFormat,
@@ -263,6 +263,8 @@ pub enum KeyHash {
     Xxh3,
     /// The default of Kafka's Java client
     Murmur2,
+    /// The default of librdkafka and kcat
+    Crc32,
 }
 
 /// What `produce` reads.

@@ -113,6 +113,11 @@ pub enum CliError {
     /// Verification found nothing, but could not look everywhere.
     #[error("{0}")]
     Incomplete(String),
+    /// A queue lost messages while `consume --exit-at-end` worked on it.
+    #[error(
+        "{0} message(s) were dropped at the delivery limit; `imprint group configure --dead-letter` keeps such messages"
+    )]
+    Dropped(u64),
     /// A server refused one item of a call.
     #[error("{message} (reason {reason})")]
     Refused {
@@ -188,6 +193,7 @@ impl CliError {
             CliError::NotInTime(_) | CliError::Incomplete(_) | CliError::Unhealthy(_) => {
                 ExitStatus::Unavailable
             }
+            CliError::Dropped(_) => ExitStatus::Failed,
             CliError::Fault(_) => ExitStatus::Fault,
             CliError::Refused { reason, .. } => status_of_reason(reason),
             CliError::Several { status, .. } | CliError::Stream { status, .. } => *status,

@@ -16,6 +16,7 @@ use base64::engine::general_purpose::STANDARD;
 use imprint_client::{HeaderValue, KEY_HEADER, Record, UserHeader};
 use imprint_proto::batch::{HeaderKind, UserHeaderView};
 use imprint_proto::kafka::{EXTRA_HEADER, ExtraBuilder};
+use serde::de::IgnoredAny;
 use serde_json::{Map, Value, json};
 
 /// A stored message as a JSON object.
@@ -87,21 +88,38 @@ impl JsonMessage {
                 "expected an object, not an array; `jq -c '.[]'` writes one per line".to_owned(),
             );
         }
-        let fields: Value = serde_json::from_slice(line).map_err(|error| {
+        let invalid = |column| {
             format!(
-                "invalid JSON at column {}; expected one object per line, in UTF-8, as `jq -c` writes",
-                error.column()
+                "invalid JSON at column {column}; expected one object per line, in UTF-8, as `jq -c` writes"
             )
-        })?;
+        };
+        let text = std::str::from_utf8(line).map_err(|error| invalid(error.valid_up_to() + 1))?;
+        serde_json::from_str::<IgnoredAny>(text).map_err(|error| invalid(error.column()))?;
+        let fields = source::shallow(line)?;
+        // rpk and Kafka's tools call it the value.
+        let is_given = |name| {
+            fields
+                .get(name)
+                .or(fields.get(format!("{name}_base64")))
+                .is_some()
+        };
+        let name = if is_given("payload") {
+            "payload"
+        } else {
+            "value"
+        };
         let mut extra = ExtraBuilder::default();
-        let payload = match get_content(&fields, line, "payload")? {
+        let payload = match get_content(&fields, line, name)? {
             Some(payload) => payload,
-            None if fields.get("payload").is_some() => {
+            None if fields.get(name).is_some() => {
                 extra.null_value();
                 Vec::new()
             }
             None => {
-                return Err("expected an object with \"payload\" or \"payload_base64\"".to_owned());
+                return Err(
+                    "expected an object with \"payload\" or \"payload_base64\", or with \"value\""
+                        .to_owned(),
+                );
             }
         };
         let (key_header, headers) = arrange(get_headers(&fields, line)?, extra);
@@ -138,17 +156,24 @@ impl JsonMessage {
 
 fn get_headers(fields: &Value, line: &[u8]) -> Result<Vec<Header>, String> {
     match &fields["headers"] {
-        Value::Null => Ok(Vec::new()),
-        Value::Array(headers) if headers.iter().all(Value::is_object) => {
-            headers.iter().map(Header::parse).collect()
-        }
-        Value::Array(_) | Value::Object(_) => {
-            let items = source::items(source::field(line, "headers").unwrap_or_default());
-            items.chunks(2).map(Header::from_pair).collect()
-        }
-        _ => Err(HEADER_FORMS.to_owned()),
+        Value::Null => return Ok(Vec::new()),
+        Value::Array(_) | Value::Object(_) => {}
+        _ => return Err(HEADER_FORMS.to_owned()),
+    }
+    let headers = source::field(line, "headers").unwrap_or_default();
+    if source::items(headers).nth(2 * MAX_HEADERS).is_some() {
+        return Err(format!("more than {MAX_HEADERS} headers"));
+    }
+    match source::items(headers).all(|item| item.starts_with(b"{")) {
+        true => source::items(headers)
+            .map(|item| Header::parse(&source::shallow(item)?))
+            .collect(),
+        false => source::pairs(headers).map(Header::from_pair).collect(),
     }
 }
+
+/// Bounds the memory for one line.
+const MAX_HEADERS: usize = 100_000;
 
 const HEADER_FORMS: &str = "\"headers\" must be an object, an array of alternating names and values, or an array of objects with \"key\" and \"value\"";
 
@@ -197,10 +222,8 @@ impl Header {
     }
 
     /// From the JSON text of a name and a value.
-    fn from_pair(pair: &[&[u8]]) -> Result<Header, String> {
-        let [name, value] = pair else {
-            return Err(HEADER_FORMS.to_owned());
-        };
+    fn from_pair((name, value): (&[u8], Option<&[u8]>)) -> Result<Header, String> {
+        let value = value.ok_or(HEADER_FORMS)?;
         let name: String = serde_json::from_slice(name).map_err(|_| HEADER_FORMS)?;
         let text = serde_json::from_slice::<Option<String>>(value);
         Ok(Header {
@@ -328,7 +351,11 @@ mod tests {
         let with = |header: Value| json!({ "payload": "", "headers": [header] });
         for (line, expected) in [
             (json!([1]), "expected an object"),
-            (json!({ "value": "a" }), "\"payload\" or"),
+            (json!({ "text": "a" }), "\"payload\" or"),
+            (
+                json!({ "value": "", "headers": vec!["a"; 200_002] }),
+                "more than 100000 headers",
+            ),
             (json!({ "payload": "", "headers": ["a"] }), "alternating"),
             (json!({ "payload": "", "headers": [1, "a"] }), "alternating"),
             (json!({ "payload": {}, "payload_base64": "" }), "both"),

@@ -67,6 +67,7 @@ use context::Context;
 use exit::CliError;
 use std::io::Write;
 use std::process::ExitCode;
+use topic::TopicCommand;
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
@@ -135,6 +136,8 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), CliError> {
         // These end in good order when interrupted, so they listen for it themselves.
         Command::Produce(args) => produce::run(context, args).await,
         Command::Consume(args) => consume::run(context, args).await,
+        Command::Topic(TopicCommand::Produce(args)) => produce::run(context, *args).await,
+        Command::Topic(TopicCommand::Consume(args)) => consume::run(context, *args).await,
         Command::Bench(command) => bench::run(context, command).await,
         Command::Audit(command) => audit::run(context, command).await,
         other => tokio::select! {

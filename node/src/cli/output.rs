@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::os::fd::AsFd;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 /// Bytes gathered before a write to stdout.
@@ -24,6 +25,15 @@ pub fn bulk_stdout() -> io::Result<BufWriter<File>> {
         STDOUT_BUFFER_BYTES,
         File::from(fd),
     ))
+}
+
+/// Writes bytes from a message: unchanged, unless stdout is a terminal, which they must not control.
+pub fn write_data(out: &mut impl Write, data: &[u8]) -> io::Result<()> {
+    static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+    match *IS_TERMINAL {
+        true => out.write_all(crate::escape::bytes(data).as_bytes()),
+        false => out.write_all(data),
+    }
 }
 
 /// Ends when whoever reads stdout is gone, which a command that has nothing to write would not notice.

@@ -3,7 +3,7 @@
 //! A thread of its own reads, because a read of a terminal or a pipe can't be cancelled; two chunks
 //! wait at most. The producer's buffer bounds the rest.
 
-use super::args::{Format, KeyHash, ProduceArgs};
+use super::args::{Format, InputFormat, KeyHash, ProduceArgs};
 use super::context::{Context, interrupted, interrupted_again};
 use super::exit::CliError;
 use super::input::{Decoder, Line};
@@ -53,6 +53,7 @@ pub async fn run(context: &Context, mut args: ProduceArgs) -> Result<(), CliErro
         .producer(&args.topic, options(context, &args))
         .await?;
     let producer = producer.with_partitioner(partitioner(&args));
+    warn_of_other_hash(context, &args).await;
     let mut sent = Sent::default();
     let copied = copy(&producer, &args, decoder, &mut sent).await;
     summary(context.format, &args.topic, producer.acknowledged(), &sent)?;
@@ -73,6 +74,7 @@ async fn transact(
     let (timeout, mut sent) = (settings.timeout, Sent::default());
     let mut producer = context.client.transactional_producer(id, settings).await?;
     let topic = producer.topic(&args.topic).await?;
+    warn_of_other_hash(context, args).await;
     let copied = async {
         copy(topic, args, decoder, &mut sent).await?;
         if args.file.is_none() {
@@ -113,9 +115,30 @@ async fn transact(
 
 fn partitioner(args: &ProduceArgs) -> Partitioner {
     match args.partitioner {
-        KeyHash::Xxh3 => Partitioner::Xxh3,
-        KeyHash::Murmur2 => Partitioner::Murmur2,
+        None | Some(KeyHash::Xxh3) => Partitioner::Xxh3,
+        Some(KeyHash::Murmur2) => Partitioner::Murmur2,
+        Some(KeyHash::Crc32) => Partitioner::Crc32,
     }
+}
+
+async fn warn_of_other_hash(context: &Context, args: &ProduceArgs) {
+    let has_keys =
+        args.key.is_some() || args.key_delimiter.is_some() || args.input == InputFormat::Json;
+    if !has_keys || args.partition.is_some() || args.partitioner.is_some() {
+        return;
+    }
+    // Producing reports any failure that matters.
+    let hash = context.client.admin().key_hash(&args.topic).await;
+    let remedy = match hash.ok().flatten().as_deref() {
+        None | Some("xxh3") => return,
+        Some("other") => "--partition".to_owned(),
+        Some(hash) => format!("--partitioner {hash}"),
+    };
+    say(&format!(
+        "warning: the recent keys of {} were not placed by xxh3, so a key may land in another partition than before, where it \
+         supersedes nothing; use {remedy}",
+        args.topic
+    ));
 }
 
 /// Sends the input and waits for the acknowledgements, as slowly as the user's write quota demands.

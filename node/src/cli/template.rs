@@ -2,6 +2,7 @@
 //!
 //! Parsed once; writing a record allocates nothing beyond numbers' digits.
 
+use super::output::write_data;
 use super::time::format_micros;
 use super::units::unescape;
 use imprint_client::Record;
@@ -62,7 +63,7 @@ impl Template {
         for piece in &self.0 {
             match piece {
                 Piece::Text(text) => out.write_all(text)?,
-                Piece::Payload => out.write_all(record.payload())?,
+                Piece::Payload => write_data(out, record.payload())?,
                 Piece::PayloadLength => write!(out, "{}", record.payload().len())?,
                 Piece::Offset => write!(out, "{}", record.offset)?,
                 Piece::Partition => write!(out, "{partition}")?,
@@ -71,7 +72,7 @@ impl Template {
                 Piece::TimeText => out.write_all(format_micros(record.timestamp_us).as_bytes())?,
                 Piece::OriginMillis => write!(out, "{}", record.origin_timestamp_us / 1000)?,
                 Piece::Id => write!(out, "{:032x}", record.id())?,
-                Piece::Key => out.write_all(record.key().unwrap_or_default())?,
+                Piece::Key => write_data(out, record.key().unwrap_or_default())?,
                 // As kcat has it: -1 for none, so that an empty key can be told apart.
                 Piece::KeyLength => match record.key() {
                     Some(key) => write!(out, "{}", key.len())?,
@@ -89,9 +90,9 @@ fn write_headers(out: &mut impl Write, record: &Record<'_>) -> io::Result<()> {
         if number > 0 {
             out.write_all(b",")?;
         }
-        out.write_all(key)?;
+        write_data(out, key)?;
         out.write_all(b"=")?;
-        out.write_all(value)?;
+        write_data(out, value)?;
     }
     Ok(())
 }

@@ -115,7 +115,7 @@ impl Reader<'_> {
     fn refuse(&mut self, path: &str, problem: impl Into<String>) {
         let (key, entry) = (keys::find(path), self.written.entries.get(path));
         let value = match entry.map(|entry| &entry.text) {
-            Some(Text::One(text)) => text.clone(),
+            Some(Text::One(text)) => super::without_credentials(text),
             Some(Text::Many(items)) => items.join(","),
             None => key.map_or("", |key| key.default).to_owned(),
         };
@@ -163,13 +163,27 @@ impl Reader<'_> {
     fn oidc(&mut self) {
         use crate::object_stores::{http_url, is_loopback};
         let (issuer, key_set) = (keys::AUTH_OIDC_ISSUER, keys::AUTH_OIDC_JWKS_URL);
+        let key_file = keys::AUTH_OIDC_JWKS_FILE;
         self.require_with(keys::AUTH_OIDC_AUDIENCE, issuer);
-        let others = [keys::AUTH_OIDC_AUDIENCE, key_set, keys::AUTH_OIDC_CA];
+        let others = [
+            keys::AUTH_OIDC_AUDIENCE,
+            key_set,
+            key_file,
+            keys::AUTH_OIDC_CA,
+            keys::AUTH_OIDC_BEARER_FILE,
+        ];
         if let Some(asking) = others.into_iter().find(|key| self.get(*key).is_some()) {
             self.require(issuer, asking.path);
         }
         let is_safe = |url: reqwest::Url| url.scheme() == "https" || is_loopback(&url);
         match (self.get(issuer), self.get(key_set)) {
+            (_, Some(_)) if self.get(key_file).is_some() => {
+                self.refuse(
+                    key_file.path,
+                    format!("cannot be set together with {key_set}"),
+                );
+            }
+            (_, None) if self.get(key_file).is_some() => {}
             (_, Some(url)) if http_url(&url).is_none() => {
                 self.refuse(key_set.path, "is not an http:// or https:// URL");
             }

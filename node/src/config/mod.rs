@@ -27,6 +27,8 @@ pub use units::HostPort;
 pub(crate) use units::{format_duration, format_size};
 pub use written::{Origin, Written};
 
+pub(crate) use print::without_credentials;
+
 use imprint_proto::ids::NodeId;
 use std::{
     collections::BTreeMap,

@@ -72,7 +72,7 @@ pub(crate) fn effective(config: &NodeConfig, settings: &Settings) -> Vec<v1::Nod
 }
 
 /// Drops the user info and the query of a URL, either of which may be a secret.
-fn without_credentials(text: &str) -> String {
+pub(crate) fn without_credentials(text: &str) -> String {
     let Some((scheme, rest)) = text.split_once("://") else {
         return text.to_owned();
     };

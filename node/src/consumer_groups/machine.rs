@@ -171,6 +171,10 @@ impl StateMachine for GroupsState {
                 self.set_limits(envelope::decode(record.body)?);
                 (Answer::new(Ok(())), false)
             }
+            super::sessions::SILENCES => {
+                self.silences = envelope::decode(record.body)?;
+                (Answer::new(Ok(())), false)
+            }
             pending::STAGE | pending::MARKER => (
                 Answer::new(self.apply_transactional(record, stamp_us)?),
                 false,

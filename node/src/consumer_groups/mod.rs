@@ -9,7 +9,7 @@
 //! and batch timestamp. Committed offsets are therefore as durable as messages.
 //!
 //! The leader of such a partition is the coordinator of its consumer groups ([`Shard`]). Heartbeat times are kept in
-//! memory only; a new coordinator gives every member a fresh session.
+//! memory; a new coordinator gives every member a fresh session, unless it has been silent for long (`sessions`).
 //!
 //! A group is its committed offsets (`offsets`) and the members of one protocol (`membership`): `native`, described below, or
 //! Kafka's `classic` or `consumer`. A share group (`consumer::share`) has members and no offsets.
@@ -68,6 +68,7 @@ pub(crate) use records::{
     CommittedRecord, GroupRecord, GroupTopicRecord, GroupsRecord, MemberRecord, PackedTopicRecord,
     SlotRecord,
 };
+pub(crate) use sessions::Silences;
 pub use sessions::{SessionClock, Sessions, TICK};
 pub use state::GroupsState;
 

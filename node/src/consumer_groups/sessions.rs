@@ -2,13 +2,18 @@
 //!
 //! Sessions use their own clock, which advances in small ticks. It ignores wall clock jumps, and barely advances while
 //! the process is paused, starved or suspended, so a stall does not expire every member.
+//!
+//! A new coordinator gives each member a whole session. So that a series of them cannot keep a dead member for ever, each writes
+//! long silences to the log, and they add up. Native members are exempt: they rely on a whole session after their last heartbeat,
+//! and a coordinator can fail before it has taken a silence back.
 
 use super::{CONFIRM_EVERY, Group, GroupsState, Protocol};
-use crate::controller::ControllerState;
+use crate::controller::{ControllerState, command::encode_command};
 use bytes::Bytes;
+use imprint_proto::envelope;
 use parking_lot::Mutex;
 use std::{
-    collections::{HashMap, HashSet, VecDeque},
+    collections::{BTreeMap, HashMap, HashSet, VecDeque},
     sync::{
         Arc, Weak,
         atomic::{AtomicU64, Ordering},
@@ -24,6 +29,32 @@ const LONGEST_STEP: Duration = Duration::from_millis(500);
 
 /// Member ids that were issued and not yet used. A client whose id is evicted asks for another.
 const ISSUED_IDS: usize = 4096;
+
+/// The kind of [`Silences`] as a command.
+pub(super) const SILENCES: u32 = 31;
+/// Members in one such command.
+const MAX_SILENCES: usize = 1000;
+/// Silence is counted in this many steps per session timeout.
+const STEPS_PER_SESSION: u32 = 10;
+/// A member expires after this many steps, under whichever coordinators.
+const MAX_STEPS: u32 = 13;
+/// What a member needs to find a new coordinator. It does not count as silence.
+const FIND_COORDINATOR_MS: u64 = 5000;
+
+envelope! {
+    /// Replaces the last such command. No snapshot keeps it, since it only ever hastens an expiry.
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub(crate) struct Silences: version 0, compat 0 {
+        /// By group and member id, the counted steps since any coordinator heard the member.
+        steps: BTreeMap<(String, String), u32>,
+    }
+}
+
+impl Silences {
+    pub fn encode(&self) -> Bytes {
+        encode_command(SILENCES, self)
+    }
+}
 
 /// Milliseconds for which this process has really run.
 #[derive(Debug, Default)]
@@ -55,10 +86,26 @@ struct Heard {
     at_ms: u64,
     /// False: its session only began anew with this coordinator.
     really: bool,
+    /// The steps of silence that earlier coordinators counted.
+    inherited_steps: u32,
     /// In the consumer protocol: the controller's state at its last heartbeat, unless the outcome of that is unknown.
     answered: Option<Weak<ControllerState>>,
     /// In the consumer protocol: the connection of its last heartbeat.
     connection: Option<u64>,
+}
+
+impl Heard {
+    fn silent_steps(&self, session_timeout_ms: u32, now_ms: u64) -> u32 {
+        let silent_ms = now_ms.saturating_sub(self.at_ms);
+        // The pause between two heartbeats is not worth a log entry.
+        if self.really && silent_ms < u64::from(session_timeout_ms / 2) {
+            return 0;
+        }
+        let step_ms = (session_timeout_ms / STEPS_PER_SESSION).max(1);
+        let own = silent_ms.saturating_sub(FIND_COORDINATOR_MS) / u64::from(step_ms);
+        let own = u32::try_from(own).unwrap_or(u32::MAX);
+        self.inherited_steps.saturating_add(own)
+    }
 }
 
 /// The sessions of one term of leadership.
@@ -124,11 +171,30 @@ impl Sessions {
         commands
     }
 
+    /// What the next coordinator should know, as of the last [`Sessions::timeouts`].
+    pub(crate) fn silences(&self, state: &GroupsState, now_ms: u64) -> Silences {
+        let mut steps = BTreeMap::new();
+        let groups = state.groups_with_members();
+        for (name, group) in
+            groups.filter(|(_, group)| group.membership().protocol() != Protocol::Native)
+        {
+            for (id, timeout_ms) in group.membership().sessions() {
+                let heard = self.heard.get(name).and_then(|members| members.get(id));
+                let silent = heard.map_or(0, |heard| heard.silent_steps(timeout_ms, now_ms));
+                if silent > 0 && steps.len() < MAX_SILENCES {
+                    steps.insert((name.clone(), id.clone()), silent);
+                }
+            }
+        }
+        Silences { steps }
+    }
+
     /// Notes a sign of life of somebody who is a member.
     pub fn hear(&mut self, group: &str, member: &str, now_ms: u64) {
         let heard = Heard {
             at_ms: now_ms,
             really: true,
+            inherited_steps: 0,
             answered: None,
             connection: None,
         };
@@ -137,7 +203,9 @@ impl Sessions {
         }
         if let Some(members) = self.heard.get_mut(group) {
             match members.get_mut(member) {
-                Some(known) => (known.at_ms, known.really) = (now_ms, true),
+                Some(known) => {
+                    (known.at_ms, known.really, known.inherited_steps) = (now_ms, true, 0);
+                }
                 None => drop(members.insert(member.to_owned(), heard)),
             }
         }
@@ -187,7 +255,7 @@ impl Sessions {
         native.map(|(name, _, ids)| (name.clone(), ids)).collect()
     }
 
-    fn silent_members<'a>(
+    pub(super) fn silent_members<'a>(
         &mut self,
         state: &'a GroupsState,
         now_ms: u64,
@@ -202,29 +270,40 @@ impl Sessions {
             if !self.heard.contains_key(name) {
                 self.heard.insert(name.clone(), HashMap::new());
             }
-            let silent = silent(self.heard.get_mut(name)?, group, now_ms);
+            let inherited = |id: &String| {
+                let steps = state.silences.steps.get(&(name.clone(), id.clone()));
+                steps.copied().unwrap_or(0)
+            };
+            let silent = silent(self.heard.get_mut(name)?, group, inherited, now_ms);
             (!silent.is_empty()).then_some((name, group, silent))
         });
         expired.collect()
     }
 }
 
-fn silent(known: &mut HashMap<String, Heard>, group: &Group, now_ms: u64) -> Vec<String> {
+fn silent(
+    known: &mut HashMap<String, Heard>,
+    group: &Group,
+    inherited: impl Fn(&String) -> u32,
+    now_ms: u64,
+) -> Vec<String> {
     let sessions = group.membership().sessions();
     if known.len() > sessions.len() {
         let members: HashSet<_> = sessions.iter().map(|(id, _)| *id).collect();
         known.retain(|id, _| members.contains(id));
     }
-    let begins = Heard {
+    let begins = |id| Heard {
         at_ms: now_ms,
         really: false,
+        // It always gets the time to find this coordinator.
+        inherited_steps: inherited(id).min(MAX_STEPS - 1),
         answered: None,
         connection: None,
     };
     let is_native = group.membership().protocol() == Protocol::Native;
     let silent = sessions.into_iter().filter(|&(id, session_timeout_ms)| {
         let Some(heard) = known.get(id) else {
-            known.insert(id.clone(), begins.clone());
+            known.insert(id.clone(), begins(id));
             return false;
         };
         // The time at which it was heard may be a tick old. A deposed coordinator may also have answered since then, except
@@ -235,6 +314,7 @@ fn silent(known: &mut HashMap<String, Heard>, group: &Group, now_ms: u64) -> Vec
         };
         let patience = u64::from(session_timeout_ms) + grace.as_millis() as u64;
         now_ms.saturating_sub(heard.at_ms) > patience
+            || heard.silent_steps(session_timeout_ms, now_ms) >= MAX_STEPS
     });
     silent.map(|(id, _)| id.clone()).collect()
 }

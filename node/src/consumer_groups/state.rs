@@ -1,7 +1,7 @@
 //! The state of the consumer groups in one partition of `@groups`, and the function that applies commands to it.
 
 use super::{
-    BOUNDS, Bounds, GroupLimits,
+    BOUNDS, Bounds, GroupLimits, Silences,
     command::{Answer, Command, CommitOffsets, DeleteGroup, JoinGroup, Refusal},
     group::{ENTRY_BYTES, Group, SLOT_BYTES, full, unknown_member},
     membership::Protocol,
@@ -29,6 +29,7 @@ pub struct GroupsState {
     /// Once they are set, `bounds` follows from them, and groups without members are packed.
     limits: Option<GroupLimits>,
     pub(crate) pending: PendingOffsets,
+    pub(crate) silences: Silences,
 }
 
 impl Default for GroupsState {
@@ -48,6 +49,7 @@ impl GroupsState {
             bytes: 0,
             bounds,
             pending: PendingOffsets::default(),
+            silences: Silences::default(),
         }
     }
 
@@ -427,6 +429,7 @@ impl GroupsState {
             bounds: record.limits.map_or(BOUNDS, GroupLimits::bounds),
             limits: record.limits,
             pending: record.pending,
+            silences: Silences::default(),
         };
         state.bytes = state.total_bytes();
         state

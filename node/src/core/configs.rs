@@ -5,7 +5,7 @@ use super::{
     local::LocalNode,
 };
 use crate::{
-    access::{Principal, Resource, Right},
+    access::{Principal, Resource, Right, rights::kind_name},
     config::{Settings, keys},
     controller::{
         ControllerState,
@@ -13,11 +13,12 @@ use crate::{
             ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, Definition,
             GROUP, HEARTBEAT_INTERVAL, ISOLATION_LEVEL, LOCK_DURATION, MAX_IN_FLIGHT, RENEW,
             SESSION_TIMEOUT, SHARE_HEARTBEAT_INTERVAL, SHARE_SESSION_TIMEOUT, SHARE_START,
-            ShareStart,
+            SHARE_TOPICS, ShareStart, items,
         },
     },
-    failure::Failure,
+    failure::{Failure, Subreason},
 };
+use imprint_proto::v1::AclResource;
 use std::{collections::BTreeMap, time::Duration};
 
 /// The configs that are in force for a share group.
@@ -36,6 +37,8 @@ pub(crate) struct ShareConfigs {
     pub dead_letter_topic: Option<String>,
     /// False: a dead letter has only headers.
     pub dead_letter_copies: bool,
+    /// The only ones that it may read; empty: any.
+    pub topics: Vec<String>,
 }
 
 /// One group's own configs, and the node's defaults for the others.
@@ -64,6 +67,9 @@ impl<'a> GroupConfigs<'a> {
     }
 
     pub fn default_of(node: &Settings, config: &Definition) -> String {
+        if config.name == SHARE_TOPICS.name {
+            return String::new();
+        }
         let number = || node_default(node, config).to_string();
         config.default.map_or_else(number, str::to_owned)
     }
@@ -123,12 +129,17 @@ fn node_default(node: &Settings, config: &Definition) -> u64 {
 
 impl LocalNode {
     pub(crate) fn share_configs(&self, group: &str) -> ShareConfigs {
-        let state = self.controller();
-        let configs = GroupConfigs::of(&state, &self.settings, group);
+        ShareConfigs::of(&self.controller(), &self.settings, group)
+    }
+}
+
+impl ShareConfigs {
+    pub fn of(state: &ControllerState, node: &Settings, group: &str) -> Self {
+        let configs = GroupConfigs::of(state, node, group);
         let (session_timeout, heartbeat_interval) =
             configs.timeouts(&SHARE_SESSION_TIMEOUT, &SHARE_HEARTBEAT_INTERVAL);
         let topic = configs.text(&DEAD_LETTER_TOPIC);
-        ShareConfigs {
+        Self {
             session_timeout,
             heartbeat_interval,
             lock_duration: configs.duration(&LOCK_DURATION),
@@ -139,7 +150,19 @@ impl LocalNode {
             renew: configs.text(&RENEW) == "true",
             dead_letter_topic: (!topic.is_empty()).then(|| topic.to_owned()),
             dead_letter_copies: configs.text(&DEAD_LETTER_COPIES) == "true",
+            topics: Vec::from_iter(items(configs.text(&SHARE_TOPICS)).map(str::to_owned)),
         }
+    }
+
+    /// Refuses a topic that the group is not to read.
+    pub fn check_topic(&self, topic: &str) -> Result<(), Failure> {
+        if self.topics.is_empty() || self.topics.iter().any(|allowed| allowed == topic) {
+            return Ok(());
+        }
+        let config = SHARE_TOPICS.name;
+        let message = format!("topic {topic:?} is not among the queue's topics ({config})");
+        let failure = Subreason::PermissionDenied.failure(message);
+        Err(failure.with_fact("resource", kind_name(AclResource::Topic)))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::{
     Core, PurgePartition,
+    fetch::locate::RecordTimeQuery,
     operations::{LeaderTransfer, activity::NodeActivity, survey::NodeReport},
     queues::calls::{CoordinatorReply, QueueCall},
     transactions::{AbortProducer, AbortProducerReply, calls::TransactionCall},

@@ -63,7 +63,12 @@ impl Core {
         request: v1::GetTopicRequest,
         context: &CallContext,
     ) -> Result<v1::GetTopicResponse, Failure> {
+        let detects = request.detect_key_hash;
         let mut response = self.admin.get_topic(request, context).await?;
+        if let Some(topic) = response.topic.as_ref().filter(|_| detects) {
+            let hash = Box::pin(self.fetch.key_hash(&topic.name, topic.partitions.len()));
+            response.key_hash = hash.await.to_owned();
+        }
         self.hide_settings(&mut response.topic, context);
         Ok(response)
     }

@@ -62,6 +62,8 @@ mod fake;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use fetch::locate::RecordTimeQuery;
+
 use crate::{
     backend::{ClusterView, Peers, Replicas},
     compaction::Board,
@@ -171,7 +173,7 @@ impl Core {
             router: &router,
             control: &control,
         };
-        let coordinator = Coordinator::new(&base, &retention);
+        let coordinator = Coordinator::new(&base, &retention, &fetch);
         Arc::new(Self {
             transactions: transactions::Transactions::new(&base, &produce, &coordinator),
             queues: queues::Queues::new(&base, &fetch, &produce, &coordinator),

@@ -121,14 +121,7 @@ impl Verifier {
         match Box::pin(self.ask(query, &questions(context))).await {
             Ok(reply) => Ok(reply),
             Err(failure) if failure.reason == Reason::TopicNotFound => Err(query.refusal()),
-            // Its leader hint is the coordinator's, and would misdirect the caller.
-            Err(failure) if failure.is_safe_to_retry() => Err(Failure::new(
-                Reason::NotReady,
-                format!(
-                    "the transaction coordinator is unavailable: {}",
-                    failure.message
-                ),
-            )),
+            Err(failure) if failure.is_safe_to_retry() => Err(coordinator_unavailable(&failure)),
             Err(failure) => Err(failure),
         }
     }
@@ -200,6 +193,13 @@ impl Verifier {
         )
         .await
     }
+}
+
+/// Drops the failure's leader hint, which is the coordinator's and would misdirect a writer.
+pub(super) fn coordinator_unavailable(failure: &Failure) -> Failure {
+    let why = &failure.message;
+    let message = format!("the transaction coordinator is unavailable: {why}");
+    Failure::new(Reason::NotReady, message)
 }
 
 /// Whether the coordinator refused because of the transaction's state, which it reads only for an authorized user.

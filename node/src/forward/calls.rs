@@ -53,6 +53,8 @@ macro_rules! with_forwarded_calls {
             }
 
             internal {
+                RecordTime = 22, record_time(envelope RecordTimeQuery => envelope PlaceState)
+                    { Box::pin(core.fetch.record_time_here(&r, context)).await?, rights none }
                 Report = 30, report(empty () => envelope NodeReport) { core.operations.report(), rights none }
                 TransferLeader = 31, transfer_leader(envelope LeaderTransfer => empty ())
                     { Box::pin(core.operations.transfer_here(r, context)).await?, rights none }

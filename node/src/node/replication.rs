@@ -270,6 +270,10 @@ impl Replica for RaftReplica {
         self.journal().ticket_for(batch)
     }
 
+    fn has_open_transaction(&self, stamp: imprint_proto::batch::ProducerStamp) -> bool {
+        self.journal().has_open_transaction(stamp)
+    }
+
     fn producer_states(&self) -> Vec<journal::ProducerState> {
         self.journal().producer_states()
     }

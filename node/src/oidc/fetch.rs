@@ -1,8 +1,8 @@
-//! Gets the provider's keys over HTTP. Only the settings and the provider's own metadata choose the addresses, never a token.
+//! Gets the provider's keys over HTTP or from a file. Only the settings and the provider's own metadata choose the addresses, never a token.
 
 use super::token::Key;
 use crate::{
-    config::{Settings, keys},
+    config::{Settings, keys, without_credentials},
     object_stores::{http_url, install_tls, is_loopback},
     tls::FileSetting,
 };
@@ -10,7 +10,7 @@ use imprint_client::tls;
 use imprint_raft::disk::{Io, offloaded};
 use reqwest::{Certificate, Client, Url, redirect::Policy};
 use serde_json::Value;
-use std::{error::Error, time::Duration};
+use std::{error::Error, fmt::Display, time::Duration};
 
 /// For one document, from the DNS lookup to its last byte.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -20,7 +20,9 @@ pub(super) struct Fetcher {
     issuer: String,
     /// `None`: the provider's metadata names it.
     key_set: Option<String>,
+    key_file: Option<FileSetting>,
     ca: Option<FileSetting>,
+    bearer: Option<FileSetting>,
 }
 
 impl Fetcher {
@@ -28,16 +30,26 @@ impl Fetcher {
         Self {
             issuer: issuer.to_owned(),
             key_set: settings.get(keys::AUTH_OIDC_JWKS_URL),
+            key_file: FileSetting::of(settings, keys::AUTH_OIDC_JWKS_FILE),
             ca: FileSetting::of(settings, keys::AUTH_OIDC_CA),
+            bearer: FileSetting::of(settings, keys::AUTH_OIDC_BEARER_FILE),
         }
     }
 
     pub async fn keys(&self, io: &Io) -> Result<Vec<Key>, String> {
+        if let Some(file) = &self.key_file {
+            let json = file.read(io).await.map_err(|error| error.to_string())?;
+            let set =
+                serde_json::from_slice(&json).map_err(|error| format!("is not JSON: {error}"));
+            let keys = set.and_then(|set| Key::all_in(&set));
+            return keys.map_err(|problem| file.error(problem).to_string());
+        }
         let url = match &self.key_set {
             Some(url) => parse(url)?,
             None => self.discover(io).await?,
         };
-        Key::all_in(&self.get(&url, io).await?).map_err(|problem| format!("{url}: {problem}"))
+        let keys = Key::all_in(&self.get(&url, io).await?);
+        keys.map_err(|problem| at(&url, problem))
     }
 
     /// The address of the key set, by OpenID Connect Discovery.
@@ -48,33 +60,41 @@ impl Fetcher {
         let field = |name: &str| metadata[name].as_str().unwrap_or_default();
         if field("issuer") != self.issuer {
             let (named, key) = (field("issuer"), keys::AUTH_OIDC_ISSUER);
-            return Err(format!(
-                "{url}: names the issuer {named:.200}, and {key} must be exactly that"
-            ));
+            let problem = format!("names the issuer {named:.200}, and {key} must be exactly that");
+            return Err(at(&url, problem));
         }
         let key_set = http_url(field("jwks_uri"));
         key_set
             .filter(|named| named.scheme() == "https" || (is_loopback(named) && is_loopback(&url)))
-            .ok_or_else(|| format!("{url}: its jwks_uri is not an https:// URL"))
+            .ok_or_else(|| at(&url, "its jwks_uri is not an https:// URL"))
     }
 
     async fn get(&self, url: &Url, io: &Io) -> Result<Value, String> {
         let client = self.client(url, io).await?;
-        let failed = |error: reqwest::Error| format!("{url}: {}", causes(&error.without_url()));
-        let mut response = client.get(url.clone()).send().await.map_err(failed)?;
+        let failed = |error: reqwest::Error| at(url, causes(&error.without_url()));
+        let mut request = client.get(url.clone());
+        if let Some(file) = &self.bearer {
+            if url.scheme() != "https" && !is_loopback(url) {
+                return Err(at(url, format!("{} is only sent over https", file.key)));
+            }
+            let token = file.read(io).await.map_err(|error| error.to_string())?;
+            request = request.bearer_auth(String::from_utf8_lossy(&token).trim());
+        }
+        let mut response = request.send().await.map_err(failed)?;
         if !response.status().is_success() {
-            return Err(format!("{url}: answered {}", response.status()));
+            return Err(at(url, format!("answered {}", response.status())));
         }
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(failed)? {
             if body.len() + chunk.len() > MAX_DOCUMENT_BYTES {
-                return Err(format!(
-                    "{url}: the answer exceeds {MAX_DOCUMENT_BYTES} bytes"
+                return Err(at(
+                    url,
+                    format!("the answer exceeds {MAX_DOCUMENT_BYTES} bytes"),
                 ));
             }
             body.extend_from_slice(&chunk);
         }
-        serde_json::from_slice(&body).map_err(|error| format!("{url}: is not JSON: {error}"))
+        serde_json::from_slice(&body).map_err(|error| at(url, format!("is not JSON: {error}")))
     }
 
     /// A new one each time, so that it follows the CA file.
@@ -102,10 +122,34 @@ impl Fetcher {
 }
 
 fn parse(text: &str) -> Result<Url, String> {
-    http_url(text).ok_or_else(|| format!("{text:?} is not a URL"))
+    http_url(text).ok_or_else(|| format!("{:?} is not a URL", without_credentials(text)))
+}
+
+/// A problem at a URL, for the log.
+fn at(url: &Url, problem: impl Display) -> String {
+    format!("{}: {problem}", without_credentials(url.as_str()))
 }
 
 fn causes(error: &(dyn Error + 'static)) -> String {
     let chain = std::iter::successors(Some(error), |&error| error.source());
     Vec::from_iter(chain.map(ToString::to_string)).join(": ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_problem_does_not_show_the_secrets_of_its_url() {
+        let url = parse("https://user:secret@idp.invalid/keys?key=secret").unwrap();
+        for text in [
+            at(&url, "fails"),
+            parse("ftp://user:secret@idp.invalid").unwrap_err(),
+        ] {
+            assert!(
+                text.contains("idp.invalid") && !text.contains("secret"),
+                "{text}"
+            );
+        }
+    }
 }

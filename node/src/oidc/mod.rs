@@ -65,6 +65,9 @@ impl Provider {
             expected: Expected {
                 issuer,
                 audiences: audiences.map(str::to_owned).collect(),
+                audience_claim: settings
+                    .get(keys::AUTH_OIDC_AUDIENCE_CLAIM)
+                    .unwrap_or_default(),
                 user_claim: settings.get(keys::AUTH_OIDC_USER_CLAIM).unwrap_or_default(),
             },
             refresh: settings.get(keys::AUTH_OIDC_REFRESH),
@@ -95,8 +98,18 @@ impl Provider {
         matches!(settled, Ok(Ok(known)) if !known.failing)
     }
 
-    pub fn is_failing(&self) -> bool {
+    fn is_failing(&self) -> bool {
         self.known.borrow().failing
+    }
+
+    /// What health says, after the node's name.
+    pub fn problem(&self) -> Option<&'static str> {
+        let known = self.known.borrow();
+        if known.failing {
+            return Some("can't fetch the OpenID Connect provider's keys: its log says why");
+        }
+        let has_none = known.as_of.is_some() && known.keys.is_empty();
+        has_none.then_some("accepts no token: the OpenID Connect provider publishes no signing key")
     }
 
     /// Keeps the keys current for as long as the node runs.

@@ -1,16 +1,16 @@
 //! Decides about one token, given the provider's keys and the time.
 
 use crate::access::users::{SSO_PREFIX, check_user};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{
-    Algorithm, AlgorithmFamily, DecodingKey, Validation,
-    dangerous::insecure_decode,
-    errors::ErrorKind,
-    jwk::{Jwk, PublicKeyUse},
+    Algorithm, AlgorithmFamily, DecodingKey,
+    jwk::{Jwk, KeyOperations, PublicKeyUse},
 };
+use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 
-/// With other headers, it fits the limit of a gRPC call.
-pub(crate) const MAX_TOKEN_BYTES: usize = 12 << 10;
+/// Entra ID lists up to 200 groups in a token.
+pub(crate) const MAX_TOKEN_BYTES: usize = 32 << 10;
 /// A token that names no key is tried with each.
 const MAX_KEYS: usize = 100;
 /// How far the provider's clock may be ahead, in seconds.
@@ -25,8 +25,8 @@ pub(crate) enum Refusal {
     Malformed,
     #[error("the token's issuer (iss) is not auth.oidc_issuer")]
     Issuer,
-    #[error("the token's audience (aud) is not in auth.oidc_audience")]
-    Audience,
+    #[error("the token's audience ({0}) is not in auth.oidc_audience")]
+    Audience(String),
     #[error("the token is signed with a key that the provider does not publish")]
     UnknownKey,
     #[error("the token's signature is wrong")]
@@ -62,14 +62,14 @@ pub(super) struct Key {
 }
 
 impl Key {
-    /// The keys of a JWK set that can verify tokens. The others are skipped.
+    /// The keys of a JWK set that can verify tokens. The others are skipped. A provider may have withdrawn them all.
     pub fn all_in(set: &Value) -> Result<Vec<Key>, String> {
-        let listed = set["keys"].as_array().into_iter().flatten();
-        let keys = Vec::from_iter(listed.filter_map(Key::parse));
+        let listed = set["keys"].as_array().ok_or("is not a JWK set")?;
+        let keys = Vec::from_iter(listed.iter().filter_map(Key::parse));
         match keys.len() {
-            1..=MAX_KEYS => Ok(keys),
+            ..=MAX_KEYS => Ok(keys),
             count => Err(format!(
-                "has {count} public signing keys; allowed: 1 to {MAX_KEYS}"
+                "has {count} public signing keys; allowed: {MAX_KEYS}"
             )),
         }
     }
@@ -82,15 +82,36 @@ impl Key {
             jwk.common.public_key_use,
             None | Some(PublicKeyUse::Signature)
         );
+        let operations = jwk.common.key_operations;
+        let verifies = operations.is_none_or(|all| all.contains(&KeyOperations::Verify));
         let id = jwk.common.key_id;
-        (signs && key.family() != AlgorithmFamily::Hmac).then_some(Key { id, algorithm, key })
+        (signs && verifies && key.family() != AlgorithmFamily::Hmac).then_some(Key {
+            id,
+            algorithm,
+            key,
+        })
     }
+}
+
+/// The fields that matter here. The library's own type refuses an unknown field that is not a string.
+#[derive(Deserialize)]
+struct Header {
+    alg: Algorithm,
+    kid: Option<String>,
+    crit: Option<Value>,
+}
+
+fn decode<T: DeserializeOwned>(part: &str) -> Result<T, Refusal> {
+    let json = URL_SAFE_NO_PAD.decode(part).ok();
+    let decoded = json.and_then(|json| serde_json::from_slice(&json).ok());
+    decoded.ok_or(Refusal::Malformed)
 }
 
 /// What a token must say.
 pub(super) struct Expected {
     pub issuer: String,
     pub audiences: Vec<String>,
+    pub audience_claim: String,
     pub user_claim: String,
 }
 
@@ -100,8 +121,9 @@ impl Expected {
             return Err(Refusal::TooLarge(token.len()));
         }
         // What needs no key comes first, so that only a token that could be valid makes the node ask the provider.
-        let unverified = insecure_decode::<Value>(token).map_err(|_| Refusal::Malformed)?;
-        let (header, claims) = (unverified.header, unverified.claims);
+        let (signed, signature) = token.rsplit_once('.').ok_or(Refusal::Malformed)?;
+        let (header, claims) = signed.split_once('.').ok_or(Refusal::Malformed)?;
+        let (header, claims): (Header, Value) = (decode(header)?, decode(claims)?);
         let is_symmetric = matches!(
             header.alg,
             Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512
@@ -114,11 +136,6 @@ impl Expected {
         }
         let expires_us = expiry(&claims, now_us)?;
 
-        let mut validation = Validation::new(header.alg);
-        validation.set_required_spec_claims(&["aud"]);
-        validation.set_audience(&self.audiences);
-        // The library would read the system's clock.
-        validation.validate_exp = false;
         let mut refusal = Refusal::UnknownKey;
         for key in keys
             .iter()
@@ -128,20 +145,27 @@ impl Expected {
             if key.algorithm.is_some_and(|only| only != header.alg) {
                 continue;
             }
-            let decoded = jsonwebtoken::decode::<Value>(token, &key.key, &validation);
-            match decoded.map_err(|error| error.into_kind()) {
-                Ok(signed) => {
-                    let user = self.user(&signed.claims)?;
-                    return Ok(Verified { user, expires_us });
-                }
-                Err(ErrorKind::InvalidSignature) => {}
-                Err(ErrorKind::InvalidAudience | ErrorKind::MissingRequiredClaim(_)) => {
-                    return Err(Refusal::Audience);
-                }
-                Err(_) => return Err(Refusal::Malformed),
+            let verified =
+                jsonwebtoken::crypto::verify(signature, signed.as_bytes(), &key.key, header.alg);
+            if verified.map_err(|_| Refusal::Malformed)? {
+                self.check_audience(&claims)?;
+                let user = self.user(&claims)?;
+                return Ok(Verified { user, expires_us });
             }
         }
         Err(refusal)
+    }
+
+    fn check_audience(&self, claims: &Value) -> Result<(), Refusal> {
+        let claim = &claims[&self.audience_claim];
+        let named = claim
+            .as_array()
+            .map_or(std::slice::from_ref(claim), Vec::as_slice);
+        let is_ours = |one: &Value| self.audiences.iter().any(|ours| one == ours);
+        match named.iter().any(is_ours) {
+            true => Ok(()),
+            false => Err(Refusal::Audience(self.audience_claim.clone())),
+        }
     }
 
     fn user(&self, claims: &Value) -> Result<String, Refusal> {

@@ -21,13 +21,16 @@ envelope! {
 envelope! {
     /// The group's configs and the node's limit, as the proposer knew them.
     #[derive(Debug, Clone, Copy, PartialEq)]
-    pub(crate) struct QueueRules: version 0, compat 0 {
+    pub(crate) struct QueueRules: version 1, compat 0 {
         lock_us: u64,
         delivery_limit: u16,
         max_in_flight: u32,
         renews: bool,
         has_dead_letters: bool,
         max_state_bytes: u64,
+        /// From logical version 5.
+        #[since(1)]
+        counts_dropped: bool = false,
     }
 }
 
@@ -78,10 +81,14 @@ envelope_union! {
 
 envelope! {
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct PutQueue: version 0, compat 0 {
+    pub(crate) struct PutQueue: version 1, compat 0 {
         queue: Queue,
         /// Otherwise an existing queue stays as it is.
         replaces: bool,
+        /// The id of the topic's first partition, if the queue is to start at offset 0 should the topic have gained its partition
+        /// while the group was reading. `None` before logical version 5.
+        #[since(1)]
+        first_partition_id: Option<u64> = None,
     }
 }
 
@@ -152,7 +159,7 @@ envelope_enum! {
 }
 
 envelope! {
-    /// Gives back messages that never left the node, so that their delivery does not count. It spares later deliveries.
+    /// Gives back messages that no worker began to process, so that their delivery does not count. It spares later deliveries.
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct UndoClaim: version 0, compat 0 {
         holder: u64,

@@ -36,7 +36,7 @@ envelope! {
 envelope! {
     /// Between two changes, neighbouring spans differ, the first is not done, and the last is not undelivered.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub(crate) struct Queue: version 0, compat 0 {
+    pub(crate) struct Queue: version 1, compat 0 {
         topic: String,
         partition: u32,
         /// All offsets below it are done.
@@ -54,6 +54,12 @@ envelope! {
         rejected: u64,
         exhausted: u64,
         redeliveries: u64,
+        /// The partitions that the topic had when the group began to read it; 0 if that was before logical version 5.
+        #[since(1)]
+        known_partitions: u32 = 0,
+        /// Those of `exhausted` that got no dead letter, counted from logical version 5.
+        #[since(1)]
+        dropped: u64 = 0,
     }
 }
 
@@ -303,6 +309,9 @@ impl Queue {
             }
             AckKind::Release if span.deliveries >= rules.delivery_limit => {
                 self.exhausted += count;
+                if rules.counts_dropped && !rules.has_dead_letters {
+                    self.dropped += count;
+                }
                 span.enter(dead(Phase::Exhausted));
             }
             AckKind::Release => span.enter(Phase::Available),

@@ -230,7 +230,33 @@ impl QueuesState {
         {
             return (before, EditOutcome::refused(QueueRefusal::Full, limit));
         }
-        (Some(queue.clone()), EditOutcome::default())
+        let mut queue = queue.clone();
+        if let Some(first_id) = put.first_partition_id
+            && let Some(known) = self.known_partitions(group, &queue.topic, first_id)
+        {
+            queue.known_partitions = known;
+            if queue.partition >= known {
+                queue.start = 0;
+            }
+        }
+        (Some(queue), EditOutcome::default())
+    }
+
+    /// The partitions that a topic had when the group began to read it. Queues below `first_id` are of an earlier topic.
+    fn known_partitions(&self, group: &str, topic: &str, first_id: u64) -> Option<u32> {
+        let queues = self.record.groups.get(group)?.queues.range(first_id..);
+        let mut queues = queues
+            .map(|(_, queue)| queue)
+            .filter(|queue| queue.topic == topic)
+            .peekable();
+        match queues.peek()?.known_partitions {
+            // The highest partition that it has read stands in.
+            0 => {
+                let older = queues.filter(|queue| queue.known_partitions == 0);
+                older.map(|queue| queue.partition.saturating_add(1)).max()
+            }
+            known => Some(known),
+        }
     }
 
     /// `queue` is not part of the state meanwhile.

@@ -12,6 +12,7 @@ pub(crate) const RULES: QueueRules = QueueRules {
     renews: true,
     has_dead_letters: true,
     max_state_bytes: 1 << 20,
+    counts_dropped: true,
 };
 const GROUP: &str = "g";
 
@@ -30,6 +31,7 @@ fn open() -> QueueChange {
     QueueChange::Put(PutQueue {
         queue,
         replaces: false,
+        first_partition_id: None,
     })
 }
 

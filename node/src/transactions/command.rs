@@ -76,7 +76,7 @@ envelope! {
 }
 
 envelope! {
-    /// The producer's decision. It raises the epoch, except for Kafka clients.
+    /// The producer's decision. It raises the epoch, except with a Kafka connection, which means transaction version 1.
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct End: version 0, compat 0 {
         producer: ProducerEpoch,

@@ -231,7 +231,7 @@ impl Transaction {
         self.raise_epoch(end.commit, command)
     }
 
-    /// Kafka's End does not say which transaction it means, so a late one could end the next. One from an older connection
+    /// In version 1, Kafka's End does not say which transaction it means, so a late one could end the next. One from an older connection
     /// than the one that opened the transaction is taken to be late.
     fn end_kafka(&mut self, end: &End, from: (u64, u64)) -> Result<(), Failure> {
         self.check_producer(end.producer)?;

@@ -117,6 +117,14 @@ pub(crate) const KAFKA_ADMIN: &str = "kafka-admin";
 pub(crate) const SHARE_GROUPS: &str = "share-groups";
 /// The controller accepts topics of more than 1,000 partitions.
 pub(crate) const WIDE_TOPICS: &str = "wide-topics";
+/// Every node adds a partition to a transaction at its first write, so Kafka clients are told to rely on that.
+pub(crate) const TRANSACTION_VERSION_2: &str = "transaction-version-2";
+/// A queue records its topic's first partition count and its dropped messages. Its configs name its topics, and who directed its dead letters.
+pub(crate) const QUEUE_SAFEGUARDS: &str = "queue-safeguards";
+/// A group coordinator tells its successors for how long members have been silent.
+pub(crate) const SESSION_HANDOVER: &str = "session-handover";
+/// A partition's leader searches by record time for other nodes.
+pub(crate) const RECORD_TIME_SEEK: &str = "record-time-seek";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -287,6 +295,30 @@ pub const FEATURES: &[Feature] = &[
         since: 4,
         always: false,
         about: "topics can be compacted; older backup tools and the oldest native consumers cannot read those",
+    },
+    Feature {
+        name: TRANSACTION_VERSION_2,
+        since: 5,
+        always: true,
+        about: "Kafka's transaction version 2: a new epoch with each transaction",
+    },
+    Feature {
+        name: QUEUE_SAFEGUARDS,
+        since: 5,
+        always: true,
+        about: "queues read added partitions from their start, count dropped messages, and check the rights behind dead letters",
+    },
+    Feature {
+        name: SESSION_HANDOVER,
+        since: 5,
+        always: true,
+        about: "a silent group member expires even if its coordinator keeps changing",
+    },
+    Feature {
+        name: RECORD_TIME_SEEK,
+        since: 5,
+        always: true,
+        about: "groups and queues can be reset by the records' own timestamps",
     },
 ];
 

@@ -1,6 +1,7 @@
 //! Everyday commands against real nodes.
 
 mod exec;
+mod habits;
 mod json_input;
 mod positions;
 mod process;

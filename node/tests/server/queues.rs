@@ -6,6 +6,10 @@ mod example;
 
 use super::console::{OWN_HEADERS, request};
 use super::kafka::{Broker, PATIENCE, batch, capacity::metric, eventually, record, topic_name};
+use super::kafka::{
+    share_fetch::{Session, set_group_configs},
+    topic_ids::id_of,
+};
 use super::transactions::{commit, read, start, store, with_topics, write};
 use imprint_client::*;
 use kafka_protocol::messages::{
@@ -28,7 +32,7 @@ async fn with_messages(nodes: u16, texts: &[&str]) -> Broker {
     broker
 }
 
-async fn produce(client: &Client, topic: &str, texts: &[&str]) {
+pub async fn produce(client: &Client, topic: &str, texts: &[&str]) {
     let producer = client
         .producer(topic, ProducerOptions::default())
         .await
@@ -38,7 +42,7 @@ async fn produce(client: &Client, topic: &str, texts: &[&str]) {
     }
 }
 
-async fn configure(
+pub async fn configure(
     client: &Client,
     queue: &str,
     change: impl FnOnce(&mut v1::QueueSettings),
@@ -55,7 +59,7 @@ async fn worker(client: &Client) -> Worker {
         .unwrap()
 }
 
-async fn next(worker: &mut Worker) -> Job {
+pub async fn next(worker: &mut Worker) -> Job {
     timeout(PATIENCE, worker.next())
         .await
         .expect("a job")
@@ -67,7 +71,7 @@ async fn assert_nothing_left(worker: &mut Worker) {
     assert!(jobs.is_empty(), "{jobs:?}");
 }
 
-async fn state(client: &Client, queue: &str) -> v1::QueuePartition {
+pub async fn state(client: &Client, queue: &str) -> v1::QueuePartition {
     client
         .queues()
         .describe(queue)
@@ -413,7 +417,8 @@ async fn a_queue_is_configured_reset_and_deleted_and_is_no_consumer_group() {
         ),
         (None, 5, "")
     );
-    assert_eq!(reason(queues.describe("q").await), "GROUP_NOT_FOUND");
+    assert_eq!(queues.describe("q").await.unwrap().partitions, []);
+    assert_eq!(reason(queues.describe("other").await), "GROUP_NOT_FOUND");
     assert_eq!(
         reason(
             client
@@ -578,4 +583,68 @@ async fn a_native_worker_and_a_kafka_share_consumer_work_on_one_queue() {
             .all(Result::is_ok)
     );
     assert_eq!(finished(client, "q").await.accepted, 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_keeps_to_its_topics_and_a_topic_can_refuse_dead_letters() {
+    let broker = with_messages(1, &["a"]).await;
+    let client = &broker.client;
+    broker.create_topic("foreign", 1).await;
+    configure(client, "q", |to| to.topics = Some("t".into()))
+        .await
+        .unwrap();
+    let refused = client
+        .worker("q", &["t", "foreign"], WorkerOptions::default())
+        .await;
+    assert!(refused.unwrap_err().to_string().contains("foreign"));
+    let mut wire = broker.connect().await;
+    let mut session = Session::new("q", "m", id_of(&mut wire, "foreign").await);
+    let response = wire.call(2, &session.fetch(1, &[])).await.v1;
+    assert_ne!(response.responses[0].partitions[0].error_code, 0);
+
+    let direct =
+        async || configure(client, "q", |to| to.dead_letter_topic = Some("dead".into())).await;
+    direct().await.unwrap();
+    let mut request =
+        set_group_configs("dead", &[("errors.deadletterqueue.group.enable", "false")]);
+    request.resources[0].resource_type = 2;
+    assert_eq!(wire.call(1, &request).await.responses[0].error_code, 0);
+    assert_eq!(reason(direct().await), "INVALID_ARGUMENT");
+    next(&mut worker(client).await)
+        .await
+        .reject()
+        .await
+        .unwrap();
+    eventually("the dead letter is refused", async || {
+        let why = state(client, "q").await.dead_letter_error;
+        why.contains("group.enable=false").then_some(())
+    })
+    .await;
+    assert!(read(client, "dead").await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_that_is_given_back_keeps_its_deliveries_and_a_dropped_one_is_counted() {
+    let broker = with_messages(1, &["a"]).await;
+    let client = &broker.client;
+    configure(client, "q", |to| to.delivery_limit = Some(2))
+        .await
+        .unwrap();
+    let mut worker = worker(client).await;
+    let job = next(&mut worker).await;
+    assert!(!job.is_dropped_by(Verdict::Release));
+    job.release().await.unwrap();
+    next(&mut worker).await.give_back().await.unwrap();
+    let job = next(&mut worker).await;
+    assert!(job.deliveries == 2 && job.is_dropped_by(Verdict::Release));
+    job.release().await.unwrap();
+    assert_eq!(finished(client, "q").await.dropped, 1);
+    assert_eq!(
+        metric(
+            &broker,
+            r#"imprint_queue_dropped_total{group="q",topic="t",partition="0"}"#
+        )
+        .await,
+        Some(1)
+    );
 }

@@ -132,7 +132,10 @@ async fn requests_may_be_compressed_and_oversized_ones_name_the_setting() {
         for (length, expected) in [(5000, "TOPIC_NOT_FOUND"), (5_000_000, "INVALID_ARGUMENT")] {
             let name = "n".repeat(length);
             let status = admin
-                .get_topic(v1::GetTopicRequest { name })
+                .get_topic(v1::GetTopicRequest {
+                    name,
+                    ..Default::default()
+                })
                 .await
                 .expect_err("no such name");
             assert_eq!(reason(&status), expected);
@@ -184,6 +187,7 @@ async fn the_key_of_a_text_message_chooses_its_partition() {
             topic: "t".into(),
             partition,
             messages: keys.iter().map(message).collect(),
+            exact_partition: false,
         }
     };
     let stored = log.send_text(request(0, &["customer-7", "", "Zoë"])).await;

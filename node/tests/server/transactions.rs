@@ -11,7 +11,11 @@ use std::time::Duration;
 
 /// One node with transactional topics of one partition.
 pub async fn with_topics(names: &[&str]) -> Broker {
-    let broker = Broker::start_with(1, &[("console.messages", "true")]).await;
+    with_topics_and(names, &[("console.messages", "true")]).await
+}
+
+pub async fn with_topics_and(names: &[&str], settings: &[(&str, &str)]) -> Broker {
+    let broker = Broker::start_with(1, settings).await;
     for name in names {
         let settings = [("transactions".into(), "true".into())].into();
         let topic = NewTopic {

@@ -107,10 +107,13 @@ impl Kind {
 }
 
 fn nested<T: Field>() -> BTreeMap<&'static str, u8> {
-    // In this shape no list is empty and no optional is `None`, so nested types are reached.
-    let mut made = Specimens::new(Shape::Full);
-    T::specimen(&mut made);
-    made.nested_types().clone()
+    // Each shape takes other variants of a union.
+    let of_shape = |shape: &Shape| {
+        let mut made = Specimens::new(*shape);
+        T::specimen(&mut made);
+        made.nested_types().clone()
+    };
+    Shape::ALL.iter().flat_map(of_shape).collect()
 }
 
 /// A descriptor of a decoder whose untrusted input is more than one envelope, so that a crate can list those for fuzzing.

@@ -133,6 +133,10 @@ impl RecordBatch {
         (RECORDS_AT + self.records.len()) as u64
     }
 
+    pub fn is_transactional(&self) -> bool {
+        self.attributes & TRANSACTIONAL != 0
+    }
+
     pub fn is_compressed(&self) -> bool {
         self.attributes & CODEC != 0
     }

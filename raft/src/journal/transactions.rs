@@ -92,6 +92,11 @@ impl Journal {
         inner.producers.needs_ticket(stamp, batch).then_some(ticket)
     }
 
+    /// Whether the producer has a transaction open at the log's end, in this epoch.
+    pub fn has_open_transaction(&self, stamp: imprint_proto::batch::ProducerStamp) -> bool {
+        self.inner.lock().producers.has_open_transaction(stamp)
+    }
+
     /// The last stable offset at the high watermark `commit`: every transaction below it has a committed marker in this log.
     ///
     /// `None` while the producer table is ahead of the log, after a snapshot or a repair. The table then counts transactions as

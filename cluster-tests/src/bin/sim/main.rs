@@ -47,7 +47,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 37] = [
+const BUGS: [(&str, Bug); 38] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -88,6 +88,7 @@ const BUGS: [(&str, Bug); 37] = [
     ("deposed-leader-waits", Bug::DeposedLeaderWaitsForDisk),
     ("small-pings-prove-link", Bug::SmallPingsProveLink),
     ("blocked-leader-vouched-for", Bug::BlockedLeaderIsVouchedFor),
+    ("end-keeps-epoch", Bug::EndKeepsEpoch),
 ];
 
 /// What a history depends on besides the seed.

@@ -37,7 +37,9 @@ async fn write(producer: Producer, stored: Arc<AtomicU64>) {
         };
         if let Ok(delivery) = producer.send(message).await {
             let stored = Arc::clone(&stored);
-            tokio::spawn(async move { stored.fetch_add(delivery.wait().await.is_ok().into(), Relaxed) });
+            tokio::spawn(
+                async move { stored.fetch_add(delivery.wait().await.is_ok().into(), Relaxed) },
+            );
         }
         if partition % 10 == 0 {
             sleep(Duration::from_millis(20)).await;
@@ -100,7 +102,9 @@ async fn long_a_wide_topic_is_created_and_deleted_while_a_disk_hangs() {
     let _fault = Fault::inject(cluster.pid(3), "delay_enter=200000000");
     for line in ["create wide -p 5000", "delete wide --yes"] {
         let began = Instant::now();
-        cluster.imprint_ok(&Vec::from_iter(["topic"].into_iter().chain(line.split(' '))));
+        cluster.imprint_ok(&Vec::from_iter(
+            ["topic"].into_iter().chain(line.split(' ')),
+        ));
         println!("{line}: {:.1?}", began.elapsed());
     }
 }

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 #[derive(Debug, Clone, Subcommand)]
 pub enum ClusterCommand {
     /// Show nodes, controller and readiness as the answering node sees them; works without a leader
+    #[command(alias = "info")]
     Status,
     /// Check nodes, disks, leaders and replicas once; exit status 4 if there is any problem
     Health,

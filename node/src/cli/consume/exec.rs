@@ -89,7 +89,9 @@ impl<'a> Handler<'a> {
         lost: impl Future<Output = ()>,
         out: &mut impl Write,
     ) -> Result<Result<(), Failure>, CliError> {
-        let job = match self.spawn(message)? {
+        let cannot_start =
+            |error| CliError::Usage(format!("cannot start the shell for --exec: {error}"));
+        let job = match self.spawn(message).map_err(cannot_start)? {
             Ok(job) => self.job.insert(job),
             Err(failure) => return Ok(Err(failure)),
         };
@@ -139,8 +141,11 @@ impl<'a> Handler<'a> {
             ));
         }
         // Of a dead letter: where it was, and may go back to.
-        let died_in = message.header(&format!("{DEAD_LETTER_HEADERS}topic"));
-        let died_in = as_text(died_in.or_else(|| message.header(QUEUE_DEAD_TOPIC)));
+        // Releases before 0.1.5 kept a header of the other family, and added their own after it.
+        let names = [&format!("{DEAD_LETTER_HEADERS}topic"), QUEUE_DEAD_TOPIC].map(str::to_owned);
+        let is_origin = |key: &[u8]| names.iter().any(|name| name.as_bytes() == key);
+        let origins = message.headers().filter(|(key, _)| is_origin(key));
+        let died_in = as_text(origins.last().map(|(_, topic)| topic));
         let texts = [("IMPRINT_KEY", key), ("IMPRINT_DEAD_TOPIC", died_in)];
         let texts = texts
             .iter()

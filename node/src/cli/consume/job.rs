@@ -1,7 +1,9 @@
-//! The processes of one `--exec` command. They have a process group of their own, so that all of them can be ended before
-//! another consumer gets the message.
+//! The processes of one `--exec` command. All of them can be ended before another consumer gets the message: they have a process
+//! group of their own, and on Linux those that leave it, as `timeout` does, are found by a mark in their environment.
 
-use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
+use rustix::process::{
+    Pid, Signal, getpgid, kill_process, kill_process_group, test_kill_process_group,
+};
 use std::io::{self, Write};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -14,11 +16,18 @@ const RELAYED_AT_ONCE: usize = 64 << 10;
 const REST_WITHIN: Duration = Duration::from_millis(100);
 const CHECK_EVERY: Duration = Duration::from_millis(10);
 
-/// Each line names the running job's process group, or is empty. The input ends when the consumer does.
+const MARK: &str = "_IMPRINT_JOB";
+
+/// Each line names the running job's process group and its mark, or is empty. The input ends when the consumer does.
 const WATCHDOG: &str = r#"trap '' HUP INT TERM
 job=
-while read -r line; do job=$line; done
-[ -z "$job" ] || kill -s KILL -- "-$job""#;
+while read -r group variable; do job=$group mark=$variable; done
+[ -n "$job" ] || exit 0
+kill -s KILL -- "-$job"
+for file in $(grep -lzxF "$mark" /proc/[0-9]*/environ); do
+  file=${file#/proc/}
+  kill -s KILL "${file%/environ}"
+done"#;
 
 /// A shell that kills the running job if the consumer ends without doing so, for example by SIGKILL.
 #[derive(Debug)]
@@ -37,7 +46,7 @@ impl Watchdog {
     }
 
     pub async fn watch(&mut self, job: Option<&Job>) {
-        let group = job.map(|job| job.group.as_raw_nonzero().to_string());
+        let group = job.map(|job| format!("{} {}", job.group.as_raw_nonzero(), job.mark));
         let line = group.unwrap_or_default() + "\n";
         if let Some(input) = &mut self.0.stdin {
             // If it was killed, jobs are still ended in every orderly stop.
@@ -51,13 +60,17 @@ impl Watchdog {
 pub(super) struct Job {
     shell: Child,
     group: Pid,
+    /// `NAME=VALUE`.
+    mark: String,
     stdin: Option<ChildStdin>,
     stdout: Option<ChildStdout>,
 }
 
 impl Job {
     pub fn start(command: &mut Command) -> io::Result<Job> {
+        let unique = format!("{:016x}", rand::random::<u64>());
         let mut shell = command
+            .env(MARK, &unique)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .process_group(0)
@@ -65,6 +78,7 @@ impl Job {
         let group = shell.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
         Ok(Job {
             group: group.ok_or_else(|| io::Error::other("the shell has no process id"))?,
+            mark: format!("{MARK}={unique}"),
             stdin: shell.stdin.take(),
             stdout: shell.stdout.take(),
             shell,
@@ -90,18 +104,39 @@ impl Job {
 
     /// Sends SIGTERM to every process, and SIGKILL to those that are left after `grace`.
     pub async fn end(&mut self, grace: Duration) {
-        // Signalling fails only if no process is left that may be signalled.
-        let _ = kill_process_group(self.group, Signal::TERM);
+        self.signal(Signal::TERM);
         let until = Instant::now() + grace;
         while Instant::now() < until {
             // The shell counts until it is reaped.
             let _ = self.shell.try_wait();
-            if test_kill_process_group(self.group).is_err() {
+            if test_kill_process_group(self.group).is_err() && self.strays().is_empty() {
                 return;
             }
             sleep(CHECK_EVERY).await;
         }
-        let _ = kill_process_group(self.group, Signal::KILL);
+        self.signal(Signal::KILL);
+    }
+
+    fn signal(&self, signal: Signal) {
+        // Signalling fails only if no process is left that may be signalled.
+        let _ = kill_process_group(self.group, signal);
+        for stray in self.strays() {
+            let _ = kill_process(stray, signal);
+        }
+    }
+
+    /// The job's processes outside its process group.
+    fn strays(&self) -> Vec<Pid> {
+        let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+        let strays = entries.filter_map(|entry| {
+            let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+            let environment = std::fs::read(entry.path().join("environ")).ok()?;
+            let mut variables = environment.split(|byte| *byte == 0);
+            let is_marked = variables.any(|one| one == self.mark.as_bytes());
+            // Only now: `getpgid` does not expect a kernel thread.
+            (is_marked && getpgid(Some(pid)).ok()? != self.group).then_some(pid)
+        });
+        strays.collect()
     }
 }
 

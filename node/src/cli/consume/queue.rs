@@ -11,7 +11,7 @@ use crate::cli::context::{Context, interrupted};
 use crate::cli::exit::CliError;
 use crate::cli::output::{say, stdout_closed};
 use futures_util::{FutureExt, future::LocalBoxFuture};
-use imprint_client::{Job, Queues, Received, TopicPartition, Verdict, Worker, WorkerOptions};
+use imprint_client::{Job, Queues, Received, TopicPartition, Verdict, Worker, WorkerOptions, v1};
 use imprint_raft::causes::with_causes;
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -129,7 +129,7 @@ impl Session<'_> {
             if let Some(ends) = ends.as_mut().filter(|_| may_be_done)
                 && self.stop.or(ends.are_reached()).await??
             {
-                break;
+                return ends.check_nothing_dropped();
             }
         }
         Ok(())
@@ -177,12 +177,19 @@ impl Session<'_> {
         let handled = self.stop.or(handler.handle(&job, job.lost(), out)).await;
         // Before the job is dropped, which lets another worker have the message.
         handler.stop().await;
-        let handled = handled??;
+        let handled = match handled? {
+            Err(cannot_start @ CliError::Usage(_)) => {
+                // If this fails, the lock expires.
+                let _ = job.give_back().await;
+                return Err(cannot_start);
+            }
+            handled => handled?,
+        };
         out.flush()?;
         let verdict = match handled {
             Ok(()) => Verdict::Accept,
             Err(Failure::Exit(status)) if status.code() == Some(REJECT_STATUS) => {
-                warn(&job, "rejected by the command");
+                warn_of_failure(&job, Verdict::Reject, "rejected by the command");
                 Verdict::Reject
             }
             Err(Failure::Lost) => {
@@ -193,7 +200,8 @@ impl Session<'_> {
                 return Ok(false);
             }
             Err(why) => {
-                warn(&job, &format!("delivery {} failed: {why}", job.deliveries));
+                let what = format!("delivery {} failed: {why}", job.deliveries);
+                warn_of_failure(&job, Verdict::Release, &what);
                 job.release_after(self.args.retry_after);
                 return Ok(false);
             }
@@ -214,6 +222,16 @@ impl Session<'_> {
     }
 }
 
+fn warn_of_failure(job: &Job, verdict: Verdict, what: &str) {
+    let dropped = "; the message is dropped, since the queue has no dead-letter topic";
+    let outcome = if job.is_dropped_by(verdict) {
+        dropped
+    } else {
+        ""
+    };
+    warn(job, &format!("{what}{outcome}"));
+}
+
 fn warn(message: &Received, what: &str) {
     say(&format!(
         "warning: {}, offset {}: {what}",
@@ -227,6 +245,8 @@ struct Ends<'a> {
     queues: Queues,
     queue: &'a str,
     has_warned: bool,
+    /// What the queue had dropped in these topics at the start, and at the last look.
+    dropped: (u64, u64),
 }
 
 impl<'a> Ends<'a> {
@@ -245,12 +265,35 @@ impl<'a> Ends<'a> {
             }
         }
         offsets.retain(|_, end| *end > 0);
-        Ok(Some(Self {
+        let mut ends = Self {
             offsets,
             queues: context.client.queues(),
             queue,
             has_warned: false,
-        }))
+            dropped: (0, 0),
+        };
+        match ends.queues.describe(queue).await {
+            Ok(described) => ends.dropped.0 = ends.count_dropped(&described.partitions),
+            // Joining reports what matters of this.
+            Err(error) if !error.is_transient() => {}
+            Err(error) => return Err(error.into()),
+        }
+        Ok(Some(ends))
+    }
+
+    fn count_dropped(&self, partitions: &[v1::QueuePartition]) -> u64 {
+        let own = partitions.iter().filter(|one| {
+            let partition = TopicPartition::new(&one.topic, one.partition);
+            self.offsets.contains_key(&partition)
+        });
+        own.map(|one| one.dropped).sum()
+    }
+
+    fn check_nothing_dropped(&self) -> Result<(), CliError> {
+        match self.dropped.1.saturating_sub(self.dropped.0) {
+            0 => Ok(()),
+            count => Err(CliError::Dropped(count)),
+        }
     }
 
     fn is_last_or_later(&self, message: &Received) -> bool {
@@ -264,6 +307,7 @@ impl<'a> Ends<'a> {
             Err(error) if error.is_transient() => return Ok(false),
             described => described?.partitions,
         };
+        self.dropped.1 = self.count_dropped(&partitions);
         let mut reached = 0;
         for one in &partitions {
             let Some(end) = self

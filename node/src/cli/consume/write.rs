@@ -4,6 +4,7 @@ use super::super::args::{ConsumeArgs, Format};
 use super::super::exit::CliError;
 use super::super::template::Template;
 use crate::cli::json::record_value;
+use crate::cli::output::write_data;
 use imprint_client::Record;
 use std::io::{self, Write};
 
@@ -41,7 +42,7 @@ impl Style {
     ) -> io::Result<()> {
         match self {
             Style::Plain(delimiter) => {
-                out.write_all(record.payload())?;
+                write_data(out, record.payload())?;
                 out.write_all(delimiter)
             }
             Style::Template(template) => template.write(out, topic, partition, record),
@@ -50,7 +51,7 @@ impl Style {
                 for (name, number) in more {
                     value[*name] = (*number).into();
                 }
-                serde_json::to_writer(&mut *out, &value)?;
+                write_data(out, &serde_json::to_vec(&value)?)?;
                 out.write_all(b"\n")
             }
         }

@@ -35,6 +35,9 @@ pub struct ConfigureArgs {
     /// Whether to deliver the messages of open and aborted transactions
     #[arg(long, value_name = "LEVEL", value_enum, ignore_case = true)]
     isolation: Option<Isolation>,
+    /// The only topics that the queue may read; '' allows any
+    #[arg(long, value_name = "TOPIC,...")]
+    topics: Option<String>,
     /// Return the other settings to their defaults
     #[arg(long)]
     replace: bool,
@@ -68,6 +71,7 @@ pub(super) async fn configure(context: &Context, args: ConfigureArgs) -> Result<
         dead_letter_copies: None,
         isolation: isolation.into(),
         start: args.from,
+        topics: args.topics,
     };
     let queues = context.client.queues();
     let settings = match args.replace {
@@ -156,6 +160,12 @@ fn problems(queue: &v1::QueueDescription) -> Vec<String> {
         if one.start_offset.is_some() && one.end_offset.is_none() {
             problems.push(format!("{name} is unavailable, so its backlog is unknown"));
         }
+        if one.dropped > 0 {
+            let count = one.dropped;
+            problems.push(format!(
+                "{count} message(s) of {name} were dropped at the delivery limit, without a dead-letter topic"
+            ));
+        }
         if !one.dead_letter_error.is_empty() {
             let (count, why) = (one.dead_letters_pending, &one.dead_letter_error);
             problems.push(format!(
@@ -178,6 +188,8 @@ fn settings_facts(settings: &v1::QueueSettings) -> Vec<Fact> {
         ("max in flight", settings.max_in_flight().to_string()),
         ("dead letters", dead_letters),
     ];
+    let topics = settings.topics.clone().filter(|topics| !topics.is_empty());
+    facts.extend(topics.map(|topics| ("topics", topics)));
     facts.extend(start_text(settings).map(|text| ("from", text)));
     facts.extend(isolation_text(settings).map(|text| ("isolation", text.to_owned())));
     facts
@@ -209,6 +221,7 @@ fn settings_value(settings: &v1::QueueSettings) -> Value {
         "max_in_flight": settings.max_in_flight,
         "dead_letter_topic": settings.dead_letter_topic.as_ref().filter(|topic| !topic.is_empty()),
         "dead_letter_copies": settings.dead_letter_copies,
+        "topics": settings.topics,
         "from": start_text(settings),
         "isolation": isolation_text(settings),
     })
@@ -235,6 +248,7 @@ fn value(queue: &v1::QueueDescription) -> Value {
             "accepted": one.accepted,
             "rejected": one.rejected,
             "exhausted": one.exhausted,
+            "dropped": one.dropped,
             "dead_letters_pending": one.dead_letters_pending,
         })
     });

@@ -6,14 +6,22 @@ use crate::cli::context::Context;
 use crate::cli::exit::{CliError, several};
 use crate::cli::output::{self, or_dash, table};
 use crate::cli::time::{StartAt, now_micros};
-use clap::Args;
-use imprint_client::{SeekGroup, v1};
+use clap::{Args, ValueEnum};
+use imprint_client::{Position, SeekGroup, v1};
 use serde_json::{Value, json};
 
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
     ConsumerGroup,
     Queue,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Time {
+    /// When the message was appended
+    Server,
+    /// The timestamp from its producer, as in Kafka's tools
+    Record,
 }
 
 /// `imprint group seek` and `imprint group reset`.
@@ -28,6 +36,9 @@ pub struct SeekArgs {
     /// Position of the next message to consume, as in `consume --from`
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true, value_parser = StartAt::parse)]
     to: StartAt,
+    /// The clock by which a time is found
+    #[arg(long, value_name = "CLOCK", value_enum, ignore_case = true, default_value_t = Time::Server)]
+    time: Time,
     /// Skip the confirmation
     #[arg(long, short = 'y')]
     yes: bool,
@@ -40,7 +51,17 @@ pub struct SeekArgs {
 pub(super) async fn run(context: &Context, args: SeekArgs, kind: Kind) -> Result<(), CliError> {
     args.to
         .warn_if_future("--to", "every stored message is skipped");
+    let seek = |dry_run| SeekGroup {
+        group: args.group.clone(),
+        topic: args.topic.clone(),
+        partitions: args.partitions.numbers(),
+        to: args.to.position(now_micros()),
+        dry_run,
+    };
     if !args.dry_run {
+        if matches!(args.to, StartAt::Time(_)) {
+            warn_of_other_clock(&call(context, seek(true), kind, args.time).await?);
+        }
         let SeekArgs { group, topic, .. } = &args;
         let question = match kind {
             Kind::ConsumerGroup => {
@@ -52,17 +73,7 @@ pub(super) async fn run(context: &Context, args: SeekArgs, kind: Kind) -> Result
         };
         confirm(&question, args.yes)?;
     }
-    let seek = SeekGroup {
-        group: args.group,
-        topic: args.topic,
-        partitions: args.partitions.numbers(),
-        to: args.to.position(now_micros()),
-        dry_run: args.dry_run,
-    };
-    let results = match kind {
-        Kind::ConsumerGroup => context.client.groups().seek(seek).await?,
-        Kind::Queue => context.client.queues().reset(seek).await?,
-    };
+    let results = call(context, seek(args.dry_run), kind, args.time).await?;
     let value: Value = results.iter().map(result_value).collect();
     output::document(context.format, &value, || table(&results, args.dry_run))?;
     let failures = results.iter().filter(|one| !one.reason.is_empty());
@@ -73,6 +84,47 @@ pub(super) async fn run(context: &Context, args: SeekArgs, kind: Kind) -> Result
     several(results.len(), failures.collect(), context.no_color)
 }
 
+async fn call(
+    context: &Context,
+    seek: SeekGroup,
+    kind: Kind,
+    time: Time,
+) -> Result<Vec<v1::SeekResult>, CliError> {
+    let (groups, queues) = (context.client.groups(), context.client.queues());
+    let needs_record_time = time == Time::Record && matches!(seek.to, Position::Timestamp(_));
+    let results = match (kind, time) {
+        (Kind::ConsumerGroup, Time::Server) => groups.seek(seek).await?,
+        (Kind::ConsumerGroup, Time::Record) => groups.seek_by_record_time(seek).await?,
+        (Kind::Queue, Time::Server) => queues.reset(seek).await?,
+        (Kind::Queue, Time::Record) => queues.reset_by_record_time(seek).await?,
+    };
+    let is_by_server_time =
+        |one: &v1::SeekResult| one.reason.is_empty() && one.record_time_offset.is_none();
+    if needs_record_time && results.iter().any(is_by_server_time) {
+        let problem = "--time record needs logical version 5: upgrade every node first";
+        return Err(CliError::Usage(problem.to_owned()));
+    }
+    Ok(results)
+}
+
+/// Where a time lies by server time and by record time, if those differ.
+fn both_offsets(one: &v1::SeekResult) -> Option<(u64, u64)> {
+    let both = one.server_time_offset.zip(one.record_time_offset);
+    both.filter(|(server, record)| server != record)
+}
+
+fn warn_of_other_clock(planned: &[v1::SeekResult]) {
+    let mut differing = planned
+        .iter()
+        .filter_map(|one| Some((one, both_offsets(one)?)));
+    if let Some((one, (server, record))) = differing.next() {
+        output::say(&format!(
+            "warning: in {}/{} that time is offset {server} by --time server, and {record} by --time record; --dry-run shows all",
+            one.topic, one.partition
+        ));
+    }
+}
+
 fn result_value(one: &v1::SeekResult) -> Value {
     let failed = !one.reason.is_empty();
     json!({
@@ -80,6 +132,8 @@ fn result_value(one: &v1::SeekResult) -> Value {
         "partition": one.partition,
         "previous_offset": one.previous_offset,
         "next_offset": (!failed).then_some(one.next_offset),
+        "server_time_offset": one.server_time_offset,
+        "record_time_offset": one.record_time_offset,
         "reason": failed.then_some(&one.reason),
         "error": failed.then_some(&one.error),
     })
@@ -91,14 +145,24 @@ fn table(results: &[v1::SeekResult], dry_run: bool) -> String {
         return String::new();
     }
     let to = if dry_run { "WOULD BE" } else { "NOW" };
-    table! {
-        for one in done,
+    let mut text = table! {
+        for one in &done,
         "TOPIC" => one.topic,
         "PARTITION" => one.partition,
         "BEFORE" => or_dash(one.previous_offset),
         to => one.next_offset,
         "MESSAGES" => or_dash(one.previous_offset.map(|before| moved(before, one.next_offset))),
+    };
+    if done.iter().any(|one| both_offsets(one).is_some()) {
+        text.push('\n');
+        text.push_str(&table! {
+            for one in &done,
+            "PARTITION" => one.partition,
+            "BY SERVER TIME" => or_dash(one.server_time_offset),
+            "BY RECORD TIME" => or_dash(one.record_time_offset),
+        });
     }
+    text
 }
 
 /// `5 replayed`, `5 skipped`, `none`.

@@ -57,6 +57,11 @@ pub enum TopicCommand {
     Options,
     /// Delete topics and their messages
     Delete(DeleteArgs),
+    // These two are rpk's names for the top-level commands.
+    #[command(hide = true)]
+    Produce(Box<super::args::ProduceArgs>),
+    #[command(hide = true)]
+    Consume(Box<super::args::ConsumeArgs>),
 }
 
 /// `imprint topic create`.
@@ -105,6 +110,7 @@ pub async fn run(context: &Context, command: TopicCommand) -> Result<(), CliErro
         TopicCommand::Trim(args) => trim::run(context, args).await,
         TopicCommand::Compact(args) => compact::run(context, args).await,
         TopicCommand::GiveUp(args) => give_up::run(context, args).await,
+        TopicCommand::Produce(_) | TopicCommand::Consume(_) => unreachable!("dispatched before"),
         TopicCommand::Options => options::run(context),
         TopicCommand::Delete(args) => delete(context, &args).await,
     }

@@ -173,7 +173,7 @@ keys! {
         "A Kafka connection without a request for this long is closed.";
 
     GROUPS_FORGET_AFTER: Duration = "groups.forget_after", duration(60 * SECOND, 3650 * 24 * 3600 * SECOND), "7d",
-        "A consumer group that has had no member and no commit for this long is deleted with its offsets.";
+        "A consumer group that has had no member and no commit for this long is deleted with its offsets. A queue is not.";
     GROUPS_MAX_STATE_BYTES: u64 = "groups.max_state_bytes", size(64 * KIB, 48 * MIB), "32MiB",
         "Size of each of the 8 partitions of @groups above which new consumer groups are refused; existing ones continue. A coordinator writes this and the next two settings to its log, so use the same on every node.";
     GROUPS_MAX_MEMBERS: u64 = "groups.max_members", integer(1, 10_000), "1000",
@@ -256,11 +256,17 @@ keys! {
     AUTH_OIDC_ISSUER: Option<String> = "auth.oidc_issuer", TEXT, "",
         "URL of an OpenID Connect provider, exactly as in the iss claim of its tokens. Turns single sign-on on.";
     AUTH_OIDC_AUDIENCE: Option<String> = "auth.oidc_audience", TEXT, "",
-        "Comma-separated names, one of which must be in a token's aud claim. Required with auth.oidc_issuer.";
+        "Comma-separated names, one of which must be in a token's audience claim. Required with auth.oidc_issuer.";
+    AUTH_OIDC_AUDIENCE_CLAIM: Option<String> = "auth.oidc_audience_claim", TEXT, "aud",
+        "The claim that names a token's audience. Cognito's access tokens have client_id instead.";
     AUTH_OIDC_USER_CLAIM: Option<String> = "auth.oidc_user_claim", TEXT, "sub",
         "The claim that names a token's user, who is oidc: followed by its value.";
     AUTH_OIDC_JWKS_URL: Option<String> = "auth.oidc_jwks_url", TEXT, "",
         "URL of the provider's keys. Default: the one that the issuer's discovery document names.";
+    AUTH_OIDC_JWKS_FILE: Option<String> = "auth.oidc_jwks_file", TEXT, "",
+        "File with the provider's keys as a JWK set, instead of a URL. It is read again as they would be fetched.";
+    AUTH_OIDC_BEARER_FILE: Option<String> = "auth.oidc_bearer_file", TEXT, "",
+        "File with a bearer token for the provider's discovery document and keys, as Kubernetes requires. It is read for each request.";
     AUTH_OIDC_CA: Option<String> = "auth.oidc_ca", TEXT, "",
         "PEM file with the CAs of the provider's HTTPS certificate. Default: the system's.";
     AUTH_OIDC_REFRESH: Duration = "auth.oidc_refresh", duration(2 * SECOND, 86_400 * SECOND), "5m",

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::consumer_groups::{
-    BOUNDS, Command, GroupsState, JoinGroup, LeaveGroup, TopicFacts, TopicSlots,
+    BOUNDS, Command, GroupsState, JoinGroup, LeaveGroup, Sessions, TopicFacts, TopicSlots,
 };
 use bytes::Bytes;
 use imprint_proto::envelope;
@@ -199,4 +199,46 @@ fn truncated_or_corrupt_assignments_read_safely() {
             assert!(consumer_protocol::subscription(&corrupt).is_none_or(|read| read.len() <= 9));
         }
     }
+}
+
+/// When a static member with a session of 45 s expires, if its coordinator changes every 20 s. `is_heard` gets the second.
+fn expiry_under_changing_coordinators(is_heard: impl Fn(u64) -> bool) -> Option<u64> {
+    let member = Identity {
+        member_id: "m".into(),
+        instance_id: "static".into(),
+        generation: 0,
+    };
+    let mut command = join(member, true, &["a"], Bytes::new());
+    if let ClassicCommand::Join(join) = &mut command {
+        (
+            join.member.session_timeout_ms,
+            join.member.rebalance_timeout_ms,
+        ) = (45_000, 300_000);
+    }
+    let mut state = GroupsState::default();
+    assert_eq!(state.apply_classic(&command, 1).done, Ok(()));
+    let mut sessions = None;
+    (0..600).find(|second| {
+        if second % 20 == 0 {
+            sessions = Some(Sessions::new(second / 20, tokio::time::Instant::now()));
+        }
+        let (sessions, now_ms) = (sessions.as_mut().expect("a coordinator"), second * 1000);
+        if is_heard(*second) {
+            sessions.hear("g", "m", now_ms);
+        }
+        let has_expired = !sessions.silent_members(&state, now_ms).is_empty();
+        state.silences = sessions.silences(&state, now_ms);
+        has_expired
+    })
+}
+
+#[test]
+fn a_silent_member_expires_although_its_coordinator_keeps_changing() {
+    let expired = expiry_under_changing_coordinators(|second| second == 0);
+    assert!(matches!(expired, Some(45..=115)), "{expired:?}");
+    // This one takes almost all of each coordinator's time to find it.
+    assert_eq!(
+        expiry_under_changing_coordinators(|second| second % 20 == 18),
+        None
+    );
 }

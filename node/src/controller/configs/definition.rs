@@ -107,6 +107,8 @@ pub(crate) enum Values {
     Start,
     /// A topic's name, or empty.
     Topic,
+    /// A list of topics' names.
+    Topics,
 }
 
 impl Values {
@@ -158,6 +160,11 @@ impl Values {
                 let is_topic = check_name(value).is_ok() && !value.starts_with("__");
                 (value.is_empty() || is_topic).then(|| value.to_owned())
             }
+            Self::Topics => {
+                let listed = Vec::from_iter(items(value));
+                let are_topics = listed.iter().all(|name| check_name(name).is_ok());
+                are_topics.then(|| listed.join(","))
+            }
             Self::Replicas => {
                 let is_id = |id: &str| id.bytes().all(|byte| byte.is_ascii_digit());
                 let is_replica = |item: &&str| {
@@ -182,6 +189,7 @@ impl Values {
             Self::Version => "a version such as 3.0-IV1".to_owned(),
             Self::Start => "latest, earliest or by_duration:PnDTnHnMn.nS".to_owned(),
             Self::Topic => "a topic name that does not start with __, or none".to_owned(),
+            Self::Topics => "a list of topic names".to_owned(),
             Self::Replicas => "* or a list of PARTITION:BROKER".to_owned(),
         }
     }

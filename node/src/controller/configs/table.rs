@@ -80,6 +80,13 @@ pub(crate) const COPY_DISABLED: Definition = config(
 )
 .or("false");
 
+pub(crate) const TAKES_DEAD_LETTERS: Definition = config(
+    "errors.deadletterqueue.group.enable",
+    Boolean,
+    "Set to false, it keeps out the dead letters of share groups. Unless it is set, the right to write the topic is enough.",
+)
+.or("false");
+
 pub(crate) const UNCLEAN_ELECTION: Definition = config(
     "unclean.leader.election.enable",
     Boolean,
@@ -97,7 +104,7 @@ pub(crate) const TOPIC: &[Definition] = &[
     Definition::of(&COMPRESSION, Choice(COMPRESSION.kind.choices())).like("compression.type"),
     config("compression.zstd.level", Int(-131_072, 22), LEVELS).or("3").like("compression.zstd.level"),
     Definition::of(&DELETE_RETENTION_MS, Long(0)).like("log.cleaner.delete.retention.ms"),
-    config("errors.deadletterqueue.group.enable", Boolean, "No effect in Imprint: a share group may use any topic that the user who names it may write.").or("false"),
+    TAKES_DEAD_LETTERS,
     config("file.delete.delay.ms", Long(0), FILES).or("60000").like("log.segment.delete.delay.ms"),
     config("flush.messages", Long(1), SYNCS).or(NO_LIMIT).like("log.flush.interval.messages"),
     config("flush.ms", Long(0), SYNCS).or(NO_LIMIT).like("log.flush.interval.ms"),
@@ -185,6 +192,13 @@ pub(crate) const DEAD_LETTER_TOPIC: Definition = config(
 )
 .or("");
 
+/// Imprint's own, so it is listed only where it is set.
+pub(crate) const SHARE_TOPICS: Definition = config(
+    "imprint.share.topics",
+    Values::Topics,
+    "The only topics that a share group may read. Empty: any.",
+);
+
 pub(crate) const SHARE_START: Definition = config(
     "share.auto.offset.reset",
     Values::Start,
@@ -248,6 +262,7 @@ pub(crate) const GROUP: &[Definition] = &[
     SESSION_TIMEOUT,
     DEAD_LETTER_COPIES,
     DEAD_LETTER_TOPIC,
+    SHARE_TOPICS,
     config("share.assignment.interval.ms", int(0), "No effect in Imprint: it assigns at once.").or("0").like("group.share.assignment.interval.ms"),
     SHARE_START,
     DELIVERY_LIMIT,

@@ -162,7 +162,8 @@ impl Access {
         })
     }
 
-    fn decide(&self, principal: &Principal, needs: &[Need<'_>]) -> Result<(), Failure> {
+    /// As [`Access::check`], for a user who is not calling: nothing is logged.
+    pub fn decide(&self, principal: &Principal, needs: &[Need<'_>]) -> Result<(), Failure> {
         let users = self.users();
         if self.required {
             self.check_login(principal, &users)?;

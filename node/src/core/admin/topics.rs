@@ -168,6 +168,7 @@ impl Admin {
         let topic = self.router.find_topic(&request.name, context).await?;
         Ok(v1::GetTopicResponse {
             topic: Some(to_wire(&topic)),
+            ..Default::default()
         })
     }
 

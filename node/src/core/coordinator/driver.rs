@@ -11,7 +11,7 @@ use crate::{
     },
     controller::ControllerState,
     retention::is_expired,
-    version::CAPACITY,
+    version::{CAPACITY, SESSION_HANDOVER},
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -130,12 +130,19 @@ impl Tick<'_> {
     async fn expire(&self) {
         let shard = &self.coordinator.shard;
         let now_ms = self.service.shards.clock.now_ms();
+        let hands_over = (self.service.node.controller().versions).is_on(SESSION_HANDOVER);
         let commands = {
             let mut sessions = shard.sessions.lock();
             let Some(sessions) = sessions.as_mut() else {
                 return;
             };
-            shard.read(|state| sessions.timeouts(state, now_ms))
+            shard.read(|state| {
+                let mut commands = sessions.timeouts(state, now_ms);
+                let silences = hands_over.then(|| sessions.silences(state, now_ms));
+                let changed = silences.filter(|silences| *silences != state.silences);
+                commands.extend(changed.map(|silences| silences.encode()));
+                commands
+            })
         };
         self.propose_encoded(commands).await;
     }
@@ -173,14 +180,16 @@ impl Tick<'_> {
         }
     }
 
-    /// Forgets groups that have had neither a member nor a commit for long.
+    /// Forgets consumer groups that have had neither a member nor a commit for long. A queue would run its old jobs again.
     async fn forget(&self, after: Duration) {
         let after_us = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
         let now = self.service.retention.now(self.service.clock.as_ref());
         let dead = self.coordinator.shard.read(|state| {
             let groups = state.groups().iter();
             let dead = groups.filter(|(_, group)| {
-                group.member_count() == 0 && is_expired(group.active_us, after_us, now)
+                !group.is_share()
+                    && group.member_count() == 0
+                    && is_expired(group.active_us, after_us, now)
             });
             let delete = dead.map(|(name, group)| {
                 tracing::info!(group = name, "deleting an expired consumer group");

@@ -1,11 +1,12 @@
 //! Lists, describes and deletes consumer groups.
 
-use super::{Coordinator, leader::GroupCoordinator, members::named, no_group, offsets::at_offset};
+use super::{Coordinator, leader::GroupCoordinator, members::named, no_group};
 use crate::{
     access::{Resource, Right},
     consumer_groups::{Command, DeleteGroup, Group, Protocol, Slot},
+    core::fetch::at_offset,
     core::routing::{Router, lookup::Found, query::ask_each},
-    failure::Failure,
+    failure::{Failure, Reason},
     forward::ops::PlaceState,
     request_context::CallContext,
 };
@@ -269,7 +270,19 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<v1::GroupDescription, Failure> {
         let access = &self.node.access;
-        let mut group = self.describe_group(request, context).await?;
+        let name = request.group.clone();
+        let mut group = match self.describe_group(request, context).await {
+            Err(failure)
+                if failure.reason == Reason::GroupNotFound && self.has_dead_letter_topic(&name) =>
+            {
+                v1::GroupDescription {
+                    group: name,
+                    queue: true,
+                    ..Default::default()
+                }
+            }
+            described => described?,
+        };
         let visible = |topic: &str| access.may(context, Right::Describe, Resource::Topic(topic));
         group.partitions.retain(|one| visible(&one.topic));
         for member in &mut group.members {

@@ -23,17 +23,20 @@ mod leader;
 mod members;
 mod offsets;
 mod pending;
+mod seek;
 mod share;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use check::{MAX_METADATA_BYTES, SESSION_MS, any_group, restored as check_restored};
 pub(crate) use consumer::Reconciled;
+pub(crate) use seek::Seek;
 pub(crate) use share::ShareWorker;
 
 use super::{
     Base,
     control::Control,
+    fetch::Fetch,
     forwarded::{self, Source},
     local::LocalNode,
     replicated::Host,
@@ -70,6 +73,7 @@ pub(crate) struct Coordinator {
     host: Host,
     node: Arc<LocalNode>,
     router: Arc<Router>,
+    fetch: Arc<Fetch>,
     control: Arc<Control>,
     shards: Arc<Shards>,
     clock: Arc<dyn Clock>,
@@ -78,11 +82,16 @@ pub(crate) struct Coordinator {
 }
 
 impl Coordinator {
-    pub(super) fn new(base: &Base<'_>, retention: &Arc<RetentionState>) -> Arc<Self> {
+    pub(super) fn new(
+        base: &Base<'_>,
+        retention: &Arc<RetentionState>,
+        fetch: &Arc<Fetch>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             host: Host::new(base),
             node: Arc::clone(base.node),
             router: Arc::clone(base.router),
+            fetch: Arc::clone(fetch),
             control: Arc::clone(base.control),
             shards: Arc::clone(&base.parts.shards),
             clock: Arc::clone(&base.parts.clock),
@@ -250,12 +259,10 @@ impl Coordinator {
             0 => inspect::PAGE_SIZE,
             size => size.min(inspect::PAGE_SIZE),
         };
-        let Some(topic) = self.groups_topic(context).await? else {
-            return Ok(v1::ListGroupsResponse::default());
-        };
+        let topic = self.groups_topic(context).await?;
         // Any of them may have them all.
         request.page_size = u32::try_from(size + 1).unwrap_or(u32::MAX);
-        let places = all_partitions(&topic);
+        let places = topic.as_ref().map_or(Vec::new(), all_partitions);
         let asks = places.iter().map(|place| {
             let call = GroupCall::List(request.clone());
             self.ask_group::<v1::ListGroupsResponse>(place, call, context)
@@ -264,7 +271,18 @@ impl Coordinator {
         for answer in futures_util::future::join_all(asks).await {
             groups.extend(answer?.groups);
         }
+        // Whoever reviews the queues must see where dead letters will go, before the first worker starts.
+        let state = self.node.controller();
+        let configured = state.sections.configs.groups.keys();
+        let configured = configured.filter(|name| **name > request.page_token);
+        let directed = configured.filter(|name| self.has_dead_letter_topic(name));
+        groups.extend(directed.take(size + 1).map(|name| v1::GroupSummary {
+            group: name.clone(),
+            queue: true,
+            ..Default::default()
+        }));
         groups.sort_by(|a, b| a.group.cmp(&b.group));
+        groups.dedup_by(|a, b| a.group == b.group);
         let more = groups.len() > size;
         groups.truncate(size);
         let last = groups.last().filter(|_| more);
@@ -272,6 +290,10 @@ impl Coordinator {
             next_page_token: last.map(|last| last.group.clone()).unwrap_or_default(),
             groups,
         })
+    }
+
+    fn has_dead_letter_topic(&self, group: &str) -> bool {
+        self.node.share_configs(group).dead_letter_topic.is_some()
     }
 
     /// The groups' topic, if any group was ever used.

@@ -1,7 +1,7 @@
 //! Committed offsets: commit, fetch and seek.
 
 use super::{
-    Coordinator,
+    Coordinator, Seek,
     leader::{GroupCoordinator, refused},
     members::facts,
     no_group,
@@ -15,10 +15,10 @@ use crate::{
         query::{ask_each, questions},
     },
     failure::{Failure, Reason},
-    forward::{calls::Op, ops::PlaceState},
+    forward::calls::Op,
     request_context::CallContext,
 };
-use imprint_proto::v1::{self, position::At};
+use imprint_proto::v1;
 use std::collections::BTreeMap;
 
 /// Offsets in one command: with the longest metadata it stays well below a batch's limit.
@@ -235,12 +235,13 @@ impl Coordinator {
     ) -> Result<v1::SeekGroupResponse, Failure> {
         let partitions = self.to_seek(&request, context).await?;
         let position = request.to.unwrap_or_default();
+        let seek = &Seek::new(position, request.by_record_time, request.dry_run, context);
         let asks = partitions
             .into_iter()
             .map(|(topic, partition, found)| async move {
                 let place = match found {
                     Ok(found) => {
-                        let place = self.seek_place(&found, position, context).await;
+                        let place = self.seek_place(&found, seek).await;
                         place.map(|place| (found, place))
                     }
                     Err(failure) => Err(failure),
@@ -261,16 +262,22 @@ impl Coordinator {
                 })
             };
             let (owned, previous_offset) = coordinator.map(current).unwrap_or_default();
-            let mut next_offset = previous_offset.unwrap_or_default();
+            let mut answer = v1::SeekResult {
+                topic: topic.clone(),
+                partition,
+                previous_offset,
+                next_offset: previous_offset.unwrap_or_default(),
+                ..v1::SeekResult::default()
+            };
             match place {
                 Ok((found, place)) => {
-                    next_offset = place.offset;
+                    place.fill(&mut answer);
                     wanted.push(Wanted {
                         at,
                         found,
                         offset: NewOffset {
                             partition,
-                            next_offset,
+                            next_offset: place.offset,
                             metadata: String::new(),
                         },
                     });
@@ -283,13 +290,7 @@ impl Coordinator {
                 }
                 Err(failure) => results[at] = Err(failure),
             }
-            answers.push(v1::SeekResult {
-                topic,
-                partition,
-                previous_offset,
-                next_offset,
-                ..v1::SeekResult::default()
-            });
+            answers.push(answer);
         }
         if let Some(coordinator) = coordinator
             && !request.dry_run
@@ -335,37 +336,6 @@ impl Coordinator {
         Ok(all
             .map(|found| (topic.name.clone(), found.index, Ok(found)))
             .collect())
-    }
-
-    /// Where a position lies, if that is within the log.
-    pub(crate) async fn seek_place(
-        &self,
-        found: &Found,
-        position: v1::Position,
-        context: &CallContext,
-    ) -> Result<PlaceState, Failure> {
-        let place = self.router.place_of(found, position, true, context).await?;
-        if (place.start..=place.commit).contains(&place.offset) {
-            return Ok(place);
-        }
-        let PlaceState {
-            start,
-            commit,
-            offset,
-            ..
-        } = place;
-        let message = format!(
-            "to.offset: {offset} is outside of {}/{}, which has {start} to {commit}",
-            found.topic.name, found.index
-        );
-        Err(Failure::new(Reason::OffsetOutOfRange, message).with_range(start, commit))
-    }
-}
-
-/// The position of a message.
-pub(super) fn at_offset(offset: u64) -> v1::Position {
-    v1::Position {
-        at: Some(At::Offset(offset)),
     }
 }
 

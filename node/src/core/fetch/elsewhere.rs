@@ -63,7 +63,7 @@ fn is_silence(failure: &Failure) -> bool {
     )
 }
 
-pub(super) fn at_offset(offset: u64) -> v1::Position {
+pub(crate) fn at_offset(offset: u64) -> v1::Position {
     v1::Position {
         at: Some(v1::position::At::Offset(offset)),
     }

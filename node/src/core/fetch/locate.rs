@@ -2,11 +2,19 @@
 
 use super::{Fetch, isolation::visible_end, time_index::Search};
 use crate::{
-    core::Hosted,
+    backend::LogOffsets,
+    core::{
+        Found, Hosted, forwarded,
+        routing::{
+            leader::{Effect, confirm_leader},
+            query::questions,
+        },
+    },
     failure::{Failure, Reason},
+    forward::ops::PlaceState,
     request_context::CallContext,
 };
-use imprint_proto::v1::Isolation;
+use imprint_proto::{envelope, v1::Isolation};
 
 #[derive(Clone, Copy)]
 pub(crate) enum Lookup {
@@ -32,7 +40,59 @@ pub(crate) struct Located {
     pub term: Option<u64>,
 }
 
+envelope! {
+    /// To a partition's leader. The reply is a [`PlaceState`] without a stamp.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct RecordTimeQuery: version 0, compat 0 {
+        topic: String,
+        partition: u32,
+        timestamp_us: u64,
+    }
+}
+
 impl Fetch {
+    /// The first record whose own timestamp is at least this, or else the high watermark. A leader before logical version 5 that is
+    /// another node refuses.
+    pub async fn offset_of_record_time(
+        &self,
+        found: &Found,
+        timestamp_us: u64,
+        context: &CallContext,
+    ) -> Result<u64, Failure> {
+        let query = RecordTimeQuery {
+            topic: found.topic.name.clone(),
+            partition: found.index,
+            timestamp_us,
+        };
+        let context = &questions(context);
+        let local = |_| self.record_time_here(&query, context);
+        let leader = self.router.leader(found, Effect::Reads, context);
+        let place = leader.call(forwarded::record_time(&query), local).await?;
+        Ok(place.offset)
+    }
+
+    pub async fn record_time_here(
+        &self,
+        query: &RecordTimeQuery,
+        context: &CallContext,
+    ) -> Result<PlaceState, Failure> {
+        let found = self.router.find(&query.topic, query.partition, context);
+        let found = found.await?;
+        let replica = self.node.open_replica(found.group())?;
+        confirm_leader(replica.as_ref(), context.deadline).await?;
+        // Before the search, so that no record that arrives during it is skipped.
+        let LogOffsets { start, commit, .. } = replica.offsets();
+        let lookup = Lookup::AtOrAfter((query.timestamp_us / 1000) as i64);
+        let hosted = Hosted { found, replica };
+        let first = self.locate(&hosted, lookup, Isolation::Uncommitted, context);
+        Ok(PlaceState {
+            start,
+            commit,
+            offset: first.await?.map_or(commit, |first| first.offset),
+            stamp_us: None,
+        })
+    }
+
     pub async fn locate(
         &self,
         hosted: &Hosted,

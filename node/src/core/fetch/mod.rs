@@ -5,7 +5,8 @@ mod elsewhere;
 pub(super) mod expand;
 pub(super) mod guarded;
 mod isolation;
-pub(super) mod locate;
+mod key_hash;
+pub(crate) mod locate;
 pub(super) mod multi;
 mod offsets;
 pub(super) mod poll;
@@ -13,6 +14,8 @@ pub(super) mod poll_stream;
 mod subscribe;
 mod text;
 mod time_index;
+
+pub(crate) use elsewhere::at_offset;
 
 use super::{CoreParts, local::LocalNode, routing::Router, streams::StreamLimit};
 use crate::permits::Budget;

@@ -21,6 +21,9 @@ const WARNING_PERCENT: u64 = 80;
 const PROBLEM_PERCENT: u64 = 95;
 /// A full producer table refuses nobody, so it is only ever a warning.
 const PRODUCERS: &str = "producers";
+const GROUP_STATE: &str = "group_state_bytes";
+const QUEUE_STATE: &str = "queue_state_bytes";
+const NAMED_QUEUES: usize = 5;
 
 /// One limit. Where each partition or group has its own, the fullest one on this node.
 #[derive(Debug, Clone, Copy)]
@@ -78,16 +81,38 @@ impl Health {
         low.retain(|one| one.used * 100 >= one.limit * percent);
         let sentence = |one: Capacity| {
             format!(
-                "{} is at {}% of its limit on node {} ({} of {}): {}",
+                "{} is at {}% of its limit on node {} ({} of {}): {}{}",
                 one.name,
                 one.used * 100 / one.limit.max(1),
                 self.node.node_id(),
                 one.used,
                 one.limit,
-                one.remedy
+                one.remedy,
+                self.idle_queues(one.name).unwrap_or_default()
             )
         };
         low.into_iter().map(sentence).collect()
+    }
+
+    /// Queues never expire, so the limits that they fill name those that have been idle longest.
+    fn idle_queues(&self, cap: &str) -> Option<String> {
+        [GROUP_STATE, QUEUE_STATE].contains(&cap).then_some(())?;
+        let mut idlest = Vec::new();
+        for log in self.local_partitions(QUEUES_TOPIC) {
+            self.shards.hosted.of::<QueuesState>(log).read(|state| {
+                let groups = state.record().groups.iter();
+                let mut used = Vec::from_iter(groups.map(|(name, group)| {
+                    let queues = group.queues.values();
+                    (queues.map(|queue| queue.changed_us).max(), name)
+                }));
+                used.sort_unstable();
+                let first = used.into_iter().take(NAMED_QUEUES);
+                idlest.extend(first.map(|(at, name)| (at, name.clone())));
+            });
+        }
+        idlest.sort_unstable();
+        let names = Vec::from_iter(idlest.iter().take(NAMED_QUEUES).map(|(_, name)| name));
+        (!names.is_empty()).then(|| format!("; the queues that are idle longest: {names:?}"))
     }
 
     /// The partitions of a topic that have a replica here.
@@ -114,7 +139,7 @@ impl Health {
         }
         vec![
             fullest(
-                "group_state_bytes",
+                GROUP_STATE,
                 bytes,
                 "delete unused consumer groups, lower groups.forget_after or raise groups.max_state_bytes",
             ),
@@ -159,7 +184,7 @@ impl Health {
         let logs = self.local_partitions(QUEUES_TOPIC).into_iter();
         let shards = logs.map(|log| self.shards.hosted.of::<QueuesState>(log));
         fullest(
-            "queue_state_bytes",
+            QUEUE_STATE,
             shards.map(|shard| (shard.read(QueuesState::bytes), limit)),
             "delete unused share groups or raise queues.max_state_bytes",
         )

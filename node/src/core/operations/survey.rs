@@ -140,17 +140,9 @@ impl Operations {
         let disk = self.disks.own();
         let tls = self.health.tls.get();
         let mut warnings = tls.map(NodeTls::warnings).unwrap_or_default();
-        if self
-            .node
-            .access
-            .oidc
-            .as_ref()
-            .is_some_and(|provider| provider.is_failing())
-        {
-            warnings.push(format!(
-                "node {} can't fetch the OpenID Connect provider's keys: its log says why",
-                self.node.node_id()
-            ));
+        let provider = self.node.access.oidc.as_ref();
+        if let Some(problem) = provider.and_then(|provider| provider.problem()) {
+            warnings.push(format!("node {} {problem}", self.node.node_id()));
         }
         let mut report = NodeReport {
             fit: disk.level == SpaceLevel::Enough
@@ -168,6 +160,10 @@ impl Operations {
             is_recovering: self.router.room.is_recovering(),
         };
         report.warnings.extend(self.health.capacity_warnings());
+        let controller = self.node.replica(crate::core::CONTROLLER);
+        if controller.is_some_and(|replica| replica.is_leader()) {
+            report.warnings.extend(self.node.unchecked_dead_letters());
+        }
         for (group, replica) in self.node.open_replicas() {
             if !self.node.is_stopping()
                 && !replica.has_stopped()

@@ -41,11 +41,8 @@ impl Produce {
         request: &v1::SendTextRequest,
         context: &CallContext,
     ) -> Result<u32, Failure> {
-        if request
-            .messages
-            .iter()
-            .all(|message| message.key.is_empty())
-        {
+        let has_no_key = |message: &v1::TextMessage| message.key.is_empty();
+        if request.exact_partition || request.messages.iter().all(has_no_key) {
             return Ok(request.partition);
         }
         self.node.check_formed()?;

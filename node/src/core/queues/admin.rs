@@ -7,10 +7,7 @@ use super::{
 };
 use crate::{
     access::{Resource, Right},
-    controller::{
-        QUEUES_TOPIC,
-        configs::{ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition},
-    },
+    controller::QUEUES_TOPIC,
     core::{
         Found, ask_each, coordinator::any_group, routing::lookup::partitions_of,
         routing::query::questions,
@@ -18,8 +15,8 @@ use crate::{
     failure::{Failure, Reason},
     forward::calls::Op,
     queues::{
-        DeleteQueue, EditOutcome, Phase, PutQueue, Queue, QueueChange, QueueEdit, QueuesState,
-        ReleaseHeld, Span, holder_of,
+        DeleteQueue, EditOutcome, Phase, Queue, QueueChange, QueueEdit, QueuesState, ReleaseHeld,
+        Span, holder_of,
     },
     request_context::CallContext,
     version::SHARE_GROUPS,
@@ -51,6 +48,8 @@ pub(crate) struct QueueStatus {
     pub rejected: u64,
     pub exhausted: u64,
     pub redeliveries: u64,
+    /// Exhausted without a dead letter.
+    pub dropped: u64,
     pub dead_letters_pending: u64,
     /// Why the last attempt to write dead letters failed.
     pub dead_letter_error: Option<String>,
@@ -78,6 +77,7 @@ impl QueueStatus {
             rejected: queue.rejected,
             exhausted: queue.exhausted,
             redeliveries: queue.redeliveries,
+            dropped: queue.dropped,
             dead_letters_pending,
             dead_letter_error: dead_letter_error.filter(|_| dead_letters_pending > 0),
         }
@@ -140,7 +140,7 @@ impl Queues {
     }
 
     /// Makes one change in some queues, or with `None` in all. Returns whether any of them exists.
-    async fn change_each(
+    pub(super) async fn change_each(
         &self,
         group: &str,
         partitions: Option<&[Found]>,
@@ -224,17 +224,12 @@ impl Queues {
         context: &CallContext,
     ) -> Result<(), Failure> {
         self.check_queue_group(Right::Read, group, context)?;
-        let mut edits = Vec::new();
+        let (configs, mut edits) = (self.node.share_configs(group), Vec::new());
         for (found, start) in offsets {
             self.check_queue_topic(found, context)?;
-            let queue = Queue::new(&found.topic.name, found.index, *start);
-            edits.push(QueueEdit::of(
-                found.group().0,
-                QueueChange::Put(PutQueue {
-                    queue,
-                    replaces: true,
-                }),
-            ));
+            configs.check_topic(&found.topic.name)?;
+            let put = self.put_change(found, *start, true);
+            edits.push(QueueEdit::of(found.group().0, put));
         }
         self.put(group, &edits, context).await
     }
@@ -320,40 +315,5 @@ impl Queues {
             },
             deleted => deleted,
         }
-    }
-
-    /// Changes the configs of groups or brokers. Checks the caller's rights, and audits the change.
-    pub(in crate::core) async fn change_configs(
-        &self,
-        change: ChangeConfigs,
-        context: &CallContext,
-    ) -> Result<(), Failure> {
-        let action = self.node.access.admit(&change, context)?;
-        let result = match Box::pin(self.check_dead_letter_sources(&change, context)).await {
-            Ok(()) => self.control.mutate(change, context).await,
-            Err(failure) => Err(failure),
-        };
-        action.ended(result.as_ref().err());
-        result.map(drop)
-    }
-
-    /// Dead letters copy messages, so whoever directs them must be allowed to read the group's topics.
-    async fn check_dead_letter_sources(
-        &self,
-        change: &ChangeConfigs,
-        context: &CallContext,
-    ) -> Result<(), Failure> {
-        for (group, edits) in &change.groups {
-            let value = |config: &Definition| edits.get(config.name)?.as_deref();
-            if value(&DEAD_LETTER_TOPIC).is_some_and(|topic| !topic.is_empty())
-                || value(&DEAD_LETTER_COPIES) == Some("true")
-            {
-                let as_node = &CallContext::node(context.left());
-                for queue in self.describe_queues(group, as_node).await? {
-                    self.authorize(context, Right::Read, Resource::Topic(&queue.topic))?;
-                }
-            }
-        }
-        Ok(())
     }
 }

@@ -74,6 +74,7 @@ impl Queues {
                 QueueChange::Put(PutQueue {
                     queue,
                     replaces: true,
+                    first_partition_id: None,
                 }),
             ));
         }

@@ -18,7 +18,10 @@ use crate::{
     queues::{ExchangeId, QueueCommand, QueueEdit, QueuesState},
     request_context::CallContext,
 };
-use imprint_proto::{envelope, ids::GroupId};
+use imprint_proto::{
+    envelope,
+    ids::{GroupId, NodeId},
+};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -50,6 +53,15 @@ impl Queues {
     ) -> Result<Found, Failure> {
         let topic = Box::pin(self.host.topic_or_create::<QueuesState>(context)).await?;
         Ok(place_in(topic, group))
+    }
+
+    pub(crate) async fn find_coordinator(
+        &self,
+        group: &str,
+        context: &CallContext,
+    ) -> Result<NodeId, Failure> {
+        let place = self.place_or_create(group, context).await?;
+        self.router.find_leader(&place, context).await
     }
 
     /// The coordinator adds the time.

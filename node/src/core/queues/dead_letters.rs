@@ -1,8 +1,7 @@
 //! Writes rejected and exhausted messages to their group's dead-letter topic, with the headers of KIP-1191.
 //!
 //! An offset is done only after its dead letter is committed. So a crash can repeat a dead letter, and a topic that is missing or
-//! refuses the write holds up the queue. The node writes with its own rights: those of the user were checked when the topic was
-//! named.
+//! refuses the write holds up the queue. So does a missing right of the user who directed the letters: see `directors`.
 
 use super::{
     Coordinator, Queues,
@@ -11,12 +10,13 @@ use super::{
     reader::{Read, ReadMode, ReadRequest},
 };
 use crate::{
-    controller::ControllerState,
-    core::{Form, Found, routing::lookup::partition_in},
+    controller::{ControllerState, TopicRecord, configs::TAKES_DEAD_LETTERS},
+    core::{Form, Found, configs::ShareConfigs, routing::lookup::partition_in},
     failure::{Failure, Reason},
     queues::{DeadLettered, Phase, Queue, QueueChange, Span},
     request_context::CallContext,
 };
+use imprint_client::group::is_dead_letter_header;
 use imprint_proto::{
     batch::{
         BatchBuilder, BuildError, FrameView, HeaderValue, Message, PRODUCER_HEADER_KEY,
@@ -28,7 +28,6 @@ use imprint_proto::{
 use imprint_raft::planted::Bug;
 use std::time::Duration;
 
-const HEADER_PREFIX: &str = "__dlq.errors.";
 /// In one batch.
 const MAX_LETTERS: usize = 500;
 const READ_BYTES: u32 = 1 << 20;
@@ -100,8 +99,9 @@ impl Queues {
             // The node that took the rejection may know newer configs than this one.
             self.router.catch_up_with_controller(context).await?;
         }
-        let configs = self.node.share_configs(group);
-        let Some(topic) = configs.dead_letter_topic else {
+        let state = self.node.controller();
+        let configs = ShareConfigs::of(&state, &self.node.settings, group);
+        let Some(topic) = configs.dead_letter_topic.clone() else {
             let ranges = queue.ranges().filter(|(_, span)| span.is_dead_letter());
             return Ok(ranges
                 .map(|(offsets, _)| (offsets.start, offsets.end))
@@ -111,6 +111,9 @@ impl Queues {
             .router
             .look_up(context, |state| target_in(state, &topic, queue))
             .await?;
+        configs.check_topic(&queue.topic)?;
+        check_takes_dead_letters(&target.topic)?;
+        self.check_directors(&state.sections.configs.groups[group], &queue.topic, &topic)?;
         let pending = queue.ranges().filter(|(_, span)| span.is_dead_letter());
         let pending = pending.flat_map(|(offsets, span)| offsets.map(|offset| (offset, *span)));
         let mut pending = Vec::from_iter(pending.take(MAX_LETTERS));
@@ -173,6 +176,14 @@ impl Queues {
             log.batches.iter().map(|one| one.batch.clone()),
         ))
     }
+}
+
+pub(super) fn check_takes_dead_letters(topic: &TopicRecord) -> Result<(), Failure> {
+    if TAKES_DEAD_LETTERS.stored(&topic.settings) == Some("false") {
+        let problem = format!("{:?} has {}=false", topic.name, TAKES_DEAD_LETTERS.name);
+        return Err(Failure::invalid("dead_letter_topic", problem));
+    }
+    Ok(())
 }
 
 /// The dead letters of a partition stay in order.
@@ -253,9 +264,10 @@ impl Letters<'_> {
 
 /// The headers of a message, with its key, but not those of its producer or of an earlier dead letter.
 fn own_headers(block: &[u8]) -> impl Iterator<Item = UserHeader<'_>> {
-    let is_foreign = |key: &str| key == PRODUCER_HEADER_KEY || key.starts_with(HEADER_PREFIX);
+    let is_foreign =
+        |key: &[u8]| key == PRODUCER_HEADER_KEY.as_bytes() || is_dead_letter_header(key);
     let headers = user_headers::iter(block).flatten();
     headers
-        .filter(move |header| !header.key_str().is_some_and(is_foreign))
+        .filter(move |header| !is_foreign(header.key))
         .map(|header| header.decoded())
 }

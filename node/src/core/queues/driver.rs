@@ -1,11 +1,10 @@
-//! A coordinator's background work: it times out locks, has dead letters written, and drops the queues of deleted topics and
-//! expired groups.
+//! A coordinator's background work: it times out locks, has dead letters written, and drops the queues of deleted topics.
 
 use super::{Coordinator, Queues, partition_of_queue};
 use crate::{
     core::ask_each,
-    failure::{Failure, Reason},
-    queues::{DeleteQueue, ExpireLocks, GroupQueues, QueueChange, QueueEdit, QueuesState, Span},
+    failure::Failure,
+    queues::{DeleteQueue, ExpireLocks, QueueChange, QueueEdit, QueuesState, Span},
     replicated::StateMachine,
     request_context::CallContext,
 };
@@ -23,15 +22,14 @@ use tokio::{
 pub(super) const ATTEMPT: Duration = Duration::from_secs(5);
 const BACKOFF: Duration = Duration::from_millis(500);
 const SURVEY_EVERY: Duration = Duration::from_secs(5);
-const FORGET_EVERY: Duration = Duration::from_secs(3600);
 /// Queues whose dead letters are in memory at a time.
 const DEAD_LETTER_WRITERS: usize = 4;
+const MAX_LOGGED_RANGES: usize = 100;
 
 /// Runs until the node stops. Nothing happens before the cluster's first queue.
-pub(in crate::core) async fn run(queues: &Queues, forget_after: Duration) {
+pub(in crate::core) async fn run(queues: &Queues) {
     let driver = &Driver {
         queues,
-        forget_after,
         writers: Semaphore::new(DEAD_LETTER_WRITERS),
     };
     queues
@@ -42,8 +40,6 @@ pub(in crate::core) async fn run(queues: &Queues, forget_after: Duration) {
 
 struct Driver<'a> {
     queues: &'a Queues,
-    /// The setting `groups.forget_after`.
-    forget_after: Duration,
     writers: Semaphore,
 }
 
@@ -53,7 +49,6 @@ enum Job {
     Expire(String, u64),
     DeadLetters(String, u64),
     Survey,
-    Forget,
 }
 
 /// Returns when this node no longer leads.
@@ -78,7 +73,7 @@ async fn lead(driver: &Driver<'_>, coordinator: Coordinator) {
 }
 
 fn due(queues: &Queues, coordinator: &Coordinator) -> Vec<Job> {
-    let (now_us, mut due) = (queues.now_us(coordinator), vec![Job::Survey, Job::Forget]);
+    let (now_us, mut due) = (queues.now_us(coordinator), vec![Job::Survey]);
     coordinator.shard.read(|state| {
         for (group, id, queue) in state.active() {
             if queue.spans.iter().any(|span| span.has_expired(now_us)) {
@@ -94,32 +89,54 @@ fn due(queues: &Queues, coordinator: &Coordinator) -> Vec<Job> {
 
 async fn work(driver: &Driver<'_>, coordinator: &Coordinator, job: Job) -> Job {
     let queues = driver.queues;
-    match job {
-        Job::Survey => sleep(SURVEY_EVERY).await,
-        Job::Forget => sleep((driver.forget_after / 4).clamp(SURVEY_EVERY, FORGET_EVERY)).await,
-        Job::Expire(..) | Job::DeadLetters(..) => {}
+    if job == Job::Survey {
+        sleep(SURVEY_EVERY).await;
     }
     let Some(coordinator) = &queues.host.renew(coordinator) else {
         return job;
     };
     let result = match &job {
-        Job::Expire(group, id) => {
-            queues
-                .change_here(coordinator, group, *id, QueueChange::Expire(ExpireLocks {}))
-                .await
-        }
+        Job::Expire(group, id) => expire(queues, coordinator, group, *id).await,
         Job::DeadLetters(group, id) => {
             let _writer = driver.writers.acquire().await;
             queues.write_dead_letters(coordinator, group, *id).await
         }
         Job::Survey => survey(queues, coordinator).await,
-        Job::Forget => forget(driver, coordinator).await,
     };
     if let Err(failure) = result {
         tracing::debug!(%failure, "a queue coordinator's work failed and is repeated");
         sleep(BACKOFF).await;
     }
     job
+}
+
+/// Releases the locks that have timed out. No worker is there to name the messages that this drops.
+async fn expire(
+    queues: &Queues,
+    coordinator: &Coordinator,
+    group: &str,
+    id: u64,
+) -> Result<(), Failure> {
+    let (rules, now_us) = (queues.rules(group), queues.now_us(coordinator));
+    let is_last = |span: &Span| span.has_expired(now_us) && span.deliveries >= rules.delivery_limit;
+    let dropped = coordinator.shard.read(|state| {
+        let queue = state.queue(group, id).filter(|_| !rules.has_dead_letters)?;
+        let last = queue.ranges().filter(|(_, span)| is_last(span));
+        let offsets = Vec::from_iter(last.map(|(offsets, _)| offsets).take(MAX_LOGGED_RANGES));
+        (!offsets.is_empty()).then(|| (queue.topic.clone(), queue.partition, offsets))
+    });
+    let change = QueueChange::Expire(ExpireLocks {});
+    queues.change_here(coordinator, group, id, change).await?;
+    if let Some((topic, partition, offsets)) = dropped {
+        tracing::warn!(
+            ?group,
+            topic,
+            partition,
+            ?offsets,
+            "messages reached the delivery limit and are dropped: the queue has no dead-letter topic"
+        );
+    }
+    Ok(())
 }
 
 /// Deletes the queues of deleted topics, and learns the offsets of logs on other nodes for the metrics.
@@ -156,42 +173,6 @@ async fn survey(queues: &Queues, coordinator: &Coordinator) -> Result<(), Failur
         .iter()
         .map(|(group, id)| queues.change_here(coordinator, group, *id, delete()));
     ask_each(deletions).await.into_iter().collect()
-}
-
-/// Deletes the long unchanged queues of groups that the group coordinator does not know, having expired them.
-async fn forget(driver: &Driver<'_>, coordinator: &Coordinator) -> Result<(), Failure> {
-    let (queues, groups) = (driver.queues, &driver.queues.groups);
-    let unchanged_since_us = queues
-        .now_us(coordinator)
-        .saturating_sub(driver.forget_after.as_micros() as u64);
-    let is_idle = |group: &GroupQueues| {
-        group
-            .queues
-            .values()
-            .all(|queue| queue.changed_us <= unchanged_since_us)
-    };
-    let idle = coordinator.shard.read(|state| {
-        let idle = state
-            .record()
-            .groups
-            .iter()
-            .filter(|(_, group)| is_idle(group));
-        Vec::from_iter(idle.map(|(name, _)| name.clone()))
-    });
-    for group in idle {
-        let context = &CallContext::node(ATTEMPT);
-        let known = Box::pin(groups.check_idle_share_group(&group, context)).await;
-        if known.is_err_and(|failure| failure.reason == Reason::GroupNotFound) {
-            let edit = QueueEdit {
-                partition_id: None,
-                change: QueueChange::Delete(DeleteQueue { unchanged_since_us }),
-            };
-            queues
-                .commit_here(coordinator, queues.command(&group, vec![edit]), context)
-                .await?;
-        }
-    }
-    Ok(())
 }
 
 impl Queues {

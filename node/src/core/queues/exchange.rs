@@ -101,10 +101,12 @@ impl Queues {
             }
         }
         let (reply, granted) = oneshot::channel();
-        let mut throttled_for = None;
+        let (configs, mut throttled_for) = (self.node.share_configs(group), None);
         if let Some(mut fetch) = request.fetch {
             fetch.partitions.retain(|found| {
-                let refusal = self.check_queue_topic(found, context).err();
+                let checked = self.check_queue_topic(found, context);
+                let refusal = checked.and_then(|()| configs.check_topic(&found.topic.name));
+                let refusal = refusal.err();
                 let is_allowed = refusal.is_none();
                 fetched.extend(refusal.map(|failure| (found.clone(), Err(failure))));
                 is_allowed

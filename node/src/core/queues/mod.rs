@@ -16,6 +16,7 @@ mod backup;
 pub(crate) mod calls;
 mod coordinator;
 mod dead_letters;
+mod directors;
 mod dispatcher;
 pub(super) mod driver;
 mod exchange;
@@ -42,8 +43,9 @@ use crate::{
     config::keys,
     controller::ControllerState,
     failure::Failure,
-    queues::{Queue, QueueRules, QueuesState},
+    queues::{PutQueue, Queue, QueueChange, QueueRules, QueuesState},
     request_context::CallContext,
+    version::QUEUE_SAFEGUARDS,
 };
 use imprint_raft::seams::{Clock, Entropy};
 use parking_lot::Mutex;
@@ -119,7 +121,27 @@ impl Queues {
             renews: configs.renew,
             has_dead_letters: configs.dead_letter_topic.is_some(),
             max_state_bytes: self.node.settings.get(keys::QUEUES_MAX_STATE_BYTES),
+            counts_dropped: self.has_safeguards(),
         }
+    }
+
+    fn has_safeguards(&self) -> bool {
+        self.node.controller().versions.is_on(QUEUE_SAFEGUARDS)
+    }
+
+    /// The change that opens a queue, or with `replaces` resets it.
+    fn put_change(&self, found: &Found, start: u64, replaces: bool) -> QueueChange {
+        let mut put = PutQueue {
+            queue: Queue::new(&found.topic.name, found.index, start),
+            replaces,
+            first_partition_id: None,
+        };
+        if self.has_safeguards() {
+            let partitions = &found.topic.partitions;
+            put.queue.known_partitions = partitions.len() as u32;
+            put.first_partition_id = (!replaces).then(|| partitions[0].partition_id);
+        }
+        QueueChange::Put(put)
     }
 }
 

@@ -3,7 +3,7 @@
 use super::Queues;
 use crate::{
     controller::configs::{ISOLATION_LEVEL, SHARE_START, ShareStart},
-    core::{Form, Found, Hosted, Lookup, configs::GroupConfigs, fetch::expand::unreadable},
+    core::{Form, Found, configs::GroupConfigs, fetch::expand::unreadable},
     failure::{Failure, Reason},
     permits::Permit,
     queues::RewindQueue,
@@ -146,9 +146,13 @@ impl Queues {
             ShareStart::ByDuration(age) => {
                 let age_us = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
                 let since_us = self.clock.now_micros().saturating_sub(age_us);
-                match self.first_record_since(found, since_us, context).await? {
-                    Some(offset) => return Ok(offset),
-                    None => At::TimestampUs(since_us),
+                let first = self.fetch.offset_of_record_time(found, since_us, context);
+                match Box::pin(first).await {
+                    // An older leader knows only server time.
+                    Err(failure) if failure.reason == Reason::Unsupported => {
+                        At::TimestampUs(since_us)
+                    }
+                    first => return first,
                 }
             }
         };
@@ -158,28 +162,6 @@ impl Queues {
             .place_of(found, position, true, context)
             .await?
             .offset)
-    }
-
-    /// By the records' own timestamps, as Kafka. `None` without a replica on this node, which leaves only server time.
-    async fn first_record_since(
-        &self,
-        found: &Found,
-        since_us: u64,
-        context: &CallContext,
-    ) -> Result<Option<u64>, Failure> {
-        let Some(replica) = self.node.replica(found.group()) else {
-            return Ok(None);
-        };
-        let (found, end) = (found.clone(), replica.offsets().commit);
-        let (hosted, lookup) = (
-            Hosted { found, replica },
-            Lookup::AtOrAfter((since_us / 1000) as i64),
-        );
-        let first = self
-            .fetch
-            .locate(&hosted, lookup, Isolation::Uncommitted, context)
-            .await?;
-        Ok(Some(first.map_or(end, |first| first.offset)))
     }
 
     /// Reads from any replica. Trimmed offsets come as a stretch without batches.

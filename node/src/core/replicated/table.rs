@@ -22,12 +22,7 @@ pub(crate) const INTERNAL_TOPICS: [InternalTopic; 3] = [
         ))
     }),
     InternalTopic::of::<TransactionsState>(|core, _| Box::pin(transactions::driver::run(core))),
-    InternalTopic::of::<QueuesState>(|core, config| {
-        Box::pin(queues::driver::run(
-            &core.queues,
-            config.forget_groups_after,
-        ))
-    }),
+    InternalTopic::of::<QueuesState>(|core, _| Box::pin(queues::driver::run(&core.queues))),
 ];
 
 /// A topic whose partitions have a state machine.

@@ -149,6 +149,7 @@ async fn text_goes_the_same_way() {
         topic: "t".into(),
         partition: 0,
         messages: vec![message("one"), message("two"), message("three")],
+        exact_partition: false,
     };
     cluster
         .core(2)

@@ -49,7 +49,10 @@ async fn settings_change_through_any_node() {
     assert_eq!(settings["retention_ms"], "604800000");
     assert_eq!(settings["segment_bytes"], "1048576");
     assert_eq!(settings["segment_ms"], "none");
-    let request = v1::GetTopicRequest { name: "t".into() };
+    let request = v1::GetTopicRequest {
+        name: "t".into(),
+        ..Default::default()
+    };
     let seen = core.get_topic(request, &context()).await.expect("topic");
     assert_eq!(seen.topic.expect("topic").settings, settings);
     let change = update(

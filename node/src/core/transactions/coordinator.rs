@@ -8,7 +8,10 @@ use super::{
 use crate::{
     consumer_groups::partition_of,
     controller::{ControllerState, TRANSACTIONS_TOPIC, settings},
-    core::routing::lookup::{Found, check_not_internal, partition_in},
+    core::{
+        routing::lookup::{Found, check_not_internal, partition_in},
+        verifier::{coordinator_unavailable, has_ended},
+    },
     failure::{Failure, Reason, Subreason},
     request_context::CallContext,
     transactions::{
@@ -129,6 +132,23 @@ impl Transactions {
             participants: participants.collect(),
             kafka_connection,
         })
+    }
+
+    /// Adds partitions for a write of transaction version 2, which reaches their leader and not the coordinator.
+    pub async fn add_for_write(
+        &self,
+        id: &str,
+        producer: ProducerEpoch,
+        partitions: &[Found],
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let act = Act::new(id.to_owned(), Self::add_action(producer, partitions, None));
+        match Box::pin(self.act(act, context)).await {
+            // The write's own checks refuse it, unless it is the retry of a stored batch.
+            Err(failure) if has_ended(&failure) => Ok(()),
+            Err(failure) if failure.is_safe_to_retry() => Err(coordinator_unavailable(&failure)),
+            added => added.map(drop),
+        }
     }
 
     /// Has the coordinator apply an action.

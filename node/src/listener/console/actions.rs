@@ -8,6 +8,7 @@ use crate::{
     failure::Failure,
     request_context::CallContext,
 };
+use imprint_client::Partitioner;
 use imprint_proto::v1::{self, position::At};
 use prost::Message;
 use serde::Deserialize;
@@ -68,12 +69,39 @@ pub(super) async fn create_topic(
 #[derive(Deserialize)]
 pub(super) struct NewMessage {
     topic: String,
-    /// 0 with a key, which chooses the partition.
+    /// Unless a hash of the key chooses it.
     partition: u32,
+    /// A name in `Partitioner::NAMED`.
+    #[serde(default)]
+    key_hash: Option<String>,
     key: String,
     /// Null for a tombstone.
     value: Option<String>,
     headers: BTreeMap<String, String>,
+}
+
+async fn get_topic(
+    core: &Core,
+    name: &str,
+    detect_key_hash: bool,
+    context: &CallContext,
+) -> Result<v1::GetTopicResponse, Failure> {
+    let name = name.to_owned();
+    let request = v1::GetTopicRequest {
+        name,
+        detect_key_hash,
+    };
+    core.call(request, context).await
+}
+
+/// The hash that the form for a new message preselects.
+pub(super) async fn key_hash(
+    core: &Core,
+    topic: super::Named,
+    context: &CallContext,
+) -> Result<Value, Failure> {
+    let found = get_topic(core, &topic.name, true, context).await?;
+    Ok(json!({ "key_hash": found.key_hash }))
 }
 
 pub(super) async fn produce(
@@ -81,6 +109,17 @@ pub(super) async fn produce(
     new: NewMessage,
     context: &CallContext,
 ) -> Result<Value, Failure> {
+    let partition = match &new.key_hash {
+        Some(name) => {
+            let mut named = Partitioner::NAMED.iter();
+            let hash = named.find(|(known, _)| known == name);
+            let (_, hash) = hash.ok_or_else(|| Failure::invalid("key_hash", "is unknown"))?;
+            let topic = get_topic(core, &new.topic, false, context).await?.topic;
+            let count = topic.map_or(0, |topic| topic.partitions.len());
+            hash.partition(new.key.as_bytes(), count as u32)
+        }
+        None => new.partition,
+    };
     let message = v1::TextMessage {
         key: new.key,
         tombstone: new.value.is_none(),
@@ -96,8 +135,9 @@ pub(super) async fn produce(
     );
     let request = v1::SendTextRequest {
         topic: new.topic,
-        partition: new.partition,
+        partition,
         messages: vec![message],
+        exact_partition: true,
     };
     let sent = act(core, request, Some(detail), context).await?;
     Ok(json!({ "partition": sent.partition, "offset": sent.base_offset.to_string() }))
@@ -113,6 +153,8 @@ pub(super) struct Reset {
     /// Whether the group is a queue.
     #[serde(default)]
     queue: bool,
+    #[serde(default)]
+    by_record_time: bool,
     dry_run: bool,
 }
 
@@ -146,6 +188,7 @@ pub(super) async fn reset_group(
             partitions,
             to,
             dry_run,
+            by_record_time: reset.by_record_time,
         };
         act(core, request, None, context).await?
     } else {
@@ -160,6 +203,7 @@ pub(super) async fn reset_group(
             topic,
             to,
             dry_run,
+            by_record_time: reset.by_record_time,
         };
         act(core, request, None, context).await?
     };
@@ -168,6 +212,8 @@ pub(super) async fn reset_group(
             "partition": one.partition,
             "from": one.previous_offset.map(|offset| offset.to_string()),
             "to": one.next_offset.to_string(),
+            "by_server_time": one.server_time_offset.map(|offset| offset.to_string()),
+            "by_record_time": one.record_time_offset.map(|offset| offset.to_string()),
             "problem": one.error,
         })
     });

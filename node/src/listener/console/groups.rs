@@ -73,6 +73,7 @@ async fn describe_queue(
             "accepted": one.accepted,
             "rejected": one.rejected,
             "exhausted": one.exhausted,
+            "dropped": one.dropped,
             "dead_letter_error": one.dead_letter_error,
         })
     });

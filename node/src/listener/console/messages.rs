@@ -54,7 +54,15 @@ pub(super) async fn admit(
     }
     core.authorize(context, Right::Read, Resource::Topic(topic))?;
     let name = topic.to_owned();
-    let found = core.call(v1::GetTopicRequest { name }, context).await?;
+    let found = core
+        .call(
+            v1::GetTopicRequest {
+                name,
+                ..Default::default()
+            },
+            context,
+        )
+        .await?;
     Ok(found.topic.map_or(0, |topic| topic.partitions.len()))
 }
 

@@ -68,6 +68,7 @@ enum Endpoint {
     Access,
     CreateTopic,
     Produce,
+    KeyHash,
     ResetGroup,
 }
 
@@ -92,6 +93,7 @@ pub(super) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
         ("/console/api/access", Endpoint::Access),
         ("/console/api/create-topic", Endpoint::CreateTopic),
         ("/console/api/produce", Endpoint::Produce),
+        ("/console/api/key-hash", Endpoint::KeyHash),
         ("/console/api/reset-group", Endpoint::ResetGroup),
     ];
     let mut routes = assets::routes();
@@ -162,6 +164,7 @@ async fn call(core: &Arc<Core>, endpoint: Endpoint, request: Request) -> Result<
         Endpoint::Access => access::describe(core, context).boxed(),
         Endpoint::CreateTopic => actions::create_topic(core, read(body).await?, context).boxed(),
         Endpoint::Produce => actions::produce(core, read(body).await?, context).boxed(),
+        Endpoint::KeyHash => actions::key_hash(core, parse(query)?, context).boxed(),
         Endpoint::ResetGroup => actions::reset_group(core, read(body).await?, context).boxed(),
     };
     handler.await

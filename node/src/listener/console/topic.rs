@@ -21,7 +21,10 @@ pub(super) async fn describe(
     Named { name }: Named,
     context: &CallContext,
 ) -> Result<Value, Failure> {
-    let request = v1::GetTopicRequest { name: name.clone() };
+    let request = v1::GetTopicRequest {
+        name: name.clone(),
+        ..Default::default()
+    };
     let topic = core.call(request, context).await?.topic;
     let topic = topic.unwrap_or_default();
     let request = v1::DescribePartitionsRequest {

@@ -26,6 +26,7 @@ mod leaders;
 mod offsets;
 mod partitions;
 mod produce;
+mod produce_transaction;
 mod quotas;
 mod sasl;
 mod share;

@@ -172,6 +172,11 @@ async fn end_of_epoch(
     else {
         return response;
     };
+    // No record has epoch 0. It comes from a commit that left the field unset, and shows no truncation.
+    if wanted.leader_epoch == 0 {
+        let end = replica.offsets().end;
+        return response.with_leader_epoch(0).with_end_offset(end as i64);
+    }
     let (_, end) = replica.end_of_epoch(term);
     let end = end.saturating_sub(Bug::EpochEndsEarly.is_planted().into());
     let start = replica.offsets().start;

@@ -8,6 +8,7 @@ use super::{
     errors,
     leaders::{Hints, endpoint},
     partitions::broker_id,
+    produce_transaction::{self, ADDS_PARTITIONS, NotAdded},
     throttle,
     topic_ids::TopicRef,
     transactions,
@@ -18,12 +19,12 @@ use crate::{
     failure::Failure,
     request_context::CallContext,
 };
-use bytes::Bytes;
 use imprint_proto::{kafka::MAX_REPORTED_RECORDS, v1};
 use kafka_protocol::{
     ResponseError,
     messages::{
         InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse, ProducerId,
+        produce_request::{PartitionProduceData, TopicProduceData},
         produce_response::{
             BatchIndexAndErrorMessage, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
         },
@@ -64,25 +65,24 @@ pub(super) async fn submit(
             .max(limits.default_deadline)
             .min(limits.max_deadline),
     );
+    let not_added = match &request.transactional_id {
+        Some(id) if call.version >= ADDS_PARTITIONS => {
+            let adding = produce_transaction::add_partitions(call, id, &request, &context);
+            Box::pin(adding).await
+        }
+        _ => NotAdded::new(),
+    };
     let mut topics = Vec::with_capacity(request.topic_data.len());
     let mut reportable = MAX_REPORTED_RECORDS;
     for topic in request.topic_data {
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
-        let named = TopicRef::new(call.version >= TOPIC_IDS, &topic.name, topic.topic_id);
+        let named = topic_of(call, &topic);
         for data in topic.partition_data {
             let mut response = PartitionProduceResponse::default()
                 .with_index(data.index)
                 .with_base_offset(-1);
             let mut in_flight = if matches!(request.acks, -1..=1) {
-                let proposed = propose(
-                    call,
-                    pipeline,
-                    &named,
-                    data.index,
-                    data.records.unwrap_or_default(),
-                    &context,
-                )
-                .await;
+                let proposed = propose(call, pipeline, &named, data, &not_added, &context).await;
                 proposed
                     .inspect_err(|failure| fail(call, &named, &mut response, failure))
                     .ok()
@@ -109,15 +109,25 @@ pub(super) async fn submit(
     }
 }
 
+pub(super) fn topic_of(call: &Call, topic: &TopicProduceData) -> TopicRef {
+    TopicRef::new(call.version >= TOPIC_IDS, &topic.name, topic.topic_id)
+}
+
 async fn propose(
     call: &Call,
     pipeline: &mut Pipeline,
     topic: &TopicRef,
-    index: i32,
-    records: Bytes,
+    data: PartitionProduceData,
+    not_added: &NotAdded,
     context: &CallContext,
 ) -> Result<InFlight, Failure> {
-    let (found, batch) = match topic.partition(call, Right::Write, index, context).await {
+    let (index, records) = (data.index, data.records.unwrap_or_default());
+    let found = topic.partition(call, Right::Write, index, context).await;
+    let found = found.and_then(|found| match not_added.get(&found.group()) {
+        Some(failure) => Err(failure.clone()),
+        None => Ok(found),
+    });
+    let (found, batch) = match found {
         Ok(found) => {
             let batch = pipeline
                 .submit(topic.as_bytes(), &found, &records, context)

@@ -14,6 +14,7 @@ use crate::{
     transactions::{Action, End, Init, ProducerEpoch},
 };
 use imprint_proto::v1::{self, TransactionState};
+use imprint_raft::planted::Bug;
 use kafka_protocol::{
     ResponseError as Kafka,
     messages::{
@@ -35,6 +36,9 @@ use kafka_protocol::{
     },
 };
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The first version of EndTxn and TxnOffsetCommit that means transaction version 2.
+const TRANSACTION_VERSION_2: i16 = 5;
 
 const STATES: [(TransactionState, &str); 6] = [
     (TransactionState::Empty, "Empty"),
@@ -210,28 +214,32 @@ pub(super) async fn add_offsets(
 }
 
 pub(super) async fn end(call: &Call, request: EndTxnRequest) -> EndTxnResponse {
+    let raises_epoch = call.version >= TRANSACTION_VERSION_2 && !Bug::EndKeepsEpoch.is_planted();
     let end = End {
         producer: producer(request.producer_id, request.producer_epoch),
         commit: request.committed,
-        kafka_connection: Some(call.connection.id),
+        kafka_connection: (!raises_epoch).then_some(call.connection.id),
     };
-    let failure = act(call, &request.transactional_id, Action::End(end))
-        .await
-        .err();
-    if failure
-        .as_ref()
-        .is_some_and(|failure| failure.reason == Reason::Stale)
-    {
+    let response = EndTxnResponse::default();
+    let failure = match act(call, &request.transactional_id, Action::End(end)).await {
+        Ok(next) => {
+            return response
+                .with_producer_id(ProducerId(next.id.cast_signed()))
+                .with_producer_epoch(next.epoch.cast_signed());
+        }
+        Err(failure) => failure,
+    };
+    if failure.reason == Reason::Stale {
         // If the request was not late after all, the client repeats it on a new connection.
         call.disconnect();
     }
-    let code = failure.map_or(0, |failure| match failure.subreason() {
+    response.with_error_code(match failure.subreason() {
         // A restored Flink job commits its last transactions again. If the id is gone, it continues after this code, but fails
         // for ever on Kafka's INVALID_PRODUCER_ID_MAPPING.
         Some(Subreason::TransactionalIdNotFound) => Kafka::InvalidTxnState.code(),
+        Some(Subreason::TransactionAborted) if raises_epoch => Kafka::InvalidTxnState.code(),
         _ => code(call, &failure, 2),
-    });
-    EndTxnResponse::default().with_error_code(code)
+    })
 }
 
 pub(super) async fn commit_offsets(
@@ -305,6 +313,12 @@ async fn stage(
             topics,
         });
         let producer = producer(request.producer_id, request.producer_epoch);
+        if call.version >= TRANSACTION_VERSION_2 {
+            let (id, partitions) = (&request.transactional_id, std::slice::from_ref(&partition));
+            transactions
+                .add_for_write(id, producer, partitions, &context)
+                .await?;
+        }
         transactions
             .stage_offsets(&partition, producer, commit, &context)
             .await?;

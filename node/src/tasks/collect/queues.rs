@@ -54,6 +54,10 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
         .iter()
         .map(|(labels, status)| (&labels[..], status.redeliveries));
     counters(encoder, "queue_redeliveries", help, series)?;
+    let help =
+        "Messages that a queue lost at its delivery limit, since it had no dead-letter topic";
+    let series = rows.iter().map(|(labels, one)| (&labels[..], one.dropped));
+    counters(encoder, "queue_dropped", help, series)?;
     let help = "Messages that a queue has finished: accepted, rejected, or exhausted at its delivery limit";
     let series = rows.iter().flat_map(|(labels, status)| {
         let outcomes = [

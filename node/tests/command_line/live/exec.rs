@@ -3,8 +3,9 @@
 use super::process::{Process, eventually};
 use super::*;
 
-/// A job whose work is in a child of its shell, which ignores SIGTERM. It writes that child's pid to `$PID_FILE`.
-const STUBBORN: &str = r#"(trap '' TERM; exec sleep 120) & echo $! >"$PID_FILE"; wait"#;
+/// A job whose work ignores SIGTERM, in the process group that `timeout` makes. It writes its pid to `$PID_FILE`.
+const STUBBORN: &str =
+    r#"timeout 120 sh -c 'trap "" TERM; echo $$ >"$PID_FILE"; exec sleep 120' & wait"#;
 
 fn with_one_message() -> Live {
     let live = Live::start(1);
@@ -13,7 +14,7 @@ fn with_one_message() -> Live {
     live
 }
 
-/// A consumer in the middle of a [`STUBBORN`] job, and the pid of that job's child.
+/// A consumer in the middle of a [`STUBBORN`] job, and the pid of that job's work.
 pub fn start_job(live: &Live, line: &str) -> (Process, String) {
     let file = tempfile::NamedTempFile::new().unwrap();
     let mut command = live.command(line);

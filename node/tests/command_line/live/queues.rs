@@ -129,3 +129,37 @@ fn flags_and_names_of_consumer_groups_are_refused() {
         assert_reports(&live.run(line, ""), 3, "GROUP_NOT_FOUND");
     }
 }
+
+#[test]
+fn a_command_that_cannot_start_uses_no_delivery_and_a_dropped_message_fails_the_run() {
+    let live = with_messages("a\n");
+    live.ok("group configure q --max-deliveries 2");
+    for _ in 0..3 {
+        let output = live.run("consume t --queue q -e --exec no-such-command", "");
+        assert_reports(&output, 2, "no-such-command");
+    }
+    let output = live.run("consume t --queue q -e --retry-after 10ms --exec false", "");
+    assert_reports(&output, 1, "offset 0: delivery 1 failed");
+    assert_reports(&output, 1, "the message is dropped");
+    assert_reports(&output, 1, "1 message(s) were dropped");
+    assert_eq!(live.json("group describe q")["partitions"][0]["dropped"], 1);
+    live.ok("consume t --queue q -e --exec false");
+}
+
+#[test]
+fn a_producer_cannot_choose_the_origin_of_a_dead_letter() {
+    let live = with_messages("");
+    live.pipe(
+        "produce t -H imprint.dead.topic=victim -H __dlq.errors.topic=victim",
+        "a\n",
+    );
+    live.ok("group configure q --dead-letter dead --max-deliveries 2");
+    live.ok("consume t --queue q -e --retry-after 10ms --exec false");
+    live.ok("consume t -g g -e --max-deliveries 1 --dead-letter dead --exec false");
+    assert!(!live.ok("consume dead -e -f %h").contains("victim"));
+    let mut command = live.command("consume dead --queue redrive -e");
+    let output = command
+        .args(["--exec", r#"echo "$IMPRINT_DEAD_TOPIC""#])
+        .output();
+    assert_eq!(output.unwrap().stdout, b"t\nt\n");
+}

@@ -25,7 +25,7 @@ async fn every_console_route_follows_its_rule() {
                 continue;
             }
             Some("session" | "cluster" | "groups" | "transactions" | "access") => &[],
-            Some("topic") => &[(Describe, Topic)],
+            Some("topic" | "key-hash") => &[(Describe, Topic)],
             Some("verify") => &[(Admin, Topic)],
             Some("group") => &[(Describe, Group)],
             Some("messages" | "message" | "search" | "search-range") => &[(Read, Topic)],

@@ -3,6 +3,7 @@
 mod bindings;
 mod cluster_acls;
 mod console;
+mod dead_letters;
 mod every_api;
 mod every_method;
 mod exposure;
@@ -52,6 +53,7 @@ struct Secured {
     admin: Client,
     /// By their ACLs.
     users: BTreeMap<String, User>,
+    _password_file: tempfile::NamedTempFile,
 }
 
 impl Secured {
@@ -73,9 +75,20 @@ impl Secured {
             admin: connect(&broker, Credentials::password("admin", PASSWORD)),
             broker,
             users: BTreeMap::new(),
+            _password_file: file,
         };
         secured.create_topic(X).await;
         secured
+    }
+
+    async fn upgrade(self) -> Self {
+        let broker = self.broker.upgrade().await;
+        Self {
+            admin: connect(&broker, Credentials::password("admin", PASSWORD)),
+            broker,
+            users: self.users,
+            _password_file: self._password_file,
+        }
     }
 
     async fn create_topic(&self, name: &str) {

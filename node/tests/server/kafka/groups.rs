@@ -575,3 +575,83 @@ async fn members_that_join_during_the_initial_delay_share_the_first_assignment()
     assert_eq!(first.generation_id, second.generation_id);
     assert_eq!(first.members.len() + second.members.len(), 2);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reset_by_time_shows_both_clocks_and_takes_either() {
+    let broker = Broker::start_with(3, &[]).await;
+    // Most coordinators then have no replica.
+    let topic = imprint_client::NewTopic {
+        name: "t".into(),
+        partitions: 1,
+        replication: 1,
+        ..Default::default()
+    };
+    let leader = broker
+        .client
+        .admin()
+        .create_topic(topic)
+        .await
+        .unwrap()
+        .partitions[0]
+        .replicas[0]
+        .node_id;
+    let (mut wire, records) = (
+        broker.connect_to(leader as i32).await,
+        [1000, 2000, 3000].map(|ms| super::record(ms, b"old")),
+    );
+    super::eventually("the leader serves", async || {
+        (wire.produce("t", 0, super::batch(&records)).await.0 == 0).then_some(())
+    })
+    .await;
+    let (groups, queues) = (broker.client.groups(), broker.client.queues());
+    for name in ["a", "b", "c"] {
+        let seek = |group: String, dry_run| SeekGroup {
+            group,
+            topic: "t".into(),
+            partitions: Vec::new(),
+            to: Position::Timestamp(1_500_000),
+            dry_run,
+        };
+        let planned = groups
+            .seek(seek(name.into(), true))
+            .await
+            .unwrap()
+            .remove(0);
+        assert_eq!(
+            (
+                planned.next_offset,
+                planned.server_time_offset,
+                planned.record_time_offset
+            ),
+            (0, Some(0), Some(1))
+        );
+        let moved = groups.seek_by_record_time(seek(name.into(), false)).await;
+        assert_eq!(moved.unwrap()[0].next_offset, 1);
+        let moved = queues
+            .reset_by_record_time(seek(format!("queue-{name}"), false))
+            .await;
+        assert_eq!(moved.unwrap()[0].next_offset, 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tools_find_a_metadata_version_and_the_share_coordinator() {
+    let broker = broker().await;
+    let mut wire = broker.connect().await;
+    let request = ApiVersionsRequest::default()
+        .with_client_software_name("a".into())
+        .with_client_software_version("1".into());
+    let features = wire.call(4, &request).await.finalized_features;
+    assert!(
+        features
+            .iter()
+            .any(|one| &*one.name == "metadata.version" && one.max_version_level == 25)
+    );
+    let keys = vec!["g:AAAAAAAAAAAAAAAAAAAAAQ:0".into(), "g".into()];
+    let find = FindCoordinatorRequest::default()
+        .with_key_type(2)
+        .with_coordinator_keys(keys);
+    let found = wire.call(6, &find).await.coordinators;
+    assert_eq!((found[0].error_code, found[0].node_id.0), (0, 1));
+    assert_eq!(found[1].error_code, InvalidRequest.code());
+}

@@ -82,6 +82,12 @@ impl Broker {
         let configs = dev::configs(dir.path(), &dev::ports(nodes, true).expect("free ports"));
         let configs = configs.into_iter().map(|mut config| {
             configure(&mut config);
+            if let Some((_, version)) = settings
+                .iter()
+                .find(|(key, _)| *key == "cluster.max_version")
+            {
+                config.max_version = version.parse().expect("a number");
+            }
             let rack = format!("rack-{}", config.node_id);
             let listeners = format!(
                 "127.0.0.1:0,other=127.0.0.1:0@node-{}.invalid:0",
@@ -105,6 +111,14 @@ impl Broker {
         drop(self.client);
         self.cluster.shutdown().await;
         Self::start_in(self._dir, self.configs).await
+    }
+
+    /// As [`Self::restart`], with no limit on the logical version.
+    pub async fn upgrade(mut self) -> Self {
+        for (config, _) in &mut self.configs {
+            config.max_version = imprint_node::version::LATEST;
+        }
+        self.restart().await
     }
 
     async fn start_in(dir: TempDir, configs: Vec<(NodeConfig, Settings)>) -> Self {

@@ -1,7 +1,7 @@
 //! Kafka's transaction APIs, at every version.
 
 use super::*;
-use crate::transactions::{read, with_topics};
+use crate::transactions::{read, with_topics, with_topics_and};
 use kafka_protocol::messages::{
     add_partitions_to_txn_request::AddPartitionsToTxnTopic,
     describe_producers_request::TopicRequest,
@@ -291,4 +291,113 @@ async fn late_requests_are_refused_and_reads_report_open_and_aborted_transaction
         (state.current_txn_start_offset, state.last_sequence),
         (2, 1)
     );
+}
+
+/// Transaction version 2.
+impl Producer {
+    async fn write(&mut self, sequence: i32, value: &str) -> i16 {
+        let request = produce_request("t", 0, batch(&[self.record(sequence, value)]));
+        let request = request.with_transactional_id(Some(id()));
+        eventually("the last transaction completes", async || {
+            self.wire.send(12, &request).await;
+            Some(self.wire.acknowledgement(12).await.0).filter(|code| *code != CONCURRENT)
+        })
+        .await
+    }
+
+    /// Also repeats the request, which must get the same answer.
+    async fn end_epoch(&mut self, commit: bool) {
+        let request = self.end_request(commit);
+        let ended = self.wire.call(5, &request).await;
+        assert_eq!(ended.error_code, 0);
+        assert_eq!(self.wire.call(5, &request).await, ended);
+        (self.id, self.epoch) = (ended.producer_id, ended.producer_epoch);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_requests_of_version_2_leave_the_next_transaction_whole() {
+    let broker = with_topics(&["t"]).await;
+    let mut producer = Producer::init(&broker, 5).await;
+    let mut late = broker.connect().await;
+    assert_eq!(producer.write(0, "first").await, 0);
+    assert_eq!(producer.commit_offset(7).await, 0);
+    let late_commit = producer.end_request(true);
+    let late_write = produce_request("t", 0, batch(&[producer.record(1, "late")]));
+    producer.end_epoch(true).await;
+    assert_eq!(producer.epoch, 1);
+
+    assert_eq!(producer.write(0, "half").await, 0);
+    late.call(5, &late_commit).await;
+    late.send(12, &late_write.with_transactional_id(Some(id())))
+        .await;
+    assert_eq!(late.acknowledgement(12).await.0, 47);
+    producer.end_epoch(false).await;
+    assert_eq!(producer.write(0, "last").await, 0);
+    producer.end_epoch(true).await;
+    let has_all = async || (read(&broker.client, "t").await == ["first", "last"]).then_some(());
+    eventually("the markers are written", has_all).await;
+    assert_eq!(producer.fetch_offset(true).await, (0, 7));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_that_is_open_when_version_2_turns_on_ends_in_either_version() {
+    let level = async |broker: &Broker| {
+        let response = broker
+            .connect()
+            .await
+            .call(
+                4,
+                &ApiVersionsRequest::default()
+                    .with_client_software_name("a".into())
+                    .with_client_software_version("1".into()),
+            )
+            .await;
+        let mut features = response.finalized_features.into_iter();
+        features
+            .find(|one| &*one.name == "transaction.version")
+            .map(|one| one.max_version_level)
+    };
+    for version in [3, 5] {
+        let broker = with_topics_and(&["t"], &[("cluster.max_version", "4")]).await;
+        assert_eq!(level(&broker).await, Some(1));
+        let mut producer = Producer::init(&broker, 3).await;
+        assert_eq!(producer.add(&[0]).await, [0]);
+        assert_eq!(producer.send(0, "before").await.0, 0);
+        let broker = broker.upgrade().await;
+        eventually("version 2 is on", async || {
+            level(&broker).await.filter(|level| *level == 2)
+        })
+        .await;
+        (producer.wire, producer.version) = (broker.connect().await, version);
+        eventually("the leader serves", async || {
+            (producer.write(1, "after").await == 0).then_some(())
+        })
+        .await;
+        eventually("the coordinator serves", async || {
+            (producer.end(true).await == 0).then_some(())
+        })
+        .await;
+        let has_all =
+            async || (read(&broker.client, "t").await == ["before", "after"]).then_some(());
+        eventually("the marker is written", has_all).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn long_a_producer_that_runs_out_of_epochs_gets_a_new_id() {
+    let broker = with_topics(&["t"]).await;
+    let mut producer = Producer::init(&broker, 5).await;
+    let (first, mut committed) = (producer.id, 0);
+    while producer.id == first || producer.epoch < 2 {
+        let writes = !(2..i16::MAX - 4).contains(&producer.epoch);
+        if writes {
+            assert_eq!(producer.write(0, "kept").await, 0);
+            committed += 1;
+        }
+        producer.end_epoch(writes).await;
+    }
+    let has_all = async || (read(&broker.client, "t").await.len() == committed).then_some(());
+    eventually("the markers are written", has_all).await;
 }

@@ -148,11 +148,16 @@ impl ProducerTable {
         stamp: ProducerStamp,
         batch: &AdmittedBatch,
     ) -> bool {
+        let last_marker = || self.transactions_of(stamp.producer_id).last_marker;
+        match batch.marker() {
+            Some(_) => last_marker().is_none(),
+            None => !self.has_open_transaction(stamp),
+        }
+    }
+
+    pub(in crate::journal) fn has_open_transaction(&self, stamp: ProducerStamp) -> bool {
         self.latest_state_of(stamp.producer_id)
-            .is_none_or(|known| match batch.marker() {
-                Some(_) => known.transactions.last_marker.is_none(),
-                None => known.transactions.open.is_none() || known.epoch != stamp.epoch,
-            })
+            .is_some_and(|known| known.transactions.open.is_some() && known.epoch == stamp.epoch)
     }
 
     fn check_ticket(

@@ -66,10 +66,8 @@ impl Dispatcher {
                 let (group, native_defaults) =
                     (Arc::clone(&self.group), waiter.fetch.native_defaults);
                 let search = async move {
-                    Event::Located(
-                        id,
-                        queues.start_offset(&group, &found, native_defaults).await,
-                    )
+                    let start = queues.start_offset(&group, &found, native_defaults).await;
+                    Event::Located(id, start.map(|at| queues.put_change(&found, at, false)))
                 };
                 let (abort, is_long) = (Self::spawn(&self.tasks, search), false);
                 slot.job = Some(Job { abort, is_long });

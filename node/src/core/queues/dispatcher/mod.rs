@@ -20,7 +20,7 @@ use super::{
 use crate::{
     core::Found,
     failure::Failure,
-    queues::{Acquired, PutQueue, Queue, QueueChange, UndoClaim},
+    queues::{Acquired, Queue, QueueChange, UndoClaim},
 };
 use claims::Exchange;
 use futures_util::{
@@ -150,7 +150,7 @@ impl Drop for Grant {
 enum Event {
     Exchanged(Result<CoordinatorReply, Failure>),
     Watched(Result<CoordinatorReply, Failure>),
-    Located(u64, Result<u64, Failure>),
+    Located(u64, Result<QueueChange, Failure>),
     Read(u64, Result<Read, Failure>),
 }
 
@@ -277,13 +277,7 @@ impl Dispatcher {
                     }
                 }
             }
-            Some(Event::Located(id, start)) => self.finish_job(id, start, |slot, start| {
-                let queue = Queue::new(&slot.found.topic.name, slot.found.index, start);
-                Some(QueueChange::Put(PutQueue {
-                    queue,
-                    replaces: false,
-                }))
-            }),
+            Some(Event::Located(id, put)) => self.finish_job(id, put, |_, put| Some(put)),
             Some(Event::Read(id, read)) => self.finish_job(id, read, Slot::take_read),
         }
     }

@@ -3,7 +3,7 @@
 use super::Queues;
 use crate::{
     access::{Resource, Right},
-    core::{ask_each, queues::QueueStatus},
+    core::{ask_each, coordinator::Seek, queues::QueueStatus},
     failure::{Failure, Reason},
     request_context::CallContext,
 };
@@ -57,11 +57,9 @@ impl Queues {
             .router
             .chosen_partitions(topic, &request.partitions, context)
             .await?;
-        let places = Vec::from_iter(
-            partitions
-                .iter()
-                .map(|found| self.groups.seek_place(found, position, context)),
-        );
+        let seek = Seek::new(position, request.by_record_time, request.dry_run, context);
+        let places = partitions.iter();
+        let places = Vec::from_iter(places.map(|found| self.groups.seek_place(found, &seek)));
         let places = ask_each(places).await;
         let before = self.describe_queues(group, context).await?.into_iter();
         let before = before.filter(|one| one.topic == *topic);
@@ -76,7 +74,7 @@ impl Queues {
             };
             match place {
                 Ok(place) => {
-                    result.next_offset = place.offset;
+                    place.fill(&mut result);
                     offsets.push((found, place.offset));
                 }
                 Err(failure) => {
@@ -127,6 +125,7 @@ fn partition(status: QueueStatus) -> v1::QueuePartition {
         accepted: status.accepted,
         rejected: status.rejected,
         exhausted: status.exhausted,
+        dropped: status.dropped,
         dead_letters_pending: status.dead_letters_pending,
         dead_letter_error: status.dead_letter_error.unwrap_or_default(),
     }

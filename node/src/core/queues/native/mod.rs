@@ -10,7 +10,7 @@ use super::{Delivery, QueueFetch, QueueRequest, Queues};
 use crate::{
     core::{Form, Found, coordinator::ShareWorker},
     failure::{Failure, Subreason},
-    queues::{Ack, AckKind},
+    queues::{Ack, AckKind, QueueChange, UndoClaim, holder_of},
     request_context::CallContext,
 };
 use bytes::Bytes;
@@ -56,6 +56,7 @@ impl Queues {
             native_defaults: true,
             form: Form::Plain,
         };
+        let configs = self.node.share_configs(&worker.group);
         let exchange = QueueRequest {
             group: worker.group,
             member: worker.member_id,
@@ -65,6 +66,8 @@ impl Queues {
         let reply = self.exchange(exchange, context).await?;
         let mut response = v1::ReceiveResponse {
             lock_ms: as_ms(reply.lock),
+            delivery_limit: configs.delivery_limit.into(),
+            drops: configs.dead_letter_topic.is_none(),
             ..Default::default()
         };
         let mut first_failure = None;
@@ -92,7 +95,8 @@ impl Queues {
         request: v1::AcknowledgeRequest,
         context: &CallContext,
     ) -> Result<v1::AcknowledgeResponse, Failure> {
-        let acks = acks_of(request.action(), request.offsets)?;
+        let action = request.action();
+        let acks = acks_of(action, request.offsets)?;
         let found = self
             .router
             .find(&request.topic, request.partition, context)
@@ -103,6 +107,17 @@ impl Queues {
                 request.topic
             );
             return Err(Subreason::NotHeld.failure(message));
+        }
+        if action == QueueAction::Release && request.undo_delivery > 0 {
+            let deliveries = u16::try_from(request.undo_delivery).unwrap_or(u16::MAX);
+            let undone = |ack: &Ack| ((ack.offsets.start, ack.offsets.end), deliveries);
+            let undo = QueueChange::Undo(UndoClaim {
+                holder: holder_of(&request.member_id),
+                acquired: acks.iter().map(undone).collect(),
+            });
+            self.change_each(&request.group, Some(&[found]), undo, context)
+                .await?;
+            return Ok(v1::AcknowledgeResponse::default());
         }
         let exchange = QueueRequest {
             group: request.group,
@@ -139,7 +154,9 @@ impl Queues {
         worker: &v1::QueueWorker,
         context: &CallContext,
     ) -> Result<(Duration, Vec<Found>), Failure> {
-        let dead_letters = self.node.share_configs(&worker.group).dead_letter_topic;
+        let configs = self.node.share_configs(&worker.group);
+        (worker.topics.iter()).try_for_each(|topic| configs.check_topic(topic))?;
+        let dead_letters = configs.dead_letter_topic;
         if let Some(topic) = dead_letters.filter(|topic| worker.topics.contains(topic)) {
             let problem =
                 format!("{topic:?} is the queue's dead-letter topic, so dead letters would loop");

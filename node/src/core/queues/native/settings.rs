@@ -1,10 +1,10 @@
 //! A queue's settings are its group's configs, which have Kafka's names.
 
-use super::{Queues, as_ms};
+use super::{super::dead_letters::check_takes_dead_letters, Queues, as_ms};
 use crate::{
     controller::configs::{
         ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, ISOLATION_LEVEL,
-        LOCK_DURATION, MAX_IN_FLIGHT, SHARE_START, ShareStart,
+        LOCK_DURATION, MAX_IN_FLIGHT, SHARE_START, SHARE_TOPICS, ShareStart,
     },
     controller::mutation::Mutation,
     core::{access::rules::named, configs::GroupConfigs, coordinator::any_group},
@@ -21,9 +21,9 @@ impl Queues {
         context: &CallContext,
     ) -> Result<v1::QueueSettings, Failure> {
         let (group, mut settings) = (request.group, request.settings.unwrap_or_default());
-        self.find_queue(&group, context).await?;
+        let exists = self.find_queue(&group, context).await?.is_some();
         if let Some(topic) = named(settings.dead_letter_topic()) {
-            self.router.find_topic(topic, context).await?;
+            check_takes_dead_letters(&*self.router.find_topic(topic, context).await?)?;
             let read = self
                 .describe_queues(&group, &CallContext::node(context.left()))
                 .await?;
@@ -35,8 +35,13 @@ impl Queues {
         }
         let mut edits = configs(settings)?;
         edits.retain(|_, value| value.is_some() || request.replace);
+        let is_new = !exists && edits.values().any(Option::is_some);
         if !edits.is_empty() {
             self.change_group_configs(&group, edits, context).await?;
+        }
+        if is_new {
+            // It is then listed. This fails if a worker has just made it, and the settings hold either way.
+            let _ = self.groups.make_share_group(&group, context).await;
         }
         Ok(self.queue_settings(&group))
     }
@@ -57,6 +62,7 @@ impl Queues {
             dead_letter_topic: Some(configs.dead_letter_topic.unwrap_or_default()),
             dead_letter_copies: Some(configs.dead_letter_copies),
             isolation: isolation.into(),
+            topics: group.own(&SHARE_TOPICS).map(str::to_owned),
             start: group.own(&SHARE_START).map(|_| match configs.start {
                 ShareStart::Earliest => Start::Earliest(true),
                 ShareStart::Latest => Start::Latest(true),
@@ -118,6 +124,7 @@ fn configs(settings: v1::QueueSettings) -> Result<BTreeMap<String, Option<String
         (DEAD_LETTER_COPIES, text(settings.dead_letter_copies)),
         (ISOLATION_LEVEL, text(isolation)),
         (SHARE_START, start),
+        (SHARE_TOPICS, settings.topics),
     ];
     Ok(configs
         .map(|(config, value)| (config.name.to_owned(), value))

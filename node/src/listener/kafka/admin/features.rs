@@ -17,29 +17,51 @@ use kafka_protocol::{
     },
 };
 
-/// Each is at its level while Imprint's feature is active, and else at 0. `transaction.version` 2 would make producers use another protocol.
-const FEATURES: [(&str, i16, &str); 3] = [
-    ("group.version", 1, version::CONSUMER_PROTOCOL),
+/// Kafka's features, each with its levels and the feature of Imprint that brings them. Before the first, it is at 0.
+const FEATURES: [(&str, &[(i16, &str)]); 4] = [
+    ("group.version", &[(1, version::CONSUMER_PROTOCOL)]),
+    // Tools choose their requests by it. This is 4.0-IV3.
+    ("metadata.version", &[(25, version::KAFKA)]),
     // Level 2 has dead letters.
-    ("share.version", 2, version::SHARE_GROUPS),
-    ("transaction.version", 1, version::TRANSACTIONS),
+    ("share.version", &[(2, version::SHARE_GROUPS)]),
+    (
+        "transaction.version",
+        &[
+            (1, version::TRANSACTIONS),
+            (2, version::TRANSACTION_VERSION_2),
+        ],
+    ),
 ];
+
+fn active_level(call: &Call, name: &str) -> i16 {
+    let state = call.core.controller();
+    let named = FEATURES.iter().filter(|(known, _)| *known == name);
+    let mut levels = named.flat_map(|(_, levels)| *levels);
+    let active = levels.rfind(|(_, feature)| state.versions.is_on(feature));
+    active.map_or(0, |(level, _)| *level)
+}
 
 pub(crate) fn with_features(call: &Call, mut response: ApiVersionsResponse) -> ApiVersionsResponse {
     if call.version < 3 {
         return response;
     }
-    let state = call.core.controller();
-    response.finalized_features_epoch = state.versions.active().into();
-    for (name, level, feature) in FEATURES {
+    // Read first: a client ignores the levels of an epoch that it has seen.
+    response.finalized_features_epoch = call.core.controller().versions.active().into();
+    for (name, levels) in FEATURES {
         // Clients that send version 3 reject a range that starts at 0.
         if call.version >= 4 {
-            let supported = SupportedFeatureKey::default().with_name(name.into());
-            response
-                .supported_features
-                .push(supported.with_max_version(level));
+            let highest = levels.last().map_or(0, |(level, _)| *level);
+            let supported = SupportedFeatureKey::default()
+                .with_name(name.into())
+                .with_min_version(if name == "metadata.version" {
+                    highest
+                } else {
+                    0
+                })
+                .with_max_version(highest);
+            response.supported_features.push(supported);
         }
-        if state.versions.is_on(feature) {
+        if let level @ 1.. = active_level(call, name) {
             let finalized = FinalizedFeatureKey::default()
                 .with_name(name.into())
                 .with_min_version_level(level)
@@ -85,11 +107,7 @@ pub(crate) async fn update(call: &Call, request: UpdateFeaturesRequest) -> Updat
 
 fn check(call: &Call, update: &FeatureUpdateKey) -> Result<(), Failure> {
     let (name, wanted) = (update.feature.as_str(), update.max_version_level);
-    let state = call.core.controller();
-    let mut features = FEATURES.into_iter();
-    let active =
-        features.find(|(known, _, feature)| *known == name && state.versions.is_on(feature));
-    match active.map_or(0, |(_, level, _)| level) {
+    match active_level(call, name) {
         level if level == wanted => Ok(()),
         level => Err(Failure::invalid(
             "feature_updates",

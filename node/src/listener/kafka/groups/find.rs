@@ -1,7 +1,7 @@
 //! FindCoordinator.
 
 use crate::{
-    access::Right,
+    access::{Resource, Right},
     failure::{Failure, Reason},
     listener::kafka::{Call, errors},
     request_context::CallContext,
@@ -18,6 +18,8 @@ use kafka_protocol::{
 
 const GROUP_KEY: i8 = 0;
 const TRANSACTION_KEY: i8 = 1;
+/// The key is `GROUP:TOPIC_ID:PARTITION`.
+const SHARE_KEY: i8 = 2;
 
 pub(crate) async fn find_coordinator(
     call: &Call,
@@ -94,6 +96,13 @@ async fn coordinator(
         TRANSACTION_KEY => {
             let transactions = call.transactions(Right::Describe, key)?;
             Box::pin(transactions.find_coordinator(key, context)).await
+        }
+        SHARE_KEY if call.version >= 6 => {
+            call.require(Right::ClusterAction, Resource::Cluster)?;
+            let group = key.rsplitn(3, ':').nth(2);
+            let problem = "expected GROUP:TOPIC_ID:PARTITION";
+            let group = group.ok_or_else(|| Failure::invalid("key", problem))?;
+            Box::pin(call.core.queues.find_coordinator(group, context)).await
         }
         other => Err(Failure::field(
             Reason::InvalidArgument,

@@ -175,8 +175,8 @@ async fn every_port_refuses_expired_foreign_and_unsigned_tokens() {
             "ASCII characters",
         ),
         (
-            sso.token(json!({"groups": "a".repeat(9300)})),
-            "the limit is 12288",
+            sso.token(json!({"groups": "a".repeat(24_700)})),
+            "the limit is 32768",
         ),
         (Key::new("foreign").sign(&claims), "does not publish"),
         (Key::new(sso.key.id).sign(&claims), "signature is wrong"),
@@ -204,7 +204,7 @@ async fn every_port_refuses_expired_foreign_and_unsigned_tokens() {
     }))
     .await;
 
-    let large = sso.token(json!({"groups": "a".repeat(8900), "nbf": now() + 5}));
+    let large = sso.token(json!({"groups": "a".repeat(24_200), "nbf": now() + 5}));
     assert_eq!(sso.accepted(&large).await.user, "oidc:app");
     let (status, session) = sso.console(&large).await;
     assert!(status == 200 && session.contains("oidc:app"), "{session}");
@@ -442,5 +442,61 @@ async fn a_key_verifies_only_the_algorithm_that_it_names() {
     ] {
         let refused = sso.decided(&signed(header)).await.unwrap_err();
         assert_eq!(refused.code(), Code::Unauthenticated);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_withdrawn_key_and_a_key_for_encryption_verify_nothing() {
+    let sso = Sso::start(1, &[("auth.oidc_refresh", "2s")]).await;
+    let (token, mut for_encryption) = (sso.token(json!({})), sso.key.jwk());
+    for_encryption["key_ops"] = json!(["encrypt"]);
+    for keys in [json!([]), json!([for_encryption])] {
+        sso.provider
+            .answer(Answer::Body(json!({"keys": keys}).to_string()));
+        let refused = async || sso.decided(&token).await.err();
+        let status = eventually("the key is dropped", refused).await;
+        assert!(status.message().contains("does not publish"), "{status}");
+        sso.provider.publish(&sso.key);
+        eventually("the key is back", async || sso.who(&token).await.ok()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_come_from_a_file_or_with_a_bearer_token_and_any_claim_is_the_audience() {
+    let dir = tempfile::TempDir::new().unwrap();
+    let file = dir.path().join("file");
+    for setting in ["auth.oidc_jwks_file", "auth.oidc_bearer_file"] {
+        let key = Key::new("first");
+        let provider = Provider::start(&key);
+        if setting == "auth.oidc_jwks_file" {
+            provider.answer(Answer::Error);
+            std::fs::write(&file, json!({"keys": [key.jwk()]}).to_string()).unwrap();
+        } else {
+            *provider.bearer.lock() = Some("Bearer secret");
+            std::fs::write(&file, "secret\n").unwrap();
+        }
+        let settings = [
+            ("auth.oidc_issuer", provider.issuer.as_str()),
+            ("auth.oidc_audience", "imprint"),
+            ("auth.oidc_audience_claim", "client_id"),
+            (setting, file.to_str().unwrap()),
+        ];
+        let secured = Secured::start_with(1, &settings).await;
+        let sso = Sso {
+            secured,
+            provider,
+            key,
+        };
+        // The claims of Cognito and Entra ID, under a header of FusionAuth.
+        let groups = vec!["5581e43f-6096-41d4-8ffa-04e560bab39d"; 200];
+        let claims = json!({"aud": null, "client_id": "imprint", "groups": groups});
+        let header = json!({"alg": "ES256", "kid": "first", "gty": ["client_credentials"]});
+        let token = sso.key.sign_under(&header, &sso.provider.claims(claims));
+        assert_eq!(sso.accepted(&token).await.user, "oidc:app");
+        let refused = sso.decided(&sso.token(json!({}))).await.unwrap_err();
+        assert!(
+            refused.message().contains("audience (client_id)"),
+            "{refused}"
+        );
     }
 }

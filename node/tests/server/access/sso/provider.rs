@@ -1,6 +1,11 @@
 //! An OpenID Connect provider that can misbehave. The `kafka_clients` tests use a real one.
 
-use axum::{Router, extract::State, http::StatusCode, routing::get};
+use axum::{
+    Router,
+    extract::State,
+    http::{HeaderMap, StatusCode},
+    routing::get,
+};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use imprint_raft::seams::{Clock, Net, SystemClock, TcpNet};
 use parking_lot::Mutex;
@@ -31,17 +36,17 @@ impl Key {
     }
 
     pub fn sign(&self, claims: &Value) -> String {
-        jwt(
-            &json!({"alg": "ES256", "kid": self.id}),
-            claims,
-            |message| {
-                let signature = self.pair.sign(&SystemRandom::new(), message).unwrap();
-                signature.as_ref().to_vec()
-            },
-        )
+        self.sign_under(&json!({"alg": "ES256", "kid": self.id}), claims)
     }
 
-    fn jwk(&self) -> Value {
+    pub fn sign_under(&self, header: &Value, claims: &Value) -> String {
+        jwt(header, claims, |message| {
+            let signature = self.pair.sign(&SystemRandom::new(), message).unwrap();
+            signature.as_ref().to_vec()
+        })
+    }
+
+    pub fn jwk(&self) -> Value {
         let (x, y) = self.public()[1..].split_at(32);
         let [x, y] = [x, y].map(|part| URL_SAFE_NO_PAD.encode(part));
         json!({"kty": "EC", "crv": "P-256", "use": "sig", "kid": self.id, "x": x, "y": y})
@@ -72,6 +77,8 @@ pub enum Answer {
 
 pub struct Provider {
     pub issuer: String,
+    /// The Authorization header that a request for the keys must have.
+    pub bearer: Mutex<Option<&'static str>>,
     answer: Mutex<Answer>,
     fetches: Mutex<u64>,
 }
@@ -84,6 +91,7 @@ impl Provider {
         let metadata = json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys")}).to_string();
         let provider = Arc::new(Self {
             issuer,
+            bearer: Mutex::default(),
             answer: Mutex::new(Answer::Error),
             fetches: Mutex::default(),
         });
@@ -154,7 +162,17 @@ fn listen() -> (TcpListener, SocketAddr) {
     (TcpListener::from_std(listener).unwrap(), address)
 }
 
-async fn keys(State(provider): State<Arc<Provider>>) -> Result<String, StatusCode> {
+async fn keys(
+    State(provider): State<Arc<Provider>>,
+    headers: HeaderMap,
+) -> Result<String, StatusCode> {
+    if headers
+        .get("authorization")
+        .and_then(|value| value.to_str().ok())
+        != *provider.bearer.lock()
+    {
+        return Err(StatusCode::UNAUTHORIZED);
+    }
     let answer = provider.answer.lock().clone();
     *provider.fetches.lock() += 1;
     match answer {

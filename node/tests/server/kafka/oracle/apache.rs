@@ -117,8 +117,7 @@ impl Brokers {
             );
             let file = format!("{id}.properties");
             fs::write(dir.join(&file), properties).expect("a writable directory");
-            // Imprint speaks the transaction protocol before version 2.
-            let format = "kafka.tools.StorageTool format -t aW1wcmludC1iZW5jaG1hcg --feature transaction.version=1 -c";
+            let format = "kafka.tools.StorageTool format -t aW1wcmludC1iZW5jaG1hcg -c";
             stdout_of(java().args(format.split(' ')).arg(&file));
             let log = File::create(dir.join(format!("{id}.log"))).expect("a log file");
             let process = java()

@@ -311,15 +311,24 @@ fn whole_batches(mut bytes: Bytes) -> Vec<Batch> {
     batches
 }
 
-/// A recorded Produce, in any version. Those above 11 mean transaction version 2 to Kafka.
+/// A recorded Produce, in any version but those of transaction version 2.
 pub async fn produce(side: &mut Side<'_>, case: &str, request: &ProduceRequest) -> ProduceResponse {
-    let mut request = request.clone();
-    request.topic_data[0].topic_id = side.topic_id(&request.topic_data[0].name);
     let versions = match request.transactional_id {
         Some(_) => 3..=11,
         None if side.produces_by_id => 13..=13,
         None => 3..=12,
     };
+    produce_at(side, case, versions, request).await
+}
+
+pub async fn produce_at(
+    side: &mut Side<'_>,
+    case: &str,
+    versions: std::ops::RangeInclusive<i16>,
+    request: &ProduceRequest,
+) -> ProduceResponse {
+    let mut request = request.clone();
+    request.topic_data[0].topic_id = side.topic_id(&request.topic_data[0].name);
     side.step(case, versions, &request).await
 }
 

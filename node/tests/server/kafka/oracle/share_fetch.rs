@@ -1,4 +1,5 @@
-//! Two members of a share group fetch from one partition and acknowledge, rightly and wrongly.
+//! Two members of a share group fetch from one partition and acknowledge, rightly and wrongly. Then a topic gains
+//! a partition.
 
 use super::{
     requests::{self, some_batch, some_records, text},
@@ -10,10 +11,14 @@ use crate::kafka::{
         ACCEPT, Acks, CLOSE, EARLIEST, RECORD_LIMIT, REJECT, RELEASE, RENEW, Session, delivered,
         set_group_configs,
     },
+    topic_name,
 };
 use bytes::Bytes;
 use imprint_proto::kafka::share::V2;
-use kafka_protocol::messages::{ShareFetchRequest, ShareFetchResponse, ShareGroupHeartbeatRequest};
+use kafka_protocol::messages::{
+    CreatePartitionsRequest, ShareFetchRequest, ShareFetchResponse, ShareGroupHeartbeatRequest,
+    create_partitions_request::{CreatePartitionsAssignment, CreatePartitionsTopic},
+};
 use std::collections::BTreeSet;
 use uuid::Uuid;
 
@@ -57,11 +62,7 @@ pub async fn run(side: &mut Side<'_>) {
     side.step("share", 1..=1, &configs).await;
     side.barrier().await;
     join(side, &group, &topic).await;
-    let mut members = ["a", "b"].map(|id| Member {
-        session: Session::new(&group, id, side.topic_id(&topic)),
-        held: BTreeSet::new(),
-        has_released: false,
-    });
+    let mut members = ["a", "b"].map(|id| Member::new(&group, id, side.topic_id(&topic)));
     // Kafka loads the partition's state during the first fetch.
     produce(side, &topic).await;
     members[0].fetch_waiting(side, "first").await;
@@ -88,22 +89,72 @@ pub async fn run(side: &mut Side<'_>) {
     request.v1.topics[0].topic_id = Uuid::from_u128(7);
     request.v1.forgotten_topics_data = b.session.forgotten(0);
     b.fetch(side, "unknown-topic", request).await;
+    Box::pin(grow(side)).await;
 }
 
-/// Kafka creates a partition's state when it first assigns it.
-async fn join(side: &mut Side<'_>, group: &str, topic: &str) {
+/// A group that starts at the latest offset reads an added partition from its first.
+async fn grow(side: &mut Side<'_>) {
+    let (topic, group) = (side.create_topic("u", 1, 1, &[]).await, side.name("h"));
+    side.aliases.leader_epochs.clear();
+    produce(side, &topic).await;
+    let heartbeat = join(side, &group, &topic).await;
+    let mut member = Member::new(&group, "a", side.topic_id(&topic));
+    let mut request = member.session.fetch(ALL, &[]);
+    request.v1.max_wait_ms = 1000;
+    member.fetch(side, "latest", request).await;
+
+    let grown = CreatePartitionsTopic::default()
+        .with_name(topic_name(&topic))
+        .with_count(2)
+        .with_assignments(Some(vec![
+            CreatePartitionsAssignment::default().with_broker_ids(vec![side.node.into()]),
+        ]));
+    let request = CreatePartitionsRequest::default().with_timeout_ms(30_000);
+    side.step("grow", 3..=3, &request.with_topics(vec![grown]))
+        .await;
+    let request = produce_request(&topic, 1, some_batch(side, &some_records(side, 3)));
+    eventually("the new partition takes records", async || {
+        let response = side.ask(9, &request).await;
+        (response.responses[0].partition_responses[0].error_code == 0).then_some(())
+    })
+    .await;
+    await_assignment(side, heartbeat, 2).await;
+    let mut request = member.session.fetch(ALL, &[]);
+    request.v1.topics[0].partitions[0].partition_index = 1;
+    request.v1.forgotten_topics_data = member.session.forgotten(0);
+    request.v1.max_wait_ms = 20_000;
+    member.fetch(side, "added-partition", request).await;
+    assert_eq!(
+        member.held.len(),
+        3,
+        "the added partition is read from its start"
+    );
+}
+
+async fn join(side: &mut Side<'_>, group: &str, topic: &str) -> ShareGroupHeartbeatRequest {
     side.ask(3, &requests::find_coordinator(0, group)).await;
-    let mut request = ShareGroupHeartbeatRequest::default()
+    let request = ShareGroupHeartbeatRequest::default()
         .with_group_id(text(group))
         .with_member_id(text("a"))
         .with_subscribed_topic_names(Some(vec![text(topic)]));
-    eventually("the partition is assigned", async || {
+    await_assignment(side, request, 1).await
+}
+
+/// Kafka creates a partition's state when it first assigns it. Returns the next heartbeat.
+async fn await_assignment(
+    side: &mut Side<'_>,
+    mut request: ShareGroupHeartbeatRequest,
+    partitions: usize,
+) -> ShareGroupHeartbeatRequest {
+    eventually("the partitions are assigned", async || {
         let response = side.ask(1, &request).await;
         assert_eq!(response.error_code, 0, "{response:?}");
         request.member_epoch = response.member_epoch;
-        response.assignment?.topic_partitions.pop()
+        let assigned = response.assignment?.topic_partitions.pop()?;
+        (assigned.partitions.len() == partitions).then_some(())
     })
     .await;
+    request
 }
 
 async fn produce(side: &mut Side<'_>, topic: &str) {
@@ -113,6 +164,14 @@ async fn produce(side: &mut Side<'_>, topic: &str) {
 }
 
 impl Member {
+    fn new(group: &str, id: &str, topic: Uuid) -> Self {
+        Self {
+            session: Session::new(group, id, topic),
+            held: BTreeSet::new(),
+            has_released: false,
+        }
+    }
+
     async fn fetch(&mut self, side: &mut Side<'_>, case: &str, request: V2<ShareFetchRequest>) {
         let version = side.within(1..=2).max(1 + i16::from(request.added != 0));
         let mut response = side.wire().await.call(version, &request).await.v1;

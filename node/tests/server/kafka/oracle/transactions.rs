@@ -1,4 +1,4 @@
-//! Two transactional producers with their fenced predecessors, and readers at both isolation levels.
+//! Two transactional producers of either version, with their fenced predecessors, and readers at both isolation levels.
 
 use super::{
     requests::{self, some_records, text},
@@ -19,6 +19,8 @@ struct Producer {
     name: String,
     topic: String,
     group: String,
+    /// Of transaction version 2: a write adds its partition, and an end raises the epoch.
+    is_second: bool,
     id: ProducerId,
     /// The last is the current one.
     epochs: Vec<i16>,
@@ -41,6 +43,7 @@ pub async fn run(side: &mut Side<'_>) {
         name: side.name(short),
         topic: topic.clone(),
         group: group.clone(),
+        is_second: side.one_in(2),
         id: ProducerId(-1),
         epochs: Vec::new(),
         sequences: BTreeMap::new(),
@@ -64,6 +67,7 @@ pub async fn run(side: &mut Side<'_>) {
             0..2 => producer.init_again(side).await,
             2..12 => producer.produce(side, partition).await,
             12..15 => producer.commit_offset(side, partition).await,
+            15..=20 if producer.is_second => producer.end_with_new_epoch(side).await,
             15..20 => producer.end(side).await,
             20 => producer.add_wrongly(side).await,
             21 => {
@@ -143,11 +147,14 @@ impl Producer {
             &request,
             &raised_by,
         );
-        self.id = granted.producer_id;
-        self.epochs.push(granted.producer_epoch);
-        side.aliases
-            .grants
-            .insert((self.id.0, granted.producer_epoch));
+        self.begin_epoch(side, granted.producer_id, granted.producer_epoch)
+            .await;
+    }
+
+    async fn begin_epoch(&mut self, side: &mut Side<'_>, id: ProducerId, epoch: i16) {
+        self.id = id;
+        self.epochs.push(epoch);
+        side.aliases.grants.insert((id.0, epoch));
         (self.added, self.staged, self.committed) = Default::default();
         side.await_markers(&self.name).await;
     }
@@ -215,12 +222,17 @@ impl Producer {
         } else {
             "not-added"
         };
-        format!("transactional-{who}-{added}")
+        let version = if self.is_second {
+            "second"
+        } else {
+            "transactional"
+        };
+        format!("{version}-{who}-{added}")
     }
 
     async fn produce(&mut self, side: &mut Side<'_>, partition: i32) {
         let (who, epoch) = self.any_epoch(side);
-        if !self.added.contains(&partition) && !side.one_in(8) {
+        if !self.is_second && !self.added.contains(&partition) && !side.one_in(8) {
             side.step(who, 0..=3, &self.add_request(epoch, vec![partition]))
                 .await;
             self.added.extend((who == "current").then_some(partition));
@@ -236,18 +248,25 @@ impl Producer {
         }
         let request = produce_request(&self.topic, partition, requests::some_batch(side, &records))
             .with_transactional_id(Some(text(&self.name)));
-        let response = requests::produce(side, &self.write_case(who, partition), &request).await;
+        let versions = match (self.is_second, side.produces_by_id) {
+            (false, _) => 3..=11,
+            (true, false) => 12..=12,
+            (true, true) => 13..=13,
+        };
+        let case = self.write_case(who, partition);
+        let response = requests::produce_at(side, &case, versions.clone(), &request).await;
         if response.responses[0].partition_responses[0].error_code == 0 {
+            self.added.extend(self.is_second.then_some(partition));
             self.sequences.insert((epoch, partition), sequence + count);
             if side.one_in(6) {
-                requests::produce(side, "transactional-retry", &request).await;
+                requests::produce_at(side, "transactional-retry", versions, &request).await;
             }
         }
     }
 
     async fn commit_offset(&mut self, side: &mut Side<'_>, partition: i32) {
         let (who, epoch) = self.any_epoch(side);
-        if !self.added.contains(&OFFSETS) && !side.one_in(8) {
+        if !self.is_second && !self.added.contains(&OFFSETS) && !side.one_in(8) {
             let request = requests::add_offsets(&self.name, self.id, epoch, &self.group);
             side.step(who, 0..=4, &request).await;
             self.added.extend((who == "current").then_some(OFFSETS));
@@ -266,7 +285,13 @@ impl Producer {
             offset,
         );
         let case = self.write_case(who, OFFSETS);
-        if side.one_in(8) {
+        if self.is_second {
+            let response = side.step(&case, 5..=5, &request).await;
+            if response.topics[0].partitions[0].error_code == 0 {
+                self.added.insert(OFFSETS);
+                self.staged.insert(index);
+            }
+        } else if side.one_in(8) {
             let request = request
                 .with_member_id("nobody".into())
                 .with_generation_id(1);
@@ -299,6 +324,35 @@ impl Producer {
             self.staged.clear();
             self.committed = Some(commit);
             side.await_markers(&self.name).await;
+        }
+    }
+
+    async fn end_with_new_epoch(&mut self, side: &mut Side<'_>) {
+        let ((who, epoch), commit) = (self.any_epoch(side), !side.one_in(3));
+        let request = requests::end_transaction(&self.name, self.id, epoch, commit);
+        let state = if self.added.is_empty() {
+            "idle"
+        } else {
+            "open"
+        };
+        let verdict = if commit { "commit" } else { "abort" };
+        let ended = side.ask(5, &request).await;
+        if ended.error_code == 0 && who == "current" {
+            self.begin_epoch(side, ended.producer_id, ended.producer_epoch)
+                .await;
+            self.committed = Some(commit);
+        }
+        side.record(
+            &format!("second-{who}-{state}-{verdict}"),
+            5,
+            &request,
+            &ended,
+        );
+        if self.epoch() != epoch && who == "current" && side.one_in(3) {
+            let (case, again) = side.pick(&[("repeated", commit), ("reversed", !commit)]);
+            let case = format!("second-{case}-{state}-{verdict}");
+            side.step(&case, 5..=5, &request.with_committed(again))
+                .await;
         }
     }
 

@@ -170,6 +170,27 @@ impl<'a, T: Copy> Sender<'a, T> {
         self.epoch.has_strays
     }
 
+    /// Uses transaction version 2, in this epoch.
+    pub fn begin_epoch(&mut self, identity: Identity) {
+        self.connections.is_second_version = true;
+        (self.identity, self.epoch) = (identity, Epoch::default());
+    }
+
+    /// The request for a batch that follows those that were sent. The network is to hold it back.
+    pub fn next_request(&self, records: Records<T>) -> ProduceRequest {
+        self.request(&self.batch(records), self.epoch.next_sequence)
+    }
+
+    fn batch(&self, records: Records<T>) -> Batch<T> {
+        Batch {
+            records,
+            timestamp_ms: (self.actor.rng.wall_micros() / 1000) as i64,
+            sequence: None,
+            request: None,
+            may_be_stored: false,
+        }
+    }
+
     /// Starts again at sequence 0 in the same epoch, as franz-go does after `PurgeTopicsFromClient`. It does nothing where
     /// Kafka too could take a new batch for a retry.
     pub fn restart_sequences(&mut self) {
@@ -185,14 +206,9 @@ impl<'a, T: Copy> Sender<'a, T> {
         client: &mut Client<'_>,
         batches: Vec<Records<T>>,
     ) -> Result<(), Stopped> {
-        let timestamp_ms = (self.actor.rng.wall_micros() / 1000) as i64;
-        self.queue.extend(batches.into_iter().map(|records| Batch {
-            records,
-            timestamp_ms,
-            sequence: None,
-            request: None,
-            may_be_stored: false,
-        }));
+        for records in batches {
+            self.queue.push_back(self.batch(records));
+        }
         let result = self.run(client).await;
         while let Some(&(_, node)) = self.in_flight.front() {
             self.connections.close_all();
@@ -470,6 +486,7 @@ impl<'a, T: Copy> Sender<'a, T> {
             (Library::Java, UnknownProducerId) if response.log_start_offset < 0 => self.retry(),
             (_, OutOfOrderSequenceNumber | UnknownProducerId)
             | (_, InvalidProducerEpoch | InvalidTxnState | InvalidProducerIdMapping)
+            | (_, TransactionAbortable)
                 if is_transactional =>
             {
                 return Err(error);

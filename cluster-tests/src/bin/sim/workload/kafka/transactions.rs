@@ -1,4 +1,6 @@
 //! Transactional Kafka producers and a `read_committed` consumer, on the transactional topic (I16).
+//!
+//! Producers use either transaction version. Those of version 2 have old requests arrive in their later transactions.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,14 +13,14 @@ use kafka_protocol::messages::txn_offset_commit_request::{
 };
 use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, GroupId,
-    InitProducerIdRequest, TransactionalId, TxnOffsetCommitRequest,
+    InitProducerIdRequest, ProduceRequest, TransactionalId, TxnOffsetCommitRequest,
 };
 use kafka_protocol::records::Record;
 
 use super::client::{Client, Key};
 use super::consumer::{Bound, Fetched, Isolation, visibility};
 use super::sender::{Identity, Library, Options, Outcome, Sender, Stopped};
-use super::wire::Api;
+use super::wire::{Api, Connections};
 use super::{text, topic_name, unexpected};
 use crate::check::Invariant::{Atomicity, KafkaErrors};
 use crate::check::Partition;
@@ -81,6 +83,14 @@ struct Producer<'a> {
     senders: Vec<Sender<'a, usize>>,
     /// A request with an unknown outcome may yet arrive. Without a new epoch it could join or end the next transaction.
     has_strays: bool,
+    is_second_version: bool,
+    /// Requests of earlier transactions, which the network repeats or has held back.
+    late: Vec<Late>,
+}
+
+enum Late {
+    End(EndTxnRequest),
+    Produce(ProduceRequest),
 }
 
 impl<'a> Producer<'a> {
@@ -114,13 +124,50 @@ impl<'a> Producer<'a> {
             }
         };
         let sender = |partition| Sender::new(actor, options, identity, partition, report);
-        Ok(Self {
+        let mut producer = Self {
             actor,
             id,
             identity,
             senders: partitions(actor).into_iter().map(sender).collect(),
             has_strays: false,
-        })
+            is_second_version: !actor.rng.one_in(3),
+            late: Vec::new(),
+        };
+        if producer.is_second_version {
+            producer.begin_epoch(identity);
+        }
+        Ok(producer)
+    }
+
+    fn begin_epoch(&mut self, identity: Identity) {
+        self.identity = identity;
+        for sender in &mut self.senders {
+            sender.begin_epoch(identity);
+        }
+    }
+
+    /// Each late request goes to every node, on a new connection. The answers reach nobody.
+    async fn let_late_requests_arrive(&mut self) {
+        let mut connections = Connections::new(self.actor);
+        connections.is_second_version = true;
+        for late in std::mem::take(&mut self.late) {
+            for node in self.actor.nodes.iter().copied() {
+                note!("{} has a late request arrive at {node}", self.actor);
+                match &late {
+                    Late::End(request) => drop(connections.call(node, request).await),
+                    Late::Produce(request) => drop(connections.call(node, request).await),
+                }
+            }
+        }
+    }
+
+    /// A write that is still on its way when its transaction aborts.
+    fn hold_back_a_write(&mut self, transaction: TransactionId) {
+        let index = self.actor.rng.index(self.senders.len());
+        let (message, payload) =
+            (self.actor.model().transactions).message(transaction, index as u32, 0);
+        let request = self.senders[index].next_request(vec![(message, payload.into())]);
+        self.late.push(Late::Produce(request));
     }
 
     /// Runs one transaction, and returns the producer for the next.
@@ -132,7 +179,11 @@ impl<'a> Producer<'a> {
         let (actor, rng) = (self.actor, &self.actor.rng);
         let transaction = actor.model().transactions.begin();
         note!("{actor} begins transaction {transaction} as {}", self.id);
+        client.connections.is_second_version = self.is_second_version;
         let mut is_whole = self.write(client, transaction).await?;
+        if !self.late.is_empty() && rng.one_in(2) {
+            self.let_late_requests_arrive().await;
+        }
         if rng.one_in(2) && !actor.is_compacted() {
             with_offsets.borrow_mut().push(transaction);
             self.send_offset(client, transaction).await?;
@@ -149,6 +200,9 @@ impl<'a> Producer<'a> {
         if commit && successor.is_none() {
             actor.model().transactions.request_commit(transaction);
         }
+        if self.is_second_version && !commit {
+            self.hold_back_a_write(transaction);
+        }
         let ended = self.end(client, commit).await;
         if ended.is_ok() {
             let ledger = &mut actor.model().transactions;
@@ -158,7 +212,8 @@ impl<'a> Producer<'a> {
             return Ok(successor);
         }
         ended?;
-        if is_whole && !self.has_strays && !self.senders.iter().any(Sender::has_strays) {
+        let has_strays = self.has_strays || self.senders.iter().any(Sender::has_strays);
+        if self.is_second_version || (is_whole && !has_strays) {
             return Ok(self);
         }
         Self::init(client, self.id, Some(self.identity)).await
@@ -172,7 +227,9 @@ impl<'a> Producer<'a> {
     ) -> Result<bool, Fenced> {
         let (actor, rng) = (self.actor, &self.actor.rng);
         let index = rng.index(self.senders.len());
-        self.add_partition(client, index as i32).await?;
+        if !self.is_second_version {
+            self.add_partition(client, index as i32).await?;
+        }
         let record = |_| {
             let (ledger, padding) = (&mut actor.model().transactions, rng.pick(&[0, 500, 5000]));
             let (message, payload) = ledger.message(transaction, index as u32, padding);
@@ -231,8 +288,10 @@ impl<'a> Producer<'a> {
             .with_producer_id(self.identity.id)
             .with_producer_epoch(self.identity.epoch)
             .with_group_id(GroupId(text(GROUP)));
-        self.ask(client, Key::Transaction(self.id), add, |one| one.error_code)
-            .await?;
+        if !self.is_second_version {
+            self.ask(client, Key::Transaction(self.id), add, |one| one.error_code)
+                .await?;
+        }
         let offset = TxnOffsetCommitRequestPartition::default()
             .with_committed_metadata(Some(transaction.to_string().into()));
         let topic = TxnOffsetCommitRequestTopic::default()
@@ -256,10 +315,24 @@ impl<'a> Producer<'a> {
             .with_producer_id(self.identity.id)
             .with_producer_epoch(self.identity.epoch)
             .with_committed(commit);
-        self.ask(client, Key::Transaction(self.id), request, |response| {
-            response.error_code
-        })
-        .await
+        let key = Key::Transaction(self.id);
+        if !self.is_second_version {
+            return self.ask(client, key, request, |one| one.error_code).await;
+        }
+        let answer = client
+            .ask_coordinator(key, &request, |one| one.error_code)
+            .await;
+        // The transaction has timed out.
+        if commit && answer.error == Some(InvalidTxnState) {
+            return Err(Fenced);
+        }
+        check_fenced(self.actor, "EndTxn", answer.error)?;
+        self.late.push(Late::End(request));
+        self.begin_epoch(Identity {
+            id: answer.response.producer_id,
+            epoch: answer.response.producer_epoch,
+        });
+        Ok(())
     }
 }
 

@@ -23,13 +23,16 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// A request, and the version in which it is sent.
 pub trait Api: Request {
     const VERSION: i16;
+    /// For a producer of transaction version 2.
+    const SECOND_VERSION: i16 = Self::VERSION;
     const NAME: &str;
 }
 
 macro_rules! versions {
-    ($($request:ident: $version:literal,)+) => {$(
+    ($($request:ident: $version:literal $(or $second:literal)?,)+) => {$(
         impl Api for messages::$request {
             const VERSION: i16 = $version;
+            $(const SECOND_VERSION: i16 = $second;)?
             const NAME: &str = stringify!($request);
         }
     )+};
@@ -40,7 +43,7 @@ versions! {
     AddPartitionsToTxnRequest: 3,
     ConsumerGroupHeartbeatRequest: 1,
     CreateTopicsRequest: 7,
-    EndTxnRequest: 3,
+    EndTxnRequest: 3 or 5,
     FetchRequest: 12,
     FindCoordinatorRequest: 3,
     HeartbeatRequest: 4,
@@ -52,10 +55,10 @@ versions! {
     OffsetCommitRequest: 9,
     OffsetFetchRequest: 7,
     OffsetForLeaderEpochRequest: 4,
-    ProduceRequest: 9,
+    ProduceRequest: 9 or 12,
     ShareGroupHeartbeatRequest: 1,
     SyncGroupRequest: 5,
-    TxnOffsetCommitRequest: 3,
+    TxnOffsetCommitRequest: 3 or 5,
 }
 
 impl Api for V2<messages::ShareFetchRequest> {
@@ -82,6 +85,8 @@ pub struct Connections<'a> {
     request_timeout: Duration,
     /// Now and then one breaks before a response. That makes retries of requests that took effect common.
     are_flaky: bool,
+    /// Whether requests are those of transaction version 2.
+    pub is_second_version: bool,
 }
 
 impl<'a> Connections<'a> {
@@ -91,6 +96,14 @@ impl<'a> Connections<'a> {
             open: BTreeMap::new(),
             request_timeout: Duration::from_millis(actor.rng.pick(&[1200, 3000])),
             are_flaky: actor.rng.one_in(3),
+            is_second_version: false,
+        }
+    }
+
+    fn version<R: Api>(&self) -> i16 {
+        match self.is_second_version {
+            true => R::SECOND_VERSION,
+            false => R::VERSION,
         }
     }
 
@@ -128,9 +141,10 @@ impl<'a> Connections<'a> {
     }
 
     pub async fn send<R: Api>(&mut self, node: Host, request: &R) -> Option<()> {
+        let version = self.version::<R>();
         let connection = self.open.get_mut(&node)?;
         connection.sent += 1;
-        let frame = encode(request, connection.sent);
+        let frame = encode(request, version, connection.sent);
         let written = timeout(self.request_timeout, connection.stream.write_all(&frame)).await;
         self.close_on_error(
             node,
@@ -150,7 +164,7 @@ impl<'a> Connections<'a> {
         };
         let frame =
             self.close_on_error(node, R::NAME, frame.unwrap_or_else(|late| Err(late.into())))?;
-        Some(decode::<R>(frame, correlation_id))
+        Some(decode::<R>(frame, self.version::<R>(), correlation_id))
     }
 
     fn close_on_error<T>(&mut self, node: Host, request: &str, result: io::Result<T>) -> Option<T> {
@@ -168,24 +182,23 @@ async fn read_frame(stream: &mut BoxStream) -> io::Result<Bytes> {
     Ok(frame.into())
 }
 
-fn encode<R: Api>(request: &R, correlation_id: i32) -> Vec<u8> {
+fn encode<R: Api>(request: &R, version: i16, correlation_id: i32) -> Vec<u8> {
     let header = RequestHeader::default()
         .with_request_api_key(R::KEY)
-        .with_request_api_version(R::VERSION)
+        .with_request_api_version(version)
         .with_correlation_id(correlation_id)
         .with_client_id(Some("sim".into()));
     let mut frame = Vec::new();
     header
-        .encode(&mut frame, R::header_version(R::VERSION))
-        .and_then(|()| request.encode(&mut frame, R::VERSION))
+        .encode(&mut frame, R::header_version(version))
+        .and_then(|()| request.encode(&mut frame, version))
         .expect("only fields of this version are set");
     [&(frame.len() as u32).to_be_bytes()[..], &frame].concat()
 }
 
-fn decode<R: Api>(mut frame: Bytes, correlation_id: i32) -> R::Response {
-    let header = ResponseHeader::decode(&mut frame, R::Response::header_version(R::VERSION));
-    let decoded =
-        header.and_then(|header| Ok((header, R::Response::decode(&mut frame, R::VERSION)?)));
+fn decode<R: Api>(mut frame: Bytes, version: i16, correlation_id: i32) -> R::Response {
+    let header = ResponseHeader::decode(&mut frame, R::Response::header_version(version));
+    let decoded = header.and_then(|header| Ok((header, R::Response::decode(&mut frame, version)?)));
     let (header, response) = decoded
         .unwrap_or_else(|error| violated!(KafkaErrors, "the response to {}: {error}", R::NAME));
     require!(

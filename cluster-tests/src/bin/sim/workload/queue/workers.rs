@@ -267,6 +267,7 @@ impl Manual<'_> {
             member_id: member.into(),
             topic: partition.topic.clone(),
             topic_id: 0,
+            undo_delivery: 0,
             partition: partition.index,
             offsets: offsets.into(),
             action: match action {

@@ -207,8 +207,9 @@ impl<'a> Alter<'a> {
             GroupConfigs::of(&after, &core.node.settings, name).check()?;
         }
         // kafka-reassign-partitions deletes throttles that it never set, at any logical version.
-        let is_needless =
-            self.refreshed.is_ok() && after.sections.configs == before.sections.configs;
+        let is_needless = self.refreshed.is_ok()
+            && after.sections.configs == before.sections.configs
+            && !command.directs_dead_letters();
         if self.validate_only || is_needless {
             return Ok(());
         }

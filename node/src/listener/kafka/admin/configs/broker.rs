@@ -164,6 +164,7 @@ fn facts(core: &Core, replication: u32) -> Vec<Config> {
         fact("group.max.size", Int, &node.get(keys::GROUPS_MAX_MEMBERS), "The node setting groups.max_members."),
         fact("group.min.session.timeout.ms", Int, SESSION_MS.start(), FIXED),
         fact("group.share.max.size", Int, &node.get(keys::QUEUES_MAX_MEMBERS), "The node setting queues.max_members."),
+        fact("inter.broker.protocol.version", Type::String, &"4.0-IV3", "For tools that choose their requests by Kafka's version."),
         fact("log.retention.check.interval.ms", Long, &node.get(keys::STORAGE_RETENTION_CHECK).as_millis(), "The node setting storage.retention_check."),
         fact("log.retention.hours", Int, &-1, "Retention is unlimited unless a topic sets it."),
         fact("num.partitions", Int, &node.get(keys::KAFKA_DEFAULT_PARTITIONS), "The node setting kafka.default_partitions."),

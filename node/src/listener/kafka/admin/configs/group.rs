@@ -2,7 +2,7 @@
 
 use super::{Config, Source};
 use crate::{
-    controller::configs::GROUP,
+    controller::configs::{Definition, GROUP, SHARE_TOPICS},
     core::{Core, configs::GroupConfigs},
 };
 
@@ -11,7 +11,9 @@ pub(super) use crate::core::coordinator::any_group as check_name;
 pub(super) fn describe(core: &Core, name: &str) -> Vec<Config> {
     let (state, node) = (core.controller(), &core.node.settings);
     let configs = GroupConfigs::of(&state, node, name);
-    let described = GROUP.iter().map(|definition| {
+    let is_listed =
+        |config: &&Definition| config.name != SHARE_TOPICS.name || configs.own(config).is_some();
+    let described = GROUP.iter().filter(is_listed).map(|definition| {
         let mut config = Config::of(definition);
         if let Some(own) = configs.own(definition) {
             config.add(definition.name, Some(own.to_owned()), Source::Group);

@@ -116,7 +116,7 @@ impl Config {
             Values::Long(_) => Type::Long,
             Values::Ratio => Type::Double,
             Values::Choice(_) | Values::Version | Values::Start | Values::Topic => Type::String,
-            Values::List(_) | Values::Replicas => Type::List,
+            Values::List(_) | Values::Replicas | Values::Topics => Type::List,
         };
         Self {
             name: definition.name,

@@ -1,0 +1,80 @@
+//! What users of Kafka's tools and of rpk do, and what they must be told.
+
+use super::*;
+
+#[test]
+fn the_commands_and_json_of_rpk_work() {
+    let live = Live::start(1);
+    live.ok("topic create t");
+    live.pipe(
+        "topic produce t --input json",
+        r#"{"key": "k", "value": "v"}"#,
+    );
+    assert_eq!(live.ok("topic consume t -e -f %k%s"), "kv");
+    assert!(live.ok("cluster info").contains("controller"));
+}
+
+#[test]
+fn produce_warns_if_recent_keys_were_placed_by_another_hash() {
+    let live = Live::start(1);
+    let lines = String::from_iter((0..30).map(|key| format!("{key}:v\n")));
+    for hash in ["murmur2", "crc32", "xxh3"] {
+        live.ok(&format!("topic create {hash} -p 6"));
+        live.pipe(&format!("produce {hash} -K : --partitioner {hash}"), &lines);
+        let output = live.run(&format!("produce {hash} -K : -Z"), "7:\n");
+        let warns = stderr(&output).contains(&format!("use --partitioner {hash}"));
+        assert_eq!(
+            (status(&output), warns),
+            (0, hash != "xxh3"),
+            "{}",
+            stderr(&output)
+        );
+    }
+}
+
+#[test]
+fn a_terminal_gets_no_escape_code_and_a_pipe_gets_every_byte() {
+    let live = Live::start(1);
+    live.ok("topic create t");
+    live.pipe("produce t -k \x1b[2J", "\x1b[31mred\n");
+    assert_eq!(live.ok("consume t -e"), "\x1b[31mred\n");
+    for format in ["", "-f %k%s", "-o json"] {
+        let line = format!("{} consume t -e {format}", env!("CARGO_BIN_EXE_imprint"));
+        let mut script = Command::new("script");
+        script
+            .args(["-qec", &line, "/dev/null"])
+            .env("IMPRINT_SERVER", &live.server);
+        let shown = script
+            .stdin(std::process::Stdio::null())
+            .output()
+            .unwrap()
+            .stdout;
+        let shown = String::from_utf8(shown).unwrap();
+        assert!(
+            shown.contains("[31mred") && !shown.contains('\x1b'),
+            "{shown:?}"
+        );
+    }
+}
+
+#[test]
+fn a_json_line_of_many_values_is_refused_within_little_memory() {
+    let live = Live::start(1);
+    live.ok("topic create t");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(
+        &file,
+        format!("{{\"payload\": [{}0]}}\n", "0,".repeat(5_000_000)),
+    )
+    .unwrap();
+    let line = format!(
+        "ulimit -d 140000; exec {} produce t --input json",
+        env!("CARGO_BIN_EXE_imprint")
+    );
+    let mut shell = Command::new("sh");
+    shell
+        .args(["-c", &line])
+        .env("IMPRINT_SERVER", &live.server);
+    let output = shell.stdin(file.reopen().unwrap()).output().unwrap();
+    assert_reports(&output, 2, "limit 4190208");
+}

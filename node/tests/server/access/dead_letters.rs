@@ -1,0 +1,98 @@
+//! A queue copies to its dead-letter topic only what the user who directed that may copy.
+
+use super::{Secured, X, acl};
+use crate::{
+    kafka::eventually,
+    queues::{configure, next, produce, state},
+    transactions::read,
+};
+use imprint_client::{Client, WorkerOptions};
+use imprint_proto::v1::{
+    AclResource::{Group, Topic},
+    AclRight::{Admin, Read, Write},
+};
+
+async fn reject(client: &Client, text: &str) {
+    produce(client, X, &[text]).await;
+    let worker = client.worker("q", &[X], WorkerOptions::default()).await;
+    let mut worker = worker.unwrap();
+    next(&mut worker).await.reject().await.unwrap();
+    worker.close().await.unwrap();
+}
+
+async fn assert_held_up(client: &Client, why: &str) {
+    eventually(why, async || {
+        let state = state(client, "q").await;
+        (state.dead_letters_pending == 1 && state.dead_letter_error.contains(why)).then_some(())
+    })
+    .await;
+}
+
+async fn assert_copied(client: &Client, texts: &[&str]) {
+    let has_all = async || (read(client, "loot").await == texts).then_some(());
+    eventually("the dead letters are written", has_all).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_copy_needs_the_rights_of_whoever_directed_it() {
+    let mut secured = Secured::start(3).await;
+    secured.create_topic("loot").await;
+    let rights = vec![
+        acl("", (Admin, Group), "q"),
+        acl("", (Write, Topic), "loot"),
+    ];
+    let user = secured.user(rights).await;
+    let (admin, access) = (&secured.admin, secured.admin.access());
+    let direct = async |client: &Client| {
+        let directed = configure(client, "q", |to| to.dead_letter_topic = Some("loot".into()));
+        directed.await.unwrap();
+    };
+    direct(&secured.client(&user)).await;
+    assert_eq!(admin.groups().list().await.unwrap().len(), 1);
+
+    reject(admin, "secret").await;
+    assert_held_up(admin, "lacks the read right").await;
+    assert_copied(admin, &[]).await;
+    access
+        .grant(vec![acl(&user.name, (Read, Topic), X)])
+        .await
+        .unwrap();
+    assert_copied(admin, &["secret"]).await;
+
+    access
+        .revoke(vec![acl(&user.name, (Write, Topic), "loot")])
+        .await
+        .unwrap();
+    reject(admin, "late").await;
+    assert_held_up(admin, "lacks the write right").await;
+    direct(admin).await;
+    assert_copied(admin, &["secret", "late"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_setting_from_before_version_5_keeps_working_and_health_lists_it() {
+    let mut secured = Secured::start_with(1, &[("cluster.max_version", "4")]).await;
+    secured.create_topic("loot").await;
+    let direct = async |client: &Client| {
+        let directed = configure(client, "q", |to| to.dead_letter_topic = Some("loot".into()));
+        directed.await.unwrap();
+    };
+    direct(&secured.admin).await;
+    secured = secured.upgrade().await;
+    let admin = &secured.admin;
+    let is_listed = async || {
+        format!("{:?}", admin.admin().replication_status().await)
+            .contains("without a check of rights")
+    };
+    eventually("health lists the queue", async || {
+        is_listed().await.then_some(())
+    })
+    .await;
+    reject(admin, "old").await;
+    assert_copied(admin, &["old"]).await;
+    direct(admin).await;
+    eventually("health no longer lists it", async || {
+        (!is_listed().await).then_some(())
+    })
+    .await;
+}

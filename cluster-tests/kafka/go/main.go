@@ -24,8 +24,15 @@ func main() {
 		member(seeds, topic, os.Args[4], os.Args[5], os.Args[6])
 		return
 	}
+	for os.Args[1] == "copy" {
+		log.Print(copyTopic(seeds, topic, os.Args[4], os.Args[5]))
+	}
 	count, err := strconv.Atoi(os.Args[len(os.Args)-1])
 	check(err)
+	if os.Args[1] == "commit" {
+		commitWithKafkaGo(strings.Split(os.Args[2], ","), topic, os.Args[4], count)
+		return
+	}
 	if os.Args[1] == "purge" {
 		produceAroundPurge(seeds, topic, count)
 		return

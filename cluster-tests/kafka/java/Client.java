@@ -17,19 +17,24 @@ import org.apache.kafka.common.serialization.StringSerializer;
 /** Produces or consumes with kafka-clients. A system property {@code client.NAME} sets the config NAME. */
 final class Client {
     public static void main(String[] args) throws Exception {
-        var config = new Properties();
-        config.put("bootstrap.servers", args[1]);
-        for (var name : System.getProperties().stringPropertyNames()) {
-            if (name.startsWith("client.")) {
-                config.put(name.substring("client.".length()), System.getProperty(name));
-            }
-        }
+        var config = config(args[1]);
         if (args[0].equals("produce")) {
             config.putIfAbsent("compression.type", System.getenv().getOrDefault("COMPRESSION", "none"));
             produce(config, args[2]);
         } else {
             consume(config, args[2], args[3], Integer.parseInt(args[4]));
         }
+    }
+
+    static Properties config(String bootstrap) {
+        var config = new Properties();
+        config.put("bootstrap.servers", bootstrap);
+        for (var name : System.getProperties().stringPropertyNames()) {
+            if (name.startsWith("client.")) {
+                config.put(name.substring("client.".length()), System.getProperty(name));
+            }
+        }
+        return config;
     }
 
     private static void produce(Properties config, String topic) throws Exception {

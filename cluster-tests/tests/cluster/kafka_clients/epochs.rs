@@ -1,4 +1,4 @@
-//! Consumers that know a leader epoch of a log that was replaced by an empty one.
+//! Consumers that know a leader epoch that the log does not have.
 
 use std::process::Command;
 
@@ -6,7 +6,7 @@ use imprint_client::NewTopic;
 use imprint_cluster_tests::cluster::{Cluster, eventually};
 
 use super::round_trip::python;
-use super::support::{Process, committed, java, kcat, run};
+use super::support::{Process, committed, installed, java, kcat, run};
 
 /// One partition on two of the nodes.
 async fn create(cluster: &Cluster) {
@@ -95,4 +95,23 @@ async fn a_java_group_reads_a_partition_that_a_recovery_restarted() {
     .await;
     produce(&bootstrap, "new", 5).await;
     assert_eq!(consume("5").await.matches("\tnew").count(), 5);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Kafka clients"]
+async fn java_and_franz_go_resume_at_an_offset_that_kafka_go_committed() {
+    let (cluster, _) = topic_in_a_later_epoch().await;
+    let bootstrap = cluster.kafka_bootstrap();
+    produce(&bootstrap, "new", 1).await;
+    let go = || Command::new(installed("go").join("client"));
+    let mut java = java();
+    java.arg("Client");
+    for (group, mut client) in [("java", java), ("franz-go", go())] {
+        run(go().args(["commit", &bootstrap, "t", group, "3"]), "").await;
+        let read = run(client.args(["consume", &bootstrap, "t", group, "1"]), "").await;
+        assert!(
+            read.ends_with("\tnew\n") && read.lines().count() == 1,
+            "{group}: {read}"
+        );
+    }
 }

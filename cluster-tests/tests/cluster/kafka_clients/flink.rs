@@ -5,9 +5,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use imprint_client::ClientOptions;
-use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE, binary};
 
-use super::support::{Process, installed};
+use super::support::{Process, installed, start_last_release};
 
 const TOPIC: &str = "numbers";
 /// For the job to make progress. It includes Flink's start and its pauses between restarts.
@@ -45,8 +45,18 @@ async fn wait_for_progress(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn long_flink_writes_exactly_once_across_a_restore_and_a_kill_of_each_node() {
+    write_across_kills(Cluster::start_kafka(&[]).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary and Kafka clients"]
+async fn long_flink_writes_exactly_once_from_the_last_release_on() {
+    write_across_kills(start_last_release().await).await;
+}
+
+/// A killed node comes back with today's binary.
+async fn write_across_kills(mut cluster: Cluster) {
     let classes = format!("{0}:{0}/jars/*", installed("flink").display());
-    let mut cluster = Cluster::start_kafka(&[]).await;
     cluster
         .create_topic(TOPIC, &[("transactions", "true")])
         .await;
@@ -68,6 +78,7 @@ async fn long_flink_writes_exactly_once_across_a_restore_and_a_kill_of_each_node
     for node in 1..=3 {
         cluster.kill(node);
         wait_for_progress(&cluster).await;
+        cluster.use_binary(node, binary());
         cluster.start_node(node);
         cluster.wait_ready().await;
     }

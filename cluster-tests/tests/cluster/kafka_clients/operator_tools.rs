@@ -190,7 +190,7 @@ async fn kafkas_tools_place_replicas_elect_leaders_and_describe_the_cluster() {
         "was upgraded to 1",
     );
     let (upgraded, output) =
-        tools.attempt("FeatureCommand upgrade --feature transaction.version=2");
+        tools.attempt("FeatureCommand downgrade --feature transaction.version=1");
     assert!(!upgraded && output.contains("logical version"), "{output}");
     tools.expect("ClusterTool cluster-id @", "Cluster ID: ");
     tools.expect(

@@ -9,13 +9,43 @@ const TRUST: [&str; 2] = ["ssl.truststore.type=PEM", "ssl.truststore.location=ca
 
 /// The cluster of [`create_app`], and the token.
 pub async fn secured() -> (Cluster, String) {
+    secured_with(&[]).await
+}
+
+pub async fn secured_with(settings: &[(&str, &str)]) -> (Cluster, String) {
+    let cluster = start_secured(settings).await;
+    let token = create_app(&cluster);
+    (cluster, token)
+}
+
+/// An empty cluster that requires TLS and credentials.
+pub async fn start_secured(settings: &[(&str, &str)]) -> Cluster {
     let mut cluster = Cluster::prepare().await;
     cluster.use_tls(TlsUse::NodesAndClients);
     cluster.enable_kafka();
     cluster.set(&[REQUIRED]);
+    cluster.set(settings);
     cluster.start_all().await;
-    let token = create_app(&cluster);
-    (cluster, token)
+    cluster
+}
+
+/// A JVM whose Kafka clients log in as the user of [`create_app`].
+pub fn java_as_app(cluster: &Cluster, mechanism: &str) -> std::process::Command {
+    let module = if mechanism == "PLAIN" {
+        "plain.Plain"
+    } else {
+        "scram.Scram"
+    };
+    let login = format!(
+        r#"org.apache.kafka.common.security.{module}LoginModule required username="app" password="{PASSWORD}";"#
+    );
+    let mut java = java();
+    java.current_dir(cluster.tls_dir())
+        .args(TRUST.map(|setting| format!("-Dclient.{setting}")));
+    java.arg("-Dclient.security.protocol=SASL_SSL");
+    java.arg(format!("-Dclient.sasl.mechanism={mechanism}"));
+    java.arg(format!("-Dclient.sasl.jaas.config={login}"));
+    java
 }
 
 /// Writes the file with which a tool that runs in the TLS directory connects as the admin, and returns its name.
@@ -88,20 +118,7 @@ async fn java_connects_with_tls_and_credentials_and_manages_acls() {
     let (cluster, _) = secured().await;
     let (dir, bootstrap) = (cluster.tls_dir(), cluster.kafka_bootstrap());
     let client = |mechanism: &str, action: &str, line: &str| {
-        let module = if mechanism == "PLAIN" {
-            "plain.Plain"
-        } else {
-            "scram.Scram"
-        };
-        let login = format!(
-            r#"org.apache.kafka.common.security.{module}LoginModule required username="app" password="{PASSWORD}";"#
-        );
-        let mut java = java();
-        java.current_dir(&dir)
-            .args(TRUST.map(|setting| format!("-Dclient.{setting}")));
-        java.arg("-Dclient.security.protocol=SASL_SSL");
-        java.arg(format!("-Dclient.sasl.mechanism={mechanism}"));
-        java.arg(format!("-Dclient.sasl.jaas.config={login}"));
+        let mut java = java_as_app(&cluster, mechanism);
         java.args(["Client", action, &bootstrap])
             .args(line.split(' '));
         java

@@ -6,13 +6,12 @@ use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
 
-use imprint_client::{NewMessage, Producer, ProducerOptions};
+use imprint_client::ProducerOptions;
 use imprint_cluster_tests::cluster::{Cluster, PATIENCE, eventually};
 use tokio::sync::oneshot;
 
-use super::support::{Process, java};
+use super::support::{Process, java, produce_numbers};
 
 const MEMBERS: [&str; 3] = ["implicit", "explicit", "renewing"];
 /// The line that the test adds to the events before each kill.
@@ -68,18 +67,6 @@ async fn wait_progress(events: &Path, sent: &AtomicU64) {
     }
 }
 
-async fn produce(producer: Producer, sent: Arc<AtomicU64>, mut stop: oneshot::Receiver<()>) {
-    while stop.try_recv().is_err() {
-        for _ in 0..5 {
-            sent.fetch_add(1, Relaxed);
-            let queued = producer.send(NewMessage::default()).await;
-            drop(queued.expect("accepted"));
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    producer.close().await.expect("no write fails");
-}
-
 async fn work_across(kills: usize) {
     let mut cluster = Cluster::start_kafka(&[("IMPRINT_BALANCE_LEADERS", "false")]).await;
     cluster.wait_version(imprint_node::version::LATEST).await;
@@ -90,7 +77,7 @@ async fn work_across(kills: usize) {
     };
     let producer = cluster.client().producer("t", options).await;
     let (sent, (stop, stopped)) = (Arc::new(AtomicU64::new(0)), oneshot::channel());
-    let producing = produce(producer.expect("a producer"), Arc::clone(&sent), stopped);
+    let producing = produce_numbers(producer.expect("a producer"), Arc::clone(&sent), stopped);
     let producing = tokio::spawn(producing);
 
     let events = &cluster.dir().join("events");

@@ -3,12 +3,17 @@
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use imprint_client::{NewTopic, v1};
+use imprint_client::{NewMessage, NewTopic, Producer, v1};
 use imprint_cluster_tests::apache_kafka::stdout_of;
 use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
 use tempfile::TempDir;
+use tokio::sync::oneshot;
+
+use crate::released::{LAST, binary_in};
 
 pub const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -140,6 +145,36 @@ pub async fn cluster_with(topic: &str) -> Cluster {
     let cluster = Cluster::start_kafka(&[]).await;
     create_partitioned(&cluster, topic).await;
     cluster
+}
+
+/// A cluster of the last release, with Kafka listeners.
+pub async fn start_last_release() -> Cluster {
+    let mut cluster = Cluster::prepare().await;
+    (1..=3).for_each(|id| cluster.use_binary(id, binary_in(LAST)));
+    cluster.enable_kafka();
+    cluster.start_all().await;
+    cluster.wait_version(4).await;
+    cluster
+}
+
+/// Sends 0, 1, 2 and so on, about a hundred a second.
+pub async fn produce_numbers(
+    producer: Producer,
+    sent: Arc<AtomicU64>,
+    mut stop: oneshot::Receiver<()>,
+) {
+    while stop.try_recv().is_err() {
+        for _ in 0..5 {
+            let number = sent.fetch_add(1, Relaxed).to_string();
+            let message = NewMessage {
+                payload: number.as_bytes(),
+                ..NewMessage::default()
+            };
+            drop(producer.send(message).await.expect("accepted"));
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    producer.close().await.expect("no write fails");
 }
 
 /// Creates a topic of three partitions.

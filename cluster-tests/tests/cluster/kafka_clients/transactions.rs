@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use imprint_client::{Client, Isolation, NewMessage, ProducerOptions};
 use imprint_cluster_tests::apache_kafka::ApacheKafka;
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
 
 use super::compaction::compact;
-use super::support::{Process, cluster_with, java, kcat, read_natively, run, tool};
+use super::support::{
+    Process, create_partitioned, java, kcat, read_natively, run, start_last_release, tool,
+};
 
 const CHANGELOG: &str = "word-count-totals-changelog";
 
@@ -60,8 +62,18 @@ fn last_counts(lines: &str) -> BTreeMap<String, u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn long_kafka_streams_counts_exactly_once_across_ten_kills() {
+    count_across_kills(Cluster::start_kafka(&[]).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary and Kafka clients"]
+async fn long_kafka_streams_counts_exactly_once_from_the_last_release_on() {
+    count_across_kills(start_last_release().await).await;
+}
+
+async fn count_across_kills(mut cluster: Cluster) {
     let mut application = java();
-    let mut cluster = cluster_with("words").await;
+    create_partitioned(&cluster, "words").await;
     cluster
         .create_topic("counts", &[("transactions", "true")])
         .await;
@@ -107,10 +119,14 @@ async fn long_kafka_streams_counts_exactly_once_across_ten_kills() {
         } else {
             cluster.leader_of("counts").await
         };
-        cluster.kill(node);
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        cluster.start_node(node);
-        cluster.wait_ready().await;
+        // Half-way every node restarts, which completes an upgrade.
+        for node in if kill == 5 { 1..=3 } else { node..=node } {
+            cluster.kill(node);
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            cluster.use_binary(node, binary());
+            cluster.start_node(node);
+            cluster.wait_ready().await;
+        }
     }
     stop.store(true, Ordering::Relaxed);
     let expected = feeding.await.unwrap();

@@ -25,13 +25,16 @@ fn section(page: &mut String, command: &mut Command, path: &str) {
     page.push_str(&format!(
         "\n{heading} {path}\n\n{about}.\n\n```text\n{usage}\n```\n"
     ));
-    let commands = command.get_subcommands().map(|sub| {
-        let (name, about) = (sub.get_name(), sub.get_about().unwrap_or_default());
-        format!(
-            "| [`{name}`](#{}-{name}) | {about} |\n",
-            path.replace(' ', "-")
-        )
-    });
+    let commands = command
+        .get_subcommands()
+        .filter(|sub| !sub.is_hide_set())
+        .map(|sub| {
+            let (name, about) = (sub.get_name(), sub.get_about().unwrap_or_default());
+            format!(
+                "| [`{name}`](#{}-{name}) | {about} |\n",
+                path.replace(' ', "-")
+            )
+        });
     table(page, "command", commands.collect());
     let arguments = command
         .get_arguments()
@@ -45,7 +48,10 @@ fn section(page: &mut String, command: &mut Command, path: &str) {
             None => format!("\n{}\n", markdown(paragraph)),
         });
     }
-    for sub in command.get_subcommands_mut() {
+    for sub in command
+        .get_subcommands_mut()
+        .filter(|sub| !sub.is_hide_set())
+    {
         let path = format!("{path} {}", sub.get_name());
         section(page, sub, &path);
     }

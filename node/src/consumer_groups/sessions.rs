@@ -34,10 +34,8 @@ const ISSUED_IDS: usize = 4096;
 pub(super) const SILENCES: u32 = 31;
 /// Members in one such command.
 const MAX_SILENCES: usize = 1000;
-/// Silence is counted in this many steps per session timeout.
-const STEPS_PER_SESSION: u32 = 10;
-/// A member expires after this many steps, under whichever coordinators.
-const MAX_STEPS: u32 = 13;
+/// Silence is counted in whole steps of this length.
+const STEP_MS: u64 = 2000;
 /// What a member needs to find a new coordinator. It does not count as silence.
 const FIND_COORDINATOR_MS: u64 = 5000;
 
@@ -101,11 +99,15 @@ impl Heard {
         if self.really && silent_ms < u64::from(session_timeout_ms / 2) {
             return 0;
         }
-        let step_ms = (session_timeout_ms / STEPS_PER_SESSION).max(1);
-        let own = silent_ms.saturating_sub(FIND_COORDINATOR_MS) / u64::from(step_ms);
+        let own = silent_ms.saturating_sub(FIND_COORDINATOR_MS) / STEP_MS;
         let own = u32::try_from(own).unwrap_or(u32::MAX);
         self.inherited_steps.saturating_add(own)
     }
+}
+
+/// A member expires after this many steps, under whichever coordinators: 1.3 sessions.
+fn max_steps(session_timeout_ms: u32) -> u32 {
+    (u64::from(session_timeout_ms) * 13 / 10 / STEP_MS) as u32 + 1
 }
 
 /// The sessions of one term of leadership.
@@ -292,18 +294,18 @@ fn silent(
         let members: HashSet<_> = sessions.iter().map(|(id, _)| *id).collect();
         known.retain(|id, _| members.contains(id));
     }
-    let begins = |id| Heard {
+    let begins = |id, session_timeout_ms| Heard {
         at_ms: now_ms,
         really: false,
         // It always gets the time to find this coordinator.
-        inherited_steps: inherited(id).min(MAX_STEPS - 1),
+        inherited_steps: inherited(id).min(max_steps(session_timeout_ms) - 1),
         answered: None,
         connection: None,
     };
     let is_native = group.membership().protocol() == Protocol::Native;
     let silent = sessions.into_iter().filter(|&(id, session_timeout_ms)| {
         let Some(heard) = known.get(id) else {
-            known.insert(id.clone(), begins(id));
+            known.insert(id.clone(), begins(id, session_timeout_ms));
             return false;
         };
         // The time at which it was heard may be a tick old. A deposed coordinator may also have answered since then, except
@@ -314,7 +316,7 @@ fn silent(
         };
         let patience = u64::from(session_timeout_ms) + grace.as_millis() as u64;
         now_ms.saturating_sub(heard.at_ms) > patience
-            || heard.silent_steps(session_timeout_ms, now_ms) >= MAX_STEPS
+            || heard.silent_steps(session_timeout_ms, now_ms) >= max_steps(session_timeout_ms)
     });
     silent.map(|(id, _)| id.clone()).collect()
 }

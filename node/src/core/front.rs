@@ -63,7 +63,8 @@ impl Core {
         request: v1::GetTopicRequest,
         context: &CallContext,
     ) -> Result<v1::GetTopicResponse, Failure> {
-        let detects = request.detect_key_hash;
+        let may = |right| self.may(context, right, Resource::Topic(&request.name));
+        let detects = request.detect_key_hash && (may(Right::Read) || may(Right::Write));
         let mut response = self.admin.get_topic(request, context).await?;
         if let Some(topic) = response.topic.as_ref().filter(|_| detects) {
             let hash = Box::pin(self.fetch.key_hash(&topic.name, topic.partitions.len()));

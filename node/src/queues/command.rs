@@ -85,8 +85,8 @@ envelope! {
         queue: Queue,
         /// Otherwise an existing queue stays as it is.
         replaces: bool,
-        /// The id of the topic's first partition, if the queue is to start at offset 0 should the topic have gained its partition
-        /// while the group was reading. `None` before logical version 5.
+        /// The id of the topic's first partition. With it, the queue keeps the group's `known_partitions`, and is opened at offset 0
+        /// if its partition came later. `None` before logical version 5, and in a restore.
         #[since(1)]
         first_partition_id: Option<u64> = None,
     }

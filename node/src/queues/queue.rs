@@ -196,6 +196,15 @@ impl Queue {
     }
 
     /// The cap on offsets in flight is checked once, so a claim may pass it by a batch, or by a gap of any length.
+    /// As [`Queue::apply`], on a copy and before the change is committed. It logs nothing.
+    pub fn predict(&mut self, change: &QueueChange, rules: &QueueRules) -> EditOutcome {
+        let rules = QueueRules {
+            counts_dropped: false,
+            ..*rules
+        };
+        self.apply(change, &rules, 0)
+    }
+
     fn claim(&mut self, claim: &Claim, rules: &QueueRules, now_us: u64) -> Vec<((u64, u64), u16)> {
         let (has_room, mut acquired) = (self.room(rules) > 0, Vec::new());
         for run in &claim.runs {
@@ -311,6 +320,12 @@ impl Queue {
                 self.exhausted += count;
                 if rules.counts_dropped && !rules.has_dead_letters {
                     self.dropped += count;
+                    tracing::warn!(
+                        topic = self.topic,
+                        partition = self.partition,
+                        ?offsets,
+                        "messages reached the delivery limit and are dropped: the queue has no dead-letter topic"
+                    );
                 }
                 span.enter(dead(Phase::Exhausted));
             }

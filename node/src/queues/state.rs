@@ -202,6 +202,7 @@ impl QueuesState {
                 EditOutcome::default(),
             ),
             (_, Some(mut queue)) => {
+                let _span = tracing::warn_span!("queue", ?group).entered();
                 let outcome = self.change(&mut queue, change, rules);
                 (Some(queue), outcome)
             }
@@ -232,10 +233,11 @@ impl QueuesState {
         }
         let mut queue = queue.clone();
         if let Some(first_id) = put.first_partition_id
-            && let Some(known) = self.known_partitions(group, &queue.topic, first_id)
+            && let Some(known) =
+                self.known_partitions(group, before.as_ref(), &queue.topic, first_id)
         {
             queue.known_partitions = known;
-            if queue.partition >= known {
+            if queue.partition >= known && !put.replaces {
                 queue.start = 0;
             }
         }
@@ -243,10 +245,18 @@ impl QueuesState {
     }
 
     /// The partitions that a topic had when the group began to read it. Queues below `first_id` are of an earlier topic.
-    fn known_partitions(&self, group: &str, topic: &str, first_id: u64) -> Option<u32> {
-        let queues = self.record.groups.get(group)?.queues.range(first_id..);
-        let mut queues = queues
+    fn known_partitions(
+        &self,
+        group: &str,
+        replaced: Option<&Queue>,
+        topic: &str,
+        first_id: u64,
+    ) -> Option<u32> {
+        let group = self.record.groups.get(group).into_iter();
+        let mut queues = group
+            .flat_map(|group| group.queues.range(first_id..))
             .map(|(_, queue)| queue)
+            .chain(replaced)
             .filter(|queue| queue.topic == topic)
             .peekable();
         match queues.peek()?.known_partitions {

@@ -119,6 +119,24 @@ impl<'a> Handler<'a> {
         }
     }
 
+    /// Whether a program that the command names is missing or not executable. Otherwise its failure may depend on the message.
+    pub async fn lacks_program(&self) -> bool {
+        const FIND_ALL: &str = r#"for word; do case $word in */*) test -x "$word";; *) command -v "$word";; esac || exit; done"#;
+        let parts = self
+            .command
+            .split(['|', ';', '\n'])
+            .flat_map(|part| part.split("&&"));
+        let programs =
+            parts.filter_map(|part| part.split_whitespace().find(|word| !word.contains('=')));
+        let mut shell = Command::new("sh");
+        let found = shell
+            .args(["-c", FIND_ALL, "sh"])
+            .args(programs)
+            .output()
+            .await;
+        !found.is_ok_and(|found| found.status.success())
+    }
+
     /// Ends the command, if one is running. Its message is not finished.
     pub async fn stop(&mut self) {
         if let Some(job) = &mut self.job {

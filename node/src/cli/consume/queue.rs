@@ -132,7 +132,9 @@ impl Session<'_> {
                 return ends.check_nothing_dropped();
             }
         }
-        Ok(())
+        let Some(ends) = &mut ends else { return Ok(()) };
+        self.stop.or(ends.are_reached()).await??;
+        ends.check_nothing_dropped()
     }
 
     async fn receive(&mut self, most: usize, wait: Duration) -> Result<Vec<Job>, CliError> {
@@ -179,8 +181,17 @@ impl Session<'_> {
         handler.stop().await;
         let handled = match handled? {
             Err(cannot_start @ CliError::Usage(_)) => {
-                // If this fails, the lock expires.
-                let _ = job.give_back().await;
+                // If either fails, the lock expires.
+                let _ = if handler.lacks_program().await {
+                    job.give_back().await
+                } else {
+                    warn_of_failure(
+                        &job,
+                        Verdict::Release,
+                        "the command could not run something",
+                    );
+                    job.release().await
+                };
                 return Err(cannot_start);
             }
             handled => handled?,

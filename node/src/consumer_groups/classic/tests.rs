@@ -201,8 +201,11 @@ fn truncated_or_corrupt_assignments_read_safely() {
     }
 }
 
-/// When a static member with a session of 45 s expires, if its coordinator changes every 20 s. `is_heard` gets the second.
-fn expiry_under_changing_coordinators(is_heard: impl Fn(u64) -> bool) -> Option<u64> {
+/// When a static member with this session expires, if its coordinator changes every 20 s. `is_heard` gets the second.
+fn expiry_under_changing_coordinators(
+    session_ms: u32,
+    is_heard: impl Fn(u64) -> bool,
+) -> Option<u64> {
     let member = Identity {
         member_id: "m".into(),
         instance_id: "static".into(),
@@ -213,12 +216,12 @@ fn expiry_under_changing_coordinators(is_heard: impl Fn(u64) -> bool) -> Option<
         (
             join.member.session_timeout_ms,
             join.member.rebalance_timeout_ms,
-        ) = (45_000, 300_000);
+        ) = (session_ms, 300_000);
     }
     let mut state = GroupsState::default();
     assert_eq!(state.apply_classic(&command, 1).done, Ok(()));
     let mut sessions = None;
-    (0..600).find(|second| {
+    (0..900).find(|second| {
         if second % 20 == 0 {
             sessions = Some(Sessions::new(second / 20, tokio::time::Instant::now()));
         }
@@ -234,11 +237,17 @@ fn expiry_under_changing_coordinators(is_heard: impl Fn(u64) -> bool) -> Option<
 
 #[test]
 fn a_silent_member_expires_although_its_coordinator_keeps_changing() {
-    let expired = expiry_under_changing_coordinators(|second| second == 0);
-    assert!(matches!(expired, Some(45..=115)), "{expired:?}");
+    for session in [45, 300] {
+        let expired =
+            expiry_under_changing_coordinators(session as u32 * 1000, |second| second == 0);
+        assert!(
+            expired.is_some_and(|at| (session..session * 5 / 2).contains(&at)),
+            "{expired:?}"
+        );
+    }
     // This one takes almost all of each coordinator's time to find it.
     assert_eq!(
-        expiry_under_changing_coordinators(|second| second % 20 == 18),
+        expiry_under_changing_coordinators(45_000, |second| second % 20 == 18),
         None
     );
 }

@@ -63,11 +63,15 @@ impl Queues {
                 return Err(invalid("its offsets do not ascend".to_owned()));
             }
             let end = state.sections.restore.end_of(&topic, one.partition);
-            let queue = Queue {
+            let mut queue = Queue {
                 topic: topic.name.clone(),
                 partition: one.partition,
                 ..queue.detached(end.unwrap_or(u64::MAX))
             };
+            if !self.has_safeguards() {
+                // Older replicas would lose these, and then differ.
+                (queue.known_partitions, queue.dropped) = (0, 0);
+            }
             let id = topic.partitions[one.partition as usize].partition_id;
             edits.push(QueueEdit::of(
                 id,

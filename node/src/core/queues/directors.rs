@@ -132,10 +132,20 @@ impl Queues {
                     self.authorize(context, Right::Read, Resource::Topic(&queue.topic))?;
                 }
             }
+            let state = self.node.controller();
+            let stored = state.sections.configs.groups.get(group);
             for config in [&DEAD_LETTER_TOPIC, &DEAD_LETTER_COPIES] {
-                if let Some(value) = edits.get(config.name).filter(|_| self.has_safeguards()) {
-                    let caller = context.principal().filter(|_| directs(value.as_deref()));
-                    edits.insert(Director::key(config), caller.and_then(Director::encode));
+                let (Some(value), key) = (edits.get(config.name), Director::key(config)) else {
+                    continue;
+                };
+                let is_recorded = self.has_safeguards() && directs(value.as_deref());
+                let director = context
+                    .principal()
+                    .filter(|_| is_recorded)
+                    .and_then(Director::encode);
+                // Before logical version 5, only a restore can have stored one.
+                if self.has_safeguards() || stored.is_some_and(|own| own.contains_key(&key)) {
+                    edits.insert(key, director);
                 }
             }
         }

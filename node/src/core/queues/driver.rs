@@ -24,7 +24,6 @@ const BACKOFF: Duration = Duration::from_millis(500);
 const SURVEY_EVERY: Duration = Duration::from_secs(5);
 /// Queues whose dead letters are in memory at a time.
 const DEAD_LETTER_WRITERS: usize = 4;
-const MAX_LOGGED_RANGES: usize = 100;
 
 /// Runs until the node stops. Nothing happens before the cluster's first queue.
 pub(in crate::core) async fn run(queues: &Queues) {
@@ -96,7 +95,10 @@ async fn work(driver: &Driver<'_>, coordinator: &Coordinator, job: Job) -> Job {
         return job;
     };
     let result = match &job {
-        Job::Expire(group, id) => expire(queues, coordinator, group, *id).await,
+        Job::Expire(group, id) => {
+            let change = QueueChange::Expire(ExpireLocks {});
+            queues.change_here(coordinator, group, *id, change).await
+        }
         Job::DeadLetters(group, id) => {
             let _writer = driver.writers.acquire().await;
             queues.write_dead_letters(coordinator, group, *id).await
@@ -108,35 +110,6 @@ async fn work(driver: &Driver<'_>, coordinator: &Coordinator, job: Job) -> Job {
         sleep(BACKOFF).await;
     }
     job
-}
-
-/// Releases the locks that have timed out. No worker is there to name the messages that this drops.
-async fn expire(
-    queues: &Queues,
-    coordinator: &Coordinator,
-    group: &str,
-    id: u64,
-) -> Result<(), Failure> {
-    let (rules, now_us) = (queues.rules(group), queues.now_us(coordinator));
-    let is_last = |span: &Span| span.has_expired(now_us) && span.deliveries >= rules.delivery_limit;
-    let dropped = coordinator.shard.read(|state| {
-        let queue = state.queue(group, id).filter(|_| !rules.has_dead_letters)?;
-        let last = queue.ranges().filter(|(_, span)| is_last(span));
-        let offsets = Vec::from_iter(last.map(|(offsets, _)| offsets).take(MAX_LOGGED_RANGES));
-        (!offsets.is_empty()).then(|| (queue.topic.clone(), queue.partition, offsets))
-    });
-    let change = QueueChange::Expire(ExpireLocks {});
-    queues.change_here(coordinator, group, id, change).await?;
-    if let Some((topic, partition, offsets)) = dropped {
-        tracing::warn!(
-            ?group,
-            topic,
-            partition,
-            ?offsets,
-            "messages reached the delivery limit and are dropped: the queue has no dead-letter topic"
-        );
-    }
-    Ok(())
 }
 
 /// Deletes the queues of deleted topics, and learns the offsets of logs on other nodes for the metrics.

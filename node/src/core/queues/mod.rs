@@ -139,7 +139,7 @@ impl Queues {
         if self.has_safeguards() {
             let partitions = &found.topic.partitions;
             put.queue.known_partitions = partitions.len() as u32;
-            put.first_partition_id = (!replaces).then(|| partitions[0].partition_id);
+            put.first_partition_id = Some(partitions[0].partition_id);
         }
         QueueChange::Put(put)
     }

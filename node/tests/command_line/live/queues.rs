@@ -163,3 +163,28 @@ fn a_producer_cannot_choose_the_origin_of_a_dead_letter() {
         .output();
     assert_eq!(output.unwrap().stdout, b"t\nt\n");
 }
+
+#[test]
+fn a_message_for_which_a_command_misses_a_tool_does_not_block_the_queue() {
+    let live = with_messages("no-such-tool\n");
+    live.ok("group configure q --max-deliveries 2 --dead-letter dead");
+    for _ in 0..2 {
+        assert_reports(
+            &live.run("consume t --queue q -e --exec sh", ""),
+            2,
+            "no-such-tool",
+        );
+    }
+    assert_eq!(live.ok("consume dead -n 1"), "no-such-tool\n");
+}
+
+#[test]
+fn added_partitions_are_read_from_their_start_also_after_a_reset_of_another() {
+    let live = with_messages("old\n");
+    live.ok("group configure q --from end");
+    assert_eq!(live.ok("consume t --queue q -e"), "");
+    live.ok("topic alter t --partitions 2");
+    live.pipe("produce t -p 1", "new\n");
+    live.ok("group reset q t -p 0 --to end -y");
+    assert_eq!(live.ok("consume t --queue q -e"), "new\n");
+}

@@ -118,7 +118,7 @@ impl Dispatcher {
                 .get_mut(&ack.partition_id)
                 .map(|slot| &mut slot.view);
             if let Some(View::Present(queue)) = view
-                && queue.apply(&change, rules, 0).refusal.is_none()
+                && queue.predict(&change, rules).refusal.is_none()
                 && let Some(reply) = ack.reply.take_if(|_| Bug::AcceptBeforeCommit.is_planted())
             {
                 confirms_early = reply.send(Ok(())).is_ok();
@@ -165,7 +165,7 @@ impl Dispatcher {
                 runs: plan.runs,
                 epoch: slot.log.epoch,
             });
-            queue.apply(&change, rules, 0);
+            queue.predict(&change, rules);
             slot.claimed_at = Some(now);
             let purpose = Purpose::Claim(draft.exchange.waiters.len(), plan.batches);
             draft.add(found.group().0, change, purpose);

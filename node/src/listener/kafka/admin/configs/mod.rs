@@ -115,8 +115,12 @@ impl Config {
             Values::Int(..) | Values::GzipLevel => Type::Int,
             Values::Long(_) => Type::Long,
             Values::Ratio => Type::Double,
-            Values::Choice(_) | Values::Version | Values::Start | Values::Topic => Type::String,
-            Values::List(_) | Values::Replicas | Values::Topics => Type::List,
+            Values::Choice(_)
+            | Values::Version
+            | Values::Start
+            | Values::Topic
+            | Values::Topics => Type::String,
+            Values::List(_) | Values::Replicas => Type::List,
         };
         Self {
             name: definition.name,

@@ -163,7 +163,7 @@ async fn read_natively(cluster: &Cluster, topic: &str, reader: &str, awaited: &s
         let client = client.unwrap();
         let copied = tokio::time::timeout(PATIENCE, copy(&client, topic, &name, awaited)).await;
         copied
-            .expect("the values arrive")
+            .unwrap_or_else(|_| panic!("{name} does not get {awaited}"))
             .map_err(|error| error.to_string())
     } else {
         let kind = if reader == "native-queue" {

@@ -183,7 +183,7 @@ fn added_partitions_are_read_from_their_start_also_after_a_reset_of_another() {
     let live = with_messages("old\n");
     live.ok("group configure q --from end");
     assert_eq!(live.ok("consume t --queue q -e"), "");
-    live.ok("topic alter t --partitions 2");
+    live.ok("topic add-partitions t --total 2");
     live.pipe("produce t -p 1", "new\n");
     live.ok("group reset q t -p 0 --to end -y");
     assert_eq!(live.ok("consume t --queue q -e"), "new\n");

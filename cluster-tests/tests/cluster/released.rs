@@ -23,8 +23,6 @@ pub const LAST: &str = "CLUSTER_TESTS_RELEASED_BIN";
 pub const VERSION_3: &str = "CLUSTER_TESTS_VERSION_3_BIN";
 pub const VERSION_2: &str = "CLUSTER_TESTS_VERSION_2_BIN";
 
-const MAX_VERSION: &str = "IMPRINT_CLUSTER_MAX_VERSION";
-
 pub fn binary_in(variable: &str) -> PathBuf {
     let path = std::env::var_os(variable);
     path.unwrap_or_else(|| panic!("{variable} is not set"))
@@ -67,11 +65,12 @@ async fn a_rolling_upgrade_from_the_last_release_is_rolled_back_and_calls_are_fo
     let released = binary_in(LAST);
     let mut cluster = Cluster::prepare().await;
     (1..=3).for_each(|id| cluster.use_binary(id, released.clone()));
-    cluster.set(&[producers::LIMIT, (MAX_VERSION, "4")]);
+    cluster.set(&[producers::LIMIT]);
     cluster.enable_kafka();
     cluster.start_all().await;
     cluster.wait_version(4).await;
     fixture::write_features(&mut cluster, Contents::Version4).await;
+    cluster.set(&[("IMPRINT_CLUSTER_MAX_VERSION", "4")]);
     let after_restart = async |cluster: &Cluster, pass, id| match (pass, id) {
         // Node 1 is the only one with its binary.
         (Pass::Upgrade | Pass::Rollback, 1) => {
@@ -118,7 +117,7 @@ enum Pass {
     Completion,
 }
 
-/// Upgrades the first `rolled_back` nodes, rolls them back, and upgrades all. `after_restart` gets the pass and the node.
+/// Upgrades the first `rolled_back` nodes, rolls them back, and upgrades all with default settings. `after_restart` gets the pass and the node.
 async fn upgrade_under_load(
     cluster: &mut Cluster,
     released: PathBuf,
@@ -134,7 +133,7 @@ async fn upgrade_under_load(
         (Pass::Completion, 3, binary()),
     ] {
         if matches!(pass, Pass::Completion) {
-            cluster.set(&[(MAX_VERSION, &LATEST.to_string())]);
+            cluster.set(&[]);
         }
         for id in 1..=nodes {
             restart_with(cluster, &load, id, program.clone()).await;

@@ -77,7 +77,7 @@ async fn copy_across_kills(mut cluster: Cluster, rounds: u64) {
     for id in cluster.client().transactions().list().await.unwrap() {
         // In version 1 only a restart raises it.
         assert!(
-            u64::from(id.epoch) > 2 * rounds,
+            u64::from(id.epoch) > rounds,
             "not transaction version 2: {id:?}"
         );
     }

@@ -23,8 +23,7 @@ pub async fn start_secured(settings: &[(&str, &str)]) -> Cluster {
     let mut cluster = Cluster::prepare().await;
     cluster.use_tls(TlsUse::NodesAndClients);
     cluster.enable_kafka();
-    cluster.set(&[REQUIRED]);
-    cluster.set(settings);
+    cluster.set(&[&[REQUIRED], settings].concat());
     cluster.start_all().await;
     cluster
 }

@@ -46,7 +46,7 @@ export function queueView(history, name) {
     const stuck = data.partitions.find((one) => one.dead_letter_error);
     const dropped = sum(data.partitions.map((one) => one.dropped));
     return [
-      dropped > 0 && notice("warning", `${plural(dropped, "message")} dropped at the delivery limit, without a dead-letter topic.`),
+      dropped > 0 && notice("warning", `${plural(dropped, "message")} dropped at the delivery limit: no dead-letter topic.`),
       unknown > 0 && notice("warning", `The backlog of ${plural(unknown, "unavailable partition")} is unknown.`),
       stuck && notice("warning", `Dead letters cannot be written: ${stuck.dead_letter_error}`),
       stats({

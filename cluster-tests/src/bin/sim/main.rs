@@ -103,7 +103,7 @@ struct Variant {
     /// Flip a stored bit, whichever faults the seed picks
     #[arg(long)]
     flip_bit: bool,
-    /// Run transactions in every seed, not only in those that end in 7
+    /// Run transactions in every seed, not only in those that end in 7; with --kafka, those of Kafka clients
     #[arg(long)]
     transactions: bool,
     /// Run Kafka clients in every seed, not only in those that end in 3 or 8

@@ -59,7 +59,10 @@ pub fn run(seed: u64, variant: &Variant) {
     if has_consumer_protocol {
         plan.use_consumer_protocol(&Rng::new(seed.rotate_left(24)));
     }
-    if has_transactions {
+    if variant.transactions && variant.kafka {
+        plan.roles.retain(|role| *role != Role::KafkaTransactor);
+        plan.roles.push(Role::KafkaTransactor);
+    } else if has_transactions {
         plan.roles.push(Role::Transactor);
     }
     if compacts {

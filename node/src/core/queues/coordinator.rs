@@ -100,7 +100,9 @@ impl Queues {
                 Err(failure)
                     if matches!(failure.reason, Reason::NoLeader | Reason::DeadlineExceeded)
                         && context.left() > ATTEMPT
-                        && !self.node.is_stopping() =>
+                        && !self.node.is_stopping()
+                        // Its clients are better served by another node.
+                        && !self.node.is_sidelined() =>
                 {
                     sleep(PAUSE).await
                 }

@@ -82,7 +82,7 @@ fn different_seeds_give_different_histories() {
 
 #[test]
 fn a_disk_that_lies_about_its_syncs_is_noticed() {
-    let run = sim(&["--seed", "1", "--lean", "--break-sync"]);
+    let run = sim(&["--seed", "2", "--lean", "--break-sync"]);
     assert!(!run.status.success(), "the audit held on a lying disk");
     let report = text(&run.stderr);
     assert!(report.contains("but no majority has synced it"), "{report}");

@@ -215,6 +215,8 @@ impl Queues {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
+            // That node may be sick.
+            self.leader.store(0, Ordering::Relaxed);
             let is_not_held = error.reason() == Some(MESSAGE_NOT_HELD);
             if is_not_held || error.outcome() != Outcome::Unknown {
                 return Err(match lost_reply {

@@ -369,6 +369,7 @@ pub(crate) async fn watch_peer(
         source,
         config,
         last_answer: None,
+        lost_padded_pings: 0,
     };
     loop {
         let begun = Instant::now();
@@ -393,6 +394,8 @@ struct Watcher {
     last_answer: Option<Instant>,
     /// The count of silent bulk connections when the last answered ping was sent.
     silences_checked: u64,
+    /// The urgent connections in a row that a padded ping has blocked, while the bulk connection answered.
+    lost_padded_pings: u32,
 }
 
 impl Watcher {
@@ -410,13 +413,15 @@ impl Watcher {
                 {
                     tracing::info!(peer = %self.node, "only the bulk connection answers; reconnecting the urgent one");
                     self.peer.hang_up_urgent();
+                    self.lost_padded_pings +=
+                        u32::from(self.peer.bulk_silences() != self.silences_checked);
                 }
                 answer = self.ping(1).await;
             }
             _ => {}
         }
         match answer {
-            Ok(()) => self.last_answer = Some(Instant::now()),
+            Ok(()) => (self.last_answer, self.lost_padded_pings) = (Some(Instant::now()), 0),
             Err(error) => self.unanswered(&error),
         }
     }
@@ -480,6 +485,8 @@ impl Watcher {
         let over = match error {
             // The peer's own words: it lives.
             RpcError::Remote { .. } => return self.last_answer = Some(Instant::now()),
+            // Small replies on the bulk connection say nothing about large messages.
+            _ if self.lost_padded_pings >= 2 => true,
             // The ping may only be stuck in a long queue. Failing over from a busy node would make both busier.
             RpcError::Overloaded { .. } | RpcError::Timeout { .. } => self
                 .last_reply()

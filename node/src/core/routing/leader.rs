@@ -23,7 +23,8 @@ use tokio::{
 /// The pause between tries is an eighth of the time waited so far, within these bounds, so it adds little to a failover.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// How long a node that the majority works without looks for a leader. Its client then tries another node.
+/// How long a node looks for a leader if the majority works without it, or may do so. Its client then tries another node.
+const SIDELINED_TIMEOUT: Duration = Duration::from_millis(200);
 const LEFT_OUT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before a request with an unknown outcome is repeated.
 const REPEAT_AFTER: Duration = Duration::from_millis(50);
@@ -125,8 +126,9 @@ impl LeaderRoute<'_> {
             return Ok(());
         }
         let pause = (begun.elapsed() / 8).clamp(PAUSE_MIN, PAUSE_MAX);
-        let others_know_better =
-            begun.elapsed() >= LEFT_OUT_TIMEOUT && self.router.node.is_left_out();
+        let (node, waited) = (&self.router.node, begun.elapsed());
+        let others_know_better = waited >= SIDELINED_TIMEOUT && node.is_sidelined()
+            || waited >= LEFT_OUT_TIMEOUT && node.is_in_minority();
         if others_know_better || Instant::now() + pause >= self.context.looks_until() {
             return Err(self.router.finish(failure, self.group, &self.nodes));
         }
@@ -275,7 +277,7 @@ impl Router {
     }
 
     /// Where to read a partition from: here if hosted, else its leader as far as known, else any
-    /// living replica.
+    /// replica that is fit.
     pub(crate) fn read_target(&self, found: &Found, tries: usize) -> Option<NodeId> {
         // The partition may have moved since it was found, and a replica that is being added lacks the newest messages.
         let state = self.node.controller();
@@ -291,7 +293,13 @@ impl Router {
         if tries > 0 {
             self.forget(found.group());
         }
-        self.leader_guess(found.group(), &nodes, tries)
+        let guess = self.leader_guess(found.group(), &nodes, tries)?;
+        // A sick node answers a poll that names it, however far behind it is.
+        let mut fit = nodes.iter().copied().filter(|node| self.node.is_fit(*node));
+        match self.node.is_fit(guess) {
+            true => Some(guess),
+            false => fit.nth(tries % fit.clone().count().max(1)).or(Some(guess)),
+        }
     }
 
     /// `NOT_LEADER` and `PEER_UNREACHABLE` are for other nodes; a client gets `NO_LEADER`. Full disks are named.

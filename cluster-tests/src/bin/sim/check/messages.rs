@@ -163,8 +163,10 @@ impl Messages {
             "{partition}: {id:?} was refused but is at offset {offset}"
         );
         if let Some(&earlier) = sent.offsets.last() {
-            // As on Kafka, a retry is stored again if its producer was evicted in between.
-            let was_evicted = |id| self.producers.was_evicted_since(id, earlier);
+            // As on Kafka, a retry is stored again if its producer was evicted while it was in flight. That may be before its
+            // first copy: the retry of an earlier batch is then out of order, and the client sends both again.
+            let since = earlier.min(sent.not_before.saturating_sub(1));
+            let was_evicted = |id| self.producers.was_evicted_since(id, since);
             require!(
                 NoDuplicate,
                 sent.producer.is_some_and(was_evicted),

@@ -70,6 +70,9 @@ struct Pipe {
     broken: bool,
     /// Nothing arrives, while other connections work.
     hangs: bool,
+    /// Of a dialler's pipe, until its first write after the hello: since when those bytes may have waited for the connection.
+    dialled_at: Option<Millis>,
+    has_greeted: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
@@ -273,6 +276,7 @@ impl Network {
         from: Host,
         to: Host,
         port: u16,
+        began: Millis,
     ) -> Option<io::Result<Socket>> {
         if !self.passes(from, to) || !self.passes(to, from) || self.link(from, to).drops_dials {
             return None;
@@ -287,6 +291,7 @@ impl Network {
             ..Pipe::default()
         };
         self.pipes.extend([pipe(from, to), pipe(to, from)]);
+        self.pipes[socket.0].dialled_at = (from != Host::CLIENTS).then_some(began);
         backlog.sockets.push_back((socket.peer(), from));
         wake(&mut backlog.acceptor);
         Some(Ok(socket))
@@ -333,7 +338,9 @@ impl Network {
         let len = bytes.len();
         pipe.unread_bytes += len;
         if len > 0 {
-            let (bytes, sent) = (bytes.into(), now());
+            let has_greeted = std::mem::replace(&mut pipe.has_greeted, true);
+            let queued_at = pipe.dialled_at.take_if(|_| has_greeted);
+            let (bytes, sent) = (bytes.into(), queued_at.unwrap_or_else(now));
             self.send(socket, Packet::Data { bytes, sent });
         }
         Poll::Ready(Ok(len))

@@ -45,9 +45,10 @@ impl Interface {
         let (to, port) = resolve(address)?;
         let delay = |from, to| self.network.lock().link(from, to).delay;
         let round_trip = 1 + delay(self.host, to) + delay(to, self.host);
+        let began = super::now();
         sleep(Duration::from_millis(round_trip)).await;
         loop {
-            let answer = self.network.lock().connect(self.host, to, port);
+            let answer = self.network.lock().connect(self.host, to, port, began);
             match answer {
                 Some(socket) => return Ok(self.stream(socket?)),
                 None => sleep(SYN_RETRANSMIT).await,

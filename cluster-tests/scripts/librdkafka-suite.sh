@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Runs librdkafka's C test suite, and prints each test's result. See docs/librdkafka.md.
 #
-# usage: librdkafka-suite.sh [-p classic|consumer|share] [-j JOBS] [-o DIR] IMPRINT|kafka [NUMBER...]
+# usage: librdkafka-suite.sh [-p classic|consumer|share] [-j JOBS] [-1] [-o DIR] IMPRINT|kafka [NUMBER...]
 #   -p  the group protocol; default: classic. `share` selects the tests of share groups, and the others leave them out
 #   -j  tests at a time, each with a new cluster of three nodes; default: 8
+#   -1  the tests share one cluster, except those that need other settings
 #   -o  for the logs; default: target/scripts/librdkafka
 # `kafka` runs Apache Kafka instead. The default is every test that uses a cluster.
 # Each job uses 12 ports, from PORT up.
@@ -11,11 +12,12 @@ set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-protocol=classic jobs=8 out=$WORK/librdkafka
-while getopts p:j:o: option; do
+protocol=classic jobs=8 out=$WORK/librdkafka shared=
+while getopts p:j:1o: option; do
   case $option in
     p) protocol=$OPTARG ;;
     j) jobs=$OPTARG ;;
+    1) shared=true ;;
     o) out=$OPTARG ;;
     *) exit 2 ;;
   esac
@@ -97,8 +99,8 @@ EOF
   exec java/run-class.sh kafka.Kafka "$file"
 }
 
-# run_test SCENARIO-NAME: runs in a process of its own, which has a `slot`.
-run_test() {
+# start_cluster SCENARIO-NAME: runs in a process of its own, which has a `slot`. The nodes end with it.
+start_cluster() {
   run=$1 auto_create=false nodes=()
   local node
   [[ $run == noautocreate-* ]] || auto_create=true
@@ -115,6 +117,12 @@ run_test() {
   else
     "$server" --server "$(addresses 0)" cluster wait-ready
   fi
+}
+
+# run_test SCENARIO-NAME
+run_test() {
+  run=$1
+  if [[ $shared && $run == default-* ]]; then slot=$jobs; else start_cluster "$run"; fi
   printf 'bootstrap.servers=%s\ntest.timeout.multiplier=2\n' "$(addresses 3)" >"$run.conf"
   local version=4.0.0
   [[ $protocol != share ]] || version=4.2.0 protocol=consumer
@@ -122,12 +130,16 @@ run_test() {
     TEST_CONSUMER_GROUP_PROTOCOL=$protocol timeout 1500 "$suite/build/tests/test-runner" -L -p1 -s "${run%-*}"
 }
 
-export -f address addresses serve_imprint serve_kafka run_test until_true die say
-export server suite work out protocol
-# The longest tests have high numbers, so those start first. 0055 measures latency, so it starts last.
-# shellcheck disable=SC2016
-sort -r <<<"$tests" | awk '/-0055/ { last = $0; next } { print } END { if (last) print last }' |
-  xargs -P "$jobs" --process-slot-var slot -I {} bash -c '(set -e; run_test {}) >"$out/{}.log" 2>&1 || true'
+export -f address addresses serve_imprint serve_kafka start_cluster run_test until_true die say
+export server suite work out protocol shared jobs
+(
+  [[ -z $shared ]] || slot=$jobs start_cluster default-shared
+  # The longest tests have high numbers, so those start first. 0055 measures latency, so it starts last.
+  # shellcheck disable=SC2016
+  sort -r <<<"$tests" | awk '/-0055/ { last = $0; next } { print } END { if (last) print last }' |
+    xargs -P "$jobs" --process-slot-var slot -I {} bash -c '(set -e; run_test {}) >"$out/{}.log" 2>&1 || true'
+  [[ -z $shared || $server == kafka ]] || "$server" --server "$(slot=$jobs addresses 0)" cluster health || true
+)
 
 # The logs decide, since a runner may crash.
 for test in $tests; do

@@ -69,14 +69,26 @@ impl<T> WriteBatch<T> {
     /// Writes everything. `done` gets each owner when its frame's last byte has been taken. A peer that takes less than
     /// its [`Pace`] asks for makes it fail with `TimedOut`.
     pub(crate) async fn write_to<W: AsyncWrite + Unpin>(
+        self,
+        stream: &mut W,
+        stall: Duration,
+        done: impl FnMut(T),
+    ) -> io::Result<()> {
+        self.write_watched(stream, stall, |_| (), done).await
+    }
+
+    /// As [`WriteBatch::write_to`]. `left` gets the bytes that remain, before each attempt to write them.
+    pub(crate) async fn write_watched<W: AsyncWrite + Unpin>(
         mut self,
         stream: &mut W,
         stall: Duration,
+        left: impl Fn(u64),
         mut done: impl FnMut(T),
     ) -> io::Result<()> {
         self.seal();
         let mut pace = Pace::new(stall);
         while !self.chunks.is_empty() {
+            left(self.end - self.written);
             let taken = {
                 let mut slices = [IoSlice::new(&[]); MAX_SLICES];
                 let count = self.slices(&mut slices);

@@ -9,7 +9,7 @@ use super::{
     local::LocalNode,
     routing::{
         Router,
-        leader::{Effect, confirm_leader, pause_to_repeat, propose_failure},
+        leader::{Effect, LEFT_OUT_TIMEOUT, confirm_leader, pause_to_repeat, propose_failure},
     },
 };
 use crate::{
@@ -187,11 +187,16 @@ impl Control {
         }
         let batch = batch_for(command, self.clock.now_micros())
             .map_err(|error| Failure::new(Reason::InvalidArgument, error.to_string()))?;
-        let proposed = replica
-            .propose(batch, None, context.deadline)
-            .await
-            .map_err(propose_failure)?;
-        Ok(proposed.reply)
+        // A leader that is cut off never hears of its successor. Its client can try another node.
+        let left_out = async {
+            tokio::time::sleep(LEFT_OUT_TIMEOUT).await;
+            self.node.until_left_out().await;
+        };
+        tokio::select! {
+            biased;
+            proposed = replica.propose(batch, None, context.deadline) => Ok(proposed.map_err(propose_failure)?.reply),
+            () = left_out => Err(Failure::outcome_unknown("this node has lost touch with the majority")),
+        }
     }
 }
 

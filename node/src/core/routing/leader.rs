@@ -25,7 +25,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How long a node looks for a leader if the majority works without it, or may do so. Its client then tries another node.
 const SIDELINED_TIMEOUT: Duration = Duration::from_millis(200);
-const LEFT_OUT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const LEFT_OUT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before a request with an unknown outcome is repeated.
 const REPEAT_AFTER: Duration = Duration::from_millis(50);
 

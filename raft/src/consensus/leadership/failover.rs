@@ -114,7 +114,7 @@ impl Group {
     }
 
     /// Breaks a split vote, given a rival's vote request and this replica's `answer`. If both are candidates in the same term
-    /// and no third voter is reachable, the one with the more up-to-date log, or else the higher id, campaigns again at once.
+    /// and no third voter is reachable and well, the one with the more up-to-date log, or else the higher id, campaigns again at once.
     pub(crate) async fn resolve_split_vote(
         &self,
         rival: &VoteRequest<TypeConfig>,
@@ -125,10 +125,18 @@ impl Group {
         let goes_first =
             (answer.last_log_id, self.replica) > (rival.last_log_id, candidate.voted_for);
         let is_needed = self.with_metrics(|m| {
-            let voters = || m.membership_config.membership().voter_ids();
-            let others = voters().filter(|id| *id != self.replica && self.is_reachable(m, *id));
+            let membership = m.membership_config.membership();
+            // A deposed leader that is sick still answers, but its longer log refuses both candidates.
+            let is_well = |id: &u64| {
+                let node = membership.get_node(id).map(|node| NodeId(node.node_id));
+                *id == candidate.voted_for
+                    || node.is_some_and(|node| self.peers.sickness(node).is_none())
+            };
+            let others = membership
+                .voter_ids()
+                .filter(|id| *id != self.replica && self.is_reachable(m, *id));
             // With more voters reachable, the rival may be winning with their votes, and a new term would depose it.
-            others.count() == 1
+            others.filter(is_well).count() == 1
         });
         if is_split && goes_first && is_needed && self.may_lead() {
             // An error means that the core has stopped, so there is nothing to do.

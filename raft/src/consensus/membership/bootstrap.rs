@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::consensus::group::Group;
 use crate::consensus::leadership::Metrics;
 use crate::consensus::peer_query::ask_group_state;
-use crate::consensus::types::{Entry, ReplicaNode, log_id};
+use crate::consensus::types::{Entry, ReplicaNode, Vote, log_id};
 use crate::journal::LogPos;
 use crate::rpc::PeerTable;
 
@@ -94,10 +94,12 @@ impl Bootstrap {
             let vote = group.with_metrics(|m| m.vote);
             let leader = self.members.get(&vote.leader_id.voted_for);
             let is_sick = leader.is_some_and(|(node, _)| self.peers.sickness(*node).is_some());
-            if vote.committed && is_sick {
+            // Among three, the candidate's vote and this one are a majority, so no other member can lead in that term.
+            let has_voted = vote.leader_id.term > 0 && vote.leader_id.voted_for != group.replica;
+            if is_sick && (vote.committed || has_voted && self.members.len() <= 3) {
                 let first = log_id(LogPos::default());
                 let request = AppendEntriesRequest {
-                    vote,
+                    vote: Vote::new_committed(vote.leader_id.term, vote.leader_id.voted_for),
                     prev_log_id: None,
                     entries: vec![Entry::new_membership(first, self.nodes().into())],
                     leader_commit: None,

@@ -254,7 +254,8 @@ async fn watch_silence(lane: &Arc<PeerChannel>, peer: &PeerShared) -> End {
     }
 }
 
-/// Pings on this connection; true when not a byte comes back, for too long after the ping left.
+/// Pings on this connection; true when not a byte comes back, for too long after the ping left or the socket
+/// stopped taking what is queued before it.
 async fn is_silent(lane: &Arc<PeerChannel>, peer: &PeerShared) -> bool {
     let limit = lane.config.silence_timeout;
     let Some(node) = peer.found() else {
@@ -275,15 +276,21 @@ async fn is_silent(lane: &Arc<PeerChannel>, peer: &PeerShared) -> bool {
     let answer = ping.wait();
     tokio::pin!(answer);
     let (mut received, mut since) = (lane.received(), Instant::now());
+    let unwritten = || lane.unwritten.load(Ordering::Relaxed);
+    let mut blocked = (unwritten(), since);
     loop {
         tokio::select! {
             biased;
             _ = answer.as_mut() => return false,
             () = sleep(limit / 4) => {}
         }
+        if unwritten() == 0 || unwritten() != blocked.0 {
+            blocked = (unwritten(), Instant::now());
+        }
+        let waited = call.sent_for().unwrap_or_else(|| blocked.1.elapsed());
         if lane.received() != received {
             (received, since) = (lane.received(), Instant::now());
-        } else if since.elapsed() >= limit && call.sent_for().is_some_and(|sent| sent >= limit) {
+        } else if since.elapsed() >= limit && waited >= limit {
             return true;
         } else if lane.class == Class::Bulk && !Bug::SmallPingsProveLink.is_planted() {
             peer.context.bulk_silences.fetch_add(1, Ordering::Relaxed);
@@ -303,10 +310,12 @@ async fn write_calls(lane: &Arc<PeerChannel>, writer: &mut WriteHalf<BoxStream>)
         }
         let mut written = Vec::with_capacity(batch.frames());
         let note = |sending: Sending| written.push(sending.written());
-        if let Err(e) = batch
-            .write_to(writer, lane.config.stall_timeout, note)
-            .await
-        {
+        let left = |bytes| lane.unwritten.store(bytes, Ordering::Relaxed);
+        let result = batch
+            .write_watched(writer, lane.config.stall_timeout, left, note)
+            .await;
+        left(0);
+        if let Err(e) = result {
             return End::Broken(e.to_string());
         }
         for call in written {

@@ -50,6 +50,8 @@ pub(crate) struct PeerChannel {
     state: Mutex<State>,
     /// Bytes that came in, over all connections.
     pub(crate) received: Arc<AtomicU64>,
+    /// The bytes of the current write that the socket has not taken; 0 between writes.
+    pub(crate) unwritten: AtomicU64,
     pub(crate) last_reply: Mutex<Option<Instant>>,
     /// Bytes for replies that callers haven't taken.
     room: Arc<Semaphore>,
@@ -129,6 +131,7 @@ impl PeerChannel {
             backoff_max,
             state: Mutex::new(state),
             received: Arc::default(),
+            unwritten: AtomicU64::new(0),
             last_reply: Mutex::default(),
             room: Arc::new(Semaphore::new(config.max_reply_bytes)),
             work: Notify::new(),

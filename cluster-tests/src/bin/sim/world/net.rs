@@ -20,6 +20,8 @@ const SEGMENT_BYTES: usize = 16 << 10;
 const FIRST_RETRANSMIT: Millis = 200;
 /// Bytes that take longer from write to read are remembered as late.
 const LATE: Millis = 100;
+/// A dial that begins this soon after a reset replaces a connection that it broke.
+const REDIAL_WITHIN: Millis = 1500;
 
 /// One direction between two hosts.
 #[derive(Debug, Default, Clone, Copy)]
@@ -92,6 +94,8 @@ pub struct Network {
     sending: BTreeSet<Socket>,
     listeners: BTreeMap<(Host, u16), Backlog>,
     powered_off: BTreeSet<Host>,
+    /// When each host's connections were last reset.
+    reset_at: BTreeMap<Host, Millis>,
     /// When late bytes were written and when they were read.
     late: Vec<(Millis, Millis)>,
 }
@@ -107,6 +111,7 @@ impl Network {
         Self {
             rng,
             links: BTreeMap::new(),
+            reset_at: BTreeMap::new(),
             pipes: Vec::new(),
             sending: BTreeSet::new(),
             listeners: BTreeMap::new(),
@@ -135,6 +140,7 @@ impl Network {
 
     /// Resets all connections of a host at both ends, as a restarted middlebox does.
     pub fn reset_connections(&mut self, host: Host) {
+        self.reset_at.insert(host, now());
         for socket in (0..self.pipes.len()).map(Socket) {
             let pipe = &mut self.pipes[socket.0];
             if !pipe.reader_closed && (pipe.from == host || pipe.to == host) {
@@ -291,6 +297,14 @@ impl Network {
             ..Pipe::default()
         };
         self.pipes.extend([pipe(from, to), pipe(to, from)]);
+        // A request that met the reset has waited through every dial since.
+        let resets = [from, to].map(|host| self.reset_at.get(&host).copied());
+        let reset = resets
+            .into_iter()
+            .flatten()
+            .filter(|at| at + REDIAL_WITHIN > began)
+            .min();
+        let began = reset.map_or(began, |at| at.min(began));
         self.pipes[socket.0].dialled_at = (from != Host::CLIENTS).then_some(began);
         backlog.sockets.push_back((socket.peer(), from));
         wake(&mut backlog.acceptor);

@@ -73,12 +73,14 @@ impl<'a> Client<'a> {
         sleep(self.actor.rng.within(20..180)).await;
     }
 
-    /// After a failure it starts again from the bootstrap servers.
+    /// After a failure it starts again from the bootstrap servers, and like a real client tries another one first.
     pub async fn ask_any<R: Api>(&mut self, request: &R) -> Option<R::Response> {
         let node = self.actor.rng.pick(&self.brokers);
         let response = self.connections.call(node, request).await;
         if response.is_none() {
             self.brokers.clone_from(&self.actor.nodes);
+            self.brokers
+                .retain(|other| *other != node || self.actor.nodes.len() == 1);
         }
         response
     }

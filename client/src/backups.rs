@@ -39,7 +39,7 @@ impl Backups {
     }
 
     /// Pauses compaction for this long from now, and lists the offsets that it has rewritten, for each partition with the
-    /// setting `compaction`. Zero ends a pause.
+    /// setting `compaction` or `tiered`. Zero ends a pause.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` above 10 minutes, or one of the [common errors](ClientError#common-errors).
@@ -47,7 +47,27 @@ impl Backups {
         &self,
         pause: Duration,
     ) -> Result<Vec<v1::CompactedRanges>, ClientError> {
+        self.pause(pause, false).await
+    }
+
+    /// As [`Backups::pause_compaction`], without the partitions whose leaders do not answer.
+    ///
+    /// # Errors
+    /// As for [`Backups::pause_compaction`].
+    pub async fn pause_compaction_partially(
+        &self,
+        pause: Duration,
+    ) -> Result<Vec<v1::CompactedRanges>, ClientError> {
+        self.pause(pause, true).await
+    }
+
+    async fn pause(
+        &self,
+        pause: Duration,
+        partial: bool,
+    ) -> Result<Vec<v1::CompactedRanges>, ClientError> {
         let request = v1::PauseCompactionRequest {
+            partial,
             pause_ms: u32::try_from(pause.as_millis()).unwrap_or(u32::MAX),
             ..v1::PauseCompactionRequest::default()
         };
@@ -70,7 +90,22 @@ impl Backups {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn checkpoint_with_compaction(&self) -> Result<v1::Checkpoint, ClientError> {
-        let request = v1::GetCheckpointRequest { compaction: true };
+        let request = v1::GetCheckpointRequest {
+            compaction: true,
+            partial: false,
+        };
+        self.client.ask_with(request, self.policy()).await
+    }
+
+    /// As [`Backups::checkpoint_with_compaction`], but a partition whose leader does not answer has a `failure` instead of offsets.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
+    pub async fn partial_checkpoint(&self) -> Result<v1::Checkpoint, ClientError> {
+        let request = v1::GetCheckpointRequest {
+            compaction: true,
+            partial: true,
+        };
         self.client.ask_with(request, self.policy()).await
     }
 
@@ -135,6 +170,17 @@ impl Backups {
         &self,
         request: v1::RestoreBatchesRequest,
     ) -> Result<u64, ClientError> {
+        Ok(self.offer_batches(request).await?.commit_offset)
+    }
+
+    /// As [`Backups::restore_batches`], with the whole reply, which says if the partition waits for uploads.
+    ///
+    /// # Errors
+    /// As for [`Backups::restore_batches`].
+    pub async fn offer_batches(
+        &self,
+        request: v1::RestoreBatchesRequest,
+    ) -> Result<v1::RestoreBatchesResponse, ClientError> {
         let key = partition_key(&request.topic, request.partition);
         let policy = Policy {
             want: Want::Leader(key.clone()),
@@ -144,7 +190,7 @@ impl Backups {
         if let Some(leader) = &reply.served_by {
             self.client.learn_leader(&key, leader);
         }
-        Ok(reply.commit_offset)
+        Ok(reply)
     }
 
     /// Sets committed offsets of a consumer group.

@@ -23,7 +23,7 @@ impl Admin {
         self.client.ask(v1::GetTieringRequest {}).await
     }
 
-    /// Sets the bucket, `s3://BUCKET/PREFIX` or a directory that all nodes share, once every node has proved access.
+    /// Sets the bucket, such as `s3://BUCKET/PREFIX` or a directory that all nodes share, once every node has proved access.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` with the node and the cause, or if another URL is in use; or one of the [common
@@ -31,6 +31,25 @@ impl Admin {
     pub async fn set_tiering(&self, url: &str) -> Result<v1::TieringStatus, ClientError> {
         let request = v1::SetTieringRequest {
             url: url.to_owned(),
+            ..Default::default()
+        };
+        self.client.ask_with(request, patient()).await
+    }
+
+    /// Starts a move to a copy of the bucket: the cluster holds uploads and deletes, verifies every object at `url`, and then changes
+    /// its URL. A mismatch ends the move, unless `wait_for_copy` is set. [`Admin::tiering`] shows the outcome.
+    ///
+    /// # Errors
+    /// As for [`Admin::set_tiering`].
+    pub async fn move_tiering(
+        &self,
+        url: &str,
+        wait_for_copy: bool,
+    ) -> Result<v1::TieringStatus, ClientError> {
+        let request = v1::SetTieringRequest {
+            url: url.to_owned(),
+            copied: true,
+            wait_for_copy,
         };
         self.client.ask_with(request, patient()).await
     }

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs and builds the Kafka client programs of cluster-tests/kafka, unless they are cached.
 #
-# usage: kafka-clients.sh [kcat|java|java3|python|go|node|oidc|flink]...     default: all but flink, which only a long test needs
+# usage: kafka-clients.sh [kcat|java|java3|python|go|node|oidc|azurite|flink]...     default: all but flink, which only a long test needs
 # Prints the directory of each.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
@@ -50,11 +50,14 @@ install_go() {
 
 install_node() {
   have npm || install_packages nodejs npm
-  cp ./*.js ./*.json "$1"
+  cp ./*.js* "$1"
   quietly npm ci --prefix "$1" --ignore-scripts --no-audit --no-fund
 }
 
-(($#)) || set -- kcat java java3 python go node oidc
+# Not a client: the emulator of Azure Blob Storage.
+install_azurite() { install_node "$1"; }
+
+(($#)) || set -- kcat java java3 python go node oidc azurite
 mkdir -p "$CACHE/kafka-clients"
 for client; do
   case $client in
@@ -66,8 +69,8 @@ for client; do
     java) inputs=("$ROOT"/cluster-tests/{kafka/java/*.java,apache-kafka/pom.xml}) ;;
     java3) inputs=("$ROOT"/cluster-tests/kafka/{java/Client.java,java3/pom.xml}) ;;
     python) inputs=("$ROOT/cluster-tests/kafka/python/requirements.txt") ;;
-    go | node | oidc | flink) inputs=("$ROOT/cluster-tests/kafka/$client"/*.*) ;;
-    *) die "no client $client; there are: kcat java java3 python go node oidc flink" ;;
+    go | node | oidc | azurite | flink) inputs=("$ROOT/cluster-tests/kafka/$client"/*.*) ;;
+    *) die "no client $client; there are: kcat java java3 python go node oidc azurite flink" ;;
   esac
   dir=$CACHE/kafka-clients/$client-$(cat "${inputs[@]}" | cksum | cut -d ' ' -f 1)
   exec 9>"$dir.lock"

@@ -170,6 +170,9 @@ pub async fn write_features(cluster: &mut Cluster, contents: Contents) -> v1::To
     restored_topic::write(cluster);
     tiered::write(cluster).await;
     tiered::change_prefix(cluster).await;
+    if contents >= Contents::Version5 {
+        tiered::fail_to_move(cluster);
+    }
     users::write(cluster).await;
     bindings::write(cluster).await;
     rights::write(cluster);
@@ -207,5 +210,6 @@ pub async fn check_features(cluster: &Cluster, contents: Contents) {
     }
     if contents >= Contents::Version5 {
         safeguards::check(cluster).await;
+        tiered::check_failed_move(cluster).await;
     }
 }

@@ -165,6 +165,27 @@ impl Links {
     }
 }
 
+/// One link to a server that is not a node, shared by all connections to it.
+pub struct Uplink(Links);
+
+impl Uplink {
+    /// No node has this id.
+    const SERVER: u64 = 0;
+
+    pub async fn open(port: u16) -> Self {
+        Self(Links::open([(Self::SERVER, port)].into()).await)
+    }
+
+    pub fn address(&self) -> String {
+        self.0.address(Self::SERVER)
+    }
+
+    pub fn shape(&self, round_trip: Duration, megabits: u64) {
+        self.0.set_round_trip(round_trip);
+        self.0.set_bandwidth(Some(megabits));
+    }
+}
+
 impl Network {
     fn shape(&self) -> MutexGuard<'_, Shape> {
         self.shape.lock().unwrap_or_else(PoisonError::into_inner)
@@ -183,7 +204,11 @@ impl Network {
     async fn connect(&self, mut dialler: TcpStream, node: u64, port: u16) -> io::Result<()> {
         let mut hello = [0; HELLO_PREFIX];
         dialler.read_exact(&mut hello).await?;
-        let from = node_id(&hello);
+        let from = if node == Uplink::SERVER {
+            1
+        } else {
+            node_id(&hello)
+        };
         let carry = async {
             // What the TCP handshake would have taken.
             let connected = Instant::now() + self.shape().round_trip;

@@ -102,11 +102,16 @@ impl Seaweed {
     /// What a command needs for HTTP.
     pub fn env(&self) -> Vec<(&'static str, String)> {
         let mut env = Vec::from(CREDENTIALS.map(|(name, value)| (name, value.to_owned())));
-        env.push((
-            "AWS_ENDPOINT_URL",
-            format!("http://127.0.0.1:{}", self.ports[3][0]),
-        ));
+        env.push(("AWS_ENDPOINT_URL", self.http_endpoint()));
         env
+    }
+
+    pub fn http_endpoint(&self) -> String {
+        format!("http://127.0.0.1:{}", self.ports[3][0])
+    }
+
+    pub fn https_port(&self) -> u16 {
+        self.https_port
     }
 
     pub fn https_endpoint(&self) -> String {
@@ -147,6 +152,37 @@ impl Seaweed {
         let sizes = output(&mut curl).expect("the objects exist");
         let bytes = |line: &str| line.parse::<u64>().expect("a size");
         sizes.lines().map(bytes).sum()
+    }
+
+    /// The bytes per second of a download through `endpoint`, which ends after 4 s.
+    pub fn download_rate(&self, endpoint: &str, name: &str) -> f64 {
+        let mut curl = self.curl();
+        curl.args(["-m", "4", "-o", "/dev/null", "-w", "%{speed_download}"]);
+        let output = curl
+            .arg(format!("{endpoint}/{BUCKET}/{name}"))
+            .output()
+            .expect("curl runs");
+        String::from_utf8_lossy(&output.stdout)
+            .parse()
+            .expect("a rate")
+    }
+
+    /// `name` may have a range of curl's, such as `[1-9]`.
+    pub fn upload(&self, file: &Path, name: &str) {
+        let (body, url) = (
+            format!("@{}", file.display()),
+            self.url(&format!("/{name}")),
+        );
+        let put = [
+            "-X",
+            "PUT",
+            "-H",
+            "Content-Type: text/plain",
+            "--data-binary",
+            &body,
+            &url,
+        ];
+        output(self.curl().args(put)).expect("the server stores it");
     }
 
     /// `STOP` makes every request hang, until `CONT`.

@@ -516,6 +516,37 @@ tests:
               runbook_url: docs/operations.md#tiering-alerts
       - {alertname: ImprintObjectLost, eval_time: 11m}
 
+  - name: the bucket refuses deletes for ten minutes, and uploads briefly
+    interval: 1m
+    input_series:
+      - {series: 'imprint_tier_failing{job="imprint", instance="a", work="delete"}', values: 3x10 0}
+      - {series: 'imprint_tier_failing{job="imprint", instance="a", work="upload"}', values: 0x8 1x2}
+    alert_rule_test:
+      - {alertname: ImprintTieringFailing, eval_time: 9m}
+      - alertname: ImprintTieringFailing
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a, work: delete}
+            exp_annotations:
+              summary: "a keeps failing to delete in tiered storage."
+              runbook_url: docs/operations.md#tiering-alerts
+      - {alertname: ImprintTieringFailing, eval_time: 11m}
+
+  - name: tiering is paused until it is resumed
+    interval: 1m
+    input_series:
+      - {series: 'imprint_tier_paused{job="imprint", instance="a"}', values: 1x5 0}
+    alert_rule_test:
+      - {alertname: ImprintTieringPaused, eval_time: 4m}
+      - alertname: ImprintTieringPaused
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a}
+            exp_annotations:
+              summary: "a uploads and deletes nothing, since another cluster may use its objects."
+              runbook_url: docs/operations.md#tiering-alerts
+      - {alertname: ImprintTieringPaused, eval_time: 6m}
+
   - name: a certificate enters its last 14 days and is renewed
     interval: 1m
     input_series:

@@ -257,6 +257,22 @@ groups:
           summary: "{{ $labels.instance }} finds an object of a tiered partition missing or altered."
           runbook_url: docs/operations.md#tiering-alerts
 
+      - alert: ImprintTieringFailing
+        expr: imprint_tier_failing > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps failing to {{ $labels.work }} in tiered storage."
+          runbook_url: docs/operations.md#tiering-alerts
+
+      - alert: ImprintTieringPaused
+        expr: imprint_tier_paused == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uploads and deletes nothing, since another cluster may use its objects."
+          runbook_url: docs/operations.md#tiering-alerts
+
   - name: imprint-certificate
     rules:
       - alert: ImprintCertificateExpiring

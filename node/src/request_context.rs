@@ -117,6 +117,11 @@ impl CallContext {
         self.identity.principal()
     }
 
+    /// Those who read from the bucket take turns by this number.
+    pub fn reader(&self) -> u64 {
+        self.principal().map_or(0, Principal::connection_number)
+    }
+
     /// The same context, with a deadline no later than `timeout` from now.
     pub fn within(&self, timeout: Duration) -> Self {
         Self {

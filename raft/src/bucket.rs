@@ -37,6 +37,15 @@ pub trait Bucket: Send + Sync + fmt::Debug + 'static {
     /// The last components of the objects and directories directly in `dir`, in any order.
     async fn list(&self, dir: &str) -> Result<Vec<String>, BucketError>;
 
+    /// A part of [`Bucket::list`], and the `token` of the next part, if there is one.
+    async fn list_page(
+        &self,
+        dir: &str,
+        _token: Option<String>,
+    ) -> Result<(Vec<String>, Option<String>), BucketError> {
+        Ok((self.list(dir).await?, None))
+    }
+
     /// Succeeds also if there is no such object.
     async fn delete(&self, name: &str) -> Result<(), BucketError>;
 }

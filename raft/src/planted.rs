@@ -83,6 +83,10 @@ pub enum Bug {
     BlockedLeaderIsVouchedFor,
     /// An EndTxn of transaction version 2 leaves the producer's epoch as it is.
     EndKeepsEpoch,
+    /// A cluster deletes objects under its prefix although a copy of it may have uploaded them.
+    SweepWithoutProof,
+    /// An object counts as missing although the node may be asking the wrong bucket.
+    MissingWithoutProof,
 }
 
 #[cfg(debug_assertions)]

@@ -91,6 +91,28 @@ async fn a_rolling_upgrade_from_the_last_release_is_rolled_back_and_calls_are_fo
     users::check(&mut cluster).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
+async fn the_objects_of_the_last_release_are_read_and_expire() {
+    let mut cluster = Cluster::start_all_with(&binary_in(LAST)).await;
+    tiered::write(&cluster).await;
+    cluster.kill_all();
+    (1..=3).for_each(|id| cluster.use_binary(id, binary()));
+    cluster.set(&[
+        ("IMPRINT_TIER_SWEEP_INTERVAL", "200ms"),
+        ("IMPRINT_STORAGE_RETENTION_CHECK", "200ms"),
+    ]);
+    cluster.start_all().await;
+    cluster.wait_version(5).await;
+    tiered::check(&cluster);
+    cluster.imprint_ok(&["topic", "alter", tiered::TOPIC, "--set", "retention_ms=1"]);
+    eventually("only claims are left", async || {
+        let files = imprint_cluster_tests::tamper::files_below(&cluster.dir().join("bucket"));
+        files.iter().all(|file| file.extension().is_none())
+    })
+    .await;
+}
+
 /// The old node would not follow a limit entry, so none may be written while it is there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]

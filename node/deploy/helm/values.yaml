@@ -110,7 +110,7 @@ monitoring:
 backup:
   # In cron's syntax. Turns the job on.
   schedule: ""
-  # Either s3://BUCKET/PREFIX, or the name of a PersistentVolumeClaim of yours.
+  # Either a URL with s3://, az:// or gs://, or the name of a PersistentVolumeClaim of yours.
   url: ""
   claim: ""
   # A Secret with AWS_* variables.

@@ -25,6 +25,20 @@ pub(crate) struct Principal {
 }
 
 impl Principal {
+    /// A number for the client's connection, or for its host if the request was forwarded.
+    pub fn connection_number(&self) -> u64 {
+        let host = match self.host {
+            Some(IpAddr::V4(ip)) => u64::from(ip.to_bits()),
+            Some(IpAddr::V6(ip)) => ip.to_bits() as u64,
+            None => 0,
+        };
+        let port = self
+            .origin
+            .as_ref()
+            .map_or(0, |origin| origin.address.port());
+        host.rotate_left(16) ^ u64::from(port)
+    }
+
     /// A client that has connected and not authenticated.
     pub fn connected(address: SocketAddr, session: Session) -> Self {
         let origin = Origin {

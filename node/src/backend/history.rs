@@ -5,6 +5,7 @@
 use super::Replica;
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
+use imprint_raft::bucket::Bucket;
 use imprint_raft::consensus::history::{
     HistoryStatus, LocalRetention, Scratch, StepError, TierError, TierStatus,
 };
@@ -66,6 +67,26 @@ pub trait History: Send + Sync {
     async fn verify_row(&self, row: &Row) -> Result<Vec<String>, TierError>;
     /// `None` if a read at `offset` would not wait for the bucket. Otherwise the load has begun, and outlives the future.
     fn remote_wait(&self, offset: u64) -> Option<BoxFuture<'static, ()>>;
+    /// As [`History::remote_wait`]. Readers with different numbers take turns.
+    fn remote_wait_for(&self, offset: u64, _reader: u64) -> Option<BoxFuture<'static, ()>> {
+        self.remote_wait(offset)
+    }
+    /// As [`History::evict`], up to the first upload whose Prepare entry fails `is_protected`.
+    async fn evict_protected(
+        &self,
+        _keep: LocalRetention,
+        _is_protected: &(dyn Fn(LogPos) -> bool + Send + Sync),
+    ) -> Result<(), TierError> {
+        Err(TierError::NoBucket)
+    }
+    /// As [`History::verify_row`], for the copies of the objects in another bucket.
+    async fn verify_copy(
+        &self,
+        _row: &Row,
+        _copy: Arc<dyn Bucket>,
+    ) -> Result<Vec<String>, TierError> {
+        Err(TierError::NoBucket)
+    }
 }
 
 impl dyn Replica + '_ {
@@ -96,9 +117,9 @@ impl dyn Replica + '_ {
         evicted_end.max(self.offsets().start)
     }
 
-    /// See [`History::remote_wait`].
-    pub(crate) fn remote_wait(&self, offset: u64) -> Option<BoxFuture<'static, ()>> {
-        self.history()?.remote_wait(offset)
+    /// See [`History::remote_wait_for`].
+    pub(crate) fn remote_wait(&self, offset: u64, reader: u64) -> Option<BoxFuture<'static, ()>> {
+        self.history()?.remote_wait_for(offset, reader)
     }
 
     /// Offsets below this are read from history files; 0 without history.

@@ -5,6 +5,9 @@ use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::atomic::AtomicU64, time::Duration};
 use tokio::time::Instant;
 
+pub(crate) const IN_BUCKET: &str =
+    "the partition has segments in the bucket; retention or a trim must delete them first";
+
 /// The bytes that a pass has read, and an estimate of all that it will read.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Progress {
@@ -19,6 +22,8 @@ pub(crate) struct Status {
     pub requested: u64,
     /// Since when a pass has been waiting or running.
     pub due_since: Option<Instant>,
+    /// A pass is due, and cannot run because of [`IN_BUCKET`].
+    pub is_blocked: bool,
     pub pass: Option<Progress>,
     /// Why the last attempt failed, until one succeeds.
     pub failure: Option<String>,

@@ -19,7 +19,7 @@ mod key_map;
 mod rewrite;
 
 pub(crate) use backlog::{Backlog, bytes_of};
-pub(crate) use board::{Board, Progress};
+pub(crate) use board::{Board, IN_BUCKET, Progress};
 pub(crate) use fates::{Fates, Scan, Survey};
 pub(crate) use inputs::{Inputs, Job};
 pub(crate) use key_map::KeyMap;

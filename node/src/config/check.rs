@@ -65,7 +65,7 @@ pub(super) fn check(written: &Written, problems: &mut Vec<ConfigError>) -> NodeC
     reader.tls();
     reader.admins();
     reader.oidc();
-    reader.s3_endpoint();
+    reader.bucket_endpoints();
     config
 }
 
@@ -227,20 +227,30 @@ impl Reader<'_> {
         }
     }
 
-    fn s3_endpoint(&mut self) {
-        let Some(endpoint) = self.get(keys::TIER_S3_ENDPOINT) else {
-            return;
-        };
-        let path = keys::TIER_S3_ENDPOINT.path;
-        if endpoint.contains('@') {
+    fn bucket_endpoints(&mut self) {
+        for key in [
+            keys::TIER_S3_ENDPOINT,
+            keys::TIER_AZURE_ENDPOINT,
+            keys::TIER_GCS_ENDPOINT,
+        ] {
+            if let Some(endpoint) = self.get(key) {
+                self.bucket_endpoint(key.path, &endpoint);
+            }
+        }
+    }
+
+    fn bucket_endpoint(&mut self, path: &'static str, endpoint: &str) {
+        let has_token = path == keys::TIER_AZURE_ENDPOINT.path && endpoint.contains('?');
+        if has_token || endpoint.contains('@') {
+            let file = path.replace("endpoint", "credentials_file");
             self.refuse(
                 path,
-                "has a user or password; those belong in tier.s3_credentials_file",
+                format!("has a user, password or token; those belong in {file}"),
             );
             if let Some(ConfigError::Value { value, .. }) = self.problems.last_mut() {
                 "(hidden)".clone_into(value);
             }
-        } else if crate::object_stores::http_url(&endpoint).is_none() {
+        } else if crate::object_stores::http_url(endpoint).is_none() {
             self.refuse(path, "is not an http:// or https:// URL");
         }
     }

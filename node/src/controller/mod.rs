@@ -17,6 +17,7 @@
 pub(crate) mod assignment;
 pub(crate) mod command;
 pub(crate) mod configs;
+pub(crate) mod custody;
 pub(crate) mod deletion;
 pub(crate) mod epochs;
 pub(crate) mod kafka_access;

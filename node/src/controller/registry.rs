@@ -45,6 +45,10 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::tiering::SetBucket>(),
     Handler::of::<super::tiering::PauseTiering>(),
     Handler::of::<super::tiering::ResumeTiering>(),
+    Handler::of::<super::custody::ClaimPrefix>(),
+    Handler::of::<super::custody::NoteSecondOwner>(),
+    Handler::of::<super::custody::StartMove>(),
+    Handler::of::<super::custody::ReportMove>(),
     // 160 to 179: share groups.
     Handler::of::<super::CreateQueuesTopic>(),
 ];
@@ -81,6 +85,7 @@ macro_rules! sections {
 
 sections! {
     tiering: super::tiering::TieringRecord,
+    custody: super::custody::CustodyRecord,
     epochs: super::epochs::EpochBases,
     configs: super::configs::ConfigsRecord,
     users: crate::access::users::Users,

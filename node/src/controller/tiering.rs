@@ -61,12 +61,18 @@ impl TieringRecord {
         self.is_used && self.url.is_some()
     }
 
+    pub fn is_fixed_at(&self, url: &str) -> bool {
+        self.is_used && self.url.as_deref() == Some(url)
+    }
+
     /// Fails if the URL would replace one that is fixed.
     pub fn check_url(&self, url: &str) -> Result<(), Failure> {
         match &self.url {
             Some(fixed) if self.is_used && fixed != url => Err(Failure::invalid(
                 "url",
-                format!("the bucket is {fixed:?}, and cannot change once a topic has been tiered"),
+                format!(
+                    "the bucket is {fixed:?}, and cannot change once a topic has been tiered, unless its objects were copied: see --copied"
+                ),
             )),
             _ => Ok(()),
         }

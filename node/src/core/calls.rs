@@ -22,7 +22,6 @@ use crate::{
     },
     failure::Failure,
     request_context::CallContext,
-    tiering::Location,
 };
 use futures_util::future::BoxFuture;
 use imprint_proto::{unary::Method, v1};
@@ -148,7 +147,7 @@ macro_rules! with_calls {
                 // A URL that is refused may hold a password.
                 set_tiering(SetTieringRequest) -> TieringStatus
                     { admin.set_tiering, needs OPERATOR,
-                      audit if Location::parse(&r.url).is_ok() { whole(r) } else { whole(&Self::default()) }, waits LONG }
+                      audit if crate::tiering::location(&r.url).is_ok() { whole(r) } else { whole(&Self::default()) }, waits LONG }
                 resume_tiering(ResumeTieringRequest) -> TieringStatus { admin.resume_tiering, needs OPERATOR, audit whole(r), waits LONG }
                 purge_tiering(PurgeTieringRequest) -> PurgeTieringResponse
                     { admin.purge_tiering, needs OPERATOR, audit whole(r), waits LONG }

@@ -9,15 +9,21 @@ use crate::{
 };
 use imprint_proto::{ids::NodeId, v1};
 use imprint_raft::disk::SpaceLevel;
+use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
+use tokio::time::Instant;
 
 /// Somebody has to make room first: asking more often helps nobody.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// By then a node has looked at its disk, and told the others.
+const REPORTED_WITHIN: Duration = Duration::from_millis(1300);
 
 /// Refuses writes to replicas that are low on disk space.
 pub(crate) struct DiskGuard {
     node: Arc<LocalNode>,
     room: Arc<RoomBoard>,
+    /// The appends of restores that the reports of free space may not show yet.
+    restored: Mutex<Vec<(Instant, u64)>>,
 }
 
 impl DiskGuard {
@@ -25,6 +31,7 @@ impl DiskGuard {
         Arc::new(Self {
             node: Arc::clone(node),
             room: Arc::clone(&parts.room),
+            restored: Mutex::default(),
         })
     }
 
@@ -65,6 +72,32 @@ impl DiskGuard {
             Verdict::HandOver => Err(self.disk_low(Reason::DiskLowHere, &[self.node.node_id()])),
             Verdict::Refuse => Err(self.disk_low(Reason::DiskLow, &nodes)),
         }
+    }
+
+    /// Whether a replica's disk has used half of the space that evictions keep free above the soft floor.
+    pub(crate) fn is_tight(&self, replica: &dyn Replica) -> bool {
+        self.is_tight_after(replica, 0)
+    }
+
+    fn is_tight_after(&self, replica: &dyn Replica, bytes: u64) -> bool {
+        let nodes = replica.voter_nodes().into_iter();
+        nodes.filter(|node| self.node.is_alive(*node)).any(|node| {
+            let room = self.room.of(self.node.node_id(), node);
+            room.spare_bytes()
+                .is_some_and(|spare| spare < room.soft_bytes / 2 + bytes)
+        })
+    }
+
+    /// Whether a restore may append `bytes` of a tiered topic now, and leave room for other topics.
+    pub(super) fn admit_restored(&self, replica: &dyn Replica, bytes: u64) -> bool {
+        let mut recent = self.restored.lock();
+        recent.retain(|(at, _)| at.elapsed() < REPORTED_WITHIN);
+        // The leaders on the other nodes append as much.
+        let leaders = replica.voter_nodes().len() as u64;
+        let unreported: u64 = recent.iter().map(|(_, bytes)| bytes * leaders).sum();
+        let is_admitted = !self.is_tight_after(replica, unreported);
+        recent.extend((is_admitted && bytes > 0).then(|| (Instant::now(), bytes)));
+        is_admitted
     }
 
     /// Names the one of `nodes` that is shortest of room.

@@ -1,7 +1,7 @@
 //! The typed senders and the dispatch of forwarded calls, made from the rows of `forward/calls.rs`.
 
 use super::{
-    Core, PurgePartition,
+    Core, PurgePartition, VerifyCopy,
     fetch::locate::RecordTimeQuery,
     operations::{LeaderTransfer, activity::NodeActivity, survey::NodeReport},
     queues::calls::{CoordinatorReply, QueueCall},

@@ -60,6 +60,7 @@ pub(super) fn history_problem(status: &HistoryStatus) -> Option<String> {
 pub(crate) struct Health {
     node: Arc<LocalNode>,
     disks: Arc<DiskGuard>,
+    compaction: Arc<crate::compaction::Board>,
     clock: Option<Arc<ClusterClock>>,
     wall_clock: Arc<dyn Clock>,
     shards: Arc<Shards>,
@@ -75,10 +76,12 @@ impl Health {
         parts: &CoreParts,
         node: &Arc<LocalNode>,
         disks: &Arc<DiskGuard>,
+        compaction: &Arc<crate::compaction::Board>,
     ) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(node),
             disks: Arc::clone(disks),
+            compaction: Arc::clone(compaction),
             clock: parts.room.clock().cloned(),
             wall_clock: Arc::clone(&parts.clock),
             shards: Arc::clone(&parts.shards),
@@ -205,6 +208,7 @@ impl Health {
         );
         problems.extend(state.unfinished_restores());
         problems.extend(self.tiering_problem());
+        problems.extend(self.compaction_problem());
         let renewals = state.volumes.renewals().keys();
         let awaited = renewals.filter(|node| state.volumes.is_awaited(**node));
         problems.extend(awaited.map(|node| {

@@ -42,7 +42,7 @@ mod verifier;
 
 #[doc(hidden)]
 pub use crate::request::Caller as StreamCaller;
-pub(crate) use admin::objects::PurgePartition;
+pub(crate) use admin::objects::{PurgePartition, VerifyCopy};
 pub(crate) use fetch::{
     expand::Form,
     locate::{Located, Lookup},
@@ -132,7 +132,7 @@ pub struct Core {
     pub(crate) control: Arc<Control>,
     produce: Arc<Produce>,
     fetch: Arc<Fetch>,
-    admin: Arc<Admin>,
+    pub(crate) admin: Arc<Admin>,
     pub(crate) users: access::UserAdmin,
     pub(crate) logins: Arc<access::Logins>,
     pub(crate) operations: operations::Operations,
@@ -165,7 +165,7 @@ impl Core {
         let produce = Produce::new(&parts, &node, &router, &control, &disks);
         let retention = Arc::new(RetentionState::default());
         let compaction = Arc::new(Board::default());
-        let health = Health::new(&parts, &node, &disks);
+        let health = Health::new(&parts, &node, &disks, &compaction);
         let fetch = Fetch::new(&parts, &node, &router);
         let base = Base {
             parts: &parts,
@@ -215,7 +215,6 @@ impl Core {
         self.produce.budgets.forget(group.0);
         self.fetch.times.forget(group);
         self.retention.forget(group);
-        self.node.tiering.forget(group);
         self.router.forget(group);
         self.parts.shards.forget(group);
     }

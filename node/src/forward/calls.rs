@@ -88,6 +88,8 @@ macro_rules! with_forwarded_calls {
                     { Box::pin(core.admin.purge_here(&r, context)).await?, rights PurgeTieringRequest }
                 VerifyObjects = 92, verify_objects(proto v1::VerifyObjectsRequest => proto v1::VerifyObjectsResponse)
                     { Box::pin(core.admin.verify_objects(r, context)).await?, rights request }
+                VerifyCopy = 93, verify_copy(envelope VerifyCopy => proto v1::VerifyObjectsResponse)
+                    { Box::pin(core.admin.verify_copy(&r, context)).await?, rights SetTieringRequest }
                 Queue = 100, queue(envelope QueueCall => envelope CoordinatorReply)
                     { Box::pin(core.queues.serve(&r, context)).await?, rights none }
             }
@@ -197,6 +199,7 @@ mod tests {
             (90, "probe_bucket", "SetTieringRequest"),
             (91, "purge_objects", "PurgeTieringRequest"),
             (92, "verify_objects", "request"),
+            (93, "verify_copy", "SetTieringRequest"),
             (100, "queue", "none"),
         ] {
             let op = Op::from_number(number).expect(label);

@@ -1,28 +1,70 @@
-//! Tiered storage on one node: the bucket, the proof of access to it, and what requests and the task share.
+//! Tiered storage on one node: the bucket, the proofs of access and ownership, and what requests and the task share.
 //!
 //! The controller has the bucket's URL and the prefix of new objects. `tasks::tiering` uploads, evicts and sweeps. Only a
 //! partition's manifest says which objects exist.
 
 mod board;
-mod credentials;
-mod location;
+mod guarded;
+pub(crate) mod ownership;
 pub(crate) mod probe;
 mod store;
 
-pub(crate) use board::Board;
-pub(crate) use location::Location;
+pub(crate) use board::{Board, Work};
+pub(crate) use guarded::Guarded;
 
-use crate::controller::{
-    ControllerState, TopicRecord,
-    settings::{Settings, TIERED},
+use crate::{
+    config::{Settings as NodeSettings, keys},
+    controller::{
+        ControllerState, TopicRecord,
+        settings::{Settings, TIERED},
+    },
+    object_stores::{FORMS, Location},
 };
+use imprint_raft::consensus::history::TierConfig;
+
+const MAX_URL_BYTES: usize = 512;
 
 pub(crate) const NO_BUCKET: &str = "the cluster has no bucket; see `imprint cluster tiering`";
 pub(crate) const PAUSED: &str = "uploads and deletes are paused, since the cluster was restored or recovered; see `imprint cluster tiering --resume`";
+pub(crate) const SECOND_OWNER: &str = "uploads and deletes are paused, since a copy or the original of this cluster uses the same objects; see `imprint cluster tiering`";
+pub(crate) const MOVING: &str = "uploads and deletes wait until the objects are verified at a new URL; see `imprint cluster tiering`";
+
+/// Parses the URL of the cluster's bucket.
+pub(crate) fn location(url: &str) -> Result<Location, String> {
+    if url.len() > MAX_URL_BYTES {
+        return Err(format!(
+            "{} bytes long; allowed: {MAX_URL_BYTES}",
+            url.len()
+        ));
+    }
+    let is_known = |(scheme, _)| !matches!(scheme, "http" | "https");
+    match url.starts_with('/') || url.split_once("://").is_some_and(is_known) {
+        true => Location::parse(url),
+        false => Err(format!(
+            "expected the absolute path of a directory, {FORMS}; a server's address is a node setting, such as tier.s3_endpoint"
+        )),
+    }
+}
+
+pub(crate) fn config(settings: &NodeSettings) -> TierConfig {
+    TierConfig {
+        cache_bytes: settings.get(keys::TIER_CACHE_BYTES),
+        upload_bytes_per_second: settings.get(keys::TIER_UPLOAD_BYTES_PER_SECOND),
+        timeout: settings.get(keys::TIER_TIMEOUT),
+        ..TierConfig::default()
+    }
+}
 
 /// Whether the topic is or was tiered, so that its partitions may have objects.
 pub(crate) fn may_have_objects(settings: &Settings) -> bool {
     settings.contains_key(TIERED.name)
+}
+
+/// Why uploads and deletes wait for `--resume`, if they do.
+pub(crate) fn why_paused(state: &ControllerState, board: &Board) -> Option<&'static str> {
+    let tiering = &state.sections.tiering;
+    let is_paused = tiering.url.is_some() && (tiering.is_paused || board.is_held());
+    is_paused.then(|| state.second_owner().map_or(PAUSED, |_| SECOND_OWNER))
 }
 
 /// The prefix under which this node may upload and delete now, or why it may not.
@@ -31,10 +73,11 @@ pub(crate) fn writable_prefix<'a>(
     board: &Board,
 ) -> Result<&'a str, &'static str> {
     let tiering = &state.sections.tiering;
-    match tiering.url {
-        None => Err(NO_BUCKET),
-        Some(_) if tiering.is_paused || board.is_held() => Err(PAUSED),
-        Some(_) => Ok(&tiering.prefix),
+    match why_paused(state, board) {
+        Some(why) => Err(why),
+        None if tiering.url.is_none() => Err(NO_BUCKET),
+        None if state.sections.custody.moving.is_some() => Err(MOVING),
+        None => Ok(&tiering.prefix),
     }
 }
 

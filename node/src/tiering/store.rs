@@ -1,25 +1,21 @@
-//! The bucket seam over `object_store`: an S3 bucket, or a directory that all nodes share.
+//! The bucket seam over `object_store`: a cloud bucket, or a directory that all nodes share.
 //!
 //! Requests run on threads of their own. So signatures and TLS do not delay appends, and a hung mount cannot take the threads
 //! of the data disk.
 
-use super::{
-    Location,
-    credentials::{self, Secrets},
-    probe,
-};
+use super::{board::Requests, probe};
 use crate::{
-    config::Settings,
-    object_stores::{self, SetupError},
+    config::{Settings, keys},
+    object_stores::{Access, Location, Opened, Provider, SetupError},
 };
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use imprint_raft::{
-    bucket::{Body, Bucket, BucketError},
-    causes::with_causes,
+use imprint_raft::bucket::{Body, Bucket, BucketError};
+use object_store::{
+    MultipartUpload, ObjectStoreExt, PutPayload, PutResult, RetryConfig, UploadPart,
+    WriteMultipart, path::Path,
 };
-use object_store::{ObjectStore, ObjectStoreExt, PutPayload, WriteMultipart, path::Path};
 use std::{
     fmt, fs,
     ops::Range,
@@ -41,6 +37,9 @@ const MAX_BLOCKING_THREADS: usize = 32;
 const REOPEN_AFTER: Duration = Duration::from_secs(2);
 /// A temporary file that has not changed for this long belongs to no running upload.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+/// Reads and uploads have retries of their own, and a reader should soon hear of an outage.
+const MAX_RETRIES: usize = 2;
+const RETRY_WITHIN: Duration = Duration::from_secs(10);
 const MAX_ERROR_BYTES: usize = 1000;
 
 /// Started by the first request.
@@ -53,20 +52,23 @@ static THREADS: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
         .build()
 });
 
+type Page = (Vec<String>, Option<String>);
+
 pub(super) struct ObjectBucket(Arc<Opener>);
 
 struct Opener {
     url: String,
     settings: Settings,
+    requests: Arc<Requests>,
     /// With the time at which it was opened.
     client: Mutex<Option<(Arc<Client>, Instant)>>,
 }
 
 struct Client {
-    objects: Arc<dyn ObjectStore>,
-    /// `None` for S3.
+    opened: Opened,
+    /// `None` for a cloud bucket.
     directory: Option<PathBuf>,
-    secrets: Secrets,
+    requests: Arc<Requests>,
     has_failed: AtomicBool,
 }
 
@@ -81,10 +83,11 @@ fn unavailable(cause: impl ToString) -> BucketError {
 }
 
 impl ObjectBucket {
-    pub fn new(url: &str, settings: &Settings) -> Self {
+    pub fn new(url: &str, settings: &Settings, requests: Arc<Requests>) -> Self {
         Self(Arc::new(Opener {
             url: url.to_owned(),
             settings: settings.clone(),
+            requests,
             client: Mutex::default(),
         }))
     }
@@ -126,33 +129,64 @@ impl Opener {
 
     /// Blocks.
     fn open(&self) -> Result<Client, BucketError> {
-        let (objects, directory, secrets): (Arc<dyn ObjectStore>, _, _) =
-            match Location::parse(&self.url).map_err(unavailable)? {
-                Location::Directory(path) => {
-                    let opened = object_stores::directory(path);
-                    let opened = opened.map_err(|error| unavailable(format!("{path}: {error}")))?;
-                    (Arc::new(opened), Some(path.into()), Secrets::NONE)
-                }
-                Location::S3(location) => {
-                    let (access, secrets) =
-                        credentials::read(&self.settings).map_err(unavailable)?;
-                    let opened =
-                        object_stores::bucket(location, access).map_err(|error| match error {
-                            SetupError::NoCredentials => BucketError::Denied(
-                                "no credentials: set tier.s3_credentials_file or tier.s3_role"
-                                    .to_owned(),
-                            ),
-                            error => unavailable(secrets.hide(error.to_string())),
-                        })?;
-                    (opened, None, secrets)
-                }
-            };
+        let (opened, directory) = match super::location(&self.url).map_err(unavailable)? {
+            Location::Directory(path) => {
+                let opened = Opened::directory(&path);
+                let opened = opened.map_err(|error| unavailable(format!("{path}: {error}")))?;
+                (opened, Some(path.into()))
+            }
+            Location::Remote(remote) => {
+                let (access, name) = (self.access(remote.provider), remote.provider.name());
+                let opened = Opened::bucket(&remote, &access).map_err(|error| match error {
+                    SetupError::NoCredentials => BucketError::Denied(format!(
+                        "no credentials: set tier.{name}_credentials_file or tier.{name}_role"
+                    )),
+                    error => unavailable(error),
+                })?;
+                (opened, None)
+            }
+        };
         Ok(Client {
-            objects,
+            opened,
             directory,
-            secrets,
+            requests: Arc::clone(&self.requests),
             has_failed: AtomicBool::new(false),
         })
+    }
+
+    fn access(&self, provider: Provider) -> Access {
+        let (endpoint, credentials_file, role) = match provider {
+            Provider::S3 => (
+                keys::TIER_S3_ENDPOINT,
+                keys::TIER_S3_CREDENTIALS_FILE,
+                keys::TIER_S3_ROLE,
+            ),
+            Provider::Azure => (
+                keys::TIER_AZURE_ENDPOINT,
+                keys::TIER_AZURE_CREDENTIALS_FILE,
+                keys::TIER_AZURE_ROLE,
+            ),
+            Provider::Gcs => (
+                keys::TIER_GCS_ENDPOINT,
+                keys::TIER_GCS_CREDENTIALS_FILE,
+                keys::TIER_GCS_ROLE,
+            ),
+        };
+        let settings = &self.settings;
+        Access {
+            endpoint: settings.get(endpoint),
+            region: settings.get(keys::TIER_S3_REGION),
+            credentials_file: settings.get(credentials_file),
+            ca_file: settings
+                .get(keys::TIER_S3_CA_FILE)
+                .filter(|_| provider == Provider::S3),
+            may_use_role: settings.get(role),
+            retry: RetryConfig {
+                max_retries: MAX_RETRIES,
+                retry_timeout: RETRY_WITHIN,
+                ..RetryConfig::default()
+            },
+        }
     }
 }
 
@@ -160,7 +194,7 @@ impl Client {
     fn failed(&self, error: &object_store::Error) -> BucketError {
         use object_store::Error::{PermissionDenied, Unauthenticated};
         self.has_failed.store(true, Relaxed);
-        let text = self.secrets.hide(with_causes(error));
+        let text = self.opened.describe(error);
         let text =
             crate::escape::line(&text[..text.floor_char_boundary(MAX_ERROR_BYTES)]).to_string();
         match error {
@@ -186,17 +220,18 @@ impl Client {
     }
 
     async fn put(&self, path: &Path, len: u64, mut body: Body) -> Result<(), BucketError> {
-        let failed = |error| self.failed(&error);
+        let (objects, failed) = (&self.opened.objects, |error| self.failed(&error));
+        self.requests.put.fetch_add(1, Relaxed);
         if len <= PART_BYTES as u64 {
             let chunks: Vec<Bytes> = body.try_collect().await.map_err(unavailable)?;
-            let stored = self.objects.put(path, PutPayload::from_iter(chunks)).await;
+            let stored = objects.put(path, PutPayload::from_iter(chunks)).await;
             return stored.map(drop).map_err(failed);
         }
-        let upload = self.objects.put_multipart(path).await.map_err(failed)?;
-        let mut guard = AbortUnfinished(None);
-        let parts = guard
-            .0
-            .insert(WriteMultipart::new_with_chunk_size(upload, PART_BYTES));
+        let upload = AbortUnfinished {
+            upload: Some(objects.put_multipart(path).await.map_err(failed)?),
+            requests: Arc::clone(&self.requests),
+        };
+        let mut parts = WriteMultipart::new_with_chunk_size(Box::new(upload), PART_BYTES);
         while let Some(chunk) = body.try_next().await.map_err(unavailable)? {
             parts.put(chunk);
             parts
@@ -204,46 +239,48 @@ impl Client {
                 .await
                 .map_err(failed)?;
         }
-        parts.wait_for_capacity(0).await.map_err(failed)?;
-        match guard.0.take() {
-            Some(parts) => parts.finish().await.map(drop).map_err(failed),
-            None => Ok(()),
-        }
+        parts.finish().await.map(drop).map_err(failed)
     }
 
     async fn get(&self, path: &Path, range: Range<u64>) -> Result<Bytes, BucketError> {
-        let error = match self.objects.get_range(path, range.clone()).await {
+        let objects = &self.opened.objects;
+        self.requests.get.fetch_add(1, Relaxed);
+        let error = match objects.get_range(path, range.clone()).await {
             Ok(bytes) => return Ok(bytes),
             Err(object_store::Error::NotFound { .. }) => return Err(BucketError::Missing),
             Err(error) => error,
         };
-        // A range past the end has no error of its own.
-        match self.objects.head(path).await {
-            Ok(object) if object.size <= range.start => Ok(Bytes::new()),
-            _ => Err(self.failed(&error)),
-        }
+        // `object_store` has no error of its own for a range past the end.
+        let is_past_end = match self.directory {
+            Some(_) => objects
+                .head(path)
+                .await
+                .is_ok_and(|file| file.size <= range.start),
+            None => self
+                .opened
+                .describe(&error)
+                .contains("416 Range Not Satisfiable"),
+        };
+        is_past_end
+            .then(Bytes::new)
+            .ok_or_else(|| self.failed(&error))
     }
 
-    async fn list(&self, dir: &Path) -> Result<Vec<String>, BucketError> {
+    async fn list_page(&self, dir: &Path, token: Option<String>) -> Result<Page, BucketError> {
         if let Some(root) = self.directory.as_ref().filter(|_| dir.parts().count() > 1) {
             let dir = root.join(dir.as_ref());
             spawn_blocking(move || tidy(&dir))
                 .await
                 .map_err(unavailable)?;
         }
-        let listed = self.objects.list_with_delimiter(Some(dir)).await;
-        let listed = listed.map_err(|error| self.failed(&error))?;
-        let paths = listed.objects.into_iter().map(|object| object.location);
-        let paths = paths
-            .chain(listed.common_prefixes)
-            .filter(|path| path != dir);
-        Ok(paths
-            .filter_map(|path| path.filename().map(str::to_owned))
-            .collect())
+        self.requests.list.fetch_add(1, Relaxed);
+        let page = self.opened.list_page(dir, token).await;
+        page.map_err(|error| self.failed(&error))
     }
 
     async fn delete(&self, path: &Path) -> Result<(), BucketError> {
-        match self.objects.delete(path).await {
+        self.requests.delete.fetch_add(1, Relaxed);
+        match self.opened.objects.delete(path).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.failed(&error)),
         }
@@ -263,12 +300,44 @@ fn tidy(dir: &std::path::Path) {
 }
 
 /// S3 keeps, and charges for, the parts of an upload that is neither completed nor aborted.
-struct AbortUnfinished(Option<WriteMultipart>);
+#[derive(Debug)]
+struct AbortUnfinished {
+    /// `None` once it is completed.
+    upload: Option<Box<dyn MultipartUpload>>,
+    requests: Arc<Requests>,
+}
+
+impl AbortUnfinished {
+    fn for_request(&mut self) -> &mut dyn MultipartUpload {
+        self.requests.put.fetch_add(1, Relaxed);
+        self.upload
+            .as_deref_mut()
+            .expect("the upload has not ended")
+    }
+}
+
+#[async_trait]
+impl MultipartUpload for AbortUnfinished {
+    fn put_part(&mut self, data: PutPayload) -> UploadPart {
+        self.for_request().put_part(data)
+    }
+
+    async fn complete(&mut self) -> object_store::Result<PutResult> {
+        let stored = self.for_request().complete().await?;
+        self.upload = None;
+        Ok(stored)
+    }
+
+    /// The abort is left to `drop`, where it goes on if the caller is cancelled.
+    async fn abort(&mut self) -> object_store::Result<()> {
+        Ok(())
+    }
+}
 
 impl Drop for AbortUnfinished {
     fn drop(&mut self) {
-        if let (Some(upload), Ok(threads)) = (self.0.take(), THREADS.as_ref()) {
-            threads.spawn(upload.abort());
+        if let (Some(mut upload), Ok(threads)) = (self.upload.take(), THREADS.as_ref()) {
+            threads.spawn(async move { upload.abort().await });
         }
     }
 }
@@ -290,8 +359,20 @@ impl Bucket for ObjectBucket {
     }
 
     async fn list(&self, dir: &str) -> Result<Vec<String>, BucketError> {
-        self.run(dir, |client, dir| async move { client.list(&dir).await })
-            .await
+        let (mut names, mut token) = self.list_page(dir, None).await?;
+        while token.is_some() {
+            let page = self.list_page(dir, token).await?;
+            names.extend(page.0);
+            token = page.1;
+        }
+        Ok(names)
+    }
+
+    async fn list_page(&self, dir: &str, token: Option<String>) -> Result<Page, BucketError> {
+        self.run(dir, |client, dir| async move {
+            client.list_page(&dir, token).await
+        })
+        .await
     }
 
     async fn delete(&self, name: &str) -> Result<(), BucketError> {
@@ -313,7 +394,11 @@ mod tests {
     fn directory() -> (tempfile::TempDir, ObjectBucket) {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join(probe::path(probe::SHARED_MARK))).unwrap();
-        let bucket = ObjectBucket::new(dir.path().to_str().unwrap(), &Settings::default());
+        let bucket = ObjectBucket::new(
+            dir.path().to_str().unwrap(),
+            &Settings::default(),
+            Arc::default(),
+        );
         (dir, bucket)
     }
 

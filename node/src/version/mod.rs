@@ -125,6 +125,8 @@ pub(crate) const QUEUE_SAFEGUARDS: &str = "queue-safeguards";
 pub(crate) const SESSION_HANDOVER: &str = "session-handover";
 /// A partition's leader searches by record time for other nodes.
 pub(crate) const RECORD_TIME_SEEK: &str = "record-time-seek";
+/// A cluster claims its objects in the bucket, and can move to a copy of them. URLs may name Azure, Google Cloud and profiles.
+pub(crate) const BUCKET_CUSTODY: &str = "bucket-custody";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -319,6 +321,12 @@ pub const FEATURES: &[Feature] = &[
         since: 5,
         always: true,
         about: "groups and queues can be reset by the records' own timestamps",
+    },
+    Feature {
+        name: BUCKET_CUSTODY,
+        since: 5,
+        always: true,
+        about: "a copy of a cluster cannot delete its original's objects, and the bucket can change",
     },
 ];
 

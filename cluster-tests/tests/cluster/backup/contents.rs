@@ -156,6 +156,36 @@ async fn a_backup_of_release_0_1_4_is_restored_and_survives_a_crash() {
     users::check(&mut cluster).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_release_0_1_4_expires() {
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
+    let (shell, cluster) = (Shell::new(), super::start(1, &[]).await);
+    copy_dir(&fixtures.join("backup-v2-0.1.4"), &shell.path("vault"));
+    shell.run(&cluster, "restore vault --no-users");
+    // The store is reserved for the cluster that wrote it.
+    let status = shell.json(&cluster, "backup own");
+    let claim = format!("imprint-cluster-{}", status["cluster_id"].as_str().unwrap());
+    for entry in std::fs::read_dir(shell.path("vault")).unwrap().flatten() {
+        if entry
+            .file_name()
+            .to_string_lossy()
+            .starts_with("imprint-cluster-")
+        {
+            std::fs::rename(entry.path(), shell.path("vault").join(&claim)).unwrap();
+        }
+    }
+    assert!(!chunks(&shell.path("vault/data/1")).is_empty());
+    shell.run(&cluster, "topic delete kept --yes");
+    let new = shell.json(&cluster, "backup vault --keep 1");
+    let listed = shell.json(&cluster, "restore vault --list");
+    assert_eq!(
+        (listed.as_array().unwrap().len(), &listed[0]["backup"]),
+        (1, &new["backup"])
+    );
+    assert!(new["deleted_bytes"].as_u64() > Some(0), "{new}");
+    shell.run(&cluster, "restore vault --verify");
+}
+
 async fn restore_fixture(path: &str) -> Cluster {
     let (shell, mut cluster) = (Shell::new(), Cluster::start_kafka(&[]).await);
     copy_dir(

@@ -117,3 +117,33 @@ async fn a_restore_leaves_out_a_topic_that_is_deleted_meanwhile() {
     let rest = shell.run(&cluster, "consume wanted --group g -e -f %o");
     assert_eq!(rest, "12345");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_partition_without_a_leader_keeps_no_other_from_being_saved() {
+    let (shell, mut cluster) = (Shell::new(), start(3, &[]).await);
+    shell.run(&cluster, "topic create log --partitions 3 -r 1");
+    for partition in 0..3 {
+        shell.produce(
+            &cluster,
+            &format!("log -p {partition}"),
+            &format!("{partition}\n"),
+        );
+    }
+    let complete = shell.json(&cluster, "backup vault");
+    let dead = cluster.leader_of("log").await;
+    cluster.kill(dead);
+    shell.produce(&cluster, "log -p 1", "new\n");
+    let why = "could not back up partition log/0";
+    shell.expect(&cluster, "backup vault --keep 1 --timeout 4s", 4, why);
+
+    cluster.start_node(dead);
+    assert_eq!(
+        shell.json(&cluster, "restore vault --verify")["backup"],
+        complete["backup"]
+    );
+    let listed = shell.json(&cluster, "restore vault --list");
+    let id = listed[1]["backup"].as_str().unwrap();
+    let restore = format!("restore vault --backup {id} --topic log --as rest");
+    shell.expect(&cluster, &restore, 0, "lacks partition log/0");
+    assert_eq!(shell.run(&cluster, "consume rest -e -p 0,1"), "1\nnew\n");
+}

@@ -379,3 +379,35 @@ async fn a_group_of_the_consumer_protocol_keeps_its_offsets_and_its_members_are_
     consumer_protocol::commit(&cluster, 2).await;
     assert_eq!(committed(&cluster, NAME, NAME).await, Some(2));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn until_finds_the_topic_that_had_the_name_at_that_time() {
+    let (shell, cluster) = (Shell::new(), start(1, &[]).await);
+    shell.run(&cluster, "topic create t");
+    shell.produce(&cluster, "t", "first\n");
+    let until = last_time(&cluster, "t").await;
+    shell.produce(&cluster, "t", "later\n");
+    let earlier = shell.json(&cluster, "backup vault");
+    shell.run(&cluster, "topic delete t --yes");
+    shell.run(&cluster, "topic create t");
+    shell.produce(&cluster, "t", "second\n");
+    shell.run(&cluster, "backup vault");
+    let newest = shell.json(&cluster, "backup vault");
+
+    let [earlier, newest] = [&earlier, &newest].map(|one| one["backup"].as_str().unwrap());
+    let restore = format!("restore vault --topic t --as u --until {until}");
+    shell.expect(
+        &cluster,
+        &format!("{restore} --backup {newest}"),
+        2,
+        earlier,
+    );
+    shell.expect(&cluster, &restore, 0, "deleted and created again");
+    assert_eq!(shell.run(&cluster, "consume u -e"), "first\n");
+    shell.expect(
+        &cluster,
+        "restore vault --topic t --as v --until -1h",
+        0,
+        "has no message",
+    );
+}

@@ -55,14 +55,24 @@ async fn bad_backups_and_targets_are_refused_before_anything_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn s3_without_usable_credentials_is_refused_without_a_request() {
+async fn a_bucket_without_usable_credentials_is_refused_without_a_request() {
     let (mut shell, cluster) = (Shell::new(), start(1, &[]).await);
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     server.set_nonblocking(true).unwrap();
     let url = format!("http://{}", server.local_addr().unwrap());
     shell.env = vec![
         ("AWS_ENDPOINT_URL", url.clone()),
-        ("AWS_METADATA_ENDPOINT", url),
+        ("AWS_METADATA_ENDPOINT", url.clone()),
+        ("AZURE_STORAGE_ACCOUNT_NAME", "account".into()),
+        ("AZURE_STORAGE_ENDPOINT", url.clone()),
+        ("AZURE_MSI_ENDPOINT", url.clone()),
+        ("AZURE_CREDENTIAL_TYPE", "managed_identity".into()),
+        ("GOOGLE_BASE_URL", url),
+        (
+            "GCE_METADATA_HOST",
+            server.local_addr().unwrap().to_string(),
+        ),
+        ("GCE_METADATA_IP", server.local_addr().unwrap().to_string()),
     ];
     shell.expect(&cluster, "backup s3://bucket", 2, "--s3-role");
     shell.env.extend([
@@ -70,8 +80,30 @@ async fn s3_without_usable_credentials_is_refused_without_a_request() {
         ("AWS_SECRET_ACCESS_KEY", "secret".into()),
     ]);
     shell.expect(&cluster, "backup s3://bucket", 2, "newline");
-    shell.expect(&cluster, "backup gs://bucket", 2, "s3://BUCKET");
+    shell.expect(&cluster, "backup az://bucket", 2, "--azure-role");
+    shell.expect(&cluster, "backup gs://bucket", 2, "--gcs-role");
+    shell.expect(&cluster, "backup gs://bucket --s3-role", 2, "does not fit");
+    shell.expect(&cluster, "backup ftp://bucket", 2, "s3://BUCKET");
     assert!(server.accept().is_err());
+
+    // With a token, the first request goes to the bucket.
+    shell.env.push(("GOOGLE_BEARER_TOKEN", "made-up".into()));
+    let _backup = shell.start(&cluster, "backup gs://bucket/vault");
+    server.set_nonblocking(false).unwrap();
+    let lines = std::io::BufRead::lines(std::io::BufReader::new(server.accept().unwrap().0));
+    let head = Vec::from_iter(
+        lines
+            .map(Result::unwrap)
+            .take_while(|line| !line.is_empty()),
+    );
+    assert!(
+        head[0].starts_with("GET /bucket?") && head[0].contains("prefix=vault"),
+        "{head:?}"
+    );
+    assert!(
+        head.contains(&"authorization: Bearer made-up".to_owned()),
+        "{head:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

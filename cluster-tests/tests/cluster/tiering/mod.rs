@@ -1,8 +1,11 @@
 //! Tiered storage in clusters of real processes.
 
+mod azure;
 #[cfg(target_os = "linux")]
 mod bench;
+mod distant;
 mod moves;
+mod restore;
 mod s3;
 
 use std::ops::Range;
@@ -182,10 +185,18 @@ fn set_secret(s3: &Seaweed, secret: &str) -> String {
 
 /// Starts the nodes, and gives them the server's bucket over HTTPS.
 async fn start_on_s3(cluster: &mut Cluster, s3: &Seaweed, settings: &[(&str, &str)]) {
-    let (endpoint, ca_file) = (s3.https_endpoint(), s3.ca_file().display().to_string());
-    let credentials = set_secret(s3, SECRET);
+    start_at_endpoint(cluster, s3, &s3.https_endpoint(), settings).await;
+}
+
+async fn start_at_endpoint(
+    cluster: &mut Cluster,
+    s3: &Seaweed,
+    endpoint: &str,
+    settings: &[(&str, &str)],
+) {
+    let (credentials, ca_file) = (set_secret(s3, SECRET), s3.ca_file().display().to_string());
     let access = [
-        ("IMPRINT_TIER_S3_ENDPOINT", endpoint.as_str()),
+        ("IMPRINT_TIER_S3_ENDPOINT", endpoint),
         ("IMPRINT_TIER_S3_CA_FILE", &ca_file),
         ("IMPRINT_TIER_S3_CREDENTIALS_FILE", &credentials),
     ];

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use imprint_client::ClientOptions;
 use imprint_cluster_tests::cluster::{Cluster, eventually};
-use imprint_cluster_tests::seaweed::{SECRET, Seaweed};
+use imprint_cluster_tests::fixture::tiered;
+use imprint_cluster_tests::seaweed::{BUCKET, KEY_ID, SECRET, Seaweed};
+use imprint_cluster_tests::tamper::files_below;
 
 use super::{
     MESSAGES_PER_MIB, TOPIC, audit, audit_kafka, histories, metric, run, set_secret, start_on_s3,
@@ -40,6 +42,79 @@ async fn twice_the_disk_size_outlasts_kills_and_an_outage() {
 #[ignore = "long"]
 async fn long_ten_times_the_disk_size_outlasts_kills_and_an_outage() {
     outgrow_the_disks(10 * DISK_MIB, 9).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs weed"]
+async fn a_cluster_moves_to_the_server_of_a_profile_and_a_backup_takes_new_keys() {
+    let (s3, mut cluster) = (Seaweed::start().await, Cluster::prepare_growing(1, 0).await);
+    let credentials = s3.dir().join("profiles");
+    let keys = |secret| format!("aws_access_key_id = {KEY_ID}\naws_secret_access_key = {secret}\n");
+    let (endpoint, wrong, right) = (s3.https_endpoint(), keys("wrong"), keys(SECRET));
+    std::fs::write(
+        &credentials,
+        format!("[default]\n{wrong}[new]\nendpoint_url = {endpoint}\n{right}"),
+    )
+    .unwrap();
+    cluster.set(&[
+        ("IMPRINT_TIER_S3_ENDPOINT", "http://127.0.0.1:1"),
+        ("IMPRINT_TIER_S3_CA_FILE", s3.ca_file().to_str().unwrap()),
+        (
+            "IMPRINT_TIER_S3_CREDENTIALS_FILE",
+            credentials.to_str().unwrap(),
+        ),
+    ]);
+    cluster.start_all().await;
+    tiered::set_bucket(&cluster);
+    run(
+        &cluster,
+        &format!("topic create {TOPIC} --set tiered=true --set local_retention_ms=0"),
+    );
+    write(&cluster.client(), 0..SOME_MIB).await;
+    wait_evicted(&cluster, 1, SOME_MIB).await;
+
+    let old = cluster.dir().join("bucket");
+    for file in files_below(&old)
+        .iter()
+        .filter(|file| file.extension().is_some())
+    {
+        s3.upload(
+            file,
+            &format!("tier/{}", file.strip_prefix(&old).unwrap().display()),
+        );
+    }
+    // The proof of access finds its own object only on the second page of its listing.
+    s3.upload(&credentials, "tier/imprint-probe/-[1-1010]");
+    run(
+        &cluster,
+        &format!("cluster tiering s3://{BUCKET}/tier?profile=new --copied"),
+    );
+    std::fs::remove_dir_all(old).unwrap();
+    write(&cluster.client(), SOME_MIB..2 * SOME_MIB).await;
+    wait_evicted(&cluster, 1, 2 * SOME_MIB).await;
+    audit(&cluster, 1, 0..2 * SOME_MIB).await;
+
+    // Each read of a pipe gets the next keys.
+    let pipe = s3.dir().join("keys");
+    assert!(
+        std::process::Command::new("mkfifo")
+            .arg(&pipe)
+            .status()
+            .unwrap()
+            .success()
+    );
+    let line = format!(
+        "backup s3://{BUCKET}/vault --s3-endpoint {} --credentials-file {}",
+        s3.http_endpoint(),
+        pipe.display()
+    );
+    let renewal = std::thread::spawn(move || {
+        std::fs::write(&pipe, wrong).unwrap();
+        std::thread::sleep(Duration::from_secs(1));
+        std::fs::write(&pipe, right).unwrap();
+    });
+    run(&cluster, &line);
+    renewal.join().unwrap();
 }
 
 async fn outgrow_the_disks(total_mib: u64, kills: u64) {
@@ -167,7 +242,7 @@ async fn restart_with_wrong_credentials(cluster: &mut Cluster, s3: &Seaweed, bef
 
 /// First through retention, then by deleting the topic.
 async fn empty_the_bucket(cluster: &Cluster, s3: &Seaweed, end: u64) {
-    let is_empty = async || s3.objects("").is_empty();
+    let is_empty = async || s3.objects("").iter().all(|name| name.contains("/owner/"));
     assert!(!is_empty().await);
     run(
         cluster,

@@ -9,7 +9,11 @@
 //! other markers in the first checkpoint, and every message that superseded another is in the backup.
 
 use super::format::{GroupOffset, Manifest, PLAIN_FORMAT, Partition, Topic};
-use crate::cli::{exit::CliError, output};
+use super::lacks::{self, Lacks};
+use crate::cli::{
+    exit::{CliError, ExitStatus},
+    output,
+};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_client::{Client, v1};
 use std::{
@@ -21,22 +25,35 @@ use tokio::time::Instant;
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// A manifest without chunks, and its server time in microseconds.
-pub async fn take(client: &Client) -> Result<(Manifest, u64), CliError> {
-    let backups = client.backups();
+pub async fn take(client: &Client, lacks: &mut Lacks) -> Result<(Manifest, u64), CliError> {
+    let (backups, mut markers_come) = (client.backups(), true);
+    let mut wait_for_markers = async |lacks: &mut Lacks| {
+        if !markers_come {
+            return Ok(false);
+        }
+        let waited = wait_for_markers(client).await;
+        markers_come = waited.is_ok();
+        lacks.or_default("the outcomes of recent transactions", waited)
+    };
     // Offsets that a transaction has committed are pending until its marker.
-    wait_for_markers(client).await?;
-    let mut groups = backups.export_offsets().await?;
-    let mut queues = backups.export_queues().await?;
+    wait_for_markers(lacks).await?;
+    let mut groups = lacks.or_default(
+        "the offsets of consumer groups",
+        backups.export_offsets().await,
+    )?;
+    let mut queues = lacks.or_default("the state of queues", backups.export_queues().await)?;
     // Delivery state can outlive its share group, and a consumer group may have the name by now.
     let names = BTreeSet::from_iter(groups.iter().map(|group| &group.name));
     queues.retain(|queue| !names.contains(&queue.name));
     groups.extend(queues);
-    wait_for_markers(client).await?;
-    let mut checkpoint = backups.checkpoint_with_compaction().await?;
+    wait_for_markers(lacks).await?;
+    let mut checkpoint = backups.partial_checkpoint().await?;
+    note_failures(&checkpoint, lacks)?;
     let partitions = checkpoint.topics.iter().flat_map(|topic| &topic.partitions);
     let decided = BTreeMap::from_iter(partitions.map(|one| (one.partition_id, one.commit_offset)));
-    if wait_for_markers(client).await? {
-        checkpoint = backups.checkpoint_with_compaction().await?;
+    if wait_for_markers(lacks).await? {
+        checkpoint = backups.partial_checkpoint().await?;
+        note_failures(&checkpoint, lacks)?;
     }
     for name in &checkpoint.restoring_topics {
         output::say(&format!(
@@ -71,8 +88,25 @@ pub async fn take(client: &Client) -> Result<(Manifest, u64), CliError> {
         users_base64: STANDARD.encode(checkpoint.users),
         group_configs_base64: STANDARD.encode(checkpoint.group_configs),
         topics: topics.into_values().collect(),
+        lacks: Vec::new(),
     };
     Ok((manifest, checkpoint.timestamp_us))
+}
+
+fn note_failures(checkpoint: &v1::Checkpoint, lacks: &mut Lacks) -> Result<(), CliError> {
+    for topic in &checkpoint.topics {
+        for (index, partition) in (0..)
+            .zip(&topic.partitions)
+            .filter(|(_, one)| !one.failure.is_empty())
+        {
+            let error = CliError::Stream {
+                message: partition.failure.clone(),
+                status: ExitStatus::Unavailable,
+            };
+            lacks.add(lacks::partition(&topic.name, index), error)?;
+        }
+    }
+    Ok(())
 }
 
 fn topic(topic: v1::BackupTopic, decided: &BTreeMap<u64, u64>) -> Topic {

@@ -19,6 +19,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_client::{Backups, v1};
 use imprint_proto::batch::StampedBatch;
 use std::{collections::BTreeSet, time::Duration};
+use tokio::time::{Instant, sleep};
 
 /// Of a request, unless one batch is larger.
 const REQUEST_BYTES: u64 = 4 << 20;
@@ -30,6 +31,8 @@ const REQUEST_OFFSETS: usize = 250;
 const REQUEST_QUEUE_BYTES: usize = 512 << 10;
 /// Per partition: the chunk that is being sent, and the next.
 const CHUNKS_IN_MEMORY: usize = 2;
+const UPLOADS_WITHIN: Duration = Duration::from_secs(900);
+const UPLOADS_AGAIN_AFTER: Duration = Duration::from_millis(250);
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 pub struct Fill<'a> {
@@ -146,6 +149,7 @@ impl Fill<'_> {
                 .into_iter()
                 .take_while(|batch| batch.base_offset() < partition.end_offset);
             let batches = batches.map(|batch| self.outcomes.resolve(partition, batch));
+            let batches = batches.flat_map(|batch| self.outcomes.fill_gap(partition, batch));
             self.send(&request, batches.collect()).await?;
         }
         self.send(&request, self.outcomes.closing_markers(partition))
@@ -176,12 +180,38 @@ impl Fill<'_> {
                 batches: pieces.concat().into(),
                 ..to.clone()
             };
-            while self.backups.restore_batches(request.clone()).await? < end {
-                tokio::time::sleep(AGAIN_AFTER).await;
-            }
+            self.store_until(&request, end).await?;
             self.meter.advance(bytes, bytes).await;
         }
         Ok(())
+    }
+
+    /// Repeats the request until the offsets below `end` are committed.
+    async fn store_until(
+        &self,
+        request: &v1::RestoreBatchesRequest,
+        end: u64,
+    ) -> Result<(), CliError> {
+        let began = Instant::now();
+        loop {
+            let reply = self.backups.offer_batches(request.clone()).await?;
+            if reply.commit_offset >= end {
+                return Ok(());
+            }
+            if !reply.waits_for_uploads {
+                sleep(AGAIN_AFTER).await;
+            } else if began.elapsed() < UPLOADS_WITHIN {
+                self.meter
+                    .note_seldom("waiting for uploads to the bucket to free disk space");
+                sleep(UPLOADS_AGAIN_AFTER).await;
+            } else {
+                return Err(CliError::NotInTime(format!(
+                    "for {UPLOADS_WITHIN:?} a disk of {}/{} has had less than 1.5 times storage.disk_soft_floor free; \
+                     `imprint cluster health` shows if uploads fail, and otherwise other topics take the space",
+                    request.topic, request.partition
+                )));
+            }
+        }
     }
 
     fn offsets(

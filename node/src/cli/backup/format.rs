@@ -16,6 +16,8 @@ pub const PLAIN_FORMAT: u32 = 1;
 const PACKED_FORMAT: u32 = 2;
 pub const DATA: &str = "data";
 pub const MANIFESTS: &str = "manifests";
+/// Has the manifests of backups that lack something. Older releases do not look there.
+pub const INCOMPLETE: &str = "incomplete";
 const ENDING: &str = ".batches";
 const PACKED_ENDING: &str = ".packed.batches";
 
@@ -47,7 +49,7 @@ fn check_digest(bytes: &[u8], expected: u64) -> Result<(), Damage> {
     }
 }
 
-/// One complete backup.
+/// One backup.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Manifest {
     pub format: u32,
@@ -58,6 +60,9 @@ pub struct Manifest {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub group_configs_base64: String,
     pub topics: Vec<Topic>,
+    /// What could not be read, each with the reason. A partition that was not copied is empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lacks: Vec<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -108,6 +113,15 @@ impl Partition {
         let start = self.start_offset;
         self.end_offset = end.max(start);
         self.chunks.retain(|chunk| chunk.from < end && start < end);
+    }
+
+    /// The partition without messages, at its end offset.
+    pub fn emptied(&self) -> Self {
+        Self {
+            start_offset: self.end_offset,
+            chunks: Vec::new(),
+            ..self.clone()
+        }
     }
 
     /// Where its restored log begins, before it is trimmed to the start offset.
@@ -166,6 +180,13 @@ impl Manifest {
             .flat_map(|(.., partition)| partition.chunks.iter().copied())
     }
 
+    /// Leaves out all other topics. False if there is no such topic.
+    pub fn keep_only(&mut self, name: &str) -> bool {
+        self.topics.retain(|topic| topic.name == name);
+        self.topics.truncate(1);
+        !self.topics.is_empty()
+    }
+
     pub fn has_packed_batches(&self) -> bool {
         self.chunks().any(|chunk| chunk.packed)
     }
@@ -185,7 +206,15 @@ impl Manifest {
         };
         let bytes = serde_json::to_vec_pretty(self)?;
         let digest = xxh3_64(&bytes);
-        Ok((BackupId { time, digest }, bytes.into()))
+        let is_complete = self.lacks.is_empty();
+        Ok((
+            BackupId {
+                time,
+                digest,
+                is_complete,
+            },
+            bytes.into(),
+        ))
     }
 
     pub fn decode(id: BackupId, bytes: &[u8]) -> Result<Self, Damage> {
@@ -215,22 +244,26 @@ impl Manifest {
 pub struct BackupId {
     pub time: Timestamp,
     digest: u64,
+    pub is_complete: bool,
 }
 
 impl BackupId {
     pub fn path(self) -> String {
-        format!("{MANIFESTS}/{self}.json")
+        let dir = if self.is_complete {
+            MANIFESTS
+        } else {
+            INCOMPLETE
+        };
+        format!("{dir}/{self}.json")
     }
 
     pub fn from_path(path: &str) -> Option<Self> {
-        let (time, digest) = path
-            .split_once('/')?
-            .1
-            .strip_suffix(".json")?
-            .split_once('-')?;
+        let (dir, name) = path.split_once('/')?;
+        let (time, digest) = name.strip_suffix(".json")?.split_once('-')?;
         let id = Self {
             time: time.parse().ok()?,
             digest: u64::from_str_radix(digest, 16).ok()?,
+            is_complete: dir == MANIFESTS,
         };
         (id.path() == path).then_some(id)
     }
@@ -342,6 +375,7 @@ mod tests {
         let id = BackupId {
             time: Timestamp::UNIX_EPOCH,
             digest: xxh3_64(bytes),
+            is_complete: true,
         };
         assert_eq!(BackupId::from_path(&id.path()), Some(id));
         assert!(matches!(

@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, convert::Infallible, ops::Range, time::Duration
 const PAUSE: Duration = Duration::from_secs(30);
 const RENEW_EVERY: Duration = Duration::from_secs(5);
 
-/// What compaction has done to each partition with the setting `compaction`.
+/// What compaction has done to each partition with the setting `compaction`, and giving up a file to a tiered one.
 #[derive(Debug, Default)]
 pub struct Generations {
     /// By partition id.
@@ -24,7 +24,7 @@ pub struct Generations {
 impl Generations {
     /// Pauses compaction, and lists its files.
     pub async fn pause(backups: &Backups) -> Result<Self, CliError> {
-        let partitions = match backups.pause_compaction(PAUSE).await {
+        let partitions = match backups.pause_compaction_partially(PAUSE).await {
             // Such a release does not compact.
             Err(error) if error.code() == Code::Unimplemented => Vec::new(),
             partitions => partitions?,
@@ -54,7 +54,8 @@ impl Generations {
 
     async fn set_pause(&self, backups: &Backups, pause: Duration) {
         if !self.files.is_empty() {
-            let _ = tokio::time::timeout(PAUSE / 3, backups.pause_compaction(pause)).await;
+            let _ =
+                tokio::time::timeout(PAUSE / 3, backups.pause_compaction_partially(pause)).await;
         }
     }
 

@@ -23,6 +23,7 @@ struct State {
     done: u64,
     bytes: u64,
     next_line: Instant,
+    next_note: Instant,
     /// When the rate allows the next transfer.
     due: Instant,
 }
@@ -36,6 +37,7 @@ impl Meter {
             done: 0,
             bytes: 0,
             next_line: began + LINE_EVERY,
+            next_note: began,
             due: began,
         });
         Self {
@@ -88,6 +90,15 @@ impl Meter {
     /// Prints a line above the bar.
     pub fn note(&self, line: &str) {
         self.state.lock().progress.note(line);
+    }
+
+    /// As [`Meter::note`], unless such a line was printed within the last minute.
+    pub fn note_seldom(&self, line: &str) {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        if now >= state.next_note {
+            state.next_note = now + 6 * LINE_EVERY;
+            state.progress.note(line);
+        }
     }
 
     /// Erases the bar, and returns the bytes transferred.

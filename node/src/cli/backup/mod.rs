@@ -9,6 +9,7 @@ mod copy;
 mod fill;
 mod format;
 mod generations;
+mod lacks;
 mod meter;
 pub mod restore;
 mod restore_topic;
@@ -25,6 +26,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use generations::Generations;
 use imprint_client::{Client, Code};
 use jiff::Timestamp;
+use lacks::Lacks;
 use meter::Meter;
 use serde_json::{Value, json};
 use std::{
@@ -45,7 +47,7 @@ const MAX_RESTARTS: u32 = 5;
 /// `imprint backup`.
 #[derive(Debug, Args)]
 pub struct BackupArgs {
-    /// A directory or s3://BUCKET/PREFIX: new, empty, or with earlier backups of this cluster
+    /// A directory, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX: new, empty, or with earlier backups of this cluster
     #[arg(value_name = "DEST")]
     destination: String,
     /// Afterwards, delete all but the newest N backups, and the data that only they need [default: delete nothing]
@@ -68,6 +70,7 @@ pub async fn run(context: &Context, args: BackupArgs) -> Result<(), CliError> {
         max_rate: args.max_rate,
         generations: Generations::pause(&context.client.backups()).await?,
         copied: 0,
+        lacks: Lacks::default(),
     };
     let result = backup.copy_until_consistent().await;
     backup
@@ -75,6 +78,7 @@ pub async fn run(context: &Context, args: BackupArgs) -> Result<(), CliError> {
         .end_pause(&context.client.backups())
         .await;
     let ((mut manifest, time_us), copied) = (result?, backup.copied);
+    manifest.lacks = backup.lacks.lines();
 
     let stored = store.chunks().await?;
     if let Some(gone) = manifest.chunks().find(|chunk| !stored.contains(chunk)) {
@@ -87,6 +91,15 @@ pub async fn run(context: &Context, args: BackupArgs) -> Result<(), CliError> {
     let (id, bytes) =
         encoded.map_err(|error| CliError::Fault(format!("the backup is invalid: {error}")))?;
     store.put(&id.path(), bytes.into()).await?;
+    if let Some(status) = backup.lacks.status() {
+        for lack in &manifest.lacks {
+            output::say(&format!("could not back up {lack}"));
+        }
+        let message = format!(
+            "backup {id} is incomplete; it has everything else, but only `imprint restore --backup {id}` uses it"
+        );
+        return Err(CliError::Stream { message, status });
+    }
     let deleted = match args.keep {
         Some(keep) if may_prune(&context.client).await => {
             prune(&store, stored, keep as usize).await?
@@ -133,6 +146,8 @@ struct Backup<'a> {
     generations: Generations,
     /// Bytes, over all attempts.
     copied: u64,
+    /// Of the last attempt.
+    lacks: Lacks,
 }
 
 impl Backup<'_> {
@@ -140,16 +155,17 @@ impl Backup<'_> {
     async fn copy_until_consistent(&mut self) -> Result<(Manifest, u64), CliError> {
         let (backups, mut restarts) = (self.client.backups(), 0);
         loop {
-            let error = match self.attempt().await {
-                Err(error @ CliError::NotInTime(_)) if restarts < MAX_RESTARTS => error,
-                result => return result,
-            };
+            let result = self.attempt().await?;
+            if restarts == MAX_RESTARTS || !self.lacks.has_timeout() {
+                return Ok(result);
+            }
             match Generations::pause(&backups).await {
                 Ok(now) if now.files != self.generations.files => self.generations = now,
-                _ => return Err(error),
+                _ => return Ok(result),
             }
+            let lacks = std::mem::take(&mut self.lacks).lines().join("; ");
             output::say(&format!(
-                "warning: {error}; starting over with what is stored"
+                "warning: {lacks}; starting over with what is stored"
             ));
             restarts += 1;
         }
@@ -158,12 +174,13 @@ impl Backup<'_> {
     async fn attempt(&mut self) -> Result<(Manifest, u64), CliError> {
         let (client, store, generations) = (self.client, self.store, &self.generations);
         let (backups, max_rate, copied) = (client.backups(), self.max_rate, &mut self.copied);
+        let lacks = &mut self.lacks;
         let copy = async move {
-            let (mut manifest, time_us) = checkpoint::take(client).await.map_err(too_old)?;
+            let (mut manifest, time_us) = checkpoint::take(client, lacks).await.map_err(too_old)?;
             store.claim(&manifest.cluster_id).await?;
             store.remove_temporary_files();
             let meter = Meter::new("copied", manifest.offsets(), max_rate);
-            let result = copy_all(client, store, &mut manifest, generations, &meter).await;
+            let result = copy_all(client, store, &mut manifest, generations, &meter, lacks).await;
             *copied += meter.finish();
             result.map(|()| (manifest, time_us))
         };
@@ -182,6 +199,7 @@ async fn copy_all(
     manifest: &mut Manifest,
     generations: &Generations,
     meter: &Meter,
+    lacks: &mut Lacks,
 ) -> Result<(), CliError> {
     let client = &client.backups().reader();
     let stored = &store.chunks().await?;
@@ -205,18 +223,31 @@ async fn copy_all(
             },
         };
         async move {
-            match copy.run(stored).await {
-                Ok(partition) => Ok(Some((partition.partition_id, partition))),
-                Err(error) => was_deleted(client, topic)
-                    .await
-                    .then_some(None)
-                    .ok_or(error),
-            }
+            let result = match copy.run(stored).await {
+                Ok(copied) => Ok(copied),
+                Err(error) => match was_deleted(client, topic).await {
+                    Some(true) => return Ok(None),
+                    Some(false) => Err(error),
+                    // The cluster does not answer.
+                    None => return Err(error),
+                },
+            };
+            Ok(Some((
+                lacks::partition(&topic.name, index),
+                partition,
+                result,
+            )))
         }
     });
-    let copies = stream::iter(copies).buffer_unordered(PARTITIONS_AT_A_TIME);
-    let copied: Vec<Option<(u64, Partition)>> = copies.try_collect().await?;
-    let mut copied = BTreeMap::from_iter(copied.into_iter().flatten());
+    let mut copied = BTreeMap::new();
+    let mut copies = stream::iter(copies).buffer_unordered(PARTITIONS_AT_A_TIME);
+    while let Some(outcome) = copies.try_next().await? {
+        if let Some((name, partition, result)) = outcome {
+            let emptied = |error| lacks.add(name, error).map(|()| partition.emptied());
+            copied.insert(partition.partition_id, result.or_else(emptied)?);
+        }
+    }
+    drop(copies);
     for topic in std::mem::take(&mut manifest.topics) {
         let partitions = topic
             .partitions
@@ -237,18 +268,20 @@ async fn copy_all(
     Ok(())
 }
 
-async fn was_deleted(client: &Client, topic: &Topic) -> bool {
+/// `None` if the cluster does not say.
+async fn was_deleted(client: &Client, topic: &Topic) -> Option<bool> {
     match client.admin().get_topic(&topic.name).await {
-        Ok(now) => now.topic_id > topic.topic_id,
-        Err(error) => error.code() == Code::NotFound,
+        Ok(now) => Some(now.topic_id > topic.topic_id),
+        Err(error) => error.reason().map(|_| error.code() == Code::NotFound),
     }
 }
 
 /// Deletes old backups, and returns the bytes freed. A chunk goes only if the cluster had deleted or compacted its messages at
 /// the time of every kept backup: any other may be part of a run that is in progress or will be resumed. A backup whose manifest is
-/// damaged cannot be restored, so it does not count as kept.
+/// damaged cannot be restored, so it does not count as kept. Nor does an incomplete one, which stays while an older backup does.
 async fn prune(store: &Store, mut chunks: BTreeSet<Chunk>, keep: usize) -> Result<u64, CliError> {
     let (mut old, mut kept) = (store.backups().await?, 0);
+    let mut oldest_kept = None;
     while kept < keep
         && let Some(id) = old.pop_last()
     {
@@ -259,7 +292,7 @@ async fn prune(store: &Store, mut chunks: BTreeSet<Chunk>, keep: usize) -> Resul
             }
             manifest => manifest?,
         };
-        kept += 1;
+        (kept, oldest_kept) = (kept + 1, Some(id));
         let partitions = manifest.partitions().map(|(.., p)| (p.partition_id, p));
         let partitions = BTreeMap::from_iter(partitions);
         chunks.retain(|chunk| match partitions.get(&chunk.partition_id) {
@@ -267,9 +300,10 @@ async fn prune(store: &Store, mut chunks: BTreeSet<Chunk>, keep: usize) -> Resul
             None => chunk.partition_id < manifest.next_partition_id,
         });
     }
-    if kept == 0 {
+    let Some(oldest_kept) = oldest_kept else {
         return Ok(0);
-    }
+    };
+    old.extend(store.incomplete_backups().await?.range(..oldest_kept));
     // Manifests first, so that an interruption leaves none without its chunks.
     for id in old {
         store.delete(&id.path()).await?;

@@ -32,13 +32,13 @@ const SKIPPED_PRODUCER_IDS: u64 = 1 << 32;
 /// `imprint restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// A directory or s3://BUCKET/PREFIX that `imprint backup` wrote to
+    /// The directory or URL that `imprint backup` wrote to
     #[arg(value_name = "SRC")]
     source: String,
     /// Only read the backup and check every digest and checksum; needs no cluster
     #[arg(long)]
     verify: bool,
-    /// Only list the complete backups; needs no cluster
+    /// Only list the backups; needs no cluster
     #[arg(long, conflicts_with_all = ["verify", "backup", "topic"])]
     list: bool,
     /// Use the newest backup whose id starts with this, such as a date like 20260131 [default: the newest, or with --topic the newest that has it]
@@ -69,7 +69,11 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
         return list(context, &store).await;
     }
     let prefix = args.backup.as_deref().unwrap_or_default();
-    let (id, mut manifest) = choose(&store, prefix, args.one.topic.as_deref()).await?;
+    let chosen = choose(&store, prefix, args.one.topic.as_deref()).await?;
+    let (id, mut manifest) = args.one.back_to_until(&store, prefix, chosen).await?;
+    for lack in &manifest.lacks {
+        output::say(&format!("warning: backup {id} lacks {lack}"));
+    }
     let (mut value, text) = summary(id, &manifest);
     if args.verify {
         verify(&store, &manifest, u64::MAX).await?;
@@ -139,8 +143,17 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
 async fn list(context: &Context, store: &Store) -> Result<(), CliError> {
     let mut table = Table::new(&["BACKUP", "TOPICS", "SIZE", "PROBLEM"]);
     let mut values = Vec::new();
-    for id in store.backups().await? {
-        match store.manifest(id).await {
+    for id in &store.backups().await? | &store.incomplete_backups().await? {
+        let manifest = store.manifest(id).await.map_err(|error| error.to_string());
+        let manifest = manifest.and_then(|manifest| match &manifest.lacks[..] {
+            [] => Ok(manifest),
+            [only] => Err(format!("incomplete: it lacks {only}")),
+            [first, more @ ..] => Err(format!(
+                "incomplete: it lacks {first}; and {} more",
+                more.len()
+            )),
+        });
+        match manifest {
             Ok(manifest) => {
                 table.row([
                     id.to_string(),
@@ -150,28 +163,24 @@ async fn list(context: &Context, store: &Store) -> Result<(), CliError> {
                 values.push(summary(id, &manifest).0);
             }
             Err(error) => {
-                table.row([
-                    id.to_string(),
-                    String::new(),
-                    String::new(),
-                    error.to_string(),
-                ]);
-                values.push(
-                    serde_json::json!({ "backup": id.to_string(), "problem": error.to_string() }),
-                );
+                table.row([id.to_string(), String::new(), String::new(), error.clone()]);
+                values.push(serde_json::json!({ "backup": id.to_string(), "problem": error }));
             }
         }
     }
     output::document(context.format, &Value::Array(values), || table.render())
 }
 
-/// The newest backup with that prefix. With a `topic`, the newest that has it, and without the other topics.
+/// The newest backup with that prefix. With a `topic`, the newest that has it, and without the other topics. An
+/// incomplete one counts only if the prefix is its whole id.
 async fn choose(
     store: &Store,
     prefix: &str,
     topic: Option<&str>,
 ) -> Result<(BackupId, Manifest), CliError> {
-    let (all, location) = (store.backups().await?, &store.location);
+    let (mut all, location) = (store.backups().await?, &store.location);
+    let incomplete = store.incomplete_backups().await?.into_iter();
+    all.extend(incomplete.filter(|id| id.to_string() == prefix));
     if all.is_empty() {
         return Err(CliError::Fault(format!(
             "{location} holds no complete backup; if `imprint backup` was interrupted, run it again"
@@ -188,9 +197,7 @@ async fn choose(
         let Some(name) = topic else {
             return Ok((id, manifest));
         };
-        manifest.topics.retain(|topic| topic.name == name);
-        manifest.topics.truncate(1);
-        if !manifest.topics.is_empty() {
+        if manifest.keep_only(name) {
             return Ok((id, manifest));
         }
         problem = match prefix {
@@ -221,7 +228,7 @@ pub(super) fn to_wire(topic: &Topic) -> v1::BackupTopic {
         partition_id: one.partition_id,
         start_offset: one.first_offset(),
         commit_offset: one.end_offset,
-        restored_offset: 0,
+        ..Default::default()
     });
     v1::BackupTopic {
         name: topic.name.clone(),
@@ -386,6 +393,11 @@ pub(super) fn topic_warnings(manifest: &Manifest, nodes: u32, verified: &Verifie
         .count();
     if lowered > 0 {
         warnings.push(format!("the replication factor of {lowered} topic(s) is lowered to {nodes}, the number of nodes"));
+    }
+    if let lost @ 1.. = verified.outcomes.lost_markers() {
+        warnings.push(format!(
+            "{lost} transaction(s) ended in a file that was given up, and are aborted"
+        ));
     }
     for topic in &manifest.topics {
         if let Some(age_us) = Retention::of(&topic.settings).age_us

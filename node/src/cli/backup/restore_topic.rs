@@ -15,6 +15,7 @@ use crate::cli::{
     output,
     time::{self, TimeSpec},
 };
+use crate::{controller::settings::COMPACTION, tiering::may_have_objects};
 use clap::Args;
 use imprint_client::{Backups, Code, v1};
 use std::collections::BTreeSet;
@@ -43,6 +44,74 @@ pub struct TopicArgs {
     group: Vec<String>,
 }
 
+impl TopicArgs {
+    fn until_us(&self) -> Option<u64> {
+        self.until.map(|time| time.resolve(time::now_micros()))
+    }
+
+    /// If the chosen backup has nothing up to `--until`, the topic may have been deleted and created again since. Then this returns
+    /// the last backup of the topic that had the name at that time.
+    pub async fn back_to_until(
+        &self,
+        store: &Store,
+        prefix: &str,
+        chosen: (BackupId, Manifest),
+    ) -> Result<(BackupId, Manifest), CliError> {
+        let Some((name, until_us)) = self.topic.as_deref().zip(self.until_us()) else {
+            return Ok(chosen);
+        };
+        let (mut later, mut topic_id) = (chosen.0, chosen.1.topics[0].topic_id);
+        if has_records(store, &chosen.1, until_us).await? {
+            return Ok(chosen);
+        }
+        for &id in store.backups().await?.range(..chosen.0).rev() {
+            if time_of(later) <= until_us {
+                break;
+            }
+            later = id;
+            let mut manifest = match store.manifest(id).await {
+                Err(CliError::Fault(_)) => continue,
+                manifest => manifest?,
+            };
+            if !manifest.keep_only(name) || manifest.topics[0].topic_id == topic_id {
+                continue;
+            }
+            topic_id = manifest.topics[0].topic_id;
+            if has_records(store, &manifest, until_us).await? {
+                let found = format!(
+                    "topic {name:?} was deleted and created again, and backup {id} has the earlier one"
+                );
+                if !id.to_string().starts_with(prefix) {
+                    return Err(CliError::Usage(format!(
+                        "{found}; backup {} has nothing up to --until",
+                        chosen.0
+                    )));
+                }
+                output::say(&format!("warning: {found}; using that"));
+                return Ok((id, manifest));
+            }
+        }
+        output::say(&format!(
+            "warning: backup {} has no message of topic {name:?} up to --until",
+            chosen.0
+        ));
+        Ok(chosen)
+    }
+}
+
+/// Whether a partition begins by that time.
+async fn has_records(store: &Store, manifest: &Manifest, until_us: u64) -> Result<bool, CliError> {
+    for (.., partition) in manifest.partitions() {
+        if let Some(chunk) = partition.chunks.first()
+            && let Some(batch) = store.batches(*chunk).await?.first()
+            && batch.base_timestamp() <= until_us
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Other commands write a time with `@`, to tell it from an offset.
 fn parse_time(text: &str) -> Result<TimeSpec, String> {
     TimeSpec::parse(text.strip_prefix('@').unwrap_or(text))
@@ -57,7 +126,7 @@ pub async fn run(
     max_rate: u64,
 ) -> Result<(), CliError> {
     let backups = context.client.backups();
-    let until_us = args.until.map(|time| time.resolve(time::now_micros()));
+    let until_us = args.until_us();
     let topic = &mut manifest.topics[0];
     let mut source = format!("--backup {id} --topic {}", topic.name);
     if let Some(name) = &args.new_name {
@@ -180,6 +249,10 @@ fn check_compaction(
     until_us: Option<u64>,
     with_gaps: &BTreeSet<u64>,
 ) -> Result<(), CliError> {
+    // The gaps of another topic are files that were given up.
+    let until_us = until_us.filter(|_| {
+        topic.settings.contains_key(COMPACTION.name) || !may_have_objects(&topic.settings)
+    });
     let times = topic.partitions.iter().map(|one| match one.compacted_us {
         0 if with_gaps.contains(&one.partition_id) => time_of(id),
         known => known,

@@ -1,16 +1,14 @@
-//! Where backups are kept: a directory, or a prefix in an S3 bucket.
+//! Where backups are kept: a directory, or a prefix in a bucket.
 
-use super::format::{BackupId, Chunk, DATA, Damage, MANIFESTS, Manifest};
+use super::format::{BackupId, Chunk, DATA, Damage, INCOMPLETE, MANIFESTS, Manifest};
 use crate::cli::{exit::CliError, output};
-use crate::object_stores::{self, S3Access, SetupError};
+use crate::object_stores::{Access, FORMS, Location, Opened, Provider, Remote, SetupError};
 use bytes::Bytes;
 use clap::Args;
 use futures_util::TryStreamExt;
 use imprint_proto::batch::StampedBatch;
-use imprint_raft::causes::with_causes;
-use object_store::{
-    ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload, aws::AmazonS3Builder, path::Path,
-};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload, path::Path};
+use parking_lot::Mutex;
 use std::{collections::BTreeSet, fs, io, sync::Arc, time::Duration};
 
 /// With a cluster's id, the name of the object that reserves a store for that cluster.
@@ -27,6 +25,46 @@ pub struct StoreArgs {
     /// Without AWS_ACCESS_KEY_ID, use the role of this EC2 instance, ECS task or Kubernetes pod
     #[arg(long)]
     s3_role: bool,
+    /// URL of the Azure storage account [default: that of the connection string, or Azure's]
+    #[arg(long, value_name = "URL")]
+    azure_endpoint: Option<String>,
+    /// Without a key or token, use the managed or workload identity
+    #[arg(long)]
+    azure_role: bool,
+    /// URL of Google Cloud Storage [default: Google's]
+    #[arg(long, value_name = "URL")]
+    gcs_endpoint: Option<String>,
+    /// Without GOOGLE_APPLICATION_CREDENTIALS, use the service account of this instance or pod
+    #[arg(long)]
+    gcs_role: bool,
+    /// The bucket's keys, read again when a request fails [default: the cloud's environment variables]
+    #[arg(long, value_name = "FILE")]
+    credentials_file: Option<String>,
+}
+
+impl StoreArgs {
+    /// Fails if a flag is for another kind of store. A directory has no provider.
+    fn access(&self, provider: Option<Provider>) -> Result<Access, String> {
+        let mut access = Access {
+            credentials_file: self.credentials_file.clone(),
+            ..Access::default()
+        };
+        for (owner, endpoint, role) in [
+            (Provider::S3, &self.s3_endpoint, self.s3_role),
+            (Provider::Azure, &self.azure_endpoint, self.azure_role),
+            (Provider::Gcs, &self.gcs_endpoint, self.gcs_role),
+        ] {
+            if provider == Some(owner) {
+                (access.endpoint, access.may_use_role) = (endpoint.clone(), role);
+            } else if endpoint.is_some() || role {
+                let name = owner.name();
+                return Err(format!(
+                    "a --{name} flag does not fit this URL; the forms are {FORMS}"
+                ));
+            }
+        }
+        Ok(access)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,30 +75,76 @@ pub enum Mode {
 
 #[derive(Clone)]
 pub struct Store {
-    objects: Arc<dyn ObjectStore>,
+    opened: Arc<Mutex<Arc<Opened>>>,
+    source: Source,
     /// As the user wrote it.
     pub location: String,
 }
 
+#[derive(Clone)]
+enum Source {
+    Directory(String),
+    Bucket(Arc<(Remote, Access)>),
+}
+
 impl Store {
     pub fn open(location: &str, args: &StoreArgs, mode: Mode) -> Result<Self, CliError> {
-        let objects = match location.split_once("://") {
-            Some(("s3", rest)) => bucket(rest, args)?,
-            None if !location.is_empty() && args.s3_endpoint.is_none() && !args.s3_role => {
-                directory(location, mode)?
+        let invalid = |problem| CliError::Usage(format!("the location of the backups: {problem}"));
+        let (opened, source) = match Location::parse(location).map_err(invalid)? {
+            Location::Directory(path) => {
+                args.access(None).map_err(invalid)?;
+                (directory(&path, mode)?, Source::Directory(path))
             }
-            _ => {
-                return Err(CliError::Usage(format!(
-                    "{location:?}: expected s3://BUCKET/PREFIX, or a directory and no --s3 flag"
-                )));
+            Location::Remote(remote) => {
+                let access = args.access(Some(remote.provider)).map_err(invalid)?;
+                (
+                    bucket(location, &remote, &access)?,
+                    Source::Bucket(Arc::new((remote, access))),
+                )
             }
         };
-        let location = location.to_owned();
-        Ok(Self { objects, location })
+        Ok(Self {
+            opened: Arc::new(Mutex::new(Arc::new(opened))),
+            source,
+            location: location.to_owned(),
+        })
     }
 
-    fn failed(&self, error: &object_store::Error) -> CliError {
-        CliError::Unusable(format!("{}: {}", self.location, with_causes(error)))
+    /// The result is `None` if there is no such object. Keys may expire during a long run, so a request that fails is repeated if the
+    /// credentials file has new ones.
+    async fn request<T, F: Future<Output = object_store::Result<T>>>(
+        &self,
+        request: impl Fn(Arc<dyn ObjectStore>) -> F,
+    ) -> Result<Option<T>, CliError> {
+        loop {
+            let used = Arc::clone(&self.opened.lock());
+            let error = match request(Arc::clone(&used.objects)).await {
+                Ok(reply) => return Ok(Some(reply)),
+                Err(object_store::Error::NotFound { .. }) => return Ok(None),
+                Err(error) => error,
+            };
+            let renewed = match &self.source {
+                Source::Bucket(bucket) => Opened::bucket(&bucket.0, &bucket.1).ok(),
+                Source::Directory(_) => None,
+            };
+            match renewed.filter(|renewed| !renewed.has_same_keys(&used)) {
+                Some(renewed) => *self.opened.lock() = Arc::new(renewed),
+                None => return Err(self.unusable(&used.describe(&error))),
+            }
+        }
+    }
+
+    /// For a request that names no existing object.
+    async fn bucket_request<T, F: Future<Output = object_store::Result<T>>>(
+        &self,
+        request: impl Fn(Arc<dyn ObjectStore>) -> F,
+    ) -> Result<T, CliError> {
+        let reply = self.request(request).await?;
+        reply.ok_or_else(|| self.unusable("there is no such bucket"))
+    }
+
+    fn unusable(&self, why: &str) -> CliError {
+        CliError::Unusable(format!("{}: {why}", self.location))
     }
 
     /// Reserves an empty store for a cluster, or finds it reserved for that cluster or for the one that it was recovered from.
@@ -92,8 +176,9 @@ impl Store {
     }
 
     async fn top_level(&self) -> Result<Vec<String>, CliError> {
-        let listed = self.objects.list_with_delimiter(None).await;
-        let listed = listed.map_err(|error| self.failed(&error))?;
+        let list =
+            |objects: Arc<dyn ObjectStore>| async move { objects.list_with_delimiter(None).await };
+        let listed = self.bucket_request(list).await?;
         let files = listed.objects.into_iter().map(|object| object.location);
         let names = files.chain(listed.common_prefixes).map(String::from);
         // S3 consoles store a folder as an object with an empty name.
@@ -107,19 +192,26 @@ impl Store {
         prefix: &str,
         parse: fn(&ObjectMeta) -> Option<T>,
     ) -> Result<BTreeSet<T>, CliError> {
-        let (mut objects, mut found) = (
-            self.objects.list(Some(&Path::from(prefix))),
-            BTreeSet::new(),
-        );
-        while let Some(object) = objects.try_next().await.map_err(|e| self.failed(&e))? {
-            found.extend(parse(&object));
-        }
-        Ok(found)
+        self.bucket_request(|objects| {
+            let listed = objects.list(Some(&Path::from(prefix)));
+            let parsed =
+                listed.try_filter_map(move |object| std::future::ready(Ok(parse(&object))));
+            parsed.try_collect()
+        })
+        .await
     }
 
     /// The complete backups, oldest first.
     pub async fn backups(&self) -> Result<BTreeSet<BackupId>, CliError> {
         self.list(MANIFESTS, |object| {
+            BackupId::from_path(object.location.as_ref())
+        })
+        .await
+    }
+
+    /// The backups that lack something, oldest first.
+    pub async fn incomplete_backups(&self) -> Result<BTreeSet<BackupId>, CliError> {
+        self.list(INCOMPLETE, |object| {
             BackupId::from_path(object.location.as_ref())
         })
         .await
@@ -135,40 +227,50 @@ impl Store {
 
     /// Stores an object atomically and durably.
     pub async fn put(&self, path: &str, payload: PutPayload) -> Result<(), CliError> {
-        let stored = self.objects.put(&Path::from(path), payload).await;
-        stored.map(drop).map_err(|error| self.failed(&error))
+        let (path, payload) = (&Path::from(path), &payload);
+        let put =
+            self.bucket_request(|objects| async move { objects.put(path, payload.clone()).await });
+        put.await.map(drop)
     }
 
     pub async fn delete(&self, path: &str) -> Result<(), CliError> {
-        match self.objects.delete(&Path::from(path)).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed(&error)),
-        }
+        let path = &Path::from(path);
+        self.request(|objects| async move { objects.delete(path).await })
+            .await
+            .map(drop)
     }
 
     async fn get(&self, path: &str, length: Option<u64>) -> Result<Bytes, CliError> {
-        match self.objects.get(&Path::from(path)).await {
-            Ok(object) if length.is_some_and(|length| length != object.meta.size) => {
-                Err(damaged(path, &Damage::Name))
+        let read = self.request(|objects| async move {
+            let object = objects.get(&Path::from(path)).await?;
+            match length.is_none_or(|length| length == object.meta.size) {
+                true => object.bytes().await.map(Some),
+                false => Ok(None),
             }
-            Ok(object) => object.bytes().await.map_err(|error| self.failed(&error)),
-            Err(object_store::Error::NotFound { .. }) => {
-                Err(CliError::Fault(format!("{path} is missing")))
-            }
-            Err(error) => Err(self.failed(&error)),
-        }
+        });
+        let found = read
+            .await?
+            .ok_or_else(|| CliError::Fault(format!("{path} is missing")))?;
+        found.ok_or_else(|| damaged(path, &Damage::Name))
     }
 
     /// Reads a chunk's last byte. A listing also shows chunks that are archived, or that this user may not read.
     pub async fn check_readable(&self, chunk: &Chunk) -> Result<(), CliError> {
-        let (path, last) = (chunk.path(), chunk.bytes.saturating_sub(1)..chunk.bytes);
-        let read = self.objects.get_range(&Path::from(&*path), last).await;
-        read.map(drop).map_err(|error| {
-            CliError::Unusable(format!(
-                "cannot read {path}, which this backup needs: {}; make it readable or delete it, and run the backup again",
-                self.failed(&error)
-            ))
-        })
+        let (path, last) = (
+            &Path::from(chunk.path()),
+            &(chunk.bytes.saturating_sub(1)..chunk.bytes),
+        );
+        let why = match self
+            .request(|objects| async move { objects.get_range(path, last.clone()).await })
+            .await
+        {
+            Ok(Some(_)) => return Ok(()),
+            Ok(None) => "it is missing".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        Err(CliError::Unusable(format!(
+            "cannot read {path}, which this backup needs: {why}; make it readable or delete it, and run the backup again"
+        )))
     }
 
     pub async fn manifest(&self, id: BackupId) -> Result<Manifest, CliError> {
@@ -198,7 +300,10 @@ impl Store {
     /// Removes the half-written chunks, named `CHUNK#NUMBER`, that killed runs left in a directory. Best effort.
     pub fn remove_temporary_files(&self) {
         let entries = |dir: std::path::PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
-        let partitions = entries(std::path::Path::new(&self.location).join(DATA));
+        let Source::Directory(root) = &self.source else {
+            return;
+        };
+        let partitions = entries(std::path::Path::new(root).join(DATA));
         for file in partitions.flat_map(|partition| entries(partition.path())) {
             if file.file_name().to_string_lossy().contains(".batches#")
                 && let Ok(modified) = file.metadata().and_then(|file| file.modified())
@@ -219,8 +324,8 @@ fn damaged(path: &str, damage: &Damage) -> CliError {
     CliError::Fault(format!("{path} is damaged: {damage}"))
 }
 
-fn directory(path: &str, mode: Mode) -> Result<Arc<dyn ObjectStore>, CliError> {
-    let open = || -> io::Result<Arc<dyn ObjectStore>> {
+fn directory(path: &str, mode: Mode) -> Result<Opened, CliError> {
+    let open = || -> io::Result<Opened> {
         if mode == Mode::Write {
             // A backup holds every message and the password verifiers, and `object_store` takes no file mode.
             #[allow(unsafe_code, reason = "the standard library has no umask")]
@@ -230,7 +335,7 @@ fn directory(path: &str, mode: Mode) -> Result<Arc<dyn ObjectStore>, CliError> {
             }
             create_durably(&std::path::absolute(path)?)?;
         }
-        Ok(Arc::new(object_stores::directory(path)?))
+        Opened::directory(path)
     };
     open().map_err(|error| {
         let path = path.to_owned();
@@ -248,19 +353,19 @@ fn create_durably(dir: &std::path::Path) -> io::Result<()> {
     parents.try_for_each(|parent| fs::File::open(parent)?.sync_all())
 }
 
-fn bucket(location: &str, args: &StoreArgs) -> Result<Arc<dyn ObjectStore>, CliError> {
-    let access = S3Access {
-        builder: AmazonS3Builder::from_env(),
-        endpoint: args.s3_endpoint.clone(),
-        may_use_role: args.s3_role,
-    };
-    object_stores::bucket(location, access).map_err(|error| {
-        let remedy = match error {
-            SetupError::NoCredentials => {
-                ": set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass --s3-role"
-            }
-            _ => "",
+fn bucket(url: &str, remote: &Remote, access: &Access) -> Result<Opened, CliError> {
+    Opened::bucket(remote, access).map_err(|error| {
+        let variables = match remote.provider {
+            Provider::S3 => "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+            Provider::Azure => "AZURE_STORAGE_CONNECTION_STRING",
+            Provider::Gcs => "GOOGLE_APPLICATION_CREDENTIALS",
         };
-        CliError::Usage(format!("s3://{location}: {error}{remedy}"))
+        CliError::Usage(match error {
+            SetupError::NoCredentials => format!(
+                "{url}: {error}: set {variables}, or pass --credentials-file or --{}-role",
+                remote.provider.name()
+            ),
+            _ => format!("{url}: {error}"),
+        })
     })
 }

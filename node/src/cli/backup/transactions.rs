@@ -5,9 +5,15 @@
 //! abort markers, and a partition that has none gets one at its end.
 //!
 //! A restore up to a time cuts each partition there. It also aborts every transaction that has a marker after a cut.
+//!
+//! A transaction whose marker was in a file that was given up has no known outcome. It gets an abort marker in that gap, or the
+//! producer's next marker would decide it.
 
 use super::format::Partition;
-use imprint_proto::batch::{Marker, StampedBatch};
+use imprint_proto::{
+    batch::{Marker, StampedBatch},
+    compaction::empty_batches,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How far the clocks of two leaders may be apart.
@@ -37,6 +43,8 @@ pub struct Outcomes {
     cut_short: BTreeSet<TransactionKey>,
     /// The partition ids and producer ids that have a marker after the cut.
     ended_after_cut: BTreeSet<(u64, u64)>,
+    /// By partition id and offset, the empty batches within a transaction: the last stable offset there, and the markers to insert.
+    gaps: BTreeMap<(u64, u64), (u64, Vec<Marker>)>,
 }
 
 impl Outcomes {
@@ -44,6 +52,13 @@ impl Outcomes {
     pub fn observe(&mut self, partition: &Partition, batch: &StampedBatch) {
         self.last_time
             .insert(partition.partition_id, batch.base_timestamp());
+        let id = partition.partition_id;
+        if batch.record_count() == 0
+            && let Some(stable) = self.open_in(id).map(|marker| marker.first_offset).min()
+        {
+            self.gaps
+                .insert((id, batch.base_offset()), (stable, Vec::new()));
+        }
         let Some(producer) = batch.producer().filter(|_| batch.is_transactional()) else {
             return;
         };
@@ -54,8 +69,55 @@ impl Outcomes {
             self.open.entry(key).or_insert(abort);
             return;
         };
-        self.open.remove(&key);
+        if let Some(mut abort) = self
+            .open
+            .remove(&key)
+            .filter(|open| open.first_offset < marker.first_offset)
+        {
+            let mut between = self
+                .gaps
+                .range_mut((id, abort.first_offset)..(id, marker.first_offset));
+            if let Some((_, (stable_offset, markers))) = between.next_back() {
+                abort.stable_offset = *stable_offset;
+                markers.push(abort);
+            }
+        }
         self.note_decision(partition, batch, &marker);
+    }
+
+    fn open_in(&self, partition_id: u64) -> impl Iterator<Item = Marker> {
+        let open = self
+            .open
+            .range((partition_id, 0)..=(partition_id, u64::MAX));
+        open.map(|(_, marker)| *marker)
+    }
+
+    /// How many transactions get an abort marker in a gap.
+    pub fn lost_markers(&self) -> usize {
+        self.gaps.values().map(|(_, markers)| markers.len()).sum()
+    }
+
+    /// The batches to restore in place of this one, if it is a gap that has lost markers.
+    pub fn fill_gap(&self, partition: &Partition, batch: StampedBatch) -> Vec<StampedBatch> {
+        let (id, time_us) = (partition.partition_id, batch.base_timestamp());
+        let offsets = batch.base_offset()..batch.next_offset();
+        let Some((_, markers)) = self
+            .gaps
+            .get(&(id, offsets.start))
+            .filter(|gap| !gap.1.is_empty())
+        else {
+            return vec![batch];
+        };
+        let markers = markers.iter().zip(offsets.clone());
+        let mut batches = Vec::from_iter(
+            markers.filter_map(|(marker, offset)| stamp(marker, id, offset, time_us)),
+        );
+        batches.extend(empty_batches(
+            id,
+            offsets.start + batches.len() as u64..offsets.end,
+            time_us,
+        ));
+        batches
     }
 
     /// Takes the batches that were stored after `until_us`, in order.
@@ -113,8 +175,7 @@ impl Outcomes {
             return Vec::new();
         }
         let id = partition.partition_id;
-        let open = self.open.range((id, 0)..=(id, u64::MAX));
-        let mut open = Vec::from_iter(open.map(|(_, marker)| *marker));
+        let mut open = Vec::from_iter(self.open_in(id));
         open.sort_by_key(|marker| marker.first_offset);
         let markers = open
             .iter()

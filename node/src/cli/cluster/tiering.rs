@@ -7,13 +7,22 @@ use crate::cli::output::{self, yes_no};
 use clap::Args;
 use imprint_client::{Admin, v1};
 use serde_json::json;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// `imprint cluster tiering`.
 #[derive(Debug, Clone, Args)]
 pub struct TieringArgs {
-    /// Set the bucket, once every node has proved access: s3://BUCKET/PREFIX, or a directory that all nodes share
+    /// Set the bucket, once every node has proved access: s3://BUCKET/PREFIX, az://CONTAINER/PREFIX, gs://BUCKET/PREFIX, or a directory that all nodes share
     #[arg(group = "action")]
     url: Option<String>,
+    /// The objects were copied to URL: hold uploads, verify every object there, and only then change the bucket
+    #[arg(long, requires = "url", conflicts_with_all = ["resume", "purge"])]
+    copied: bool,
+    /// With --copied: keep holding uploads until the copy is complete, instead of failing on a mismatch
+    #[arg(long, requires = "copied", conflicts_with_all = ["resume", "purge"])]
+    wait_for_copy: bool,
     /// Resume uploads and deletes, under a new prefix, after a restore from copies or a forced recovery
     #[arg(long, group = "action")]
     resume: bool,
@@ -31,20 +40,51 @@ pub struct TieringArgs {
 pub(super) async fn run(context: &Context, args: TieringArgs) -> Result<(), CliError> {
     let admin = context.admin();
     let status = match &args.url {
+        Some(url) if args.copied => move_to(&admin, url, args.wait_for_copy).await?,
         Some(url) => admin.set_tiering(url).await?,
         None if args.resume => admin.resume_tiering().await?,
         None if args.purge => return purge(context, &args).await,
         None => admin.tiering().await?,
     };
     let is_set = !status.url.is_empty();
+    let if_set = |text: &String| (!text.is_empty()).then(|| text.clone());
     let value = json!({
         "url": is_set.then_some(&status.url),
         "prefix": is_set.then_some(&status.prefix),
         "paused": status.paused,
         "fixed": status.fixed,
         "old_prefixes": status.old_prefixes,
+        "second_owner": if_set(&status.second_owner),
+        "moving_to": if_set(&status.moving_to),
+        "move_problem": if_set(&status.move_problem),
     });
     output::document(context.format, &value, || described(&status))
+}
+
+/// Starts a move, and waits for its end.
+async fn move_to(admin: &Admin, url: &str, waits: bool) -> Result<v1::TieringStatus, CliError> {
+    let mut status = admin.move_tiering(url, waits).await?;
+    let (url, mut said) = (url.trim_end_matches('/'), None);
+    while status.moving_to == url {
+        if said.replace(status.move_problem.clone()).as_ref() != Some(&status.move_problem) {
+            output::say(&match status.move_problem.as_str() {
+                "" => format!(
+                    "verifying every object; this goes on if you interrupt it, and `imprint cluster tiering {}` cancels it",
+                    status.url
+                ),
+                problem => format!("waiting for the copy: {problem}"),
+            });
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+        status = admin.tiering().await?;
+    }
+    match status.url == url {
+        true => Ok(status),
+        false => Err(CliError::Fault(format!(
+            "the bucket is still {}: {}",
+            status.url, status.move_problem
+        ))),
+    }
 }
 
 fn described(status: &v1::TieringStatus) -> String {
@@ -53,12 +93,22 @@ fn described(status: &v1::TieringStatus) -> String {
     }
     let state = match status.paused {
         true => "paused until `imprint cluster tiering --resume`",
+        false if !status.moving_to.is_empty() => "held until the copy is verified",
         false => "active",
     };
     let (url, prefix, fixed) = (&status.url, &status.prefix, yes_no(status.fixed));
     let mut text = format!(
         "url         {url}\nfixed       {fixed}\nstate       {state}\nprefix      {prefix}\n"
     );
+    for (label, value) in [
+        ("other owner", &status.second_owner),
+        ("moving to", &status.moving_to),
+        ("not moved", &status.move_problem),
+    ] {
+        if !value.is_empty() {
+            text.push_str(&format!("{label:<12}{value}\n"));
+        }
+    }
     for old in &status.old_prefixes {
         text.push_str(&format!("old prefix  {old}\n"));
     }

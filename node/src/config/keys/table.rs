@@ -99,6 +99,18 @@ keys! {
         "Whether a node without an access key uses the role of its EC2 instance, ECS task or Kubernetes pod.";
     TIER_S3_CA_FILE: Option<String> = "tier.s3_ca_file", TEXT, "",
         "PEM file with CA certificates for the S3 server, trusted besides the system's.";
+    TIER_AZURE_ENDPOINT: Option<String> = "tier.azure_endpoint", TEXT, "",
+        "URL of the Azure storage account. Default: that of the connection string, or https://ACCOUNT.blob.core.windows.net.";
+    TIER_AZURE_CREDENTIALS_FILE: Option<String> = "tier.azure_credentials_file", TEXT, "",
+        "File with a connection string, or with variables such as AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY; read again when requests fail. Default: the node's variables.";
+    TIER_AZURE_ROLE: bool = "tier.azure_role", BOOLEAN, "false",
+        "Whether a node without a key or token uses its managed or workload identity.";
+    TIER_GCS_ENDPOINT: Option<String> = "tier.gcs_endpoint", TEXT, "",
+        "URL of Google Cloud Storage. Default: https://storage.googleapis.com.";
+    TIER_GCS_CREDENTIALS_FILE: Option<String> = "tier.gcs_credentials_file", TEXT, "",
+        "File with a service account's JSON key; read again when requests fail. Default: GOOGLE_APPLICATION_CREDENTIALS.";
+    TIER_GCS_ROLE: bool = "tier.gcs_role", BOOLEAN, "false",
+        "Whether a node without a key uses the service account of its instance or pod.";
     TIER_CACHE_BYTES: u64 = "tier.cache_bytes", size(16 * KIB, 1024 * GIB), "128MiB",
         "Memory for the ranges of objects that readers need, including those being downloaded.";
     TIER_UPLOAD_BYTES_PER_SECOND: u64 = "tier.upload_bytes_per_second", size(0, 100 * GIB), "0",

@@ -126,7 +126,7 @@ impl Admin {
         let waiting_for = match (paused, open) {
             _ if clean_offset >= target_offset || status.pass.is_some() => String::new(),
             (Some(why), _) => why.to_owned(),
-            _ if manifest.has_uploads() => "the partition has segments in the bucket; retention or a trim must delete them first".to_owned(),
+            _ if manifest.has_uploads() => crate::compaction::IN_BUCKET.to_owned(),
             (_, Some(offset)) => format!("a transaction is open from offset {offset}"),
             _ if backlog.cleanable.end < manifest.end().min(target_offset) => {
                 "some messages are younger than min_compaction_lag_ms".to_owned()

@@ -1,4 +1,4 @@
-//! Verifies a partition's objects, and purges those under old prefixes. Both stop before the deadline, and the client continues.
+//! Verifies a partition's objects or their copies, and purges those under old prefixes. Each stops before the deadline, and the client continues.
 
 use super::Admin;
 use crate::{
@@ -7,7 +7,7 @@ use crate::{
     core::routing::leader::{Effect, confirm_leader},
     failure::{Failure, Reason, Subreason},
     request_context::CallContext,
-    tiering::{self, may_have_objects},
+    tiering::{self, may_have_objects, ownership},
 };
 use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
 use imprint_proto::{
@@ -33,6 +33,17 @@ envelope! {
         prefix: String,
         partition_id: u64,
         dry_run: bool,
+    }
+}
+
+envelope! {
+    /// Asks a partition's leader to verify its objects at the URL that the cluster is moving to.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct VerifyCopy: version 0, compat 0 {
+        move_id: u64,
+        topic: String,
+        partition: u32,
+        from_offset: u64,
     }
 }
 
@@ -67,11 +78,43 @@ impl Admin {
             return Ok(v1::VerifyObjectsResponse::default());
         }
         let local = |replica| {
-            self.verify_objects_here(replica, found.group(), request.from_offset, context)
+            self.verify_objects_here(replica, found.group(), request.from_offset, None, context)
         };
         let leader = self.router.leader(&found, Effect::Reads, context);
         let call = forwarded::verify_objects(&request);
         leader.call(call, local).await
+    }
+
+    /// Serves [`forwarded::verify_copy`]. A reply ends at the first mismatch, and `next_offset` is that of its file.
+    pub(crate) async fn verify_copy(
+        &self,
+        copy: &VerifyCopy,
+        context: &CallContext,
+    ) -> Result<v1::VerifyObjectsResponse, Failure> {
+        let found = &self
+            .router
+            .find(&copy.topic, copy.partition, context)
+            .await?;
+        let local = |replica: Arc<dyn Replica>| async move {
+            // From when this node knows of the move, it commits no upload.
+            let moving = self.node.controller().sections.custody.moving.clone();
+            let Some(moving) = moving.filter(|moving| moving.id == copy.move_id) else {
+                let message = format!("node {} has not seen the move yet", self.node.node_id());
+                return Err(Failure::new(Reason::NotReady, message));
+            };
+            confirm_leader(replica.as_ref(), context.deadline).await?;
+            let bucket = self.node.tiering.open(&moving.url, &self.node.settings);
+            self.verify_objects_here(
+                replica,
+                found.group(),
+                copy.from_offset,
+                Some(bucket),
+                context,
+            )
+            .await
+        };
+        let leader = self.router.leader(found, Effect::Reads, context);
+        leader.call(forwarded::verify_copy(copy), local).await
     }
 
     async fn verify_objects_here(
@@ -79,6 +122,7 @@ impl Admin {
         replica: Arc<dyn Replica>,
         group: GroupId,
         from_offset: u64,
+        copy: Option<Arc<dyn Bucket>>,
         context: &CallContext,
     ) -> Result<v1::VerifyObjectsResponse, Failure> {
         self.node.check_leads(replica.as_ref(), group.0)?;
@@ -101,13 +145,16 @@ impl Admin {
                 verified.next_offset = Some(row.from);
                 break;
             }
-            let problems = reply(
-                &format!("offsets {:?}", row.offsets()),
-                context,
-                history.verify_row(row),
-            )
-            .await?;
+            let check = match &copy {
+                Some(copy) => history.verify_copy(row, Arc::clone(copy)),
+                None => history.verify_row(row),
+            };
+            let problems = reply(&format!("offsets {:?}", row.offsets()), context, check).await?;
             verified.problems.extend(problems);
+            if copy.is_some() && !verified.problems.is_empty() {
+                verified.next_offset = Some(row.from);
+                break;
+            }
             verified.objects += 2;
             verified.bytes += row.segment.bytes + row.index.bytes;
         }
@@ -137,10 +184,17 @@ impl Admin {
                 self.purge_partition(bucket.as_ref(), purge, until, context)
             });
             let mut purges = stream::iter(Vec::from_iter(purges)).buffered(PARTITIONS_AT_A_TIME);
+            let kept_before = sum.kept_objects;
             while let Some(purged) = purges.try_next().await? {
                 sum.objects += purged.objects;
                 sum.kept_objects += purged.kept_objects;
                 sum.incomplete |= purged.incomplete;
+            }
+            if !request.dry_run && !sum.incomplete && sum.kept_objects == kept_before {
+                let dir = ownership::directory(prefix);
+                for name in reply(&dir, context, bucket.list(&dir)).await? {
+                    reply(&dir, context, bucket.delete(&format!("{dir}/{name}"))).await?;
+                }
             }
         }
         Ok(sum)

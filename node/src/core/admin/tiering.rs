@@ -1,16 +1,20 @@
-//! Shows, sets and resumes the cluster's bucket.
+//! Shows, sets, moves and resumes the cluster's bucket.
 
 use super::Admin;
 use crate::{
-    controller::tiering::{ResumeTiering, SetBucket},
+    controller::{
+        custody::{ReportMove, StartMove},
+        tiering::{ResumeTiering, SetBucket},
+    },
     core::forwarded,
     failure::{Failure, Reason},
+    object_stores::{Location, Provider},
     request_context::CallContext,
     tiering::{
-        Location, NO_BUCKET,
+        self, NO_BUCKET,
         probe::{BucketProbe, Prober},
     },
-    version::TIERING,
+    version::{BUCKET_CUSTODY, TIERING},
 };
 use futures_util::future::join_all;
 use imprint_proto::{ids::NodeId, v1};
@@ -28,13 +32,20 @@ impl Admin {
 
     fn tiering_status(&self) -> v1::TieringStatus {
         let state = self.node.controller();
-        let tiering = &state.sections.tiering;
+        let (tiering, custody) = (&state.sections.tiering, &state.sections.custody);
         v1::TieringStatus {
             url: tiering.url.clone().unwrap_or_default(),
             prefix: tiering.prefix.clone(),
-            paused: tiering.is_paused || (tiering.url.is_some() && self.node.tiering.is_held()),
+            paused: tiering::why_paused(&state, &self.node.tiering).is_some(),
             fixed: tiering.is_fixed(),
             old_prefixes: tiering.old_prefixes.clone(),
+            second_owner: state.second_owner().unwrap_or_default().to_owned(),
+            moving_to: custody
+                .moving
+                .as_ref()
+                .map(|to| to.url.clone())
+                .unwrap_or_default(),
+            move_problem: custody.move_problem.clone(),
         }
     }
 
@@ -44,9 +55,41 @@ impl Admin {
         context: &CallContext,
     ) -> Result<v1::TieringStatus, Failure> {
         let url = request.url.trim_end_matches('/');
-        Location::parse(url).map_err(|problem| Failure::invalid("url", problem))?;
+        let location =
+            tiering::location(url).map_err(|problem| Failure::invalid("url", problem))?;
         self.prepare_change(context).await?;
-        self.node.controller().sections.tiering.check_url(url)?;
+        let is_in_version_4 = match location {
+            Location::Remote(remote) => remote.provider == Provider::S3 && remote.profile.is_none(),
+            Location::Directory(path) => path == url,
+        };
+        if request.copied || !is_in_version_4 {
+            Box::pin(self.control.need_feature(BUCKET_CUSTODY, context)).await?;
+        }
+        let state = self.node.controller();
+        match (
+            state.sections.tiering.check_url(url),
+            &state.sections.custody.moving,
+        ) {
+            (Err(_), _) if request.copied => {
+                Box::pin(self.prove_access(url, context)).await?;
+                let start = StartMove {
+                    id: self.entropy.next_u64(),
+                    url: url.to_owned(),
+                    waits: request.wait_for_copy,
+                };
+                self.control.mutate(start, context).await?;
+                return Ok(self.tiering_status());
+            }
+            (Ok(()), Some(moving)) => {
+                let cancel = ReportMove {
+                    id: moving.id,
+                    problem: Some("the move was cancelled".to_owned()),
+                    gives_up: true,
+                };
+                self.control.mutate(cancel, context).await?;
+            }
+            (checked, _) => checked?,
+        }
         Box::pin(self.prove_access(url, context)).await?;
         let (url, prefix) = (url.to_owned(), self.random_name());
         self.control
@@ -119,7 +162,7 @@ impl Admin {
         proofs.into_iter().collect::<Result<(), _>>()?;
         deleted.map_err(|problem| no_access(own, &problem))?;
         // Later the mark must be there already: every node may have an empty mount point.
-        if !state.sections.tiering.is_fixed() {
+        if !state.sections.tiering.is_fixed_at(url) {
             let marked = prober().mark_shared(&probe).await;
             marked.map_err(|problem| no_access(own, &problem))?;
         }
@@ -167,7 +210,7 @@ impl Admin {
             deadline: context.deadline - context.left() / 10,
         };
         let state = self.node.controller();
-        if state.sections.tiering.is_fixed() {
+        if state.sections.tiering.is_fixed_at(&probe.url) {
             let listed = prober.list_own(&state.sections.tiering.prefix).await;
             listed.map_err(|problem| no_access(own, &problem))?;
         }

@@ -18,6 +18,7 @@ use crate::{
     failure::{Failure, Reason},
     permits::Wanted,
     request_context::CallContext,
+    tiering::{wants_uploads, writable_prefix},
     version::PACKED_BATCHES,
 };
 use bytes::Bytes;
@@ -47,7 +48,9 @@ impl Backups<'_> {
         };
         let topic = self.router.look_up(&questions(context), look).await?;
         let found = Found { topic, index };
-        self.disks.check_room_of(&found)?;
+        if !self.is_uploaded(&found) {
+            self.disks.check_room_of(&found)?;
+        }
         let wanted = Wanted {
             partition_id: found.group().0,
             bytes: request.batches.len() as u64,
@@ -69,8 +72,15 @@ impl Backups<'_> {
         context: &CallContext,
     ) -> Result<v1::RestoreBatchesResponse, Failure> {
         let deadline = context.deadline;
-        self.disks.check_room(replica.as_ref())?;
-        let mut batches = self.admit(&request.batches, found.group().0)?;
+        let waits_for_uploads = self.is_uploaded(found)
+            && !self
+                .disks
+                .admit_restored(replica.as_ref(), request.batches.len() as u64);
+        let mut batches = Vec::new();
+        if !waits_for_uploads {
+            self.disks.check_room(replica.as_ref())?;
+            batches = self.admit(&request.batches, found.group().0)?;
+        }
         if batches.iter().any(AdmittedBatch::is_packed) {
             Box::pin(self.control.need_feature(PACKED_BATCHES, context)).await?;
         }
@@ -116,8 +126,15 @@ impl Backups<'_> {
         }
         Ok(v1::RestoreBatchesResponse {
             commit_offset,
+            waits_for_uploads,
             served_by: Some(self.node.node_ref(self.node.node_id(), &context.listener)),
         })
+    }
+
+    /// Whether uploads and evictions free the space that the partition's batches take.
+    fn is_uploaded(&self, found: &Found) -> bool {
+        let is_writable = writable_prefix(&self.node.controller(), &self.node.tiering).is_ok();
+        is_writable && wants_uploads(&found.topic)
     }
 
     fn admit(&self, batches: &Bytes, partition_id: u64) -> Result<Vec<AdmittedBatch>, Failure> {

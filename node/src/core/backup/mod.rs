@@ -33,11 +33,11 @@ use crate::{
     request_context::CallContext,
     version::{BACKUP_RIGHT, KAFKA_ACCESS, KAFKA_CONFIGS, PACKED_BATCHES, RESTORE, WIDE_TOPICS},
 };
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use imprint_proto::{envelope, v1};
 use imprint_raft::seams::Clock;
 use prost::Message;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Serves `imprint.v1.BackupService`.
 pub(crate) struct Backups<'a> {
@@ -70,6 +70,35 @@ impl Core {
     }
 }
 
+/// The replies of all partitions, in order. With `partial`, each first gets its share of the time, so that those without a leader
+/// keep no other from answering, and the replies come before the deadline.
+async fn ask_each<'a, T, F: Future<Output = Result<T, Failure>>>(
+    wanted: &'a [Found],
+    partial: bool,
+    context: &CallContext,
+    ask: impl Fn(&'a Found, CallContext) -> F,
+) -> Vec<Result<T, Failure>> {
+    let turns = wanted.len().div_ceil(QUESTIONS_AT_A_TIME).max(1) as u32;
+    let (share, most) = (
+        context.left() / 3 / turns,
+        context.within(context.left() * 3 / 4),
+    );
+    let passes = match partial {
+        true => vec![(&most, share), (&most, most.left())],
+        false => vec![(context, context.left())],
+    };
+    let mut replies = BTreeMap::new();
+    for (context, limit) in passes {
+        let open = (0..wanted.len()).filter(|at| !matches!(replies.get(at), Some(Ok(_))));
+        let ask = &ask;
+        let asks =
+            open.map(|at| async move { (at, ask(&wanted[at], context.within(limit)).await) });
+        let asks = stream::iter(Vec::from_iter(asks)).buffer_unordered(QUESTIONS_AT_A_TIME);
+        replies.extend(asks.collect::<Vec<_>>().await);
+    }
+    replies.into_values().collect()
+}
+
 impl Backups<'_> {
     pub async fn get_checkpoint(
         &self,
@@ -82,7 +111,7 @@ impl Backups<'_> {
         let state = self.node.controller();
         state.sections.restore.check_finished()?;
         if !request.compaction
-            && let Some(topic) = pause::topics_with_compaction(&state).next()
+            && let Some(topic) = pause::topics_with(&state, pause::has_compaction).next()
         {
             return Err(Subreason::ClientTooOld.failure(format!(
                 "topic {:?} has the setting compaction, and this backup tool cannot copy a compacted log: upgrade it",
@@ -93,13 +122,21 @@ impl Backups<'_> {
         let records = state.topics.values().filter(|topic| !topic.is_internal());
         let (restoring, records): (Vec<_>, Vec<_>) =
             records.partition(|topic| restore.is_filling(topic));
-        let asks: Vec<_> = records
-            .iter()
-            .flat_map(|topic| all_partitions(topic))
-            .map(|found| self.commit_point(found, context))
-            .collect();
-        let points = stream::iter(asks).buffered(QUESTIONS_AT_A_TIME);
-        let mut points = points.try_collect::<Vec<_>>().await?.into_iter();
+        let wanted = Vec::from_iter(records.iter().flat_map(|topic| all_partitions(topic)));
+        let ask = |found, context| self.commit_point(found, context);
+        let replies = ask_each(&wanted, request.partial, context, ask).await;
+        let mut points = Vec::new();
+        for (found, reply) in wanted.iter().zip(replies) {
+            points.push(match reply {
+                Err(failure) if request.partial && self.can_judge() => Some(v1::BackupPartition {
+                    partition_id: found.group().0,
+                    failure: failure.message,
+                    ..Default::default()
+                }),
+                reply => reply?,
+            });
+        }
+        let mut points = points.into_iter();
         let topics = records.into_iter().filter_map(|topic| {
             let partitions = Vec::from_iter(points.by_ref().take(topic.partitions.len()));
             Some(v1::BackupTopic {
@@ -127,20 +164,25 @@ impl Backups<'_> {
         })
     }
 
+    /// Whether a leader that this node cannot reach is out of reach for the others too. If not, the client asks another node.
+    fn can_judge(&self) -> bool {
+        !self.node.is_left_out()
+    }
+
     /// `None` if the topic is deleted meanwhile.
     async fn commit_point(
         &self,
-        found: Found,
-        context: &CallContext,
+        found: &Found,
+        context: CallContext,
     ) -> Result<Option<v1::BackupPartition>, Failure> {
         let (group, nodes) = (found.group(), found.nodes());
         let ask = Box::pin(
             self.router
-                .describe_at_leader(group, &nodes, context, Op::ReadIndex),
+                .describe_at_leader(group, &nodes, &context, Op::ReadIndex),
         );
         let leader = tokio::select! {
             biased;
-            () = self.router.deleted(&found) => return Ok(None),
+            () = self.router.deleted(found) => return Ok(None),
             leader = ask => leader?,
         };
         let state = self.node.controller();
@@ -155,6 +197,7 @@ impl Backups<'_> {
                 .get(&group.0)
                 .copied()
                 .unwrap_or(0),
+            failure: String::new(),
         }))
     }
 

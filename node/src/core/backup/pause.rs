@@ -3,32 +3,40 @@
 //! The pause is in the memory of the nodes that were asked, so a restart or a new leader can end it early. That costs only time:
 //! the backup checks every read against the generations that this call returns.
 
-use super::Backups;
+use super::{Backups, ask_each};
 use crate::{
     backend::Replica,
-    controller::{ControllerState, TopicRecord, settings::COMPACTION},
+    controller::{
+        ControllerState, TopicRecord,
+        settings::{COMPACTION, Settings},
+    },
     core::forwarded,
     core::routing::{
         leader::Effect,
         lookup::{Found, all_partitions},
-        query::QUESTIONS_AT_A_TIME,
     },
     failure::Failure,
     request_context::CallContext,
+    tiering::may_have_objects,
 };
-use futures_util::{StreamExt, stream};
 use imprint_proto::v1;
 use std::{sync::Arc, time::Duration};
 
 const MAX_PAUSE_MS: u32 = 600_000;
 
-/// The topics of a backup that may have gaps. The setting stays when compaction is turned off.
-pub(super) fn topics_with_compaction(
+/// The topics of a backup whose settings pass `filter`.
+pub(super) fn topics_with(
     state: &ControllerState,
+    filter: fn(&Settings) -> bool,
 ) -> impl Iterator<Item = &Arc<TopicRecord>> {
     let topics = state.topics.values();
     let complete = topics.filter(|topic| !state.sections.restore.is_filling(topic));
-    complete.filter(|topic| topic.settings.contains_key(COMPACTION.name))
+    complete.filter(move |topic| filter(&topic.settings))
+}
+
+/// The setting stays when compaction is turned off.
+pub(super) fn has_compaction(settings: &Settings) -> bool {
+    settings.contains_key(COMPACTION.name)
 }
 
 impl Backups<'_> {
@@ -47,21 +55,24 @@ impl Backups<'_> {
             self.router.catch_up_with_controller(context).await?;
             let state = self.node.controller();
             state.sections.restore.check_finished()?;
-            topics_with_compaction(&state)
-                .flat_map(all_partitions)
-                .collect()
+            // A file that was given up has a generation too.
+            topics_with(&state, |settings| {
+                has_compaction(settings) || may_have_objects(settings)
+            })
+            .flat_map(all_partitions)
+            .collect()
         } else {
             vec![self.router.find(topic, request.partition, context).await?]
         };
-        let asks: Vec<_> = wanted
-            .into_iter()
-            .map(|found| self.pause_at_leader(found, pause_ms, context))
-            .collect();
-        // Unordered and to the end, so that a partition without a leader keeps no other from its pause.
-        let replies = stream::iter(asks).buffer_unordered(QUESTIONS_AT_A_TIME);
+        let ask = |found, context| self.pause_at_leader(found, pause_ms, context);
         let mut partitions = Vec::new();
-        for reply in replies.collect::<Vec<_>>().await {
-            partitions.extend(reply?.partitions);
+        for reply in ask_each(&wanted, request.partial, context, ask).await {
+            match reply {
+                Ok(reply) => partitions.extend(reply.partitions),
+                // If the partition can be read later, its reads show whether it has generations.
+                Err(_) if request.partial && self.can_judge() => {}
+                Err(failure) => return Err(failure),
+            }
         }
         Ok(v1::PauseCompactionResponse { partitions })
     }
@@ -69,24 +80,24 @@ impl Backups<'_> {
     /// The reply is empty if the topic is deleted meanwhile.
     async fn pause_at_leader(
         &self,
-        found: Found,
+        found: &Found,
         pause_ms: u32,
-        context: &CallContext,
+        context: CallContext,
     ) -> Result<v1::PauseCompactionResponse, Failure> {
-        let group = found.group();
         let request = v1::PauseCompactionRequest {
             pause_ms,
             topic: found.topic.name.clone(),
             partition: found.index,
+            partial: false,
         };
         let local = |replica: Arc<dyn Replica>| {
-            std::future::ready(self.pause_here(replica.as_ref(), group.0, pause_ms))
+            std::future::ready(self.pause_here(replica.as_ref(), found, pause_ms))
         };
-        let leader = self.router.leader(&found, Effect::Repeats, context);
+        let leader = self.router.leader(found, Effect::Repeats, &context);
         let ask = Box::pin(leader.call(forwarded::pause_compaction(&request), local));
         tokio::select! {
             biased;
-            () = self.router.deleted(&found) => Ok(v1::PauseCompactionResponse::default()),
+            () = self.router.deleted(found) => Ok(v1::PauseCompactionResponse::default()),
             reply = ask => reply,
         }
     }
@@ -95,12 +106,15 @@ impl Backups<'_> {
     fn pause_here(
         &self,
         replica: &dyn Replica,
-        partition_id: u64,
+        found: &Found,
         pause_ms: u32,
     ) -> Result<v1::PauseCompactionResponse, Failure> {
+        let (partition_id, compacts) = (found.group().0, has_compaction(&found.topic.settings));
         self.node.check_leads(replica, partition_id)?;
-        let pause = Duration::from_millis(pause_ms.into());
-        self.compaction.pause_for(pause);
+        if compacts {
+            self.compaction
+                .pause_for(Duration::from_millis(pause_ms.into()));
+        }
         let manifest = replica.history().map(|history| history.manifest());
         let rows = manifest.iter().flat_map(|manifest| &manifest.rows);
         let ranges = rows.filter_map(|row| {
@@ -114,7 +128,7 @@ impl Backups<'_> {
         // An interrupted pass is not in `cleaned`, but no pass reads beyond the last row.
         let compacted_us = manifest
             .iter()
-            .filter(|_| !ranges.is_empty())
+            .filter(|_| compacts && !ranges.is_empty())
             .flat_map(|manifest| {
                 let pass = manifest.cleaned.last().map(|(_, time_us)| *time_us);
                 pass.max(manifest.rows.last().map(|row| row.last_stamp_us))

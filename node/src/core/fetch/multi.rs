@@ -33,8 +33,6 @@ use tokio::{sync::watch, time::Instant};
 const MAX_AUTHORIZED_WAIT: Duration = Duration::from_secs(3);
 /// Once a response is nearly full, how much may be read in vain to find a batch that still fits.
 const SEARCH_BYTES: u64 = 256 << 10;
-/// More loads for one read would push each other out of the cache.
-const MAX_LOADS: usize = 8;
 /// Fewer bytes are cheaper to copy than to lend.
 const MIN_LOAN_BYTES: u64 = 4096;
 
@@ -120,7 +118,7 @@ impl MultiRead<'_> {
         self.loads.clear();
         for cursor in cursors.iter_mut() {
             if cursor.should_read()
-                && !cursor.waits_for_bucket(&mut self.loads)
+                && !cursor.waits_for_bucket(&mut self.loads, context.reader())
                 && !self.read(cursor, &mut context).await
             {
                 return true;
@@ -392,13 +390,9 @@ impl<S: Sink> Cursor<S> {
         Ok((polled, batches))
     }
 
-    /// Starts to load the next batches if they are only in the bucket.
-    fn waits_for_bucket(&self, loads: &mut Loads) -> bool {
-        let replica = self.hosted.replica.as_ref();
-        if loads.len() >= MAX_LOADS {
-            return self.is_in_range() && self.offset < replica.local_start();
-        }
-        let load = replica.remote_wait(self.offset);
+    /// Queues the load of the next batches if they are only in the bucket.
+    fn waits_for_bucket(&self, loads: &mut Loads, reader: u64) -> bool {
+        let load = self.hosted.replica.remote_wait(self.offset, reader);
         load.map(|load| loads.push(load)).is_some()
     }
 

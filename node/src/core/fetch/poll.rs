@@ -311,6 +311,9 @@ impl Fetch {
             latest: context
                 .patience
                 .map_or(latest, |patience| patience.min(latest)),
+            reader: context.reader(),
+            // A backup takes an empty answer for a replica that lags.
+            may_be_empty: !wait.is_zero() && !request.backup,
         }
     }
 
@@ -334,6 +337,9 @@ impl Fetch {
                 below = replica.offsets().end;
             }
             if below > offset && below > read.next_offset {
+                if want.may_be_empty && !want.load(replica, offset, want.until).await {
+                    return Ok((read, held));
+                }
                 // What was too little is read again, with what came.
                 drop((read, held));
                 (read, held) = self.read_in_budget(replica, offset, below, want).await?;
@@ -369,11 +375,9 @@ impl Fetch {
             return Ok(read);
         }
         // Readers that wait for the bucket must not hold the budget of the others.
-        while let Some(loaded) = replica.remote_wait(offset) {
-            if tokio::time::timeout_at(want.latest, loaded).await.is_err() {
-                let message = format!("offset {offset} is still being loaded from the bucket");
-                return Err(Subreason::BucketUnavailable.failure(message));
-            }
+        if !want.load(replica, offset, want.latest).await {
+            let message = format!("offset {offset} is still being loaded from the bucket");
+            return Err(Subreason::BucketUnavailable.failure(message));
         }
         let reserve = |bytes| want.wait_for_budget(budget.take_when_free(bytes));
         let failed = |error| failed_read(error, replica, offset);
@@ -479,9 +483,22 @@ pub(super) struct Wanted {
     pub until: Instant,
     /// The deadline for waiting on the read budget.
     latest: Instant,
+    reader: u64,
+    /// Whether the answer is empty if the batches are still being loaded at `until`.
+    may_be_empty: bool,
 }
 
 impl Wanted {
+    /// Waits until a read at `offset` needs nothing from the bucket. False if that is not so by `deadline`.
+    async fn load(&self, replica: &dyn Replica, offset: u64, deadline: Instant) -> bool {
+        while let Some(loaded) = replica.remote_wait(offset, self.reader) {
+            if tokio::time::timeout_at(deadline, loaded).await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
     pub async fn wait_for_budget<T>(&self, free: impl Future<Output = T>) -> Result<T, Failure> {
         let message = "too many bytes of poll responses are in flight on this node";
         let in_time = tokio::time::timeout_at(self.latest, free).await;

@@ -1,10 +1,11 @@
-//! What is wrong with tiered storage, as far as this node knows.
+//! What is wrong with tiered storage and compaction, as far as this node knows.
 
 use super::Health;
 use crate::{
+    compaction::IN_BUCKET,
     controller::TopicRecord,
-    core::local::LocalNode,
-    tiering::{PAUSED, may_have_objects, wants_uploads, writable_prefix},
+    core::{CONTROLLER, local::LocalNode},
+    tiering::{MOVING, may_have_objects, wants_uploads, why_paused, writable_prefix},
 };
 use imprint_proto::ids::GroupId;
 use imprint_raft::consensus::history::TierStatus;
@@ -22,19 +23,29 @@ pub(in crate::core) fn upload_problem(
             "found {count} object(s) missing or altered; the first is {first}"
         ));
     }
-    let failure = node.tiering.uploads(group).failure;
     let stopped = writable_prefix(&node.controller(), &node.tiering).err();
-    let why = stopped.map(str::to_owned).or(failure);
-    why.filter(|_| wants_uploads(topic))
+    let stopped = stopped.filter(|_| wants_uploads(topic));
+    let unreadable = || {
+        Some(format!(
+            "cannot read from the bucket: {}",
+            status.read_failure.as_ref()?
+        ))
+    };
+    stopped
         .map(|why| format!("cannot upload: {why}"))
+        .or_else(|| node.tiering.failure(group))
+        .or_else(unreadable)
 }
 
 impl Health {
     /// An outage affects every partition, so only the first is named.
     pub(super) fn tiering_problem(&self) -> Option<String> {
         let state = self.node.controller();
-        if writable_prefix(&state, &self.node.tiering) == Err(PAUSED) {
-            return Some(format!("tiered storage: {PAUSED}"));
+        if let Some(why) = why_paused(&state, &self.node.tiering) {
+            return Some(format!("tiered storage: {why}"));
+        }
+        if state.sections.custody.moving.is_some() {
+            return Some(format!("tiered storage: {MOVING}"));
         }
         let tiered = state
             .partitions()
@@ -44,11 +55,37 @@ impl Health {
             let status = self.node.replica(group)?.tier_status();
             Some((group, upload_problem(&self.node, topic, group, &status)?))
         });
-        let (group, problem) = problems.next()?;
+        let Some((group, problem)) = problems.next() else {
+            return Some(format!(
+                "tiered storage {}",
+                self.node.tiering.failure(CONTROLLER)?
+            ));
+        };
         let others = match problems.count() {
             0 => String::new(),
             count => format!(" ({count} more replica(s) have trouble with the bucket)"),
         };
         Some(format!("{} {problem}{others}", self.named(group)))
+    }
+
+    /// Names the first partition that this node cannot compact.
+    pub(super) fn compaction_problem(&self) -> Option<String> {
+        let mut problems = self
+            .compaction
+            .all()
+            .into_iter()
+            .filter_map(|(group, status)| {
+                let blocked = status.is_blocked.then(|| IN_BUCKET.to_owned());
+                Some((group, status.failure.or(blocked)?))
+            });
+        let (group, why) = problems.next()?;
+        let others = match problems.count() {
+            0 => String::new(),
+            count => format!(" (nor can {count} more)"),
+        };
+        Some(format!(
+            "{} cannot be compacted{others}: {why}",
+            self.named(group)
+        ))
     }
 }

@@ -4,11 +4,12 @@ use super::RaftReplica;
 use crate::backend::{History, IsWanted};
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
+use imprint_raft::bucket::Bucket;
 use imprint_raft::consensus::history::{
     HistoryStatus, LocalRetention, Scratch, StepError, TierError, TierStatus,
 };
-use imprint_raft::journal::Journal;
 use imprint_raft::journal::history::{Manifest, Row, Step};
+use imprint_raft::journal::{Journal, LogPos};
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 #[async_trait]
@@ -111,6 +112,29 @@ impl History for RaftReplica {
 
     fn remote_wait(&self, offset: u64) -> Option<BoxFuture<'static, ()>> {
         self.group.remote_wait(offset)
+    }
+
+    fn remote_wait_for(&self, offset: u64, reader: u64) -> Option<BoxFuture<'static, ()>> {
+        self.group.remote_wait_for(offset, reader)
+    }
+
+    async fn evict_protected(
+        &self,
+        keep: LocalRetention,
+        is_protected: &(dyn Fn(LogPos) -> bool + Send + Sync),
+    ) -> Result<(), TierError> {
+        self.group
+            .evict_protected(keep, is_protected)
+            .await
+            .map(drop)
+    }
+
+    async fn verify_copy(
+        &self,
+        row: &Row,
+        copy: Arc<dyn Bucket>,
+    ) -> Result<Vec<String>, TierError> {
+        self.group.verify_copy(row, copy).await
     }
 }
 

@@ -2,14 +2,17 @@
 
 use super::{gauge, number};
 use crate::core::Core;
-use crate::metrics::scrape::{gauges, single};
-use crate::tiering::{PAUSED, may_have_objects, wants_uploads, writable_prefix};
+use crate::metrics::scrape::{counters, gauges, single};
+use crate::tiering::{Work, may_have_objects, wants_uploads, why_paused};
 use imprint_proto::ids::GroupId;
 use imprint_raft::consensus::Groups;
 use prometheus_client::{
     collector::Collector, encoding::DescriptorEncoder, metrics::counter::ConstCounter,
 };
-use std::{fmt, sync::Weak};
+use std::{
+    fmt,
+    sync::{Weak, atomic::Ordering::Relaxed},
+};
 
 /// Weak, since the registry must not keep the node alive.
 #[derive(Debug)]
@@ -60,6 +63,11 @@ impl Collector for TierCollector {
                 "Ranges of objects that had to be loaded",
                 counts.cache_misses,
             ),
+            (
+                "tier_unread_bytes",
+                "Bytes that were loaded for readers, and dropped from the cache unread",
+                counts.unread_bytes,
+            ),
         ] {
             single(encoder, name, help, &ConstCounter::new(count))?;
         }
@@ -69,7 +77,23 @@ impl Collector for TierCollector {
             "Memory that holds ranges of objects",
             counts.cached_bytes,
         )?;
-        let is_paused = writable_prefix(&core.controller(), &core.node.tiering) == Err(PAUSED);
+        let help = "Ranges of objects that wait for their turn to be loaded";
+        gauge(encoder, "tier_queued_ranges", help, counts.queued_ranges)?;
+        let sent = &core.node.tiering.requests;
+        let sent = [
+            ("get", &sent.get),
+            ("put", &sent.put),
+            ("list", &sent.list),
+            ("delete", &sent.delete),
+        ];
+        let sent = sent.map(|(name, count)| ([("operation", name)], count.load(Relaxed)));
+        counters(
+            encoder,
+            "tier_requests",
+            "Requests to the bucket, without retries",
+            sent,
+        )?;
+        let is_paused = why_paused(&core.controller(), &core.node.tiering).is_some();
         let help = "1 while uploads and deletes wait for `imprint cluster tiering --resume`";
         gauge(encoder, "tier_paused", help, is_paused.into())?;
         partitions(encoder, &core)
@@ -80,6 +104,7 @@ fn partitions(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
     let state = core.controller();
     let (mut remote, mut lags, mut delays, mut bad_objects) =
         (Vec::new(), Vec::new(), Vec::new(), 0);
+    let mut unreadable = 0;
     for (topic, index, partition) in state.indexed_partitions() {
         let group = GroupId(partition.partition_id);
         let replica = may_have_objects(&topic.settings).then(|| core.node.replica(group));
@@ -94,8 +119,9 @@ fn partitions(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
             ],
         );
         bad_objects += status.bad_objects.len() as u64;
+        unreadable += usize::from(status.read_failure.is_some());
         if replica.is_leader() && wants_uploads(topic) {
-            let since = core.node.tiering.uploads(group).waiting_since;
+            let since = core.node.tiering.waiting_since(group);
             delays.push((
                 labels.clone(),
                 since.map_or(0.0, |since| since.elapsed().as_secs_f64()),
@@ -118,6 +144,11 @@ fn partitions(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
     )?;
     let help = "How long closed segments have waited without any being uploaded; 0 if none waits";
     gauges(encoder, "tier_upload_delay_seconds", help, delays)?;
+    let failing = Work::ALL.map(|work| (work.label(), core.node.tiering.failing(work)));
+    let failing = failing.into_iter().chain([("read", unreadable)]);
+    let failing = failing.map(|(work, count)| ([("work", work)], number(count as u64)));
+    let help = "Replicas whose last attempt at this work with the bucket failed";
+    gauges(encoder, "tier_failing", help, failing)?;
     gauge(
         encoder,
         "tier_bad_objects",

@@ -224,12 +224,15 @@ impl<'a> Visit<'a> {
                 cleanable, is_due, ..
             } = Backlog::of(&history.manifest(), &topic, now);
             let is_requested = cleanable.start < cleanable.end.min(self.requested());
-            (is_due || is_requested) && !history.manifest().has_uploads()
+            is_due || is_requested
         });
+        let has_uploads = |history: &dyn crate::backend::History| history.manifest().has_uploads();
+        let is_blocked = is_due && self.replica.history().is_some_and(has_uploads);
         core.compaction.update(self.group, |status| {
             status.due_since = is_due.then(|| status.due_since.unwrap_or_else(Instant::now));
+            status.is_blocked = is_blocked;
         });
-        is_due && self.is_wanted()
+        is_due && !is_blocked && self.is_wanted()
     }
 
     async fn run_pass(&self) -> Result<(), VisitError> {

@@ -1,16 +1,26 @@
 //! What is done to one tiered partition: upload, evict and sweep.
 
-use super::patrol::{Duty, VISIT_EVERY, Visit};
+use super::{
+    claims::writable_place,
+    patrol::{Duty, VISIT_EVERY, Visit},
+};
 use crate::{
     backend::History,
     config::keys,
     controller::settings::TopicSettings,
     tasks::adoption::{self, Adoption, Roll},
-    tiering::{wants_uploads, writable_prefix},
+    tiering::{Work, wants_uploads, writable_prefix},
 };
 use async_trait::async_trait;
-use imprint_raft::consensus::history::{LocalRetention, TierError};
-use std::time::Duration;
+use imprint_raft::{
+    consensus::history::{LocalRetention, TierError},
+    disk::SpaceLevel,
+    journal::LogPos,
+};
+use std::{
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 use tokio::time::Instant;
 
 /// An active segment is closed after the local retention without a message, but not sooner than this.
@@ -22,6 +32,18 @@ impl Visit<'_> {
         let (history, state) = (self.replica.history()?, self.core.controller());
         let prefix = writable_prefix(&state, &self.core.node.tiering).ok()?;
         Some((history, history.leader_term()?, prefix.to_owned()))
+    }
+
+    /// A restore waits for disk space that only closed segments can free. Adopting one takes its size again for a moment, so they
+    /// must be small beside the soft floor.
+    fn restore_needs_roll(&self) -> bool {
+        let active = self
+            .replica
+            .history()
+            .and_then(|history| history.local_journal().segments().pop());
+        let most = self.core.parts.room.own().soft_bytes / 8;
+        active.is_some_and(|segment| most > 0 && segment.bytes > most)
+            || self.core.disks.is_tight(self.replica.as_ref())
     }
 
     /// Whether the newest state has the topic, and wants its segments uploaded.
@@ -49,17 +71,16 @@ impl Upload {
         let local_ms = TopicSettings::of(&visit.topic.settings)
             .local_retention_ms
             .own();
+        let is_filling = visit
+            .core
+            .controller()
+            .sections
+            .restore
+            .is_filling(&visit.topic);
         match local_ms.map(Duration::from_millis) {
+            _ if is_filling && visit.restore_needs_roll() => Roll::Now,
             // Restored batches have their old times.
-            _ if visit
-                .core
-                .controller()
-                .sections
-                .restore
-                .is_filling(&visit.topic) =>
-            {
-                Roll::Never
-            }
+            _ if is_filling => Roll::Never,
             Some(local) if idle >= local.max(MIN_IDLE_TIME) => Roll::Now,
             _ => Roll::WhenOld(None),
         }
@@ -97,68 +118,78 @@ impl Upload {
 
 #[async_trait]
 impl Duty for Upload {
-    const NAME: &'static str = "upload";
+    const WORK: Work = Work::Upload;
 
     fn observe(visit: &Visit<'_>) {
-        let board = &visit.core.node.tiering;
-        let history = visit.replica.history();
-        match history.filter(|_| visit.replica.is_leader() && wants_uploads(&visit.topic)) {
-            Some(history) => {
-                let lags = history.tier_status().lag_bytes > 0;
-                board.update(visit.group, |uploads| {
-                    uploads.waiting_since =
-                        lags.then(|| uploads.waiting_since.unwrap_or_else(Instant::now));
-                });
-            }
-            None => board.forget(visit.group),
-        }
+        let uploads = visit.replica.is_leader() && wants_uploads(&visit.topic);
+        let lags = uploads && visit.replica.tier_status().lag_bytes > 0;
+        visit.core.node.tiering.set_waiting(visit.group, lags);
     }
 
     async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, String> {
-        let result = self.attempt(visit).await;
-        if visit.replica.is_leader() {
-            visit.core.node.tiering.update(visit.group, |uploads| {
-                uploads.failure = result.clone().err();
-                uploads.waiting_since.take_if(|_| result == Ok(true));
-            });
+        if !self.attempt(visit).await? {
+            return Ok(VISIT_EVERY);
         }
-        Ok(if result? { Duration::ZERO } else { VISIT_EVERY })
+        visit.core.node.tiering.set_waiting(visit.group, false);
+        Ok(Duration::ZERO)
     }
 }
 
 /// Each replica drops its copies of uploaded files, by local retention or because its disk is low.
 #[derive(Default)]
-pub(super) struct Evict;
+pub(super) struct Evict {
+    /// The Prepare of the newest upload that a proof of ownership has followed.
+    protected: Option<LogPos>,
+    /// The same for a newer upload, with the time from which a proof covers it.
+    awaited: Option<(LogPos, Instant)>,
+}
 
 #[async_trait]
 impl Duty for Evict {
-    const NAME: &'static str = "drop local copies of uploaded files";
+    const WORK: Work = Work::Evict;
 
     async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, String> {
         let (core, topic) = (visit.core, TopicSettings::of(&visit.topic.settings));
         // While paused, another cluster may delete the objects, and a local copy is worth keeping.
-        let prefix = writable_prefix(&core.controller(), &core.node.tiering).map(str::to_owned);
-        if let Some((history, prefix)) = visit.replica.history().zip(prefix.ok()) {
-            let room = core.parts.room.own();
-            let now = core.retention.now(core.parts.clock.as_ref());
-            let age_us = topic
-                .local_retention_ms
-                .own()
-                .map(|ms| ms.saturating_mul(1000));
-            let keep = LocalRetention {
-                before_us: age_us.map(|age_us| now.us.saturating_sub(age_us)),
-                bytes: topic.local_retention_bytes.own(),
-                // Stay a soft floor above the soft floor, at which writes are refused.
-                shortfall_bytes: room
-                    .spare_bytes()
-                    .map_or(0, |spare| room.soft_bytes.saturating_sub(spare)),
-                prefix,
-            };
-            history
-                .evict(keep)
-                .await
-                .map_err(|error| error.to_string())?;
+        let Some((history, place)) = visit.replica.history().zip(writable_place(core).ok()) else {
+            return Ok(VISIT_EVERY);
+        };
+        let ownership = &core.node.tiering.ownership;
+        let proved_at = ownership.proved_at(&place);
+        if let Some((prepare, _)) = self.awaited.take_if(|(_, since)| proved_at > Some(*since)) {
+            self.protected = Some(prepare);
         }
+        let room = core.parts.room.own();
+        let now = core.retention.now(core.parts.clock.as_ref());
+        let age_us = topic
+            .local_retention_ms
+            .own()
+            .map(|ms| ms.saturating_mul(1000));
+        let keep = LocalRetention {
+            before_us: age_us.map(|age_us| now.us.saturating_sub(age_us)),
+            bytes: topic.local_retention_bytes.own(),
+            // Stay a soft floor above the soft floor, at which writes are refused.
+            shortfall_bytes: room
+                .spare_bytes()
+                .map_or(0, |spare| room.soft_bytes.saturating_sub(spare)),
+            prefix: place.prefix,
+        };
+        let needs_proof = AtomicBool::new(false);
+        let is_protected = |prepare| {
+            // On a full disk the controller cannot record a claim.
+            let is_protected = Some(prepare) <= self.protected || room.level == SpaceLevel::Full;
+            needs_proof.fetch_or(!is_protected, Relaxed);
+            is_protected
+        };
+        let evicted = history.evict_protected(keep, &is_protected).await;
+        if needs_proof.into_inner() {
+            let manifest = history.manifest();
+            let uploads = manifest.rows.iter().filter_map(|row| row.object.as_ref());
+            let newest = uploads.map(|id| (id.prepare, Instant::now())).max();
+            self.awaited = self.awaited.or(newest);
+            ownership.request_round();
+        }
+        evicted.map_err(|error| error.to_string())?;
         Ok(VISIT_EVERY)
     }
 }
@@ -169,7 +200,7 @@ pub(super) struct Sweep;
 
 #[async_trait]
 impl Duty for Sweep {
-    const NAME: &'static str = "delete unneeded objects";
+    const WORK: Work = Work::Sweep;
 
     async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, String> {
         let leader = visit
@@ -182,10 +213,19 @@ impl Duty for Sweep {
             Instant::now(),
             visit.core.node.settings.get(keys::TIER_SWEEP_INTERVAL),
         );
-        history
-            .sweep(&prefix, interval)
-            .await
-            .map_err(|error| error.to_string())?;
+        match history.sweep(&prefix, interval).await {
+            Ok(()) => {}
+            Err(TierError::Step(_)) => return Ok(VISIT_EVERY),
+            Err(sign @ TierError::Foreign { .. }) => {
+                visit
+                    .core
+                    .node
+                    .tiering
+                    .ownership
+                    .note_sign(&prefix, sign.to_string());
+            }
+            Err(error) => return Err(error.to_string()),
+        }
         // The next sweep deletes only what this one found a whole interval before.
         Ok(started.elapsed() + interval + VISIT_EVERY / 2)
     }

@@ -2,7 +2,9 @@
 //!
 //! Each loop waits for the bucket by itself, and no other task waits for them. Without a bucket they only watch the controller.
 
+mod claims;
 mod duties;
+mod moving;
 mod patrol;
 mod restored;
 
@@ -12,20 +14,31 @@ use crate::{
     config::keys,
     core::{CONTROLLER, Core},
     request_context::CallContext,
-    tiering::{probe, writable_prefix},
+    tiering::{self, Guarded, Work, probe, writable_prefix},
 };
 use duties::{Evict, Sweep, Upload};
 use imprint_proto::ids::GroupId;
 use imprint_raft::{
     bucket::{Bucket, BucketError},
-    consensus::{Groups, history::TierConfig},
+    consensus::Groups,
     disk::Io,
+    planted::Bug,
 };
 use patrol::{RETRY_AFTER_MAX, VISIT_EVERY, patrol};
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 use tokio::time::{Instant, sleep, timeout};
 
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The oldest proof of ownership that allows a delete, unless sweeps are more frequent.
+const DELETE_WITHIN: Duration = Duration::from_secs(10);
 /// No proof of access takes this long.
 const PROBE_ABANDONED_AFTER: Duration = Duration::from_secs(60);
 
@@ -42,6 +55,8 @@ pub(crate) async fn run(core: Arc<Core>, groups: Arc<Groups>, io: Io, data_dir: 
         // A node that is still replaying the controller's log may see a prefix that now belongs to another cluster.
         catch_up(core).await;
         tokio::join!(
+            claims::run(core),
+            moving::run(core),
             patrol::<Upload>(core),
             patrol::<Sweep>(core),
             sweep_deleted(core, &groups)
@@ -69,12 +84,6 @@ async fn catch_up(core: &Core) {
 async fn follow_url(core: &Core, groups: &Groups) {
     let (settings, mut states, mut url) =
         (&core.node.settings, core.parts.controller.clone(), None);
-    let config = TierConfig {
-        cache_bytes: settings.get(keys::TIER_CACHE_BYTES),
-        upload_bytes_per_second: settings.get(keys::TIER_UPLOAD_BYTES_PER_SECOND),
-        timeout: settings.get(keys::TIER_TIMEOUT),
-        ..TierConfig::default()
-    };
     loop {
         let changed = states.wait_for(|state| state.sections.tiering.url != url);
         let Ok(new) = changed
@@ -85,26 +94,43 @@ async fn follow_url(core: &Core, groups: &Groups) {
         };
         url = new;
         if let Some(url) = &url {
-            groups.set_bucket(core.node.tiering.open(url, settings), config.clone());
+            let guarded = Guarded {
+                bucket: core.node.tiering.open(url, settings),
+                url: url.clone(),
+                ownership: Arc::clone(&core.node.tiering.ownership),
+                delete_within: claims::period(core).min(DELETE_WITHIN),
+            };
+            groups.set_bucket(Arc::new(guarded), tiering::config(settings));
         }
     }
 }
 
 /// While this node leads the controller, deletes the objects of deleted partitions and of failed proofs of access.
 async fn sweep_deleted(core: &Core, groups: &Groups) {
-    let settings = &core.node.settings;
+    let (settings, board) = (&core.node.settings, &core.node.tiering);
     let (interval, mut probes) = (settings.get(keys::TIER_SWEEP_INTERVAL), BTreeMap::new());
     loop {
         let state = core.controller();
         let prefix = writable_prefix(&state, &core.node.tiering).ok();
         let (Some(prefix), Some(_)) = (prefix, core.node.led_replica(CONTROLLER)) else {
+            board.note(Work::Sweep, CONTROLLER, None);
             sleep(VISIT_EVERY).await;
             continue;
         };
-        let was_deleted = state.deleted_groups();
-        let is_deleted = |group| was_deleted(GroupId(group));
+        let (was_deleted, highest) = (state.deleted_groups(), AtomicU64::new(0));
+        let is_deleted = |group| {
+            highest.fetch_max(group, Relaxed);
+            was_deleted(GroupId(group))
+        };
+        let swept = groups.sweep_deleted(prefix, interval, is_deleted).await;
+        check_was_created(core, prefix, highest.into_inner()).await;
+        board.note(
+            Work::Sweep,
+            CONTROLLER,
+            swept.as_ref().err().map(ToString::to_string),
+        );
         let mut pause = interval;
-        if let Err(error) = groups.sweep_deleted(prefix, interval, is_deleted).await {
+        if let Err(error) = swept {
             tracing::warn!(%error, "could not delete the objects of deleted partitions; retrying");
             pause = pause.min(RETRY_AFTER_MAX);
         } else if let Some(url) = &state.sections.tiering.url {
@@ -118,6 +144,18 @@ async fn sweep_deleted(core: &Core, groups: &Groups) {
             .await;
         }
         sleep(pause).await;
+    }
+}
+
+/// The objects of a partition that this cluster never had are those of a copy.
+async fn check_was_created(core: &Core, prefix: &str, group: u64) {
+    let is_unknown = || group >= core.controller().next_partition_id();
+    if is_unknown() && !Bug::SweepWithoutProof.is_planted() {
+        catch_up(core).await;
+        if is_unknown() {
+            let sign = format!("{prefix}/{group} was written by another cluster");
+            core.node.tiering.ownership.note_sign(prefix, sign);
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use crate::{
     controller::{ControllerState, TopicRecord},
     core::Core,
     tasks::adoption::round_pause,
-    tiering::may_have_objects,
+    tiering::{Work, may_have_objects},
 };
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream::FuturesUnordered};
@@ -33,8 +33,7 @@ pub(super) struct Visit<'a> {
 /// A value is what the duty remembers of one partition. None of that matters after a restart.
 #[async_trait]
 pub(super) trait Duty: Default + Send + 'static {
-    /// Completes "could not".
-    const NAME: &'static str;
+    const WORK: Work;
 
     /// Called on every round, also while a visit waits or runs. It must use only memory.
     fn observe(_visit: &Visit<'_>) {}
@@ -100,7 +99,10 @@ pub(super) async fn patrol<D: Duty>(core: &Core) {
             () = tokio::time::sleep_until(next) => {
                 let visits = visits(core, &core.controller());
                 next = Instant::now() + round_pause(VISIT_EVERY, visits.len());
-                memories.retain(|group, memory| memory.is_none() || visits.contains_key(group));
+                let is_gone = |group: &GroupId, memory: &mut Option<_>| memory.is_some() && !visits.contains_key(group);
+                for (group, _) in memories.extract_if(.., is_gone) {
+                    core.node.tiering.forget(D::WORK, group);
+                }
                 for (group, visit) in visits {
                     D::observe(&visit);
                     let memory = memories.entry(group).or_insert_with(|| Some(Memory::default()));
@@ -127,7 +129,10 @@ pub(super) async fn patrol<D: Duty>(core: &Core) {
 /// Leaves `due` empty if the next visit should follow at once.
 async fn carry_out<D: Duty>(visit: Visit<'_>, mut memory: Memory<D>) -> (Visit<'_>, Memory<D>) {
     let (started, before) = (Instant::now(), memory.backoff.take());
-    memory.due = match memory.duty.run(&visit).await {
+    let result = memory.duty.run(&visit).await;
+    let board = &visit.core.node.tiering;
+    board.note(D::WORK, visit.group, result.clone().err());
+    memory.due = match result {
         Ok(Duration::ZERO) => None,
         // Early enough for the round at that time.
         Ok(pause) => Some(started + pause.saturating_sub(VISIT_EVERY / 2)),
@@ -135,7 +140,13 @@ async fn carry_out<D: Duty>(visit: Visit<'_>, mut memory: Memory<D>) -> (Visit<'
             // Health and metrics show that it goes on.
             if before.is_none() {
                 let (topic, group) = (&visit.topic.name, visit.group.0);
-                tracing::warn!(topic, group, error, "could not {}; retrying", D::NAME);
+                tracing::warn!(
+                    topic,
+                    group,
+                    error,
+                    "could not {}; retrying",
+                    D::WORK.verb()
+                );
             }
             let pause = before.map_or(VISIT_EVERY, |pause| (pause * 2).min(RETRY_AFTER_MAX));
             memory.backoff = Some(pause);

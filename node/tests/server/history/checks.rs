@@ -58,7 +58,7 @@ impl Cluster {
     }
 
     /// Repeats a command, which must never succeed, until its error contains `why`.
-    async fn wait_refused(&self, line: &str, why: &str) {
+    pub(super) async fn wait_refused(&self, line: &str, why: &str) {
         eventually(why, async || {
             let error = self.imprint(line).unwrap_err();
             eprintln!("{line}: {error}");

@@ -12,10 +12,11 @@ use std::{
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 
-/// The files in `dir` and below.
-fn objects(dir: &Path) -> BTreeSet<PathBuf> {
+/// The files in `dir` and below, without claims.
+pub(super) fn objects(dir: &Path) -> BTreeSet<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let files = entries.flat_map(|entry| match entry.path() {
+        path if path.ends_with("owner") => BTreeSet::new(),
         path if path.is_dir() => objects(&path),
         path => [path].into(),
     });
@@ -23,22 +24,22 @@ fn objects(dir: &Path) -> BTreeSet<PathBuf> {
 }
 
 impl Cluster {
-    fn bucket(&self) -> PathBuf {
+    pub(super) fn bucket(&self) -> PathBuf {
         self.dir.path().join("bucket")
     }
 
-    fn set_bucket(&self) {
+    pub(super) fn set_bucket(&self) {
         fs::create_dir_all(self.bucket()).unwrap();
         let line = format!("cluster tiering {}", self.bucket().display());
         self.imprint(&line).unwrap();
     }
 
-    fn json(&self, line: &str) -> Value {
+    pub(super) fn json(&self, line: &str) -> Value {
         serde_json::from_str(&self.imprint(&format!("{line} -o json")).unwrap()).unwrap()
     }
 
     /// Tiers `t`, and waits until no replica has any of it.
-    async fn tier_all(&self) -> v1::PartitionDescription {
+    pub(super) async fn tier_all(&self) -> v1::PartitionDescription {
         self.alter(&[("tiered", "true"), ("local_retention_ms", "0")])
             .await;
         eventually("every replica has evicted everything", async || {
@@ -70,7 +71,7 @@ impl Cluster {
     }
 
     /// Waits until a poll at the log's start fails because of the bucket, and returns the message.
-    async fn remote_error(&self, node: u64) -> String {
+    pub(super) async fn remote_error(&self, node: u64) -> String {
         let address = format!("http://{}", self.nodes[&node].addresses().clients[0].1);
         let mut log = v1::log_service_client::LogServiceClient::connect(address)
             .await
@@ -433,6 +434,7 @@ async fn bad_buckets_and_settings_are_refused_with_their_cause() {
         .unwrap();
     let request = v1::SetTieringRequest {
         url: cluster.bucket().display().to_string(),
+        ..Default::default()
     };
     eventually("the node that is down is named", async || {
         let status = operations.set_tiering(request.clone()).await.unwrap_err();

@@ -43,6 +43,12 @@ impl Proposer<'_> {
         self.0.leader_term() == Some(term) && !self.0.has_stopped()
     }
 
+    /// Whether this replica leads, and has applied all that was committed before the call.
+    pub async fn confirm_leadership(self) -> bool {
+        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+        self.0.linearize(deadline).await.is_ok()
+    }
+
     pub fn is_voter(self, replica: u64) -> bool {
         self.0.with_metrics(|m| {
             let membership = m.membership_config.membership();

@@ -98,7 +98,16 @@ impl Group {
     }
 
     pub async fn evict(&self, keep: LocalRetention) -> Result<u64, TierError> {
-        self.history().evict(keep).await
+        self.evict_protected(keep, |_| true).await
+    }
+
+    /// As [`Group::evict`], up to the first upload whose Prepare entry fails `is_protected`.
+    pub async fn evict_protected(
+        &self,
+        keep: LocalRetention,
+        is_protected: impl Fn(crate::journal::LogPos) -> bool + Send + Sync,
+    ) -> Result<u64, TierError> {
+        self.history().evict(keep, is_protected).await
     }
 
     pub async fn sweep(&self, prefix: &str, interval: Duration) -> Result<Swept, TierError> {
@@ -107,6 +116,15 @@ impl Group {
 
     pub async fn verify_row(&self, row: &Row) -> Result<Vec<String>, TierError> {
         self.history().verify_objects(row).await
+    }
+
+    /// As [`Group::verify_row`], for the copies of the objects in another bucket. What it finds is no fault of this replica's objects.
+    pub async fn verify_copy(
+        &self,
+        row: &Row,
+        copy: Arc<dyn crate::bucket::Bucket>,
+    ) -> Result<Vec<String>, TierError> {
+        self.history().verify_copy(row, copy).await
     }
 
     pub fn tier_status(&self) -> TierStatus {
@@ -118,10 +136,15 @@ impl Group {
         LogReader::new(&self.journal, self)
     }
 
-    /// `None` if a read at `offset` would not wait for the bucket. Otherwise the load has started, and continues if the future is
+    /// `None` if a read at `offset` would not wait for the bucket. Otherwise the load is queued, and continues if the future is
     /// dropped. Call again when the future ends. Never blocks.
     pub fn remote_wait(self: &Arc<Self>, offset: u64) -> Option<BoxFuture<'static, ()>> {
-        self.log().remote_wait(offset)
+        self.remote_wait_for(offset, super::tier::ANY_READER)
+    }
+
+    /// As [`Group::remote_wait`]. Readers with different numbers take turns.
+    pub fn remote_wait_for(&self, offset: u64, reader: u64) -> Option<BoxFuture<'static, ()>> {
+        self.history().remote_wait(offset, reader)
     }
 }
 

@@ -16,9 +16,9 @@ use parking_lot::Mutex;
 
 use super::file::invalid;
 use super::{FileHash, FileRef, Row};
-use crate::disk::{Cooling, WarmFiles};
-use crate::journal::AbortedRange;
+use crate::disk::Cooling;
 use crate::journal::time_index::{Block, TimeBlock};
+use crate::journal::{AbortedRange, Journal};
 
 imprint_proto::envelope! {
     /// The content of a history file's index.
@@ -55,6 +55,16 @@ impl FileIndex {
     pub fn last_block(&self, row: &Row, is_before: impl Fn(&TimeBlock) -> bool) -> Option<Block> {
         let at = self.blocks.partition_point(is_before).saturating_sub(1);
         self.blocks_from(row, at).next()
+    }
+
+    /// The end of the range that holds byte `pos`. A range is the blocks that begin within one multiple of `range_bytes`.
+    pub fn range_end(&self, row: &Row, pos: u64, range_bytes: u64) -> u64 {
+        let block = self.last_block(row, |block| block.pos <= pos);
+        let limit = (block.map_or(0, |block| block.bytes.start) / range_bytes + 1) * range_bytes;
+        let next = self.blocks.partition_point(|block| block.pos < limit);
+        self.blocks
+            .get(next)
+            .map_or(row.segment.bytes, |block| block.pos)
     }
 
     pub fn aborted_within(&self, offsets: Range<u64>) -> impl Iterator<Item = AbortedRange> {
@@ -107,7 +117,7 @@ fn transactional_data(batch: &StampedBatch) -> Option<(u64, u64)> {
     Some((stamp.producer_id, batch.next_offset() - 1))
 }
 
-/// A journal's decoded indexes, by their hash. The node's [`WarmFiles`] bounds their memory.
+/// A journal's decoded indexes, by their hash. The node's [`crate::disk::WarmFiles`] bounds their memory.
 #[derive(Debug, Default)]
 pub(crate) struct IndexCache(Mutex<BTreeMap<FileHash, Arc<CachedIndex>>>);
 
@@ -128,24 +138,31 @@ impl Cooling for CachedIndex {
     }
 }
 
-impl IndexCache {
-    pub fn get(&self, warm: &WarmFiles, hash: FileHash) -> Option<Arc<FileIndex>> {
-        let cached = self.0.lock().get(&hash).cloned()?;
+impl Journal {
+    pub(crate) fn cached_index(&self, row: &Row) -> Option<Arc<FileIndex>> {
+        let cached = self
+            .history_indexes
+            .0
+            .lock()
+            .get(&row.index.hash)
+            .cloned()?;
         let index = cached.index.lock().clone()?;
-        warm.touch(&cached, index.memory_bytes());
+        self.io.warm.touch(&cached, index.memory_bytes());
         Some(index)
     }
 
-    pub fn insert(&self, warm: &WarmFiles, hash: FileHash, index: &Arc<FileIndex>) {
+    pub(crate) fn cache_index(&self, row: &Row, index: FileIndex) -> Arc<FileIndex> {
+        let index = Arc::new(index);
         let cached = Arc::new(CachedIndex {
             lru_position: AtomicU64::new(0),
-            index: Mutex::new(Some(Arc::clone(index))),
+            index: Mutex::new(Some(Arc::clone(&index))),
         });
         {
-            let mut all = self.0.lock();
+            let mut all = self.history_indexes.0.lock();
             all.retain(|_, known| known.index.lock().is_some());
-            all.insert(hash, Arc::clone(&cached));
+            all.insert(row.index.hash, Arc::clone(&cached));
         }
-        warm.touch(&cached, index.memory_bytes());
+        self.io.warm.touch(&cached, index.memory_bytes());
+        index
     }
 }

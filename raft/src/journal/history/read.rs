@@ -10,8 +10,6 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use imprint_proto::batch::{BatchPrefix, PREFIX_LEN, StampedBatch};
 use imprint_proto::ids::NodeId;
 
@@ -89,31 +87,6 @@ impl<'a> LogReader<'a> {
     pub fn try_read(&self, offset: u64, below: u64, max_bytes: u64) -> Option<StampedRead> {
         self.journal_at(offset)?
             .try_read_stamped(offset, below, max_bytes)
-    }
-
-    /// `None` if a read at `offset` would not wait for an evicted file. Otherwise starts loading what it needs next, and returns a
-    /// future that ends when it is worth asking again. Never blocks.
-    pub(crate) fn remote_wait(&self, offset: u64) -> Option<BoxFuture<'static, ()>> {
-        let manifest = self.journal.manifest();
-        let row = manifest
-            .row_at(offset)
-            .filter(|_| offset >= manifest.log_start)?;
-        let file = self.file(&manifest, row);
-        let remote = file.evicted(row.segment.hash)?;
-        let index = match file.cached_index() {
-            Some(index) => index,
-            None => {
-                let (hash, all) = (row.index.hash, 0..row.index.bytes);
-                if let Some(wait) = remote.start(row, hash, all.clone()) {
-                    return Some(wait);
-                }
-                // The read itself will meet any error.
-                let loaded = remote.read(row, hash, all).now_or_never()?.ok()?;
-                file.cache_index(FileIndex::decode(row, loaded.bytes.into()).ok()?)
-            }
-        };
-        let block = index.last_block(row, |block| block.offset <= offset)?;
-        remote.start(row, row.segment.hash, block.bytes)
     }
 
     /// As [`Journal::read_stamped`].
@@ -330,29 +303,14 @@ impl<'a> RowFile<'a> {
         self.remote().filter(|remote| !remote.is_local(file))
     }
 
-    fn cached_index(&self) -> Option<Arc<FileIndex>> {
-        let journal = self.log.journal;
-        journal
-            .history_indexes
-            .get(&journal.io.warm, self.row.index.hash)
-    }
-
-    fn cache_index(&self, index: FileIndex) -> Arc<FileIndex> {
-        let (journal, index) = (self.log.journal, Arc::new(index));
-        journal
-            .history_indexes
-            .insert(&journal.io.warm, self.row.index.hash, &index);
-        index
-    }
-
     async fn index(&self) -> Result<Arc<FileIndex>, ReadError> {
-        if let Some(index) = self.cached_index() {
+        if let Some(index) = self.log.journal.cached_index(&self.row) {
             return Ok(index);
         }
         let row = &self.row;
         let decode = |row: &Row, bytes: Vec<u8>| FileIndex::decode(row, bytes.into());
         let index = self.load(row.index_name(), row.index.hash, 0..row.index.bytes, decode);
-        Ok(self.cache_index(index.await?))
+        Ok(self.log.journal.cache_index(row, index.await?))
     }
 
     /// The batch that holds `offset`.
@@ -411,10 +369,9 @@ impl<'a> RowFile<'a> {
         let mut bytes = start.bytes_for(&first, max_bytes, &self.row);
         if let Some(remote) = self.evicted(self.row.segment.hash) {
             // The next range may still be loading.
-            let first_end = start.pos + first.header().batch_length;
-            bytes.end = bytes
-                .end
-                .min(first_end.next_multiple_of(remote.range_bytes()));
+            let index = self.index().await?;
+            let range_end = index.range_end(&self.row, start.pos, remote.range_bytes());
+            bytes.end = bytes.end.min(range_end);
         }
         let mut batches = self.load_batches(start, bytes).await?;
         batches.retain(|batch| batch.next_offset() <= offsets.end);

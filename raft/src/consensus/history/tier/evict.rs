@@ -7,6 +7,7 @@ use super::TierError;
 use super::store::Object;
 use crate::consensus::history::{Directory, History};
 use crate::disk::SpaceLevel;
+use crate::journal::LogPos;
 use crate::journal::history::Row;
 use crate::planted::Bug;
 
@@ -26,7 +27,12 @@ pub struct LocalRetention {
 
 impl History<'_> {
     /// Evicts the uploaded files that `keep` does not cover, and any while the disk is low, oldest first. Returns the bytes freed.
-    pub async fn evict(&self, keep: LocalRetention) -> Result<u64, TierError> {
+    /// It stops at an upload that fails `is_protected`, which is given the upload's Prepare entry.
+    pub async fn evict(
+        &self,
+        keep: LocalRetention,
+        is_protected: impl Fn(LogPos) -> bool + Send + Sync,
+    ) -> Result<u64, TierError> {
         let (manifest, directory) = (self.journal.manifest(), &self.state.directory);
         let (local, mut freed) = (self.local_bytes(), 0);
         // A history file may share its disk space with a segment that the journal still serves.
@@ -46,7 +52,12 @@ impl History<'_> {
                     .is_some_and(|kept| local.saturating_sub(freed + bytes) >= kept)
                 || freed < keep.shortfall_bytes
                 || is_low;
-            if !is_due {
+            if !is_due
+                || row
+                    .object
+                    .as_ref()
+                    .is_some_and(|id| !is_protected(id.prepare))
+            {
                 break;
             }
             if !self.is_in_bucket(row).await? {

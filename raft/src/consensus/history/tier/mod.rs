@@ -25,16 +25,18 @@ mod sweep;
 mod upload;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, Semaphore};
+use tokio::time::Instant;
 
 pub use evict::LocalRetention;
 pub use status::TierStatus;
 pub use sweep::Swept;
 
+pub(super) use read::ANY_READER;
 pub(super) use repair::run as repair;
 
 use super::{History, StepError};
@@ -54,7 +56,7 @@ const MAX_CONCURRENT_REPAIRS: usize = 2;
 pub struct TierConfig {
     /// The most memory for remote reads, loads in flight included.
     pub cache_bytes: u64,
-    /// The length of one request and one entry of the cache. At most a quarter of the cache counts.
+    /// The length of one request and one entry of the cache, before it is extended to the end of a batch. At most a quarter of the cache counts.
     pub range_bytes: u64,
     /// 0 is no limit.
     pub upload_bytes_per_second: u64,
@@ -66,7 +68,7 @@ impl Default for TierConfig {
     fn default() -> Self {
         Self {
             cache_bytes: 128 << 20,
-            range_bytes: 4 << 20,
+            range_bytes: 1 << 20,
             upload_bytes_per_second: 0,
             timeout: Duration::from_secs(30),
         }
@@ -88,6 +90,10 @@ pub struct TierCounts {
     /// The ranges that were loaded, for a reader or ahead of one.
     pub cache_misses: u64,
     pub cached_bytes: u64,
+    /// The bytes that were loaded, and dropped before anybody read them.
+    pub unread_bytes: u64,
+    /// The ranges that wait for their load.
+    pub queued_ranges: u64,
 }
 
 /// Why work with the bucket failed.
@@ -100,6 +106,9 @@ pub enum TierError {
     Bucket { object: String, cause: BucketError },
     #[error("object {object}: it is not the file that was uploaded")]
     Altered { object: String },
+    /// Its name has a log id that the partition's log never had.
+    #[error("object {object} was uploaded by another cluster")]
+    Foreign { object: String },
     #[error(transparent)]
     Step(#[from] StepError),
     /// This replica's own files.
@@ -152,7 +161,11 @@ pub(super) struct ReplicaTier {
     pub repair_wake: Arc<Notify>,
     /// Why the last repair failed; empty if it did not.
     pub repair_error: Mutex<String>,
+    /// Why the last load from the bucket failed, and when.
+    read_failure: Mutex<Option<(String, Instant)>>,
     skipped_peers: read::SkippedPeers,
+    /// The log's end at this replica's first sweep. No entry of an earlier term comes after it.
+    first_swept_at: OnceLock<LogPos>,
     garbage: sweep::Garbage,
 }
 
@@ -167,10 +180,11 @@ impl Groups {
     #[doc(hidden)]
     pub fn tier_counts(&self) -> TierCounts {
         let store = self.history.tier.store();
-        let cached_bytes = store.cache.bytes();
+        let (cached_bytes, queued_ranges) = store.cache.usage();
         let counts = *store.counts.lock();
         TierCounts {
             cached_bytes,
+            queued_ranges,
             ..counts
         }
     }

@@ -16,7 +16,7 @@ use futures_util::TryStreamExt;
 
 use super::TierError;
 use super::store::Object;
-use crate::bucket::BucketError;
+use crate::bucket::{Bucket, BucketError};
 use crate::consensus::Group;
 use crate::consensus::history::copier::CopyError;
 use crate::consensus::history::download::download;
@@ -168,6 +168,30 @@ impl History<'_> {
         }
         // A trim and a sweep may have come meanwhile.
         bad.retain(|_| self.journal.manifest().row_at(row.from) == Some(row));
+        Ok(bad)
+    }
+
+    /// As [`History::verify_objects`] in another bucket, and without recording anything.
+    pub async fn verify_copy(
+        &self,
+        row: &Row,
+        copy: Arc<dyn Bucket>,
+    ) -> Result<Vec<String>, TierError> {
+        let (store, mut bad) = (self.tier_store().for_copy(copy), Vec::new());
+        for object in Object::of_row(self.group, row) {
+            match store.verify(self.journal.io(), &object).await {
+                Err(
+                    found @ (TierError::Altered { .. }
+                    | TierError::Bucket {
+                        cause: BucketError::Missing,
+                        ..
+                    }),
+                ) => {
+                    bad.push(found.to_string());
+                }
+                result => result?,
+            }
+        }
         Ok(bad)
     }
 

@@ -1,7 +1,14 @@
 //! Where a replica's log is: on its disk, in the bucket, or both.
 
+use std::time::Duration;
+
+use tokio::time::Instant;
+
 use crate::consensus::history::History;
 use crate::journal::history::Row;
+
+/// How long a failed read is reported, unless another succeeds.
+const READ_FAILURE_SHOWN_FOR: Duration = Duration::from_secs(60);
 
 /// One replica's local and uploaded bytes and offsets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -21,6 +28,8 @@ pub struct TierStatus {
     pub remote_end: Option<u64>,
     /// The objects that this replica has found missing or altered.
     pub bad_objects: Vec<String>,
+    /// Why the last read from the bucket failed, if that was recent.
+    pub read_failure: Option<String>,
 }
 
 impl History<'_> {
@@ -40,7 +49,10 @@ impl History<'_> {
         let last_evicted = uploaded
             .iter()
             .rfind(|row| !self.state.directory.has(row.segment.hash));
+        let failure = self.state.tier.read_failure.lock().clone();
+        let failure = failure.filter(|(_, at)| at.elapsed() < READ_FAILURE_SHOWN_FOR);
         TierStatus {
+            read_failure: failure.map(|(why, _)| why),
             local_bytes: self.local_bytes(),
             remote_bytes: bytes(&uploaded),
             lag_bytes: bytes(&waiting) + sealed.map(|segment| segment.bytes).sum::<u64>(),
@@ -52,6 +64,10 @@ impl History<'_> {
                 .flat_map(|row| self.bad_objects(row))
                 .collect(),
         }
+    }
+
+    pub(super) fn note_read_failure(&self, failure: Option<&str>) {
+        *self.state.tier.read_failure.lock() = failure.map(|why| (why.to_owned(), Instant::now()));
     }
 
     /// See [`TierStatus::local_bytes`].

@@ -22,7 +22,9 @@ use crate::journal::history::{FileHash, FileRef, ObjectId, Row};
 
 const PUT_CHUNK_BYTES: u64 = 1 << 20;
 /// The requests in flight while an object is read whole.
-const RANGES_IN_FLIGHT: usize = 2;
+const PARTS_IN_FLIGHT: usize = 2;
+/// The longest request, in ranges of the cache.
+const RANGES_PER_PART: u64 = 4;
 
 /// A history file's segment or index in the bucket.
 #[derive(Debug, Clone)]
@@ -85,6 +87,17 @@ impl Store {
             cache: Arc::new(Cache::new(config, Arc::clone(&counts))),
             counts,
             upload_limit: CatchUpLimit::new(config.upload_bytes_per_second),
+        }
+    }
+
+    /// A store for whole objects of another bucket, with the same limits and counters.
+    pub fn for_copy(&self, bucket: Arc<dyn Bucket>) -> Self {
+        Self {
+            bucket: Some(bucket),
+            timeout: self.timeout,
+            cache: Arc::clone(&self.cache),
+            counts: Arc::clone(&self.counts),
+            upload_limit: Arc::clone(&self.upload_limit),
         }
     }
 
@@ -151,11 +164,29 @@ impl Store {
         }
     }
 
-    /// The whole object, in ranges that bypass the cache.
+    fn parts<'a>(
+        &'a self,
+        object: &'a Object,
+        Range { start, end }: Range<u64>,
+    ) -> BoxStream<'a, Result<Bytes, TierError>> {
+        let len = RANGES_PER_PART * self.cache.range_bytes;
+        let starts = stream::iter((start..end).step_by(len as usize));
+        let gets = starts.map(move |at| self.get(object, at..end.min(at + len)));
+        gets.buffered(PARTS_IN_FLIGHT).boxed()
+    }
+
+    /// As [`Store::get`], for a range of any length.
+    pub async fn get_in_parts(&self, object: &Object, at: Range<u64>) -> Result<Bytes, TierError> {
+        let mut parts: Vec<Bytes> = self.parts(object, at).try_collect().await?;
+        Ok(match parts.len() {
+            1 => parts.remove(0),
+            _ => parts.concat().into(),
+        })
+    }
+
+    /// The whole object, in parts that bypass the cache.
     pub fn download<'a>(&'a self, object: &'a Object) -> BoxStream<'a, Result<Bytes, TierError>> {
-        let ranges = self.cache.ranges(object.file, 0..object.file.bytes);
-        let gets = stream::iter(ranges).map(move |range| self.get(object, range));
-        gets.buffered(RANGES_IN_FLIGHT).boxed()
+        self.parts(object, 0..object.file.bytes)
     }
 
     /// Reads the whole object, and compares its hash.
@@ -200,9 +231,14 @@ impl Store {
         Ok(())
     }
 
-    /// The last components of the names in `dir`, sorted.
+    /// The last components of the names in `dir`, sorted. Each page has a timeout of its own.
     pub async fn list(&self, dir: &str) -> Result<Vec<String>, TierError> {
-        let mut names = self.call(dir, self.bucket()?.list(dir)).await?;
+        let (mut names, mut next) = (Vec::new(), Some(None));
+        while let Some(after) = next {
+            let page = self.call(dir, self.bucket()?.list_page(dir, after)).await?;
+            names.extend(page.0);
+            next = page.1.map(Some);
+        }
         names.sort_unstable();
         Ok(names)
     }

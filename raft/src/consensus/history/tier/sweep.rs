@@ -3,6 +3,8 @@
 //! An object whose Prepare a manifest covers, and which that manifest does not name, is never named again. So even a deposed
 //! leader deletes nothing that is needed. An object must still be found unneeded twice, an interval apart, since a lagging
 //! replica may be reading it. An object whose name is not that of an upload is left alone.
+//!
+//! That holds for one cluster. A copy of it has the same prefix, so an object whose Prepare this log never had ends the sweep.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +16,7 @@ use tokio::time::Instant;
 use super::TierError;
 use super::store::Store;
 use crate::consensus::Groups;
-use crate::consensus::history::History;
+use crate::consensus::history::{History, StepError};
 use crate::journal::LogPos;
 use crate::journal::history::{Manifest, ObjectId, object_dir};
 use crate::planted::Bug;
@@ -61,15 +63,11 @@ impl Garbage {
 }
 
 impl Store {
-    /// The objects in `dir` that an upload could have put, if `is_wanted` for its Prepare.
-    async fn uploads_in(
-        &self,
-        dir: &str,
-        is_wanted: impl Fn(LogPos) -> bool,
-    ) -> Result<Vec<String>, TierError> {
-        let mut names = self.list(dir).await?;
-        names.retain(|name| ObjectId::prepare_in(name).is_some_and(&is_wanted));
-        Ok(names.iter().map(|name| format!("{dir}/{name}")).collect())
+    /// The objects in `dir` that an upload could have put, each with its Prepare.
+    async fn uploads_in(&self, dir: &str) -> Result<Vec<(String, LogPos)>, TierError> {
+        let names = self.list(dir).await?.into_iter();
+        let with_id = |name: String| Some((format!("{dir}/{name}"), ObjectId::prepare_in(&name)?));
+        Ok(names.filter_map(with_id).collect())
     }
 
     async fn delete_all(&self, names: Vec<String>) -> Result<usize, TierError> {
@@ -93,15 +91,50 @@ impl History<'_> {
             };
             (manifest, interval) = (without_change.into(), Duration::ZERO);
         }
-        let is_covered = |prepare| Some(prepare) <= manifest.last;
-        let mut found = store.uploads_in(&dir, is_covered).await?;
+        let first_swept_at = &self.state.tier.first_swept_at;
+        // Only once an entry of its term is committed can no entry of an earlier term replace the last one.
+        if first_swept_at.get().is_none()
+            && let Some(last) = self.journal.last().filter(|at| self.raft.leads_in(at.term))
+            && self.raft.confirm_leadership().await
+            && self.raft.leads_in(last.term)
+        {
+            first_swept_at.get_or_init(|| last);
+        }
+        let uploads = store.uploads_in(&dir).await?;
+        self.check_all_are_own(&uploads).await?;
         let named = manifest.named_objects(self.group);
-        found.retain(|name| !named.contains(name));
+        let is_garbage =
+            |(name, id): &(String, LogPos)| Some(*id) <= manifest.last && !named.contains(name);
+        let found = Vec::from_iter(uploads.into_iter().filter(is_garbage).map(|(name, _)| name));
         let garbage = &self.state.tier.garbage;
         let (due, waiting) = garbage.take_due(&dir, found, interval);
         let deleted = store.delete_all(due.clone()).await?;
         garbage.forget(&due);
         Ok(Swept { deleted, waiting })
+    }
+
+    /// A Prepare is committed before its objects are put, so a leader that is confirmed after the listing has applied it.
+    async fn check_all_are_own(&self, uploads: &[(String, LogPos)]) -> Result<(), TierError> {
+        let foreign = || {
+            let last = self.journal.manifest().last.unwrap_or_default();
+            let first = self.state.tier.first_swept_at.get();
+            let found = uploads.iter().find(|(_, id)| {
+                (id.term > last.term || id.index > last.index)
+                    || self
+                        .journal
+                        .term_at(id.index)
+                        .is_some_and(|term| term != id.term)
+                    || first.is_some_and(|first| id.term < first.term && id.index > first.index)
+            });
+            found.map(|(name, _)| name.clone())
+        };
+        if foreign().is_none() || Bug::SweepWithoutProof.is_planted() {
+            return Ok(());
+        }
+        if !self.raft.confirm_leadership().await {
+            return Err(StepError::NotLeader.into());
+        }
+        foreign().map_or(Ok(()), |object| Err(TierError::Foreign { object }))
     }
 }
 
@@ -122,14 +155,15 @@ impl Groups {
                 continue;
             };
             let dir = object_dir(prefix, group);
-            if !store.uploads_in(&dir, |_| true).await?.is_empty() {
+            if !store.uploads_in(&dir).await?.is_empty() {
                 found.push(dir);
             }
         }
         let (due, waiting) = garbage.take_due(prefix, found, interval);
         let mut deleted = 0;
         for dir in &due {
-            let names = store.uploads_in(dir, |_| true).await?;
+            let uploads = store.uploads_in(dir).await?.into_iter();
+            let names = Vec::from_iter(uploads.map(|(name, _)| name));
             deleted += store.delete_all(names).await?;
         }
         garbage.forget(&due);

@@ -322,17 +322,23 @@ async fn the_sweep_deletes_only_what_it_has_twice_found_unnamed_and_covered() {
         bucket.set(Mode::Up);
     });
     assert_eq!(uploaded, Ok(3));
-    let later_term = format!("{PREFIX}/{GROUP}/999-1-{}.seg", "ab".repeat(32));
     let stranger = format!("{PREFIX}/{GROUP}/notes.txt");
-    for name in [&later_term, &stranger] {
-        bucket.objects.lock().insert(name.clone(), "x".into());
-    }
+    bucket.objects.lock().insert(stranger.clone(), "x".into());
 
     leading.trim(8, deadline()).await.expect("all are up");
     let interval = Duration::from_millis(20);
     assert_eq!(leading.sweep(PREFIX, interval).await, swept(0, 2));
     assert_eq!(leading.sweep(PREFIX, HOUR).await, swept(0, 2));
     tokio::time::sleep(interval).await;
+    // A copy of the cluster has uploaded in a later term, at a later index, or at an index that has another term here.
+    let last = leading.journal().manifest().last.expect("a trim");
+    for (term, index) in [(999, 1), (last.term, last.index + 1), (0, last.index)] {
+        let object = format!("{PREFIX}/{GROUP}/{term}-{index}-{}.seg", "ab".repeat(32));
+        bucket.objects.lock().insert(object.clone(), "x".into());
+        let found = leading.sweep(PREFIX, interval).await;
+        bucket.objects.lock().remove(&object);
+        assert_eq!(found, Err(TierError::Foreign { object }));
+    }
     assert_eq!(leading.sweep(PREFIX, interval).await, swept(2, 0));
     assert!(
         bucket
@@ -358,7 +364,7 @@ async fn the_sweep_deletes_only_what_it_has_twice_found_unnamed_and_covered() {
         groups
             .sweep_deleted(PREFIX, interval, |id| id == GROUP)
             .await,
-        swept(5, 0)
+        swept(4, 0)
     );
     assert_eq!(bucket.names(), [stranger].into());
 }

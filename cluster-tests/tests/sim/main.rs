@@ -116,6 +116,16 @@ fn a_sweep_of_a_pending_object_is_caught() {
     assert_caught("sweep-pending-object", "I20", 1, &[]);
 }
 
+#[test]
+fn a_copy_that_sweeps_without_proof_is_caught() {
+    assert_caught("sweep-without-proof", "I27", 0, &["--clones"]);
+}
+
+#[test]
+fn an_object_that_is_called_missing_without_proof_is_caught() {
+    assert_caught("missing-without-proof", "I27", 0, &["--clones"]);
+}
+
 /// These bugs need no bucket.
 macro_rules! planted_bugs {
     ($($test:ident: $bug:literal by $invariant:literal from seed $seed:literal $(with $flag:literal)?,)+) => {$(

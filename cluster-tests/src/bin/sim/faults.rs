@@ -242,12 +242,9 @@ impl Fault {
                 later(|machine| machine.is_starved = false)
             }
             Self::Bucket(trouble) => {
-                world.bucket.lock().troubles.push((host, trouble));
-                Box::new(move |world| {
-                    let troubles = &mut world.bucket.lock().troubles;
-                    let own = troubles.iter().position(|one| *one == (host, trouble));
-                    troubles.remove(own.expect("it was added"));
-                })
+                let site = world.site;
+                world.bucket.lock().troubles.push((site, host, trouble));
+                Box::new(move |world| world.bucket.lock().end_trouble(site, host, trouble))
             }
         }
     }

@@ -6,6 +6,7 @@
 //! One process runs one seed, because hash maps and tokio draw from the process's random generator.
 
 mod check;
+mod clones;
 mod faults;
 mod history;
 mod plan;
@@ -47,7 +48,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 38] = [
+const BUGS: [(&str, Bug); 40] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -89,6 +90,8 @@ const BUGS: [(&str, Bug); 38] = [
     ("small-pings-prove-link", Bug::SmallPingsProveLink),
     ("blocked-leader-vouched-for", Bug::BlockedLeaderIsVouchedFor),
     ("end-keeps-epoch", Bug::EndKeepsEpoch),
+    ("sweep-without-proof", Bug::SweepWithoutProof),
+    ("missing-without-proof", Bug::MissingWithoutProof),
 ];
 
 /// What a history depends on besides the seed.
@@ -124,6 +127,9 @@ struct Variant {
     /// Keep one node sick until the end, while clients must be served; implies --lean
     #[arg(long, conflicts_with_all = ["compaction", "queues", "flip_bit"])]
     lasting: bool,
+    /// Start a copy of a tiered cluster's disks on the same bucket, in place of the usual workload
+    #[arg(long, conflicts_with_all = ["break_sync", "flip_bit", "transactions", "kafka", "consumer_protocol", "compaction", "lean", "queues", "lasting"])]
+    clones: bool,
 }
 
 impl Variant {
@@ -143,6 +149,7 @@ impl Variant {
         arguments.extend(self.lean.then(|| "--lean".to_owned()));
         arguments.extend(self.queues.then(|| "--queues".to_owned()));
         arguments.extend(self.lasting.then(|| "--lasting".to_owned()));
+        arguments.extend(self.clones.then(|| "--clones".to_owned()));
         arguments
     }
 
@@ -171,7 +178,10 @@ fn main() -> ExitCode {
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
     let run = move || {
         world::make_deterministic(seed);
-        scenario::run(seed, &cli.variant);
+        match cli.variant.clones {
+            true => clones::run(seed),
+            false => scenario::run(seed, &cli.variant),
+        }
         std::process::exit(0)
     };
     thread.spawn(run).expect("a thread for the simulation");

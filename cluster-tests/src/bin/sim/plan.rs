@@ -168,7 +168,7 @@ fn disk_stall(ms: Millis, rng: &Rng) -> Fault {
     })
 }
 
-const TROUBLES: [Trouble; 9] = [
+pub const TROUBLES: [Trouble; 9] = [
     Trouble::Down,
     Trouble::RefusesCredentials,
     Trouble::Slow { ms: 150 },
@@ -180,7 +180,7 @@ const TROUBLES: [Trouble; 9] = [
     Trouble::Garbles,
 ];
 
-fn power_loss(rng: &Rng) -> Stop {
+pub fn power_loss(rng: &Rng) -> Stop {
     Stop::PowerLoss(rng.pick(&[Loss::DropAll, Loss::KeepSome, Loss::Tear]))
 }
 

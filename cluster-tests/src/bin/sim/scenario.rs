@@ -16,7 +16,7 @@ use crate::plan::Plan;
 use crate::workload::{
     Activity, Actor, Role, Shared, admin, queue, tables, tiering, transactions, writers,
 };
-use crate::world::bucket::Trouble;
+use crate::world::bucket::{Site, Trouble};
 use crate::world::{Host, Millis, Rng, World, now};
 
 /// How often the replicas are looked at. Replies are checked as they arrive.
@@ -278,7 +278,8 @@ impl Scenario {
 
     fn set_bucket_outage(&self, outage: Option<Trouble>) {
         let hosts = self.world.nodes().into_iter();
-        let troubles = Vec::from_iter(hosts.filter_map(|host| Some((host, outage?))));
+        let troubles =
+            Vec::from_iter(hosts.filter_map(|host| Some((Site::Original, host, outage?))));
         let mut store = self.world.bucket.lock();
         if store.troubles != troubles {
             note!("the bucket's outage is {outage:?}");

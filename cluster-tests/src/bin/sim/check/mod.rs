@@ -3,6 +3,7 @@
 pub mod audit;
 pub mod compacted_reads;
 pub mod content;
+pub mod custody;
 mod disks;
 pub mod groups;
 mod log;
@@ -54,6 +55,7 @@ pub enum Invariant {
     QueueLocks,
     QueueOutcomes,
     Availability,
+    Custody,
 }
 
 impl fmt::Display for Invariant {
@@ -86,6 +88,7 @@ impl fmt::Display for Invariant {
             Self::QueueLocks => "I24 (queue locks)",
             Self::QueueOutcomes => "I25 (queue outcomes)",
             Self::Availability => "I26 (availability)",
+            Self::Custody => "I27 (custody of the bucket)",
         })
     }
 }

@@ -11,6 +11,7 @@ use super::Invariant::ReplicatedHistory;
 use super::Model;
 use crate::history::{note, require, violated};
 use crate::world::World;
+use crate::world::bucket::is_claim;
 
 #[derive(Default)]
 pub struct Objects {
@@ -98,10 +99,14 @@ impl Objects {
     }
 }
 
-/// No request is still on its way, and a row names each object.
+/// No request is still on its way, and a row names each object that is not a claim.
 pub fn unmet_sweep(world: &World, model: &Model) -> Option<String> {
     let (store, named) = (world.bucket.lock(), model.objects.named());
-    match store.objects.keys().find(|name| !named.contains(*name)) {
+    match store
+        .objects
+        .keys()
+        .find(|name| !named.contains(*name) && !is_claim(name))
+    {
         Some(name) => Some(format!("the bucket keeps {name}, which no row names")),
         None => (store.has_late_requests()).then(|| "the bucket has a late request".into()),
     }

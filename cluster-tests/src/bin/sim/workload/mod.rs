@@ -1,6 +1,7 @@
 //! The clients. Each is a task with its own connections, which checks every reply against the model.
 
 pub mod admin;
+pub mod archive;
 mod consumer_groups;
 pub mod kafka;
 pub mod operator;

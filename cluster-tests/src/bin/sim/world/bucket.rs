@@ -29,6 +29,10 @@ pub enum Trouble {
     Slow {
         ms: Millis,
     },
+    /// The endpoint has another bucket of that name, which is empty and takes no writes.
+    WrongBucket,
+    /// Every request gets the status 404.
+    NoSuchBucket,
     // Each of the others hits half of the requests.
     Fails,
     /// It takes no effect and gets no reply.
@@ -41,16 +45,42 @@ pub enum Trouble {
     Garbles,
 }
 
+/// One of the clusters that use the bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Site {
+    Original,
+    Copy,
+}
+
+impl Site {
+    pub const ALL: [Self; 2] = [Self::Original, Self::Copy];
+
+    pub fn other(self) -> Self {
+        Self::ALL[1 - self as usize]
+    }
+}
+
+pub fn is_claim(name: &str) -> bool {
+    name.contains("/owner/")
+}
+
+/// A put or a delete.
 #[derive(Debug)]
-enum Change {
-    Put(String, Bytes),
-    Delete(String),
+pub struct Change {
+    pub site: Site,
+    pub host: Host,
+    pub name: String,
+    pub is_put: bool,
+    pub is_late: bool,
+    content: Bytes,
 }
 
 #[derive(Debug, Default)]
 pub struct Store {
     pub objects: BTreeMap<String, Bytes>,
-    pub troubles: Vec<(Host, Trouble)>,
+    pub troubles: Vec<(Site, Host, Trouble)>,
+    /// All that have taken effect, in order.
+    pub changes: Vec<Change>,
     /// The objects that nodes have asked to delete, and those that they have read. The checks empty both.
     pub deletes: Vec<(Host, String)>,
     pub reads: Vec<String>,
@@ -69,23 +99,33 @@ impl Store {
         due.into_iter().for_each(|(_, change)| self.apply(change));
     }
 
-    fn apply(&mut self, change: Change) {
-        match change {
-            Change::Put(name, bytes) => {
-                note!("the bucket stores {name}");
-                self.objects.insert(name, bytes);
-            }
-            Change::Delete(name) => {
-                note!("the bucket deletes {name}");
-                self.deleted_objects += usize::from(self.objects.remove(&name).is_some());
-            }
+    pub fn end_trouble(&mut self, site: Site, host: Host, trouble: Trouble) {
+        let at = self
+            .troubles
+            .iter()
+            .position(|one| *one == (site, host, trouble));
+        self.troubles.remove(at.expect("it has begun"));
+    }
+
+    fn apply(&mut self, mut change: Change) {
+        let (site, name) = (change.site, &change.name);
+        if change.is_put {
+            note!("the bucket stores {name} of {site:?}");
+            self.objects
+                .insert(name.clone(), std::mem::take(&mut change.content));
+        } else {
+            note!("the bucket deletes {name} for {site:?}");
+            self.deleted_objects +=
+                usize::from(self.objects.remove(name).is_some() && !is_claim(name));
         }
+        self.changes.push(change);
     }
 }
 
 /// The seam of one node.
 #[derive(Debug)]
 pub struct Access {
+    pub site: Site,
     pub host: Host,
     pub store: Arc<Mutex<Store>>,
     pub rng: Rng,
@@ -95,10 +135,17 @@ impl Access {
     /// The latest trouble of this node, if it hits the request.
     fn draw_trouble(&self) -> Option<Trouble> {
         let store = self.store.lock();
-        let (_, trouble) = store.troubles.iter().rfind(|(at, _)| *at == self.host)?;
+        let (.., trouble) = store
+            .troubles
+            .iter()
+            .rfind(|at| (at.0, at.1) == (self.site, self.host))?;
         let hits_all = matches!(
             trouble,
-            Trouble::Down | Trouble::RefusesCredentials | Trouble::Slow { .. }
+            Trouble::Down
+                | Trouble::RefusesCredentials
+                | Trouble::Slow { .. }
+                | Trouble::WrongBucket
+                | Trouble::NoSuchBucket
         );
         (hits_all || self.rng.one_in(2)).then_some(*trouble)
     }
@@ -136,10 +183,22 @@ impl Access {
     ) -> Result<T, BucketError> {
         let store = &mut *self.store.lock();
         match (trouble, change) {
+            (Some(Trouble::WrongBucket | Trouble::NoSuchBucket), change) => {
+                return match change.is_some_and(|change| change.is_put) {
+                    true => Err(BucketError::Unavailable("404 NoSuchBucket".into())),
+                    false => Ok(read(&mut Store::default())),
+                };
+            }
             (Some(Trouble::Down | Trouble::RefusesCredentials | Trouble::Fails), _) | (_, None) => {
             }
             (Some(Trouble::AppliesLate), Some(change)) => {
-                store.late.push((now() + self.rng.within(LATE_BY), change));
+                store.late.push((
+                    now() + self.rng.within(LATE_BY),
+                    Change {
+                        is_late: true,
+                        ..change
+                    },
+                ));
             }
             (_, Some(change)) => store.apply(change),
         }
@@ -150,6 +209,18 @@ impl Access {
         };
         store.failed_requests += 1;
         Err(error)
+    }
+
+    /// Without `content`, a delete.
+    fn change(&self, name: &str, content: Option<Bytes>) -> Option<Change> {
+        Some(Change {
+            site: self.site,
+            host: self.host,
+            name: name.to_owned(),
+            is_put: content.is_some(),
+            is_late: false,
+            content: content.unwrap_or_default(),
+        })
     }
 
     fn garbled(&self, trouble: Option<Trouble>, bytes: Bytes) -> Bytes {
@@ -177,8 +248,8 @@ impl Bucket for Access {
         );
         let time = self.rng.within(0..self.rng.pick(&PUT_TIMES));
         tokio::time::sleep(Duration::from_millis(time)).await;
-        let change = Change::Put(name.to_owned(), self.garbled(trouble, bytes));
-        self.request(trouble, Some(change), |_| ()).await
+        let change = self.change(name, Some(self.garbled(trouble, bytes)));
+        self.request(trouble, change, |_| ()).await
     }
 
     async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
@@ -203,13 +274,25 @@ impl Bucket for Access {
             let names = below.filter_map(|name| name.strip_prefix(&dir)?.split('/').next());
             Vec::from_iter(BTreeSet::from_iter(names.map(str::to_owned)))
         };
-        self.request(self.draw_trouble(), None, read).await
+        // Only a listing tells a missing bucket from a missing object.
+        let trouble = self.draw_trouble();
+        self.request(
+            trouble.map(|one| {
+                if one == Trouble::NoSuchBucket {
+                    Trouble::Down
+                } else {
+                    one
+                }
+            }),
+            None,
+            read,
+        )
+        .await
     }
 
     async fn delete(&self, name: &str) -> Result<(), BucketError> {
         self.store.lock().deletes.push((self.host, name.to_owned()));
-        let change = Change::Delete(name.to_owned());
-        self.request(self.draw_trouble(), Some(change), |_| ())
+        self.request(self.draw_trouble(), self.change(name, None), |_| ())
             .await
     }
 }

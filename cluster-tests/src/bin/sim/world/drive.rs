@@ -102,6 +102,21 @@ impl State {
 }
 
 impl Drive {
+    /// Copies the files as a snapshot of a frozen file system has them.
+    pub fn copy_to(&self, to: &Self) -> std::io::Result<()> {
+        use imprint_raft::disk::{Disk, OpenMode};
+        for path in self.disk.files() {
+            to.disk.create_dir_all(imprint_raft::disk::parent(&path)?)?;
+            let file = to.disk.open(&path, OpenMode::CreateNew)?;
+            file.write_all_at(&[&self.disk.contents(&path)?], 0)?;
+            file.sync_all()?;
+            path.ancestors()
+                .skip(1)
+                .try_for_each(|dir| to.disk.sync_dir(dir))?;
+        }
+        Ok(())
+    }
+
     pub fn new(rng: Rng) -> Self {
         let (disk, state) = (SimDisk::new(), Arc::<Mutex<State>>::default());
         let hooked = Arc::clone(&state);

@@ -55,6 +55,7 @@ impl fmt::Debug for Host {
 }
 
 pub struct World {
+    pub site: bucket::Site,
     pub machines: Vec<Machine>,
     pub network: Arc<Mutex<Network>>,
     pub bucket: Arc<Mutex<bucket::Store>>,
@@ -69,7 +70,35 @@ impl World {
         rng: &Rng,
         bucket_rng: &Rng,
     ) -> Self {
-        let bucket = Arc::default();
+        let (site, bucket) = (bucket::Site::Original, Arc::default());
+        Self::at(site, bucket, (founders, spares), settings, rng, bucket_rng)
+    }
+
+    /// Machines with snapshots of these disks, on a network of their own. They start with their first step.
+    pub fn copy(&self, settings: &[(&str, String)], rng: &Rng) -> Self {
+        let (bucket, nodes) = (Arc::clone(&self.bucket), self.machines.len() as u64);
+        let copy = Self::at(
+            bucket::Site::Copy,
+            bucket,
+            (nodes, 0),
+            settings,
+            rng,
+            &rng.fork(),
+        );
+        for (from, to) in self.machines.iter().zip(&copy.machines) {
+            from.drive.copy_to(&to.drive).expect("a healthy disk");
+        }
+        copy
+    }
+
+    fn at(
+        site: bucket::Site,
+        bucket: Arc<Mutex<bucket::Store>>,
+        (founders, spares): (u64, u64),
+        settings: &[(&str, String)],
+        rng: &Rng,
+        bucket_rng: &Rng,
+    ) -> Self {
         let network = Arc::new(Mutex::new(Network::new(rng.fork())));
         let hosts: Vec<Host> = (1..=founders + spares).map(Host).collect();
         let machine = |&host: &Host| {
@@ -82,6 +111,7 @@ impl World {
                 network.lock().power_on(host);
             }
             let access = bucket::Access {
+                site,
                 host,
                 store: Arc::clone(&bucket),
                 rng: bucket_rng.fork(),
@@ -95,6 +125,7 @@ impl World {
             )
         };
         Self {
+            site,
             machines: hosts.iter().map(machine).collect(),
             network,
             bucket,
@@ -131,17 +162,27 @@ impl World {
     }
 
     pub fn step(&mut self) {
-        self.bucket.lock().apply_late_requests();
-        let next_packet = self.network.lock().deliver();
-        let jobs = self.machines.iter().filter_map(Machine::next_disk_job);
-        let next = jobs.chain(next_packet).min();
+        Self::step_all(&mut [self]);
+    }
+
+    /// Steps clusters that share the clock and the bucket.
+    pub fn step_all(worlds: &mut [&mut Self]) {
+        worlds[0].bucket.lock().apply_late_requests();
+        let next = worlds.iter().filter_map(|world| {
+            let next_packet = world.network.lock().deliver();
+            let jobs = world.machines.iter().filter_map(Machine::next_disk_job);
+            jobs.chain(next_packet).min()
+        });
         let end = next
+            .min()
             .unwrap_or(Millis::MAX)
             .clamp(now() + SHORTEST_STEP, now() + LONGEST_STEP);
-        for machine in &mut self.machines {
-            machine.run_until(end);
+        for world in worlds {
+            for machine in &mut world.machines {
+                machine.run_until(end);
+            }
+            world.clients.run_until(end);
         }
-        self.clients.run_until(end);
         seams::set_now(end);
     }
 }

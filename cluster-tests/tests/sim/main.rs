@@ -116,6 +116,13 @@ fn a_sweep_of_a_pending_object_is_caught() {
     assert_caught("sweep-pending-object", "I20", 1, &[]);
 }
 
+/// In this seed their searches for a producer id take turns.
+#[test]
+fn two_transactional_ids_start_at_once_on_one_node() {
+    let run = sim(&["--seed", "400261", "--lasting"]);
+    assert!(run.status.success(), "{}", text(&run.stderr));
+}
+
 #[test]
 fn a_copy_that_sweeps_without_proof_is_caught() {
     assert_caught("sweep-without-proof", "I27", 0, &["--clones"]);

@@ -228,6 +228,7 @@ impl Transactions {
 
     /// An unused producer id that maps to the same coordinator as `id`.
     async fn new_producer_id(&self, id: &str, context: &CallContext) -> Result<u64, Failure> {
+        let mut misses = 0;
         loop {
             let granted = Box::pin(
                 self.produce
@@ -239,6 +240,11 @@ impl Transactions {
                 .producer_id;
             if producer_id % u64::from(PARTITIONS) == u64::from(partition_of_id(id)) {
                 return Ok(producer_id);
+            }
+            misses += 1;
+            // Callers that take turns may each get only the ids that another needs. Pauses of different lengths end that.
+            if misses % PARTITIONS == 0 {
+                tokio::time::sleep(Duration::from_millis(producer_id % 3 * 5)).await;
             }
         }
     }

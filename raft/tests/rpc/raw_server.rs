@@ -175,5 +175,6 @@ async fn a_peer_that_takes_no_bytes_costs_its_pool_and_no_more() {
         .await
         .expect_err("cut off");
     assert!(matches!(first, RpcError::Disconnected { .. }), "{first}");
-    assert_eq!(seconds(begun), 10);
+    // It is silent too, which ends the connection before the write has stalled.
+    assert_eq!(seconds(begun), 6);
 }

@@ -35,7 +35,7 @@ const WINDOW: Duration = Duration::from_secs(1);
 /// A waiting reader asks again this often, which keeps its place in the queue.
 pub(super) const ASK_EVERY: Duration = Duration::from_millis(250);
 const QUEUED_FOR: Duration = Duration::from_secs(5);
-/// How long after its last use an unfinished range is kept: from a reader that has nothing, from any reader, and from read-ahead.
+/// How long after its last use an unfinished range is kept: from a reader that uses none, from any reader, and from read-ahead.
 const KEPT_FROM_STARVING: Duration = Duration::from_secs(1);
 const KEPT_FROM_READERS: Duration = Duration::from_secs(10);
 const KEPT_FROM_READ_AHEAD: Duration = Duration::from_secs(60);
@@ -298,8 +298,12 @@ impl Cache {
                 let fits = *all == 0 && distance == 0;
                 (fits || own * share <= self.capacity.saturating_sub(*all)).then_some(*kept)
             };
-            let is_starving =
-                || !needed.1.1.contains_key(&reader) && now - entry.since >= KEPT_FROM_STARVING;
+            let is_starving = || {
+                let is_waiting = now - entry.used_at <= 2 * ASK_EVERY;
+                is_waiting
+                    && now - entry.since >= KEPT_FROM_STARVING
+                    && !starving.1.1.contains_key(&reader)
+            };
             let kept = match distance {
                 0 => has_room(&needed, 1)
                     .or_else(|| has_room(&starving, 1).filter(|_| is_starving())),

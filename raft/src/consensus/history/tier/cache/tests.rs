@@ -90,6 +90,14 @@ async fn a_reader_that_stalls_leaves_memory_and_turns_to_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_reader_that_seeks_does_not_wait_for_the_ranges_that_it_left() {
+    let cache = cache();
+    assert_eq!(loaded(&cache, 0..8, 1).await.len(), 8);
+    loaded(&cache, 50..51, 1).await;
+    assert_eq!(loaded(&cache, 50..51, 1).await, [50]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn read_ahead_comes_after_what_its_reader_waits_for() {
     let cache = cache();
     let ahead = |n| want_with(&cache, n, 1, n as usize + 1, Ok((Bytes::new(), None)));

@@ -107,7 +107,7 @@ impl Ownership {
     pub async fn prove(&self, place: &Place, max_age: std::time::Duration) -> Result<(), String> {
         let (mut rounds, asked) = (self.rounds.subscribe(), Instant::now());
         loop {
-            if let Some((_, sign)) = self.sign().filter(|(prefix, _)| *prefix == place.prefix) {
+            if let Some(sign) = self.sign(&place.prefix) {
                 return Err(sign);
             }
             if self
@@ -131,8 +131,10 @@ impl Ownership {
         self.request_round();
     }
 
-    pub fn sign(&self) -> Option<(String, String)> {
-        self.rounds.borrow().sign.clone()
+    /// What has shown that another cluster uses `prefix`.
+    pub fn sign(&self, prefix: &str) -> Option<String> {
+        let (signed, sign) = self.rounds.borrow().sign.clone()?;
+        (signed == prefix).then_some(sign)
     }
 
     pub async fn round_is_wanted(&self) {

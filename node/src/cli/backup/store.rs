@@ -203,18 +203,17 @@ impl Store {
 
     /// The complete backups, oldest first.
     pub async fn backups(&self) -> Result<BTreeSet<BackupId>, CliError> {
-        self.list(MANIFESTS, |object| {
-            BackupId::from_path(object.location.as_ref())
-        })
-        .await
+        self.backups_in(MANIFESTS).await
     }
 
     /// The backups that lack something, oldest first.
     pub async fn incomplete_backups(&self) -> Result<BTreeSet<BackupId>, CliError> {
-        self.list(INCOMPLETE, |object| {
-            BackupId::from_path(object.location.as_ref())
-        })
-        .await
+        self.backups_in(INCOMPLETE).await
+    }
+
+    async fn backups_in(&self, dir: &str) -> Result<BTreeSet<BackupId>, CliError> {
+        self.list(dir, |object| BackupId::from_path(object.location.as_ref()))
+            .await
     }
 
     /// The chunks that have their full length.

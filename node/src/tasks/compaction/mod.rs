@@ -219,15 +219,15 @@ impl<'a> Visit<'a> {
     fn needs_pass(&self) -> bool {
         let (core, topic) = (self.core, TopicSettings::of(&self.topic.settings));
         let now = core.retention.now(core.parts.clock.as_ref());
-        let is_due = self.replica.history().is_some_and(|history| {
+        let manifest = self.replica.history().map(|history| history.manifest());
+        let is_due = manifest.as_ref().is_some_and(|manifest| {
             let Backlog {
                 cleanable, is_due, ..
-            } = Backlog::of(&history.manifest(), &topic, now);
+            } = Backlog::of(manifest, &topic, now);
             let is_requested = cleanable.start < cleanable.end.min(self.requested());
             is_due || is_requested
         });
-        let has_uploads = |history: &dyn crate::backend::History| history.manifest().has_uploads();
-        let is_blocked = is_due && self.replica.history().is_some_and(has_uploads);
+        let is_blocked = is_due && manifest.is_some_and(|manifest| manifest.has_uploads());
         core.compaction.update(self.group, |status| {
             status.due_since = is_due.then(|| status.due_since.unwrap_or_else(Instant::now));
             status.is_blocked = is_blocked;

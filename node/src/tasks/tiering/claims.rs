@@ -113,7 +113,6 @@ pub(super) async fn run(core: &Core) {
 }
 
 /// A claim that the controller has recorded.
-#[derive(Clone)]
 struct Recorded {
     place: Place,
     number: u64,
@@ -165,10 +164,7 @@ impl Round<'_> {
             }
             Err(Refusal::SecondOwner(sign)) => {
                 tracing::error!(sign, "{SECOND_OWNER}");
-                if ownership
-                    .sign()
-                    .is_none_or(|(prefix, _)| prefix != self.place.prefix)
-                {
+                if ownership.sign(&self.place.prefix).is_none() {
                     ownership.note_sign(&self.place.prefix, sign.clone());
                 }
                 if self.has_claims() && ownership.proved_at(&self.place).is_some() {
@@ -191,8 +187,7 @@ impl Round<'_> {
         unstored: &mut Option<Recorded>,
     ) -> Result<(Instant, Vec<Mark>), Refusal> {
         let (core, prefix, began) = (self.core, &self.place.prefix, Instant::now());
-        let sign = core.node.tiering.ownership.sign();
-        if let Some((_, sign)) = sign.filter(|(signed, _)| signed == prefix) {
+        if let Some(sign) = core.node.tiering.ownership.sign(prefix) {
             return Err(Refusal::SecondOwner(sign));
         }
         if !self.has_claims() {

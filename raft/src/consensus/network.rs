@@ -10,6 +10,7 @@
 //! time-out: a peer that answers late is asked again at once. Replication to a dead node waits for it instead, since
 //! thousands of partitions that retry would take much of a core.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +27,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
     StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -39,6 +41,7 @@ use super::types::{ReplicaNode, TypeConfig, Vote, encode_membership};
 use crate::rpc::{CallOptions, Class, PeerTable, RpcError, methods};
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
+type AppendResult = RpcResult<StreamAppendResult<TypeConfig>>;
 type SnapshotOf = openraft::alias::SnapshotOf<TypeConfig, Bytes>;
 
 /// The most AppendEntries requests in flight to one follower. Each carries up to 1 MiB, or one larger batch.
@@ -59,6 +62,8 @@ pub(crate) struct Followers {
     /// The node heartbeats that followers accepted. They answer from their metrics, so no linearizable read rests on these.
     pub(super) node_heartbeats: Confirmations,
     pub(super) assumed_replies: AssumedReplies,
+    /// By replica id, how many heartbeats showed that the follower had lost entries that it had acknowledged.
+    reversions: Mutex<BTreeMap<u64, u64>>,
 }
 
 impl Followers {
@@ -68,7 +73,30 @@ impl Followers {
             confirmations: Confirmations::default(),
             node_heartbeats: Confirmations::default(),
             assumed_replies: AssumedReplies::default(),
+            reversions: Mutex::default(),
         })
+    }
+
+    /// Fails the acknowledgements of a replication stream that is older than the follower's last log reversion. They may predate
+    /// the loss, and openraft would raise the match index to entries that the follower no longer has.
+    fn guard_against_reversion(
+        self: &Arc<Self>,
+        follower: u64,
+        is_heartbeat: bool,
+    ) -> impl FnMut(AppendResult) -> AppendResult + use<> {
+        let count = move |all: &Self| all.reversions.lock().get(&follower).copied();
+        let (all, at_start) = (Arc::clone(self), count(self));
+        move |reply| match reply {
+            Ok(Err(StreamAppendError::Conflict(_))) if is_heartbeat => {
+                *all.reversions.lock().entry(follower).or_default() += 1;
+                reply
+            }
+            Ok(Ok(_)) if !is_heartbeat && count(&all) != at_start => {
+                let reason = anyerror::AnyError::error("the follower has lost entries since");
+                Err(RPCError::Network(NetworkError::new(&reason)))
+            }
+            _ => reply,
+        }
     }
 }
 
@@ -172,8 +200,7 @@ impl ReplicaNetwork {
         self,
         request: AppendEntriesRequest<TypeConfig>,
         feedback: FollowerFeedback,
-    ) -> impl Future<Output = RpcResult<StreamAppendResult<TypeConfig>>> + Send + 'static + use<>
-    {
+    ) -> impl Future<Output = AppendResult> + Send + 'static + use<> {
         let begun = Instant::now();
         let call = match encode_append(self.group, self.replica, &request) {
             Ok(parts) => Ok(self.send_bulk_request(methods::APPEND_ENTRIES, parts).await),
@@ -250,7 +277,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, AppendResult>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -263,9 +290,11 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
         let network = self.clone();
         let feedback = FollowerFeedback::default();
         let pacing = Arc::clone(&self.followers.pacing);
+        let guard = (self.followers).guard_against_reversion(self.replica, is_heartbeat);
         let replies = CoalescingStream::new(input, self.replica, pacing, feedback.clone())
             .then(move |request| network.clone().start_append(request, feedback.clone()))
-            .buffered(MAX_APPENDS_IN_FLIGHT);
+            .buffered(MAX_APPENDS_IN_FLIGHT)
+            .map(guard);
         let mut stream: BoxStream<'s, _> = Box::pin(replies);
         if !is_heartbeat && !self.peers.is_alive(self.node) {
             // openraft can cancel the stream, but not the future that returns it.

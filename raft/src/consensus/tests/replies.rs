@@ -1,4 +1,4 @@
-//! Snapshots that openraft would acknowledge too early, or queue behind another.
+//! Replies that openraft would give too early, queue behind another, or trust too late.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,13 +6,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{AppendEntriesRequest, StreamAppendError};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::super::network::{Followers, GroupNetwork};
 use super::super::outbound::Pacing;
 use super::super::snapshot::DecodedSnapshot;
+use super::super::types::LogId;
 use super::super::{Group, GroupsConfig, ReplicaNode};
 use super::cluster::{TestCluster, leader, until};
 use super::links::{Replicas, ms, write};
@@ -36,6 +39,22 @@ async fn with_one_message() -> (TestCluster, Replicas, u64, SimDisk) {
     (cluster, replicas, follower, disks[&follower].clone())
 }
 
+/// A second network for the leader, and node `to` as its target.
+fn network_of(cluster: &TestCluster, leading: &Group, to: u64) -> (GroupNetwork, ReplicaNode) {
+    let node = &cluster.nodes[&(leading.replica_id() - 100)];
+    let network = GroupNetwork {
+        group: GROUP,
+        pre_vote_permits: Arc::new(Semaphore::new(1)),
+        peers: Arc::clone(&node.peers),
+        followers: Followers::new(Pacing::new(&node.groups)),
+    };
+    let target = ReplicaNode {
+        node_id: to,
+        address: String::new(),
+    };
+    (network, target)
+}
+
 /// Sends node `to` a snapshot that ends at `upto`. True if it is acknowledged.
 async fn send_snapshot(cluster: &TestCluster, leading: &Group, to: u64, upto: LogPos) -> bool {
     let cut = Cut {
@@ -47,17 +66,7 @@ async fn send_snapshot(cluster: &TestCluster, leading: &Group, to: u64, upto: Lo
         producers: Bytes::new(),
     };
     let snapshot = DecodedSnapshot::from_snapshot_point(cut).expect("a valid membership");
-    let node = &cluster.nodes[&(leading.replica_id() - 100)];
-    let mut network = GroupNetwork {
-        group: GROUP,
-        pre_vote_permits: Arc::new(Semaphore::new(1)),
-        peers: Arc::clone(&node.peers),
-        followers: Followers::new(Pacing::new(&node.groups)),
-    };
-    let target = ReplicaNode {
-        node_id: to,
-        address: String::new(),
-    };
+    let (mut network, target) = network_of(cluster, leading, to);
     let mut client = network.new_client(100 + to, &target).await;
     let (vote, never) = (leading.with_metrics(|m| m.vote), std::future::pending());
     let sent = client.full_snapshot(
@@ -115,4 +124,37 @@ async fn a_snapshot_is_refused_while_another_is_being_installed() {
     };
     let (first, second) = tokio::join!(send(last.index + 10), second);
     assert_eq!((first, second.ok()), (true, Some(false)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn an_acknowledgement_from_before_a_log_reversion_does_not_count() {
+    let (cluster, replicas, node, _) = with_one_message().await;
+    let leading = leader(&replicas);
+    let (mut network, target) = network_of(&cluster, &leading, node);
+    let mut appends = network.new_client(100 + node, &target).await;
+    let mut heartbeats = network.new_heartbeat_client(100 + node, &target).await;
+    let (vote, last) = leading.with_metrics(|m| (m.vote, m.last_applied.expect("applied")));
+    let after = |prev: LogId| {
+        stream::iter([AppendEntriesRequest {
+            vote,
+            prev_log_id: Some(prev),
+            entries: Vec::new(),
+            leader_commit: None,
+        }])
+    };
+    let option = || RPCOption::new(ms(5000));
+
+    let mut earlier = appends.stream_append(after(last), option()).await.unwrap();
+    let lost = LogId::new(last.leader_id, last.index + 1);
+    let heartbeat = heartbeats.stream_append(after(lost), option()).await;
+    let reply = heartbeat.unwrap().next().await;
+    assert!(matches!(
+        reply,
+        Some(Ok(Err(StreamAppendError::Conflict(_))))
+    ));
+    assert!(matches!(earlier.next().await, Some(Err(_))));
+    drop(earlier);
+
+    let mut later = appends.stream_append(after(last), option()).await.unwrap();
+    assert!(matches!(later.next().await, Some(Ok(Ok(Some(id)))) if id == last));
 }

@@ -41,6 +41,7 @@
 //! | take jobs from a work queue, and acknowledge each | [`Client::worker`], module [`queue`] |
 //! | look up offsets by time or epoch | [`Client::offsets`], [`Client::offsets_for_time`], [`Client::offset_for_epoch`] |
 //! | administer topics, groups and queues | [`Client::admin`], [`Client::groups`], [`Client::queues`] |
+//! | copy topics from another cluster | [`Client::mirrors`] |
 //! | send and read batches yourself | [`Client::send`], [`Client::poll`] |
 //!
 //! What this crate must not know: files, Raft, the internal protocol between nodes. It sees the
@@ -65,6 +66,7 @@ mod error;
 pub mod group;
 mod liveness;
 mod members;
+mod mirrors;
 mod operations;
 mod options;
 mod partition;
@@ -100,6 +102,7 @@ pub use group::{
     DeadLetters, GroupConsumer, GroupError, GroupEvents, GroupOptions, Groups, Received, Revoked,
     SeekGroup,
 };
+pub use mirrors::Mirrors;
 pub use options::{ClientOptions, Isolation, RetryUnknown};
 pub use partition::TopicPartition;
 pub use partitioner::{Partitioner, partition_for_key};

@@ -108,6 +108,7 @@ pub struct Tls {
     roots: Arc<RootCertStore>,
     identity: Option<Arc<CertifiedKey>>,
     reload: Option<Arc<Reload>>,
+    offers_http: bool,
 }
 
 type Reload = dyn Fn() -> Option<Tls> + Send + Sync;
@@ -129,6 +130,7 @@ impl Tls {
             roots: ca_pem.map_or_else(system_roots, tls::roots)?,
             identity: None,
             reload: None,
+            offers_http: true,
         })
     }
 
@@ -148,6 +150,13 @@ impl Tls {
     pub fn with_reload(mut self, load: impl Fn() -> Option<Tls> + Send + Sync + 'static) -> Tls {
         self.reload = Some(Arc::new(load));
         self
+    }
+
+    /// Adds a handshake for a protocol other than gRPC to each connection of `inner`. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn without_http(mut self, inner: Arc<dyn Dial>, options: &ClientOptions) -> Arc<dyn Dial> {
+        self.offers_http = false;
+        self.over(inner, options)
     }
 
     /// Adds a handshake to each connection of `inner`.
@@ -173,7 +182,7 @@ impl Tls {
             Some(key) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
             None => builder.with_no_client_auth(),
         };
-        config.alpn_protocols = vec![b"h2".to_vec()];
+        config.alpn_protocols = Vec::from_iter(self.offers_http.then(|| b"h2".to_vec()));
         Arc::new(config)
     }
 }

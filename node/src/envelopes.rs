@@ -6,6 +6,7 @@
 use crate::controller::ControllerMachine;
 use crate::controller::command::{self, Answer, Command};
 use crate::controller::maintenance;
+use crate::controller::mirrors;
 use crate::controller::records;
 use crate::core::operations;
 use crate::failure::{Failure, Reason};
@@ -142,6 +143,32 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<crate::controller::custody::NoteSecondOwner>(),
         Kind::of::<crate::controller::custody::StartMove>(),
         Kind::of::<crate::controller::custody::ReportMove>(),
+        Kind::of::<mirrors::MirrorsRecord>(),
+        Kind::of::<mirrors::SourceRecord>(),
+        Kind::of::<mirrors::LinkSpec>(),
+        Kind::of::<mirrors::LinkRecord>(),
+        Kind::of::<mirrors::Halt>(),
+        Kind::of::<mirrors::MirrorPartition>(),
+        Kind::of::<mirrors::MirrorRecord>(),
+        Kind::of::<mirrors::topics::MirrorName>(),
+        Kind::of::<mirrors::links::CreateLink>(),
+        Kind::of::<mirrors::links::UpdateLink>(),
+        Kind::of::<mirrors::links::DeleteLink>(),
+        Kind::of::<mirrors::links::StoreCheckpoint>(),
+        Kind::of::<mirrors::links::ImportUsers>(),
+        Kind::of::<mirrors::topics::SyncMirror>(),
+        Kind::of::<mirrors::topics::DoubtMirror>(),
+        Kind::of::<mirrors::topics::NoteGap>(),
+        Kind::of::<mirrors::topics::ResumeMirrors>(),
+        Kind::of::<mirrors::topics::SaveVerified>(),
+        Kind::of::<mirrors::topics::SealMirrors>(),
+        Kind::of::<mirrors::topics::PromoteMirrors>(),
+        Kind::of::<mirrors::settings::AcceptSettings>(),
+        Kind::of::<crate::core::mirrors::Progress>(),
+        Kind::of::<crate::core::mirrors::LinkNotes>(),
+        Kind::of::<crate::core::mirrors::MirrorReport>(),
+        Kind::of::<crate::core::mirrors::SealedEnd>(),
+        Kind::of::<consumer_groups::mirrored::MirrorOffsets>(),
         Kind::of::<crate::core::VerifyCopy>(),
         Kind::of::<crate::tiering::probe::BucketProbe>(),
         Kind::of::<crate::core::PurgePartition>(),

@@ -27,6 +27,7 @@ pub mod failure;
 pub mod file_limit;
 pub mod formation;
 pub mod forward;
+mod link_view;
 pub mod listener;
 mod logging;
 pub mod metrics;

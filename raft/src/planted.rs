@@ -87,6 +87,28 @@ pub enum Bug {
     SweepWithoutProof,
     /// An object counts as missing although the node may be asking the wrong bucket.
     MissingWithoutProof,
+    /// A mirror copies the records of aborted transactions.
+    MirrorIgnoresAborts,
+    /// A mirror deletes whatever its source has deleted.
+    MirrorFollowsEveryTrim,
+    /// A mirror goes on after a change of the source's leader without comparing its last records.
+    MirrorSkipsComparison,
+    /// A mirror that may have missed a tombstone is not marked as suspect.
+    MirrorNeverSuspect,
+    /// A mirror takes a client's batch.
+    MirrorAcceptsWrites,
+    /// A mirror is promoted while its leaders still append what they have fetched.
+    MirrorSkipsSealing,
+    /// A mirror is promoted although the source has more records.
+    MirrorPromotedEarly,
+    /// A checkpoint's group offsets are stored before the mirrors have reached its ends.
+    CheckpointAheadOfRecords,
+    /// A copied group offset replaces one that was committed here.
+    MirroredOffsetReplacesLocal,
+    /// A batch of a producer id that the source has issued is a retry if its sequence matches.
+    MirrorMatchesBySequence,
+    /// A mirror never asks for the source's new leader.
+    MirrorKeepsStaleLeader,
 }
 
 #[cfg(debug_assertions)]

@@ -110,6 +110,9 @@ pub enum Command {
     /// Grant, revoke and list rights
     #[command(subcommand)]
     Acl(super::acl::AclCommand),
+    /// Copy topics from Kafka or another Imprint with the same offsets, and switch over to them
+    #[command(subcommand)]
+    Mirror(super::mirror::MirrorCommand),
     /// Copy a running cluster to a directory or S3; a repeated run copies only what is missing
     Backup(super::backup::BackupArgs),
     /// Fill an empty cluster or one topic from a backup, or verify one; exit status 5 if it is damaged or incomplete

@@ -43,6 +43,7 @@ mod lines;
 mod log;
 mod maintenance;
 mod member;
+mod mirror;
 mod moves;
 mod output;
 mod produce;
@@ -157,6 +158,7 @@ async fn quick(context: &Context, command: Command) -> Result<(), CliError> {
         Command::Leader(command) => leader::run(context, command).await,
         Command::User(command) => user::run(context, command).await,
         Command::Acl(command) => acl::run(context, command).await,
+        Command::Mirror(command) => Box::pin(mirror::run(context, command)).await,
         Command::Backup(args) => Box::pin(backup::run(context, args)).await,
         Command::Restore(args) => Box::pin(backup::restore::run(context, args)).await,
         Command::SupportBundle(args) => Box::pin(support_bundle::run(context, args)).await,

@@ -90,6 +90,8 @@ pub struct Group {
     pub(crate) consumer: ConsumerGroup,
     /// The leader epochs that Kafka clients committed with their offsets, by topic id and partition.
     pub(super) leader_epochs: BTreeMap<(u64, u32), i32>,
+    /// By topic id and partition, the order of the offsets that a link has copied. A commit removes its entry.
+    pub(super) mirrored: BTreeMap<(u64, u32), u64>,
     /// Sorted by topic id. Empty unless the group is packed.
     pub(super) packed: Vec<PackedTopic>,
 }
@@ -172,6 +174,8 @@ impl Group {
         }
         let kept: BTreeSet<u64> = self.topics.values().map(|topic| topic.topic_id).collect();
         self.leader_epochs
+            .retain(|(topic_id, _), _| kept.contains(topic_id));
+        self.mirrored
             .retain(|(topic_id, _), _| kept.contains(topic_id));
     }
 

@@ -175,6 +175,10 @@ impl StateMachine for GroupsState {
                 self.silences = envelope::decode(record.body)?;
                 (Answer::new(Ok(())), false)
             }
+            super::mirrored::KIND => (
+                Answer::new(self.apply_mirrored(envelope::decode(record.body)?, stamp_us)),
+                true,
+            ),
             pending::STAGE | pending::MARKER => (
                 Answer::new(self.apply_transactional(record, stamp_us)?),
                 false,

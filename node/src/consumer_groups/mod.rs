@@ -42,6 +42,7 @@ mod group;
 mod limits;
 mod machine;
 mod membership;
+pub(crate) mod mirrored;
 mod native;
 mod offsets;
 mod packed;

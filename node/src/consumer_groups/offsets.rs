@@ -100,6 +100,7 @@ impl Group {
             return;
         };
         let key = (topic.topic_id, offset.partition);
+        self.mirrored.remove(&key);
         match offset.leader_epoch {
             ..0 => self.leader_epochs.remove(&key),
             epoch => self.leader_epochs.insert(key, epoch),

@@ -29,7 +29,7 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct GroupRecord: version 3, compat 0 {
+    pub(crate) struct GroupRecord: version 4, compat 0 {
         name: String,
         generation: u64,
         active_us: u64,
@@ -48,6 +48,9 @@ envelope! {
         /// Empty until the feature `consumer-protocol` is active.
         #[since(3)]
         consumer: ConsumerGroup = ConsumerGroup::default(),
+        /// Empty until the feature `mirroring` is active.
+        #[since(4)]
+        mirrored: BTreeMap<(u64, u32), u64> = BTreeMap::new(),
     }
 }
 
@@ -142,6 +145,7 @@ pub(super) fn to_record(name: &str, group: &Group) -> GroupRecord {
         classic: group.classic.clone(),
         consumer: group.consumer.clone(),
         leader_epochs: group.leader_epochs.clone(),
+        mirrored: group.mirrored.clone(),
         packed: packed.collect(),
     }
 }
@@ -182,6 +186,7 @@ pub(super) fn from_record(record: GroupRecord) -> Group {
         classic: record.classic,
         consumer: record.consumer,
         leader_epochs: record.leader_epochs,
+        mirrored: record.mirrored,
         ..Group::default()
     };
     let is_member = |number: &u64| group.members.contains_key(number);

@@ -59,15 +59,26 @@ impl ControllerState {
         }
     }
 
+    /// For a new mirror, whose clients may know the source's epochs. Beyond the last base, they have to restart.
+    pub(super) fn begin_epochs_above(&mut self, topic: &TopicRecord, epoch: u32) {
+        let base = raised(epoch).max(self.epoch_base(topic.topic_id, 0));
+        self.change_epoch_bases(|bases| _ = bases.topics.insert(topic.topic_id, base));
+    }
+
+    /// The highest base among a topic's partitions.
+    pub(crate) fn highest_epoch_base(&self, topic: &TopicRecord) -> u32 {
+        let indexes = (0..).take(topic.partitions.len());
+        indexes.fold(0, |base, index| {
+            base.max(self.epoch_base(topic.topic_id, index))
+        })
+    }
+
     /// For a deleted topic.
     pub(super) fn end_epochs(&mut self, topic: &TopicRecord) {
-        let indexes = (0..).take(topic.partitions.len());
-        let highest = indexes
-            .map(|index| self.epoch_base(topic.topic_id, index))
-            .max();
+        let highest = self.highest_epoch_base(topic);
         self.change_epoch_bases(|bases| {
             let next = bases.next.entry(slot(&topic.name)).or_default();
-            *next = match raised(highest.unwrap_or(0)) {
+            *next = match raised(highest) {
                 0 => 0,
                 base => base.max(*next),
             };

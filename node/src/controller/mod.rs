@@ -24,6 +24,7 @@ pub(crate) mod kafka_access;
 mod machine;
 pub(crate) mod maintenance;
 pub(crate) mod members;
+pub(crate) mod mirrors;
 pub(crate) mod moves;
 pub(crate) mod mutation;
 pub(crate) mod placement;

@@ -99,6 +99,10 @@ impl Producers {
         self.next_id
     }
 
+    pub(super) fn skip_to(&mut self, first: u64) {
+        self.next_id = self.next_id.max(first);
+    }
+
     /// Forgets all names and skips the ids below `first`. Returns the next id.
     pub(super) fn restart_at(&mut self, first: u64) -> u64 {
         *self = Self {

@@ -51,6 +51,20 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::custody::ReportMove>(),
     // 160 to 179: share groups.
     Handler::of::<super::CreateQueuesTopic>(),
+    // 180 to 199: links and mirrors.
+    Handler::of::<super::mirrors::links::CreateLink>(),
+    Handler::of::<super::mirrors::links::UpdateLink>(),
+    Handler::of::<super::mirrors::links::DeleteLink>(),
+    Handler::of::<super::mirrors::links::StoreCheckpoint>(),
+    Handler::of::<super::mirrors::links::ImportUsers>(),
+    Handler::of::<super::mirrors::topics::SyncMirror>(),
+    Handler::of::<super::mirrors::topics::DoubtMirror>(),
+    Handler::of::<super::mirrors::topics::NoteGap>(),
+    Handler::of::<super::mirrors::topics::ResumeMirrors>(),
+    Handler::of::<super::mirrors::topics::SaveVerified>(),
+    Handler::of::<super::mirrors::topics::SealMirrors>(),
+    Handler::of::<super::mirrors::topics::PromoteMirrors>(),
+    Handler::of::<super::mirrors::settings::AcceptSettings>(),
 ];
 
 macro_rules! sections {
@@ -93,4 +107,5 @@ sections! {
     moves: super::roster::MovesRecord,
     placement: super::maintenance::PlacementRecord,
     restore: super::restore::RestoreRecord,
+    mirrors: super::mirrors::MirrorsRecord,
 }

@@ -99,7 +99,7 @@ impl RestoreRecord {
         self.ends.get(&partition.partition_id).copied()
     }
 
-    fn begin_at(&mut self, partition_id: u64, first_offset: u64) {
+    pub(super) fn begin_at(&mut self, partition_id: u64, first_offset: u64) {
         if first_offset > 0 {
             self.first_offsets.insert(partition_id, first_offset);
         }

@@ -244,6 +244,7 @@ impl ControllerState {
             Some(topic) => {
                 self.forget_moves(&topic.partitions);
                 self.forget_restored(&topic);
+                self.forget_mirror(&topic);
                 self.end_epochs(&topic);
                 Answer::topic(topic.as_ref().clone())
             }

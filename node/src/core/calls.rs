@@ -187,6 +187,27 @@ macro_rules! with_calls {
                     { backups().finish_topic_restore, needs to_restore_topic(&r.topic), audit whole(r), waits LONG }
             }
 
+            // A link can create any topic and set any group's offsets.
+            MirrorService {
+                create_link(CreateLinkRequest) -> CreateLinkResponse
+                    { mirrors.create_link, needs OWNER, audit whole(&Self { source: shown_source(r.source.as_ref()), ..r.clone() }), waits LONG }
+                update_link(UpdateLinkRequest) -> UpdateLinkResponse
+                    { mirrors.update_link, needs OWNER, audit whole(&Self { source: shown_source(r.source.as_ref()), ..r.clone() }), waits LONG }
+                delete_link(DeleteLinkRequest) -> DeleteLinkResponse { mirrors.delete_link, needs OWNER, audit whole(r) }
+                list_links(ListLinksRequest) -> ListLinksResponse { mirrors.list_links, needs OBSERVER }
+                resume_mirrors(ResumeMirrorsRequest) -> ResumeMirrorsResponse { mirrors.resume, needs OWNER, audit whole(r) }
+                accept_mirror_settings(AcceptMirrorSettingsRequest) -> AcceptMirrorSettingsResponse
+                    { mirrors.accept_settings, needs OWNER, audit whole(r) }
+                verify_mirrors(VerifyMirrorsRequest) -> MirrorVerification { mirrors.verify, needs OWNER, waits LONG }
+                move_group(MoveGroupRequest) -> MoveGroupResponse { mirrors.move_group, needs OWNER, audit whole(r), waits LONG }
+                promote_mirrors(PromoteMirrorsRequest) -> PromoteMirrorsResponse { mirrors.promote, needs OWNER, audit whole(r), waits LONG }
+                fail_over_mirrors(FailOverMirrorsRequest) -> FailOverMirrorsResponse { mirrors.fail_over, needs OWNER, audit whole(r), waits LONG }
+                export_link_access(ExportLinkAccessRequest) -> ExportLinkAccessResponse
+                    { mirrors.export_access, needs OWNER, audit whole(r), waits LONG }
+                import_user(ImportUserRequest) -> ImportUserResponse
+                    { mirrors.import_user, needs OWNER, audit [format!("ImportUser {{ name: {:?} }}", r.name)] }
+            }
+
             AccessService {
                 create_user(CreateUserRequest) -> CreateUserResponse
                     { users.create_user, needs OPERATOR, audit whole(&Self { password: hidden(r.password.as_deref()), ..r.clone() }) }
@@ -220,6 +241,13 @@ const LONG: Duration = Duration::from_secs(25);
 
 fn millis(ms: u32) -> Duration {
     Duration::from_millis(ms.into())
+}
+
+/// An address that is refused may hold a password.
+fn shown_source(source: Option<&v1::LinkSource>) -> Option<v1::LinkSource> {
+    source
+        .filter(|source| !format!("{source:?}").contains('@'))
+        .cloned()
 }
 
 /// The request of a unary call.

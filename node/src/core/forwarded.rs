@@ -3,6 +3,7 @@
 use super::{
     Core, PurgePartition, VerifyCopy,
     fetch::locate::RecordTimeQuery,
+    mirrors::{MirrorReport, SealedEnd},
     operations::{LeaderTransfer, activity::NodeActivity, survey::NodeReport},
     queues::calls::{CoordinatorReply, QueueCall},
     transactions::{AbortProducer, AbortProducerReply, calls::TransactionCall},

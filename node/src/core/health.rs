@@ -1,6 +1,7 @@
 //! Readiness of this node, and the cluster status as this node sees it.
 
 mod capacity;
+mod mirrors;
 mod tiering;
 
 pub(super) use tiering::upload_problem;
@@ -209,6 +210,7 @@ impl Health {
         problems.extend(state.unfinished_restores());
         problems.extend(self.tiering_problem());
         problems.extend(self.compaction_problem());
+        problems.extend(self.mirror_problems());
         let renewals = state.volumes.renewals().keys();
         let awaited = renewals.filter(|node| state.volumes.is_awaited(**node));
         problems.extend(awaited.map(|node| {

@@ -1,7 +1,7 @@
 //! Request handling, independent of the protocol that a request arrived by.
 //!
 //! ```text
-//! Core ─▶ queues, transactions ─▶ produce, fetch, admin, coordinator ─▶ control ─▶ routing ─▶ local
+//! Core ─▶ mirrors ─▶ queues, transactions ─▶ produce, fetch, admin, coordinator ─▶ control ─▶ routing ─▶ local
 //! ```
 //!
 //! [`Core`] is the front that the listeners and the handler of forwarded requests share. Each part behind it is a type that uses only
@@ -28,6 +28,7 @@ mod health;
 mod hosted;
 mod local;
 pub(crate) mod membership;
+pub(crate) mod mirrors;
 pub(crate) mod operations;
 mod produce;
 pub(crate) mod queues;
@@ -142,6 +143,7 @@ pub struct Core {
     pub(crate) coordinator: Arc<Coordinator>,
     pub(crate) transactions: Arc<transactions::Transactions>,
     pub(crate) queues: Arc<queues::Queues>,
+    pub(crate) mirrors: Arc<mirrors::Mirrors>,
 }
 
 /// The dependencies that most services share.
@@ -174,9 +176,18 @@ impl Core {
             control: &control,
         };
         let coordinator = Coordinator::new(&base, &retention, &fetch);
+        let queues = queues::Queues::new(&base, &fetch, &produce, &coordinator);
+        let services = mirrors::Services {
+            produce: &produce,
+            fetch: &fetch,
+            disks: &disks,
+            coordinator: &coordinator,
+            queues: &queues,
+        };
         Arc::new(Self {
+            mirrors: mirrors::Mirrors::new(&base, &services),
             transactions: transactions::Transactions::new(&base, &produce, &coordinator),
-            queues: queues::Queues::new(&base, &fetch, &produce, &coordinator),
+            queues,
             produce,
             membership: membership::Membership::new(&node, &router, &control),
             users: access::UserAdmin::new(&base),

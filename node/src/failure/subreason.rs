@@ -70,7 +70,7 @@ subreasons! {
     ConcurrentTransaction = "CONCURRENT_TRANSACTION", Unavailable, NotReady;
     /// A limit on transactions is reached; the message names it.
     TransactionLimit = "TRANSACTION_LIMIT", ResourceExhausted, GroupLimit;
-    /// An open transaction may yet change the consumer group's committed offsets.
+    /// An open transaction, or a link that is still copying, may yet change the consumer group's committed offsets.
     UnstableOffsets = "UNSTABLE_OFFSETS", Unavailable, NotReady;
     /// The member does not hold a message that it acknowledges, as after a lock timeout. Nothing was changed in that partition.
     NotHeld = "MESSAGE_NOT_HELD", FailedPrecondition, InvalidArgument;
@@ -100,6 +100,14 @@ subreasons! {
     RestoreInProgress = "RESTORE_IN_PROGRESS", Unavailable, NotReady;
     /// The call belongs to a restore that has not begun, has finished, or whose topic was deleted.
     NotRestoring = "NOT_RESTORING", FailedPrecondition, InvalidArgument;
+    /// The topic is a mirror, and takes no writes or added partitions until it is promoted.
+    TopicIsMirror = "TOPIC_IS_MIRROR", FailedPrecondition, InvalidArgument;
+    /// No link of that name.
+    LinkNotFound = "LINK_NOT_FOUND", NotFound, InvalidArgument;
+    /// The state of a link, a mirror or their source does not allow the call; the message says what has to come first.
+    MirrorRefused = "MIRROR_REFUSED", FailedPrecondition, InvalidArgument;
+    /// A link's source is down, refuses the link, or sends what can't be read; the message says which.
+    SourceUnavailable = "SOURCE_UNAVAILABLE", FailedPrecondition, InvalidArgument;
 }
 
 impl Subreason {

@@ -92,6 +92,13 @@ macro_rules! with_forwarded_calls {
                     { Box::pin(core.admin.verify_copy(&r, context)).await?, rights SetTieringRequest }
                 Queue = 100, queue(envelope QueueCall => envelope CoordinatorReply)
                     { Box::pin(core.queues.serve(&r, context)).await?, rights none }
+                MirrorReport = 110, mirror_report(empty () => envelope MirrorReport) { core.node.mirror_report(), rights none }
+                SealedEnd = 111, sealed_end(envelope SealedEnd => proto u64)
+                    { Box::pin(core.mirrors.sealed_end(&r, context)).await?, rights none }
+                VerifyMirrors = 112, verify_mirrors(proto v1::VerifyMirrorsRequest => proto v1::MirrorVerification)
+                    { Box::pin(core.mirrors.verify(r, context)).await?, rights request }
+                PromoteMirrors = 113, promote_mirrors(proto v1::PromoteMirrorsRequest => proto v1::PromoteMirrorsResponse)
+                    { Box::pin(core.mirrors.promote(r, context)).await?, rights request }
             }
         }
     };

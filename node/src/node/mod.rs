@@ -249,6 +249,7 @@ impl Node {
         };
         let core = Core::with_settings(parts, &settings);
         core.node.compute_on(&seams.io);
+        core.mirrors.connect_through(&seams.net);
         let effective = || crate::config::effective(&config, &settings);
         core.operations.settings.get_or_init(effective);
         core.node.tiering.set_held(storage.holds_tiering);
@@ -445,6 +446,7 @@ fn spawn_tasks(
         seams.io.clone(),
         config.data_dir.clone(),
     ));
+    background.spawn(Arc::clone(&core.mirrors).run());
     background.spawn(Arc::clone(&core.logins).keep_users_fresh());
     if let Some(provider) = core.node.access.oidc.clone() {
         background.spawn(provider.follow_keys(seams.io.clone()));

@@ -71,15 +71,16 @@ fn changed_topics(before: &ControllerState, after: &ControllerState) -> BTreeSet
 
 async fn pass(core: &Core, state: &ControllerState, wanted: impl Fn(&Visit<'_>) -> bool) {
     let led: Vec<_> = state
-        .partitions()
+        .indexed_partitions()
         // What the cluster keeps for itself goes with its snapshots.
-        .filter(|(topic, _)| !topic.is_internal())
-        .filter_map(|(topic, partition)| {
+        .filter(|(topic, ..)| !topic.is_internal())
+        .filter_map(|(topic, index, partition)| {
             let group = GroupId(partition.partition_id);
             let replica = core.parts.replicas.get(group)?;
             let visit = Visit {
                 core,
-                topic: Arc::clone(topic),
+                topic,
+                index,
                 group,
                 replica,
             };
@@ -96,7 +97,8 @@ async fn pass(core: &Core, state: &ControllerState, wanted: impl Fn(&Visit<'_>) 
 /// One look at one partition.
 struct Visit<'a> {
     core: &'a Core,
-    topic: Arc<TopicRecord>,
+    topic: &'a TopicRecord,
+    index: u32,
     group: GroupId,
     replica: Arc<dyn Replica>,
 }
@@ -113,7 +115,7 @@ impl Visit<'_> {
             self.report("could not change the segment roll settings", &error);
         }
         let state = self.core.controller();
-        if !state.sections.restore.is_filling(&self.topic) {
+        if !state.sections.restore.is_filling(self.topic) {
             self.apply(Retention::of(&self.topic.settings)).await;
             let trimmed = Tail::of(self.replica.as_ref());
             if trimmed.emptied_at.is_some() && state.versions.is_on(SEGMENT_EXPIRY) {
@@ -138,6 +140,7 @@ impl Visit<'_> {
         match state.look(self.group, replica, retention, now).await {
             Ok(mut decision) => {
                 decision.trim_upto = decision.trim_upto.max(self.end_if_blocked(retention));
+                self.spare_mirrored(&mut decision);
                 if let Err(error) = self.trim(&decision).await {
                     self.report("retention could not trim", &error);
                 }
@@ -146,6 +149,20 @@ impl Visit<'_> {
                 let (topic, group) = (&self.topic.name, self.group.0);
                 tracing::warn!(topic, group, %error, "retention can't inspect a partition");
             }
+        }
+    }
+
+    /// A mirror keeps what its source still had at the last checkpoint.
+    fn spare_mirrored(&self, decision: &mut Decision) {
+        let limit = self
+            .core
+            .controller()
+            .sections
+            .mirrors
+            .trim_limit(self.topic, self.index);
+        if decision.trim_upto > Some(limit) {
+            decision.trim_upto = Some(limit).filter(|limit| *limit > self.replica.offsets().start);
+            (decision.segments, decision.next.bytes) = (0, 0);
         }
     }
 

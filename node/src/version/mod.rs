@@ -127,6 +127,8 @@ pub(crate) const SESSION_HANDOVER: &str = "session-handover";
 pub(crate) const RECORD_TIME_SEEK: &str = "record-time-seek";
 /// A cluster claims its objects in the bucket, and can move to a copy of them. URLs may name Azure, Google Cloud and profiles.
 pub(crate) const BUCKET_CUSTODY: &str = "bucket-custody";
+/// Links copy topics and group offsets from another cluster.
+pub(crate) const MIRRORING: &str = "mirroring";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -327,6 +329,12 @@ pub const FEATURES: &[Feature] = &[
         since: 5,
         always: true,
         about: "a copy of a cluster cannot delete its original's objects, and the bucket can change",
+    },
+    Feature {
+        name: MIRRORING,
+        since: 5,
+        always: true,
+        about: "links copy topics from another cluster with the same offsets",
     },
 ];
 

@@ -142,6 +142,7 @@ pub struct AdmittedBatch {
     ticket: Option<Ticket>,
     dedups_by_sequence_only: bool,
     allows_any_first_sequence: bool,
+    must_match_contents: bool,
 }
 
 impl AdmittedBatch {
@@ -187,6 +188,7 @@ impl AdmittedBatch {
                     ticket: None,
                     dedups_by_sequence_only: false,
                     allows_any_first_sequence: false,
+                    must_match_contents: false,
                 })
             }
             Err(error) => Err((error, bytes)),
@@ -200,18 +202,41 @@ impl AdmittedBatch {
     /// # Errors
     /// As [`StampedBatch::verify_unbound`].
     pub fn restored(bytes: Bytes, partition_id: u64) -> Result<Self, BatchError> {
-        let (mut header, checksum_input) = super::stamp::verify_batch(&bytes)?;
-        header.partition_id = partition_id;
-        Ok(Self {
-            header,
-            blob: bytes.slice(HEADER_LEN..),
+        let (header, checksum_input) = super::stamp::verify_batch(&bytes)?;
+        let blob = bytes.slice(HEADER_LEN..);
+        Ok(Self::rebound(header, blob, checksum_input, partition_id))
+    }
+
+    /// As [`AdmittedBatch::restored`], for a batch that is verified already. If its server time is 0, the append assigns one.
+    pub fn copied(batch: &StampedBatch, partition_id: u64) -> Self {
+        let blob = batch.parts().1.clone();
+        let mut checksum_input = ChecksumInput::for_frames(batch.message_count(), blob.len());
+        for frame in batch.frames() {
+            checksum_input.push(frame.checksum);
+        }
+        Self::rebound(*batch.header(), blob, checksum_input, partition_id)
+    }
+
+    fn rebound(
+        header: BatchHeader,
+        blob: Bytes,
+        checksum_input: ChecksumInput,
+        partition_id: u64,
+    ) -> Self {
+        Self {
+            header: BatchHeader {
+                partition_id,
+                ..header
+            },
+            blob,
             checksum_input,
             producer: None,
             plain: None,
             ticket: None,
             dedups_by_sequence_only: false,
             allows_any_first_sequence: false,
-        })
+            must_match_contents: false,
+        }
     }
 
     /// The original append timestamp of a batch from [`AdmittedBatch::restored`]; `None` for any other batch.
@@ -236,6 +261,7 @@ impl AdmittedBatch {
             ticket: None,
             dedups_by_sequence_only: true,
             allows_any_first_sequence: false,
+            must_match_contents: false,
         })
     }
 
@@ -278,6 +304,18 @@ impl AdmittedBatch {
     /// Kafka producers, some of which give a retry new timestamps.
     pub fn matches_by_sequence(&self) -> bool {
         self.dedups_by_sequence_only
+    }
+
+    /// Makes this a duplicate only of a batch with the same messages. For a producer id that another cluster may have issued too.
+    #[must_use]
+    pub fn matching_contents(mut self) -> Self {
+        self.must_match_contents = true;
+        self
+    }
+
+    /// Whether [`AdmittedBatch::matching_contents`] overrides [`AdmittedBatch::matches_by_sequence`].
+    pub fn must_match_contents(&self) -> bool {
+        self.must_match_contents
     }
 
     /// Lets a partition that does not know the producer accept this batch at any sequence. Only safe if the producer has no

@@ -16,4 +16,5 @@ mod rewrite;
 
 pub use filler::{filler, filler_length, is_filler};
 pub use records::{Record, for_each_digest, for_each_record};
+pub(crate) use rewrite::MAX_SURVIVOR_BYTES;
 pub use rewrite::{Rewriter, empty_batches};

@@ -14,13 +14,14 @@ use crate::batch::{
 use crate::envelope;
 use crate::kafka::extra::KafkaExtra;
 use crate::kafka::{
-    Cuts, EXTRA_HEADER, StoredRecords, create_time, extra_of, has_log_append_time, rewritten_header,
+    Cuts, EXTRA_HEADER, StoredRecords, create_time, extra_of, has_append_time_bit,
+    has_log_append_time, rewritten_header,
 };
 use crate::limits::{DEFAULT_MAX_BATCH_BYTES, KAFKA_HEADER_LEN};
 use std::ops::Range;
 
 /// The limit on a batch's uncompressed survivors, unless it has only one. Leaves space for the wrapper and a new extra.
-const MAX_SURVIVOR_BYTES: usize = DEFAULT_MAX_BATCH_BYTES as usize - 1024;
+pub(crate) const MAX_SURVIVOR_BYTES: usize = DEFAULT_MAX_BATCH_BYTES as usize - 1024;
 
 /// Takes consecutive batches of a partition, and writes batches that tile the same offsets.
 ///
@@ -59,6 +60,19 @@ impl Rewriter {
         Self {
             partition_id,
             removed: first_offset..first_offset,
+            timestamp_us: 0,
+        }
+    }
+
+    /// For the one input `batch`, with output from `next` on. That may lie within the batch, if no record before it is kept.
+    ///
+    /// # Panics
+    /// If `next` is not within the batch's span.
+    pub fn within(batch: &StampedBatch, next: u64) -> Self {
+        assert!((batch.base_offset()..batch.next_offset()).contains(&next));
+        Self {
+            partition_id: batch.partition_id(),
+            removed: next..batch.base_offset(),
             timestamp_us: 0,
         }
     }
@@ -206,7 +220,10 @@ impl Rewriter {
         let is_dense = offsets.end - offsets.start == u64::from(survivors.count);
         let may_be_plain =
             self.removed.start == offsets.start || packed.len() > DEFAULT_MAX_BATCH_BYTES;
-        if !(is_dense && may_be_plain && survivors.plain_length <= packed.len()) {
+        let needs_header = source
+            .kafka()
+            .is_some_and(|packed| has_append_time_bit(packed.payload()));
+        if needs_header || !(is_dense && may_be_plain && survivors.plain_length <= packed.len()) {
             self.write_as_is(packed, out);
             return Ok(());
         }

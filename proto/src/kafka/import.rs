@@ -17,6 +17,7 @@ use crate::batch::{
 };
 use crate::{envelope, limits::BatchLimits};
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Header names that could pose as a key, a producer or an extra.
 const RESERVED_PREFIX: &[u8] = b"imprint.";
@@ -353,7 +354,7 @@ pub(crate) struct Record<'a> {
 
 impl<'a> Record<'a> {
     #[inline]
-    fn read(rest: &mut Reader<'a>, index: u32, base_timestamp: i64) -> Option<Self> {
+    pub(super) fn read(rest: &mut Reader<'a>, index: u32, base_timestamp: i64) -> Option<Self> {
         let mut record = Reader(rest.nullable()??);
         let whole = record.0;
         let _attributes = record.u8()?;
@@ -381,6 +382,32 @@ impl<'a> Record<'a> {
 
     pub fn is_tombstone(&self) -> bool {
         self.value.is_none()
+    }
+
+    /// The record with a timestamp delta of 0, in a batch with this base timestamp.
+    pub(super) fn at_base_time(self, timestamp_ms: i64) -> Self {
+        Self {
+            timestamp_ms,
+            around_offset_delta: [&[0, 0], self.around_offset_delta[1]],
+            ..self
+        }
+    }
+
+    /// A hash of the timestamp, key, value and headers, however their lengths are encoded.
+    pub(super) fn digest(&self) -> Result<u64, RecordError> {
+        let add = |digest: u64, field: Option<&[u8]>| match field {
+            Some(bytes) => xxh3_64_with_seed(bytes, digest),
+            None => xxh3_64_with_seed(&[], !digest),
+        };
+        let (mut headers, index) = (self.headers, self.index);
+        let mut digest = add(add(self.timestamp_ms.cast_unsigned(), self.key), self.value);
+        for _ in 0..2 * self.header_count {
+            digest = add(
+                digest,
+                headers.nullable().ok_or(RecordError::Record { index })?,
+            );
+        }
+        Ok(digest)
     }
 
     fn body_len(&self) -> usize {

@@ -3,6 +3,7 @@
 //! ```text
 //! Produce: RecordBatch::parse ─▶ RecordBatch::pack or admit ─▶ AdmittedBatch
 //! Fetch:   StampedBatch ─▶ verbatim, or StampedBatch::expand ─▶ render
+//! Mirror:  fetched_batches ─▶ FetchedBatch::store ─▶ StampedBatch
 //! ```
 //!
 //! One record batch becomes exactly one stored batch, so it commits atomically. A packed batch holds it verbatim. A plain
@@ -10,11 +11,13 @@
 //! the *extra*. `docs/on-disk.md` has the table.
 
 pub(crate) mod extra;
+mod fetched;
 mod import;
 mod pack;
 mod pieces;
 mod render;
 pub mod requests;
+pub mod responses;
 #[doc(hidden)]
 pub mod share;
 pub mod share_offsets;
@@ -24,13 +27,14 @@ mod verbatim;
 mod wire;
 
 pub use extra::{EXTRA_HEADER, ExtraBuilder, is_tombstone};
+pub use fetched::{FetchedBatch, FetchedLimits, FetchedRecord, fetched_batches};
 pub(crate) use import::Record;
 pub use import::{ImportOptions, RecordBatch};
 pub use pack::PackOptions;
 pub(crate) use pieces::{Cuts, Pieces};
 pub(crate) use render::{create_time, extra_of, has_log_append_time, highest_time};
 pub use render::{render, timestamps};
-pub(crate) use stored::{StoredRecords, rewritten_header};
+pub(crate) use stored::{StoredRecords, has_append_time_bit, rewritten_header};
 pub use verbatim::{Verbatim, max_timestamp, record_times, verbatim};
 
 use crate::batch::ProducerHeaderError;

@@ -3,11 +3,11 @@
 use super::import::{Record, RecordBatch};
 use super::stream::RecordStream;
 use super::verbatim::amend;
-use super::{RECORDS_AT, wire::Reader};
+use super::{CRC_COVERS, LOG_APPEND_TIME, RECORDS_AT, wire::Reader};
 use crate::batch::packed::PackedRecord;
 use crate::batch::{Packed, PackedError, StampedBatch};
 use crate::limits::CEILING_MAX_BATCH_BYTES;
-use bytes::BufMut;
+use bytes::{Buf, BufMut};
 
 /// Positions in a record batch.
 const LAST_OFFSET_DELTA_AT: usize = 23;
@@ -86,6 +86,11 @@ impl StoredRecords {
     }
 }
 
+/// Whether a stored record batch has the timestamp type LogAppendTime, as only a mirror's can. All its records have that time.
+pub(crate) fn has_append_time_bit(batch: &[u8]) -> bool {
+    (&batch[CRC_COVERS..]).get_i16() & LOG_APPEND_TIME != 0
+}
+
 /// Rewrites the header of the record batch `original` for the surviving `records`, which `packed` describes. Clears the producer.
 pub(crate) fn rewritten_header(
     original: &[u8],
@@ -101,11 +106,8 @@ pub(crate) fn rewritten_header(
     producer.put_i16(-1);
     producer.put_i32(-1);
     producer.put_u32(packed.records);
-    amend(
-        &mut header,
-        packed.codec.into(),
-        packed.max_timestamp_ms,
-        records,
-    );
+    let attributes =
+        i16::from(packed.codec) | (i16::from(has_append_time_bit(original)) * LOG_APPEND_TIME);
+    amend(&mut header, attributes, packed.max_timestamp_ms, records);
     header
 }

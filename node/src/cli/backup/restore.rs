@@ -231,6 +231,7 @@ pub(super) fn to_wire(topic: &Topic) -> v1::BackupTopic {
         ..Default::default()
     });
     v1::BackupTopic {
+        epoch_base: 0,
         name: topic.name.clone(),
         topic_id: topic.topic_id,
         replication: topic.replication,

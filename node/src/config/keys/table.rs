@@ -284,6 +284,11 @@ keys! {
     AUTH_OIDC_REFRESH: Duration = "auth.oidc_refresh", duration(2 * SECOND, 86_400 * SECOND), "5m",
         "Interval between fetches of the provider's keys, and so how long a withdrawn key is still accepted. A new key is fetched on first use.";
 
+    MIRROR_SOURCES_DIR: Option<String> = "mirror.sources_dir", TEXT, "",
+        "Directory with a file NAME.toml for each source of a link that needs TLS or a login. Every node needs the same files.";
+    MIRROR_INTERVAL: Duration = "mirror.interval", duration(SECOND / 10, 3600 * SECOND), "10s",
+        "How often a link looks for new topics, partitions and configs at its source, and copies group offsets.";
+
     CONSOLE_ENABLED: bool = "console.enabled", BOOLEAN, "true",
         "Whether the HTTP port serves the web console.";
     CONSOLE_MESSAGES: bool = "console.messages", BOOLEAN, "false",

@@ -46,6 +46,32 @@ impl Row {
         settings.get(self.name).map_or(self.default, String::as_str)
     }
 
+    /// The nearest value to Kafka's that the setting allows. Kafka users write Long.MAX_VALUE for "never", 0 or 1 for "at once",
+    /// and a `max.message.bytes` far above what they send.
+    pub fn nearest_to_kafka(&self, value: &str, max_batch_bytes: u64) -> String {
+        if let Some((own, _)) = self
+            .kafka_values
+            .iter()
+            .find(|(_, kafkas)| *kafkas == value)
+        {
+            return (*own).to_owned();
+        }
+        let (Kind::Number(range), Ok(number)) = (self.kind, value.parse::<i128>()) else {
+            return self
+                .kind
+                .canonical(value)
+                .unwrap_or_else(|_| value.to_owned());
+        };
+        let max = match self.name == super::MAX_BATCH_BYTES.name {
+            true => max_batch_bytes,
+            false => range.max,
+        };
+        match range.may_be_none && !(0..=max.into()).contains(&number) {
+            true => values::NONE.to_owned(),
+            false => number.min(max.into()).max(range.min.into()).to_string(),
+        }
+    }
+
     /// Whether `name` is its own or Kafka's, ignoring case and the kind of separator.
     pub(super) fn is_named(&self, name: &str) -> bool {
         let plain = |name: &str| name.to_ascii_lowercase().replace(['.', '-'], "_");

@@ -80,6 +80,11 @@ impl Access {
         self.required
     }
 
+    /// Whether `auth.admins` has this name.
+    pub fn is_admin(&self, user: &str) -> bool {
+        self.superusers.iter().any(|name| name == user)
+    }
+
     /// Admits a request: checks its rule and its user's write quota. The caller reports the result to the [`Action`].
     pub fn admit(&self, request: &dyn Rule, context: &CallContext) -> Result<Action, Failure> {
         let Some(principal) = context.principal() else {

@@ -59,6 +59,7 @@ impl Admin {
         let before = self.router.find_topic(&request.topic, context).await?;
         let state = self.node.controller();
         state.sections.restore.check_filled(&before)?;
+        state.sections.mirrors.check_writable(&before)?;
         let (previous_total, total) = (before.partitions.len() as u32, request.total);
         if total <= previous_total {
             let problem = format!(

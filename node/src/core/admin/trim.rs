@@ -53,6 +53,13 @@ impl Admin {
     ) -> Result<v1::TrimPartitionResponse, Failure> {
         self.node.check_leads(replica.as_ref(), found.group().0)?;
         let before = position::resolve(request.before.as_ref(), replica.as_ref()).await?;
+        let before = before.min(
+            self.node
+                .controller()
+                .sections
+                .mirrors
+                .trim_limit(&found.topic, found.index),
+        );
         let log = self.log_with(replica.as_ref(), before, context).await?;
         let start = log.start.max(before);
         let stable = wait_stable(replica.as_ref(), start, context).await;

@@ -145,6 +145,7 @@ impl Backups<'_> {
                 replication: topic.replication,
                 settings: settings::for_backup(&topic.settings).collect(),
                 partitions: partitions.into_iter().collect::<Option<_>>()?,
+                epoch_base: state.highest_epoch_base(topic),
             })
         });
         Ok(v1::Checkpoint {

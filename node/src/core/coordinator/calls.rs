@@ -52,6 +52,7 @@ calls! {
     LeaveShare(v1::LeaveGroupRequest) = 13;
     MakeShare(String) = 14;
     CheckIdleShare(String) = 15;
+    Mirror(Bytes) = 16;
 }
 
 impl GroupCall {

@@ -155,8 +155,11 @@ pub(crate) fn restored(group: &str, offsets: &[v1::BackupOffset]) -> Result<(), 
         1,
         super::offsets::OFFSETS_PER_COMMAND,
     )?;
-    let mut offsets = offsets.iter();
-    offsets.try_for_each(|one| within("metadata", one.metadata.len(), 0..=MAX_METADATA_BYTES))
+    offsets.iter().try_for_each(|one| metadata(&one.metadata))
+}
+
+pub(super) fn metadata(text: &str) -> Result<(), Failure> {
+    within("metadata", text.len(), 0..=MAX_METADATA_BYTES)
 }
 
 pub(super) fn fetch(request: &v1::FetchOffsetsRequest) -> Result<(), Failure> {

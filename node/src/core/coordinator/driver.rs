@@ -184,12 +184,21 @@ impl Tick<'_> {
     async fn forget(&self, after: Duration) {
         let after_us = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
         let now = self.service.retention.now(self.service.clock.as_ref());
+        let mirrors = Arc::clone(&self.service.node.controller().sections.mirrors);
         let dead = self.coordinator.shard.read(|state| {
             let groups = state.groups().iter();
             let dead = groups.filter(|(_, group)| {
                 !group.is_share()
                     && group.member_count() == 0
                     && is_expired(group.active_us, after_us, now)
+                    && group
+                        .mirrored_topics()
+                        .filter_map(|topic| mirrors.topics.get(topic))
+                        .all(|mirror| match mirror.promoted_us {
+                            Some(promoted_us) => is_expired(promoted_us, after_us, now),
+                            // The link renews a group for as long as the source has it, but not while the source is down.
+                            None => mirror.current_us.saturating_sub(group.active_us) > after_us,
+                        })
             });
             let delete = dead.map(|(name, group)| {
                 tracing::info!(group = name, "deleting an expired consumer group");

@@ -21,6 +21,7 @@ mod inspect;
 mod lags;
 mod leader;
 mod members;
+mod mirrored;
 mod offsets;
 mod pending;
 mod seek;
@@ -107,6 +108,7 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<v1::GroupAssignment, Failure> {
         check::join(&request)?;
+        self.check_not_copying(request.topics.iter())?;
         let place = self.group_place_or_make(&request.group, context).await?;
         self.ask_group(&place, GroupCall::Join(request), context)
             .await
@@ -200,6 +202,7 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<v1::FetchOffsetsResponse, Failure> {
         check::fetch(&request)?;
+        self.check_not_copying(request.partitions.iter().map(|one| &one.topic))?;
         let place = self.known_group_place(&request.group, context).await?;
         self.ask_group(&place, GroupCall::Fetch(request), context)
             .await
@@ -441,6 +444,12 @@ impl Coordinator {
             GroupCall::CheckIdleShare(group) => {
                 encode(coordinator.check_idle_share(&group, context).await)
             }
+            GroupCall::Mirror(command) => encode(
+                coordinator
+                    .propose_encoded(command, context.deadline)
+                    .await
+                    .map(drop),
+            ),
             GroupCall::List(request) => {
                 encode(self.list_here(&coordinator, &request, context).await)
             }

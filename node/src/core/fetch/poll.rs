@@ -276,7 +276,16 @@ impl Fetch {
         if offset < log.start {
             return Err(outside(log.start, log.end));
         }
-        if offset <= log.end {
+        // A consumer that comes from a mirror's source may be ahead of it.
+        if offset <= log.end
+            || self
+                .node
+                .controller()
+                .sections
+                .mirrors
+                .unpromoted(&found.topic)
+                .is_some()
+        {
             return Ok(());
         }
         // This replica may be lagging, or a leader that was just replaced: only a confirmed leader knows. If none can be

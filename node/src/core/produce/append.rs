@@ -1,7 +1,7 @@
 //! The leader's append: from an admitted batch to its outcome. `unary`, `stream` and `pipeline` all end here.
 //!
 //! ```text
-//! AdmittedBatch ─▶ disk space ─▶ producer fencing ─▶ transaction ─▶ propose ─▶ Pending ─▶ outcome, metrics
+//! AdmittedBatch ─▶ mirror ─▶ disk space ─▶ producer fencing ─▶ transaction ─▶ propose ─▶ Pending ─▶ outcome, metrics
 //! ```
 //!
 //! The callers differ in where they wait for the [`Pending`] batch. Each keeps the batch's byte permit until then, even if its
@@ -10,9 +10,11 @@
 use super::Produce;
 use crate::{
     backend::{Appended, Lane, ProducerRefusal, ProposeError, Proposed, Replica},
+    controller::ControllerState,
     core::routing::{
         leader::{propose_failure, transaction_failure},
         lookup::Found,
+        query::questions,
     },
     failure::{Failure, Reason},
     metrics::Metrics,
@@ -24,6 +26,7 @@ use imprint_proto::{
     batch::{AdmittedBatch, PRODUCER_HEADER_KEY},
     v1,
 };
+use imprint_raft::planted::Bug;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -75,6 +78,7 @@ impl Produce {
         context: &CallContext,
     ) -> Result<Pending, NotAppended> {
         let (replica, metrics) = (target.replica, self.node.metrics());
+        let batch = self.check_mirror(batch, target.found, context).await?;
         self.disks.check_room(replica.as_ref())?;
         self.check_producer(&batch, replica.as_ref(), context)
             .await?;
@@ -103,6 +107,32 @@ impl Produce {
             messages,
             proposed_at,
         })
+    }
+
+    /// A mirror takes no batch. After its promotion, a producer that has not restarted may have the id of a local one.
+    async fn check_mirror(
+        &self,
+        batch: AdmittedBatch,
+        found: &Found,
+        context: &CallContext,
+    ) -> Result<AdmittedBatch, Failure> {
+        let mirrors = Arc::clone(&self.node.controller.borrow().sections.mirrors);
+        let Some(mirror) = mirrors.of(&found.topic) else {
+            return Ok(batch);
+        };
+        // Clients do not retry the refusal, so it must not come from outdated metadata.
+        let is_writable =
+            |state: &ControllerState| state.sections.mirrors.check_writable(&found.topic);
+        Box::pin(self.router.look_up(&questions(context), is_writable)).await?;
+        let may_be_foreign = batch
+            .producer()
+            .is_some_and(|stamp| stamp.producer_id < mirror.first_producer_id);
+        Ok(
+            match may_be_foreign && !Bug::MirrorMatchesBySequence.is_planted() {
+                true => batch.matching_contents(),
+                false => batch,
+            },
+        )
     }
 
     /// A batch with a producer id needs the feature. A producer whose name was taken over may retry stored batches, but stores

@@ -87,7 +87,11 @@ impl Produce {
             let message = "the deadline passed before the controller allocated producer ids";
             return Err(Failure::new(Reason::DeadlineExceeded, message));
         };
-        let first_valid = self.node.controller().sections.restore.first_producer_id;
+        let sections = &self.node.controller().sections;
+        let first_valid = sections
+            .restore
+            .first_producer_id
+            .max(sections.mirrors.first_producer_id);
         if ids.is_empty() || ids.start < first_valid {
             let count = IDS_PER_BLOCK;
             let block = self

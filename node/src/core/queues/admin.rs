@@ -86,7 +86,7 @@ impl QueueStatus {
 
 impl Queues {
     /// The start and high watermark of a log, from its leader.
-    pub(super) async fn log_bounds(
+    pub(in crate::core) async fn log_bounds(
         &self,
         found: &Found,
         context: &CallContext,

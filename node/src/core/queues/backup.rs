@@ -1,10 +1,10 @@
-//! Exports queues to a backup, and sets them from one. They travel as a group's offsets do, each with its encoded state.
+//! Exports queues to a backup, and sets them from one or from a link. They travel as a group's offsets do, each with its encoded state.
 
 use super::{Queues, partition_of_queue};
 use crate::{
-    controller::ControllerState,
+    controller::{ControllerState, TopicRecord, mirrors::topics::MirrorName},
     core::{all_partitions, coordinator::check_restored},
-    failure::Failure,
+    failure::{Failure, Reason},
     queues::{PutQueue, Queue, QueueChange, QueueEdit, QueuesState},
     request_context::CallContext,
 };
@@ -52,7 +52,51 @@ impl Queues {
         let restore = (request.backup_id.as_str(), request.topic_id);
         let look = |state: &ControllerState| state.filling_topic(restore, &topic, last);
         let topic = self.router.look_up(context, look).await?;
-        let (state, mut edits) = (self.node.controller(), Vec::new());
+        let state = self.node.controller();
+        self.replacing(&topic, &offsets, |index| {
+            state.sections.restore.end_of(&topic, index)
+        })
+    }
+
+    /// Stores queues that a link has read, unless the group has members here or has come further. A move fails on members instead.
+    pub(in crate::core) async fn mirror(
+        &self,
+        group: &str,
+        (mirror, ends): (&MirrorName, &[u64]),
+        offsets: &[v1::BackupOffset],
+        is_move: bool,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let state = self.node.controller();
+        mirror.find(&state)?;
+        let topic = &state.topics[&mirror.name];
+        match self.groups.make_share_group(group, context).await {
+            Err(failure) if failure.reason == Reason::GroupHasMembers && !is_move => return Ok(()),
+            made => made?,
+        }
+        let place = self.place_or_create(group, context).await?;
+        let known = self
+            .inspect(&place, Some(group), context)
+            .await?
+            .groups
+            .remove(group)
+            .unwrap_or_default();
+        let is_ahead = |one: &&v1::BackupOffset| {
+            let own = known.get(&topic.partitions[one.partition as usize].partition_id);
+            own.is_none_or(|own| own.start <= one.next_offset)
+        };
+        let offsets = Vec::from_iter(offsets.iter().filter(is_ahead).cloned());
+        let edits = self.replacing(topic, &offsets, |index| ends.get(index as usize).copied())?;
+        self.put(group, &edits, context).await
+    }
+
+    fn replacing(
+        &self,
+        topic: &TopicRecord,
+        offsets: &[v1::BackupOffset],
+        end_of: impl Fn(u32) -> Option<u64>,
+    ) -> Result<Vec<QueueEdit>, Failure> {
+        let mut edits = Vec::new();
         for one in offsets {
             let invalid = |problem| {
                 Failure::invalid("queue", format!("partition {}: {problem}", one.partition))
@@ -62,7 +106,7 @@ impl Queues {
             if !queue.is_ascending() {
                 return Err(invalid("its offsets do not ascend".to_owned()));
             }
-            let end = state.sections.restore.end_of(&topic, one.partition);
+            let end = end_of(one.partition);
             let mut queue = Queue {
                 topic: topic.name.clone(),
                 partition: one.partition,

@@ -14,6 +14,7 @@ use crate::{
         routing::{
             leader::{propose_failure, transaction_failure},
             lookup::Found,
+            query::questions,
         },
         verifier::VerifyTransaction,
     },
@@ -83,6 +84,21 @@ impl Transactions {
             );
         }
         let replica = self.host.leading_replica(log)?;
+        // A mirror has taken no batch of the transaction, and a marker would take one of the source's offsets.
+        let is_mirror = || {
+            self.node
+                .controller()
+                .sections
+                .mirrors
+                .read_only
+                .contains(&log.0)
+        };
+        if is_mirror() {
+            Box::pin(self.router.catch_up_with_controller(&questions(context))).await?;
+            if is_mirror() {
+                return Ok(());
+            }
+        }
         let mut marker = Marker::abort(producer.id, producer.epoch, number);
         (marker.committed, marker.coordinator_term) = (committed, coordinator_term);
         let batch = marker.batch(log.0, self.clock.now_micros());

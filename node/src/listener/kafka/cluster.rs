@@ -246,6 +246,10 @@ async fn create(
         return Err(ResponseError::LeaderNotAvailable);
     }
     let core = &call.core;
+    // A link would skip the source's topic of that name.
+    if core.controller().sections.mirrors.reserves(name) {
+        return Err(ResponseError::UnknownTopicOrPartition);
+    }
     let request = v1::CreateTopicRequest {
         name: name.to_owned(),
         partitions: core.node.settings.get(keys::KAFKA_DEFAULT_PARTITIONS) as u32,

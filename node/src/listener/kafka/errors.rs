@@ -174,11 +174,16 @@ pub(super) fn error(failure: &Failure) -> Kafka {
         | S(Subreason::AccessLimit)
         | S(Subreason::ClusterNotEmpty)
         | S(Subreason::HistoryNotLost)
+        | S(Subreason::LinkNotFound | Subreason::MirrorRefused | Subreason::SourceUnavailable)
         | S(Subreason::NotRestoring) => Kafka::InvalidRequest,
         S(Subreason::NotHeld) => Kafka::InvalidRecordState,
         S(Subreason::InvalidTransactionState) => Kafka::InvalidTxnState,
         S(Subreason::TransactionalIdNotFound) => Kafka::InvalidProducerIdMapping,
-        S(Subreason::TransactionsDisabled | Subreason::TransactionLimit) => Kafka::PolicyViolation,
+        S(
+            Subreason::TransactionsDisabled
+            | Subreason::TransactionLimit
+            | Subreason::TopicIsMirror,
+        ) => Kafka::PolicyViolation,
         S(Subreason::Unauthenticated) => Kafka::ClusterAuthorizationFailed,
         S(Subreason::PermissionDenied) => match failure.denied_resource() {
             Some(AclResource::Topic) => Kafka::TopicAuthorizationFailed,

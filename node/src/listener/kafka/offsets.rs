@@ -172,6 +172,24 @@ async fn end_of_epoch(
     else {
         return response;
     };
+    // An epoch of a mirror's source lasted for all that was copied.
+    if let Some(mirror) = call
+        .core
+        .controller()
+        .sections
+        .mirrors
+        .of(&hosted.found.topic)
+        .filter(|_| term == 0 && wanted.leader_epoch > 0)
+    {
+        let promoted = mirror
+            .partitions
+            .get(hosted.found.index as usize)
+            .filter(|_| mirror.is_promoted());
+        let end = promoted.map_or(replica.offsets().commit, |partition| partition.promoted_end);
+        return response
+            .with_leader_epoch(wanted.leader_epoch)
+            .with_end_offset(end as i64);
+    }
     // No record has epoch 0. It comes from a commit that left the field unset, and shows no truncation.
     if wanted.leader_epoch == 0 {
         let end = replica.offsets().end;

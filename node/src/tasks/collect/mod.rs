@@ -3,6 +3,7 @@
 mod capacity;
 mod compaction;
 mod lag;
+mod mirrors;
 mod process;
 mod queues;
 mod replication;
@@ -260,6 +261,7 @@ impl Collector for NodeCollector {
         capacity::encode(&mut encoder, &core)?;
         compaction::encode(&mut encoder, &core)?;
         lag::encode(&mut encoder, &core)?;
+        mirrors::encode(&mut encoder, &core)?;
         queues::encode(&mut encoder, &core)?;
         transactions::encode(&mut encoder, &core)?;
         self.partitions(&mut encoder, &core)

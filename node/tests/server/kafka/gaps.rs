@@ -75,6 +75,7 @@ async fn restored() -> Broker {
     let broker = Broker::start().await;
     let (backups, backup_id) = (broker.client.backups(), "gaps");
     let topic = v1::BackupTopic {
+        epoch_base: 0,
         name: "t".into(),
         topic_id: 1,
         replication: 1,

@@ -72,6 +72,7 @@ pub fn check(request: &[u8]) -> Result<Checked, RequestError> {
         version,
         flexible: false,
         elements: 0,
+        max_elements: MAX_ELEMENTS,
     };
     match walk.request(api) {
         Some(()) => Ok(Checked {
@@ -102,7 +103,7 @@ pub fn specimens() -> Vec<Vec<u8>> {
     all
 }
 
-fn specimen_of(fields: &[Field], version: i16, flexible: bool) -> Vec<u8> {
+pub(super) fn specimen_of(fields: &[Field], version: i16, flexible: bool) -> Vec<u8> {
     let (mut out, mut tags) = (Vec::new(), vec![0]);
     for field in fields.iter().filter_map(|field| field.at(version)) {
         let value = field.specimen(version, flexible);
@@ -121,7 +122,7 @@ fn specimen_of(fields: &[Field], version: i16, flexible: bool) -> Vec<u8> {
 }
 
 /// A field's wire type, in just enough detail to skip the field.
-enum Field {
+pub(super) enum Field {
     Fixed(usize),
     Str,
     Blob,
@@ -138,11 +139,11 @@ enum Field {
     Since(i16, &'static Field),
 }
 
-const I8: Field = Fixed(1);
-const I16: Field = Fixed(2);
-const I32: Field = Fixed(4);
-const I64: Field = Fixed(8);
-const UUID: Field = Fixed(16);
+pub(super) const I8: Field = Fixed(1);
+pub(super) const I16: Field = Fixed(2);
+pub(super) const I32: Field = Fixed(4);
+pub(super) const I64: Field = Fixed(8);
+pub(super) const UUID: Field = Fixed(16);
 
 impl Field {
     /// The field itself, if this version has it.
@@ -175,20 +176,20 @@ impl Field {
     }
 }
 
-struct Api {
-    key: ApiKey,
-    versions: RangeInclusive<i16>,
-    fields: &'static [Field],
+pub(super) struct Api {
+    pub key: ApiKey,
+    pub versions: RangeInclusive<i16>,
+    pub fields: &'static [Field],
 }
 
 impl Api {
     /// Whether this version has varint lengths and tagged fields.
-    fn is_flexible(&self, version: i16) -> bool {
+    pub fn is_flexible(&self, version: i16) -> bool {
         self.key.request_header_version(version) >= 2
     }
 }
 
-const fn api(key: ApiKey, min: i16, max: i16, fields: &'static [Field]) -> Api {
+pub(super) const fn api(key: ApiKey, min: i16, max: i16, fields: &'static [Field]) -> Api {
     Api {
         key,
         versions: min..=max,
@@ -210,11 +211,12 @@ fn apis() -> impl Iterator<Item = &'static Api> {
     .flatten()
 }
 
-struct Walk<'a> {
-    rest: Reader<'a>,
-    version: i16,
-    flexible: bool,
-    elements: usize,
+pub(super) struct Walk<'a> {
+    pub rest: Reader<'a>,
+    pub version: i16,
+    pub flexible: bool,
+    pub elements: usize,
+    pub max_elements: usize,
 }
 
 impl Walk<'_> {
@@ -226,7 +228,7 @@ impl Walk<'_> {
         self.structure(api.fields)
     }
 
-    fn structure(&mut self, fields: &[Field]) -> Option<()> {
+    pub fn structure(&mut self, fields: &[Field]) -> Option<()> {
         fields.iter().try_for_each(|field| self.field(field))?;
         self.tagged_fields(fields)
     }
@@ -272,7 +274,7 @@ impl Walk<'_> {
 
     fn element(&mut self) -> Option<&mut Self> {
         self.elements += 1;
-        (self.elements <= MAX_ELEMENTS).then_some(self)
+        (self.elements <= self.max_elements).then_some(self)
     }
 
     fn tagged_fields(&mut self, fields: &[Field]) -> Option<()> {

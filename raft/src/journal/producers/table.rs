@@ -81,7 +81,7 @@ impl BatchMetadata {
 
     /// Whether `batch`, which has this sequence range, is a retry of this one. `later` counts the producer's batches after it.
     fn is_retried_by(&self, batch: &AdmittedBatch, later: usize) -> bool {
-        batch.matches_by_sequence() && later < KAFKA_RETRY_WINDOW
+        batch.matches_by_sequence() && !batch.must_match_contents() && later < KAFKA_RETRY_WINDOW
             || batch.is_retry_of(self.base_offset, self.timestamp_us, self.checksum)
     }
 }

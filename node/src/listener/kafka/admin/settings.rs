@@ -135,26 +135,8 @@ impl<'a> Translation<'a> {
         Ok(())
     }
 
-    /// The nearest value that the setting allows. Kafka users write Long.MAX_VALUE for "never", 0 or 1 for "at once", and a
-    /// `max.message.bytes` far above what they send.
     fn stored_for(&self, row: &Row, value: &str) -> String {
-        if let Some((own, _)) = row.kafka_values.iter().find(|(_, kafkas)| *kafkas == value) {
-            return (*own).to_owned();
-        }
-        let (Kind::Number(range), Ok(number)) = (row.kind, value.parse::<i128>()) else {
-            return row
-                .kind
-                .canonical(value)
-                .unwrap_or_else(|_| value.to_owned());
-        };
-        let max = match row.name == MAX_BATCH_BYTES.name {
-            true => self.core.node.batch_sizes.ceiling.bytes,
-            false => range.max,
-        };
-        match range.may_be_none && !(0..=max.into()).contains(&number) {
-            true => settings::NONE.to_owned(),
-            false => number.min(max.into()).max(range.min.into()).to_string(),
-        }
+        row.nearest_to_kafka(value, self.core.node.batch_sizes.ceiling.bytes)
     }
 
     /// A native call may have made them conflict, which must not block other changes.

@@ -191,7 +191,10 @@ async fn fetch_group(
                     no_offset(ResponseError::UnstableOffsetCommit.code())
                 }
                 0 => committed(state, &controller, group, topic, index.cast_unsigned())
-                    .unwrap_or_else(|| no_offset(0)),
+                    .unwrap_or_else(|| match controller.sections.mirrors.awaits_offsets(topic) {
+                        true => no_offset(ResponseError::UnstableOffsetCommit.code()),
+                        false => no_offset(0),
+                    }),
                 code => no_offset(code),
             }
         }))

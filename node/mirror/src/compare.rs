@@ -1,0 +1,418 @@
+//! Compares a mirror's partition with its source, record by record and without the converter.
+//!
+//! Compaction runs on both sides, at different times. So a record that only one side has is no difference if the other side compacts,
+//! and the record is a tombstone or precedes another of its key on its own side. Until that is found, its key is *pending*.
+
+use crate::{
+    config::SourceKind,
+    fetched::{Content, Fault, Fetched, MAX_WORK_BYTES, work_of},
+};
+use imprint_proto::{
+    batch::{PackedError, StampedBatch},
+    compaction::{for_each_digest, for_each_record},
+    kafka::{FetchedBatch, FetchedLimits, fetched_batches, render, verbatim},
+    limits::CEILING_MAX_BATCH_BYTES,
+};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    hash::{DefaultHasher, Hasher},
+    ops::Range,
+};
+
+/// Further keys are left for another pass.
+const MAX_PENDING_KEYS: usize = if cfg!(test) { 4 } else { 250_000 };
+const MAX_PAGE_RECORDS: usize = 250_000;
+
+#[derive(Clone, Copy, Debug)]
+struct Item {
+    offset: u64,
+    digest: u64,
+    key: Option<u64>,
+    is_tombstone: bool,
+}
+
+/// The records of one side up to `next`, as digests.
+#[derive(Debug, Default)]
+pub struct Page {
+    items: VecDeque<Item>,
+    /// Markers and aborted batches.
+    hidden: Vec<Range<u64>>,
+    pub next: u64,
+}
+
+fn hash(key: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(key);
+    hasher.finish()
+}
+
+impl Page {
+    /// A page without records.
+    pub fn until(next: u64) -> Self {
+        Self {
+            next,
+            ..Self::default()
+        }
+    }
+
+    /// The records from offset `from` on, as a client of the source's kind gets them.
+    ///
+    /// # Errors
+    /// The first batch can't be read.
+    pub fn of(
+        fetched: &Fetched,
+        from: u64,
+        kind: SourceKind,
+        max_inflated_bytes: u64,
+    ) -> Result<Self, Fault> {
+        let limits = FetchedLimits::new(
+            CEILING_MAX_BATCH_BYTES,
+            max_inflated_bytes.max(CEILING_MAX_BATCH_BYTES),
+        );
+        let (mut page, mut work) = (Self::until(from), 0);
+        for entry in fetched.entries(from, limits) {
+            let entry = match entry {
+                Err(_) if page.next > from => break,
+                entry => entry?,
+            };
+            let unreadable = |error: PackedError| Fault::new(entry.offsets.start, error);
+            match entry.content {
+                Content::Aborted | Content::Marker => page.hidden.push(entry.offsets.clone()),
+                Content::Kafka(batch) => work += page.add_kafka(&batch, limits)?,
+                Content::Stored(batch) if kind == SourceKind::Imprint => {
+                    page.add_stored(&batch).map_err(unreadable)?;
+                    work += work_of(&batch);
+                }
+                Content::Stored(batch) => {
+                    for rendered in fetched_batches(as_fetched(&batch).map_err(unreadable)?.into())
+                    {
+                        let rendered = rendered
+                            .map_err(|error| Fault::of_kafka(entry.offsets.start, error))?;
+                        work += page.add_kafka(&rendered, limits)?;
+                    }
+                }
+            }
+            page.next = entry.offsets.end;
+            if work >= MAX_WORK_BYTES || page.items.len() >= MAX_PAGE_RECORDS {
+                break;
+            }
+        }
+        page.items.retain(|item| item.offset >= from);
+        Ok(page)
+    }
+
+    pub fn has_records(&self) -> bool {
+        !self.items.is_empty()
+    }
+
+    fn add_kafka(&mut self, batch: &FetchedBatch, limits: FetchedLimits) -> Result<u64, Fault> {
+        let read = batch.for_each_record(limits, |record| {
+            self.items.push_back(Item {
+                offset: record.offset,
+                digest: record.digest,
+                key: record.key.map(hash),
+                is_tombstone: record.is_tombstone,
+            });
+        });
+        read.map_err(|error| Fault::of_kafka(batch.offsets().start, error))
+    }
+
+    fn add_stored(&mut self, batch: &StampedBatch) -> Result<(), PackedError> {
+        let mut digests = VecDeque::new();
+        for_each_digest(batch, |_, digest| digests.push_back(digest))?;
+        for_each_record(batch, |record| {
+            self.items.push_back(Item {
+                offset: record.offset,
+                digest: digests.pop_front().unwrap_or_default(),
+                key: record.key.map(hash),
+                is_tombstone: record.is_tombstone,
+            });
+        })
+    }
+
+    fn hides(&self, offset: u64) -> bool {
+        let after = self.hidden.partition_point(|range| range.end <= offset);
+        self.hidden
+            .get(after)
+            .is_some_and(|range| range.contains(&offset))
+    }
+}
+
+/// What a Fetch response has for a stored batch.
+fn as_fetched(batch: &StampedBatch) -> Result<Vec<u8>, PackedError> {
+    if let Some(whole) = verbatim(batch, 0, i16::MAX)? {
+        return Ok([&whole.header[..], &whole.records].concat());
+    }
+    let mut out = Vec::new();
+    for piece in batch.expand(0) {
+        render(&piece?, 0, &mut out);
+    }
+    Ok(out)
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Rules {
+    pub source_compacts: bool,
+    pub mirror_compacts: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{problem}")]
+pub struct Difference {
+    pub offset: u64,
+    pub problem: &'static str,
+}
+
+const SOURCE: usize = 0;
+const MIRROR: usize = 1;
+const ONLY_ON: [&str; 2] = [
+    "only the source has this record",
+    "only the mirror has this record",
+];
+
+#[derive(Debug)]
+pub struct Comparison {
+    rules: Rules,
+    next: u64,
+    /// Earlier passes have counted the records below it.
+    counted: u64,
+    equal: u64,
+    /// For each side, by key, the offset of a record that the other lacks.
+    pending: [BTreeMap<u64, u64>; 2],
+    /// The first record whose key did not fit.
+    overflow: Option<u64>,
+}
+
+impl Comparison {
+    pub fn new(from: u64, rules: Rules) -> Self {
+        Self {
+            rules,
+            next: from,
+            counted: from,
+            equal: 0,
+            pending: Default::default(),
+            overflow: None,
+        }
+    }
+
+    /// Where both sides are to be read next.
+    pub fn next(&self) -> u64 {
+        self.next
+    }
+
+    /// The records that both sides have.
+    pub fn equal(&self) -> u64 {
+        self.equal
+    }
+
+    /// The first pending record, which is a difference unless a later one of its key turns up.
+    pub fn unexplained(&self) -> Option<Difference> {
+        let of_side = |side: usize| {
+            Some(Difference {
+                offset: *self.pending[side].values().min()?,
+                problem: ONLY_ON[side],
+            })
+        };
+        [SOURCE, MIRROR]
+            .into_iter()
+            .filter_map(of_side)
+            .min_by_key(|one| one.offset)
+    }
+
+    /// The sides are proved equal below this offset.
+    pub fn settled(&self) -> u64 {
+        let unexplained = self.unexplained().map(|one| one.offset);
+        unexplained
+            .into_iter()
+            .chain(self.overflow)
+            .fold(self.next, u64::min)
+    }
+
+    /// Goes on at the source's log start. Returns how many offsets were never compared.
+    pub fn expire(&mut self, start: u64) -> u64 {
+        self.pending = Default::default();
+        (self.overflow, self.next) = (None, self.next.max(start));
+        let skipped = start.saturating_sub(self.counted);
+        self.counted += skipped;
+        skipped
+    }
+
+    /// Goes back to the first key that did not fit, if no other is pending. Both sides must then be read anew.
+    pub fn rewinds(&mut self) -> bool {
+        let overflow = self
+            .overflow
+            .take_if(|_| self.pending.iter().all(BTreeMap::is_empty));
+        overflow.inspect(|offset| self.next = *offset).is_some()
+    }
+
+    /// Compares as far as both pages go, but not beyond `end`, and removes those records from them.
+    ///
+    /// # Errors
+    /// The first difference that compaction cannot explain.
+    pub fn advance(
+        &mut self,
+        source: &mut Page,
+        mirror: &mut Page,
+        end: u64,
+    ) -> Result<(), Difference> {
+        let until = source.next.min(mirror.next).min(end).max(self.next);
+        loop {
+            let firsts = [source.items.front(), mirror.items.front()]
+                .into_iter()
+                .flatten();
+            let Some(offset) = firsts
+                .map(|item| item.offset)
+                .min()
+                .filter(|offset| *offset < until)
+            else {
+                (self.next, self.counted) = (until, self.counted.max(until));
+                return Ok(());
+            };
+            let take = |page: &mut Page| page.items.pop_front_if(|item| item.offset == offset);
+            match (take(source), take(mirror)) {
+                _ if offset < self.next => {}
+                (Some(theirs), Some(ours)) if theirs.digest == ours.digest => {
+                    self.equal += u64::from(offset >= self.counted);
+                    self.supersede(SOURCE, theirs);
+                    self.supersede(MIRROR, ours);
+                }
+                (Some(theirs), None) => self.note_only(
+                    SOURCE,
+                    theirs,
+                    self.rules.mirror_compacts && !mirror.hides(offset),
+                )?,
+                (None, Some(ours)) => self.note_only(
+                    MIRROR,
+                    ours,
+                    self.rules.source_compacts && !source.hides(offset),
+                )?,
+                _ => {
+                    return Err(Difference {
+                        offset,
+                        problem: "the records differ",
+                    });
+                }
+            }
+        }
+    }
+
+    fn supersede(&mut self, side: usize, item: Item) -> bool {
+        item.key
+            .is_some_and(|key| self.pending[side].remove(&key).is_some())
+    }
+
+    fn note_only(
+        &mut self,
+        side: usize,
+        item: Item,
+        may_be_compacted: bool,
+    ) -> Result<(), Difference> {
+        self.supersede(side, item);
+        match item.key {
+            // Kafka's cleaner drops records without a key.
+            None if may_be_compacted && side == MIRROR => {}
+            Some(_) if may_be_compacted && (item.is_tombstone || self.overflow.is_some()) => {}
+            Some(_) if may_be_compacted && self.pending[side].len() >= MAX_PENDING_KEYS => {
+                self.overflow = Some(item.offset)
+            }
+            Some(key) if may_be_compacted => _ = self.pending[side].insert(key, item.offset),
+            _ => {
+                return Err(Difference {
+                    offset: item.offset,
+                    problem: ONLY_ON[side],
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BOTH: Rules = Rules {
+        source_compacts: true,
+        mirror_compacts: true,
+    };
+
+    /// One character per offset: a letter is a key, a capital its tombstone, `.` a gap and `#` a marker.
+    fn page(log: &str, from: u64) -> Page {
+        let mut page = Page::until(log.len() as u64);
+        for (offset, byte) in (0..).zip(log.bytes()).skip(from as usize) {
+            match byte {
+                b'.' => {}
+                b'#' => page.hidden.push(offset..offset + 1),
+                _ => page.items.push_back(Item {
+                    offset,
+                    digest: byte.into(),
+                    key: Some(byte.to_ascii_lowercase().into()),
+                    is_tombstone: byte.is_ascii_uppercase(),
+                }),
+            }
+        }
+        page
+    }
+
+    /// The equal records, or the offset of the difference.
+    fn compare(source: &str, mirror: &str, rules: Rules) -> Result<u64, u64> {
+        let mut comparison = Comparison::new(0, rules);
+        loop {
+            let from = comparison.next();
+            let compared =
+                comparison.advance(&mut page(source, from), &mut page(mirror, from), u64::MAX);
+            compared.map_err(|difference| difference.offset)?;
+            if !comparison.rewinds() {
+                return comparison
+                    .unexplained()
+                    .map_or(Ok(comparison.equal()), |difference| Err(difference.offset));
+            }
+        }
+    }
+
+    #[test]
+    fn without_compaction_every_record_must_be_on_both_sides() {
+        for (source, mirror, result) in [
+            ("ab#c", "ab#c", Ok(3)),
+            ("a#c", "a.c", Ok(2)),
+            ("abc", "axc", Err(1)),
+            ("aaa", "a.a", Err(1)),
+            (".a", "aa", Err(0)),
+        ] {
+            assert_eq!(
+                compare(source, mirror, Rules::default()),
+                result,
+                "{source} {mirror}"
+            );
+        }
+    }
+
+    #[test]
+    fn compaction_explains_only_a_tombstone_or_a_superseded_record() {
+        for (source, mirror, result) in [
+            ("..ab", "abab", Ok(2)),
+            ("a.ab", ".bab", Ok(2)),
+            ("..b", "aAb", Ok(1)),
+            // The mirror has missed the tombstone.
+            ("..b", "a.b", Err(0)),
+            (".Ab", "a.b", Err(0)),
+            // The mirror has an aborted record.
+            ("#a", "aa", Err(0)),
+            ("ab", ".b", Err(0)),
+        ] {
+            assert_eq!(compare(source, mirror, BOTH), result, "{source} {mirror}");
+        }
+    }
+
+    #[test]
+    fn keys_that_do_not_fit_are_checked_in_another_pass() {
+        assert_eq!(
+            compare("..........abcdefghij", "abcdefghijabcdefghij", BOTH),
+            Ok(10)
+        );
+        assert_eq!(
+            compare("..........abcdefghi", "abcdefghijabcdefghi", BOTH),
+            Err(9)
+        );
+    }
+}

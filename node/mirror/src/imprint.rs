@@ -1,0 +1,323 @@
+//! Another Imprint cluster as a source, read with the right `backup`.
+
+use crate::{
+    fetched::Fetched,
+    seams::CountingDial,
+    source::{
+        Access, Configs, GroupOffset, GroupQuery, Pace, ReadError, Reader, Source, SourceError,
+        SourceGroup, SourcePartition, SourceTopic, Survey, Wanted,
+    },
+};
+use async_trait::async_trait;
+use imprint_client::{Client, ClientError, Isolation, PollOptions, Position, TopicPartition};
+use imprint_proto::{batch::BatchHeader, v1};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::{sync::Semaphore, time::Instant};
+
+const BACKLOG_BYTES: u32 = 2 << 20;
+/// Every partition can have such a poll in flight.
+const TAIL_BYTES: u32 = 64 << 10;
+const BACKLOG_POLLS: usize = 16;
+const TAIL_WAIT: Duration = Duration::from_secs(1);
+/// A replica that is further behind its leader does not tell the source's end.
+const MAX_STALENESS: Duration = Duration::from_secs(10);
+/// Kafka's epochs add the Raft term to a base, and the terms are taken to be below this.
+const TERMS: u32 = 100_000;
+
+#[derive(Clone)]
+pub(crate) struct ImprintSource {
+    client: Client,
+    dial: Arc<CountingDial>,
+    backlog_polls: Arc<Semaphore>,
+}
+
+impl From<ClientError> for SourceError {
+    fn from(error: ClientError) -> Self {
+        Self(error.to_string())
+    }
+}
+
+impl ImprintSource {
+    pub fn new(client: Client, dial: Arc<CountingDial>) -> Self {
+        Self {
+            client: client
+                .backups()
+                .reader()
+                .with_isolation(Isolation::Committed),
+            dial,
+            backlog_polls: Arc::new(Semaphore::new(BACKLOG_POLLS)),
+        }
+    }
+
+    /// Reads the members, and the offsets again once no transaction can change them.
+    async fn finish(&self, group: &mut SourceGroup) -> Result<(), ClientError> {
+        let described = self.client.groups().describe(&group.name).await?;
+        group.has_members = !described.members.is_empty();
+        let owned = described
+            .members
+            .into_iter()
+            .flat_map(|member| member.partitions);
+        group.assigned = owned.map(|partition| partition.topic).collect();
+        if group.has_members && group.assigned.is_empty() {
+            group.assigned = group.offsets.iter().map(|one| one.topic.clone()).collect();
+        }
+        if described.queue || group.offsets.is_empty() {
+            return Ok(());
+        }
+        let partitions = Vec::from_iter(
+            group
+                .offsets
+                .iter()
+                .map(|one| TopicPartition::new(&*one.topic, one.partition)),
+        );
+        let committed = self
+            .client
+            .groups()
+            .committed(&group.name, &partitions)
+            .await?;
+        let offset = |one: v1::CommittedOffset| GroupOffset {
+            topic: one.topic,
+            partition: one.partition,
+            next_offset: one.next_offset,
+            metadata: one.metadata,
+            queue: Default::default(),
+        };
+        group.offsets = committed.into_iter().map(offset).collect();
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Source for ImprintSource {
+    async fn survey(&self, wanted: Wanted<'_>) -> Result<Survey, SourceError> {
+        let checkpoint = self.client.backups().partial_checkpoint().await?;
+        let log = |one: &v1::BackupPartition| {
+            one.failure
+                .is_empty()
+                .then_some(one.start_offset..one.commit_offset)
+        };
+        let topics = checkpoint
+            .topics
+            .into_iter()
+            .filter(|topic| wanted(&topic.name))
+            .map(|topic| {
+                let surveyed = SourceTopic {
+                    id: topic.topic_id.to_string(),
+                    logs: topic.partitions.iter().map(log).collect(),
+                    epoch: topic.epoch_base.saturating_add(TERMS),
+                    configs: Some(Configs::Imprint(topic.settings.into_iter().collect())),
+                };
+                (topic.name, surveyed)
+            });
+        Ok(Survey {
+            cluster_id: checkpoint.cluster_id,
+            topics: topics.collect(),
+            missing_rights: Vec::new(),
+        })
+    }
+
+    fn reader(&self, partition: SourcePartition) -> Box<dyn Reader> {
+        Box::new(ImprintReader {
+            source: self.clone(),
+            partition,
+            identified: None,
+            epoch: 0,
+            session: 0,
+        })
+    }
+
+    async fn groups(&self, query: GroupQuery<'_>) -> Result<Vec<SourceGroup>, SourceError> {
+        let (backups, mut groups) = (
+            self.client.backups(),
+            BTreeMap::<String, SourceGroup>::new(),
+        );
+        if query.is_final {
+            let listed = self
+                .client
+                .groups()
+                .list()
+                .await?
+                .into_iter()
+                .filter(|one| one.members > 0);
+            groups.extend(listed.map(|one| {
+                (
+                    one.group,
+                    SourceGroup {
+                        has_members: true,
+                        ..SourceGroup::default()
+                    },
+                )
+            }));
+        }
+        for exported in backups
+            .export_offsets()
+            .await?
+            .into_iter()
+            .chain(backups.export_queues().await?)
+        {
+            let group = groups.entry(exported.name).or_default();
+            for topic in exported
+                .topics
+                .into_iter()
+                .filter(|topic| (query.topics)(&topic.topic))
+            {
+                group
+                    .offsets
+                    .extend(topic.offsets.into_iter().map(|one| GroupOffset {
+                        topic: topic.topic.clone(),
+                        partition: one.partition,
+                        next_offset: one.next_offset,
+                        metadata: one.metadata,
+                        queue: one.queue,
+                    }));
+            }
+        }
+        groups.retain(|name, group| {
+            query.only.is_none_or(|only| only == name)
+                && (group.has_members || !group.offsets.is_empty())
+        });
+        let mut groups = Vec::from_iter(
+            groups
+                .into_iter()
+                .map(|(name, group)| SourceGroup { name, ..group }),
+        );
+        for group in groups.iter_mut().filter(|_| query.is_final) {
+            let finished = self.finish(group).await;
+            group.problem = finished
+                .err()
+                .filter(|error| error.reason() != Some("GROUP_NOT_FOUND"))
+                .map(|error| error.to_string());
+        }
+        Ok(groups)
+    }
+
+    async fn sizes(&self, wanted: Wanted<'_>) -> BTreeMap<String, u64> {
+        let (admin, mut sizes) = (self.client.admin(), BTreeMap::new());
+        let topics = admin.list_topics().await.unwrap_or_default();
+        for topic in topics.into_iter().filter(|topic| wanted(&topic.name)) {
+            let Ok(partitions) = admin.describe_partitions(&topic.name).await else {
+                break;
+            };
+            let bytes = partitions.iter().map(|one| {
+                one.bytes
+                    .max(one.remote_bytes.saturating_add(one.upload_lag_bytes))
+            });
+            sizes.insert(topic.name, bytes.fold(0, u64::saturating_add));
+        }
+        sizes
+    }
+
+    async fn access(&self) -> Result<Access, SourceError> {
+        Ok(Access::Users(
+            self.client.backups().partial_checkpoint().await?.users,
+        ))
+    }
+}
+
+/// A poll names its topic, and the reply has no ids but those in its batches.
+struct ImprintReader {
+    source: ImprintSource,
+    partition: SourcePartition,
+    /// The connections that had been opened when the ids were last checked, and the partition's id.
+    identified: Option<(u64, u64)>,
+    epoch: u64,
+    session: u64,
+}
+
+impl ImprintReader {
+    /// Ids are never reused, so this vouches for the polls before it.
+    async fn identify(&mut self) -> Result<u64, SourceError> {
+        let (admin, opened) = (self.source.client.admin(), self.source.dial.opened());
+        let (status, topic) =
+            tokio::try_join!(admin.status(), admin.get_topic(&self.partition.topic))?;
+        self.partition
+            .check_ids(&status.cluster_id, &topic.topic_id.to_string())?;
+        let partition = topic.partitions.get(self.partition.index as usize);
+        let id = partition.map_or(0, |partition| partition.partition_id);
+        (self.identified, self.session) = (Some((opened, id)), self.session + 1);
+        Ok(id)
+    }
+}
+
+#[async_trait]
+impl Reader for ImprintReader {
+    async fn read(&mut self, offset: u64, pace: Pace) -> Result<Fetched, ReadError> {
+        let (max_bytes, max_wait, held) = match pace {
+            Pace::Tail => (TAIL_BYTES, TAIL_WAIT, None),
+            Pace::Backlog => (
+                BACKLOG_BYTES,
+                Duration::ZERO,
+                Arc::clone(&self.source.backlog_polls)
+                    .acquire_owned()
+                    .await
+                    .ok(),
+            ),
+        };
+        let (options, asked) = (
+            PollOptions {
+                max_bytes,
+                max_wait,
+                ..PollOptions::default()
+            },
+            Instant::now(),
+        );
+        let SourcePartition { topic, index, .. } = &self.partition;
+        let reply = match self
+            .source
+            .client
+            .poll_stored(topic, *index, Position::Offset(offset), options)
+            .await
+        {
+            Ok(reply) => reply,
+            Err(error) => {
+                let (start, _) = error.offsets().ok_or(SourceError::from(error))?;
+                self.identify().await?;
+                return Err(if offset < start {
+                    ReadError::Trimmed { start }
+                } else {
+                    ReadError::Shorter
+                });
+            }
+        };
+        let staleness = Duration::from_millis(reply.staleness_ms);
+        if staleness > MAX_STALENESS && reply.batches.is_empty() {
+            return Err(SourceError(
+                "the source's replica has lost touch with its leader".to_owned(),
+            )
+            .into());
+        }
+        let polled_id = BatchHeader::decode(&reply.batches)
+            .ok()
+            .map(|header| header.partition_id);
+        let is_known = |(opened, id): (u64, u64)| {
+            opened == self.source.dial.opened() && polled_id.is_none_or(|polled| polled == id)
+        };
+        if !self.identified.is_some_and(is_known) {
+            let id = self.identify().await?;
+            if polled_id.is_some_and(|polled| polled != id) {
+                return Err(SourceError(
+                    "the source has sent another partition's batches".to_owned(),
+                )
+                .into());
+            }
+        }
+        // A forced recovery, which can truncate the log, begins a new epoch.
+        if let Some(epoch) = reply
+            .epochs
+            .iter()
+            .map(|range| range.epoch)
+            .max()
+            .filter(|epoch| *epoch > self.epoch)
+        {
+            (self.epoch, self.session) = (epoch, self.session + 1);
+        }
+        let as_of = asked
+            .checked_sub(staleness.min(MAX_STALENESS))
+            .unwrap_or(asked);
+        Ok(Fetched {
+            session: self.session,
+            _held: held.map(Arc::new),
+            ..Fetched::of_poll(reply, as_of)
+        })
+    }
+}

@@ -1,0 +1,366 @@
+//! Fetches for many partitions in one request per broker and pace.
+//!
+//! Partitions that wait for new records share a long poll. Those with a backlog have a lane of their own, or each of their fetches
+//! would wait for that poll to end.
+
+use super::{Cluster, KafkaSource, Pool, check, failed, id_of, survey};
+use crate::{
+    fetched::{Batches, Fetched},
+    source::{Pace, ReadError, Reader, SourceError, SourcePartition},
+};
+use async_trait::async_trait;
+use bytes::Buf;
+use imprint_raft::planted::Bug;
+use kafka_protocol::{
+    ResponseError,
+    messages::{
+        FetchRequest, FetchResponse, TopicName,
+        fetch_request::{FetchPartition, FetchTopic},
+        fetch_response::PartitionData,
+    },
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::{DefaultHasher, Hash, Hasher},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
+    time::Instant,
+};
+use tokio_util::task::AbortOnDropHandle;
+use uuid::Uuid;
+
+const PARTITION_BYTES: i32 = 2 << 20;
+const RESPONSE_BYTES: u32 = 8 << 20;
+/// Of a lane's responses that are not converted yet.
+const HELD_BYTES: u32 = 2 * RESPONSE_BYTES;
+/// A partition that joins the long poll waits at most this long for its next round.
+const MAX_WAIT_MS: i32 = 200;
+/// Lets records gather, so that a busy source is not asked for each one.
+const TAIL_PAUSE: Duration = Duration::from_millis(20);
+/// A reader hears that nothing is new after this long.
+const TAIL_WAIT: Duration = Duration::from_secs(1);
+const MAX_THROTTLE_MS: i32 = 30_000;
+const FIRST_WITH_IDS: i16 = 13;
+const READ_COMMITTED: i8 = 1;
+
+struct Want {
+    topic: TopicName,
+    topic_id: Uuid,
+    index: i32,
+    epoch: i32,
+    offset: u64,
+    since: Instant,
+    reply: oneshot::Sender<Result<Fetched, Refusal>>,
+}
+
+enum Refusal {
+    OutOfRange,
+    Failed(SourceError),
+}
+
+pub(super) struct Lanes {
+    tail: Lane,
+    backlog: Lane,
+}
+
+/// Each reader has at most one request in the queue.
+struct Lane(
+    mpsc::UnboundedSender<Want>,
+    #[expect(dead_code, reason = "held for its drop")] AbortOnDropHandle<()>,
+);
+
+impl Lane {
+    fn new(pool: &Arc<Pool>, pace: Pace) -> Self {
+        let (sender, queue) = mpsc::unbounded_channel();
+        Self(
+            sender,
+            AbortOnDropHandle::new(tokio::spawn(run(Arc::clone(pool), pace, queue))),
+        )
+    }
+}
+
+async fn run(pool: Arc<Pool>, pace: Pace, mut queue: mpsc::UnboundedReceiver<Want>) {
+    let (budget, mut wants) = (Arc::new(Semaphore::new(HELD_BYTES as usize)), Vec::new());
+    while !wants.is_empty() || queue.recv_many(&mut wants, usize::MAX).await > 0 {
+        let mut held = Arc::clone(&budget)
+            .acquire_many_owned(RESPONSE_BYTES)
+            .await
+            .expect("it is never closed");
+        wants.extend(std::iter::from_fn(|| queue.try_recv().ok()));
+        wants.retain(|want| !want.reply.is_closed());
+        let mut seen = BTreeSet::new();
+        let (round, repeated): (Vec<_>, Vec<_>) = wants
+            .into_iter()
+            .partition(|want| seen.insert((want.topic.clone(), want.index)));
+        wants = repeated;
+        if round.is_empty() {
+            continue;
+        }
+        let has_ids = round.iter().all(|want| !want.topic_id.is_nil());
+        let (asked, opened) = (Instant::now(), pool.opened());
+        let response = pool
+            .call_up_to(FIRST_WITH_IDS - i16::from(!has_ids), |_| {
+                request(&round, pace)
+            })
+            .await;
+        let mut pause = if pace == Pace::Tail {
+            TAIL_PAUSE
+        } else {
+            Duration::ZERO
+        };
+        match response.and_then(|response| check(response.error_code, None).map(|()| response)) {
+            // It may have come from the broker before or after a restart.
+            Ok(_) if pool.opened() != opened => wants.extend(round),
+            Ok(response) => {
+                pause += Duration::from_millis(
+                    response.throttle_time_ms.clamp(0, MAX_THROTTLE_MS) as u64
+                );
+                let partitions = response
+                    .responses
+                    .iter()
+                    .flat_map(|topic| &topic.partitions);
+                let bytes: usize = partitions
+                    .map(|partition| {
+                        partition
+                            .records
+                            .as_ref()
+                            .map_or(0, |records| records.len())
+                    })
+                    .sum();
+                drop(held.split((RESPONSE_BYTES as usize).saturating_sub(bytes)));
+                let round = Round {
+                    wants: round,
+                    pace,
+                    asked,
+                    opened,
+                    held: Arc::new(held),
+                };
+                wants.extend(round.answer(response));
+            }
+            Err(error) => round
+                .into_iter()
+                .for_each(|want| _ = want.reply.send(Err(Refusal::Failed(error.clone())))),
+        }
+        if !pause.is_zero() {
+            tokio::time::sleep_until(asked + pause).await;
+        }
+    }
+}
+
+/// Keeps the order: only the first partition with records may exceed the size limits.
+fn request(wants: &[Want], pace: Pace) -> FetchRequest {
+    let topics = wants.chunk_by(|a, b| a.topic == b.topic).map(|wants| {
+        let partition = |want: &Want| {
+            FetchPartition::default()
+                .with_partition(want.index)
+                .with_current_leader_epoch(want.epoch)
+                .with_fetch_offset(want.offset.cast_signed())
+                .with_partition_max_bytes(PARTITION_BYTES)
+        };
+        FetchTopic::default()
+            .with_topic(wants[0].topic.clone())
+            .with_topic_id(wants[0].topic_id)
+            .with_partitions(wants.iter().map(partition).collect())
+    });
+    FetchRequest::default()
+        .with_max_wait_ms(if pace == Pace::Tail { MAX_WAIT_MS } else { 0 })
+        .with_min_bytes(1)
+        .with_max_bytes(RESPONSE_BYTES as i32)
+        .with_isolation_level(READ_COMMITTED)
+        .with_topics(topics.collect())
+}
+
+struct Round {
+    wants: Vec<Want>,
+    pace: Pace,
+    asked: Instant,
+    opened: u64,
+    held: Arc<OwnedSemaphorePermit>,
+}
+
+fn has_whole_batch(data: &PartitionData) -> bool {
+    let records = data.records.as_deref().unwrap_or_default();
+    records
+        .split_at_checked(12)
+        .is_some_and(|(prefix, rest)| (&prefix[8..]).get_u32() as usize <= rest.len())
+}
+
+impl Round {
+    /// Returns the requests that go on waiting.
+    fn answer(mut self, response: FetchResponse) -> Vec<Want> {
+        let mut partitions = BTreeMap::new();
+        for topic in response.responses {
+            let key =
+                |data: &PartitionData| (topic.topic.clone(), topic.topic_id, data.partition_index);
+            partitions.extend(topic.partitions.into_iter().map(|data| (key(&data), data)));
+        }
+        let (is_contended, mut waiting) = (partitions.values().any(has_whole_batch), Vec::new());
+        for want in std::mem::take(&mut self.wants) {
+            // A response has either names or ids.
+            let data = partitions.remove(&(want.topic.clone(), Uuid::nil(), want.index));
+            let data = data
+                .or_else(|| partitions.remove(&(TopicName::default(), want.topic_id, want.index)));
+            let goes_on = data.as_ref().is_some_and(|data| {
+                let was_crowded_out =
+                    is_contended && want.offset.cast_signed() < data.last_stable_offset;
+                let may_wait = self.pace == Pace::Tail && want.since.elapsed() < TAIL_WAIT;
+                data.error_code == 0 && !has_whole_batch(data) && (was_crowded_out || may_wait)
+            });
+            if goes_on {
+                waiting.push(want);
+            } else {
+                let result = self.fetched(data, want.epoch);
+                _ = want.reply.send(result);
+            }
+        }
+        waiting
+    }
+
+    fn fetched(&self, data: Option<PartitionData>, epoch: i32) -> Result<Fetched, Refusal> {
+        let malformed = |problem| {
+            Refusal::Failed(failed(format_args!(
+                "the Fetch response is malformed: {problem}"
+            )))
+        };
+        let data = data.ok_or_else(|| malformed("it leaves out the partition"))?;
+        if data.error_code == ResponseError::OffsetOutOfRange.code() {
+            return Err(Refusal::OutOfRange);
+        }
+        check(data.error_code, None).map_err(Refusal::Failed)?;
+        let offset =
+            |offset: i64| u64::try_from(offset).map_err(|_| malformed("it has a negative offset"));
+        let aborted = data.aborted_transactions.unwrap_or_default().into_iter();
+        let aborted = aborted.map(|one| Ok((offset(one.first_offset)?, one.producer_id.0)));
+        let mut session = DefaultHasher::new();
+        (self.opened, epoch).hash(&mut session);
+        Ok(Fetched {
+            batches: Batches::Kafka(
+                data.records.unwrap_or_default(),
+                aborted.collect::<Result<_, _>>()?,
+            ),
+            start: offset(data.log_start_offset)?,
+            stable: offset(data.last_stable_offset.min(data.high_watermark))?,
+            end: offset(data.high_watermark)?,
+            session: session.finish(),
+            as_of: self.asked,
+            _held: Some(Arc::clone(&self.held)),
+        })
+    }
+}
+
+pub(super) struct KafkaReader {
+    source: KafkaSource,
+    partition: SourcePartition,
+    /// Metadata from before this time has led to an error.
+    failed_at: Option<Instant>,
+    /// The broker of the last reply, and how many others there were before it.
+    leader: Option<Arc<Pool>>,
+    leaders: u64,
+}
+
+/// A partition's leader.
+struct Route<'a> {
+    address: &'a str,
+    topic_id: Uuid,
+    epoch: i32,
+}
+
+impl KafkaReader {
+    pub fn new(source: KafkaSource, partition: SourcePartition) -> Self {
+        Self {
+            source,
+            partition,
+            failed_at: None,
+            leader: None,
+            leaders: 0,
+        }
+    }
+
+    fn route<'a>(&self, cluster: &'a Cluster) -> Result<Route<'a>, SourceError> {
+        let topic = cluster.topics.get(&self.partition.topic);
+        self.partition
+            .check_ids(&cluster.id, &topic.map(id_of).unwrap_or_default())?;
+        let topic = topic.ok_or_else(|| {
+            failed("the source has no such topic, or does not let the link's user describe it")
+        })?;
+        let partition = topic.partitions.get(self.partition.index as usize);
+        let partition = partition.ok_or_else(|| failed("the source has no such partition"))?;
+        let address = cluster.brokers.get(&partition.leader_id.0);
+        let address = address.ok_or_else(|| failed("the partition has no leader at the source"))?;
+        Ok(Route {
+            address,
+            topic_id: topic.topic_id,
+            epoch: partition.leader_epoch,
+        })
+    }
+
+    async fn fetch(&mut self, offset: u64, pace: Pace) -> Result<Fetched, ReadError> {
+        let cluster = self.source.cluster(self.failed_at).await?;
+        let Route {
+            address,
+            topic_id,
+            epoch,
+        } = self.route(&cluster)?;
+        let (broker, (reply, replied)) = (self.source.broker(address), oneshot::channel());
+        if !self
+            .leader
+            .replace(Arc::clone(&broker.pool))
+            .is_some_and(|known| Arc::ptr_eq(&known, &broker.pool))
+        {
+            self.leaders += 1;
+        }
+        let lanes = broker.lanes.get_or_init(|| Lanes {
+            tail: Lane::new(&broker.pool, Pace::Tail),
+            backlog: Lane::new(&broker.pool, Pace::Backlog),
+        });
+        let (topic, index) = (
+            TopicName(self.partition.topic.clone().into()),
+            self.partition.index.cast_signed(),
+        );
+        let lane = if pace == Pace::Tail {
+            &lanes.tail
+        } else {
+            &lanes.backlog
+        };
+        _ = lane.0.send(Want {
+            topic,
+            topic_id,
+            index,
+            epoch,
+            offset,
+            since: Instant::now(),
+            reply,
+        });
+        match replied.await.map_err(failed)? {
+            Ok(fetched) => Ok(Fetched {
+                session: fetched.session.wrapping_add(self.leaders),
+                ..fetched
+            }),
+            Err(Refusal::Failed(error)) => Err(error.into()),
+            Err(Refusal::OutOfRange) => {
+                let wanted = [(self.partition.topic.as_str(), index, epoch)];
+                let starts = survey::list_offsets(&broker.pool, &wanted, survey::EARLIEST).await?;
+                // Without topic ids in the requests, the answers may have been about another topic of that name.
+                self.route(&*self.source.cluster(Some(Instant::now())).await?)?;
+                Err(match starts.into_values().next() {
+                    Some(start) if offset < start => ReadError::Trimmed { start },
+                    Some(_) => ReadError::Shorter,
+                    None => failed("the partition's leader has changed").into(),
+                })
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl Reader for KafkaReader {
+    async fn read(&mut self, offset: u64, pace: Pace) -> Result<Fetched, ReadError> {
+        let result = self.fetch(offset, pace).await;
+        self.failed_at =
+            (result.is_err() && !Bug::MirrorKeepsStaleLeader.is_planted()).then(Instant::now);
+        result
+    }
+}

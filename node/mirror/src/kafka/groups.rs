@@ -1,0 +1,227 @@
+//! Reads a Kafka cluster's consumer groups. Each broker lists those that it coordinates.
+
+use super::{KafkaSource, Pool, check, failed, survey::missing_cluster_right};
+use crate::source::{GroupOffset, GroupQuery, SourceError, SourceGroup};
+use futures_util::future::try_join_all;
+use kafka_protocol::{
+    messages::{
+        ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId, ListGroupsRequest,
+        OffsetFetchRequest, OffsetFetchResponse, list_groups_response::ListedGroup,
+        offset_fetch_request::OffsetFetchRequestGroup,
+    },
+    protocol::StrBytes,
+};
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicBool, Ordering},
+};
+use tokio::time::Instant;
+
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
+const GROUPS_PER_REQUEST: usize = 100;
+const FIRST_WITH_GROUPS: i16 = 8;
+
+pub(super) async fn groups(
+    source: &KafkaSource,
+    query: GroupQuery<'_>,
+) -> Result<Vec<SourceGroup>, SourceError> {
+    let cluster = source.cluster(Some(Instant::now())).await?;
+    if query.is_final {
+        if let Some(right) = missing_cluster_right(&cluster) {
+            return Err(failed(format_args!("the link's user lacks {right}")));
+        }
+        let mut coordinators = cluster
+            .topics
+            .get(OFFSETS_TOPIC)
+            .into_iter()
+            .flat_map(|topic| &topic.partitions);
+        if coordinators.any(|partition| !cluster.brokers.contains_key(&partition.leader_id.0)) {
+            return Err(failed(format_args!(
+                "a partition of {OFFSETS_TOPIC} has no leader, so some groups are hidden"
+            )));
+        }
+    }
+    let at_broker = async |address: &String| groups_at(&source.pool(address), query).await;
+    Ok(try_join_all(cluster.brokers.values().map(at_broker))
+        .await?
+        .concat())
+}
+
+async fn groups_at(pool: &Pool, query: GroupQuery<'_>) -> Result<Vec<SourceGroup>, SourceError> {
+    let mut listed = pool.call(|_| ListGroupsRequest::default()).await?;
+    check(listed.error_code, None)?;
+    let is_wanted = |group: &ListedGroup| {
+        query
+            .only
+            .is_none_or(|only| only == group.group_id.as_str())
+    };
+    listed
+        .groups
+        .retain(|group| is_wanted(group) && !group.group_type.eq_ignore_ascii_case("share"));
+    let mut groups = BTreeMap::new();
+    for listed in &listed.groups {
+        let has_members = !["Empty", "Dead"]
+            .iter()
+            .any(|state| listed.group_state.eq_ignore_ascii_case(state));
+        groups.insert(
+            listed.group_id.clone(),
+            SourceGroup {
+                name: listed.group_id.to_string(),
+                has_members,
+                ..SourceGroup::default()
+            },
+        );
+    }
+    let names = Vec::from_iter(groups.keys().cloned());
+    let (mut rest, takes_many) = (&names[..], AtomicBool::new(false));
+    while let [first, ..] = rest {
+        let some = &rest[..rest.len().min(GROUPS_PER_REQUEST)];
+        let request = |version| {
+            takes_many.store(version >= FIRST_WITH_GROUPS, Ordering::Relaxed);
+            let request = OffsetFetchRequest::default().with_require_stable(query.is_final);
+            let group = |name: &GroupId| {
+                OffsetFetchRequestGroup::default()
+                    .with_group_id(name.clone())
+                    .with_topics(None)
+            };
+            match version >= FIRST_WITH_GROUPS {
+                true => request.with_groups(some.iter().map(group).collect()),
+                false => request.with_group_id(first.clone()).with_topics(None),
+            }
+        };
+        note_offsets(pool.call(request).await?, first, &mut groups, query);
+        rest = &rest[if takes_many.load(Ordering::Relaxed) {
+            some.len()
+        } else {
+            1
+        }..];
+    }
+    for listed in listed.groups.iter().filter(|_| query.is_final) {
+        if let Some(group) = groups
+            .get_mut(&listed.group_id)
+            .filter(|group| group.has_members)
+        {
+            group.problem = note_members(pool, listed, group)
+                .await
+                .err()
+                .map(|error| error.0)
+                .or(group.problem.take());
+        }
+    }
+    Ok(groups.into_values().collect())
+}
+
+/// `only` is the group that an earlier version's response is about.
+fn note_offsets(
+    response: OffsetFetchResponse,
+    only: &GroupId,
+    groups: &mut BTreeMap<GroupId, SourceGroup>,
+    query: GroupQuery<'_>,
+) {
+    let mut note =
+        |name: &GroupId, code: i16, offset: Option<(&str, i32, i64, &Option<StrBytes>)>| {
+            let Some(group) = groups
+                .get_mut(name)
+                .filter(|_| offset.is_none_or(|(topic, ..)| (query.topics)(topic)))
+            else {
+                return;
+            };
+            match (check(code, None), offset) {
+                (Err(error), _) => group.problem = Some(error.0),
+                (Ok(()), Some((topic, partition @ 0.., next_offset @ 0.., metadata))) => {
+                    group.offsets.push(GroupOffset {
+                        topic: topic.to_owned(),
+                        partition: partition.cast_unsigned(),
+                        next_offset: next_offset.cast_unsigned(),
+                        metadata: metadata.as_deref().unwrap_or_default().to_owned(),
+                        queue: Default::default(),
+                    })
+                }
+                _ => {}
+            }
+        };
+    note(only, response.error_code, None);
+    for topic in &response.topics {
+        for one in &topic.partitions {
+            note(
+                only,
+                one.error_code,
+                Some((
+                    &topic.name,
+                    one.partition_index,
+                    one.committed_offset,
+                    &one.metadata,
+                )),
+            );
+        }
+    }
+    for group in &response.groups {
+        note(&group.group_id, group.error_code, None);
+        for topic in &group.topics {
+            for one in &topic.partitions {
+                note(
+                    &group.group_id,
+                    one.error_code,
+                    Some((
+                        &topic.name,
+                        one.partition_index,
+                        one.committed_offset,
+                        &one.metadata,
+                    )),
+                );
+            }
+        }
+    }
+}
+
+async fn note_members(
+    pool: &Pool,
+    listed: &ListedGroup,
+    group: &mut SourceGroup,
+) -> Result<(), SourceError> {
+    let name = || vec![listed.group_id.clone()];
+    let is_classic =
+        listed.group_type.is_empty() || listed.group_type.eq_ignore_ascii_case("classic");
+    if listed.group_type.eq_ignore_ascii_case("consumer") {
+        for described in pool
+            .call(|_| ConsumerGroupDescribeRequest::default().with_group_ids(name()))
+            .await?
+            .groups
+        {
+            check(described.error_code, described.error_message.as_ref())?;
+            for member in described.members {
+                let assigned = member
+                    .assignment
+                    .topic_partitions
+                    .into_iter()
+                    .chain(member.target_assignment.topic_partitions);
+                let topics = assigned
+                    .map(|topic| topic.topic_name)
+                    .chain(member.subscribed_topic_names);
+                group.assigned.extend(topics.map(|name| name.to_string()));
+            }
+        }
+        return Ok(());
+    }
+    if is_classic && listed.protocol_type.as_str() == "consumer" {
+        for described in pool
+            .call(|_| DescribeGroupsRequest::default().with_groups(name()))
+            .await?
+            .groups
+        {
+            check(described.error_code, None)?;
+            let assignments = described
+                .members
+                .into_iter()
+                .map(|member| member.member_assignment);
+            group
+                .assignments
+                .extend(assignments.filter(|assignment| !assignment.is_empty()));
+        }
+    }
+    // During a rebalance, and in other protocols, only the offsets tell what the members read.
+    if group.assignments.is_empty() {
+        group.assigned = group.offsets.iter().map(|one| one.topic.clone()).collect();
+    }
+    Ok(())
+}

@@ -1,0 +1,157 @@
+//! What a mirror asks of the cluster that it copies.
+
+use crate::fetched::Fetched;
+use async_trait::async_trait;
+use bytes::Bytes;
+use imprint_proto::v1;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+/// Why a source has not answered. It may contain the source's own text.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct SourceError(pub String);
+
+/// Why a partition has no batches for an offset.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    #[error(transparent)]
+    Unavailable(#[from] SourceError),
+    #[error("the log starts at offset {start}")]
+    Trimmed { start: u64 },
+    #[error("the log ends before that offset")]
+    Shorter,
+}
+
+/// Selects topics by name.
+pub type Wanted<'a> = &'a (dyn Fn(&str) -> bool + Sync);
+
+/// Another cluster.
+#[async_trait]
+pub trait Source: Send + Sync {
+    /// The state of the wanted topics at some time after the call began.
+    async fn survey(&self, wanted: Wanted<'_>) -> Result<Survey, SourceError>;
+    fn reader(&self, partition: SourcePartition) -> Box<dyn Reader>;
+    async fn groups(&self, query: GroupQuery<'_>) -> Result<Vec<SourceGroup>, SourceError>;
+    /// The bytes of one replica of each topic, as far as the source tells them.
+    async fn sizes(&self, wanted: Wanted<'_>) -> BTreeMap<String, u64>;
+    async fn access(&self) -> Result<Access, SourceError>;
+}
+
+/// Reads one partition as a `read_committed` consumer does.
+#[async_trait]
+pub trait Reader: Send + Sync {
+    /// Batches from the one that holds `offset`, or none. Safe to cancel.
+    async fn read(&mut self, offset: u64, pace: Pace) -> Result<Fetched, ReadError>;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pace {
+    /// Wait about a second for new records.
+    Tail,
+    /// Answer at once.
+    Backlog,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SourcePartition {
+    pub cluster_id: String,
+    pub topic: String,
+    /// As in [`SourceTopic`].
+    pub topic_id: String,
+    pub index: u32,
+}
+
+impl SourcePartition {
+    /// Fails unless these are the ids that the partition had when its mirror was created.
+    ///
+    /// # Errors
+    /// Says which id differs.
+    pub fn check_ids(&self, cluster_id: &str, topic_id: &str) -> Result<(), SourceError> {
+        let (known, has_ids) = (
+            &self.topic_id,
+            !self.topic_id.is_empty() && !topic_id.is_empty(),
+        );
+        Err(SourceError(if cluster_id != self.cluster_id {
+            format!(
+                "the source is cluster {cluster_id:?} now, not {:?}",
+                self.cluster_id
+            )
+        } else if has_ids && topic_id != known {
+            format!(
+                "the topic was deleted and created again at the source: its id is {topic_id}, not {known}"
+            )
+        } else {
+            return Ok(());
+        }))
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Survey {
+    pub cluster_id: String,
+    /// The wanted topics that the link's user can see.
+    pub topics: BTreeMap<String, SourceTopic>,
+    pub missing_rights: Vec<String>,
+}
+
+#[derive(Clone, Debug)]
+pub struct SourceTopic {
+    /// Empty if the source has no topic ids.
+    pub id: String,
+    /// By partition, from the log start offset to the high watermark; `None` where no leader answered.
+    pub logs: Vec<Option<Range<u64>>>,
+    /// The highest leader epoch that a Kafka client can have seen.
+    pub epoch: u32,
+    /// `None` if they can't be read.
+    pub configs: Option<Configs>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Configs {
+    /// Each effective value, and whether the topic has it of its own.
+    Kafka(BTreeMap<String, (String, bool)>),
+    Imprint(BTreeMap<String, String>),
+}
+
+#[derive(Clone, Copy)]
+pub struct GroupQuery<'a> {
+    /// One group instead of all.
+    pub only: Option<&'a str>,
+    pub topics: Wanted<'a>,
+    /// Report members, and offsets that an open transaction may change.
+    pub is_final: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct SourceGroup {
+    pub name: String,
+    /// In the wanted topics.
+    pub offsets: Vec<GroupOffset>,
+    /// Why its offsets are unknown, or not final.
+    pub problem: Option<String>,
+    pub has_members: bool,
+    /// The topics that its members read, as far as that is known.
+    pub assigned: BTreeSet<String>,
+    /// Further assignments, in the classic consumer protocol's encoding.
+    pub assignments: Vec<Bytes>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupOffset {
+    pub topic: String,
+    pub partition: u32,
+    pub next_offset: u64,
+    pub metadata: String,
+    /// As in [`v1::BackupOffset`].
+    pub queue: Bytes,
+}
+
+#[derive(Clone, Debug)]
+pub enum Access {
+    Bindings(Vec<v1::Binding>),
+    /// As in [`v1::Checkpoint`].
+    Users(Bytes),
+}

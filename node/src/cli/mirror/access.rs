@@ -1,0 +1,171 @@
+//! `imprint mirror access`. Rights are not synced, since a source's wildcard would open the local topics too.
+
+use crate::{
+    access::{
+        bindings::{operation_name, resource_name},
+        users::MAX_ACLS_PER_USER,
+    },
+    cli::{acl, bindings, context::Context, exit::CliError, output},
+    private_file, text_file,
+};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use clap::Subcommand;
+use imprint_client::v1;
+use serde::Deserialize;
+use serde_json::json;
+use std::path::{Path, PathBuf};
+
+const MAX_FILE_BYTES: u64 = 64 << 20;
+
+#[derive(Debug, Subcommand)]
+pub enum AccessCommand {
+    /// Write the source's ACL bindings, and an Imprint's users, to a file that only you can read
+    Export {
+        /// Link
+        name: String,
+        /// JSON file to write
+        file: PathBuf,
+    },
+    /// Add the bindings and users of such a file. Existing users and auth.admins stay as they are
+    Import {
+        /// JSON file to read
+        file: PathBuf,
+    },
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AccessFile {
+    #[serde(default)]
+    bindings: Vec<Binding>,
+    #[serde(default)]
+    users: Vec<User>,
+}
+
+/// As [`bindings::value`] writes it.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Binding {
+    principal: String,
+    host: String,
+    permission: String,
+    operation: String,
+    resource: String,
+    name: String,
+    prefix: bool,
+}
+
+#[derive(Deserialize)]
+struct User {
+    name: String,
+    record: String,
+}
+
+impl Binding {
+    fn into_wire(self) -> Result<v1::Binding, String> {
+        let code = |field, given: &str, name: &dyn Fn(i32) -> &'static str| {
+            (2..16)
+                .find(|code| name(*code).eq_ignore_ascii_case(given))
+                .ok_or_else(|| format!("{field} {given:?} is unknown"))
+        };
+        Ok(v1::Binding {
+            deny: code("permission", &self.permission, &|code| {
+                if code == 2 { "deny" } else { "allow" }
+            })? == 2,
+            operation: code("operation", &self.operation, &operation_name)?,
+            resource: code("resource", &self.resource, &|code| {
+                resource_name(code.try_into().unwrap_or_default())
+            })?,
+            principal: self.principal,
+            host: self.host,
+            name: self.name,
+            prefix: self.prefix,
+        })
+    }
+}
+
+pub async fn run(context: &Context, command: AccessCommand) -> Result<(), CliError> {
+    match command {
+        AccessCommand::Export { name, file } => export(context, name, &file).await,
+        AccessCommand::Import { file } => import(context, &file).await,
+    }
+}
+
+async fn export(context: &Context, link: String, file: &Path) -> Result<(), CliError> {
+    let access = context
+        .client
+        .mirrors()
+        .export_access(v1::ExportLinkAccessRequest { link })
+        .await?;
+    let users = access.users.iter().map(|user| json!({ "name": user.name, "acls": acl::value(&user.acls), "record": STANDARD.encode(&user.record) }));
+    let content =
+        json!({ "bindings": bindings::value(&access.bindings), "users": Vec::from_iter(users) });
+    private_file::write(file, &format!("{content:#}\n"), private_file::SECRET)?;
+    let (bindings, users) = (access.bindings.len(), access.users.len());
+    output::document(
+        context.format,
+        &json!({ "bindings": bindings, "users": users }),
+        || {
+            format!(
+                "wrote {bindings} binding(s) and {users} user(s) to {}; a wildcard in it would apply to all topics here\n",
+                file.display()
+            )
+        },
+    )
+}
+
+async fn import(context: &Context, file: &Path) -> Result<(), CliError> {
+    let text = std::fs::File::open(file)
+        .and_then(|open| text_file::read(open, MAX_FILE_BYTES))
+        .map_err(|error| CliError::file(file, error))?;
+    let invalid = |problem: String| CliError::Usage(format!("{}: {problem}", file.display()));
+    let content: AccessFile =
+        serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))?;
+    let mut bindings: Vec<_> = content
+        .bindings
+        .into_iter()
+        .map(Binding::into_wire)
+        .collect::<Result<_, _>>()
+        .map_err(invalid)?;
+    let users =
+        content
+            .users
+            .into_iter()
+            .map(|User { name, record }| match STANDARD.decode(record) {
+                Ok(record) => Ok(v1::ImportUserRequest {
+                    name,
+                    record: record.into(),
+                }),
+                Err(error) => Err(invalid(format!(
+                    "the record of user {name:?} is damaged: {error}"
+                ))),
+            });
+    let users: Vec<_> = users.collect::<Result<_, _>>()?;
+    // Denials go first, so that an interrupted import allows nothing that the source denies.
+    bindings.sort_by_key(|binding| !binding.deny);
+    for some in bindings.chunks(MAX_ACLS_PER_USER) {
+        context.client.access().create_bindings(some.into()).await?;
+    }
+    let (mut added, mut skipped) = (Vec::new(), Vec::new());
+    for user in users {
+        let name = user.name.clone();
+        match context.client.mirrors().import_user(user).await?.imported {
+            true => added.push(name),
+            false => skipped.push(name),
+        }
+    }
+    output::document(
+        context.format,
+        &json!({ "bindings": bindings.len(), "users": added, "skipped_users": skipped }),
+        || {
+            let skipped = skipped
+                .iter()
+                .map(|name| format!("user {name} exists here, and stays as it is"));
+            super::lines(skipped.chain([format!(
+                "added {} binding(s) and {} user(s)",
+                bindings.len(),
+                added.len()
+            )]))
+        },
+    )
+}

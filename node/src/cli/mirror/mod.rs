@@ -1,0 +1,247 @@
+//! `imprint mirror`: links that copy topics from another cluster.
+
+mod access;
+mod link;
+mod status;
+mod switch;
+
+use super::{context::Context, exit::CliError, output};
+use clap::{Args, Subcommand};
+use imprint_client::v1;
+use serde_json::json;
+
+/// What to do with a link or its mirrors.
+#[derive(Debug, Subcommand)]
+pub enum MirrorCommand {
+    /// Create a link, which copies topics and group offsets from another cluster. They are read-only until promoted
+    #[command(
+        after_help = "  imprint mirror create old --kafka kafka1:9092 --topics '*' --dry-run"
+    )]
+    Create(link::CreateArgs),
+    /// Show the state and lag of links and their mirrors
+    #[command(alias = "list")]
+    Status {
+        /// Link [default: all]
+        name: Option<String>,
+    },
+    /// Copy more topics through a link
+    Add {
+        /// Link
+        name: String,
+        /// Names, in which * stands for any text. A full name also brings back a mirror that was deleted here
+        #[arg(required = true, value_name = "PATTERN", value_delimiter = ',')]
+        topics: Vec<String>,
+    },
+    /// Change a link's rate, or the address of its source
+    Update(link::UpdateArgs),
+    /// Compare mirrors with their source, record by record; exit status 5 if they differ
+    Verify {
+        #[command(flatten)]
+        mirrors: Selection,
+        /// Compare only about this much at the end of each partition, unless the mirror is suspect
+        #[arg(long, value_name = "SIZE", value_parser = switch::size)]
+        last: Option<u64>,
+    },
+    /// Copy the final offsets of a consumer group that is stopped on both sides
+    MoveGroup {
+        /// Consumer group
+        group: String,
+        /// Link [default: the only one]
+        #[arg(long)]
+        link: Option<String>,
+        /// Replace offsets that were committed here, as by a trial run
+        #[arg(long)]
+        overwrite: bool,
+    },
+    /// Make mirrors writable, once they equal a source that is no longer written; exit status 5 if they differ
+    Promote(switch::PromoteArgs),
+    /// Make mirrors writable without asking the source. What they have not copied is lost
+    #[command(alias = "fail-over")]
+    Failover(switch::FailoverArgs),
+    /// Let halted or sealed mirrors go on
+    Resume {
+        #[command(flatten)]
+        mirrors: Selection,
+        /// Where the source has deleted records that were not copied, delete the older ones here and go on
+        #[arg(long)]
+        skip: bool,
+        /// Skip the confirmation
+        #[arg(long, short = 'y')]
+        yes: bool,
+    },
+    /// Apply the source's changes of settings that could delete records
+    Accept {
+        #[command(flatten)]
+        mirrors: Selection,
+        /// Skip the confirmation
+        #[arg(long, short = 'y')]
+        yes: bool,
+    },
+    /// Delete a link whose topics are all promoted or deleted
+    Delete {
+        /// Link
+        name: String,
+    },
+    /// Copy the source's rights and users, through a file that you can review
+    #[command(subcommand)]
+    Access(access::AccessCommand),
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct Selection {
+    /// Mirrors, in whose names * stands for any text [default: all]
+    #[arg(value_name = "TOPIC", value_delimiter = ',')]
+    topics: Vec<String>,
+    /// Only the mirrors of this link
+    #[arg(long)]
+    link: Option<String>,
+}
+
+impl Selection {
+    fn to_wire(&self) -> Option<v1::MirrorSelection> {
+        Some(v1::MirrorSelection {
+            link: self.link.clone().unwrap_or_default(),
+            topics: self.topics.clone(),
+        })
+    }
+
+    /// A switch cannot be undone, so it is never about all mirrors by default.
+    fn check_given(&self) -> Result<(), CliError> {
+        match self.topics.is_empty() && self.link.is_none() {
+            true => Err(CliError::Usage(
+                "name the topics, such as '*', or their link with --link".to_owned(),
+            )),
+            false => Ok(()),
+        }
+    }
+
+    async fn mirrors(&self, context: &Context) -> Result<Vec<v1::Mirror>, CliError> {
+        let links = context
+            .client
+            .mirrors()
+            .list_links(v1::ListLinksRequest {
+                name: self.link.clone().unwrap_or_default(),
+            })
+            .await?
+            .links;
+        let is_named = |mirror: &v1::Mirror| {
+            self.topics
+                .iter()
+                .any(|pattern| crate::controller::mirrors::matches(pattern, &mirror.topic))
+        };
+        Ok(links
+            .into_iter()
+            .flat_map(|link| link.mirrors)
+            .filter(|mirror| self.topics.is_empty() || is_named(mirror))
+            .collect())
+    }
+}
+
+pub async fn run(context: &Context, command: MirrorCommand) -> Result<(), CliError> {
+    let client = context.client.mirrors();
+    match command {
+        MirrorCommand::Create(args) => link::create(context, args).await,
+        MirrorCommand::Status { name } => status::show(context, name.unwrap_or_default()).await,
+        MirrorCommand::Add { name, topics } => {
+            link::update(
+                context,
+                v1::UpdateLinkRequest {
+                    name,
+                    add_topics: link::trimmed(topics),
+                    ..Default::default()
+                },
+            )
+            .await
+        }
+        MirrorCommand::Update(args) => link::update(context, args.into_request()?).await,
+        MirrorCommand::Verify { mirrors, last } => {
+            switch::verify(context, &mirrors, last.unwrap_or(0)).await
+        }
+        MirrorCommand::MoveGroup {
+            group,
+            link,
+            overwrite,
+        } => {
+            switch::move_group(
+                context,
+                v1::MoveGroupRequest {
+                    link: link.unwrap_or_default(),
+                    group,
+                    overwrite,
+                },
+            )
+            .await
+        }
+        MirrorCommand::Promote(args) => switch::promote(context, args).await,
+        MirrorCommand::Failover(args) => switch::fail_over(context, args).await,
+        MirrorCommand::Resume { mirrors, skip, yes } => {
+            if skip {
+                super::confirm::confirm("Delete the records here that lie before a gap?", yes)?;
+            }
+            let resumed = client
+                .resume(v1::ResumeMirrorsRequest {
+                    mirrors: mirrors.to_wire(),
+                    skip,
+                })
+                .await?;
+            changed(
+                context,
+                "resumed",
+                &resumed.topics,
+                "no mirror is halted or sealed",
+            )
+        }
+        MirrorCommand::Accept { mirrors, yes } => {
+            let pending = Vec::from_iter(
+                mirrors
+                    .mirrors(context)
+                    .await?
+                    .iter()
+                    .filter_map(status::pending),
+            );
+            if !pending.is_empty() {
+                pending.iter().for_each(|line| output::say(line));
+                super::confirm::confirm("Apply these settings? They can delete records.", yes)?;
+            }
+            let accepted = client
+                .accept_settings(v1::AcceptMirrorSettingsRequest {
+                    mirrors: mirrors.to_wire(),
+                })
+                .await?;
+            changed(
+                context,
+                "accepted the settings of",
+                &accepted.topics,
+                "no setting waits",
+            )
+        }
+        MirrorCommand::Delete { name } => {
+            client
+                .delete_link(v1::DeleteLinkRequest { name: name.clone() })
+                .await?;
+            output::document(context.format, &json!({ "deleted": name }), || {
+                format!("deleted link {name}\n")
+            })
+        }
+        MirrorCommand::Access(command) => access::run(context, command).await,
+    }
+}
+
+fn changed(context: &Context, verb: &str, topics: &[String], none: &str) -> Result<(), CliError> {
+    output::document(
+        context.format,
+        &json!({ "topics": topics }),
+        || match topics {
+            [] => format!("{none}\n"),
+            _ => lines(topics.iter().map(|topic| format!("{verb} {topic}"))),
+        },
+    )
+}
+
+/// Each may hold a source's text, which must not begin a line of its own.
+fn lines(lines: impl IntoIterator<Item = String>) -> String {
+    lines
+        .into_iter()
+        .map(|line| crate::escape::line(&line) + "\n")
+        .collect()
+}

@@ -1,0 +1,110 @@
+//! `imprint mirror status`.
+
+use super::lines;
+use crate::{
+    cli::{
+        context::Context,
+        exit::CliError,
+        output::{self, or_dash, table},
+    },
+    link_view,
+    retention::format,
+};
+use imprint_client::v1;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+pub async fn show(context: &Context, name: String) -> Result<(), CliError> {
+    let links = context
+        .client
+        .mirrors()
+        .list_links(v1::ListLinksRequest { name })
+        .await?
+        .links;
+    output::document(
+        context.format,
+        &Value::from_iter(links.iter().map(link_view::value)),
+        || match &links[..] {
+            [] => "there is no link; `imprint mirror create` makes one\n".to_owned(),
+            links => output::joined(links.iter().map(describe), "\n"),
+        },
+    )
+}
+
+fn age(ms: u64) -> String {
+    match ms {
+        0 => "0s".to_owned(),
+        ms => format::duration(ms.saturating_mul(1000)),
+    }
+}
+
+pub fn pending(mirror: &v1::Mirror) -> Option<String> {
+    let settings = BTreeMap::from_iter(&mirror.pending_settings).into_iter();
+    let settings = settings.map(|(name, value)| {
+        format!(
+            "{name}={}",
+            if value.is_empty() {
+                "the default"
+            } else {
+                value
+            }
+        )
+    });
+    (!mirror.pending_settings.is_empty()).then(|| {
+        format!(
+            "{}: the source has {}",
+            mirror.topic,
+            output::joined(settings, ", ")
+        )
+    })
+}
+
+pub fn describe(link: &v1::Link) -> String {
+    let offsets = link
+        .checkpoint_age_ms
+        .map_or("no group offsets yet".to_owned(), |ms| {
+            format!("group offsets from {} ago", age(ms))
+        });
+    let title = format!(
+        "link {} from {}: {offsets}",
+        link.name,
+        link_view::source(link)
+    );
+    let is_live = |mirror: &v1::Mirror| mirror.state() != v1::MirrorState::Promoted;
+    let mirrors = table! {
+        for mirror in &link.mirrors,
+        "TOPIC" => mirror.topic,
+        "STATE" => link_view::state_name(mirror.state()),
+        "PARTITIONS" => mirror.partitions,
+        "LAG" => or_dash(mirror.lag_records),
+        "BEHIND" => or_dash(is_live(mirror).then(|| age(mirror.lag_ms))),
+    };
+    let notes = link.mirrors.iter().flat_map(|mirror| {
+        let topic = &mirror.topic;
+        [
+            (!mirror.problem.is_empty()).then(|| format!("{topic}: {}", mirror.problem)),
+            mirror.suspect.then(|| {
+                format!("{topic}: it may differ from the source; run `imprint mirror verify`")
+            }),
+            (mirror.skipped_records > 0).then(|| {
+                format!(
+                    "{topic}: the source deleted {} offset(s) before they were copied",
+                    mirror.skipped_records
+                )
+            }),
+            pending(mirror).map(|line| format!("{line}; see `imprint mirror accept`")),
+        ]
+    });
+    let skipped = BTreeMap::from_iter(&link.skipped)
+        .into_iter()
+        .filter(|(topic, _)| !topic.starts_with("__"));
+    let skipped = skipped.map(|(topic, why)| format!("{topic} is skipped: {why}"));
+    lines([title])
+        + &mirrors
+        + &lines(
+            notes
+                .flatten()
+                .chain(skipped)
+                .chain(link.problems.iter().cloned()),
+        )
+}

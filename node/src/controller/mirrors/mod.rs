@@ -1,0 +1,316 @@
+//! Links to other clusters, and the topics that mirror theirs. `links` and `topics` have the commands.
+//!
+//! A topic is a mirror from the command that creates it until the one that promotes it, so no node can know the topic without
+//! knowing that it is read-only.
+
+pub(crate) mod links;
+pub(crate) mod settings;
+#[cfg(test)]
+mod tests;
+pub(crate) mod topics;
+
+use super::{ControllerState, TopicRecord, settings::Settings};
+use crate::failure::{Failure, Subreason};
+use imprint_proto::{envelope, v1};
+use imprint_raft::planted::Bug;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// Beyond that, a deleted mirror's name may be forgotten, and the topic copied again.
+const MAX_DELETED_NAMES: usize = 10_000;
+
+envelope! {
+    /// A section of the controller's state.
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub(crate) struct MirrorsRecord: version 0, compat 0 {
+        links: BTreeMap<String, LinkRecord>,
+        /// By topic name. A record stays until its topic is deleted.
+        topics: BTreeMap<String, MirrorRecord>,
+        /// The ids of the partitions of mirrors that are not promoted.
+        read_only: BTreeSet<u64>,
+        /// The highest of any link so far. Nodes issue no lower id.
+        first_producer_id: u64,
+    }
+}
+
+envelope! {
+    /// Exactly one of the three names is set.
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub(crate) struct SourceRecord: version 0, compat 0 {
+        kafka: String,
+        imprint: String,
+        file: String,
+        allow_open: bool,
+    }
+}
+
+envelope! {
+    /// What the operator has asked for.
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub(crate) struct LinkSpec: version 0, compat 0 {
+        source: SourceRecord,
+        cluster_id: String,
+        topics: Vec<String>,
+        follow_trims: Vec<String>,
+        bytes_per_second: u64,
+        replication: u32,
+        tiered: bool,
+    }
+}
+
+envelope! {
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub(crate) struct LinkRecord: version 0, compat 0 {
+        spec: LinkSpec,
+        /// The source may have issued any lower id. The one just below is that of the link's markers. No two links have the same.
+        first_producer_id: u64,
+        /// Mirrors that were deleted here.
+        deleted: BTreeSet<String>,
+        /// When the offsets of the last stored checkpoint were read; 0 before the first.
+        checkpoint_us: u64,
+    }
+}
+
+envelope! {
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct Halt: version 0, compat 0 {
+        reason: String,
+        /// The source has another history, so the mirror cannot be resumed.
+        is_final: bool,
+    }
+}
+
+envelope! {
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub(crate) struct MirrorPartition: version 0, compat 0 {
+        /// The source's log start offset in the last stored checkpoint. Nothing from here on may be deleted.
+        floor: u64,
+        /// The end of the last gap that the source's retention has left. The log is trimmed to here.
+        skipped_to: u64,
+        /// The records below it have been compared.
+        verified: u64,
+        /// The end of the log at the promotion.
+        promoted_end: u64,
+    }
+}
+
+envelope! {
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub(crate) struct MirrorRecord: version 0, compat 0 {
+        /// Empty once the link is deleted.
+        link: String,
+        topic_id: u64,
+        source_id: String,
+        /// As in the link's record.
+        first_producer_id: u64,
+        partitions: Vec<MirrorPartition>,
+        /// No checkpoint has covered it yet.
+        is_copying: bool,
+        halt: Option<Halt>,
+        /// The attempt to promote it that has stopped the copying.
+        sealed_by: Option<u64>,
+        promoted_us: Option<u64>,
+        is_suspect: bool,
+        /// Counts the events that void a verification.
+        doubts: u64,
+        /// It has all that the source had at this time.
+        current_us: u64,
+        /// The source's `delete.retention.ms`, if it compacts the topic or once did.
+        tombstone_ms: Option<u64>,
+        skipped_offsets: u64,
+        /// The settings as the link has last set them. One that differs from the topic's was set here.
+        copied: Settings,
+        /// The source's values that wait to be accepted; empty: the default.
+        pending: Settings,
+        /// Of the source's settings that were synced last.
+        settings_digest: u64,
+    }
+}
+
+/// Whether `name` fits a pattern in which `*` stands for any text.
+pub(crate) fn matches(pattern: &str, name: &str) -> bool {
+    let Some((first, rest)) = pattern.split_once('*') else {
+        return pattern == name;
+    };
+    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let inner = name
+        .strip_prefix(first)
+        .and_then(|name| name.strip_suffix(last));
+    let find = |inner| {
+        middle
+            .split('*')
+            .try_fold(inner, |rest: &str, part| Some(rest.split_once(part)?.1))
+    };
+    inner.and_then(find).is_some()
+}
+
+pub(crate) fn refused(message: impl Into<String>) -> Failure {
+    Subreason::MirrorRefused.failure(message)
+}
+
+impl LinkSpec {
+    pub fn matches(&self, name: &str) -> bool {
+        self.topics.iter().any(|pattern| matches(pattern, name))
+    }
+
+    pub fn follows_trims(&self, name: &str) -> bool {
+        self.follow_trims
+            .iter()
+            .any(|pattern| matches(pattern, name))
+    }
+}
+
+impl MirrorRecord {
+    pub fn state(&self) -> v1::MirrorState {
+        match self {
+            Self {
+                promoted_us: Some(_),
+                ..
+            } => v1::MirrorState::Promoted,
+            Self {
+                sealed_by: Some(_), ..
+            } => v1::MirrorState::Sealing,
+            Self { halt: Some(_), .. } => v1::MirrorState::Halted,
+            Self {
+                is_copying: true, ..
+            } => v1::MirrorState::Copying,
+            _ => v1::MirrorState::Mirroring,
+        }
+    }
+
+    pub fn is_promoted(&self) -> bool {
+        self.promoted_us.is_some()
+    }
+
+    /// Whether its leaders fetch.
+    pub fn follows(&self) -> bool {
+        matches!(
+            self.state(),
+            v1::MirrorState::Copying | v1::MirrorState::Mirroring
+        )
+    }
+}
+
+impl MirrorsRecord {
+    pub fn link(&self, name: &str) -> Result<&LinkRecord, Failure> {
+        self.links.get(name).ok_or_else(|| no_link(name))
+    }
+
+    /// Promoted or not.
+    pub fn of(&self, topic: &TopicRecord) -> Option<&MirrorRecord> {
+        self.topics
+            .get(&topic.name)
+            .filter(|mirror| mirror.topic_id == topic.topic_id)
+    }
+
+    pub fn of_link<'a>(
+        &'a self,
+        link: &'a str,
+    ) -> impl Iterator<Item = (&'a String, &'a MirrorRecord)> {
+        self.topics
+            .iter()
+            .filter(move |(_, mirror)| mirror.link == link)
+    }
+
+    pub fn unpromoted(&self, topic: &TopicRecord) -> Option<&MirrorRecord> {
+        self.of(topic).filter(|mirror| !mirror.is_promoted())
+    }
+
+    pub fn check_writable(&self, topic: &TopicRecord) -> Result<(), Failure> {
+        match self
+            .unpromoted(topic)
+            .filter(|_| !Bug::MirrorAcceptsWrites.is_planted())
+        {
+            None => Ok(()),
+            Some(mirror) => Err(Subreason::TopicIsMirror.failure(format!(
+                "topic {:?} is a mirror of link {:?}, and read-only until `imprint mirror promote`",
+                topic.name, mirror.link
+            ))),
+        }
+    }
+
+    /// The offset up to which a partition may be trimmed.
+    pub fn trim_limit(&self, topic: &TopicRecord, index: u32) -> u64 {
+        let floor = |mirror: &MirrorRecord| {
+            mirror
+                .partitions
+                .get(index as usize)
+                .map_or(0, |partition| partition.floor)
+        };
+        self.unpromoted(topic).map_or(u64::MAX, floor)
+    }
+
+    /// Whether a consumer group's offset may yet arrive from the source. Its consumer would otherwise reset its position.
+    pub fn awaits_offsets(&self, topic: &str) -> bool {
+        self.topics
+            .get(topic)
+            .is_some_and(|mirror| mirror.is_copying && !mirror.is_promoted())
+    }
+
+    /// Whether a link would create this topic if the source had it.
+    pub fn reserves(&self, name: &str) -> bool {
+        self.links
+            .values()
+            .any(|link| link.why_not_new(name).is_none() && link.spec.matches(name))
+    }
+}
+
+impl LinkRecord {
+    fn why_not_new(&self, name: &str) -> Option<&'static str> {
+        if self.deleted.contains(name) {
+            return Some(
+                "its mirror was deleted here; `imprint mirror add` with its name brings it back",
+            );
+        }
+        let is_internal =
+            name.starts_with("__") && !self.spec.topics.iter().any(|pattern| pattern == name);
+        is_internal.then_some("it is internal; `imprint mirror add` with its name copies it")
+    }
+}
+
+fn no_link(name: &str) -> Failure {
+    Subreason::LinkNotFound.failure(format!(
+        "there is no link {name:?}; `imprint mirror status` lists them"
+    ))
+}
+
+impl ControllerState {
+    /// Why a link does not copy a topic that its patterns match.
+    pub(crate) fn why_not_mirrored(
+        &self,
+        link_name: &str,
+        link: &LinkRecord,
+        topic: &str,
+    ) -> Option<String> {
+        match self.sections.mirrors.topics.get(topic) {
+            Some(mirror) if mirror.link == link_name => None,
+            _ if self.topics.contains_key(topic) => {
+                Some("a topic of that name exists here".to_owned())
+            }
+            _ => match super::settings::check_name(topic) {
+                Ok(()) => link.why_not_new(topic).map(str::to_owned),
+                Err(refusal) => Some(refusal.problem),
+            },
+        }
+    }
+
+    /// For a deleted topic.
+    pub(super) fn forget_mirror(&mut self, topic: &TopicRecord) {
+        if self.sections.mirrors.of(topic).is_none() {
+            return;
+        }
+        let mirrors = Arc::make_mut(&mut self.sections.mirrors);
+        for partition in &topic.partitions {
+            mirrors.read_only.remove(&partition.partition_id);
+        }
+        let mirror = mirrors.topics.remove(&topic.name).unwrap_or_default();
+        if let Some(link) = mirrors.links.get_mut(&mirror.link) {
+            if link.deleted.len() >= MAX_DELETED_NAMES {
+                link.deleted.pop_first();
+            }
+            link.deleted.insert(topic.name.clone());
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Hands a source's rights and users to the operator, and takes back the users that have been reviewed.
+
+use super::{Mirrors, sync::in_time};
+use crate::{
+    access::{bindings::Binding, users::Users},
+    controller::mirrors::links::ImportUsers,
+    failure::Failure,
+    request_context::CallContext,
+};
+use imprint_mirror::Access;
+use imprint_proto::{envelope, v1};
+
+/// One user with the tokens, and nothing else.
+fn only(users: &Users, name: &str) -> Users {
+    let mut only = Users::default();
+    only.by_name.extend(
+        users
+            .by_name
+            .get(name)
+            .map(|user| (name.to_owned(), user.clone())),
+    );
+    only.tokens.extend(
+        users
+            .tokens
+            .iter()
+            .filter(|(_, token)| token.user == name)
+            .map(|(id, token)| (id.clone(), token.clone())),
+    );
+    only
+}
+
+impl Mirrors {
+    pub async fn export_access(
+        &self,
+        request: v1::ExportLinkAccessRequest,
+        context: &CallContext,
+    ) -> Result<v1::ExportLinkAccessResponse, Failure> {
+        let state = self.fresh_state(context).await?;
+        let client = self
+            .client_of(
+                &request.link,
+                &state.sections.mirrors.link(&request.link)?.spec.source,
+            )
+            .await?;
+        let users: Users = match in_time(context, client.source.access()).await? {
+            Access::Bindings(bindings) => {
+                return Ok(v1::ExportLinkAccessResponse {
+                    bindings,
+                    users: Vec::new(),
+                });
+            }
+            Access::Users(bytes) => {
+                envelope::decode_checked(bytes).map_err(super::sources::unavailable)?
+            }
+        };
+        let exported = |name: &String| {
+            let only = only(&users, name);
+            v1::ExportedUser {
+                name: name.clone(),
+                acls: only.acls_of(None),
+                record: only.export(),
+            }
+        };
+        Ok(v1::ExportLinkAccessResponse {
+            bindings: users.bindings.sorted.iter().map(Binding::to_wire).collect(),
+            users: users.by_name.keys().map(exported).collect(),
+        })
+    }
+
+    pub async fn import_user(
+        &self,
+        request: v1::ImportUserRequest,
+        context: &CallContext,
+    ) -> Result<v1::ImportUserResponse, Failure> {
+        let users = envelope::decode_checked(request.record)
+            .map_err(|error| Failure::invalid("record", error.to_string()))?;
+        let (name, users) = (&request.name, only(&users, &request.name));
+        if users.by_name.is_empty() {
+            return Err(Failure::invalid(
+                "record",
+                format!("it is not that of user {name:?}"),
+            ));
+        }
+        let imported = !self
+            .fresh_state(context)
+            .await?
+            .sections
+            .users
+            .by_name
+            .contains_key(name)
+            && !self.node.access.is_admin(name);
+        if imported {
+            self.control.mutate(ImportUsers { users }, context).await?;
+        }
+        Ok(v1::ImportUserResponse { imported })
+    }
+}

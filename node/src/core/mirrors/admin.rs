@@ -1,0 +1,257 @@
+//! Creates, changes and deletes links, and resumes their mirrors.
+
+use super::{
+    Mirrors, names, select,
+    sources::SourceClient,
+    sync::{Skipped, in_time, survey_link},
+};
+use crate::{
+    controller::{
+        mirrors::{
+            LinkRecord, LinkSpec, SourceRecord,
+            links::{CreateLink, DeleteLink, UpdateLink},
+            refused,
+            settings::AcceptSettings,
+            topics::ResumeMirrors,
+        },
+        settings,
+    },
+    failure::Failure,
+    request_context::CallContext,
+    tiering::NO_BUCKET,
+};
+use imprint_mirror::{SourceTopic, Survey};
+use imprint_proto::{ids::NodeId, v1};
+use std::ops::Range;
+
+/// Streams trims these topics itself.
+const FOLLOW_TRIMS: &str = "*-repartition";
+/// A source that has issued fewer ids than the least cannot have issued a later local one.
+const SKIPPED_PRODUCER_IDS: Range<u64> = 1 << 40..1 << 48;
+
+impl Mirrors {
+    pub async fn create_link(
+        &self,
+        request: v1::CreateLinkRequest,
+        context: &CallContext,
+    ) -> Result<v1::CreateLinkResponse, Failure> {
+        let name = request.name;
+        settings::check_name(&name).map_err(|refusal| {
+            Failure::invalid(
+                "name",
+                refusal.problem.replace("a topic name", "a link name"),
+            )
+        })?;
+        let spec = LinkSpec {
+            source: SourceRecord::from_wire(request.source)?,
+            cluster_id: String::new(),
+            topics: request.topics,
+            follow_trims: Some(request.follow_trims)
+                .filter(|given| !given.is_empty())
+                .unwrap_or_else(|| vec![FOLLOW_TRIMS.to_owned()]),
+            bytes_per_second: request.bytes_per_second,
+            replication: request.replication,
+            tiered: request.tiered,
+        };
+        spec.check()?;
+        let client = self.new_client(&spec.source).await?;
+        let state = self.fresh_state(context).await?;
+        let nodes = state.placeable_nodes().len();
+        if spec.replication as usize > nodes {
+            return Err(Failure::invalid(
+                "replication",
+                format!("{} exceeds the {nodes} registered nodes", spec.replication),
+            ));
+        }
+        if spec.tiered && state.sections.tiering.url.is_none() {
+            return Err(Failure::invalid("tiered", NO_BUCKET));
+        }
+        let mut link = LinkRecord {
+            spec,
+            ..state
+                .sections
+                .mirrors
+                .links
+                .get(&name)
+                .cloned()
+                .unwrap_or_default()
+        };
+        let (at_us, patience) = (
+            self.clock.now_micros(),
+            context.within(context.left() * 3 / 4),
+        );
+        let (survey, skipped) = survey_link(&client, &state, (&name, &link), &patience).await?;
+        let mut plan = self
+            .plan(&client, &link.spec, &survey, skipped, &patience)
+            .await;
+        if let (false, Some(right)) = (request.dry_run, survey.missing_rights.first()) {
+            return Err(refused(format!(
+                "the link's user lacks {right}; --dry-run lists all that is missing"
+            )));
+        }
+        link.spec.cluster_id = survey.cluster_id.clone();
+        let Range { start, end } = SKIPPED_PRODUCER_IDS;
+        let create = CreateLink {
+            name: name.clone(),
+            spec: link.spec,
+            skipped_producer_ids: start + self.entropy.next_u64() % (end - start),
+        };
+        self.control
+            .mutate_or_preview(create, request.dry_run, context)
+            .await?;
+        if !request.dry_run {
+            // The link's steward does what is left.
+            let synced =
+                tokio::time::timeout(context.left() / 2, self.sync(&name, &survey, at_us)).await;
+            let state = self.node.controller();
+            for problem in synced.unwrap_or_default() {
+                let is_about = |topic: &&mut v1::PlannedMirror| {
+                    !state.topics.contains_key(&topic.name)
+                        && problem.contains(&format!("{:?}", topic.name))
+                };
+                plan.topics
+                    .iter_mut()
+                    .filter(is_about)
+                    .for_each(|topic| topic.notes.push(problem.clone()));
+            }
+        }
+        Ok(plan)
+    }
+
+    async fn plan(
+        &self,
+        client: &SourceClient,
+        spec: &LinkSpec,
+        survey: &Survey,
+        skipped: Skipped,
+        context: &CallContext,
+    ) -> v1::CreateLinkResponse {
+        let wanted = |name: &str| survey.topics.contains_key(name);
+        let sizes = tokio::time::timeout(context.left() / 2, client.source.sizes(&wanted))
+            .await
+            .unwrap_or_default();
+        let planned = |(name, topic): (&String, &SourceTopic)| v1::PlannedMirror {
+            name: name.clone(),
+            partitions: topic.logs.len() as u32,
+            offsets: topic.logs.iter().flatten().fold(0, |sum, log| {
+                sum.saturating_add(log.end.saturating_sub(log.start))
+            }),
+            bytes: sizes.get(name).copied(),
+            notes: topic
+                .configs
+                .as_ref()
+                .map(|configs| self.translate(configs).notes)
+                .unwrap_or_default(),
+        };
+        let state = self.node.controller();
+        let disks = state
+            .nodes
+            .keys()
+            .map(|node: &NodeId| self.disks.disk_status(*node));
+        v1::CreateLinkResponse {
+            source_cluster_id: survey.cluster_id.clone(),
+            topics: survey.topics.iter().map(planned).collect(),
+            skipped: skipped.into_iter().collect(),
+            missing_rights: survey.missing_rights.clone(),
+            needed_bytes: sizes
+                .values()
+                .fold(0_u64, |sum, bytes| sum.saturating_add(*bytes))
+                .saturating_mul(self.replication_of(spec)),
+            free_bytes: disks.fold(0, |sum, disk| {
+                sum.saturating_add(disk.free_bytes.saturating_sub(disk.soft_floor_bytes))
+            }),
+        }
+    }
+
+    pub async fn update_link(
+        &self,
+        request: v1::UpdateLinkRequest,
+        context: &CallContext,
+    ) -> Result<v1::UpdateLinkResponse, Failure> {
+        let state = self.fresh_state(context).await?;
+        let known = &state.sections.mirrors.link(&request.name)?.spec.cluster_id;
+        let source = request
+            .source
+            .map(|source| SourceRecord::from_wire(Some(source)))
+            .transpose()?;
+        if let Some(source) = &source {
+            let client = self.new_client(source).await?;
+            let found = in_time(
+                &context.within(context.left() / 2),
+                client.source.survey(&|_| false),
+            )
+            .await?
+            .cluster_id;
+            if found != *known {
+                return Err(refused(format!(
+                    "that is cluster {found:?}, and the link copies {known:?}"
+                )));
+            }
+        }
+        let update = UpdateLink {
+            name: request.name,
+            add_topics: request.add_topics,
+            source,
+            bytes_per_second: request.bytes_per_second,
+        };
+        self.control
+            .mutate(update, context)
+            .await
+            .map(|_| v1::UpdateLinkResponse {})
+    }
+
+    pub async fn delete_link(
+        &self,
+        request: v1::DeleteLinkRequest,
+        context: &CallContext,
+    ) -> Result<v1::DeleteLinkResponse, Failure> {
+        self.fresh_state(context)
+            .await?
+            .sections
+            .mirrors
+            .link(&request.name)?;
+        self.control
+            .mutate(DeleteLink { name: request.name }, context)
+            .await
+            .map(|_| v1::DeleteLinkResponse {})
+    }
+
+    pub async fn resume(
+        &self,
+        request: v1::ResumeMirrorsRequest,
+        context: &CallContext,
+    ) -> Result<v1::ResumeMirrorsResponse, Failure> {
+        let state = self.fresh_state(context).await?;
+        let mut mirrors = select(&state, request.mirrors.as_ref())?;
+        mirrors.retain(|one| {
+            one.find(&state)
+                .is_ok_and(|mirror| !mirror.follows() && !mirror.is_promoted())
+        });
+        let topics = names(&mirrors);
+        self.control
+            .mutate(
+                ResumeMirrors {
+                    mirrors,
+                    skip: request.skip,
+                },
+                context,
+            )
+            .await
+            .map(|_| v1::ResumeMirrorsResponse { topics })
+    }
+
+    pub async fn accept_settings(
+        &self,
+        request: v1::AcceptMirrorSettingsRequest,
+        context: &CallContext,
+    ) -> Result<v1::AcceptMirrorSettingsResponse, Failure> {
+        let state = self.fresh_state(context).await?;
+        let mut mirrors = select(&state, request.mirrors.as_ref())?;
+        mirrors.retain(|one| !state.pending_settings(&one.name).is_empty());
+        let topics = names(&mirrors);
+        self.control
+            .mutate(AcceptSettings { mirrors }, context)
+            .await
+            .map(|_| v1::AcceptMirrorSettingsResponse { topics })
+    }
+}

@@ -1,0 +1,136 @@
+//! What this node's copiers and stewards know, for status, health and metrics.
+
+use crate::core::LocalNode;
+use imprint_proto::{envelope, ids::GroupId};
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::time::Instant;
+
+/// A copier that has everything learns only this often that nothing is new.
+const IDLE_GRACE: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Default)]
+pub(crate) struct Board {
+    /// By partition id, for the mirrors' partitions that this node leads.
+    slots: Mutex<BTreeMap<u64, Arc<Slot>>>,
+    /// By link, while this node leads the controller.
+    pub notes: Mutex<BTreeMap<String, LinkNotes>>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Slot {
+    /// Held from the check that the mirror may append until the outcome of those appends.
+    pub appending: tokio::sync::Mutex<()>,
+    pub known: Mutex<Known>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Known {
+    /// The source's last high watermark.
+    pub source_end: Option<u64>,
+    /// The partition has all that the source had then.
+    pub current_at: Option<Instant>,
+    /// Why the last attempt to copy failed, and since when they do.
+    pub problem: Option<(String, Instant)>,
+}
+
+envelope! {
+    /// A mirror's partition, as its leader reports it.
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub(crate) struct Progress: version 0, compat 0 {
+        /// Its high watermark.
+        end: u64,
+        source_end: Option<u64>,
+        /// `None` until this leader has caught up once.
+        lag_ms: Option<u64>,
+        problem: String,
+        problem_ms: u64,
+    }
+}
+
+envelope! {
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub(crate) struct LinkNotes: version 0, compat 0 {
+        problems: Vec<String>,
+        skipped: BTreeMap<String, String>,
+        /// By partition id, the source's high watermarks in the last survey.
+        source_ends: BTreeMap<u64, u64>,
+    }
+}
+
+envelope! {
+    /// Of one node, or merged.
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub(crate) struct MirrorReport: version 0, compat 0 {
+        /// By partition id.
+        partitions: BTreeMap<u64, Progress>,
+        links: BTreeMap<String, LinkNotes>,
+    }
+}
+
+fn millis_since(at: Instant) -> u64 {
+    u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)
+}
+
+impl Progress {
+    pub fn lag_records(&self) -> Option<u64> {
+        self.source_end.map(|end| end.saturating_sub(self.end))
+    }
+
+    /// `current_us` is the mirror's, which a new leader has to go by.
+    pub fn lag_ms_or(&self, current_us: u64, now_us: u64) -> u64 {
+        let stored = now_us.saturating_sub(current_us) / 1000;
+        self.lag_ms.map_or(stored, |own| own.min(stored))
+    }
+}
+
+impl Board {
+    pub(super) fn slot(&self, partition_id: u64) -> Arc<Slot> {
+        Arc::clone(self.slots.lock().entry(partition_id).or_default())
+    }
+
+    /// A slot stays while somebody holds it, so that a partition never has two.
+    pub(super) fn drop_unused_slots(&self) {
+        self.slots
+            .lock()
+            .retain(|_, slot| Arc::strong_count(slot) > 1);
+    }
+}
+
+impl LocalNode {
+    pub(crate) fn mirror_report(&self) -> MirrorReport {
+        let slots = self.mirrors.slots.lock().clone();
+        let progress = |(id, slot): (u64, Arc<Slot>)| {
+            let (end, known) = (
+                self.led_replica(GroupId(id))?.offsets().commit,
+                slot.known.lock(),
+            );
+            let has_all = known.source_end.is_some_and(|source_end| source_end <= end);
+            let progress = Progress {
+                end,
+                source_end: known.source_end,
+                lag_ms: known.current_at.map(|at| {
+                    if has_all && at.elapsed() < IDLE_GRACE {
+                        0
+                    } else {
+                        millis_since(at)
+                    }
+                }),
+                problem: known
+                    .problem
+                    .as_ref()
+                    .map(|(text, _)| text.clone())
+                    .unwrap_or_default(),
+                problem_ms: known
+                    .problem
+                    .as_ref()
+                    .map_or(0, |(_, since)| millis_since(*since)),
+            };
+            Some((id, progress))
+        };
+        MirrorReport {
+            partitions: slots.into_iter().filter_map(progress).collect(),
+            links: self.mirrors.notes.lock().clone(),
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Stores the source's group offsets, once the mirrors have the records that those groups have read and written.
+
+use super::{MirrorReport, Mirrors, own_call};
+use crate::{
+    consumer_groups::{NewOffset, TopicFacts, classic::ClassicOffsets, mirrored::MirrorOffsets},
+    controller::{ControllerState, mirrors::topics::MirrorName},
+    core::CONTROLLER,
+    failure::Failure,
+};
+use imprint_mirror::{GroupOffset, SourceGroup};
+use imprint_proto::v1;
+use std::collections::BTreeMap;
+
+/// By topic name, a mirror and the offset that each of its partitions has to reach.
+pub(super) type Ends = BTreeMap<String, (MirrorName, Vec<u64>)>;
+
+/// How a group's offsets are stored; see [`MirrorOffsets`].
+#[derive(Clone, Copy)]
+pub(super) struct Mode {
+    pub order: u64,
+    pub is_move: bool,
+    pub overwrites: bool,
+}
+
+/// The first partition that is short of its end, with the reason if its leader knows one.
+pub(super) fn first_behind(
+    state: &ControllerState,
+    ends: &Ends,
+    report: &MirrorReport,
+) -> Option<String> {
+    ends.iter().find_map(|(name, (_, ends))| {
+        let mut partitions = state
+            .topics
+            .get(name)?
+            .partitions
+            .iter()
+            .zip(ends)
+            .enumerate();
+        partitions.find_map(|(index, (partition, end))| {
+            match report.partitions.get(&partition.partition_id) {
+                None => Some(format!("{name}/{index} has no leader here")),
+                Some(progress) if progress.end >= *end => None,
+                Some(progress) if progress.problem.is_empty() => Some(format!(
+                    "{name}/{index} is at offset {} of {end}",
+                    progress.end
+                )),
+                Some(progress) => Some(format!(
+                    "{name}/{index} is at offset {} of {end}: {}",
+                    progress.end, progress.problem
+                )),
+            }
+        })
+    })
+}
+
+impl Mirrors {
+    /// For offsets that are read after this call. The controller's log is the clock, and a final reading outranks a periodic one
+    /// of the same time.
+    pub(super) fn mode(&self, is_final: bool) -> Mode {
+        let now = self
+            .node
+            .replica(CONTROLLER)
+            .map_or(0, |replica| replica.offsets().commit);
+        Mode {
+            order: 2 * now + u64::from(is_final),
+            is_move: false,
+            overwrites: false,
+        }
+    }
+
+    /// Stores a group's offsets in the topics of `ends`, capped at those.
+    pub(super) async fn store_group(
+        &self,
+        group: &SourceGroup,
+        ends: &Ends,
+        mode: Mode,
+    ) -> Result<(), Failure> {
+        let mut by_topic = BTreeMap::<&str, Vec<&GroupOffset>>::new();
+        for offset in &group.offsets {
+            if ends
+                .get(&offset.topic)
+                .is_some_and(|(_, ends)| (offset.partition as usize) < ends.len())
+            {
+                by_topic.entry(&offset.topic).or_default().push(offset);
+            }
+        }
+        let mut topics = Vec::new();
+        for (name, offsets) in by_topic {
+            let (mirror, ends) = &ends[name];
+            let (queues, offsets): (Vec<_>, Vec<_>) =
+                offsets.into_iter().partition(|one| !one.queue.is_empty());
+            if !queues.is_empty() {
+                let queue = |one: &GroupOffset| v1::BackupOffset {
+                    partition: one.partition,
+                    next_offset: one.next_offset,
+                    queue: one.queue.clone(),
+                    metadata: String::new(),
+                };
+                let queues = Vec::from_iter(queues.into_iter().map(queue));
+                Box::pin(self.queues.mirror(
+                    &group.name,
+                    (mirror, ends),
+                    &queues,
+                    mode.is_move,
+                    &own_call(),
+                ))
+                .await?;
+            }
+            let capped = |one: &GroupOffset| {
+                let next_offset = one.next_offset.min(ends[one.partition as usize]);
+                NewOffset {
+                    partition: one.partition,
+                    next_offset,
+                    metadata: one.metadata.clone(),
+                }
+                .into()
+            };
+            let topic = TopicFacts {
+                name: name.to_owned(),
+                topic_id: mirror.topic_id,
+                partitions: ends.len() as u32,
+            };
+            topics.extend((!offsets.is_empty()).then(|| ClassicOffsets {
+                topic,
+                offsets: offsets.into_iter().map(capped).collect(),
+            }));
+        }
+        if topics.is_empty() {
+            return Ok(());
+        }
+        let Mode {
+            order,
+            is_move,
+            overwrites,
+        } = mode;
+        let command = MirrorOffsets {
+            group: group.name.clone(),
+            order,
+            is_move,
+            overwrites,
+            topics,
+        };
+        Box::pin(self.coordinator.mirror_offsets(&command, &own_call())).await
+    }
+}

@@ -1,0 +1,606 @@
+//! Copies one partition, for one term of its leader.
+//!
+//! Each batch is proposed with its own offset as the expected one, and nothing else writes to the partition. So a retry or a new leader
+//! can store nothing twice or out of place. The next fetch runs while the batches before it are being committed.
+
+use super::{
+    Mirrors,
+    board::Slot,
+    micros, own_call,
+    sources::{SourceClient, unavailable},
+    walk::{SHORTER, Stop, Walk, rules},
+};
+use crate::{
+    backend::{Lane, Replica},
+    controller::mirrors::{
+        LinkSpec, MirrorRecord,
+        topics::{MirrorName, NoteGap},
+    },
+    core::routing::{
+        leader::{confirm_leader, propose_failure, read_failure, transaction_failure},
+        lookup::Found,
+    },
+    failure::{Failure, Reason},
+    permits::{Permit, Wanted},
+};
+use imprint_mirror::{
+    Comparison, Converted, Fetched, MAX_GAP, Pace, ReadError, Reader, Target, convert,
+};
+use imprint_proto::{
+    batch::{AdmittedBatch, StampedBatch, batches_in},
+    compaction::empty_batches,
+    kafka::FetchedLimits,
+};
+use imprint_raft::planted::Bug;
+use std::{sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep, timeout};
+
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+/// A proposal must not outlive its wait, or it could be appended after the mirror was sealed. The end of the term ends both.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(86_400);
+/// A reply that waits for the budget holds up the other partitions of its broker.
+const BUDGET_TIMEOUT: Duration = Duration::from_secs(5);
+/// A wrong checksum this often in a row is on the source's disk.
+const CORRUPT_FETCHES: u32 = 3;
+/// How far back the last record is looked for.
+const MAX_TAIL_BATCHES: usize = 1000;
+/// The earliest server time, so that a skipped gap does not delay the times of the batches after it.
+const GAP_TIME_US: u64 = 1;
+
+pub(super) async fn run(mirrors: Arc<Mirrors>, found: Found, slot: Arc<Slot>) {
+    let Some(replica) = mirrors.node.led_replica(found.group()) else {
+        return;
+    };
+    let name = MirrorName {
+        name: found.topic.name.clone(),
+        topic_id: found.topic.topic_id,
+    };
+    let partition = Partition {
+        mirrors: &mirrors,
+        found: &found,
+        name,
+        replica: replica.as_ref(),
+        slot: &slot,
+    };
+    if let Err(failure) = Box::pin(partition.copy()).await {
+        partition.note_problem(Some(failure));
+        sleep(FIRST_PAUSE).await;
+    }
+}
+
+struct Partition<'a> {
+    mirrors: &'a Mirrors,
+    found: &'a Found,
+    name: MirrorName,
+    replica: &'a dyn Replica,
+    slot: &'a Slot,
+}
+
+/// Batches to append.
+#[derive(Default)]
+struct Round {
+    batches: Vec<StampedBatch>,
+    /// The source's high watermark, and since when it had no more than that.
+    source_end: Option<(u64, Instant)>,
+    _permit: Option<Permit>,
+}
+
+/// The reading side.
+struct Fetcher {
+    client: Option<(Arc<SourceClient>, Box<dyn Reader>)>,
+    /// The end of the log once all rounds are appended.
+    next: u64,
+    pace: Pace,
+    /// The source's session in which its log was found to continue this one.
+    checked: Option<u64>,
+    corrupt_fetches: u32,
+    suspected_at: Option<Instant>,
+}
+
+/// What has to wait until the earlier batches are committed.
+enum Event {
+    NewSession(u64),
+    Trimmed(u64),
+    Halt { reason: String, is_final: bool },
+    Failed(Failure),
+}
+
+impl From<Failure> for Event {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+impl Partition<'_> {
+    /// `None` once the mirror must not fetch.
+    fn records(&self) -> Option<(LinkSpec, MirrorRecord)> {
+        let state = self.mirrors.node.controller();
+        let mirror = self
+            .name
+            .find(&state)
+            .ok()
+            .filter(|mirror| mirror.follows())?;
+        Some((
+            state.sections.mirrors.links.get(&mirror.link)?.spec.clone(),
+            mirror.clone(),
+        ))
+    }
+
+    fn note_problem(&self, failure: Option<Failure>) {
+        let problem = &mut self.slot.known.lock().problem;
+        let since = problem
+            .as_ref()
+            .map_or_else(Instant::now, |(_, since)| *since);
+        *problem = failure.map(|failure| (failure.message, since));
+    }
+
+    /// Returns when the term ends or the mirror stops following.
+    async fn copy(&self) -> Result<(), Failure> {
+        // The lane comes first: the state that is read afterwards then has every seal from before this term.
+        let mut lane = self.replica.lane().map_err(propose_failure)?;
+        confirm_leader(self.replica, own_call().deadline).await?;
+        self.mirrors
+            .router
+            .catch_up_with_controller(&own_call())
+            .await?;
+        let next = self.replica.offsets().end;
+        let mut fetcher = Fetcher {
+            client: None,
+            next,
+            pace: Pace::Backlog,
+            checked: None,
+            corrupt_fetches: 0,
+            suspected_at: None,
+        };
+        let (mut round, mut goal, mut pause) = (Round::default(), None, FIRST_PAUSE);
+        let mut state = self.mirrors.node.controller.clone();
+        let mut records = self.records();
+        while lane.is_open() && !self.mirrors.node.is_stopping() {
+            if state.has_changed().unwrap_or(true) {
+                state.mark_unchanged();
+                records = self.records();
+            }
+            let Some((link, mirror)) = &records else {
+                break;
+            };
+            self.trim(link, mirror).await?;
+            let (appended, fetched) = tokio::join!(
+                self.append(lane.as_mut(), round, &mut goal),
+                self.fetch(&mut fetcher, link, mirror)
+            );
+            if !appended? {
+                break;
+            }
+            let result = match fetched {
+                Ok(round) => Ok(round),
+                Err(event) => Box::pin(self.handle(event, &mut fetcher, link, mirror)).await,
+            };
+            self.note_problem(result.as_ref().err().cloned());
+            (round, pause) = match result {
+                Ok(round) => (round, FIRST_PAUSE),
+                Err(_) => {
+                    (fetcher.checked, fetcher.pace) = (None, Pace::Backlog);
+                    sleep(pause).await;
+                    (Round::default(), LONGEST_PAUSE.min(pause * 2))
+                }
+            };
+        }
+        Ok(())
+    }
+
+    /// Deletes what lies before a skipped gap, or before the source's start if the link follows its trims.
+    async fn trim(&self, link: &LinkSpec, mirror: &MirrorRecord) -> Result<(), Failure> {
+        let (known, log) = (
+            &mirror.partitions[self.found.index as usize],
+            self.replica.offsets(),
+        );
+        let follows = known.floor > log.start
+            && (link.follows_trims(&self.name.name) || Bug::MirrorFollowsEveryTrim.is_planted());
+        let upto = log.commit.min(if follows {
+            known.floor
+        } else {
+            known.skipped_to
+        });
+        if upto > log.start {
+            self.replica
+                .trim(upto, own_call().deadline)
+                .await
+                .map_err(propose_failure)?;
+        }
+        Ok(())
+    }
+
+    /// False if the mirror has stopped following. `goal` is the earliest end of the source that is not reached yet.
+    async fn append(
+        &self,
+        lane: &mut dyn Lane,
+        round: Round,
+        goal: &mut Option<(u64, Instant)>,
+    ) -> Result<bool, Failure> {
+        if !round.batches.is_empty() {
+            let (partition_id, bytes) = (
+                self.found.group().0,
+                round.batches.iter().map(StampedBatch::len).sum(),
+            );
+            let deadline = Instant::now() + APPEND_TIMEOUT;
+            let _permit = self
+                .mirrors
+                .produce
+                .budgets
+                .take_when_free(
+                    Wanted {
+                        partition_id,
+                        bytes,
+                        connection: None,
+                    },
+                    deadline,
+                )
+                .await?;
+            let _appending = self.slot.appending.lock().await;
+            if !self
+                .name
+                .find(&self.mirrors.node.controller())
+                .is_ok_and(MirrorRecord::follows)
+                && !Bug::MirrorSkipsSealing.is_planted()
+            {
+                return Ok(false);
+            }
+            let mut outcomes = Vec::new();
+            let mut result = Ok(());
+            for batch in &round.batches {
+                match lane
+                    .append(
+                        AdmittedBatch::copied(batch, partition_id),
+                        Some(batch.base_offset()),
+                        deadline,
+                    )
+                    .await
+                {
+                    Ok(outcome) => outcomes.push(outcome),
+                    Err(error) => {
+                        result = Err(propose_failure(error));
+                        break;
+                    }
+                }
+            }
+            for outcome in outcomes {
+                let appended = outcome
+                    .await
+                    .map_err(propose_failure)
+                    .and_then(|appended| appended.map_err(transaction_failure));
+                result = result.and(appended.map(drop));
+            }
+            result?;
+            let metrics = self.mirrors.node.metrics();
+            round
+                .batches
+                .iter()
+                .for_each(|batch| metrics.appended(batch.len(), batch.record_count()));
+            metrics
+                .traffic
+                .of(self.name.topic_id)
+                .bytes_in
+                .inc_by(bytes);
+        }
+        let (commit, mut known) = (self.replica.offsets().commit, self.slot.known.lock());
+        let reached = [*goal, round.source_end]
+            .into_iter()
+            .flatten()
+            .filter(|(end, _)| *end <= commit);
+        known.current_at = reached.map(|(_, at)| at).max().max(known.current_at);
+        *goal = [*goal, round.source_end]
+            .into_iter()
+            .flatten()
+            .find(|(end, _)| *end > commit);
+        Ok(true)
+    }
+
+    async fn fetch(
+        &self,
+        fetcher: &mut Fetcher,
+        link: &LinkSpec,
+        mirror: &MirrorRecord,
+    ) -> Result<Round, Event> {
+        let client = self.mirrors.client_of(&mirror.link, &link.source).await?;
+        if fetcher
+            .client
+            .take_if(|(known, _)| !Arc::ptr_eq(known, &client))
+            .is_some()
+        {
+            fetcher.checked = None;
+        }
+        let new = || {
+            (
+                Arc::clone(&client),
+                client.reader(link, mirror, &self.name.name, self.found.index),
+            )
+        };
+        let (_, reader) = fetcher.client.get_or_insert_with(new);
+        self.mirrors.disks.check_room(self.replica)?;
+        if let Some(delay) = client.throttle(link, 0) {
+            sleep(delay.min(LONGEST_PAUSE)).await;
+            return Ok(Round::default());
+        }
+        let fetched =
+            reader
+                .read(fetcher.next, fetcher.pace)
+                .await
+                .map_err(|error| match error {
+                    ReadError::Unavailable(error) => Event::Failed(unavailable(error)),
+                    ReadError::Trimmed { start } => Event::Trimmed(start),
+                    ReadError::Shorter => truncated(fetcher.next, SHORTER),
+                })?;
+        self.slot.known.lock().source_end = Some(fetched.end);
+        if fetcher.checked != Some(fetched.session) {
+            return Err(Event::NewSession(fetched.session));
+        }
+        client.throttle(link, fetched.bytes());
+        let (stable, source_end) = (fetched.stable, Some((fetched.end, fetched.as_of)));
+        let (converted, permit) = self.convert(fetched, fetcher.next, mirror).await?;
+        if let Some(fault) = converted.fault.filter(|_| converted.batches.is_empty()) {
+            fetcher.corrupt_fetches += 1;
+            return Err(
+                match fault.is_corrupt && fetcher.corrupt_fetches < CORRUPT_FETCHES {
+                    true => Event::Failed(unavailable(fault)),
+                    false => Event::Halt {
+                        reason: fault.to_string(),
+                        is_final: false,
+                    },
+                },
+            );
+        }
+        if converted.has_gaps {
+            self.suspect_if_stale(fetcher, mirror).await?;
+        }
+        let has_backlog = fetcher.next < converted.next && converted.next < stable;
+        fetcher.pace = if has_backlog {
+            Pace::Backlog
+        } else {
+            Pace::Tail
+        };
+        (fetcher.next, fetcher.corrupt_fetches) = (converted.next, 0);
+        Ok(Round {
+            batches: converted.batches,
+            source_end,
+            _permit: Some(permit),
+        })
+    }
+
+    async fn convert(
+        &self,
+        fetched: Fetched,
+        next: u64,
+        mirror: &MirrorRecord,
+    ) -> Result<(Converted, Permit), Failure> {
+        let (mirrors, bytes) = (self.mirrors, fetched.bytes());
+        let busy = |_| {
+            Failure::new(
+                Reason::OverloadedBytes,
+                "the batches of other mirrors are waiting to be committed",
+            )
+        };
+        let mut permit = timeout(BUDGET_TIMEOUT, mirrors.budget.take_when_free(bytes))
+            .await
+            .map_err(busy)?;
+        let target = Target {
+            next,
+            producer_id: mirror.first_producer_id - 1,
+            limits: FetchedLimits::new(
+                mirrors.node.batch_sizes.ceiling.bytes,
+                mirrors.max_inflated_bytes(),
+            ),
+            now_us: mirrors.clock.now_micros(),
+        };
+        let converted = mirrors
+            .node
+            .compute(bytes, move || convert(&fetched, target))
+            .await?;
+        permit.settle(converted.batches.iter().map(StampedBatch::len).sum());
+        Ok((converted, permit))
+    }
+
+    /// A gap may hide a tombstone that the source has written and removed since the mirror was last current.
+    async fn suspect_if_stale(
+        &self,
+        fetcher: &mut Fetcher,
+        mirror: &MirrorRecord,
+    ) -> Result<(), Failure> {
+        let Some(retention) = mirror
+            .tombstone_ms
+            .map(Duration::from_millis)
+            .filter(|_| !Bug::MirrorNeverSuspect.is_planted())
+        else {
+            return Ok(());
+        };
+        let stored_us = self
+            .mirrors
+            .clock
+            .now_micros()
+            .saturating_sub(mirror.current_us);
+        let own_us = self
+            .slot
+            .known
+            .lock()
+            .current_at
+            .map_or(u64::MAX, |at| micros(at.elapsed()));
+        // Marking it again voids a verification that is under way.
+        let is_marked = mirror.is_suspect
+            && fetcher
+                .suspected_at
+                .is_some_and(|at| at.elapsed() < retention / 4);
+        if stored_us.min(own_us) > micros(retention / 2) && !is_marked {
+            self.mirrors
+                .suspect(
+                    &self.name,
+                    "the source may have removed tombstones that were not copied",
+                )
+                .await?;
+            fetcher.suspected_at = Some(Instant::now());
+        }
+        Ok(())
+    }
+
+    async fn handle(
+        &self,
+        event: Event,
+        fetcher: &mut Fetcher,
+        link: &LinkSpec,
+        mirror: &MirrorRecord,
+    ) -> Result<Round, Failure> {
+        let event = match event {
+            Event::NewSession(session) => match self.check_tail(fetcher, session, mirror).await {
+                Ok(()) => return Ok(Round::default()),
+                Err(Stop::Failed(failure)) => Event::Failed(failure),
+                Err(Stop::Differs(difference)) => truncated(difference.offset, difference.problem),
+            },
+            Event::Trimmed(start) if start - fetcher.next > MAX_GAP => Event::Halt {
+                reason: format!(
+                    "the source starts at offset {start}, more than {MAX_GAP} after the mirror's end"
+                ),
+                is_final: false,
+            },
+            other => other,
+        };
+        match event {
+            Event::Trimmed(start) => self.skip(fetcher, start, link).await,
+            Event::Halt { reason, is_final } => {
+                let reason = format!("partition {}: {reason}", self.found.index);
+                self.mirrors
+                    .halt(&self.name, reason, is_final)
+                    .await
+                    .map(|()| Round::default())
+            }
+            Event::Failed(failure) => Err(failure),
+            Event::NewSession(_) => unreachable!("it was handled above"),
+        }
+    }
+
+    async fn skip(
+        &self,
+        fetcher: &mut Fetcher,
+        to: u64,
+        link: &LinkSpec,
+    ) -> Result<Round, Failure> {
+        let (index, from) = (self.found.index, fetcher.next);
+        self.mirrors
+            .control
+            .mutate(
+                NoteGap {
+                    mirror: self.name.clone(),
+                    index,
+                    from,
+                    to,
+                },
+                &own_call(),
+            )
+            .await?;
+        if !self
+            .records()
+            .is_some_and(|(_, mirror)| mirror.partitions[index as usize].skipped_to >= to)
+        {
+            return Ok(Round::default());
+        }
+        if !link.follows_trims(&self.name.name) {
+            tracing::warn!(
+                topic = self.name.name,
+                partition = index,
+                from,
+                to,
+                "a mirror skips offsets that the source has deleted"
+            );
+        }
+        fetcher.next = to;
+        Ok(Round {
+            batches: empty_batches(0, from..to, GAP_TIME_US).collect(),
+            ..Round::default()
+        })
+    }
+
+    /// Compares from the last record to the end. If those are the source's, so is all before them: a truncation would have taken
+    /// them too.
+    async fn check_tail(
+        &self,
+        fetcher: &mut Fetcher,
+        session: u64,
+        mirror: &MirrorRecord,
+    ) -> Result<(), Stop> {
+        let (end, (from, has_record)) = (fetcher.next, self.last_record(fetcher.next).await?);
+        let (client, reader) = fetcher.client.as_mut().expect("it has fetched");
+        let settings = self
+            .mirrors
+            .node
+            .controller()
+            .topics
+            .get(&self.name.name)
+            .map(|topic| topic.settings.clone());
+        let comparison = Comparison::new(from, rules(mirror, &settings.unwrap_or_default()));
+        let mut walk = Walk::new(
+            self.mirrors,
+            self.found,
+            (reader.as_mut(), client.kind()),
+            comparison,
+        );
+        while walk.comparison.next() < end && !Bug::MirrorSkipsComparison.is_planted() {
+            let before = walk.comparison.next();
+            walk.step(end).await?;
+            if walk.session.is_some_and(|other| other != session) {
+                return Ok(());
+            }
+            if walk.comparison.next() == before {
+                return Err(unavailable(format!(
+                    "it has not served offset {before} again, which the mirror has"
+                ))
+                .into());
+            }
+        }
+        let is_proved = walk.comparison.equal() > 0
+            || walk.expired > 0
+            || !has_record && from <= self.replica.offsets().start;
+        if (!is_proved || walk.comparison.unexplained().is_some())
+            && !Bug::MirrorSkipsComparison.is_planted()
+        {
+            self.mirrors
+                .suspect(
+                    &self.name,
+                    "the source has compacted the last record that was copied",
+                )
+                .await?;
+        }
+        fetcher.checked = Some(session);
+        Ok(())
+    }
+
+    /// The first offset of the last batch with records, or as far back as was looked.
+    async fn last_record(&self, mut end: u64) -> Result<(u64, bool), Failure> {
+        let start = self.replica.offsets().start;
+        for _ in 0..MAX_TAIL_BATCHES {
+            if end <= start {
+                break;
+            }
+            let read = self
+                .replica
+                .read(end - 1, end, 1)
+                .await
+                .map_err(read_failure)?;
+            let batches = batches_in(&read.pieces).map_err(Failure::internal)?;
+            let batch = batches
+                .first()
+                .ok_or_else(|| Failure::internal("the mirror's last batch can't be read"))?;
+            end = batch.base_offset().max(start);
+            if batch.marker().is_none() && batch.record_count() > 0 {
+                return Ok((end, true));
+            }
+        }
+        Ok((end, false))
+    }
+}
+
+fn truncated(offset: u64, problem: &str) -> Event {
+    Event::Halt {
+        reason: format!(
+            "the source's log was truncated or replaced: at offset {offset}, {problem}"
+        ),
+        is_final: true,
+    }
+}

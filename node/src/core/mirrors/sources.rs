@@ -1,0 +1,233 @@
+//! This node's client for each link's source. A source file is read again as it is used, so that renewed secrets need no restart.
+
+use super::Mirrors;
+use crate::{
+    access::rate::{Bucket, Rate},
+    config::keys,
+    controller::{
+        ControllerState,
+        mirrors::{LinkSpec, MirrorRecord, SourceRecord, refused},
+        settings,
+    },
+    failure::{Failure, Subreason},
+    text_file,
+};
+use imprint_mirror::{Reader, Source, SourceConfig, SourceError, SourceKind, SourcePartition};
+use imprint_proto::v1::{self, link_source::Kind};
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, fmt::Display, path::PathBuf, sync::Arc, time::Duration};
+use tokio::time::Instant;
+
+const READ_FILE_EVERY: Duration = Duration::from_secs(5);
+const MAX_FILE_BYTES: u64 = 1 << 20;
+
+/// By link.
+#[derive(Default)]
+pub(super) struct Sources(Mutex<BTreeMap<String, Cached>>);
+
+#[derive(Clone)]
+struct Cached {
+    record: SourceRecord,
+    read_at: Instant,
+    client: Arc<SourceClient>,
+}
+
+pub(super) struct SourceClient {
+    config: SourceConfig,
+    pub source: Arc<dyn Source>,
+    fetched: Mutex<Bucket>,
+}
+
+pub(super) fn unavailable(problem: impl Display) -> Failure {
+    Subreason::SourceUnavailable.failure(format!("the source is unavailable: {problem}"))
+}
+
+impl From<SourceError> for Failure {
+    fn from(error: SourceError) -> Self {
+        unavailable(error)
+    }
+}
+
+impl SourceClient {
+    pub fn kind(&self) -> SourceKind {
+        self.config.kind()
+    }
+
+    pub fn reader(
+        &self,
+        spec: &LinkSpec,
+        mirror: &MirrorRecord,
+        topic: &str,
+        index: u32,
+    ) -> Box<dyn Reader> {
+        self.source.reader(SourcePartition {
+            cluster_id: spec.cluster_id.clone(),
+            topic: topic.to_owned(),
+            topic_id: mirror.source_id.clone(),
+            index,
+        })
+    }
+
+    /// Counts fetched bytes, and returns how long to wait before the next fetch.
+    pub fn throttle(&self, spec: &LinkSpec, bytes: u64) -> Option<Duration> {
+        let per_second = Some(spec.bytes_per_second).filter(|rate| *rate > 0)?;
+        let (rate, now, mut fetched) = (
+            Rate {
+                per_second,
+                burst: per_second,
+            },
+            Instant::now(),
+            self.fetched.lock(),
+        );
+        fetched.charge(bytes, rate, now);
+        fetched.delay(rate, now)
+    }
+}
+
+impl Sources {
+    pub fn retain(&self, state: &ControllerState) {
+        self.0
+            .lock()
+            .retain(|link, _| state.sections.mirrors.links.contains_key(link));
+    }
+}
+
+impl SourceRecord {
+    pub(super) fn from_wire(source: Option<v1::LinkSource>) -> Result<Self, Failure> {
+        let source = source.unwrap_or_default();
+        let mut record = Self {
+            allow_open: source.allow_open,
+            ..Self::default()
+        };
+        match source.kind {
+            Some(Kind::Kafka(servers)) if !servers.is_empty() => record.kafka = servers,
+            Some(Kind::Imprint(servers)) if !servers.is_empty() => record.imprint = servers,
+            Some(Kind::File(name)) if settings::check_name(&name).is_ok() => record.file = name,
+            _ => {
+                return Err(Failure::invalid(
+                    "source",
+                    "needs addresses, or the name of a file in mirror.sources_dir without its directory",
+                ));
+            }
+        }
+        Ok(record)
+    }
+
+    pub(super) fn to_wire(&self) -> v1::LinkSource {
+        let kind = match self.clone() {
+            Self { kafka, .. } if !kafka.is_empty() => Kind::Kafka(kafka),
+            Self { imprint, .. } if !imprint.is_empty() => Kind::Imprint(imprint),
+            Self { file, .. } => Kind::File(file),
+        };
+        v1::LinkSource {
+            kind: Some(kind),
+            allow_open: self.allow_open,
+        }
+    }
+}
+
+impl Mirrors {
+    /// The same client for as long as the link's source and its file stay the same.
+    pub(super) async fn client_of(
+        &self,
+        link: &str,
+        record: &SourceRecord,
+    ) -> Result<Arc<SourceClient>, Failure> {
+        let cached = || {
+            self.sources
+                .0
+                .lock()
+                .get(link)
+                .filter(|cached| cached.record == *record)
+                .cloned()
+        };
+        if let Some(cached) = cached()
+            .filter(|cached| record.file.is_empty() || cached.read_at.elapsed() < READ_FILE_EVERY)
+        {
+            return Ok(cached.client);
+        }
+        let config = self.config_of(record).await?;
+        let client = match cached().filter(|cached| cached.client.config == config) {
+            Some(cached) => cached.client,
+            None => self.connect(config)?,
+        };
+        let cached = Cached {
+            record: record.clone(),
+            read_at: Instant::now(),
+            client: Arc::clone(&client),
+        };
+        self.sources.0.lock().insert(link.to_owned(), cached);
+        Ok(client)
+    }
+
+    /// A client that no link has yet.
+    pub(super) async fn new_client(
+        &self,
+        record: &SourceRecord,
+    ) -> Result<Arc<SourceClient>, Failure> {
+        self.connect(self.config_of(record).await?)
+    }
+
+    fn connect(&self, config: SourceConfig) -> Result<Arc<SourceClient>, Failure> {
+        let seams = self
+            .seams
+            .get()
+            .ok_or_else(|| unavailable("this core has no network"))?;
+        let source = config
+            .connect(seams)
+            .map_err(|error| Failure::invalid("source", error.0))?;
+        Ok(Arc::new(SourceClient {
+            config,
+            source,
+            fetched: Mutex::default(),
+        }))
+    }
+
+    async fn config_of(&self, record: &SourceRecord) -> Result<SourceConfig, Failure> {
+        let config = match record.to_wire().kind {
+            Some(Kind::Kafka(servers)) => {
+                SourceConfig::open(SourceKind::Kafka, &servers).map_err(|error| error.0)
+            }
+            Some(Kind::Imprint(servers)) => {
+                SourceConfig::open(SourceKind::Imprint, &servers).map_err(|error| error.0)
+            }
+            _ => self.read_source_file(&record.file).await?,
+        };
+        let config = config.map_err(|problem| Failure::invalid("source", problem))?;
+        if config.has_credentials() && !self.node.access.is_required() && !record.allow_open {
+            return Err(refused(
+                "the source needs a login, but anyone could read its copy here: set auth.required, or pass --allow-open",
+            ));
+        }
+        Ok(config)
+    }
+
+    async fn read_source_file(&self, name: &str) -> Result<Result<SourceConfig, String>, Failure> {
+        let node = self.node.node_id();
+        let Some(directory) = self
+            .node
+            .settings
+            .get(keys::MIRROR_SOURCES_DIR)
+            .map(PathBuf::from)
+        else {
+            return Ok(Err(format!("node {node} has no mirror.sources_dir")));
+        };
+        let file = format!("{}.toml", name.strip_suffix(".toml").unwrap_or(name));
+        self.node
+            .compute(u64::MAX, move || {
+                let read = |path: &str| {
+                    text_file::read(std::fs::File::open(directory.join(path))?, MAX_FILE_BYTES)
+                };
+                let config = read(&file)
+                    .map_err(|error| error.to_string())
+                    .and_then(|text| SourceConfig::parse(&text, &read).map_err(|error| error.0));
+                config.map_err(|problem| {
+                    format!(
+                        "{} on node {node}: {problem}",
+                        directory.join(&file).display()
+                    )
+                })
+            })
+            .await
+    }
+}

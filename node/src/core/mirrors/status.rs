@@ -1,0 +1,166 @@
+//! The state of links, put together from the controller's records and every node's report.
+
+use super::{MirrorReport, Mirrors, Progress};
+use crate::{
+    controller::{
+        ControllerState,
+        mirrors::{LinkRecord, MirrorRecord},
+    },
+    core::{ask_each, forwarded, routing::query::questions},
+    failure::Failure,
+    request_context::CallContext,
+};
+use imprint_proto::v1;
+use std::time::Duration;
+
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Mirrors {
+    /// Leaves out the nodes that do not answer.
+    pub(super) async fn gather(&self, context: &CallContext) -> MirrorReport {
+        let (state, context) = (
+            self.node.controller(),
+            questions(context).within(REPORT_TIMEOUT),
+        );
+        let others = state
+            .nodes
+            .keys()
+            .filter(|node| **node != self.node.node_id() && self.node.is_alive(**node));
+        let reports = ask_each(others.map(|node| {
+            self.router
+                .query(*node, forwarded::mirror_report(&()), &context)
+        }))
+        .await;
+        let mut merged = self.node.mirror_report();
+        for report in reports.into_iter().flatten() {
+            merged.links.extend(report.links);
+            for (id, progress) in report.partitions {
+                // A deposed leader may not know it yet.
+                let known = merged
+                    .partitions
+                    .entry(id)
+                    .or_insert_with(|| progress.clone());
+                if progress.end > known.end {
+                    *known = progress;
+                }
+            }
+        }
+        merged
+    }
+
+    pub async fn list_links(
+        &self,
+        request: v1::ListLinksRequest,
+        context: &CallContext,
+    ) -> Result<v1::ListLinksResponse, Failure> {
+        self.node.check_formed()?;
+        // What this node knows is worth telling while the controller has no leader.
+        let caught_up = self.router.catch_up_with_controller(context).await;
+        let state = self.node.controller();
+        let links = &state.sections.mirrors.links;
+        if links.is_empty() {
+            caught_up?;
+        }
+        if !request.name.is_empty() {
+            state.sections.mirrors.link(&request.name)?;
+        }
+        let report = match links.is_empty() {
+            true => MirrorReport::default(),
+            false => self.gather(context).await,
+        };
+        let wanted = links
+            .iter()
+            .filter(|(name, _)| request.name.is_empty() || **name == request.name);
+        Ok(v1::ListLinksResponse {
+            links: wanted
+                .map(|link| self.describe_link(&state, link, &report))
+                .collect(),
+        })
+    }
+
+    pub(super) fn describe_link(
+        &self,
+        state: &ControllerState,
+        (name, link): (&String, &LinkRecord),
+        report: &MirrorReport,
+    ) -> v1::Link {
+        let (now_us, notes) = (
+            self.clock.now_micros(),
+            report.links.get(name).cloned().unwrap_or_default(),
+        );
+        let describe = |(topic, mirror): (&String, &MirrorRecord)| {
+            let partitions = &state.topics[topic].partitions;
+            let progress = Vec::from_iter(partitions.iter().map(|one| {
+                let progress = report.partitions.get(&one.partition_id)?;
+                let source_end = progress
+                    .source_end
+                    .max(notes.source_ends.get(&one.partition_id).copied());
+                Some(Progress {
+                    source_end,
+                    ..progress.clone()
+                })
+            }));
+            let described = v1::Mirror {
+                topic: topic.clone(),
+                state: mirror.state().into(),
+                partitions: partitions.len() as u32,
+                suspect: mirror.is_suspect,
+                skipped_records: mirror.skipped_offsets,
+                pending_settings: state.pending_settings(topic).into_iter().collect(),
+                ..Default::default()
+            };
+            match mirror.is_promoted() {
+                true => described,
+                false => with_lag(described, mirror, &progress, now_us),
+            }
+        };
+        v1::Link {
+            name: name.clone(),
+            source: Some(link.spec.source.to_wire()),
+            source_cluster_id: link.spec.cluster_id.clone(),
+            topics: link.spec.topics.clone(),
+            follow_trims: link.spec.follow_trims.clone(),
+            bytes_per_second: link.spec.bytes_per_second,
+            checkpoint_age_ms: (link.checkpoint_us > 0)
+                .then(|| now_us.saturating_sub(link.checkpoint_us) / 1000),
+            mirrors: state.sections.mirrors.of_link(name).map(describe).collect(),
+            skipped: notes.skipped.clone().into_iter().collect(),
+            problems: notes.problems.clone(),
+        }
+    }
+}
+
+fn with_lag(
+    described: v1::Mirror,
+    mirror: &MirrorRecord,
+    partitions: &[Option<Progress>],
+    now_us: u64,
+) -> v1::Mirror {
+    let delay = partitions
+        .iter()
+        .enumerate()
+        .find_map(|(index, progress)| match progress {
+            None => Some(format!("partition {index} has no leader here")),
+            Some(progress) => (!progress.problem.is_empty())
+                .then(|| format!("partition {index}: {}", progress.problem)),
+        });
+    let lags = partitions
+        .iter()
+        .map(|progress| progress.clone().unwrap_or_default());
+    v1::Mirror {
+        lag_records: lags.clone().try_fold(0_u64, |sum, progress| {
+            Some(sum.saturating_add(progress.lag_records()?))
+        }),
+        lag_ms: lags
+            .map(|progress| progress.lag_ms_or(mirror.current_us, now_us))
+            .max()
+            .unwrap_or(0),
+        problem: mirror
+            .halt
+            .as_ref()
+            .map(|halt| halt.reason.clone())
+            .or(delay.filter(|_| mirror.follows()))
+            .unwrap_or_default(),
+        ..described
+    }
+}

@@ -1,0 +1,550 @@
+//! Moves groups and topics over from the source. Every step can be repeated after a crash.
+//!
+//! No copier may append after a promotion. So the mirrors are sealed first, and each leader reports its end only once it has applied
+//! the seal and its copier's proposals are decided. A later leader reads the controller's state before it appends.
+
+use super::{
+    Mirrors,
+    checkpoint::{Ends, Mode, first_behind},
+    names, own_call, select, select_of_one_link,
+    sync::{Logs, in_time},
+    verify::Request,
+};
+use crate::{
+    backend::Replica,
+    consumer_groups::classic::consumer_protocol,
+    controller::{
+        ControllerState,
+        mirrors::{
+            refused,
+            topics::{MirrorName, PromoteMirrors, SealMirrors, overtaken},
+        },
+    },
+    core::{
+        CONTROLLER, all_partitions, ask_each, forwarded,
+        routing::{
+            leader::{Effect, confirm_leader},
+            lookup::Found,
+            query::questions,
+        },
+    },
+    failure::{Failure, Reason},
+    request_context::CallContext,
+};
+use imprint_mirror::{GroupQuery, SourceGroup};
+use imprint_proto::{envelope, ids::GroupId, v1};
+use imprint_raft::planted::Bug;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+/// The verified offsets that a promotion compares again.
+const OVERLAP: u64 = 100;
+/// Keeps a caller that waits for the source from spinning.
+const WAIT_PAUSE: Duration = Duration::from_millis(250);
+
+envelope! {
+    /// Asks a leader for the end of a sealed partition.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct SealedEnd: version 0, compat 0 {
+        mirror: MirrorName,
+        partition_id: u64,
+        attempt: u64,
+    }
+}
+
+fn ends_of(mirrors: &[MirrorName], logs: &[Logs]) -> Ends {
+    let ends = |(name, logs): (&MirrorName, &Logs)| {
+        (
+            name.name.clone(),
+            (name.clone(), logs.iter().map(|log| log.end).collect()),
+        )
+    };
+    mirrors.iter().zip(logs).map(ends).collect()
+}
+
+/// The first partition whose ends differ.
+fn first_difference(before: &Ends, after: &Ends) -> Option<(String, usize)> {
+    before
+        .iter()
+        .zip(after.values())
+        .find_map(|((name, (_, before)), (_, after))| {
+            let index = (0..before.len().max(after.len()))
+                .find(|index| before.get(*index) != after.get(*index))?;
+            Some((name.clone(), index))
+        })
+}
+
+/// One of `topics` that the group's members read.
+fn read_by<'a>(group: &SourceGroup, topics: &'a [MirrorName]) -> Option<&'a str> {
+    let assigned = group
+        .assignments
+        .iter()
+        .filter_map(|bytes| consumer_protocol::assignment(bytes))
+        .flatten();
+    let assigned: BTreeSet<&str> = assigned
+        .map(|(topic, _)| topic)
+        .chain(group.assigned.iter().map(String::as_str))
+        .collect();
+    topics
+        .iter()
+        .map(|one| one.name.as_str())
+        .find(|name| group.has_members && assigned.contains(name))
+}
+
+impl Mirrors {
+    async fn final_groups(
+        &self,
+        link: &str,
+        query: GroupQuery<'_>,
+        context: &CallContext,
+    ) -> Result<(Mode, Vec<SourceGroup>), Failure> {
+        let state = self.fresh_state(&own_call()).await?;
+        let (client, mode) = (
+            self.client_of(link, &state.sections.mirrors.link(link)?.spec.source)
+                .await?,
+            self.mode(true),
+        );
+        Ok((mode, in_time(context, client.source.groups(query)).await?))
+    }
+
+    pub async fn move_group(
+        &self,
+        request: v1::MoveGroupRequest,
+        context: &CallContext,
+    ) -> Result<v1::MoveGroupResponse, Failure> {
+        let (state, name) = (self.fresh_state(context).await?, &request.group);
+        let selection = v1::MirrorSelection {
+            link: request.link.clone(),
+            topics: Vec::new(),
+        };
+        let (link, mut mirrors) = select_of_one_link(&state, Some(&selection))?;
+        let (mode, groups) = self
+            .final_groups(
+                &link,
+                GroupQuery {
+                    only: Some(name),
+                    topics: &|_| true,
+                    is_final: true,
+                },
+                context,
+            )
+            .await?;
+        let group = groups.into_iter().find(|group| {
+            group.has_members || group.problem.is_some() || !group.offsets.is_empty()
+        });
+        let group = group
+            .ok_or_else(|| refused(format!("the source has no offsets of a group {name:?}")))?;
+        if group.has_members {
+            return Err(refused(format!(
+                "group {name:?} has members at the source: stop them, and wait until their sessions have ended"
+            )));
+        }
+        if let Some(problem) = &group.problem {
+            return Err(refused(format!(
+                "the offsets of group {name:?} are not final at the source: {problem}"
+            )));
+        }
+        let topics: BTreeSet<&String> = group.offsets.iter().map(|one| &one.topic).collect();
+        mirrors.retain(|one| topics.contains(&one.name));
+        let mut response = v1::MoveGroupResponse::default();
+        response.ignored_topics.extend(
+            topics
+                .into_iter()
+                .filter(|topic| !mirrors.iter().any(|one| one.name == **topic))
+                .cloned(),
+        );
+        // An offset beyond the source's end is capped there.
+        let mut ends = ends_of(&mirrors, &self.source_logs(&link, &mirrors, context).await?);
+        for (topic, (_, ends)) in &mut ends {
+            let offset_in = |index| {
+                group
+                    .offsets
+                    .iter()
+                    .find(|one| one.topic == *topic && one.partition == index)
+            };
+            for (index, end) in (0..).zip(ends) {
+                // A queue's state reaches beyond its offset.
+                *end = offset_in(index).map_or(0, |one| {
+                    if one.queue.is_empty() {
+                        one.next_offset.min(*end)
+                    } else {
+                        *end
+                    }
+                });
+                *response.partitions.entry(topic.clone()).or_default() +=
+                    u32::from(offset_in(index).is_some());
+            }
+        }
+        if let Some(waiting_for) = first_behind(&state, &ends, &self.gather(context).await) {
+            check_not_halted(&state, &mirrors)?;
+            tokio::time::sleep(WAIT_PAUSE).await;
+            return Ok(v1::MoveGroupResponse {
+                waiting_for,
+                ..Default::default()
+            });
+        }
+        self.store_group(
+            &group,
+            &ends,
+            Mode {
+                is_move: true,
+                overwrites: request.overwrite,
+                ..mode
+            },
+        )
+        .await?;
+        Ok(v1::MoveGroupResponse {
+            done: true,
+            ..response
+        })
+    }
+
+    pub async fn promote(
+        self: &Arc<Self>,
+        request: v1::PromoteMirrorsRequest,
+        context: &CallContext,
+    ) -> Result<v1::PromoteMirrorsResponse, Failure> {
+        let local = async |replica: Arc<dyn Replica>| {
+            self.node.check_leads(replica.as_ref(), CONTROLLER.0)?;
+            match self
+                .promote_here(&request, &CallContext::node(context.left()))
+                .await
+            {
+                Err(failure) if failure.reason == Reason::Stale => Ok(v1::PromoteMirrorsResponse {
+                    waiting_for: failure.message,
+                    ..Default::default()
+                }),
+                result => result,
+            }
+        };
+        let leader = self.router.leader_among(
+            CONTROLLER,
+            self.node.cluster.controller_nodes().into(),
+            Effect::Repeats,
+            context,
+        );
+        leader
+            .call(forwarded::promote_mirrors(&request), |replica| {
+                Box::pin(local(replica))
+            })
+            .await
+    }
+
+    async fn promote_here(
+        self: &Arc<Self>,
+        request: &v1::PromoteMirrorsRequest,
+        context: &CallContext,
+    ) -> Result<v1::PromoteMirrorsResponse, Failure> {
+        let state = self.fresh_state(context).await?;
+        let (link, mirrors) = select_of_one_link(&state, request.mirrors.as_ref())?;
+        let topics = names(&select(&state, request.mirrors.as_ref())?);
+        if mirrors.is_empty() {
+            return Ok(v1::PromoteMirrorsResponse {
+                done: true,
+                topics,
+                ..Default::default()
+            });
+        }
+        check_not_halted(&state, &mirrors)?;
+        let verify = Request {
+            link: link.clone(),
+            mirrors: mirrors.clone(),
+            last_bytes: request.verify_last_bytes,
+            overlap: OVERLAP,
+        };
+        let status = self.verification(verify).await?;
+        let (is_verified, differs) = (
+            status.verification.done,
+            !status.verification.differences.is_empty(),
+        );
+        let is_short = status.verification.offsets_done < status.verification.offsets_total
+            && !Bug::MirrorPromotedEarly.is_planted();
+        let mut response = v1::PromoteMirrorsResponse {
+            waiting_for: status.verification.waiting_for.clone(),
+            verification: Some(status.verification),
+            ..Default::default()
+        };
+        if !is_verified || differs {
+            return Ok(v1::PromoteMirrorsResponse {
+                done: is_verified,
+                ..response
+            });
+        }
+        let ends = ends_of(&mirrors, &status.logs);
+        let waiting_for = match is_short {
+            true => Some(response.waiting_for.clone()),
+            false => {
+                self.switch(&link, &mirrors, &ends, &request.abandon_groups, context)
+                    .await?
+            }
+        };
+        if let Some(waiting_for) = waiting_for {
+            if mirrors.iter().any(|one| {
+                one.find(&self.node.controller())
+                    .is_ok_and(|mirror| mirror.sealed_by.is_some())
+            }) {
+                self.control
+                    .mutate(
+                        SealMirrors {
+                            mirrors,
+                            attempt: None,
+                        },
+                        context,
+                    )
+                    .await?;
+            }
+            tokio::time::sleep(WAIT_PAUSE).await;
+            return Ok(v1::PromoteMirrorsResponse {
+                waiting_for,
+                ..response
+            });
+        }
+        for (name, logs) in mirrors.iter().zip(&status.logs) {
+            let kept = all_partitions(&state.topics[&name.name])
+                .into_iter()
+                .zip(logs)
+                .map(|(found, log)| self.kept_below(found, log.start, context));
+            let kept: u64 = ask_each(kept).await.into_iter().sum();
+            response
+                .kept_offsets
+                .extend((kept > 0).then(|| (name.name.clone(), kept)));
+        }
+        Ok(v1::PromoteMirrorsResponse {
+            done: true,
+            topics,
+            ..response
+        })
+    }
+
+    async fn kept_below(&self, found: Found, offset: u64, context: &CallContext) -> u64 {
+        let bounds = self.queues.log_bounds(&found, context).await;
+        bounds.map_or(0, |(start, _)| offset.saturating_sub(start))
+    }
+
+    /// Promotes mirrors that are verified up to `ends`, or says what has to come first.
+    async fn switch(
+        &self,
+        link: &str,
+        mirrors: &[MirrorName],
+        ends: &Ends,
+        abandoned: &[String],
+        context: &CallContext,
+    ) -> Result<Option<String>, Failure> {
+        let query = GroupQuery {
+            only: None,
+            topics: &|topic| ends.contains_key(topic),
+            is_final: true,
+        };
+        let (mode, groups) = self.final_groups(link, query, context).await?;
+        for group in groups
+            .iter()
+            .filter(|group| !abandoned.contains(&group.name))
+        {
+            let name = &group.name;
+            if let Some(topic) = read_by(group, mirrors) {
+                return Err(refused(format!(
+                    "group {name:?} still reads topic {topic:?} at the source: move it first, or pass --abandon-group"
+                )));
+            }
+            if let Some(problem) = &group.problem {
+                return Err(refused(format!(
+                    "the offsets of group {name:?} are not final at the source: {problem}; --abandon-group ignores that"
+                )));
+            }
+        }
+        let now = ends_of(mirrors, &self.source_logs(link, mirrors, context).await?);
+        if let Some((topic, index)) =
+            first_difference(ends, &now).filter(|_| !Bug::MirrorPromotedEarly.is_planted())
+        {
+            return Ok(Some(format!(
+                "{topic}/{index} is still written at the source: stop its producers"
+            )));
+        }
+        for (group, stored) in groups.iter().zip(
+            ask_each(
+                groups
+                    .iter()
+                    .map(|group| self.store_group(group, ends, mode)),
+            )
+            .await,
+        ) {
+            if let Some(failure) = stored.err().filter(|_| !abandoned.contains(&group.name)) {
+                return Err(Failure {
+                    message: format!(
+                        "the offsets of group {:?} can't be stored: {}",
+                        group.name, failure.message
+                    ),
+                    ..failure
+                });
+            }
+        }
+        let (attempt, sealed) = self.seal(mirrors, context).await?;
+        if let Some((topic, index)) =
+            first_difference(ends, &sealed).filter(|_| !Bug::MirrorPromotedEarly.is_planted())
+        {
+            return Ok(Some(format!(
+                "{topic}/{index} ends at another offset than the source's"
+            )));
+        }
+        self.commit_promotion(attempt, sealed, true, context)
+            .await
+            .map(|()| None)
+    }
+
+    pub async fn fail_over(
+        &self,
+        request: v1::FailOverMirrorsRequest,
+        context: &CallContext,
+    ) -> Result<v1::FailOverMirrorsResponse, Failure> {
+        let state = self.fresh_state(context).await?;
+        let (name, mirrors) = select_of_one_link(&state, request.mirrors.as_ref())?;
+        let records = &state.sections.mirrors;
+        let doubt = records
+            .of_link(&name)
+            .filter(|(_, mirror)| !mirror.is_promoted())
+            .find_map(|(topic, mirror)| {
+                let flags = [
+                    (mirror.halt.is_some(), "halted"),
+                    (mirror.is_suspect, "suspect"),
+                    (mirror.is_copying, "still copying"),
+                ];
+                flags
+                    .into_iter()
+                    .find(|(is_set, _)| *is_set)
+                    .map(|(_, what)| format!("topic {topic:?} is {what}"))
+            });
+        if let Some(doubt) = doubt.filter(|_| !request.force && !mirrors.is_empty()) {
+            return Err(refused(format!(
+                "{doubt}, so the copied group offsets may be ahead of its records; --force fails over anyway"
+            )));
+        }
+        let selected = names(&select(&state, request.mirrors.as_ref())?);
+        let mut link = self.describe_link(
+            &state,
+            (&name, records.link(&name)?),
+            &self.gather(context).await,
+        );
+        link.mirrors
+            .retain(|mirror| selected.contains(&mirror.topic));
+        if !request.dry_run && !mirrors.is_empty() {
+            let (attempt, ends) = self.seal(&mirrors, context).await?;
+            self.commit_promotion(attempt, ends, false, context).await?;
+        }
+        Ok(v1::FailOverMirrorsResponse { link: Some(link) })
+    }
+
+    /// Returns the attempt's number, and where the mirrors end.
+    async fn seal(
+        &self,
+        mirrors: &[MirrorName],
+        context: &CallContext,
+    ) -> Result<(u64, Ends), Failure> {
+        let attempt = self.entropy.next_u64();
+        self.control
+            .mutate(
+                SealMirrors {
+                    mirrors: mirrors.to_vec(),
+                    attempt: Some(attempt),
+                },
+                context,
+            )
+            .await?;
+        let (state, context, mut partitions) = (
+            self.fresh_state(context).await?,
+            &questions(context),
+            Vec::new(),
+        );
+        for name in mirrors {
+            name.find(&state)?;
+            partitions.extend(
+                all_partitions(&state.topics[&name.name])
+                    .into_iter()
+                    .map(|found| (name, found)),
+            );
+        }
+        let asks = partitions.iter().map(|(name, found)| async move {
+            let query = SealedEnd {
+                mirror: MirrorName::clone(name),
+                partition_id: found.group().0,
+                attempt,
+            };
+            let leader = self.router.leader(found, Effect::Reads, context);
+            leader
+                .call(forwarded::sealed_end(&query), |_| {
+                    self.sealed_end(&query, context)
+                })
+                .await
+        });
+        let mut ends = Ends::new();
+        for ((name, _), end) in partitions.iter().zip(ask_each(asks).await) {
+            ends.entry(name.name.clone())
+                .or_insert_with(|| (MirrorName::clone(name), Vec::new()))
+                .1
+                .push(end?);
+        }
+        Ok((attempt, ends))
+    }
+
+    pub(in crate::core) async fn sealed_end(
+        &self,
+        query: &SealedEnd,
+        context: &CallContext,
+    ) -> Result<u64, Failure> {
+        let replica = self.node.open_replica(GroupId(query.partition_id))?;
+        self.node
+            .check_leads(replica.as_ref(), query.partition_id)?;
+        let is_sealed = |state: &ControllerState| match query.mirror.find(state)?.sealed_by
+            == Some(query.attempt)
+        {
+            true => Ok(()),
+            false => Err(overtaken(&query.mirror.name)),
+        };
+        self.router.look_up(&questions(context), is_sealed).await?;
+        let slot = self.node.mirrors.slot(query.partition_id);
+        let undecided = || {
+            Failure::new(
+                Reason::NotReady,
+                "the mirror's last batches are not committed yet",
+            )
+        };
+        let _no_appends = tokio::time::timeout_at(context.deadline, slot.appending.lock())
+            .await
+            .map_err(|_| undecided())?;
+        confirm_leader(replica.as_ref(), context.deadline).await?;
+        let log = replica.offsets();
+        match log.commit == log.end {
+            true => Ok(log.end),
+            false => Err(undecided()),
+        }
+    }
+
+    async fn commit_promotion(
+        &self,
+        attempt: u64,
+        ends: Ends,
+        needs_trust: bool,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let topics = Vec::from_iter(ends.keys().cloned());
+        let promote = PromoteMirrors {
+            mirrors: ends.into_values().collect(),
+            attempt,
+            needs_trust,
+            at_us: self.clock.now_micros(),
+        };
+        self.control.mutate(promote, context).await?;
+        tracing::info!(?topics, verified = needs_trust, "promoted mirrors");
+        Ok(())
+    }
+}
+
+fn check_not_halted(state: &ControllerState, mirrors: &[MirrorName]) -> Result<(), Failure> {
+    mirrors
+        .iter()
+        .try_for_each(|name| match &name.find(state)?.halt {
+            Some(halt) => Err(refused(format!(
+                "topic {:?} is halted: {}",
+                name.name, halt.reason
+            ))),
+            None => Ok(()),
+        })
+}

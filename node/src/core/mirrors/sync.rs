@@ -1,0 +1,258 @@
+//! Surveys a link's source, and creates and updates its mirrors.
+
+use super::{
+    Mirrors, own_call,
+    sources::{SourceClient, unavailable},
+    translate::{Local, Translated, translate},
+};
+use crate::{
+    controller::{
+        ControllerState, DEFAULT_REPLICATION,
+        mirrors::{
+            LinkRecord, LinkSpec, MirrorRecord, refused,
+            topics::{MirrorName, SyncMirror},
+        },
+    },
+    failure::Failure,
+    file_limit,
+    request_context::CallContext,
+};
+use imprint_mirror::{Configs, SourceError, SourcePartition, SourceTopic, Survey};
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, ops::Range, time::Duration};
+use tokio::time::timeout_at;
+use xxhash_rust::xxh3::xxh3_64;
+
+const MAX_SKIPPED: usize = 1000;
+/// Lets a source elect a leader.
+const SURVEY_AGAIN_AFTER: Duration = Duration::from_millis(250);
+
+pub(super) type Skipped = BTreeMap<String, String>;
+/// By partition, from the source's log start offset to its high watermark.
+pub(super) type Logs = Vec<Range<u64>>;
+
+/// Ends a call to a source at the context's deadline.
+pub(super) async fn in_time<T>(
+    context: &CallContext,
+    call: impl Future<Output = Result<T, SourceError>>,
+) -> Result<T, Failure> {
+    Ok(timeout_at(context.deadline, call)
+        .await
+        .map_err(|_| unavailable("it has not answered in time"))??)
+}
+
+/// The topics that a link copies or would copy, and the others that its patterns match.
+pub(super) async fn survey_link(
+    client: &SourceClient,
+    state: &ControllerState,
+    (name, link): (&str, &LinkRecord),
+    context: &CallContext,
+) -> Result<(Survey, Skipped), Failure> {
+    let skipped = Mutex::new(Skipped::new());
+    let wanted = |topic: &str| {
+        let Some(why) = link
+            .spec
+            .matches(topic)
+            .then(|| state.why_not_mirrored(name, link, topic))
+        else {
+            return false;
+        };
+        let (is_wanted, mut skipped) = (why.is_none(), skipped.lock());
+        let shown = topic[..topic.floor_char_boundary(256)].to_owned();
+        let why = why.filter(|_| skipped.len() < MAX_SKIPPED);
+        skipped.extend(why.map(|why| (shown, why)));
+        is_wanted
+    };
+    let survey = in_time(context, client.source.survey(&wanted)).await?;
+    Ok((survey, skipped.into_inner()))
+}
+
+/// A mirror's topic in a survey, if it is still the same.
+pub(super) fn source_of<'a>(
+    survey: &'a Survey,
+    spec: &LinkSpec,
+    (name, mirror): (&String, &MirrorRecord),
+) -> Result<&'a SourceTopic, SourceError> {
+    let topic = survey.topics.get(name);
+    let known = SourcePartition {
+        cluster_id: spec.cluster_id.clone(),
+        topic: name.clone(),
+        topic_id: mirror.source_id.clone(),
+        index: 0,
+    };
+    known.check_ids(&survey.cluster_id, topic.map_or("", |topic| &topic.id))?;
+    topic.ok_or_else(|| {
+        SourceError(
+            "the topic was deleted at the source, or the link's user may not describe it"
+                .to_owned(),
+        )
+    })
+}
+
+/// The logs of a mirror's source, if all of them are known.
+pub(super) fn logs_of(
+    survey: &Survey,
+    spec: &LinkSpec,
+    (name, mirror): (&String, &MirrorRecord),
+) -> Result<Logs, Failure> {
+    let topic = source_of(survey, spec, (name, mirror))
+        .map_err(|error| refused(format!("topic {name:?}: {error}")))?;
+    let (there, here) = (topic.logs.len(), mirror.partitions.len());
+    if there != here {
+        return Err(unavailable(format!(
+            "topic {name:?} has {there} partitions there, and {here} here so far"
+        )));
+    }
+    let log = |(index, log): (usize, &Option<_>)| {
+        log.clone()
+            .ok_or_else(|| unavailable(format!("no leader of {name}/{index} has answered")))
+    };
+    topic.logs.iter().enumerate().map(log).collect()
+}
+
+impl Mirrors {
+    /// The source's logs of these mirrors of one link. It is asked again for half of the call's time.
+    pub(super) async fn source_logs(
+        &self,
+        link: &str,
+        mirrors: &[MirrorName],
+        context: &CallContext,
+    ) -> Result<Vec<Logs>, Failure> {
+        let patience = context.within(context.left() / 2);
+        loop {
+            let state = self.node.controller();
+            let spec = &state.sections.mirrors.link(link)?.spec;
+            let client = self.client_of(link, &spec.source).await?;
+            let wanted = |topic: &str| {
+                mirrors
+                    .binary_search_by(|one| one.name.as_str().cmp(topic))
+                    .is_ok()
+            };
+            let logs = in_time(context, client.source.survey(&wanted))
+                .await
+                .and_then(|survey| {
+                    mirrors
+                        .iter()
+                        .map(|one| logs_of(&survey, spec, (&one.name, one.find(&state)?)))
+                        .collect()
+                });
+            match logs {
+                Err(_) if patience.left() > SURVEY_AGAIN_AFTER => {
+                    tokio::time::sleep(SURVEY_AGAIN_AFTER).await
+                }
+                logs => return logs,
+            }
+        }
+    }
+
+    pub(super) fn translate(&self, configs: &Configs) -> Translated {
+        let state = self.node.controller();
+        let (segment_bytes, max_batch_bytes) =
+            (self.segment_bytes, self.node.batch_sizes.ceiling.bytes);
+        translate(
+            configs,
+            &Local {
+                segment_bytes,
+                max_batch_bytes,
+                is_on: &|feature| state.versions.is_on(feature),
+            },
+        )
+    }
+
+    pub(super) fn replication_of(&self, spec: &LinkSpec) -> u64 {
+        match spec.replication {
+            0 => DEFAULT_REPLICATION.min(self.node.controller().placeable_nodes().len()) as u64,
+            given => given.into(),
+        }
+    }
+
+    /// Returns why topics could not be created or updated. `at_us` is from before the survey.
+    pub(super) async fn sync(&self, link: &str, survey: &Survey, at_us: u64) -> Vec<String> {
+        let mut problems = Vec::new();
+        for (name, topic) in &survey.topics {
+            if let Err(failure) = self.sync_topic(link, survey, (name, topic), at_us).await {
+                problems.push(format!(
+                    "topic {name:?} can't follow the source: {}",
+                    failure.message
+                ));
+                if failure.is_safe_to_retry() {
+                    break;
+                }
+            }
+        }
+        problems
+    }
+
+    async fn sync_topic(
+        &self,
+        link: &str,
+        survey: &Survey,
+        (name, topic): (&String, &SourceTopic),
+        at_us: u64,
+    ) -> Result<(), Failure> {
+        let state = self.node.controller();
+        let (spec, mirror) = (
+            &state.sections.mirrors.link(link)?.spec,
+            state.sections.mirrors.topics.get(name),
+        );
+        if survey.cluster_id != spec.cluster_id
+            || mirror.is_some_and(|mirror| {
+                !mirror.follows() || source_of(survey, spec, (name, mirror)).is_err()
+            })
+        {
+            return Ok(());
+        }
+        let configs = topic
+            .configs
+            .as_ref()
+            .ok_or_else(|| refused("the source has not told its configs"))?;
+        let Translated {
+            settings,
+            tombstone_ms,
+            ..
+        } = self.translate(configs);
+        let (known, settings_digest) = (
+            mirror.map_or(0, |mirror| mirror.partitions.len()),
+            xxh3_64(format!("{settings:?}").as_bytes()),
+        );
+        let new = topic.logs.len().saturating_sub(known) as u64;
+        if new == 0 && mirror.is_some_and(|mirror| mirror.settings_digest == settings_digest) {
+            return Ok(());
+        }
+        let start = |(index, log): (usize, &Option<Range<u64>>)| match log {
+            Some(log) => Ok(log.start),
+            None if index < known => Ok(0),
+            None => Err(refused(format!(
+                "no leader of partition {index} has answered"
+            ))),
+        };
+        let starts = topic
+            .logs
+            .iter()
+            .enumerate()
+            .map(start)
+            .collect::<Result<_, _>>()?;
+        let context = own_call();
+        if new > 0 {
+            self.control.wait_all_registered(&context).await?;
+            // The nodes would stop once the partitions are written to. This node stands for all.
+            let share =
+                new * self.replication_of(spec) / state.placeable_nodes().len().max(1) as u64;
+            file_limit::check_replicas(state.replica_count(self.node.node_id()) as u64 + share)
+                .map_err(|error| refused(error.to_string()))?;
+        }
+        let (link, name, source_id) = (link.to_owned(), name.clone(), topic.id.clone());
+        let sync = SyncMirror {
+            link,
+            name,
+            source_id,
+            starts,
+            epoch: topic.epoch,
+            settings,
+            settings_digest,
+            tombstone_ms,
+            at_us,
+        };
+        self.control.mutate(sync, &context).await.map(drop)
+    }
+}

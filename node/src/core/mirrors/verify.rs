@@ -1,0 +1,492 @@
+//! Verifications. Each runs at the controller's leader for as long as somebody asks for it, and saves how far it has come.
+
+use super::{
+    Mirrors, own_call, select_of_one_link,
+    sources::unavailable,
+    sync::Logs,
+    walk::{Stop, Walk, rules},
+};
+use crate::{
+    controller::mirrors::{
+        MirrorRecord, refused,
+        topics::{MirrorName, SaveVerified, overtaken},
+    },
+    core::{
+        CONTROLLER, all_partitions, forwarded,
+        routing::{leader::Effect, lookup::Found},
+    },
+    failure::Failure,
+    forward::calls::Op,
+    request_context::CallContext,
+};
+use futures_util::{StreamExt, stream};
+use imprint_mirror::{Comparison, Difference};
+use imprint_proto::v1;
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::task::AbortOnDropHandle;
+
+const MAX_JOBS: usize = 8;
+const PARTITIONS_AT_A_TIME: usize = 8;
+const MAX_DIFFERENCES: usize = 100;
+/// A call returns the progress after this long.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// A verification that nobody asks for ends, and so does one that makes no progress.
+const PATIENCE: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_millis(50);
+const SAVE_EVERY: Duration = Duration::from_secs(10);
+/// A record stays unexplained only if this many later ends of the source have no other of its key.
+const CATCH_UPS: u32 = 2;
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Request {
+    pub link: String,
+    pub mirrors: Vec<MirrorName>,
+    /// 0: all that is not verified yet.
+    pub last_bytes: u64,
+    /// So many verified offsets are compared again, in case the source has just replaced them.
+    pub overlap: u64,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Status {
+    pub verification: v1::MirrorVerification,
+    /// By mirror, what the verification covers.
+    pub logs: Vec<Logs>,
+    failure: Option<Failure>,
+}
+
+struct Job {
+    status: watch::Receiver<Status>,
+    asked_at: Arc<Mutex<Instant>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+#[derive(Default)]
+pub(super) struct Jobs(Mutex<BTreeMap<Request, Job>>);
+
+impl Jobs {
+    /// Ends all jobs when it is dropped.
+    pub fn guard(&self) -> impl Drop {
+        struct Guard<'a>(&'a Jobs);
+        impl Drop for Guard<'_> {
+            fn drop(&mut self) {
+                drop(std::mem::take(&mut *self.0.0.lock()));
+            }
+        }
+        Guard(self)
+    }
+}
+
+impl Mirrors {
+    pub async fn verify(
+        self: &Arc<Self>,
+        request: v1::VerifyMirrorsRequest,
+        context: &CallContext,
+    ) -> Result<v1::MirrorVerification, Failure> {
+        let local = async |replica: Arc<dyn crate::backend::Replica>| {
+            self.node.check_leads(replica.as_ref(), CONTROLLER.0)?;
+            let state = self.fresh_state(&own_call()).await?;
+            let (link, mirrors) = select_of_one_link(&state, request.mirrors.as_ref())?;
+            if mirrors.is_empty() {
+                return Err(refused("those mirrors are promoted"));
+            }
+            Ok(self
+                .verification(Request {
+                    link,
+                    mirrors,
+                    last_bytes: request.last_bytes,
+                    overlap: 0,
+                })
+                .await?
+                .verification)
+        };
+        let leader = self.router.leader_among(
+            CONTROLLER,
+            self.node.cluster.controller_nodes().into(),
+            Effect::Repeats,
+            context,
+        );
+        leader
+            .call(forwarded::verify_mirrors(&request), |replica| {
+                Box::pin(local(replica))
+            })
+            .await
+    }
+
+    /// Starts a job or joins it. Once its result is returned, the next call starts another.
+    pub(super) async fn verification(
+        self: &Arc<Self>,
+        request: Request,
+    ) -> Result<Status, Failure> {
+        let mut status = {
+            let mut jobs = self.verifications.0.lock();
+            jobs.retain(|_, job| job.asked_at.lock().elapsed() < PATIENCE);
+            if jobs.len() >= MAX_JOBS && !jobs.contains_key(&request) {
+                return Err(refused(format!(
+                    "the limit of {MAX_JOBS} verifications at a time is reached"
+                )));
+            }
+            let job = jobs
+                .entry(request.clone())
+                .or_insert_with(|| self.start(request.clone()));
+            *job.asked_at.lock() = Instant::now();
+            job.status.clone()
+        };
+        _ = timeout(
+            ANSWER_WITHIN,
+            status.wait_for(|status| status.verification.done),
+        )
+        .await;
+        let status = status.borrow().clone();
+        if status.verification.done {
+            self.verifications.0.lock().remove(&request);
+        }
+        status.failure.clone().map_or(Ok(status), Err)
+    }
+
+    fn start(self: &Arc<Self>, request: Request) -> Job {
+        let ((sender, status), asked_at) = (
+            watch::channel(Status::default()),
+            Arc::new(Mutex::new(Instant::now())),
+        );
+        let (mirrors, asked) = (Arc::clone(self), Arc::clone(&asked_at));
+        let task = tokio::spawn(async move {
+            let abandoned = async {
+                while asked.lock().elapsed() < PATIENCE {
+                    sleep(ANSWER_WITHIN).await;
+                }
+            };
+            let verifier = Verifier {
+                mirrors: &mirrors,
+                request: &request,
+                status: &sender,
+            };
+            tokio::select! {
+                biased;
+                result = Box::pin(verifier.run()) => sender.send_modify(|status| (status.verification.done, status.failure) = (true, result.err())),
+                () = abandoned => {}
+            }
+        });
+        Job {
+            status,
+            asked_at,
+            _task: AbortOnDropHandle::new(task),
+        }
+    }
+}
+
+struct Verifier<'a> {
+    mirrors: &'a Mirrors,
+    request: &'a Request,
+    status: &'a watch::Sender<Status>,
+}
+
+/// One partition's share.
+struct Part<'a> {
+    name: &'a MirrorName,
+    found: Found,
+    from: u64,
+    /// The source's high watermark, or the mirror's if that does not get there.
+    goal: u64,
+    /// Everything before `from` was verified earlier.
+    continues: bool,
+}
+
+/// How a partition's comparison has ended.
+#[derive(Clone, Copy)]
+struct Compared {
+    settled: u64,
+    differs: bool,
+}
+
+impl Verifier<'_> {
+    async fn run(&self) -> Result<(), Failure> {
+        let Request {
+            link,
+            mirrors: names,
+            ..
+        } = self.request;
+        let logs = self
+            .mirrors
+            .source_logs(link, names, &CallContext::node(PATIENCE))
+            .await?;
+        self.status
+            .send_modify(|status| status.logs.clone_from(&logs));
+        let ends = self.catch_up(&logs).await?;
+        // The gaps that a mirror has appended so far are in the comparison. A later one is another doubt.
+        let state = self.mirrors.fresh_state(&own_call()).await?;
+        let mut parts = Vec::new();
+        for (name, logs) in names.iter().zip(&logs) {
+            let mirror = name.find(&state)?;
+            for (found, log) in all_partitions(&state.topics[&name.name])
+                .into_iter()
+                .zip(logs)
+            {
+                let goal = log
+                    .end
+                    .min(ends.get(&found.group().0).copied().unwrap_or(0));
+                parts.push(self.plan((name, mirror), found, log.clone(), goal));
+            }
+        }
+        let parts: Vec<Part<'_>> = crate::core::ask_each(parts)
+            .await
+            .into_iter()
+            .collect::<Result<_, _>>()?;
+        let compare = |at: usize| {
+            let (part, state) = (&parts[at], &state);
+            async move {
+                (
+                    at,
+                    Box::pin(self.compare(part, part.name.find(state).expect("it was planned")))
+                        .await,
+                )
+            }
+        };
+        let results = stream::iter((0..parts.len()).map(compare).collect::<Vec<_>>())
+            .buffer_unordered(PARTITIONS_AT_A_TIME);
+        let results: BTreeMap<usize, Result<Compared, Failure>> = results.collect().await;
+        let mut results = parts.iter().zip(results.into_values());
+        let mut failed = Ok(());
+        for (name, logs) in names.iter().zip(&logs) {
+            let (mut verified, mut is_whole, mut differs) = (BTreeMap::new(), true, false);
+            for ((part, result), log) in results.by_ref().take(logs.len()).zip(logs) {
+                let compared = result
+                    .inspect_err(|failure| failed = Err(failure.clone()))
+                    .unwrap_or(Compared {
+                        settled: 0,
+                        differs: false,
+                    });
+                verified.extend(
+                    part.continues
+                        .then_some((part.found.index, compared.settled)),
+                );
+                (is_whole, differs) = (
+                    is_whole && part.continues && compared.settled >= log.end,
+                    differs || compared.differs,
+                );
+            }
+            let doubts = name.find(&state)?.doubts;
+            if differs {
+                self.mirrors
+                    .suspect(name, "a verification has found a difference")
+                    .await?;
+                continue;
+            }
+            self.mirrors
+                .control
+                .mutate(
+                    SaveVerified {
+                        mirror: name.clone(),
+                        doubts,
+                        verified,
+                        is_whole,
+                    },
+                    &own_call(),
+                )
+                .await?;
+            if name.find(&self.mirrors.node.controller())?.doubts != doubts {
+                failed = Err(overtaken(&name.name));
+            }
+        }
+        match self.status.borrow().verification.differences.is_empty() {
+            true => failed,
+            false => Ok(()),
+        }
+    }
+
+    /// Waits while the mirrors get closer to the source's ends. Returns their own, by partition id.
+    async fn catch_up(&self, logs: &[Logs]) -> Result<BTreeMap<u64, u64>, Failure> {
+        let (mut ends, mut progressed) = (BTreeMap::new(), Instant::now());
+        loop {
+            let (state, report) = (
+                self.mirrors.node.controller(),
+                self.mirrors.gather(&own_call()).await,
+            );
+            let mut awaited = super::checkpoint::Ends::new();
+            for (name, logs) in self.request.mirrors.iter().zip(logs) {
+                let follows = name.find(&state)?.follows();
+                awaited.insert(
+                    name.name.clone(),
+                    (
+                        name.clone(),
+                        logs.iter()
+                            .map(|log| if follows { log.end } else { 0 })
+                            .collect(),
+                    ),
+                );
+                for (partition, log) in state.topics[&name.name].partitions.iter().zip(logs) {
+                    let end = report
+                        .partitions
+                        .get(&partition.partition_id)
+                        .map_or(0, |progress| progress.end.min(log.end));
+                    let known = ends.entry(partition.partition_id).or_insert(0);
+                    if end > *known {
+                        (*known, progressed) = (end, Instant::now());
+                    }
+                }
+            }
+            let behind = super::checkpoint::first_behind(&state, &awaited, &report);
+            self.status.send_modify(|status| {
+                status.verification.waiting_for = behind.clone().unwrap_or_default()
+            });
+            if behind.is_none() || progressed.elapsed() >= PATIENCE {
+                return Ok(ends);
+            }
+            sleep(PAUSE * 2).await;
+        }
+    }
+
+    async fn plan<'a>(
+        &self,
+        (name, mirror): (&'a MirrorName, &MirrorRecord),
+        found: Found,
+        log: std::ops::Range<u64>,
+        goal: u64,
+    ) -> Result<Part<'a>, Failure> {
+        let (nodes, context) = (found.nodes(), own_call());
+        let own = self
+            .mirrors
+            .router
+            .describe_at_leader(found.group(), &nodes, &context, Op::Describe)
+            .await?;
+        let verified = mirror.partitions[found.index as usize]
+            .verified
+            .saturating_sub(self.request.overlap);
+        let unverified = verified.max(own.start.min(log.start));
+        let tail = match self.request.last_bytes {
+            0 => 0,
+            _ if mirror.is_suspect => 0,
+            bytes => {
+                let offsets = u128::from(bytes) * u128::from(own.commit.saturating_sub(own.start))
+                    / u128::from(own.bytes.max(1));
+                goal.saturating_sub(
+                    u64::try_from(offsets)
+                        .unwrap_or(u64::MAX)
+                        .max(self.request.overlap)
+                        .max(1),
+                )
+            }
+        };
+        let from = unverified.max(tail);
+        self.status.send_modify(|status| {
+            status.verification.offsets_total += log.end.saturating_sub(from)
+        });
+        Ok(Part {
+            name,
+            found,
+            from,
+            goal,
+            continues: tail <= unverified,
+        })
+    }
+
+    async fn compare(&self, part: &Part<'_>, mirror: &MirrorRecord) -> Result<Compared, Failure> {
+        let state = self.mirrors.node.controller();
+        let spec = &state.sections.mirrors.link(&self.request.link)?.spec;
+        let client = self
+            .mirrors
+            .client_of(&self.request.link, &spec.source)
+            .await?;
+        let mut reader = client.reader(spec, mirror, &part.name.name, part.found.index);
+        let comparison = Comparison::new(part.from, rules(mirror, &part.found.topic.settings));
+        let mut walk = Walk::new(
+            self.mirrors,
+            &part.found,
+            (reader.as_mut(), client.kind()),
+            comparison,
+        );
+        match self.walk(&mut walk, part, mirror).await {
+            Ok(()) => Ok(Compared {
+                settled: walk.comparison.settled(),
+                differs: false,
+            }),
+            Err(Stop::Failed(failure)) => Err(failure),
+            Err(Stop::Differs(Difference { offset, problem })) => {
+                let (topic, partition) = (part.name.name.clone(), part.found.index);
+                let difference = v1::MirrorDifference {
+                    topic,
+                    partition,
+                    offset,
+                    problem: problem.to_owned(),
+                };
+                self.status.send_modify(|status| {
+                    status.verification.differences.push(difference);
+                    status.verification.differences.truncate(MAX_DIFFERENCES);
+                });
+                Ok(Compared {
+                    settled: 0,
+                    differs: true,
+                })
+            }
+        }
+    }
+
+    async fn walk(
+        &self,
+        walk: &mut Walk<'_>,
+        part: &Part<'_>,
+        mirror: &MirrorRecord,
+    ) -> Result<(), Stop> {
+        let (mut end, mut catch_ups, mut counted) = (part.goal, 0, (part.from, 0, 0));
+        let (mut progressed, mut saved) = (Instant::now(), Instant::now());
+        loop {
+            let before = walk.comparison.next();
+            if before >= end {
+                match walk
+                    .comparison
+                    .unexplained()
+                    .filter(|first| first.offset < part.goal)
+                {
+                    _ if walk.comparison.settled() >= part.goal => return Ok(()),
+                    Some(first) if catch_ups == CATCH_UPS => return Err(Stop::Differs(first)),
+                    Some(_) => (end, catch_ups) = (end.max(walk.source_stable), catch_ups + 1),
+                    None if walk.rewinds() => (end, catch_ups) = (part.goal, 0),
+                    None => return Ok(()),
+                }
+                continue;
+            }
+            let stalled = match walk.step(end).await {
+                Err(Stop::Failed(failure)) => Some(failure),
+                Err(differs) => return Err(differs),
+                Ok(()) if walk.comparison.next() == before => Some(unavailable(format!(
+                    "offset {before} of {}/{} can't be read on both sides",
+                    part.name.name, part.found.index
+                ))),
+                Ok(()) => None,
+            };
+            match stalled {
+                Some(failure) if progressed.elapsed() >= PATIENCE => return Err(failure.into()),
+                Some(_) => sleep(PAUSE.max(progressed.elapsed() / 8)).await,
+                None => progressed = Instant::now(),
+            }
+            let now = (
+                counted.0.max(walk.comparison.next().min(part.goal)),
+                walk.comparison.equal(),
+                walk.expired,
+            );
+            self.status.send_modify(|Status { verification, .. }| {
+                verification.offsets_done += now.0 - counted.0;
+                verification.equal_records += now.1 - counted.1;
+                verification.expired_offsets += now.2 - counted.2;
+            });
+            counted = now;
+            if part.continues && saved.elapsed() >= SAVE_EVERY {
+                let verified = BTreeMap::from([(part.found.index, walk.comparison.settled())]);
+                let save = SaveVerified {
+                    mirror: part.name.clone(),
+                    doubts: mirror.doubts,
+                    verified,
+                    is_whole: false,
+                };
+                // The last save reports a failure.
+                _ = self.mirrors.control.mutate(save, &own_call()).await;
+                saved = Instant::now();
+            }
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Reads one partition on both sides and feeds a comparison.
+
+use super::{Mirrors, own_call, sources::unavailable};
+use crate::{
+    controller::{
+        mirrors::MirrorRecord,
+        settings::{COMPACTION, Settings},
+    },
+    core::routing::lookup::Found,
+    failure::{Failure, Reason},
+};
+use imprint_mirror::{
+    Comparison, Difference, Fetched, Pace, Page, ReadError, Reader, Rules, SourceKind,
+};
+use imprint_proto::v1::{self, position::At};
+use tokio::time::Instant;
+
+const POLL_BYTES: u32 = 2 << 20;
+
+pub(super) enum Stop {
+    Differs(Difference),
+    Failed(Failure),
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+pub(super) const SHORTER: &str = "the source's log ends before the mirror's";
+
+/// The setting `compaction` also marks a topic that was compacted once.
+pub(super) fn rules(mirror: &MirrorRecord, settings: &Settings) -> Rules {
+    Rules {
+        source_compacts: mirror.tombstone_ms.is_some(),
+        mirror_compacts: settings.contains_key(COMPACTION.name),
+    }
+}
+
+pub(super) struct Walk<'a> {
+    mirrors: &'a Mirrors,
+    found: &'a Found,
+    reader: &'a mut dyn Reader,
+    kind: SourceKind,
+    source: Page,
+    mirror: Page,
+    pub comparison: Comparison,
+    /// Offsets that the source no longer has.
+    pub expired: u64,
+    /// Of the source's last reply.
+    pub session: Option<u64>,
+    pub source_stable: u64,
+}
+
+impl<'a> Walk<'a> {
+    pub fn new(
+        mirrors: &'a Mirrors,
+        found: &'a Found,
+        (reader, kind): (&'a mut dyn Reader, SourceKind),
+        comparison: Comparison,
+    ) -> Self {
+        let (source, mirror) = Default::default();
+        Self {
+            mirrors,
+            found,
+            reader,
+            kind,
+            source,
+            mirror,
+            comparison,
+            expired: 0,
+            session: None,
+            source_stable: 0,
+        }
+    }
+
+    /// Compares some more of the offsets below `end`, unless a side has nothing new.
+    pub async fn step(&mut self, end: u64) -> Result<(), Stop> {
+        let at = self.comparison.next();
+        if self.mirror.next <= at {
+            self.read_mirror(at).await?;
+        }
+        if self.source.next <= at {
+            match self.reader.read(at, Pace::Backlog).await {
+                Ok(fetched) => {
+                    (self.session, self.source_stable) = (Some(fetched.session), fetched.stable);
+                    self.source = self.page(fetched, at).await?;
+                }
+                Err(ReadError::Trimmed { start }) => {
+                    self.expired += self.comparison.expire(start.min(end))
+                }
+                Err(ReadError::Shorter) => {
+                    return Err(Stop::Differs(Difference {
+                        offset: at,
+                        problem: SHORTER,
+                    }));
+                }
+                Err(ReadError::Unavailable(error)) => return Err(unavailable(error).into()),
+            }
+        }
+        self.comparison
+            .advance(&mut self.source, &mut self.mirror, end)
+            .map_err(Stop::Differs)
+    }
+
+    /// As [`Comparison::rewinds`].
+    pub fn rewinds(&mut self) -> bool {
+        let rewinds = self.comparison.rewinds();
+        if rewinds {
+            (self.source, self.mirror) = Default::default();
+        }
+        rewinds
+    }
+
+    async fn read_mirror(&mut self, at: u64) -> Result<(), Failure> {
+        let request = v1::PollRequest {
+            topic: self.found.topic.name.clone(),
+            partition: self.found.index,
+            position: Some(v1::Position {
+                at: Some(At::Offset(at)),
+            }),
+            max_bytes: POLL_BYTES,
+            isolation: v1::Isolation::Committed.into(),
+            packed: true,
+            ..Default::default()
+        };
+        match Box::pin(self.mirrors.fetch.poll(request, &own_call())).await {
+            Ok(reply) => {
+                self.mirror = self
+                    .page(Fetched::of_poll(reply, Instant::now()), at)
+                    .await?
+            }
+            // The source's start must have passed there before, so its page is outdated.
+            Err(Failure {
+                reason: Reason::OffsetOutOfRange,
+                range: Some((start, _)),
+                ..
+            }) if start > at => {
+                (self.mirror, self.source) = (Page::until(start), Page::default());
+            }
+            Err(failure) => return Err(failure),
+        }
+        Ok(())
+    }
+
+    async fn page(&self, fetched: Fetched, from: u64) -> Result<Page, Failure> {
+        let (kind, limit) = (self.kind, self.mirrors.max_inflated_bytes());
+        let page = self.mirrors.node.compute(fetched.bytes(), move || {
+            Page::of(&fetched, from, kind, limit)
+        });
+        page.await?.map_err(unavailable)
+    }
+}

@@ -22,6 +22,7 @@ before(async () => {
     "auth.admin_password_file": `${cluster.dir}/password`,
     "console.messages": "true",
     "console.actions": "true",
+    "mirror.interval": "500ms",
     log_level: "error,audit=info",
   });
   cluster.nodes[0].stderr?.removeAllListeners("data").on("data", (lines) => (audit += lines));
@@ -252,6 +253,26 @@ test("settings, addresses, transactions, users and rights are shown", async (pag
   await see(page, "Aborted");
 });
 
+test("a link's mirrors are shown with their lag, and a halted one with its cause", async (page) => {
+  const source = new Cluster();
+  try {
+    await source.start({});
+    await source.run("topic create copied gone");
+    await open(page, "mirrors");
+    await see(page, "No links yet");
+    await cluster.run(`mirror create main --imprint ${source.env.IMPRINT_SERVER} --topics *`);
+    await see(card(page, "Mirrors of main"), "Mirroring");
+    await source.run("topic delete gone --yes");
+    await hasTexts(column(card(page, "Mirrors of main"), 2), ["Mirroring", "Halted"]);
+    await see(card(page, "Mirrors of main"), "deleted at the source");
+    await review(page, "mirrors");
+    await cluster.run("topic delete copied gone --yes");
+    await cluster.run("mirror delete main");
+  } finally {
+    await source.stop();
+  }
+});
+
 test("a user without the rights is told so on each page, and changes nothing", async (page) => {
   await open(page, "topics/orders/search", "viewer");
   await see(page, "lacks the read right");
@@ -271,6 +292,7 @@ test("a user without the rights is told so on each page, and changes nothing", a
     ["transactions", "No transactional ids that you may see"],
     [`transactions/${encodeURIComponent(MARKUP)}`, "lacks the describe right"],
     ["nodes/1", "lacks the describe right on the cluster"],
+    ["mirrors", "lacks the describe right on the cluster"],
     ["access", "The list of users needs the admin right"],
   ]) {
     await page.goto(`${cluster.url()}#/${path}`);

@@ -1,4 +1,4 @@
-//! Three Apache Kafka brokers on loopback, for benchmarks that compare against them. They need Java and Maven.
+//! Apache Kafka brokers on loopback, to compare against and as a mirror's source. They need Java and Maven.
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -8,22 +8,33 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-const BROKERS: [u64; 3] = [1, 2, 3];
+/// For clients, the controller, and the listeners SASL_SSL and SSL.
+const PORTS_PER_BROKER: usize = 4;
 /// Between the ports of the Imprint clusters and the ephemeral range.
 const PORTS: std::ops::Range<u16> = 30_720..32_768;
 /// The JVM options of Kafka's own start script.
 const JVM: &str = "-Xms1G -Xmx1G -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35 \
                    -XX:+ExplicitGCInvokesConcurrent";
+const SMALL_JVM: &str = "-Xmx512M -XX:+UseSerialGC -XX:TieredStopAtLevel=1";
 const START_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// `java`, with Kafka's broker, tools and clients on the class path. The first call may download them.
 pub fn java() -> Command {
-    static JARS: LazyLock<String> = LazyLock::new(|| {
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/kafka-jars.sh");
-        stdout_of(&mut Command::new(script)).trim().to_owned()
-    });
+    static JARS: LazyLock<String> = LazyLock::new(|| jars("pom.xml"));
+    java_with(&JARS)
+}
+
+fn jars(pom: &str) -> String {
+    let root = env!("CARGO_MANIFEST_DIR");
+    let mut script = Command::new(format!("{root}/scripts/kafka-jars.sh"));
+    stdout_of(script.arg(format!("{root}/apache-kafka/{pom}")))
+        .trim()
+        .to_owned()
+}
+
+fn java_with(jars: &str) -> Command {
     let mut java = Command::new("java");
-    java.args(["-cp", &format!("{}/*", *JARS)]);
+    java.args(["-cp", &format!("{jars}/*")]);
     java
 }
 
@@ -36,38 +47,96 @@ pub fn stdout_of(command: &mut Command) -> String {
     stdout.into_owned()
 }
 
-/// A KRaft cluster whose brokers are also its controllers. Topics default to three replicas and `min.insync.replicas=2`.
+/// What differs from three brokers of the current version.
+#[derive(Clone, Copy)]
+pub struct Setup<'a> {
+    pub brokers: u64,
+    /// In `apache-kafka`.
+    pub pom: &'a str,
+    /// Lines to add to each broker's properties.
+    pub properties: &'a str,
+    /// Adds the listeners SASL_SSL and SSL, which `properties` must configure.
+    pub is_secured: bool,
+    /// Starts sooner and runs slower.
+    pub is_small: bool,
+}
+
+impl Default for Setup<'_> {
+    fn default() -> Self {
+        Self {
+            brokers: 3,
+            pom: "pom.xml",
+            properties: "",
+            is_secured: false,
+            is_small: false,
+        }
+    }
+}
+
+/// A KRaft cluster whose brokers are also its controllers. Topics default to a replica on each, and to a majority for
+/// `min.insync.replicas`.
 pub struct ApacheKafka {
-    /// The client ports, then the controller ports.
     ports: Vec<u16>,
-    processes: [Option<Child>; 3],
+    processes: Vec<Option<Child>>,
+    jars: String,
+    jvm: &'static str,
     dir: TempDir,
 }
 
 impl ApacheKafka {
     /// Formats the data directories, and starts no broker. `synced` sets `flush.messages=1` for all topics.
     pub fn prepare(synced: bool) -> ApacheKafka {
-        let free = PORTS.filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
+        let properties = if synced {
+            "log.flush.interval.messages=1"
+        } else {
+            ""
+        };
+        Self::prepare_with(Setup {
+            properties,
+            ..Setup::default()
+        })
+    }
+
+    fn prepare_with(setup: Setup<'_>) -> ApacheKafka {
+        // Another test may be looking for ports too.
+        let first = rand::random_range(0..PORTS.len());
+        let free = PORTS
+            .cycle()
+            .skip(first)
+            .take(PORTS.len())
+            .filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
+        let (brokers, majority) = (setup.brokers, setup.brokers / 2 + 1);
         let kafka = ApacheKafka {
-            ports: free.take(2 * BROKERS.len()).collect(),
-            processes: Default::default(),
+            ports: free.take(PORTS_PER_BROKER * brokers as usize).collect(),
+            processes: (0..brokers).map(|_| None).collect(),
+            jars: jars(setup.pom),
+            jvm: if setup.is_small { SMALL_JVM } else { JVM },
             dir: TempDir::new().expect("a temporary directory"),
         };
-        let controller = |id: u64| format!("127.0.0.1:{}", kafka.ports[id as usize + 2]);
-        let voters = BROKERS
-            .map(|id| format!("{id}@{}", controller(id)))
-            .join(",");
-        for id in BROKERS {
-            let mut properties = format!(
-                "process.roles=broker,controller\nnode.id={id}\ncontroller.quorum.voters={voters}\n\
-                 listeners=PLAINTEXT://{},CONTROLLER://{}\ncontroller.listener.names=CONTROLLER\nlog.dirs=data-{id}\n\
-                 default.replication.factor=3\nmin.insync.replicas=2\nauto.create.topics.enable=false\n",
-                kafka.address(id),
-                controller(id),
+        let voters = Vec::from_iter(
+            kafka
+                .ids()
+                .map(|id| format!("{id}@{}", kafka.address(id, 1))),
+        )
+        .join(",");
+        for id in kafka.ids() {
+            let listeners = ["PLAINTEXT", "CONTROLLER", "SASL_SSL", "SSL"]
+                .into_iter()
+                .take(if setup.is_secured { 4 } else { 2 });
+            let listeners = Vec::from_iter(
+                listeners
+                    .enumerate()
+                    .map(|(at, name)| format!("{name}://{}", kafka.address(id, at))),
             );
-            if synced {
-                properties += "log.flush.interval.messages=1\n";
-            }
+            let properties = format!(
+                "process.roles=broker,controller\nnode.id={id}\ncontroller.quorum.voters={voters}\n\
+                 listeners={}\ncontroller.listener.names=CONTROLLER\nlog.dirs=data-{id}\n\
+                 default.replication.factor={brokers}\nmin.insync.replicas={majority}\nauto.create.topics.enable=false\n\
+                 offsets.topic.replication.factor={brokers}\ntransaction.state.log.replication.factor={brokers}\n\
+                 transaction.state.log.min.isr={majority}\n{}\n",
+                listeners.join(","),
+                setup.properties,
+            );
             let file = format!("{id}.properties");
             std::fs::write(kafka.dir.path().join(&file), properties).expect("a writable directory");
             let format = [
@@ -79,17 +148,28 @@ impl ApacheKafka {
                 "-c",
                 &file,
             ];
-            stdout_of(java().args(format).current_dir(&kafka.dir));
+            stdout_of(java_with(&kafka.jars).args(format).current_dir(&kafka.dir));
         }
         kafka
     }
 
     /// Starts three brokers and waits until clients see all of them.
     pub fn start(synced: bool) -> ApacheKafka {
-        let mut kafka = ApacheKafka::prepare(synced);
-        for id in BROKERS {
-            kafka.start_node(id);
-        }
+        ApacheKafka::prepare(synced).start_all()
+    }
+
+    pub fn start_with(setup: Setup<'_>) -> ApacheKafka {
+        ApacheKafka::prepare_with(setup).start_all()
+    }
+
+    fn start_all(mut self) -> ApacheKafka {
+        self.ids().for_each(|id| self.start_node(id));
+        self.wait_ready();
+        self
+    }
+
+    /// Waits until clients see all brokers.
+    pub fn wait_ready(&self) {
         let began = Instant::now();
         let mut list = java();
         list.args([
@@ -97,28 +177,44 @@ impl ApacheKafka {
             "org.apache.kafka.tools.ClusterTool",
             "list-endpoints",
             "-b",
-            &kafka.bootstrap(),
+            &self.bootstrap(),
         ]);
-        while stdout_of(&mut list).matches("127.0.0.1").count() < BROKERS.len() {
+        while stdout_of(&mut list).matches("127.0.0.1").count() < self.processes.len() {
             assert!(began.elapsed() < START_TIMEOUT, "Kafka did not start");
         }
-        kafka
     }
 
-    fn address(&self, id: u64) -> String {
-        format!("127.0.0.1:{}", self.ports[id as usize - 1])
+    fn ids(&self) -> std::ops::RangeInclusive<u64> {
+        1..=self.processes.len() as u64
+    }
+
+    fn address(&self, id: u64, listener: usize) -> String {
+        format!(
+            "127.0.0.1:{}",
+            self.ports[(id as usize - 1) * PORTS_PER_BROKER + listener]
+        )
     }
 
     /// The value for `bootstrap.servers`.
     pub fn bootstrap(&self) -> String {
-        BROKERS.map(|id| self.address(id)).join(",")
+        Vec::from_iter(self.ids().map(|id| self.address(id, 0))).join(",")
+    }
+
+    /// The first broker's listeners SASL_SSL and SSL.
+    pub fn secured_addresses(&self) -> [String; 2] {
+        [2, 3].map(|listener| self.address(1, listener))
+    }
+
+    /// The directory of a partition, such as `orders-0`, on one broker.
+    pub fn log_dir(&self, id: u64, partition: &str) -> std::path::PathBuf {
+        self.dir.path().join(format!("data-{id}/{partition}"))
     }
 
     /// Starts a broker that is not running.
     pub fn start_node(&mut self, id: u64) {
         let log = File::create(self.dir.path().join(format!("{id}.log")));
-        let process = java()
-            .args(JVM.split_whitespace())
+        let process = java_with(&self.jars)
+            .args(self.jvm.split_whitespace())
             .args(["kafka.Kafka", &format!("{id}.properties")])
             .current_dir(&self.dir)
             .stdout(Stdio::null())
@@ -143,8 +239,6 @@ impl ApacheKafka {
 
 impl Drop for ApacheKafka {
     fn drop(&mut self) {
-        for id in BROKERS {
-            self.kill(id);
-        }
+        self.ids().for_each(|id| self.kill(id));
     }
 }

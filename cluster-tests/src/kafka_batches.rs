@@ -81,7 +81,7 @@ pub fn decode(mut batches: Bytes) -> Result<Vec<(Bytes, RecordSet)>, String> {
     Ok(decoded)
 }
 
-fn compress(plain: &[u8], codec: Compression) -> io::Result<Vec<u8>> {
+pub fn compress(plain: &[u8], codec: Compression) -> io::Result<Vec<u8>> {
     match codec {
         Compression::None => Ok(plain.to_vec()),
         Compression::Gzip => {

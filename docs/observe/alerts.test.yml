@@ -547,6 +547,42 @@ tests:
               runbook_url: docs/operations.md#tiering-alerts
       - {alertname: ImprintTieringPaused, eval_time: 6m}
 
+  - name: a mirror halts for a quarter of an hour
+    interval: 1m
+    input_series:
+      - {series: 'imprint_mirror_lag_seconds{job="imprint", instance="a", link="old", topic="t", partition="0"}', values: 0+60x16 0}
+      - {series: 'imprint_mirror_topics{job="imprint", instance="a", link="old", state="halted"}', values: 1x16 0}
+      - {series: 'imprint_mirror_topics{job="imprint", instance="a", link="old", state="mirroring"}', values: 1x17}
+      - {series: 'imprint_mirror_checkpoint_age_seconds{job="imprint", instance="a", link="old"}', values: 0+60x16 0}
+    alert_rule_test:
+      - {alertname: ImprintMirrorBehind, eval_time: 15m}
+      - alertname: ImprintMirrorBehind
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, link: old, topic: t}
+            exp_annotations:
+              summary: "Mirror t is more than five minutes behind its source."
+              runbook_url: docs/operations.md#mirror-alerts
+      - {alertname: ImprintMirrorBehind, eval_time: 17m}
+      - {alertname: ImprintMirrorStopped, eval_time: 4m}
+      - alertname: ImprintMirrorStopped
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, link: old}
+            exp_annotations:
+              summary: "A mirror of link old is halted, sealed or suspect."
+              runbook_url: docs/operations.md#mirror-alerts
+      - {alertname: ImprintMirrorStopped, eval_time: 17m}
+      - {alertname: ImprintMirrorOffsetsStale, eval_time: 15m}
+      - alertname: ImprintMirrorOffsetsStale
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, link: old}
+            exp_annotations:
+              summary: "Link old has copied no group offsets for 15 minutes."
+              runbook_url: docs/operations.md#mirror-alerts
+      - {alertname: ImprintMirrorOffsetsStale, eval_time: 17m}
+
   - name: a certificate enters its last 14 days and is renewed
     interval: 1m
     input_series:

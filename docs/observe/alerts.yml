@@ -273,6 +273,31 @@ groups:
           summary: "{{ $labels.instance }} uploads and deletes nothing, since another cluster may use its objects."
           runbook_url: docs/operations.md#tiering-alerts
 
+  - name: imprint-mirror
+    rules:
+      - alert: ImprintMirrorBehind
+        expr: max by (job, link, topic) (imprint_mirror_lag_seconds) > 300
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Mirror {{ $labels.topic }} is more than five minutes behind its source."
+          runbook_url: docs/operations.md#mirror-alerts
+
+      - alert: ImprintMirrorStopped
+        expr: max by (job, link) (imprint_mirror_topics{state=~"halted|sealing"} or imprint_mirror_suspect_topics) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A mirror of link {{ $labels.link }} is halted, sealed or suspect."
+          runbook_url: docs/operations.md#mirror-alerts
+
+      - alert: ImprintMirrorOffsetsStale
+        expr: max by (job, link) (imprint_mirror_checkpoint_age_seconds) > 900
+        labels: {severity: warning}
+        annotations:
+          summary: "Link {{ $labels.link }} has copied no group offsets for 15 minutes."
+          runbook_url: docs/operations.md#mirror-alerts
+
   - name: imprint-certificate
     rules:
       - alert: ImprintCertificateExpiring

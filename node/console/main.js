@@ -11,6 +11,7 @@ import { accessPage } from "./pages/access.js";
 import { groupPage } from "./pages/group.js";
 import { groupsPage } from "./pages/groups.js";
 import { messagesPage } from "./pages/messages.js";
+import { mirrorsPage } from "./pages/mirrors.js";
 import { overviewPage } from "./pages/overview.js";
 import { searchPage } from "./pages/search.js";
 import { nodePage, topicSettingsPage } from "./pages/settings.js";
@@ -27,6 +28,7 @@ const SECTIONS = {
   Topics: route("topics"),
   "Consumer groups": route("groups"),
   Transactions: route("transactions"),
+  Mirrors: route("mirrors"),
   Access: route("access"),
 };
 
@@ -118,6 +120,7 @@ function pageAt([section, name, tab], query, context) {
   if (section === "groups") return name ? [name, groupPage(context, name)] : ["Consumer groups", groupsPage(context)];
   if (section === "transactions")
     return name ? [name, transactionPage(context, name)] : ["Transactions", transactionsPage(context)];
+  if (section === "mirrors") return ["Mirrors", mirrorsPage(context)];
   if (section === "nodes" && name) return [`Node ${name}`, nodePage(context, name)];
   if (section === "access") return ["Users and rights", accessPage(context)];
   return ["Not found", () => empty("No such page", h("a", { href: route() }, "Go to the overview"))];

@@ -14,6 +14,7 @@ export interface Responses {
   node: { not_ready: string; settings: NodeSetting[] };
   transactions: { transactions: Transaction[]; next: string };
   transaction: Transaction;
+  mirrors: Link[];
   access: Access;
   /** Empty if there is nothing to tell by. */
   "key-hash": { key_hash: string };
@@ -292,6 +293,29 @@ export interface Transaction {
   coordinator: string;
   /** Empty in a list. */
   partitions: { topic: string; partition: number }[];
+}
+
+export interface Link {
+  name: string;
+  source: string;
+  topics: string[];
+  /** Null before the first checkpoint. */
+  checkpoint_age_ms: number | null;
+  mirrors: Mirror[];
+  problems: string[];
+}
+
+export interface Mirror {
+  topic: string;
+  state: "copying" | "mirroring" | "halted" | "sealing" | "promoted";
+  partitions: number;
+  /** Null if the source's end is unknown. */
+  lag_records: number | null;
+  lag_ms: number;
+  problem: string;
+  suspect: boolean;
+  skipped_records: number;
+  pending_settings: Record<string, string>;
 }
 
 export interface Access {

@@ -20,7 +20,7 @@ use imprint_corpus::target::{self, assert_modest};
 use imprint_proto::batch::AdmittedBatch;
 use imprint_proto::envelope::Kind;
 use imprint_proto::frame::{Compression, decompress};
-use imprint_proto::kafka::requests;
+use imprint_proto::kafka::{requests, responses};
 use imprint_proto::limits::BatchLimits;
 use std::path::Path;
 
@@ -117,6 +117,46 @@ fn damaged_kafka_requests() {
         let elements = requests::check(input).map_or(0, |checked| checked.elements);
         assert_modest("request", input.len(), held.saturating_sub(256 * elements));
     });
+}
+
+#[test]
+fn the_kafka_response_check_agrees_with_the_decoder_and_bounds_it() {
+    let mut seeds = Vec::new();
+    for (kind, (key, version, response)) in (0..).zip(responses::specimens()) {
+        let seed = [&[kind], &response[..]].concat();
+        assert_eq!(
+            kafka::response(&seed).as_ref(),
+            Some(&seed),
+            "{key:?} {version}"
+        );
+        assert!(
+            (0..response.len())
+                .all(|len| responses::check(key, version, &response[..len]).is_err()),
+            "{key:?} {version}"
+        );
+        seeds.push(seed);
+    }
+    target::run("kafka_response", &seeds, 100_000, |input| {
+        let (_, held) = peak_of(|| kafka::response(input));
+        // Each array element takes at least a byte.
+        assert_modest(
+            "response",
+            input.len(),
+            held.saturating_sub(256 * input.len()),
+        );
+    });
+}
+
+#[test]
+fn damaged_fetched_batches() {
+    use common::kafka::{CODECS, batch, samples};
+    let mut seeds = Vec::from(CODECS.map(|codec| batch(&samples(), codec).to_vec()));
+    for mut seed in seeds.clone() {
+        // LogAppendTime, and a last record that compaction has removed.
+        (seed[22], seed[26]) = (seed[22] | 8, seed[26] + 2);
+        seeds.push(seed);
+    }
+    target::run("kafka_fetched", &seeds, 10_000, kafka::fetched);
 }
 
 #[test]

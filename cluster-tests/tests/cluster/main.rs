@@ -24,6 +24,7 @@ mod main_job;
 mod membership;
 #[cfg(target_os = "linux")]
 mod memory;
+mod mirror;
 mod mixed_versions;
 mod monitoring;
 #[cfg(target_os = "linux")]

@@ -23,13 +23,13 @@ mod consume {
 }
 
 /// A file of the repository.
-fn document(path: &str) -> String {
+pub fn document(path: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path);
     std::fs::read_to_string(path).expect("it is in the repository")
 }
 
 /// The contents of all blocks with this fence, one after the other.
-fn blocks(document: &str, fence: &str) -> String {
+pub fn blocks(document: &str, fence: &str) -> String {
     let mut script = String::new();
     let mut inside = false;
     for line in document.lines() {
@@ -47,7 +47,7 @@ fn blocks(document: &str, fence: &str) -> String {
 }
 
 /// Runs a script with `imprint` on its path; gives stdout and stderr. It must succeed.
-fn run(script: &str) -> (String, String) {
+pub fn run(script: &str) -> (String, String) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = std::env::var("PATH").expect("a PATH");
     let bin_dir = tempfile::tempdir().expect("a temporary directory");

@@ -133,6 +133,25 @@ fn an_object_that_is_called_missing_without_proof_is_caught() {
     assert_caught("missing-without-proof", "I27", 0, &["--clones"]);
 }
 
+#[test]
+fn each_invariant_of_a_mirror_catches_its_bugs() {
+    for (bug, invariant, seed) in [
+        ("mirror-ignores-aborts", "I28", 0),
+        ("mirror-follows-every-trim", "I29", 0),
+        ("mirror-skips-comparison", "I30", 0),
+        ("mirror-never-suspect", "I31", 0),
+        ("mirror-accepts-writes", "I32", 0),
+        ("mirror-skips-sealing", "I32", 0),
+        ("mirror-promoted-early", "I33", 0),
+        ("checkpoint-ahead-of-records", "I34", 0),
+        ("mirrored-offset-replaces-local", "I34", 0),
+        ("mirror-matches-by-sequence", "I35", 0),
+        ("mirror-keeps-stale-leader", "I16", 0),
+    ] {
+        assert_caught(bug, invariant, seed, &["--mirror"]);
+    }
+}
+
 /// These bugs need no bucket.
 macro_rules! planted_bugs {
     ($($test:ident: $bug:literal by $invariant:literal from seed $seed:literal $(with $flag:literal)?,)+) => {$(

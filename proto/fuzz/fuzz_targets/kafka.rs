@@ -1,4 +1,4 @@
-//! Kafka's requests and records: see `proto/tests/targets/kafka.rs`, which stable builds run too.
+//! Kafka's requests, responses and records: see `proto/tests/targets/kafka.rs`, which stable builds run too.
 
 #![no_main]
 
@@ -10,4 +10,6 @@ mod target;
 fuzz_target!(|data: &[u8]| {
     target::request(data);
     target::records(data);
+    target::response(data);
+    target::fetched(data);
 });

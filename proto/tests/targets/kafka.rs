@@ -1,12 +1,17 @@
-//! Kafka's requests and record batches.
+//! Kafka's requests, responses and record batches.
 
 use bytes::Bytes;
 use imprint_proto::batch::{StampedBatch, user_headers};
+use imprint_proto::compaction::Rewriter;
 use imprint_proto::kafka::share_offsets::WithLags;
-use imprint_proto::kafka::{ImportOptions, RecordBatch, render, requests, share::V2};
+use imprint_proto::kafka::{
+    FetchedLimits, ImportOptions, RecordBatch, fetched_batches, render, requests, responses,
+    share::V2, verbatim,
+};
 use imprint_proto::limits::BatchLimits;
 use kafka_protocol::messages::{self, *};
 use kafka_protocol::protocol::{Decodable, Encodable, Request};
+use std::sync::LazyLock;
 
 pub const LIMIT: u64 = 1 << 16;
 
@@ -52,15 +57,20 @@ pub fn request(input: &[u8]) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// What is admitted passes a follower's check, and is stored the same after a fetch and another produce.
-pub fn records(input: &[u8]) {
+/// Otherwise no damage would get past the header.
+fn with_length_and_crc(input: &[u8]) -> Vec<u8> {
     let mut bytes = input.to_vec();
     if bytes.len() >= 21 {
-        // Otherwise no damage would get past the header.
         let (length, crc) = (bytes.len() as u32 - 12, crc32c::crc32c(&bytes[21..]));
         bytes[8..12].copy_from_slice(&length.to_be_bytes());
         bytes[17..21].copy_from_slice(&crc.to_be_bytes());
     }
+    bytes
+}
+
+/// What is admitted passes a follower's check, and is stored the same after a fetch and another produce.
+pub fn records(input: &[u8]) {
+    let bytes = with_length_and_crc(input);
     let _ = RecordBatch::parse(&Bytes::copy_from_slice(input));
     let Some(stored) = store(bytes) else { return };
     assert!(stored.len() <= LIMIT);
@@ -82,4 +92,96 @@ fn store(bytes: Vec<u8>) -> Option<StampedBatch> {
         .ok()?
         .admit(&ImportOptions::new(3, limits));
     admitted.ok()?.stamp(0, 0).ok()
+}
+
+/// The first byte selects the API and version. Decodes a response that passes the check, and encodes it again.
+pub fn response(input: &[u8]) -> Option<Vec<u8>> {
+    static KINDS: LazyLock<Vec<(ApiKey, i16, Vec<u8>)>> = LazyLock::new(responses::specimens);
+    let (kind, input) = input.split_first()?;
+    let (key, version, _) = KINDS[usize::from(*kind) % KINDS.len()];
+    responses::check(key, version, input).ok()?;
+    let (mut bytes, mut out, header_version) = (
+        Bytes::copy_from_slice(input),
+        vec![*kind],
+        key.response_header_version(version),
+    );
+    ResponseHeader::decode(&mut bytes, header_version)
+        .ok()?
+        .encode(&mut out, header_version)
+        .ok()?;
+    macro_rules! recode {
+        ($($request:ident)*) => {$(
+            if key as i16 == $request::KEY {
+                <$request as Request>::Response::decode(&mut bytes, version).ok()?.encode(&mut out, version).ok()?;
+            }
+        )*};
+    }
+    recode! {
+        ApiVersionsRequest SaslHandshakeRequest SaslAuthenticateRequest MetadataRequest FetchRequest ListOffsetsRequest
+        ListGroupsRequest OffsetFetchRequest DescribeGroupsRequest ConsumerGroupDescribeRequest DescribeConfigsRequest
+        DescribeAclsRequest DescribeLogDirsRequest
+    }
+    Some(out)
+}
+
+/// What a mirror stores of a fetched batch passes a follower's check, and a consumer gets the same records from it, also after
+/// a rewrite.
+pub fn fetched(input: &[u8]) {
+    let limits = FetchedLimits::new(LIMIT, 4 * LIMIT);
+    let records_of = |bytes: Vec<u8>, limits| {
+        let mut records = Vec::new();
+        for batch in fetched_batches(bytes.into()) {
+            batch
+                .ok()?
+                .for_each_record(limits, |record| {
+                    records.push((record.offset, record.digest))
+                })
+                .ok()?;
+        }
+        Some(records)
+    };
+    let bytes = with_length_and_crc(input);
+    let Some(Ok(batch)) = fetched_batches(bytes.clone().into()).next() else {
+        return;
+    };
+    let offsets = batch.offsets();
+    for next in [
+        offsets.start.saturating_sub(3),
+        offsets.start,
+        offsets.start + 1,
+    ] {
+        let Ok(stored) = batch.store(next, limits) else {
+            return;
+        };
+        let mut expected = records_of(bytes.clone(), limits).unwrap();
+        expected.retain(|(offset, _)| *offset >= next);
+        let (mut rewriter, mut rewritten) = (Rewriter::new(0, next), Vec::new());
+        for batch in &stored {
+            StampedBatch::verify(batch.to_contiguous(), 0).unwrap();
+            rewriter
+                .filter(batch, |record| record.offset % 2 == 0, &mut rewritten)
+                .unwrap();
+        }
+        for batches in [stored, rewritten] {
+            let (mut whole, mut expanded) = (Vec::new(), Vec::new());
+            for batch in &batches {
+                batch
+                    .expand(0)
+                    .for_each(|piece| render(&piece.unwrap(), 0, &mut expanded));
+                match verbatim(batch, 0, i16::MAX).unwrap() {
+                    Some(served) => whole.extend([&served.header[..], &served.records].concat()),
+                    None => batch
+                        .expand(0)
+                        .for_each(|piece| render(&piece.unwrap(), 0, &mut whole)),
+                }
+            }
+            for served in [whole, expanded] {
+                assert_eq!(
+                    records_of(served, FetchedLimits::new(u64::MAX, u64::MAX)).as_ref(),
+                    Some(&expected)
+                );
+            }
+            expected.retain(|(offset, _)| offset % 2 == 0);
+        }
+    }
 }

@@ -9,6 +9,7 @@ mod check;
 mod clones;
 mod faults;
 mod history;
+mod mirror;
 mod plan;
 mod runner;
 mod scenario;
@@ -48,7 +49,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 40] = [
+const BUGS: [(&str, Bug); 51] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -92,6 +93,20 @@ const BUGS: [(&str, Bug); 40] = [
     ("end-keeps-epoch", Bug::EndKeepsEpoch),
     ("sweep-without-proof", Bug::SweepWithoutProof),
     ("missing-without-proof", Bug::MissingWithoutProof),
+    ("mirror-ignores-aborts", Bug::MirrorIgnoresAborts),
+    ("mirror-follows-every-trim", Bug::MirrorFollowsEveryTrim),
+    ("mirror-skips-comparison", Bug::MirrorSkipsComparison),
+    ("mirror-never-suspect", Bug::MirrorNeverSuspect),
+    ("mirror-accepts-writes", Bug::MirrorAcceptsWrites),
+    ("mirror-skips-sealing", Bug::MirrorSkipsSealing),
+    ("mirror-promoted-early", Bug::MirrorPromotedEarly),
+    ("checkpoint-ahead-of-records", Bug::CheckpointAheadOfRecords),
+    (
+        "mirrored-offset-replaces-local",
+        Bug::MirroredOffsetReplacesLocal,
+    ),
+    ("mirror-matches-by-sequence", Bug::MirrorMatchesBySequence),
+    ("mirror-keeps-stale-leader", Bug::MirrorKeepsStaleLeader),
 ];
 
 /// What a history depends on besides the seed.
@@ -130,6 +145,9 @@ struct Variant {
     /// Start a copy of a tiered cluster's disks on the same bucket, in place of the usual workload
     #[arg(long, conflicts_with_all = ["break_sync", "flip_bit", "transactions", "kafka", "consumer_protocol", "compaction", "lean", "queues", "lasting"])]
     clones: bool,
+    /// Mirror a scripted Kafka source and a second cluster, in place of the usual workload
+    #[arg(long, conflicts_with_all = ["break_sync", "flip_bit", "transactions", "kafka", "consumer_protocol", "compaction", "lean", "queues", "lasting", "clones"])]
+    mirror: bool,
 }
 
 impl Variant {
@@ -150,6 +168,7 @@ impl Variant {
         arguments.extend(self.queues.then(|| "--queues".to_owned()));
         arguments.extend(self.lasting.then(|| "--lasting".to_owned()));
         arguments.extend(self.clones.then(|| "--clones".to_owned()));
+        arguments.extend(self.mirror.then(|| "--mirror".to_owned()));
         arguments
     }
 
@@ -178,9 +197,10 @@ fn main() -> ExitCode {
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
     let run = move || {
         world::make_deterministic(seed);
-        match cli.variant.clones {
-            true => clones::run(seed),
-            false => scenario::run(seed, &cli.variant),
+        match cli.variant {
+            Variant { clones: true, .. } => clones::run(seed),
+            Variant { mirror: true, .. } => mirror::run(seed),
+            _ => scenario::run(seed, &cli.variant),
         }
         std::process::exit(0)
     };

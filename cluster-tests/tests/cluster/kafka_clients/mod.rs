@@ -14,6 +14,7 @@ mod flink;
 mod idempotence;
 mod json_copy;
 mod lifecycle;
+mod mirror;
 mod operator_tools;
 mod round_trip;
 mod secured;

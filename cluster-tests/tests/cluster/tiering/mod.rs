@@ -184,7 +184,7 @@ fn set_secret(s3: &Seaweed, secret: &str) -> String {
 }
 
 /// Starts the nodes, and gives them the server's bucket over HTTPS.
-async fn start_on_s3(cluster: &mut Cluster, s3: &Seaweed, settings: &[(&str, &str)]) {
+pub async fn start_on_s3(cluster: &mut Cluster, s3: &Seaweed, settings: &[(&str, &str)]) {
     start_at_endpoint(cluster, s3, &s3.https_endpoint(), settings).await;
 }
 

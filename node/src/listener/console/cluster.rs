@@ -127,3 +127,13 @@ fn kafka_listeners(state: &ControllerState, id: NodeId) -> BTreeMap<&str, &str> 
         .filter_map(|(name, address)| Some((name.strip_prefix(&prefix)?, address.as_str())))
         .collect()
 }
+
+pub(super) async fn links(
+    core: &Core,
+    context: &CallContext,
+) -> Result<Value, crate::failure::Failure> {
+    let listed = core
+        .call(imprint_proto::v1::ListLinksRequest::default(), context)
+        .await?;
+    Ok(listed.links.iter().map(crate::link_view::value).collect())
+}

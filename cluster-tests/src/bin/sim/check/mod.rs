@@ -56,6 +56,14 @@ pub enum Invariant {
     QueueOutcomes,
     Availability,
     Custody,
+    MirrorRecords,
+    MirrorKeeps,
+    MirrorHistory,
+    MirrorTable,
+    MirrorReadOnly,
+    MirrorPromotion,
+    MirrorGroups,
+    MirrorWrites,
 }
 
 impl fmt::Display for Invariant {
@@ -89,6 +97,14 @@ impl fmt::Display for Invariant {
             Self::QueueOutcomes => "I25 (queue outcomes)",
             Self::Availability => "I26 (availability)",
             Self::Custody => "I27 (custody of the bucket)",
+            Self::MirrorRecords => "I28 (a mirror has its source's records)",
+            Self::MirrorKeeps => "I29 (a mirror loses nothing)",
+            Self::MirrorHistory => "I30 (one history)",
+            Self::MirrorTable => "I31 (equal or suspect)",
+            Self::MirrorReadOnly => "I32 (one writer)",
+            Self::MirrorPromotion => "I33 (promotion on equal ends)",
+            Self::MirrorGroups => "I34 (moved groups)",
+            Self::MirrorWrites => "I35 (writes after a promotion)",
         })
     }
 }

@@ -133,6 +133,28 @@ impl World {
         }
     }
 
+    /// Adds a machine whose node forms a cluster of its own, on the same network.
+    pub fn add_cluster_of_one(&mut self, rng: &Rng) -> Host {
+        let (host, network) = (
+            Host(self.machines.len() as u64 + 1),
+            Arc::clone(&self.network),
+        );
+        let access = bucket::Access {
+            site: self.site,
+            host,
+            store: Arc::clone(&self.bucket),
+            rng: rng.fork(),
+        };
+        self.machines.push(Machine::new(
+            Interface { host, network },
+            access,
+            &[host],
+            &[],
+            rng.fork(),
+        ));
+        host
+    }
+
     pub fn nodes(&self) -> Vec<Host> {
         self.machines.iter().map(|machine| machine.host).collect()
     }

@@ -1,0 +1,229 @@
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.BufferedReader;
+import java.io.InputStreamReader;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Locale;
+import java.util.Map;
+import java.util.Random;
+import java.util.StringJoiner;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
+import java.util.concurrent.locks.LockSupport;
+import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.admin.AlterConfigOp;
+import org.apache.kafka.clients.admin.ConfigEntry;
+import org.apache.kafka.clients.admin.NewPartitions;
+import org.apache.kafka.clients.admin.NewTopic;
+import org.apache.kafka.clients.admin.RecordsToDelete;
+import org.apache.kafka.clients.admin.RemoveMembersFromConsumerGroupOptions;
+import org.apache.kafka.clients.admin.ScramCredentialInfo;
+import org.apache.kafka.clients.admin.ScramMechanism;
+import org.apache.kafka.clients.admin.UserScramCredentialUpsertion;
+import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.consumer.OffsetAndMetadata;
+import org.apache.kafka.clients.producer.KafkaProducer;
+import org.apache.kafka.clients.producer.ProducerRecord;
+import org.apache.kafka.common.KafkaException;
+import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.acl.AccessControlEntry;
+import org.apache.kafka.common.acl.AclBinding;
+import org.apache.kafka.common.acl.AclOperation;
+import org.apache.kafka.common.acl.AclPermissionType;
+import org.apache.kafka.common.config.ConfigResource;
+import org.apache.kafka.common.resource.PatternType;
+import org.apache.kafka.common.resource.ResourcePattern;
+import org.apache.kafka.common.resource.ResourceType;
+import org.apache.kafka.common.serialization.StringDeserializer;
+import org.apache.kafka.common.serialization.StringSerializer;
+
+/** Prepares, loads and reads the clusters of a mirror's tests. The README describes its steps. */
+record MirrorSteps(String bootstrap, Admin admin) {
+    private static final List<String> CODECS = List.of("none", "gzip", "snappy", "lz4", "zstd");
+
+    public static void main(String[] args) throws Exception {
+        try (var admin = Admin.create(Client.config(args[0]))) {
+            var steps = new MirrorSteps(args[0], admin);
+            var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
+            for (var line = input.readLine(); line != null; line = input.readLine()) {
+                steps.run(line.trim().split(" +"));
+            }
+        }
+    }
+
+    private void run(String[] words) throws Exception {
+        var name = words[1];
+        switch (words[0]) {
+            case "create" -> {
+                var topic = new NewTopic(name, Integer.parseInt(words[2]), Short.parseShort(words[3]));
+                admin.createTopics(List.of(topic.configs(pairs(words, 4)))).all().get();
+            }
+            case "delete" -> admin.deleteTopics(List.of(name)).all().get();
+            case "grow" -> admin.createPartitions(Map.of(name, NewPartitions.increaseTo(Integer.parseInt(words[2])))).all().get();
+            case "set" -> {
+                var changes = pairs(words, 2).entrySet().stream()
+                        .map(one -> new AlterConfigOp(new ConfigEntry(one.getKey(), one.getValue()), AlterConfigOp.OpType.SET));
+                admin.incrementalAlterConfigs(Map.of(new ConfigResource(ConfigResource.Type.TOPIC, name), changes.toList())).all().get();
+            }
+            case "trim" -> {
+                var before = RecordsToDelete.beforeOffset(Long.parseLong(words[2]));
+                admin.deleteRecords(Map.of(new TopicPartition(name, 0), before)).all().get();
+            }
+            case "commit" -> {
+                var offset = new OffsetAndMetadata(Long.parseLong(words[3]), "from the source");
+                admin.alterConsumerGroupOffsets(name, Map.of(new TopicPartition(words[2], 0), offset)).all().get();
+            }
+            case "evict" -> admin.removeMembersFromConsumerGroup(name, new RemoveMembersFromConsumerGroupOptions()).all().get();
+            case "user" -> {
+                var mechanism = new ScramCredentialInfo(ScramMechanism.fromMechanismName(words[2]), 4096);
+                admin.alterUserScramCredentials(List.of(new UserScramCredentialUpsertion(name, mechanism, words[3]))).all().get();
+            }
+            case "allow", "deny" -> {
+                var entry = new AccessControlEntry(name, "*", AclOperation.fromString(words[2]), AclPermissionType.fromString(words[0]));
+                var resource = new ResourcePattern(ResourceType.fromString(words[3]), words[4], PatternType.LITERAL);
+                admin.createAcls(List.of(new AclBinding(resource, entry))).all().get();
+            }
+            case "write" -> write(name, Integer.parseInt(words[2]));
+            case "load" -> load(Arrays.asList(words).subList(1, words.length));
+            case "dump" -> dump(Arrays.asList(words).subList(1, words.length));
+            case "lag" -> lag(name, words[2], Integer.parseInt(words[3]), Integer.parseInt(words[4]));
+            default -> throw new IllegalArgumentException(words[0]);
+        }
+    }
+
+    private static Map<String, String> pairs(String[] words, int from) {
+        var pairs = new HashMap<String, String>();
+        Arrays.stream(words).skip(from).map(word -> word.split("=")).forEach(pair -> pairs.put(pair[0], pair[1]));
+        return pairs;
+    }
+
+    private KafkaProducer<String, String> producer(Map<String, String> configs) {
+        var config = Client.config(bootstrap);
+        config.putAll(configs);
+        return new KafkaProducer<>(config, new StringSerializer(), new StringSerializer());
+    }
+
+    private static KafkaConsumer<String, String> reader(String bootstrap, List<String> topics) {
+        var config = Client.config(bootstrap);
+        config.putAll(Map.of("isolation.level", "read_committed", "auto.offset.reset", "earliest"));
+        var consumer = new KafkaConsumer<>(config, new StringDeserializer(), new StringDeserializer());
+        var partitions = topics.stream().flatMap(topic -> consumer.partitionsFor(topic).stream());
+        consumer.assign(partitions.map(one -> new TopicPartition(one.topic(), one.partition())).toList());
+        return consumer;
+    }
+
+    private void write(String topic, int count) throws Exception {
+        try (var producer = producer(Map.of())) {
+            var sent = new ArrayList<Future<?>>();
+            for (int number = 0; number < count; number++) {
+                sent.add(producer.send(new ProducerRecord<>(topic, "k" + number, "word" + number % 7)));
+            }
+            for (var result : sent) {
+                result.get();
+            }
+        }
+    }
+
+    /** Until SIGTERM. A topic whose name has "transaction" gets committed and aborted transactions, and one that begins with "comp" all codecs. */
+    private void load(List<String> topics) throws Exception {
+        var stopping = new CompletableFuture<Void>();
+        var writers = new ArrayList<Thread>();
+        for (var topic : topics) {
+            for (var codec : topic.contains("transaction") ? List.of("none", "lz4") : topic.startsWith("comp") ? CODECS : List.of("none")) {
+                writers.add(new Thread(() -> {
+                    while (!stopping.isDone()) {
+                        try {
+                            load(topic, codec, stopping);
+                        } catch (KafkaException error) {
+                            error.printStackTrace();
+                        }
+                    }
+                }));
+            }
+        }
+        writers.forEach(Thread::start);
+        var stopped = new CompletableFuture<Void>();
+        Runtime.getRuntime().addShutdownHook(new Thread(() -> {
+            stopping.complete(null);
+            stopped.join();
+        }));
+        for (var writer : writers) {
+            writer.join();
+        }
+        stopped.complete(null);
+    }
+
+    private void load(String topic, String codec, Future<?> stopping) {
+        var configs = new HashMap<>(Map.of("compression.type", codec));
+        var isTransactional = topic.contains("transaction");
+        if (isTransactional) {
+            configs.put("transactional.id", topic + "-" + codec);
+        }
+        var random = new Random();
+        try (var producer = producer(configs)) {
+            if (isTransactional) {
+                producer.initTransactions();
+            }
+            while (!stopping.isDone()) {
+                if (isTransactional) {
+                    producer.beginTransaction();
+                }
+                for (int left = 1 + random.nextInt(20); left > 0; left--) {
+                    var value = random.nextInt(10) == 0 ? null : "value ".repeat(random.nextInt(10)) + random.nextInt();
+                    var key = "k" + (random.nextBoolean() ? random.nextInt(20) : random.nextInt(2000));
+                    var record = new ProducerRecord<>(topic, null, System.currentTimeMillis() - random.nextInt(100_000), key, value);
+                    if (random.nextInt(3) == 0) {
+                        record.headers().add("codec", codec.getBytes(UTF_8)).add("null", null).add("codec", new byte[0]);
+                    }
+                    producer.send(record);
+                }
+                producer.flush();
+                if (isTransactional && random.nextInt(3) == 0) {
+                    producer.abortTransaction();
+                } else if (isTransactional) {
+                    producer.commitTransaction();
+                }
+                LockSupport.parkNanos(100_000_000);
+            }
+        }
+    }
+
+    private void dump(List<String> topics) {
+        try (var consumer = reader(bootstrap, topics)) {
+            var ends = consumer.endOffsets(consumer.assignment());
+            while (ends.entrySet().stream().anyMatch(end -> consumer.position(end.getKey()) < end.getValue())) {
+                for (var record : consumer.poll(Duration.ofMillis(200))) {
+                    var line = new StringJoiner("\t").add(record.topic()).add("" + record.partition()).add("" + record.offset());
+                    line.add(record.key()).add(record.value()).add(record.timestampType() + " " + record.timestamp());
+                    record.headers().forEach(one -> line.add(one.key() + "=" + Arrays.toString(one.value())));
+                    System.out.println(line);
+                }
+            }
+        }
+    }
+
+    /** Prints percentiles of the milliseconds from a send here to its delivery from the mirror. The first five seconds warm up. */
+    private void lag(String topic, String mirror, int perSecond, int seconds) {
+        int total = perSecond * (seconds + 5);
+        var lags = new ArrayList<Long>();
+        try (var producer = producer(Map.of()); var consumer = reader(mirror, List.of(topic))) {
+            var sender = new Thread(() -> {
+                long began = System.nanoTime();
+                for (long number = 0; number < total; number++) {
+                    LockSupport.parkNanos(began + number * 1_000_000_000 / perSecond - System.nanoTime());
+                    producer.send(new ProducerRecord<>(topic, "k" + number, "x".repeat(100)));
+                }
+            });
+            sender.start();
+            while (lags.size() < total) {
+                consumer.poll(Duration.ofMillis(100)).forEach(record -> lags.add(System.currentTimeMillis() - record.timestamp()));
+            }
+        }
+        var sorted = lags.stream().skip(perSecond * 5L).sorted().toList();
+        System.out.printf(Locale.ROOT, "p50 %d ms, p99 %d ms%n", sorted.get(sorted.size() / 2), sorted.get(sorted.size() * 99 / 100));
+    }
+}

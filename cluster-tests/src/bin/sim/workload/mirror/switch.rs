@@ -1,0 +1,206 @@
+//! The promotion or failover, under faults and while the source is still written, and the first writes afterwards.
+
+use std::collections::BTreeMap;
+
+use imprint_client::v1;
+use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka_protocol::messages::{ProduceRequest, TopicName};
+
+use super::log::{Batch, Record};
+use super::{LINK, OUTPUT, Run, TABLE};
+use crate::check::Invariant::{MirrorPromotion, MirrorReadOnly, MirrorTable, MirrorWrites};
+use crate::history::{note, require};
+use crate::workload::kafka::Client;
+use crate::workload::sleep;
+
+/// The source's transactional producer has this id too.
+const PRODUCER_ID: i64 = 7;
+
+impl Run {
+    pub async fn switch(&self, topics: Vec<&'static str>) {
+        let (rng, is_failover) = (&self.actor.rng, self.actor.rng.one_in(2));
+        self.is_writing.set(true);
+        self.stage.has_faults.set(rng.one_in(2));
+        let calm_down = async {
+            sleep(rng.within(500..3000)).await;
+            self.stage.has_faults.set(false);
+            self.is_writing.set(is_failover);
+        };
+        let switch = async {
+            sleep(rng.within(0..500)).await;
+            let topics = if is_failover {
+                self.fail_over(topics).await
+            } else {
+                self.promote(topics).await
+            };
+            note!("{topics:?} are promoted; by a failover: {is_failover}");
+            let mut ends = BTreeMap::new();
+            for topic in topics {
+                ends.insert(
+                    topic,
+                    self.in_time("the ends are read", async || self.ends(topic).await)
+                        .await,
+                );
+            }
+            ends
+        };
+        let ((), promoted) = tokio::join!(calm_down, switch);
+        self.is_writing.set(true);
+        sleep(1500).await;
+        for (topic, ends) in promoted {
+            let later = self
+                .in_time("the ends are read", async || self.ends(topic).await)
+                .await;
+            require!(
+                MirrorReadOnly,
+                later == ends,
+                "{topic} has grown from {ends:?} to {later:?} after its promotion"
+            );
+            for (index, end) in ends.into_iter().enumerate() {
+                let (start, records) = self.read_all((topic, index), end).await;
+                self.check_copied((topic, index), &records, false);
+                let differs = self.compare((topic, index), start..end, &records);
+                require!(
+                    MirrorTable,
+                    is_failover || !differs,
+                    "a table that differs was promoted"
+                );
+            }
+        }
+        self.write_as_two_producers().await;
+    }
+
+    fn selection(topics: &[&str]) -> Option<v1::MirrorSelection> {
+        Some(v1::MirrorSelection {
+            link: LINK.into(),
+            topics: topics.iter().map(|topic| topic.to_string()).collect(),
+        })
+    }
+
+    async fn fail_over(&self, topics: Vec<&'static str>) -> Vec<&'static str> {
+        let request = v1::FailOverMirrorsRequest {
+            mirrors: Self::selection(&topics),
+            force: true,
+            dry_run: false,
+        };
+        self.in_time("the failover", async || {
+            self.actor
+                .client
+                .mirrors()
+                .fail_over(request.clone())
+                .await
+                .ok()
+        })
+        .await;
+        topics
+    }
+
+    /// The table may miss a tombstone meanwhile, and is then left out.
+    async fn promote(&self, mut topics: Vec<&'static str>) -> Vec<&'static str> {
+        // From before the earliest call that may yet promote.
+        let mut least = None;
+        self.in_time("the promotion", async || {
+            let ends =
+                BTreeMap::from_iter(topics.iter().map(|topic| (*topic, self.source_ends(topic))));
+            let request = v1::PromoteMirrorsRequest {
+                mirrors: Self::selection(&topics),
+                ..Default::default()
+            };
+            let (began, result) = (
+                crate::world::now(),
+                self.actor.client.mirrors().promote(request).await,
+            );
+            let is_done = result.as_ref().is_ok_and(|promoted| promoted.done);
+            if is_done
+                || result.is_err()
+                || self.stage.has_faults.get()
+                || crate::world::now() > began + 2000
+            {
+                least.get_or_insert(ends);
+            }
+            let differences = result
+                .ok()
+                .filter(|_| is_done)?
+                .verification
+                .unwrap_or_default()
+                .differences;
+            require!(
+                MirrorPromotion,
+                differences.iter().all(|one| one.topic == TABLE),
+                "an equal mirror has {differences:?}"
+            );
+            topics.retain(|topic| differences.is_empty() || *topic != TABLE);
+            differences.is_empty().then_some(())
+        })
+        .await;
+        for topic in &topics {
+            let (ours, theirs) = (
+                self.in_time("the ends are read", async || self.ends(topic).await)
+                    .await,
+                &least.as_ref().expect("it is done")[topic],
+            );
+            let has_all = ours.len() == theirs.len()
+                && ours.iter().zip(theirs).all(|(ours, theirs)| ours >= theirs);
+            require!(
+                MirrorPromotion,
+                has_all,
+                "{topic} is promoted at {ours:?}, and its source had {theirs:?}"
+            );
+        }
+        topics
+    }
+
+    /// A local producer and one that has not restarted since it wrote to the source may have the same id and sequence.
+    async fn write_as_two_producers(&self) {
+        let (mut client, mut acknowledged) = (Client::new(&self.actor), Vec::new());
+        let from = self
+            .in_time("the end is read", async || self.ends(OUTPUT).await)
+            .await[0];
+        for value in ["local", "foreign"] {
+            let record = Record {
+                key: "k".into(),
+                value: Some(value.into()),
+                time_ms: 1,
+            };
+            let records =
+                Batch::of(0, vec![record.clone()], &self.actor.rng).encode_as(Some(PRODUCER_ID));
+            let partition = PartitionProduceData::default().with_records(Some(records.into()));
+            let topic = TopicProduceData::default()
+                .with_name(TopicName(OUTPUT.into()))
+                .with_partition_data(vec![partition]);
+            let request = ProduceRequest::default()
+                .with_acks(-1)
+                .with_timeout_ms(1000)
+                .with_topic_data(vec![topic]);
+            let code = self.in_time("a write is answered", async || {
+                let code =
+                    client.ask_any(&request).await?.responses[0].partition_responses[0].error_code;
+                (!kafka_protocol::ResponseError::try_from_code(code)
+                    .is_some_and(|error| error.is_retriable()))
+                .then_some(code)
+            });
+            let code = code.await;
+            require!(
+                MirrorWrites,
+                code == 0 || !acknowledged.is_empty(),
+                "the first write after the promotion gets error {code}"
+            );
+            acknowledged.extend((code == 0).then_some(record));
+        }
+        let end = self
+            .in_time("the end is read", async || self.ends(OUTPUT).await)
+            .await[0];
+        let stored = Vec::from_iter(
+            self.read_all((OUTPUT, 0), end)
+                .await
+                .1
+                .split_off(&from)
+                .into_values(),
+        );
+        require!(
+            MirrorWrites,
+            stored == acknowledged,
+            "{acknowledged:?} were acknowledged, and {stored:?} stored"
+        );
+    }
+}

@@ -1,0 +1,292 @@
+//! A standby: one cluster mirrors another. `kafka_clients::mirror` has Kafka as the source.
+
+use std::collections::BTreeMap;
+
+use imprint_client::{NewMessage, Position, ProducerOptions};
+use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::seaweed::Seaweed;
+use serde_json::Value;
+
+use crate::access::{self, PASSWORD, REQUIRED};
+use crate::tour::{blocks, document, run};
+
+pub const QUICK: (&str, &str) = ("IMPRINT_MIRROR_INTERVAL", "500ms");
+
+/// Runs a command line, and checks its exit status and that its output has `text`. Returns stdout.
+#[track_caller]
+pub fn says(cluster: &Cluster, line: &str, status: i32, text: &str) -> String {
+    let output = cluster.imprint(&Vec::from_iter(line.split_whitespace()));
+    let [stdout, stderr] =
+        [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+    let has_text = stdout.contains(text) || stderr.contains(text);
+    assert!(
+        output.status.code() == Some(status) && has_text,
+        "{line}: {}: {stdout}{stderr}",
+        output.status
+    );
+    stdout
+}
+
+#[track_caller]
+pub fn ok(cluster: &Cluster, line: &str) -> String {
+    says(cluster, line, 0, "")
+}
+
+/// By topic, over all links.
+pub fn mirrors(cluster: &Cluster) -> BTreeMap<String, Value> {
+    let links: Value =
+        serde_json::from_slice(&cluster.imprint(&["mirror", "status", "-o", "json"]).stdout)
+            .unwrap_or_default();
+    let all = links
+        .as_array()
+        .into_iter()
+        .flatten()
+        .flat_map(|link| link["mirrors"].as_array().unwrap());
+    all.map(|mirror| (mirror["topic"].as_str().unwrap().to_owned(), mirror.clone()))
+        .collect()
+}
+
+/// Waits until these mirrors are in a state, and unless that is `halted`, have all that their source was last seen to have.
+pub async fn wait_state(cluster: &Cluster, topics: &[&str], state: &str) {
+    eventually(&format!("{topics:?} are {state}"), async || {
+        let mirrors = mirrors(cluster);
+        let is_there = |mirror: &Value| {
+            mirror["state"] == state && (state == "halted" || mirror["lag_records"] == 0)
+        };
+        topics
+            .iter()
+            .all(|topic| mirrors.get(*topic).is_some_and(is_there))
+    })
+    .await;
+}
+
+/// Waits until a command's output has `text`.
+pub async fn wait_says(cluster: &Cluster, line: &str, text: &str) {
+    let args = Vec::from_iter(line.split_whitespace());
+    eventually(&format!("{line} says {text:?}"), async || {
+        String::from_utf8_lossy(&cluster.imprint(&args).stdout).contains(text)
+    })
+    .await;
+}
+
+async fn write(cluster: &Cluster, topic: &str, count: usize, bytes: usize) {
+    let producer = cluster
+        .client()
+        .producer(topic, ProducerOptions::default())
+        .await
+        .unwrap();
+    for number in 0..count {
+        let (key, payload) = (format!("k{}", number % 10), format!("{number:bytes$}"));
+        let message = NewMessage {
+            key: Some(key.as_bytes()),
+            payload: payload.as_bytes(),
+            ..NewMessage::default()
+        };
+        drop(producer.send(message).await.unwrap());
+    }
+    producer.close().await.unwrap();
+}
+
+/// With ids, and the server's and the producer's times.
+fn messages(cluster: &Cluster, topic: &str) -> Vec<String> {
+    let mut lines = Vec::from_iter(
+        ok(cluster, &format!("consume {topic} -e -o json"))
+            .lines()
+            .map(str::to_owned),
+    );
+    lines.sort();
+    lines
+}
+
+fn link(source: &Cluster, options: &str) -> String {
+    format!(
+        "mirror create main --imprint {} --topics * {options}",
+        source.servers().join(",")
+    )
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_takes_over_as_its_page_says_with_messages_groups_and_queues() {
+    let (mut main, mut standby) = (Cluster::start().await, Cluster::start_with(&[QUICK]).await);
+    ok(&main, "topic create orders jobs -p 2");
+    ok(&main, "topic create table --set cleanup_policy=compact");
+    for topic in ["orders", "jobs", "table"] {
+        write(&main, topic, 100, 1).await;
+    }
+    ok(&main, "topic compact table");
+    ok(&main, "group configure workers --from start");
+    let read = ok(&main, "consume orders -g billing -n 30")
+        + &ok(&main, "consume jobs --queue workers -n 40");
+    let page = document("docs/standby.md").replace("main1:7460", &main.servers().join(","));
+    let step = |standby: &Cluster, fence| {
+        run(&format!(
+            "export IMPRINT_SERVER={}\n{}",
+            standby.servers().join(","),
+            blocks(&page, fence)
+        ))
+    };
+    step(&standby, "```sh standby");
+    standby.kill(1);
+    write(&main, "orders", 100, 1).await;
+    standby.start_node(1);
+    wait_state(&standby, &["orders", "jobs", "table"], "mirroring").await;
+    says(&standby, "mirror verify", 0, "are equal");
+    let expected = ["orders", "jobs", "table"].map(|topic| (topic, messages(&main, topic)));
+    says(
+        &standby,
+        "topic add-partitions orders --total 3",
+        1,
+        "TOPIC_IS_MIRROR",
+    );
+
+    main.kill_all();
+    step(&standby, "```sh failover");
+    for (topic, expected) in expected {
+        assert_eq!(messages(&standby, topic), expected, "{topic}");
+    }
+    let rest = ok(&standby, "consume orders -g billing -e")
+        + &ok(&standby, "consume jobs --queue workers -e");
+    assert_eq!(read.lines().count() + rest.lines().count(), 300);
+    write(&standby, "orders", 10, 1).await;
+    assert_eq!(messages(&standby, "orders").len(), 210);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_secured_source_is_read_with_the_backup_right_and_hands_over_its_users() {
+    let main = Cluster::start_tls(&[REQUIRED]).await;
+    access::create_app(&main);
+    access::admin(&main, "user create standby --new-password-file password");
+    let directory = main.dir().display().to_string();
+    let standby = Cluster::start_with(&[QUICK, ("IMPRINT_MIRROR_SOURCES_DIR", &directory)]).await;
+    let file = format!(
+        "imprint = '{}'\nca = 'tls/ca.crt'\nuser = 'standby'\npassword = '{PASSWORD}'",
+        main.servers().join(",")
+    );
+    std::fs::write(main.dir().join("main.toml"), file).unwrap();
+
+    says(
+        &standby,
+        "mirror create main --source main --topics *",
+        1,
+        "--allow-open",
+    );
+    let create = "mirror create main --source main --topics app.* --allow-open";
+    says(&standby, create, 1, "PERMISSION_DENIED");
+    access::admin(&main, "acl grant standby backup --cluster");
+    ok(&standby, create);
+    wait_state(&standby, &["app.events"], "mirroring").await;
+    says(
+        &standby,
+        "mirror promote app.events",
+        0,
+        "promoted app.events",
+    );
+
+    ok(&standby, "user create standby --no-password");
+    says(
+        &standby,
+        &format!("mirror access export main {directory}/access.json"),
+        0,
+        "2 user(s)",
+    );
+    says(
+        &standby,
+        &format!("mirror access import {directory}/access.json"),
+        0,
+        "user standby exists here",
+    );
+    assert_eq!(
+        ok(&standby, "acl list --user app"),
+        access::admin(&main, "acl list --user app")
+    );
+    assert!((1..=3).all(|id| !standby.log_of(id).contains(PASSWORD)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mistake_at_the_source_deletes_nothing_and_a_backup_restores_an_ordinary_topic() {
+    let main = Cluster::start().await;
+    let standby = Cluster::start_with(&[QUICK, ("IMPRINT_STORAGE_RETENTION_CHECK", "200ms")]).await;
+    let topics = ["gone", "trimmed", "short", "a-repartition"];
+    ok(&main, &format!("topic create {}", topics.join(" ")));
+    for topic in topics {
+        write(&main, topic, 20, 1).await;
+    }
+    ok(&standby, &link(&main, ""));
+    wait_state(&standby, &topics, "mirroring").await;
+    ok(&standby, "topic alter trimmed --set retention_ms=1");
+    ok(&main, "topic delete gone --yes");
+    ok(&main, "topic create gone");
+    write(&main, "gone", 30, 2).await;
+    ok(&main, "topic alter short --set retention_ms=1");
+    for topic in ["trimmed", "a-repartition"] {
+        ok(&main, &format!("topic trim {topic} --before 5 --yes"));
+    }
+    wait_state(&standby, &["gone"], "halted").await;
+    wait_says(&standby, "cluster health", "mirror accept").await;
+    let counts = || topics.map(|topic| messages(&standby, topic).len());
+    eventually("only what the source has trimmed expires", async || {
+        counts() == [20, 15, 20, 15]
+    })
+    .await;
+    says(&standby, "mirror failover short --yes", 1, "--force");
+    says(&standby, "mirror promote gone", 1, "created again");
+    ok(&standby, "mirror accept short --yes");
+    eventually("the accepted retention applies", async || {
+        counts() == [20, 15, 0, 15]
+    })
+    .await;
+
+    let backup = standby.dir().join("backup").display().to_string();
+    ok(&standby, &format!("backup {backup}"));
+    ok(
+        &standby,
+        &format!("restore {backup} --topic gone --as kept"),
+    );
+    write(&standby, "kept", 1, 1).await;
+    assert_eq!(messages(&standby, "kept").len(), 21);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs SeaweedFS"]
+async fn a_tiered_mirror_is_verified_from_the_bucket() {
+    let (main, s3, mut standby) = (
+        Cluster::start().await,
+        Seaweed::start().await,
+        Cluster::prepare().await,
+    );
+    crate::tiering::start_on_s3(
+        &mut standby,
+        &s3,
+        &[QUICK, ("IMPRINT_STORAGE_RETENTION_CHECK", "200ms")],
+    )
+    .await;
+    ok(&main, "topic create archive --set segment_bytes=256KiB");
+    for _ in 0..8 {
+        write(&main, "archive", 50, 4096).await;
+    }
+    ok(&standby, &link(&main, "--tiered"));
+    ok(
+        &standby,
+        "topic alter archive --set local_retention_bytes=0",
+    );
+    eventually(
+        "the mirror's first file is only in the bucket",
+        async || {
+            let described = standby
+                .client()
+                .admin()
+                .describe_partitions("archive")
+                .await;
+            described.is_ok_and(|partitions| {
+                partitions[0].commit_offset == 400 && partitions[0].bytes < 1 << 20
+            })
+        },
+    )
+    .await;
+    says(&standby, "mirror verify", 0, "400 record(s)");
+    let first = standby
+        .client()
+        .poll("archive", 0, Position::First, Default::default())
+        .await;
+    assert_eq!(first.unwrap().position_offset, 0);
+}

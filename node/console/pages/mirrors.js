@@ -1,0 +1,75 @@
+// Links to other clusters, and how far their mirrors are behind.
+
+/** @import { Context } from "../main.js" */
+/** @import { Link, Mirror } from "../types.js" */
+import { call, Remote } from "../api.js";
+import { h } from "../dom.js";
+import { duration, integer, sentence } from "../format.js";
+import { numeric, Table } from "../table.js";
+import { badge, card, code, empty, heading, link, loaded, notice, stats } from "../widgets.js";
+
+const STATES = /** @type {const} */ ({
+  copying: ["info", "Copying"],
+  mirroring: ["good", "Mirroring"],
+  halted: ["bad", "Halted"],
+  sealing: ["warning", "Sealing"],
+  promoted: ["neutral", "Promoted"],
+});
+
+/** @param {Mirror} mirror */
+function stateBadge({ state }) {
+  const [tone, text] = STATES[state] ?? ["neutral", "Unknown"];
+  return badge(tone, text);
+}
+
+/** @param {Mirror} mirror */
+function remarks({ problem, suspect, skipped_records, pending_settings }) {
+  const pending = Object.keys(pending_settings).join(", ");
+  const lines = [
+    problem && sentence(problem),
+    suspect && ["It may differ from the source. Run ", code("imprint mirror verify")],
+    skipped_records > 0 && `The source deleted ${integer(skipped_records)} offsets before they were copied.`,
+    pending && [`The source has changed ${pending}. See `, code("imprint mirror accept")],
+  ];
+  return lines.map((line) => line && h("div", {}, line));
+}
+
+/** @returns {Table<Mirror>} */
+function newTable() {
+  return new Table(
+    [
+      { title: "Topic", cell: (one) => link("topics", one.topic), sort: (one) => one.topic },
+      { title: "State", cell: stateBadge, sort: (one) => one.state },
+      numeric("Partitions", (one) => one.partitions),
+      numeric("Lag", (one) => one.lag_records ?? NaN),
+      numeric("Behind", (one) => (one.state === "promoted" ? NaN : one.lag_ms), duration),
+      { title: "Remarks", cell: remarks },
+    ],
+    (one, filter) => `${one.topic} ${one.state}`.toLowerCase().includes(filter),
+  );
+}
+
+/** @param {Context} context */
+export function mirrorsPage({ signal }) {
+  const links = new Remote(() => call("mirrors", {}, signal)).follow(signal);
+  /** @type {Map<string, Table<Mirror>>} */
+  const tables = new Map();
+
+  /** @param {Link} one */
+  function view(one) {
+    const table = tables.get(one.name) ?? newTable();
+    tables.set(one.name, table);
+    return [
+      one.problems.map((problem) => notice("warning", sentence(problem))),
+      stats({
+        Link: one.name,
+        From: one.source,
+        Topics: one.topics.join(", "),
+        "Group offsets": one.checkpoint_age_ms === null ? "none yet" : `${duration(one.checkpoint_age_ms)} old`,
+      }),
+      card(`Mirrors of ${one.name}`, table.search("Filter by topic or state"), table.view(one.mirrors, empty("No topic matches yet"))),
+    ];
+  }
+  const none = () => h("div.card", {}, empty("No links yet", "Copy topics from another cluster with ", code("imprint mirror create")));
+  return () => [heading("Mirrors"), loaded(links, (all) => (all.length ? all.map(view) : none()))];
+}

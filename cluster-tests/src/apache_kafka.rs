@@ -131,6 +131,7 @@ impl ApacheKafka {
             let properties = format!(
                 "process.roles=broker,controller\nnode.id={id}\ncontroller.quorum.voters={voters}\n\
                  listeners={}\ncontroller.listener.names=CONTROLLER\nlog.dirs=data-{id}\n\
+                 listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_SSL:SASL_SSL,SSL:SSL\n\
                  default.replication.factor={brokers}\nmin.insync.replicas={majority}\nauto.create.topics.enable=false\n\
                  offsets.topic.replication.factor={brokers}\ntransaction.state.log.replication.factor={brokers}\n\
                  transaction.state.log.min.isr={majority}\n{}\n",

@@ -19,6 +19,7 @@ pub mod dead_letters;
 pub mod expired;
 pub mod kafka_group;
 pub mod kafka_records;
+pub mod mirrored;
 pub mod moved;
 pub mod packed;
 pub mod placement;
@@ -141,7 +142,8 @@ impl Contents {
     }
 }
 
-/// Stores the state of every feature but [`moved`], whose pending member keeps a cluster from being healthy. Returns [`TOPIC`], which
+/// Stores the state of every feature but [`moved`] and [`mirrored`], whose pending member and lost source keep a cluster from being healthy.
+/// Returns [`TOPIC`], which
 /// is empty. Needs an empty cluster with Kafka listeners and [`producers::LIMIT`]. It writes at least version 4.
 pub async fn write_features(cluster: &mut Cluster, contents: Contents) -> v1::Topic {
     restored::write(cluster).await;

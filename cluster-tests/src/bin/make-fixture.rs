@@ -17,7 +17,7 @@ use imprint_client::{Position, TrimTopic};
 use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::disk;
 use imprint_cluster_tests::fixture::{
-    self, Contents, Expected, TOPIC, clients, moved, producers, tiered,
+    self, Contents, Expected, TOPIC, clients, mirrored, moved, producers, tiered,
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
@@ -44,6 +44,7 @@ async fn make(target: &Path) {
     let mut cluster = Cluster::start_kafka(&[producers::LIMIT]).await;
     cluster.wait_version(imprint_node::version::LATEST).await;
     let topic = fixture::write_features(&mut cluster, Contents::LATEST).await;
+    mirrored::write(&mut cluster).await;
     moved::write(&cluster).await;
     let pace = Pace {
         payload_bytes: 100,
@@ -114,6 +115,7 @@ async fn make(target: &Path) {
     expected.add_to(&mut listed);
     hold_audit(&cluster, &topic, &listed).await;
     clients::check(&cluster).await;
+    mirrored::check(&cluster).await;
     moved::check(&cluster).await;
     fixture::check_features(&cluster, Contents::LATEST).await;
 }

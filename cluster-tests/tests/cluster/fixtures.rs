@@ -1,7 +1,7 @@
 //! Data directories of earlier versions stay readable, and life goes on in them.
 
 use imprint_cluster_tests::cluster::Cluster;
-use imprint_cluster_tests::fixture::{self, Contents, Expected, TOPIC, clients, moved};
+use imprint_cluster_tests::fixture::{self, Contents, Expected, TOPIC, clients, mirrored, moved};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
 use imprint_cluster_tests::load::Load;
@@ -30,6 +30,9 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
         expected.add_to(&mut before);
         hold_audit(&cluster, &topic, &before).await;
         let contents = Contents::of(&dir);
+        if contents >= Contents::Version5 {
+            mirrored::check(&cluster).await;
+        }
         if contents >= Contents::Version3 {
             moved::check(&cluster).await;
         }

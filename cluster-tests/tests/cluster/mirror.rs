@@ -113,7 +113,7 @@ async fn a_standby_takes_over_as_its_page_says_with_messages_groups_and_queues()
     for topic in ["orders", "jobs", "table"] {
         write(&main, topic, 100, 1).await;
     }
-    ok(&main, "topic compact table");
+    ok(&main, "topic compact table --wait");
     ok(&main, "group configure workers --from start");
     let read = ok(&main, "consume orders -g billing -n 30")
         + &ok(&main, "consume jobs --queue workers -n 40");
@@ -152,6 +152,32 @@ async fn a_standby_takes_over_as_its_page_says_with_messages_groups_and_queues()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_trial_run_of_a_group_or_queue_is_replaced_only_on_request() {
+    let (main, standby) = (Cluster::start().await, Cluster::start_with(&[QUICK]).await);
+    ok(&main, "topic create jobs");
+    write(&main, "jobs", 30, 1).await;
+    let readers = [("billing", "-g"), ("workers", "--queue")];
+    for (name, flag) in readers {
+        ok(&main, &format!("consume jobs {flag} {name} -n 10"));
+    }
+    ok(&standby, &link(&main, ""));
+    wait_state(&standby, &["jobs"], "mirroring").await;
+    for (name, flag) in readers {
+        let rest = || ok(&standby, &format!("consume jobs {flag} {name} -e"));
+        let trial = rest();
+        assert_eq!(trial.lines().count(), 20, "{name}");
+        says(
+            &standby,
+            &format!("mirror move-group {name}"),
+            1,
+            "--overwrite",
+        );
+        ok(&standby, &format!("mirror move-group {name} --overwrite"));
+        assert_eq!(rest(), trial, "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_secured_source_is_read_with_the_backup_right_and_hands_over_its_users() {
     let main = Cluster::start_tls(&[REQUIRED]).await;
     access::create_app(&main);
@@ -171,7 +197,7 @@ async fn a_secured_source_is_read_with_the_backup_right_and_hands_over_its_users
         "--allow-open",
     );
     let create = "mirror create main --source main --topics app.* --allow-open";
-    says(&standby, create, 1, "PERMISSION_DENIED");
+    says(&standby, create, 1, "lacks the backup right");
     access::admin(&main, "acl grant standby backup --cluster");
     ok(&standby, create);
     wait_state(&standby, &["app.events"], "mirroring").await;
@@ -189,6 +215,12 @@ async fn a_secured_source_is_read_with_the_backup_right_and_hands_over_its_users
         0,
         "2 user(s)",
     );
+    let file = main.dir().join("access.json");
+    let reviewed = std::fs::read_to_string(&file)
+        .unwrap()
+        .replace("\"write\"", "\"read\"");
+    std::fs::write(file, reviewed).unwrap();
+    access::admin(&main, "acl revoke app write --topic app.* --group app.*");
     says(
         &standby,
         &format!("mirror access import {directory}/access.json"),
@@ -196,9 +228,10 @@ async fn a_secured_source_is_read_with_the_backup_right_and_hands_over_its_users
         "user standby exists here",
     );
     assert_eq!(
-        ok(&standby, "acl list --user app"),
-        access::admin(&main, "acl list --user app")
+        ok(&standby, "acl list app"),
+        access::admin(&main, "acl list app")
     );
+    assert!(!ok(&standby, "acl list standby").contains("backup"));
     assert!((1..=3).all(|id| !standby.log_of(id).contains(PASSWORD)));
 }
 

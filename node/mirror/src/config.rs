@@ -126,8 +126,11 @@ impl SourceConfig {
             None => Ok(None),
         };
         let file = |key: &str| {
-            let read = |path: String| {
-                read(&path).or_else(|error| invalid(format!("{key}: can't read {path:?}: {error}")))
+            let read = |path: String| match path.contains('\n') || path.contains("-----") {
+                // An error must not quote a private key.
+                true => invalid(format!("{key} must be the path of a file, not its content")),
+                false => read(&path)
+                    .or_else(|error| invalid(format!("{key}: can't read {path:?}: {error}"))),
             };
             text(key)?.map(read).transpose()
         };
@@ -277,6 +280,10 @@ mod tests {
             ("kafka = 'a:1'\nimprint = 'a:1'", "either"),
             ("kafka = 'a:1'\ntoken = 's3cret'", "Imprint source"),
             ("kafka = 'a:1'\nca = 'gone.pem'", "gone.pem"),
+            (
+                "kafka = 'a:1'\nkey = '-----BEGIN s3cret'",
+                "not its content",
+            ),
             ("kafka = 'a:1'\nca = 'ca.pem'\ntls = false", "tls = true"),
             ("kafka = 'a:1'\npasword = 's3cret'", "pasword"),
         ] {

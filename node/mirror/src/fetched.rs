@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use imprint_proto::{
+    batch::FRAME_HEADER_LEN,
     batch::{StampedBatch, TransactionFilter, split_batches},
     kafka::{FetchedBatch, FetchedLimits, RecordError, fetched_batches},
     v1,
@@ -116,7 +117,9 @@ impl Fetched {
             Batches::Kafka(records, aborted) => {
                 kafka_entries(records.clone(), aborted.clone(), limits)
             }
-            Batches::Stored(batches, aborted) => stored_entries(batches.clone(), aborted.clone()),
+            Batches::Stored(batches, aborted) => {
+                stored_entries(batches.clone(), aborted.clone(), limits)
+            }
         };
         let (mut next, stable) = (0, self.stable);
         let checked = std::iter::from_fn(move || {
@@ -173,7 +176,11 @@ fn kafka_entries(records: Bytes, mut ahead: Vec<(u64, i64)>, limits: FetchedLimi
     )
 }
 
-fn stored_entries(batches: Bytes, aborted: Vec<v1::AbortedTransaction>) -> Entries {
+fn stored_entries(
+    batches: Bytes,
+    aborted: Vec<v1::AbortedTransaction>,
+    limits: FetchedLimits,
+) -> Entries {
     let filter = TransactionFilter::new(aborted);
     Box::new(split_batches(batches).map(move |bytes| {
         let batch = bytes.and_then(StampedBatch::verify_unbound);
@@ -181,6 +188,17 @@ fn stored_entries(batches: Bytes, aborted: Vec<v1::AbortedTransaction>) -> Entri
             is_corrupt: true,
             ..Fault::new(0, error)
         })?;
+        let frames = u64::from(batch.record_count()) * FRAME_HEADER_LEN as u64;
+        let (bytes, limit) = (
+            work_of(&batch).saturating_sub(frames),
+            limits.max_inflated_bytes,
+        );
+        if bytes > limit.max(batch.len()) {
+            let problem = format!(
+                "it inflates to {bytes} bytes, the limit is {limit} (limits.max_inflated_bytes)"
+            );
+            return Err(Fault::new(0, problem));
+        }
         Ok(Entry {
             offsets: batch.base_offset()..batch.next_offset(),
             time_us: batch.base_timestamp(),

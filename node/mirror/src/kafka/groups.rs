@@ -4,6 +4,7 @@ use super::{KafkaSource, Pool, check, failed, survey::missing_cluster_right};
 use crate::source::{GroupOffset, GroupQuery, SourceError, SourceGroup};
 use futures_util::future::try_join_all;
 use kafka_protocol::{
+    ResponseError,
     messages::{
         ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId, ListGroupsRequest,
         OffsetFetchRequest, OffsetFetchResponse, list_groups_response::ListedGroup,
@@ -26,20 +27,15 @@ pub(super) async fn groups(
     query: GroupQuery<'_>,
 ) -> Result<Vec<SourceGroup>, SourceError> {
     let cluster = source.cluster(Some(Instant::now())).await?;
-    if query.is_final {
-        if let Some(right) = missing_cluster_right(&cluster) {
-            return Err(failed(format_args!("the link's user lacks {right}")));
-        }
-        let mut coordinators = cluster
-            .topics
-            .get(OFFSETS_TOPIC)
-            .into_iter()
-            .flat_map(|topic| &topic.partitions);
-        if coordinators.any(|partition| !cluster.brokers.contains_key(&partition.leader_id.0)) {
-            return Err(failed(format_args!(
-                "a partition of {OFFSETS_TOPIC} has no leader, so some groups are hidden"
-            )));
-        }
+    if let Some(right) = missing_cluster_right(&cluster).filter(|_| query.is_final) {
+        return Err(failed(format_args!("the link's user lacks {right}")));
+    }
+    let offsets = cluster.topics.get(OFFSETS_TOPIC);
+    let mut coordinators = offsets.into_iter().flat_map(|topic| &topic.partitions);
+    if coordinators.any(|partition| !cluster.brokers.contains_key(&partition.leader_id.0)) {
+        return Err(failed(format_args!(
+            "a partition of {OFFSETS_TOPIC} has no leader, so some groups are hidden"
+        )));
     }
     let at_broker = async |address: &String| groups_at(&source.pool(address), query).await;
     Ok(try_join_all(cluster.brokers.values().map(at_broker))
@@ -89,7 +85,16 @@ async fn groups_at(pool: &Pool, query: GroupQuery<'_>) -> Result<Vec<SourceGroup
                 false => request.with_group_id(first.clone()).with_topics(None),
             }
         };
-        note_offsets(pool.call(request).await?, first, &mut groups, query);
+        let response = pool.call(request).await?;
+        let codes = response.groups.iter().map(|group| group.error_code);
+        // A coordinator that moves or loads hides offsets for a moment. No checkpoint may count as whole without them.
+        codes
+            .chain([response.error_code])
+            .filter(|code| {
+                ResponseError::try_from_code(*code).is_some_and(|error| error.is_retriable())
+            })
+            .try_for_each(|code| check(code, None))?;
+        note_offsets(response, first, &mut groups, query);
         rest = &rest[if takes_many.load(Ordering::Relaxed) {
             some.len()
         } else {

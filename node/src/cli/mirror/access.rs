@@ -3,6 +3,7 @@
 use crate::{
     access::{
         bindings::{operation_name, resource_name},
+        rights::{kind_name, right_name},
         users::MAX_ACLS_PER_USER,
     },
     cli::{acl, bindings, context::Context, exit::CliError, output},
@@ -56,18 +57,66 @@ struct Binding {
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct User {
     name: String,
+    #[serde(default)]
+    acls: Vec<Grant>,
     record: String,
+}
+
+/// As [`acl::value`] writes it.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Grant {
+    user: String,
+    right: String,
+    resource: String,
+    name: String,
+    prefix: bool,
+}
+
+/// The number of an enum's value that has this name.
+fn code(field: &str, given: &str, name: &dyn Fn(i32) -> &'static str) -> Result<i32, String> {
+    (1..16)
+        .find(|code| {
+            !given.eq_ignore_ascii_case("unknown") && name(*code).eq_ignore_ascii_case(given)
+        })
+        .ok_or_else(|| format!("{field} {given:?} is unknown"))
+}
+
+impl User {
+    fn into_wire(self) -> Result<v1::ImportUserRequest, String> {
+        let acl = |grant: Grant| {
+            if grant.user != self.name {
+                return Err(format!(
+                    "user {:?} has a grant to {:?}",
+                    self.name, grant.user
+                ));
+            }
+            Ok(v1::Acl {
+                right: code("right", &grant.right, &|code| {
+                    right_name(code.try_into().unwrap_or_default())
+                })?,
+                resource: code("resource", &grant.resource, &|code| {
+                    kind_name(code.try_into().unwrap_or_default())
+                })?,
+                user: grant.user,
+                name: grant.name,
+                prefix: grant.prefix,
+            })
+        };
+        let damaged = |error| format!("the record of user {:?} is damaged: {error}", self.name);
+        Ok(v1::ImportUserRequest {
+            acls: self.acls.into_iter().map(acl).collect::<Result<_, _>>()?,
+            record: STANDARD.decode(self.record).map_err(damaged)?.into(),
+            name: self.name,
+        })
+    }
 }
 
 impl Binding {
     fn into_wire(self) -> Result<v1::Binding, String> {
-        let code = |field, given: &str, name: &dyn Fn(i32) -> &'static str| {
-            (2..16)
-                .find(|code| name(*code).eq_ignore_ascii_case(given))
-                .ok_or_else(|| format!("{field} {given:?} is unknown"))
-        };
         Ok(v1::Binding {
             deny: code("permission", &self.permission, &|code| {
                 if code == 2 { "deny" } else { "allow" }
@@ -121,31 +170,19 @@ async fn import(context: &Context, file: &Path) -> Result<(), CliError> {
     let invalid = |problem: String| CliError::Usage(format!("{}: {problem}", file.display()));
     let content: AccessFile =
         serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))?;
-    let mut bindings: Vec<_> = content
-        .bindings
-        .into_iter()
-        .map(Binding::into_wire)
-        .collect::<Result<_, _>>()
-        .map_err(invalid)?;
-    let users =
-        content
-            .users
-            .into_iter()
-            .map(|User { name, record }| match STANDARD.decode(record) {
-                Ok(record) => Ok(v1::ImportUserRequest {
-                    name,
-                    record: record.into(),
-                }),
-                Err(error) => Err(invalid(format!(
-                    "the record of user {name:?} is damaged: {error}"
-                ))),
-            });
-    let users: Vec<_> = users.collect::<Result<_, _>>()?;
+    let bindings = content.bindings.into_iter().map(Binding::into_wire);
+    let bindings: Vec<_> = bindings.collect::<Result<_, _>>().map_err(invalid)?;
+    let users = content.users.into_iter().map(User::into_wire);
+    let users: Vec<_> = users.collect::<Result<_, _>>().map_err(invalid)?;
+    let create = async |bindings: &[v1::Binding]| {
+        for some in bindings.chunks(MAX_ACLS_PER_USER) {
+            context.client.access().create_bindings(some.into()).await?;
+        }
+        Ok::<_, CliError>(bindings.len())
+    };
     // Denials go first, so that an interrupted import allows nothing that the source denies.
-    bindings.sort_by_key(|binding| !binding.deny);
-    for some in bindings.chunks(MAX_ACLS_PER_USER) {
-        context.client.access().create_bindings(some.into()).await?;
-    }
+    let (denials, mut allowed): (Vec<_>, Vec<_>) = bindings.into_iter().partition(|one| one.deny);
+    let mut bindings = create(&denials).await?;
     let (mut added, mut skipped) = (Vec::new(), Vec::new());
     for user in users {
         let name = user.name.clone();
@@ -154,16 +191,21 @@ async fn import(context: &Context, file: &Path) -> Result<(), CliError> {
             false => skipped.push(name),
         }
     }
+    allowed.retain(|one| {
+        !skipped
+            .iter()
+            .any(|name| one.principal.strip_prefix("User:") == Some(name))
+    });
+    bindings += create(&allowed).await?;
     output::document(
         context.format,
-        &json!({ "bindings": bindings.len(), "users": added, "skipped_users": skipped }),
+        &json!({ "bindings": bindings, "users": added, "skipped_users": skipped }),
         || {
             let skipped = skipped
                 .iter()
                 .map(|name| format!("user {name} exists here, and stays as it is"));
             super::lines(skipped.chain([format!(
-                "added {} binding(s) and {} user(s)",
-                bindings.len(),
+                "added {bindings} binding(s) and {} user(s)",
                 added.len()
             )]))
         },

@@ -193,6 +193,7 @@ impl Mutation for StoreCheckpoint {
             .topics
             .values_mut()
         {
+            mirror.is_left_out |= mirror.link == self.link && !mirror.follows();
             let Some(starts) = self
                 .topics
                 .get(&mirror.topic_id)
@@ -200,7 +201,8 @@ impl Mutation for StoreCheckpoint {
             else {
                 continue;
             };
-            (mirror.is_copying, mirror.current_us) = (false, mirror.current_us.max(self.at_us));
+            (mirror.is_copying, mirror.is_left_out) = (false, false);
+            mirror.current_us = mirror.current_us.max(self.at_us);
             for (index, start) in starts {
                 if let Some(partition) = mirror.partitions.get_mut(*index as usize) {
                     partition.floor = partition.floor.max(*start);

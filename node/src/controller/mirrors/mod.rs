@@ -108,6 +108,8 @@ envelope! {
         partitions: Vec<MirrorPartition>,
         /// No checkpoint has covered it yet.
         is_copying: bool,
+        /// Checkpoints have left it out since the last one that covered it, so offsets in other topics may be ahead of its records.
+        is_left_out: bool,
         halt: Option<Halt>,
         /// The attempt to promote it that has stopped the copying.
         sealed_by: Option<u64>,
@@ -247,6 +249,16 @@ impl MirrorsRecord {
         self.topics
             .get(topic)
             .is_some_and(|mirror| mirror.is_copying && !mirror.is_promoted())
+    }
+
+    /// For a consumer or queue that has no position in a topic.
+    pub fn check_has_offsets(&self, topic: &str) -> Result<(), Failure> {
+        match self.awaits_offsets(topic) {
+            true => Err(Subreason::UnstableOffsets.failure(format!(
+                "mirror {topic:?} is still copying, and its group offsets come after its records"
+            ))),
+            false => Ok(()),
+        }
     }
 
     /// Whether a link would create this topic if the source had it.

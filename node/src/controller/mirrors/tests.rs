@@ -162,6 +162,9 @@ fn a_gap_is_skipped_only_while_copying() {
         (name.find(&state).unwrap().skipped_offsets, limit(&state)),
         (14, 30)
     );
+    assert!(name.find(&state).unwrap().is_left_out);
+    checkpoint(&mut state, &name, 30);
+    assert!(!name.find(&state).unwrap().is_left_out);
 }
 
 #[test]

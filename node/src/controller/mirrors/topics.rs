@@ -71,6 +71,7 @@ impl MirrorRecord {
 
     fn halt(&mut self, halt: Halt) {
         self.doubt();
+        self.is_left_out = true;
         if self
             .halt
             .as_ref()

@@ -3,9 +3,11 @@
 use super::{Coordinator, calls::GroupCall, check};
 use crate::{
     consumer_groups::mirrored::MirrorOffsets,
-    failure::{Failure, Subreason},
+    failure::{Failure, Reason},
     request_context::CallContext,
 };
+use imprint_proto::v1;
+use std::{collections::BTreeSet, sync::Arc};
 
 impl Coordinator {
     pub(crate) async fn mirror_offsets(
@@ -22,16 +24,32 @@ impl Coordinator {
     }
 
     /// A consumer that came before its copied offsets could start at the end, and skip messages.
-    pub(crate) fn check_not_copying<'a>(
+    pub(super) async fn check_not_copying<'a>(
         &self,
-        mut topics: impl Iterator<Item = &'a String>,
+        group: &str,
+        topics: impl Iterator<Item = &'a String>,
+        context: &CallContext,
     ) -> Result<(), Failure> {
-        let state = self.node.controller();
-        match topics.find(|topic| state.sections.mirrors.awaits_offsets(topic)) {
-            Some(topic) => Err(Subreason::UnstableOffsets.failure(format!(
-                "mirror {topic:?} is still copying, and its group offsets come after its records"
-            ))),
-            None => Ok(()),
+        let mirrors = Arc::clone(&self.node.controller().sections.mirrors);
+        let mut copying = BTreeSet::from_iter(topics.filter(|topic| mirrors.awaits_offsets(topic)));
+        if !copying.is_empty()
+            && let Some(place) = self.group_place(group, context).await?
+        {
+            let all = GroupCall::Fetch(v1::FetchOffsetsRequest {
+                group: group.to_owned(),
+                partitions: Vec::new(),
+            });
+            let known: v1::FetchOffsetsResponse =
+                match Box::pin(self.ask_group(&place, all, context)).await {
+                    Err(failure) if failure.reason == Reason::GroupNotFound => Default::default(),
+                    known => known?,
+                };
+            for one in &known.offsets {
+                copying.remove(&one.topic);
+            }
         }
+        copying
+            .first()
+            .map_or(Ok(()), |topic| mirrors.check_has_offsets(topic))
     }
 }

@@ -34,6 +34,8 @@ pub(crate) use consumer::Reconciled;
 pub(crate) use seek::Seek;
 pub(crate) use share::ShareWorker;
 
+pub(in crate::core) use offsets::OFFSETS_PER_COMMAND;
+
 use super::{
     Base,
     control::Control,
@@ -108,7 +110,8 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<v1::GroupAssignment, Failure> {
         check::join(&request)?;
-        self.check_not_copying(request.topics.iter())?;
+        self.check_not_copying(&request.group, request.topics.iter(), context)
+            .await?;
         let place = self.group_place_or_make(&request.group, context).await?;
         self.ask_group(&place, GroupCall::Join(request), context)
             .await
@@ -202,7 +205,9 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<v1::FetchOffsetsResponse, Failure> {
         check::fetch(&request)?;
-        self.check_not_copying(request.partitions.iter().map(|one| &one.topic))?;
+        let topics = request.partitions.iter().map(|one| &one.topic);
+        self.check_not_copying(&request.group, topics, context)
+            .await?;
         let place = self.known_group_place(&request.group, context).await?;
         self.ask_group(&place, GroupCall::Fetch(request), context)
             .await

@@ -22,7 +22,7 @@ use imprint_proto::v1;
 use std::collections::BTreeMap;
 
 /// Offsets in one command: with the longest metadata it stays well below a batch's limit.
-pub(super) const OFFSETS_PER_COMMAND: usize = 250;
+pub(in crate::core) const OFFSETS_PER_COMMAND: usize = 250;
 
 /// A partition whose offset is to be noted, with its place in the request.
 struct Wanted {

@@ -2,7 +2,7 @@
 
 use super::{Mirrors, sync::in_time};
 use crate::{
-    access::{bindings::Binding, users::Users},
+    access::{bindings::Binding, rights::AclRecord, users::Users},
     controller::mirrors::links::ImportUsers,
     failure::Failure,
     request_context::CallContext,
@@ -54,10 +54,12 @@ impl Mirrors {
             }
         };
         let exported = |name: &String| {
-            let only = only(&users, name);
+            let mut only = only(&users, name);
+            let acls = only.acls_of(None);
+            only.by_name.values_mut().for_each(|user| user.acls.clear());
             v1::ExportedUser {
                 name: name.clone(),
-                acls: only.acls_of(None),
+                acls,
                 record: only.export(),
             }
         };
@@ -74,13 +76,10 @@ impl Mirrors {
     ) -> Result<v1::ImportUserResponse, Failure> {
         let users = envelope::decode_checked(request.record)
             .map_err(|error| Failure::invalid("record", error.to_string()))?;
-        let (name, users) = (&request.name, only(&users, &request.name));
-        if users.by_name.is_empty() {
-            return Err(Failure::invalid(
-                "record",
-                format!("it is not that of user {name:?}"),
-            ));
-        }
+        let (name, mut users) = (&request.name, only(&users, &request.name));
+        let other = || Failure::invalid("record", format!("it is not that of user {name:?}"));
+        let acls = request.acls.iter().map(AclRecord::try_from);
+        users.by_name.get_mut(name).ok_or_else(other)?.acls = acls.collect::<Result<_, _>>()?;
         let imported = !self
             .fresh_state(context)
             .await?

@@ -4,19 +4,24 @@ use super::{MirrorReport, Mirrors, own_call};
 use crate::{
     consumer_groups::{NewOffset, TopicFacts, classic::ClassicOffsets, mirrored::MirrorOffsets},
     controller::{ControllerState, mirrors::topics::MirrorName},
-    core::CONTROLLER,
+    core::{CONTROLLER, coordinator::OFFSETS_PER_COMMAND},
     failure::Failure,
 };
 use imprint_mirror::{GroupOffset, SourceGroup};
 use imprint_proto::v1;
 use std::collections::BTreeMap;
 
+/// A group with more takes several commands.
+const COMMAND_BYTES: usize = 2 << 20;
+/// More than an offset takes in a command, without its metadata.
+const OFFSET_BYTES: usize = 64;
+
 /// By topic name, a mirror and the offset that each of its partitions has to reach.
 pub(super) type Ends = BTreeMap<String, (MirrorName, Vec<u64>)>;
 
 /// How a group's offsets are stored; see [`MirrorOffsets`].
 #[derive(Clone, Copy)]
-pub(super) struct Mode {
+pub(in crate::core) struct Mode {
     pub order: u64,
     pub is_move: bool,
     pub overwrites: bool,
@@ -84,7 +89,7 @@ impl Mirrors {
                 by_topic.entry(&offset.topic).or_default().push(offset);
             }
         }
-        let mut topics = Vec::new();
+        let (mut commands, mut topics, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (name, offsets) in by_topic {
             let (mirror, ends) = &ends[name];
             let (queues, offsets): (Vec<_>, Vec<_>) =
@@ -101,7 +106,7 @@ impl Mirrors {
                     &group.name,
                     (mirror, ends),
                     &queues,
-                    mode.is_move,
+                    mode,
                     &own_call(),
                 ))
                 .await?;
@@ -120,26 +125,31 @@ impl Mirrors {
                 topic_id: mirror.topic_id,
                 partitions: ends.len() as u32,
             };
-            topics.extend((!offsets.is_empty()).then(|| ClassicOffsets {
-                topic,
-                offsets: offsets.into_iter().map(capped).collect(),
-            }));
+            for some in offsets.chunks(OFFSETS_PER_COMMAND) {
+                let size = some.iter().map(|one| OFFSET_BYTES + one.metadata.len());
+                let size = name.len() + size.sum::<usize>();
+                if bytes + size > COMMAND_BYTES {
+                    commands.push(std::mem::take(&mut topics));
+                    bytes = 0;
+                }
+                bytes += size;
+                topics.push(ClassicOffsets {
+                    topic: topic.clone(),
+                    offsets: some.iter().copied().map(capped).collect(),
+                });
+            }
         }
-        if topics.is_empty() {
-            return Ok(());
+        commands.push(topics);
+        for topics in commands.into_iter().filter(|topics| !topics.is_empty()) {
+            let command = MirrorOffsets {
+                group: group.name.clone(),
+                order: mode.order,
+                is_move: mode.is_move,
+                overwrites: mode.overwrites,
+                topics,
+            };
+            Box::pin(self.coordinator.mirror_offsets(&command, &own_call())).await?;
         }
-        let Mode {
-            order,
-            is_move,
-            overwrites,
-        } = mode;
-        let command = MirrorOffsets {
-            group: group.name.clone(),
-            order,
-            is_move,
-            overwrites,
-            topics,
-        };
-        Box::pin(self.coordinator.mirror_offsets(&command, &own_call())).await
+        Ok(())
     }
 }

@@ -23,6 +23,8 @@ mod walk;
 pub(crate) use board::{Board, LinkNotes, MirrorReport, Progress};
 pub(crate) use switch::SealedEnd;
 
+pub(in crate::core) use checkpoint::Mode;
+
 use super::{
     Base, CONTROLLER,
     control::Control,

@@ -390,8 +390,9 @@ impl Steward {
                     .tombstone_ms
                     .map_or(u64::MAX, |ms| micros(Duration::from_millis(ms)) / 8),
             );
-            let is_due =
-                mirror.is_copying || checkpoint.at_us.saturating_sub(mirror.current_us) >= every_us;
+            let is_due = mirror.is_copying
+                || mirror.is_left_out
+                || checkpoint.at_us.saturating_sub(mirror.current_us) >= every_us;
             (is_due || !risen.is_empty()).then_some((name.topic_id, risen))
         });
         let store = StoreCheckpoint {

@@ -351,13 +351,16 @@ impl Mirrors {
                 )));
             }
         }
-        let now = ends_of(mirrors, &self.source_logs(link, mirrors, context).await?);
-        if let Some((topic, index)) =
-            first_difference(ends, &now).filter(|_| !Bug::MirrorPromotedEarly.is_planted())
-        {
-            return Ok(Some(format!(
-                "{topic}/{index} is still written at the source: stop its producers"
-            )));
+        let still_written = async || {
+            let now = ends_of(mirrors, &self.source_logs(link, mirrors, context).await?);
+            let grown =
+                first_difference(ends, &now).filter(|_| !Bug::MirrorPromotedEarly.is_planted());
+            Ok::<_, Failure>(grown.map(|(topic, index)| {
+                format!("{topic}/{index} is still written at the source: stop its producers")
+            }))
+        };
+        if let waiting_for @ Some(_) = still_written().await? {
+            return Ok(waiting_for);
         }
         for (group, stored) in groups.iter().zip(
             ask_each(
@@ -385,6 +388,9 @@ impl Mirrors {
                 "{topic}/{index} ends at another offset than the source's"
             )));
         }
+        if let waiting_for @ Some(_) = still_written().await? {
+            return Ok(waiting_for);
+        }
         self.commit_promotion(attempt, sealed, true, context)
             .await
             .map(|()| None)
@@ -406,6 +412,7 @@ impl Mirrors {
                     (mirror.halt.is_some(), "halted"),
                     (mirror.is_suspect, "suspect"),
                     (mirror.is_copying, "still copying"),
+                    (mirror.is_left_out, "catching up after a halt or seal"),
                 ];
                 flags
                     .into_iter()

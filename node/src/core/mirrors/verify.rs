@@ -15,7 +15,7 @@ use crate::{
         CONTROLLER, all_partitions, forwarded,
         routing::{leader::Effect, lookup::Found},
     },
-    failure::Failure,
+    failure::{Failure, Reason},
     forward::calls::Op,
     request_context::CallContext,
 };
@@ -146,7 +146,16 @@ impl Mirrors {
         if status.verification.done {
             self.verifications.0.lock().remove(&request);
         }
-        status.failure.clone().map_or(Ok(status), Err)
+        match status.failure.clone() {
+            None => Ok(status),
+            Some(failure) if failure.reason == Reason::Stale => {
+                let mut again = Status::default();
+                again.verification.waiting_for =
+                    "a new doubt has voided the verification, so it starts again".to_owned();
+                Ok(again)
+            }
+            Some(failure) => Err(failure),
+        }
     }
 
     fn start(self: &Arc<Self>, request: Request) -> Job {

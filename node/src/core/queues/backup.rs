@@ -3,6 +3,7 @@
 use super::{Queues, partition_of_queue};
 use crate::{
     controller::{ControllerState, TopicRecord, mirrors::topics::MirrorName},
+    core::mirrors::Mode,
     core::{all_partitions, coordinator::check_restored},
     failure::{Failure, Reason},
     queues::{PutQueue, Queue, QueueChange, QueueEdit, QueuesState},
@@ -58,13 +59,18 @@ impl Queues {
         })
     }
 
-    /// Stores queues that a link has read, unless the group has members here or has come further. A move fails on members instead.
+    /// Stores queues that a link has read, unless the group has members here or has come further. A move fails instead,
+    /// unless it overwrites.
     pub(in crate::core) async fn mirror(
         &self,
         group: &str,
         (mirror, ends): (&MirrorName, &[u64]),
         offsets: &[v1::BackupOffset],
-        is_move: bool,
+        Mode {
+            is_move,
+            overwrites,
+            ..
+        }: Mode,
         context: &CallContext,
     ) -> Result<(), Failure> {
         let state = self.node.controller();
@@ -81,12 +87,25 @@ impl Queues {
             .groups
             .remove(group)
             .unwrap_or_default();
-        let is_ahead = |one: &&v1::BackupOffset| {
+        let mut copies = Vec::new();
+        for one in offsets {
             let own = known.get(&topic.partitions[one.partition as usize].partition_id);
-            own.is_none_or(|own| own.start <= one.next_offset)
-        };
-        let offsets = Vec::from_iter(offsets.iter().filter(is_ahead).cloned());
-        let edits = self.replacing(topic, &offsets, |index| ends.get(index as usize).copied())?;
+            match own.filter(|_| !overwrites) {
+                Some(own) if own.start > one.next_offset && is_move => {
+                    let (start, name, index) = (own.start, &topic.name, one.partition);
+                    return Err(Failure::new(
+                        Reason::CommitBehind,
+                        format!(
+                            "queue {group:?} is done up to offset {start} in {name}/{index} here; --overwrite replaces that"
+                        ),
+                    ));
+                }
+                // A copy has no epoch until it delivers here.
+                Some(own) if (own.start, own.epoch) > (one.next_offset, 0) => {}
+                _ => copies.push(one.clone()),
+            }
+        }
+        let edits = self.replacing(topic, &copies, |index| ends.get(index as usize).copied())?;
         self.put(group, &edits, context).await
     }
 

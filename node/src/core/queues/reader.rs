@@ -140,6 +140,11 @@ impl Queues {
         let context = &CallContext::node(READ_WITHIN);
         // The group's configs may have been set a moment ago, through another node.
         self.router.catch_up_with_controller(context).await?;
+        self.node
+            .controller()
+            .sections
+            .mirrors
+            .check_has_offsets(&found.topic.name)?;
         let at = match self.reading(group, native_defaults).0 {
             ShareStart::Earliest => At::First(true),
             ShareStart::Latest => At::Last(0),

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Buf;
 use imprint_client::{
-    BatchBuilder, BatchLimits, Message, Position, SeekGroup, SendOptions, TopicPartition, v1,
+    BatchBuilder, BatchLimits, Message, PollOptions, Position, SeekGroup, SendOptions,
+    TopicPartition, v1,
 };
 use imprint_cluster_tests::kafka_batches::decode;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -24,13 +25,21 @@ pub type Records = BTreeMap<u64, Record>;
 impl Run {
     /// The start and the high watermark of each partition, from their leaders.
     pub async fn bounds(&self, topic: &str) -> Option<Vec<(u64, u64)>> {
-        let offsets = self.actor.client.offsets(topic, &[], None).await.ok()?;
-        Some(
-            offsets
-                .iter()
-                .map(|one| (one.start_offset, one.commit_offset))
-                .collect(),
-        )
+        let (client, mut bounds) = (&self.actor.client, Vec::new());
+        for one in client.offsets(topic, &[], None).await.ok()? {
+            // A deposed leader may have answered.
+            let options = PollOptions {
+                linearizable: true,
+                max_bytes: 1,
+                ..PollOptions::default()
+            };
+            let polled = client
+                .poll(topic, one.partition, Position::Last(0), options)
+                .await
+                .ok()?;
+            bounds.push((polled.start_offset, polled.commit_offset));
+        }
+        Some(bounds)
     }
 
     /// One Kafka fetch from any replica: its records, and the next offset.

@@ -22,6 +22,9 @@ pub const GRPC_WRAPPER_BYTES: u64 = 4 * KIB;
 /// Bytes of a batch, header included: the most that passes gRPC clients which keep their defaults.
 pub const DEFAULT_MAX_BATCH_BYTES: u64 = GRPC_DEFAULT_MESSAGE_BYTES - GRPC_WRAPPER_BYTES;
 
+/// The limit on a batch's uncompressed survivors, unless it has only one. Leaves space for the wrapper and a new extra.
+pub(crate) const MAX_SURVIVOR_BYTES: usize = DEFAULT_MAX_BATCH_BYTES as usize - 1024;
+
 /// The most that `max_batch_bytes` may be set to. Nodes hold several whole batches in memory at once, and a follower refuses a longer one.
 pub const CEILING_MAX_BATCH_BYTES: u64 = 64 * MIB;
 

@@ -109,6 +109,8 @@ pub enum Bug {
     MirrorMatchesBySequence,
     /// A mirror never asks for the source's new leader.
     MirrorKeepsStaleLeader,
+    /// A deposed leader reports offsets as lost that its successor has copied.
+    DeposedLeaderNotesGap,
 }
 
 #[cfg(debug_assertions)]

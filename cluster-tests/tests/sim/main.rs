@@ -136,17 +136,18 @@ fn an_object_that_is_called_missing_without_proof_is_caught() {
 #[test]
 fn each_invariant_of_a_mirror_catches_its_bugs() {
     for (bug, invariant, seed) in [
-        ("mirror-ignores-aborts", "I28", 0),
-        ("mirror-follows-every-trim", "I29", 0),
-        ("mirror-skips-comparison", "I30", 0),
-        ("mirror-never-suspect", "I31", 0),
-        ("mirror-accepts-writes", "I32", 0),
+        ("mirror-ignores-aborts", "I28", 1),
+        ("mirror-follows-every-trim", "I29", 2),
+        ("mirror-skips-comparison", "I30", 7),
+        ("mirror-never-suspect", "I31", 32),
+        ("mirror-accepts-writes", "I32", 1),
         ("mirror-skips-sealing", "I32", 0),
-        ("mirror-promoted-early", "I33", 0),
-        ("checkpoint-ahead-of-records", "I34", 0),
-        ("mirrored-offset-replaces-local", "I34", 0),
-        ("mirror-matches-by-sequence", "I35", 0),
-        ("mirror-keeps-stale-leader", "I16", 0),
+        ("mirror-promoted-early", "I33", 26),
+        ("checkpoint-ahead-of-records", "I34", 6),
+        ("mirrored-offset-replaces-local", "I34", 2),
+        ("mirror-matches-by-sequence", "I35", 1),
+        ("deposed-leader-notes-gap", "I15", 155),
+        ("mirror-keeps-stale-leader", "I15", 3),
     ] {
         assert_caught(bug, invariant, seed, &["--mirror"]);
     }

@@ -60,16 +60,21 @@ export function mirrorsPage({ signal }) {
     const table = tables.get(one.name) ?? newTable();
     tables.set(one.name, table);
     return [
-      one.problems.map((problem) => notice("warning", sentence(problem))),
+      ...one.problems.map((problem) => notice("warning", sentence(problem))),
       stats({
         Link: one.name,
         From: one.source,
         Topics: one.topics.join(", "),
         "Group offsets": one.checkpoint_age_ms === null ? "none yet" : `${duration(one.checkpoint_age_ms)} old`,
       }),
-      card(`Mirrors of ${one.name}`, table.search("Filter by topic or state"), table.view(one.mirrors, empty("No topic matches yet"))),
+      card(
+        `Mirrors of ${one.name}`,
+        table.search("Filter by topic or state"),
+        table.view(one.mirrors, empty("No topic matches yet")),
+      ),
     ];
   }
-  const none = () => h("div.card", {}, empty("No links yet", "Copy topics from another cluster with ", code("imprint mirror create")));
-  return () => [heading("Mirrors"), loaded(links, (all) => (all.length ? all.map(view) : none()))];
+  const none = () =>
+    h("div.card", {}, empty("No links yet", "Copy topics from another cluster with ", code("imprint mirror create")));
+  return () => [heading("Mirrors"), loaded(links, (all) => (all.length ? all.flatMap(view) : none()))];
 }

@@ -68,7 +68,7 @@ impl ImprintSource {
             group
                 .offsets
                 .iter()
-                .map(|one| TopicPartition::new(&*one.topic, one.partition)),
+                .map(|one| TopicPartition::new(&one.topic, one.partition)),
         );
         let committed = self
             .client

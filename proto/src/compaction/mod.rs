@@ -14,7 +14,7 @@ mod filler;
 mod records;
 mod rewrite;
 
+pub use crate::batch::packed::empty_batches;
 pub use filler::{filler, filler_length, is_filler};
 pub use records::{Record, for_each_digest, for_each_record};
-pub(crate) use rewrite::MAX_SURVIVOR_BYTES;
-pub use rewrite::{Rewriter, empty_batches};
+pub use rewrite::Rewriter;

@@ -6,7 +6,7 @@
 
 use super::records::{Record, own_headers};
 use crate::batch::assemble::{Assembler, put_frame, put_header};
-use crate::batch::packed::{PackedRecord, Wrapper};
+use crate::batch::packed::{PackedRecord, Wrapper, empty_batches};
 use crate::batch::{
     BatchHeader, Encoding, FrameView, HEADER_LEN, HeaderKind, MAX_SPAN, Packed, PackedError,
     StampedBatch,
@@ -17,11 +17,8 @@ use crate::kafka::{
     Cuts, EXTRA_HEADER, StoredRecords, create_time, extra_of, has_append_time_bit,
     has_log_append_time, rewritten_header,
 };
-use crate::limits::{DEFAULT_MAX_BATCH_BYTES, KAFKA_HEADER_LEN};
+use crate::limits::{DEFAULT_MAX_BATCH_BYTES, KAFKA_HEADER_LEN, MAX_SURVIVOR_BYTES};
 use std::ops::Range;
-
-/// The limit on a batch's uncompressed survivors, unless it has only one. Leaves space for the wrapper and a new extra.
-pub(crate) const MAX_SURVIVOR_BYTES: usize = DEFAULT_MAX_BATCH_BYTES as usize - 1024;
 
 /// Takes consecutive batches of a partition, and writes batches that tile the same offsets.
 ///
@@ -340,34 +337,6 @@ impl Survivors {
         let like = source.batch.header();
         wrap(like, record, span, &[header, body]).finish_at(like, base_offset)
     }
-}
-
-/// Batches without records that span `offsets`: one for each [`MAX_SPAN`], and none if the range is empty.
-pub fn empty_batches(
-    partition_id: u64,
-    offsets: Range<u64>,
-    timestamp_us: u64,
-) -> impl Iterator<Item = StampedBatch> {
-    let like = BatchHeader {
-        partition_id,
-        base_timestamp: timestamp_us,
-        ..BatchHeader::default()
-    };
-    let end = offsets.end;
-    offsets.step_by(MAX_SPAN as usize).map(move |base_offset| {
-        let span = (end - base_offset).min(MAX_SPAN.into()) as u32;
-        let record = PackedRecord {
-            encoding: Encoding::Empty as u8,
-            codec: 0,
-            records: 0,
-            skip: span,
-            plain_length: 0,
-            max_timestamp_ms: -1,
-            log_append_time: false,
-            plain_checksum: None,
-        };
-        wrap(&like, record, span, &[]).finish_at(&like, base_offset)
-    })
 }
 
 fn wrap(like: &BatchHeader, record: PackedRecord, span: u32, payload: &[&[u8]]) -> Assembler {

@@ -13,10 +13,11 @@ use super::{
     CODEC, CONTROL, CRC_COVERS, LENGTH_COVERS, LOG_APPEND_TIME, MAGIC, RECORDS_AT, RecordError,
     TRANSACTIONAL,
 };
+use crate::batch::packed::empty_batches;
 use crate::batch::packed::{PackedRecord, Wrapper};
 use crate::batch::{BatchHeader, Codec, Encoding, MAX_SPAN, StampedBatch};
-use crate::compaction::{MAX_SURVIVOR_BYTES, empty_batches};
 use crate::limits::DEFAULT_MAX_MESSAGES;
+use crate::limits::MAX_SURVIVOR_BYTES;
 use bytes::{Buf, BufMut, Bytes};
 use std::ops::Range;
 

@@ -49,7 +49,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 51] = [
+const BUGS: [(&str, Bug); 52] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -107,6 +107,7 @@ const BUGS: [(&str, Bug); 51] = [
     ),
     ("mirror-matches-by-sequence", Bug::MirrorMatchesBySequence),
     ("mirror-keeps-stale-leader", Bug::MirrorKeepsStaleLeader),
+    ("deposed-leader-notes-gap", Bug::DeposedLeaderNotesGap),
 ];
 
 /// What a history depends on besides the seed.

@@ -69,6 +69,10 @@ pub(super) async fn run(mirrors: Arc<Mirrors>, found: Found, slot: Arc<Slot>) {
     }
 }
 
+fn fetches(mirror: &MirrorRecord) -> bool {
+    mirror.follows() || mirror.halt.is_none() && Bug::MirrorSkipsSealing.is_planted()
+}
+
 struct Partition<'a> {
     mirrors: &'a Mirrors,
     found: &'a Found,
@@ -120,7 +124,7 @@ impl Partition<'_> {
             .name
             .find(&state)
             .ok()
-            .filter(|mirror| mirror.follows())?;
+            .filter(|mirror| fetches(mirror))?;
         Some((
             state.sections.mirrors.links.get(&mirror.link)?.spec.clone(),
             mirror.clone(),
@@ -241,8 +245,7 @@ impl Partition<'_> {
             if !self
                 .name
                 .find(&self.mirrors.node.controller())
-                .is_ok_and(MirrorRecord::follows)
-                && !Bug::MirrorSkipsSealing.is_planted()
+                .is_ok_and(fetches)
             {
                 return Ok(false);
             }
@@ -483,6 +486,13 @@ impl Partition<'_> {
         link: &LinkSpec,
     ) -> Result<Round, Failure> {
         let (index, from) = (self.found.index, fetcher.next);
+        // Another leader may have copied those offsets meanwhile.
+        if !Bug::DeposedLeaderNotesGap.is_planted() {
+            confirm_leader(self.replica, own_call().deadline).await?;
+            if self.replica.offsets().end != from {
+                return Ok(Round::default());
+            }
+        }
         self.mirrors
             .control
             .mutate(
@@ -495,9 +505,9 @@ impl Partition<'_> {
                 &own_call(),
             )
             .await?;
-        if !self
+        if self
             .records()
-            .is_some_and(|(_, mirror)| mirror.partitions[index as usize].skipped_to >= to)
+            .is_none_or(|(_, mirror)| mirror.partitions[index as usize].skipped_to < to)
         {
             return Ok(Round::default());
         }

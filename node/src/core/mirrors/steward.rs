@@ -349,7 +349,7 @@ impl Steward {
             }
             Ok::<_, Failure>(digest)
         };
-        let results = ask_each(checkpoint.groups.iter().map(|group| store(group))).await;
+        let results = ask_each(checkpoint.groups.iter().map(store)).await;
         let mut failed = Ok(());
         self.refused_groups.clear();
         for (group, result) in checkpoint.groups.iter().zip(results) {

@@ -7,6 +7,8 @@ use crate::{
         Core,
         operations::activity::{Leaders, NodeActivity},
     },
+    failure::Failure,
+    link_view,
     listener::kafka::registered_name,
     metrics::latency,
     request_context::CallContext,
@@ -128,12 +130,7 @@ fn kafka_listeners(state: &ControllerState, id: NodeId) -> BTreeMap<&str, &str> 
         .collect()
 }
 
-pub(super) async fn links(
-    core: &Core,
-    context: &CallContext,
-) -> Result<Value, crate::failure::Failure> {
-    let listed = core
-        .call(imprint_proto::v1::ListLinksRequest::default(), context)
-        .await?;
-    Ok(listed.links.iter().map(crate::link_view::value).collect())
+pub(super) async fn links(core: &Core, context: &CallContext) -> Result<Value, Failure> {
+    let listed = core.call(v1::ListLinksRequest::default(), context).await?;
+    Ok(listed.links.iter().map(link_view::value).collect())
 }

@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | Kafka | the producer's record batch | [`RecordBatch::pack`](crate::kafka::RecordBatch::pack) |
 //! | frames | a native batch's frames with their checksums zeroed, compressed | [`AdmittedBatch::compress`] |
-//! | empty | none | [`empty_batches`](crate::compaction::empty_batches) |
+//! | empty | none | [`empty_batches`] |
 //!
 //! After [compaction](crate::compaction) a batch may have fewer records than offsets. The first record is then `skip` offsets
 //! into the span, the offset deltas in the payload count from it and have gaps, and the last record ends the span.
@@ -16,11 +16,13 @@
 //! Invariant: every packed batch can be expanded, with [`StampedBatch::expand`], to the messages that a plain batch would hold.
 
 mod codec;
+mod empty;
 pub(crate) mod frames;
 mod inflate;
 pub(crate) mod runs;
 
 pub use codec::Codec;
+pub use empty::empty_batches;
 pub(crate) use inflate::{InflateError, Inflater};
 
 use super::assemble::{Assembler, FrameSink, header_len};

@@ -22,6 +22,9 @@ use crate::workload::sleep;
 
 pub type Records = BTreeMap<u64, Record>;
 
+/// What a client tries to write to a mirror. The network may hold such a write until after the promotion.
+pub const PROBE: &str = "probe";
+
 impl Run {
     /// The start and the high watermark of each partition, from their leaders.
     pub async fn bounds(&self, topic: &str) -> Option<Vec<(u64, u64)>> {
@@ -253,7 +256,11 @@ impl Run {
                 BatchBuilder::new(BatchLimits::default()),
                 self.actor.rng.pick(&TOPICS),
             );
-            batch.push(Message::default()).expect("within the limits");
+            let message = Message {
+                payload: PROBE.as_bytes(),
+                ..Message::default()
+            };
+            batch.push(message).expect("within the limits");
             let sent = self
                 .actor
                 .client

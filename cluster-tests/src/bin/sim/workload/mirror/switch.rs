@@ -7,6 +7,7 @@ use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProdu
 use kafka_protocol::messages::{ProduceRequest, TopicName};
 
 use super::log::{Batch, Record};
+use super::observe::PROBE;
 use super::{LINK, OUTPUT, Run, TABLE};
 use crate::check::Invariant::{MirrorPromotion, MirrorReadOnly, MirrorTable, MirrorWrites};
 use crate::history::{note, require};
@@ -15,6 +16,10 @@ use crate::workload::sleep;
 
 /// The source's transactional producer has this id too.
 const PRODUCER_ID: i64 = 7;
+
+fn is_probe(record: &Record) -> bool {
+    record.value.as_deref() == Some(PROBE)
+}
 
 impl Run {
     pub async fn switch(&self, topics: Vec<&'static str>) {
@@ -53,11 +58,18 @@ impl Run {
                 .await;
             require!(
                 MirrorReadOnly,
-                later == ends,
-                "{topic} has grown from {ends:?} to {later:?} after its promotion"
+                later.len() == ends.len(),
+                "{topic} has got a partition after its promotion"
             );
-            for (index, end) in ends.into_iter().enumerate() {
-                let (start, records) = self.read_all((topic, index), end).await;
+            for (index, (end, later)) in ends.into_iter().zip(later).enumerate() {
+                let (start, mut records) = self.read_all((topic, index), later).await;
+                let probes = Vec::from_iter(records.extract_if(.., |_, record| is_probe(record)));
+                let end = probes.first().map_or(end, |(offset, _)| end.min(*offset));
+                require!(
+                    MirrorReadOnly,
+                    later.max(start) == end.max(start) + probes.len() as u64,
+                    "{topic}/{index} has grown from {end} to {later} after its promotion"
+                );
                 self.check_copied((topic, index), &records, false);
                 let differs = self.compare((topic, index), start..end, &records);
                 require!(
@@ -195,7 +207,8 @@ impl Run {
                 .await
                 .1
                 .split_off(&from)
-                .into_values(),
+                .into_values()
+                .filter(|record| !is_probe(record)),
         );
         require!(
             MirrorWrites,

@@ -141,7 +141,7 @@ fn each_invariant_of_a_mirror_catches_its_bugs() {
         ("mirror-skips-comparison", "I30", 7),
         ("mirror-never-suspect", "I31", 32),
         ("mirror-accepts-writes", "I32", 1),
-        ("mirror-skips-sealing", "I32", 0),
+        ("mirror-skips-sealing", "I32", 1),
         ("mirror-promoted-early", "I33", 26),
         ("checkpoint-ahead-of-records", "I34", 6),
         ("mirrored-offset-replaces-local", "I34", 2),

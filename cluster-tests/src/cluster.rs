@@ -223,6 +223,13 @@ impl Cluster {
         file
     }
 
+    /// A test with two clusters holds this. Two such tests could otherwise take one slot each, and wait for the other.
+    pub fn lock_pair() -> File {
+        let file = slot_file(SLOTS);
+        file.lock().expect("a lock on a local file");
+        file
+    }
+
     /// Assigns ports and directories, and starts no node.
     pub async fn prepare() -> Cluster {
         Cluster::prepare_nodes(3).await

@@ -107,6 +107,7 @@ fn link(source: &Cluster, options: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_takes_over_as_its_page_says_with_messages_groups_and_queues() {
+    let _pair = Cluster::lock_pair();
     let (mut main, mut standby) = (Cluster::start().await, Cluster::start_with(&[QUICK]).await);
     ok(&main, "topic create orders jobs -p 2");
     ok(&main, "topic create table --set cleanup_policy=compact");
@@ -153,6 +154,7 @@ async fn a_standby_takes_over_as_its_page_says_with_messages_groups_and_queues()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_trial_run_of_a_group_or_queue_is_replaced_only_on_request() {
+    let _pair = Cluster::lock_pair();
     let (main, standby) = (Cluster::start().await, Cluster::start_with(&[QUICK]).await);
     ok(&main, "topic create jobs");
     write(&main, "jobs", 30, 1).await;
@@ -179,6 +181,7 @@ async fn a_trial_run_of_a_group_or_queue_is_replaced_only_on_request() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_secured_source_is_read_with_the_backup_right_and_hands_over_its_users() {
+    let _pair = Cluster::lock_pair();
     let main = Cluster::start_tls(&[REQUIRED]).await;
     access::create_app(&main);
     access::admin(&main, "user create standby --new-password-file password");
@@ -237,6 +240,7 @@ async fn a_secured_source_is_read_with_the_backup_right_and_hands_over_its_users
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mistake_at_the_source_deletes_nothing_and_a_backup_restores_an_ordinary_topic() {
+    let _pair = Cluster::lock_pair();
     let main = Cluster::start().await;
     let standby = Cluster::start_with(&[QUICK, ("IMPRINT_STORAGE_RETENTION_CHECK", "200ms")]).await;
     let topics = ["gone", "trimmed", "short", "a-repartition"];
@@ -282,6 +286,7 @@ async fn a_mistake_at_the_source_deletes_nothing_and_a_backup_restores_an_ordina
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs SeaweedFS"]
 async fn a_tiered_mirror_is_verified_from_the_bucket() {
+    let _pair = Cluster::lock_pair();
     let (main, s3, mut standby) = (
         Cluster::start().await,
         Seaweed::start().await,

@@ -213,6 +213,7 @@ mod tests {
                 Subreason::InvalidTransactionState => 48,
                 Subreason::TransactionalIdNotFound => 49,
                 Subreason::TransactionsDisabled | Subreason::TransactionLimit => 44,
+                Subreason::TopicIsMirror => 44,
                 Subreason::Unauthenticated | Subreason::PermissionDenied => 31,
                 Subreason::BucketUnavailable => 56,
                 Subreason::NotHeld => 121,

@@ -29,7 +29,7 @@ async fn every_console_route_follows_its_rule() {
             Some("verify") => &[(Admin, Topic)],
             Some("group") => &[(Describe, Group)],
             Some("messages" | "message" | "search" | "search-range") => &[(Read, Topic)],
-            Some("node") => &[(Describe, Cluster)],
+            Some("node" | "mirrors") => &[(Describe, Cluster)],
             Some("transaction") => &[(Describe, TransactionalId)],
             Some("create-topic") => &[(Create, Topic)],
             Some("produce") => &[(Write, Topic)],

@@ -35,11 +35,11 @@ fn rule(service: &str, method: &str) -> Option<&'static [Need]> {
         ("Transaction", "Add") => &[(Write, TransactionalId), (Write, Topic)],
         ("Transaction", "CommitOffsets") => &[(Write, TransactionalId), (Read, Group), (Read, Topic)],
         ("Transaction", "Describe") => &[(Describe, TransactionalId)],
-        ("Admin", "GetFeatures") | ("Member", "ListMembers" | "ListMoves")
+        ("Admin", "GetFeatures") | ("Mirror", "ListLinks") | ("Member", "ListMembers" | "ListMoves")
         | ("Operations", "PlanRebalance" | "CanStop" | "GetReplicationStatus" | "GetTiering" | "DescribeNode") => &[(Describe, Cluster)],
         ("Operations", "VerifyObjects") => &[(Admin, Topic)],
         ("Backup", "PauseCompaction" | "GetCheckpoint" | "ExportOffsets") => &[(Backup, Cluster)],
-        ("Admin", "SetFeature" | "ReplaceVolume") | ("Access" | "Backup" | "Member" | "Operations", _) => &[(Admin, Cluster)],
+        ("Admin", "SetFeature" | "ReplaceVolume") | ("Access" | "Backup" | "Member" | "Mirror" | "Operations", _) => &[(Admin, Cluster)],
         _ => panic!("{service}/{method} has no rule"),
     })
 }

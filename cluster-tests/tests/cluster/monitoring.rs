@@ -260,6 +260,10 @@ fn promtool_accepts_the_configuration_and_passes_the_rule_tests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs prometheus"]
 async fn the_rules_and_the_dashboard_work_on_a_real_scrape() {
+    let _pair = Cluster::lock_pair();
+    let mut source = Cluster::prepare_growing(1, 0).await;
+    source.start_all().await;
+    source.imprint_ok(&["topic", "create", "far"]);
     let mut cluster = Cluster::start_tls(&[("IMPRINT_AUTH_REQUIRED", "true")]).await;
     cluster.wait_version(3).await;
     cluster.issue(&["--client", "prometheus"]);
@@ -284,6 +288,10 @@ async fn the_rules_and_the_dashboard_work_on_a_real_scrape() {
         "group seek g t --to start --yes",
         "topic create jobs",
         "group reset q jobs --to start --yes",
+        &format!(
+            "mirror create far --imprint {} --topics far",
+            source.servers()[0]
+        ),
     ] {
         cluster.imprint_ok(&command.split(' ').collect::<Vec<_>>());
     }

@@ -71,7 +71,7 @@ impl Run {
                     "{topic}/{index} has grown from {end} to {later} after its promotion"
                 );
                 self.check_copied((topic, index), &records, false);
-                let differs = self.compare((topic, index), start..end, &records);
+                let differs = self.compare((topic, index), start.min(end)..end, &records);
                 require!(
                     MirrorTable,
                     is_failover || !differs,

@@ -553,6 +553,7 @@ tests:
       - {series: 'imprint_mirror_lag_seconds{job="imprint", instance="a", link="old", topic="t", partition="0"}', values: 0+60x16 0}
       - {series: 'imprint_mirror_topics{job="imprint", instance="a", link="old", state="halted"}', values: 1x16 0}
       - {series: 'imprint_mirror_topics{job="imprint", instance="a", link="old", state="mirroring"}', values: 1x17}
+      - {series: 'imprint_mirror_suspect_topics{job="imprint", instance="a", link="old"}', values: 1x16 0}
       - {series: 'imprint_mirror_checkpoint_age_seconds{job="imprint", instance="a", link="old"}', values: 0+60x16 0}
     alert_rule_test:
       - {alertname: ImprintMirrorBehind, eval_time: 15m}
@@ -570,9 +571,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: imprint, link: old}
             exp_annotations:
-              summary: "A mirror of link old is halted, sealed or suspect."
+              summary: "A mirror of link old is halted or sealed."
               runbook_url: docs/operations.md#mirror-alerts
       - {alertname: ImprintMirrorStopped, eval_time: 17m}
+      - {alertname: ImprintMirrorSuspect, eval_time: 4m}
+      - alertname: ImprintMirrorSuspect
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, link: old}
+            exp_annotations:
+              summary: "A mirror of link old may differ from its source."
+              runbook_url: docs/operations.md#mirror-alerts
+      - {alertname: ImprintMirrorSuspect, eval_time: 17m}
       - {alertname: ImprintMirrorOffsetsStale, eval_time: 15m}
       - alertname: ImprintMirrorOffsetsStale
         eval_time: 16m

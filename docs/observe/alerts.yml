@@ -284,11 +284,19 @@ groups:
           runbook_url: docs/operations.md#mirror-alerts
 
       - alert: ImprintMirrorStopped
-        expr: max by (job, link) (imprint_mirror_topics{state=~"halted|sealing"} or imprint_mirror_suspect_topics) > 0
+        expr: max by (job, link) (imprint_mirror_topics{state=~"halted|sealing"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A mirror of link {{ $labels.link }} is halted, sealed or suspect."
+          summary: "A mirror of link {{ $labels.link }} is halted or sealed."
+          runbook_url: docs/operations.md#mirror-alerts
+
+      - alert: ImprintMirrorSuspect
+        expr: max by (job, link) (imprint_mirror_suspect_topics) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A mirror of link {{ $labels.link }} may differ from its source."
           runbook_url: docs/operations.md#mirror-alerts
 
       - alert: ImprintMirrorOffsetsStale

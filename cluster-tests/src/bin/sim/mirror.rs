@@ -1,6 +1,6 @@
 //! A run in which a cluster mirrors a scripted Kafka source and a second cluster, and then takes over from them (I28 to I35).
 //!
-//! This file has the faults of the machines and their network. [`mirror`](crate::workload::mirror) has the sources and the checks.
+//! This file has the faults of the machines and their network. `workload::mirror` has the sources and the checks.
 
 use std::rc::Rc;
 

@@ -11,7 +11,6 @@ use super::{
     verify::Request,
 };
 use crate::{
-    backend::Replica,
     consumer_groups::classic::consumer_protocol,
     controller::{
         ControllerState,
@@ -21,7 +20,7 @@ use crate::{
         },
     },
     core::{
-        CONTROLLER, all_partitions, ask_each, forwarded,
+        all_partitions, ask_each, forwarded,
         routing::{
             leader::{Effect, confirm_leader},
             lookup::Found,
@@ -203,30 +202,22 @@ impl Mirrors {
         request: v1::PromoteMirrorsRequest,
         context: &CallContext,
     ) -> Result<v1::PromoteMirrorsResponse, Failure> {
-        let local = async |replica: Arc<dyn Replica>| {
-            self.node.check_leads(replica.as_ref(), CONTROLLER.0)?;
-            match self
-                .promote_here(&request, &CallContext::node(context.left()))
-                .await
-            {
-                Err(failure) if failure.reason == Reason::Stale => Ok(v1::PromoteMirrorsResponse {
-                    waiting_for: failure.message,
-                    ..Default::default()
-                }),
-                result => result,
-            }
-        };
-        let leader = self.router.leader_among(
-            CONTROLLER,
-            self.node.cluster.controller_nodes().into(),
-            Effect::Repeats,
-            context,
-        );
-        leader
-            .call(forwarded::promote_mirrors(&request), |replica| {
-                Box::pin(local(replica))
-            })
+        let local = async || match self
+            .promote_here(&request, &CallContext::node(context.left()))
             .await
+        {
+            Err(failure) if failure.reason == Reason::Stale => Ok(v1::PromoteMirrorsResponse {
+                waiting_for: failure.message,
+                ..Default::default()
+            }),
+            result => result,
+        };
+        self.at_controller(
+            forwarded::promote_mirrors(&request),
+            || Box::pin(local()),
+            context,
+        )
+        .await
     }
 
     async fn promote_here(

@@ -7,12 +7,14 @@ use super::{
     walk::{Stop, Walk, rules},
 };
 use crate::{
+    backend::Replica,
     controller::mirrors::{
         MirrorRecord, refused,
         topics::{MirrorName, SaveVerified, overtaken},
     },
     core::{
-        CONTROLLER, all_partitions, forwarded,
+        CONTROLLER, all_partitions,
+        forwarded::{self, Call},
         routing::{leader::Effect, lookup::Found},
     },
     failure::{Failure, Reason},
@@ -88,8 +90,7 @@ impl Mirrors {
         request: v1::VerifyMirrorsRequest,
         context: &CallContext,
     ) -> Result<v1::MirrorVerification, Failure> {
-        let local = async |replica: Arc<dyn crate::backend::Replica>| {
-            self.node.check_leads(replica.as_ref(), CONTROLLER.0)?;
+        let local = async || {
             let state = self.fresh_state(&own_call()).await?;
             let (link, mirrors) = select_of_one_link(&state, request.mirrors.as_ref())?;
             if mirrors.is_empty() {
@@ -105,17 +106,36 @@ impl Mirrors {
                 .await?
                 .verification)
         };
-        let leader = self.router.leader_among(
-            CONTROLLER,
-            self.node.cluster.controller_nodes().into(),
-            Effect::Repeats,
+        self.at_controller(
+            forwarded::verify_mirrors(&request),
+            || Box::pin(local()),
             context,
-        );
-        leader
-            .call(forwarded::verify_mirrors(&request), |replica| {
-                Box::pin(local(replica))
-            })
-            .await
+        )
+        .await
+    }
+
+    /// Runs a call that can be repeated at the controller's leader, which has the verifications.
+    pub(super) async fn at_controller<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        call: Call<'_, impl Sync, T>,
+        local: impl Fn() -> F,
+        context: &CallContext,
+    ) -> Result<T, Failure> {
+        let nodes = self.node.cluster.controller_nodes().into();
+        let leader = self
+            .router
+            .leader_among(CONTROLLER, nodes, Effect::Repeats, context);
+        let as_leader = |replica: Arc<dyn Replica>| {
+            let (leads, work) = (
+                self.node.check_leads(replica.as_ref(), CONTROLLER.0),
+                local(),
+            );
+            async move {
+                leads?;
+                work.await
+            }
+        };
+        leader.call(call, as_leader).await
     }
 
     /// Starts a job or joins it. Once its result is returned, the next call starts another.

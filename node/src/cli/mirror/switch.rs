@@ -34,7 +34,7 @@ pub struct PromoteArgs {
 pub struct FailoverArgs {
     #[command(flatten)]
     mirrors: Selection,
-    /// Also if a mirror of the link is copying, halted or suspect
+    /// Also if a mirror of the link is copying, halted, catching up after a halt, or suspect
     #[arg(long)]
     force: bool,
     /// Show what would be lost without changing anything

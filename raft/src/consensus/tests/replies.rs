@@ -133,7 +133,11 @@ async fn an_acknowledgement_from_before_a_log_reversion_does_not_count() {
     let (mut network, target) = network_of(&cluster, &leading, node);
     let mut appends = network.new_client(100 + node, &target).await;
     let mut heartbeats = network.new_heartbeat_client(100 + node, &target).await;
-    let (vote, last) = leading.with_metrics(|m| (m.vote, m.last_applied.expect("applied")));
+    // openraft's metrics trail the commit offset, and the entry after a stale `last` is one that the follower has.
+    let applied = || leading.with_metrics(|m| m.last_applied.expect("applied"));
+    let end = leading.journal().last().expect("written").index;
+    until("the metrics show it", || applied().index == end).await;
+    let (vote, last) = (leading.with_metrics(|m| m.vote), applied());
     let after = |prev: LogId| {
         stream::iter([AppendEntriesRequest {
             vote,

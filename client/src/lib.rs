@@ -42,6 +42,7 @@
 //! | look up offsets by time or epoch | [`Client::offsets`], [`Client::offsets_for_time`], [`Client::offset_for_epoch`] |
 //! | administer topics, groups and queues | [`Client::admin`], [`Client::groups`], [`Client::queues`] |
 //! | copy topics from another cluster | [`Client::mirrors`] |
+//! | register and read schemas | [`Client::schemas`] |
 //! | send and read batches yourself | [`Client::send`], [`Client::poll`] |
 //!
 //! What this crate must not know: files, Raft, the internal protocol between nodes. It sees the
@@ -77,6 +78,7 @@ pub mod queue;
 mod reading;
 mod retry;
 mod routes;
+mod schemas;
 mod security;
 mod tiering;
 #[doc(hidden)]
@@ -111,6 +113,7 @@ pub use producer::{
 };
 pub use producer::{TransactionOptions, TransactionalProducer};
 pub use queue::{AckError, Job, Queues, Verdict, Worker, WorkerOptions};
+pub use schemas::Schemas;
 pub use security::{Credentials, Security, Tls};
 pub use tls::TlsError;
 pub use trace::{BadTraceparent, TRACEPARENT_HEADER, TRACESTATE_HEADER, TraceContext, TraceSource};

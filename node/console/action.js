@@ -15,7 +15,7 @@ import { code, dialog, empty, notice } from "./widgets.js";
 
 /**
  * @typedef {object} Steps
- * @property {() => Content} form
+ * @property {() => Content} [form] Without one, the review comes first.
  * @property {() => Promise<Review> | Review} review
  */
 
@@ -41,16 +41,36 @@ export class Action {
     this.start = start;
   }
 
+  open() {
+    const steps = (this.#steps = this.start());
+    this.#review = this.#result = this.#error = undefined;
+    if (!steps.form && this.session.actions) this.#run(async () => (this.#review = await steps.review()));
+  }
+
   /** @param {string | false} [obstacle] The right that the user lacks. */
   view(obstacle) {
-    const onclick = () => {
-      this.#steps = this.start();
-      this.#review = this.#result = this.#error = undefined;
-    };
-    const button = h("button", { disabled: Boolean(obstacle) || (this.#busy && !this.#steps), onclick }, this.title);
+    return this.button(obstacle, this.dialog());
+  }
+
+  /**
+   * An action that deletes what its page shows places its dialog itself, so that the result stays.
+   * @param {string | false} [obstacle]
+   * @param {Content} [open]
+   */
+  button(obstacle, open) {
+    const disabled = Boolean(obstacle) || (this.#busy && !this.#steps);
+    return h(
+      "div.action",
+      {},
+      h("span.muted", {}, obstacle),
+      h("button", { disabled, onclick: () => this.open() }, this.title),
+      open,
+    );
+  }
+
+  dialog() {
     const steps = this.#steps;
-    const open = steps && dialog(this.title, () => (this.#steps = undefined), this.#body(steps), "closerequest");
-    return h("div.action", {}, h("span.muted", {}, obstacle), button, open);
+    return steps && dialog(this.title, () => (this.#steps = undefined), this.#body(steps), "closerequest");
   }
 
   /** @param {Steps} steps */
@@ -62,6 +82,7 @@ export class Action {
     if (this.#result) return h("div.stack", {}, this.#result);
     const [review, disabled] = [this.#review, this.#busy];
     if (!review) {
+      if (!steps.form) return this.#error ?? h("p.loading", { role: "status" }, "Loading…");
       const onsubmit = () => this.#run(async () => (this.#review = await steps.review()));
       const buttons = h("div.buttons", {}, h("button.primary", { disabled }, "Review"));
       return h("form.stack", { onsubmit }, h("div.card.stack.fields", {}, steps.form()), this.#error, buttons);
@@ -74,7 +95,7 @@ export class Action {
     const buttons = h(
       "div.buttons",
       {},
-      h("button", { disabled, onclick: () => (this.#review = this.#error = undefined) }, "Back"),
+      steps.form && h("button", { disabled, onclick: () => (this.#review = this.#error = undefined) }, "Back"),
       h("button.primary", { disabled: disabled || !apply, onclick: confirm }, disabled ? "Working…" : "Confirm"),
     );
     // The review has the focus, so that a second Enter confirms nothing.

@@ -59,7 +59,7 @@ export function post(name, request, signal) {
 
 /**
  * Reads a list page by page, up to a limit.
- * @template {"groups" | "transactions"} Name
+ * @template {"groups" | "transactions" | "subjects"} Name
  * @template Item
  * @param {Name} name
  * @param {(page: Responses[Name]) => Item[]} itemsOf

@@ -88,13 +88,13 @@ export class Form {
    * @param {Name} name
    * @param {string} placeholder
    */
-  pairs(label, name, placeholder) {
+  pairs(label, name, placeholder, rows = 3) {
     /** @param {{ target: HTMLTextAreaElement }} event */
     const oninput = ({ target }) => {
       const all = pairs((this.values[name] = target.value));
       const isValid = all.every(([name, value]) => name && value) && new Map(all).size === all.length;
       target.setCustomValidity(isValid ? "" : "Write name=value on each line, and each name only once.");
     };
-    return this.input(label, name, { oninput, placeholder, rows: 3 }, "textarea");
+    return this.input(label, name, { oninput, placeholder, rows }, "textarea");
   }
 }

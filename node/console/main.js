@@ -13,6 +13,7 @@ import { groupsPage } from "./pages/groups.js";
 import { messagesPage } from "./pages/messages.js";
 import { mirrorsPage } from "./pages/mirrors.js";
 import { overviewPage } from "./pages/overview.js";
+import { schemasPage, subjectPage } from "./pages/schemas.js";
 import { searchPage } from "./pages/search.js";
 import { nodePage, topicSettingsPage } from "./pages/settings.js";
 import { signInPage } from "./pages/sign-in.js";
@@ -27,6 +28,7 @@ const SECTIONS = {
   Overview: route(),
   Topics: route("topics"),
   "Consumer groups": route("groups"),
+  Schemas: route("schemas"),
   Transactions: route("transactions"),
   Mirrors: route("mirrors"),
   Access: route("access"),
@@ -118,6 +120,7 @@ function pageAt([section, name, tab], query, context) {
   if (section === "topics" && tab === "settings") return [name, topicSettingsPage(context, name)];
   if (section === "topics") return name ? [name, topicPage(context, name)] : ["Topics", topicsPage(context)];
   if (section === "groups") return name ? [name, groupPage(context, name)] : ["Consumer groups", groupsPage(context)];
+  if (section === "schemas") return name ? [name, subjectPage(context, name, query)] : ["Schemas", schemasPage(context)];
   if (section === "transactions")
     return name ? [name, transactionPage(context, name)] : ["Transactions", transactionsPage(context)];
   if (section === "mirrors") return ["Mirrors", mirrorsPage(context)];

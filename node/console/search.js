@@ -22,6 +22,8 @@ export class Search {
   cursors;
   bytes = 0;
   messages = 0;
+  undecoded = 0;
+  undecodedWhy = "";
   error = "";
   #run = new AbortController();
 
@@ -110,6 +112,8 @@ export class Search {
       cursor.problem = step.open_transaction ? "an open transaction holds back its newer messages" : "";
       this.bytes += step.bytes;
       this.messages += step.messages;
+      this.undecoded += step.undecoded;
+      this.undecodedWhy ||= step.undecoded_why;
       this.rows.push(...step.matches.map((match) => ({ ...match, partition })));
       this.rows.sort((a, b) => a.time_us - b.time_us);
       redraw();

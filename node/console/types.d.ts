@@ -16,16 +16,33 @@ export interface Responses {
   transaction: Transaction;
   mirrors: Link[];
   access: Access;
-  /** Empty if there is nothing to tell by. */
-  "key-hash": { key_hash: string };
+  /** Each is empty if there is nothing to tell by. */
+  "key-hash": { key_hash: string; key_subject: string; value_subject: string };
+  subjects: { subjects: SubjectSummary[]; next: string };
+  subject: Subject;
+  schema: Schema;
 }
 
 /** The responses to requests with a body. */
 export interface Posts {
-  search: { next: string; bytes: number; messages: number; open_transaction: boolean; matches: Match[] };
+  search: {
+    next: string;
+    bytes: number;
+    messages: number;
+    open_transaction: boolean;
+    matches: Match[];
+    undecoded: number;
+    undecoded_why: string;
+  };
   "create-topic": object;
   produce: { partition: number; offset: string };
   "reset-group": Reset[];
+  /** What the new settings delete, if it is a dry run. */
+  "update-topic": { deletes: string[] };
+  "delete-topic": object;
+  "delete-group": object;
+  grant: object;
+  revoke: { revoked: boolean };
 }
 
 export interface Session {
@@ -105,6 +122,8 @@ export interface Topic {
   settings: Record<string, string>;
   /** Null without the right to see settings. */
   effective: TopicSetting[] | null;
+  may_configure: boolean;
+  may_delete: boolean;
   may_verify: boolean;
   partitions: Partition[];
   moves: Move[];
@@ -158,6 +177,7 @@ export interface Group {
   generation: number;
   coordinator: string;
   may_reset: boolean;
+  may_delete: boolean;
   kafka_state: string;
   members: Member[];
   partitions: GroupPartition[];
@@ -187,6 +207,7 @@ export interface GroupPartition {
 export interface Queue {
   queue: true;
   may_reset: boolean;
+  may_delete: boolean;
   coordinator: string;
   members: Member[];
   partitions: QueuePartition[];
@@ -216,6 +237,13 @@ export interface Bytes {
   size: number;
 }
 
+/** A key or value. If it names a schema, it has one of the other fields. */
+export interface Part extends Bytes {
+  decoded?: { json: Bytes; id: number; format: string };
+  /** Why not. */
+  undecoded?: string;
+}
+
 /** Every visible message between `from` and `next`, in a log that is readable between `start` and `end`. */
 export interface Read {
   from: string;
@@ -229,8 +257,8 @@ export interface Read {
 export interface Preview {
   offset: string;
   time_us: number;
-  key: Bytes | null;
-  value: Bytes;
+  key: Part | null;
+  value: Part;
   /** Absent from nodes of earlier releases. */
   tombstone?: boolean;
 }
@@ -244,13 +272,15 @@ export interface Message extends Preview {
 export interface Filter {
   field: string;
   header: string;
+  path: string;
   text: string;
   whole: boolean;
+  side: string | null;
   ignore_case: boolean;
 }
 
 export interface Match extends Preview {
-  /** The name of the header that matched. */
+  /** The name of the header or field that matched. */
   header?: Bytes;
   /** The value, or that header's, without the bytes far before the match. Absent if the key matched. */
   excerpt?: Bytes & { skipped: number };
@@ -345,4 +375,33 @@ export interface Right {
   prefix: boolean;
   host: string;
   kafka: boolean;
+}
+
+export interface SubjectSummary {
+  name: string;
+  /** The one whose rights it has. */
+  topic: string;
+  format: string;
+  compatibility: string;
+  mode: string;
+  /** These two leave out soft-deleted versions. */
+  count: number;
+  latest: SchemaVersion | null;
+}
+
+export interface Subject extends SubjectSummary {
+  versions: SchemaVersion[];
+}
+
+export interface SchemaVersion {
+  version: number;
+  id: number;
+  deleted: boolean;
+}
+
+export interface Schema {
+  id: number;
+  format: string;
+  text: string;
+  references: { name: string; subject: string; version: number }[];
 }

@@ -2,7 +2,7 @@
 
 /** @import { ApiError, Remote } from "./api.js" */
 /** @import { Content } from "./dom.js" */
-/** @import { Bytes, Health } from "./types.js" */
+/** @import { Health, Part } from "./types.js" */
 import { asText, decode, hex } from "./bytes.js";
 import { h } from "./dom.js";
 import { integer, ranges, sentence, UNKNOWN } from "./format.js";
@@ -17,7 +17,7 @@ export function route(...segments) {
 }
 
 /**
- * @param {"topics" | "groups" | "transactions"} section
+ * @param {"topics" | "groups" | "transactions" | "schemas"} section
  * @param {string} name
  */
 export function link(section, name) {
@@ -135,10 +135,11 @@ export function code(text) {
 }
 
 /**
- * Text if possible, otherwise hex.
- * @param {Bytes | null} bytes
+ * Decoded or text if possible, otherwise hex.
+ * @param {Part | null} part
  */
-export function inline(bytes) {
+export function inline(part) {
+  const bytes = part?.decoded?.json ?? part;
   if (!bytes?.size) return h("span.muted", {}, bytes ? "empty" : "none");
   const [data, text] = [decode(bytes), asText(bytes)];
   return h(text === null ? "bdi.data.hex" : "bdi.data", { dir: "ltr" }, text ?? hex(data), data.length < bytes.size && "…");

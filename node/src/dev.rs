@@ -33,7 +33,7 @@ pub struct DevArgs {
     /// Data directory [default: a temporary one, removed on exit]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// Choose free ports instead of 7460, 7470, 7480 and, for Kafka, 9092 to 9094
+    /// Choose free ports instead of 7460, 7470, 7480, for Kafka 9092 to 9094, and for the schema registry 8081 to 8083
     #[arg(long)]
     pub ephemeral: bool,
     /// error, warn, info, debug, trace, or directives
@@ -300,7 +300,9 @@ fn settings(
     secured: Option<&Secured>,
 ) -> Result<Settings, ConfigErrors> {
     let (kafka, host) = (network.kafka_listener(index, args), network.host());
+    let registry = network.registry_listener(index, args);
     let mut pairs = vec![
+        ("listen.registry", registry.as_str()),
         ("kafka.listeners", kafka.as_str()),
         ("kafka.auto_create_topics", "true"),
         ("console.messages", "true"),
@@ -341,6 +343,14 @@ fn announce(cluster: &DevCluster, data: &DataDir, secured: Option<&Secured>, sta
         say(format_args!(
             "metrics: {scheme}://{}/metrics",
             node.addresses().http
+        ));
+        let registries = cluster
+            .nodes
+            .iter()
+            .filter_map(RunningNode::registry_address);
+        say(format_args!(
+            "schema registry: {}",
+            Vec::from_iter(registries.map(|address| format!("{scheme}://{address}"))).join(",")
         ));
     }
     say(format_args!("kafka: {}", cluster.kafka_servers()));

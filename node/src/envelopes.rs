@@ -188,6 +188,7 @@ pub fn all() -> Vec<Kind> {
     ];
     all.extend(crate::core::transactions::calls::envelopes());
     all.extend(crate::core::queues::calls::envelopes());
+    all.extend(crate::schemas::envelopes());
     all
 }
 

@@ -205,6 +205,9 @@ fn announce(node: &RunningNode) {
     }
     let (peer, http) = (&addresses.peer, &addresses.http);
     tracing::info!(%peer, %http, "peer and HTTP listeners");
+    if let Some(address) = node.registry_address() {
+        tracing::info!(%address, "schema registry");
+    }
 }
 
 fn failed(error: &NodeError) -> ExitCode {

@@ -111,6 +111,10 @@ pub enum Bug {
     MirrorKeepsStaleLeader,
     /// A deposed leader reports offsets as lost that its successor has copied.
     DeposedLeaderNotesGap,
+    /// The id of a permanently deleted schema is issued again.
+    SchemaIdReused,
+    /// The registry applies a registration that was checked against an older state.
+    SchemaRevisionIgnored,
 }
 
 #[cfg(debug_assertions)]

@@ -8,6 +8,7 @@ import { h } from "../dom.js";
 import { dateTime, rate } from "../format.js";
 import { numeric, Table } from "../table.js";
 import { badge, card, code, empty, heading, loaded, notice } from "../widgets.js";
+import { grantAction, resource, revokeAction } from "./change-rights.js";
 
 const REFRESH_MS = 10_000;
 
@@ -21,12 +22,21 @@ const RIGHT_COLUMNS = [
 ];
 
 /** @param {Context} context */
-export function accessPage({ session, signal }) {
+export function accessPage(context) {
+  const { session, signal } = context;
   const access = new Remote(() => call("access", {}, signal)).follow(signal, REFRESH_MS);
+  const [grant, [revoke, revokeOne]] = [grantAction(context, access), revokeAction(context, access)];
+  // Those who may list the users may change their rights.
+  const revokeButton = (/** @type {Right} */ one) =>
+    h("button.link", { disabled: !access.data?.users, onclick: () => revokeOne(one) }, "Revoke");
   const own = new Table(RIGHT_COLUMNS);
   /** @type {Table<Right>} */
   const rights = new Table(
-    [{ title: "User", cell: (one) => h("b.name", {}, one.who), sort: (one) => one.who }, ...RIGHT_COLUMNS],
+    [
+      { title: "User", cell: (one) => h("b.name", {}, one.who), sort: (one) => one.who },
+      ...RIGHT_COLUMNS,
+      { title: "Action", cell: revokeButton },
+    ],
     (one, filter) => `${one.who} ${one.right} ${one.resource} ${one.name}`.toLowerCase().includes(filter),
   );
   const quota = (/** @type {number} */ bytes) => (bytes ? rate(bytes) : "unlimited");
@@ -57,15 +67,8 @@ export function accessPage({ session, signal }) {
       !data.users && h("div.card", {}, empty("The list of users needs the admin right on the cluster")),
     ];
   }
-  return () => [heading("Users and rights"), loaded(access, view)];
-}
-
-/** @param {Right} right */
-function resource({ resource, name, prefix, kafka }) {
-  const kind = resource.replace("-", " ");
-  if (kind.startsWith("cluster")) return kafka || kind !== "cluster" ? "the cluster only" : "the cluster and everything in it";
-  if (prefix ? !name : kafka && name === "*") return `every ${kind}`;
-  return [`${kind} ${prefix ? "prefix " : ""}`, code(name)];
+  const action = () => access.data && grant.view(!access.data.users && "Needs the admin right");
+  return () => [heading("Users and rights", action()), loaded(access, view), revoke.dialog()];
 }
 
 /** @param {User} user */

@@ -9,6 +9,7 @@ import { compact, duration, integer, plural, ranges, UNKNOWN } from "../format.j
 import { sum } from "../history.js";
 import { numeric, Table } from "../table.js";
 import { badge, card, empty, heading, link, loaded, messageLink, notice, stats } from "../widgets.js";
+import { deleteGroupAction } from "./delete-group.js";
 import { groupBadge, hostOf } from "./groups.js";
 import { queueView } from "./queue.js";
 import { resetGroupAction } from "./reset-group.js";
@@ -20,7 +21,7 @@ import { resetGroupAction } from "./reset-group.js";
 export function groupPage(context, name) {
   const { history, signal } = context;
   const group = new Remote(() => call("group", { name }, signal)).follow(signal);
-  const reset = resetGroupAction(context, name, group);
+  const [reset, remove] = [resetGroupAction(context, name, group), deleteGroupAction(context, name)];
   const queue = queueView(history, name);
   /** @param {Member} member */
   const owned = (member) => (group.data?.queue === false ? group.data.partitions.filter((one) => one.owner === member.id) : []);
@@ -67,9 +68,14 @@ export function groupPage(context, name) {
       card("Offsets", offsets.search("Filter by topic or member"), offsets.view(data.partitions, empty("No committed offsets"))),
     ];
   }
-  const action = () => group.data && reset.view(!group.data.may_reset && "Needs the read right");
+  const actions = () =>
+    group.data && [
+      reset.view(!group.data.may_reset && "Needs the read right"),
+      remove.button(!group.data.may_delete && "Needs the admin right"),
+    ];
   return () => [
-    heading(name, group.data && badges(group.data), action()),
+    heading(name, group.data && badges(group.data), actions()),
+    remove.dialog(),
     loaded(group, (data) => (data.queue ? queue(data) : view(data))),
   ];
 }

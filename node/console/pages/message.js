@@ -2,12 +2,13 @@
 
 /** @import { Content, View } from "../dom.js" */
 /** @import { Row } from "../reader.js" */
-/** @import { Bytes, Message } from "../types.js" */
+/** @import { Bytes, Message, Part } from "../types.js" */
 import { call, Remote } from "../api.js";
 import { asText, decode, hexDump, indentJson, scalar } from "../bytes.js";
 import { h } from "../dom.js";
-import { dateTime, integer, plural, size } from "../format.js";
+import { dateTime, integer, plural, sentence, size } from "../format.js";
 import { card, code, dialog, facts, inline, loaded, notice } from "../widgets.js";
+import { FORMATS } from "./schemas.js";
 
 /** Beyond these, laying out the value would freeze the page. */
 const MAX_HIGHLIGHTED_TOKENS = 20_000;
@@ -44,26 +45,47 @@ function summary(message) {
     ["Server time", dateTime(message.time_us / 1000)],
     ["Producer time", dateTime(message.producer_time_us / 1000)],
     ["Value size", message.tombstone ? "null" : plural(message.value.size, "byte")],
+    ...schemaFact("Key schema", message.key),
+    ...schemaFact("Value schema", message.value),
   ]);
-  return [h("div.card", {}, general), headers.length > 0 && card("Headers", cut, facts(headers))];
+  const problems = Object.entries({ key: message.key, value: message.value }).map(
+    ([name, part]) => part?.undecoded && notice("warning", h("b", {}, `The ${name} is not decoded. `), sentence(part.undecoded)),
+  );
+  return [h("div.card", {}, general), ...problems, headers.length > 0 && card("Headers", cut, facts(headers))];
 }
 
 /**
- * @param {Bytes} value
+ * @param {string} label
+ * @param {Part | null} part
+ * @returns {[string, string][]}
+ */
+function schemaFact(label, part) {
+  return part?.decoded ? [[label, `${FORMATS[part.decoded.format]}, id ${part.decoded.id}`]] : [];
+}
+
+/**
+ * @param {Part} value
  * @param {string} command Prints the whole value.
  */
 function valueCard(value, command) {
   const [data, text] = [decode(value), asText(value)];
   const binary = data.subarray(0, MAX_BINARY_BYTES);
-  const tokens = text && data.length === value.size && indentJson(text);
-  /** @type {(selector: string, content: Content, shown: Uint8Array) => (View | false)[]} */
-  const block = (selector, content, { length }) => [
-    length < value.size && notice("info", `Showing the first ${size(length)}. For all of it, run `, code(command)),
+  const json = value.decoded?.json ?? value;
+  const [jsonData, jsonText] = [decode(json), asText(json)];
+  const tokens = jsonText && (jsonData.length === json.size ? indentJson(jsonText) : value.decoded && [jsonText]);
+  /** @type {(selector: string, content: Content, shown: Uint8Array, whole?: Bytes) => (View | false)[]} */
+  const block = (selector, content, { length }, whole = value) => [
+    length < whole.size &&
+      notice(
+        "info",
+        `Showing the first ${size(length)}. For all of it, run `,
+        code(whole === value ? command : `${command} --decode`),
+      ),
     h(selector, { tabindex: 0 }, content),
   ];
   /** @type {Record<string, Content>} */
   const formats = {
-    JSON: tokens && block("pre.wrap", highlight(tokens), data),
+    JSON: tokens && block("pre.wrap", highlight(tokens), jsonData, json),
     Text: text === null ? block("pre.wrap", new TextDecoder().decode(binary), binary) : block("pre.wrap", text, data),
     Hex: block("pre", hexDump(binary), binary),
   };

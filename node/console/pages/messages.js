@@ -51,7 +51,8 @@ export function messageTable(rows) {
  */
 export function messageRow(row, onclick, shown) {
   const open = h("button.link", { "aria-label": `Offset ${row.offset} of partition ${row.partition}` }, row.offset);
-  const value = shown ?? (row.tombstone ? badge("warning", "tombstone") : inline(row.value));
+  const undecoded = row.value.undecoded && [h("span", { title: row.value.undecoded }, badge("warning", "not decoded")), " "];
+  const value = shown ?? (row.tombstone ? badge("warning", "tombstone") : [...(undecoded || []), inline(row.value)]);
   const contents = [open, `${row.partition}`, dateTime(row.time_us / 1000), inline(row.key), value];
   const cells = contents.map((content) => h("td", {}, content));
   return h("tr", { onclick }, cells, h("td.number", {}, row.tombstone ? "null" : size(row.value.size)));

@@ -23,12 +23,25 @@ const HASHES = new Map([
  */
 export function produceAction({ session, cluster, signal }, topic) {
   return new Action(session, "Produce message", () => {
-    const form = new Form({ key: "", hash: "", partition: "0", value: "", tombstone: "", headers: "" });
+    const form = new Form({
+      key: "",
+      hash: "",
+      partition: "0",
+      value: "",
+      tombstone: "",
+      headers: "",
+      key_subject: "",
+      value_subject: "",
+    });
     const { values } = form;
     const count = cluster.data?.topics.find((one) => one.name === topic)?.partitions ?? 1;
     let fitting = "";
     const detected = call("key-hash", { name: topic }, signal)
-      .then((reply) => (fitting = reply.key_hash))
+      .then(({ key_hash, key_subject, value_subject }) => {
+        fitting = key_hash;
+        values.key_subject ||= key_subject;
+        values.value_subject ||= value_subject;
+      })
       .catch(() => undefined)
       .finally(() => {
         values.hash ||= fitting || "xxh3";
@@ -45,6 +58,12 @@ export function produceAction({ session, cluster, signal }, topic) {
       Boolean(values.key && fitting) && h("p.muted", {}, advice()),
       isByHand() && form.select("Partition", "partition", partitionOptions([...Array(count).keys()])),
       form.input("Value", "value", { rows: 8, disabled: Boolean(values.tombstone) }, "textarea"),
+      h(
+        "div.pair",
+        {},
+        form.input("Encode the value's JSON with subject", "value_subject", { placeholder: "None: send the text" }),
+        Boolean(values.key) && form.input("Encode the key with subject", "key_subject", { placeholder: "None: send the text" }),
+      ),
       form.checkbox("Tombstone: deletes the key in a compacted topic", "tombstone"),
       form.pairs("Headers, one name=value per line", "headers", "content-type=application/json"),
     ];
@@ -53,15 +72,23 @@ export function produceAction({ session, cluster, signal }, topic) {
       const { key } = values;
       const hash = isByHand() ? null : values.hash;
       const [value, headers] = [values.tombstone ? null : values.value, pairs(values.headers)];
+      const subjects = {
+        key_subject: key && values.key_subject.trim(),
+        value_subject: value === null ? "" : values.value_subject.trim(),
+      };
+      const place = { topic, partition: Number(values.partition), key_hash: hash };
+      const message = { ...place, ...subjects, key, value, headers: Object.fromEntries(headers) };
+      const encoded = Object.values(subjects).filter(Boolean);
+      if (encoded.length > 0) await post("produce", { ...message, dry_run: true }, signal);
       const all = facts([
         ["Topic", h("b", {}, topic)],
         ["Partition", hash ? `Chosen by the key's ${hash}` : values.partition],
         ["Key", shown(key, "none")],
         ["Value", value === null ? badge("warning", "tombstone") : shown(value, "empty")],
+        ["Encoded with", encoded.join(", ") || h("span.muted", {}, "no schema")],
       ]);
       async function apply() {
-        const place = { topic, partition: Number(values.partition), key_hash: hash };
-        const sent = await post("produce", { ...place, key, value, headers: Object.fromEntries(headers) }, signal);
+        const sent = await post("produce", message, signal);
         const href = messageAt(topic, sent.partition, sent.offset);
         return notice(
           "good",

@@ -19,11 +19,20 @@ const HOUR_MS = 3_600_000;
 const RECENT = { hour: HOUR_MS, day: 24 * HOUR_MS };
 /** The first of each is the default, except for the limit. */
 const CHOICES = {
-  in: Object.entries({ any: "Anywhere", key: "Key", value: "Value", header: "Header", tombstone: "Key of a tombstone" }),
-  match: Object.entries({ contains: "Contains", equals: "Equals" }),
+  in: Object.entries({
+    any: "Anywhere",
+    key: "Key",
+    value: "Value",
+    path: "Field of the value",
+    header: "Header",
+    tombstone: "Key of a tombstone",
+  }),
+  match: Object.entries({ contains: "Contains", equals: "Equals", above: "Is above", below: "Is below" }),
   range: Object.entries({ all: "All messages", hour: "Last hour", day: "Last day", times: "Times", offsets: "Offsets" }),
   limit: [1, 16, 256, 1024, 16_384].map((mib) => [`${mib}`, size(mib * 2 ** 20)]),
 };
+/** Only a field can be compared. */
+const isOrder = (/** @type {string} */ match) => match === "above" || match === "below";
 const OUTCOMES = {
   running: "Searching…",
   done: "Finished",
@@ -60,8 +69,10 @@ export function searchPage(context, topic, query) {
     const filter = {
       field: values.in,
       header: values.in === "header" ? values.header : "",
+      path: values.path.trim(),
       text: values.text,
       whole: values.match === "equals",
+      side: isOrder(values.match) ? values.match : null,
       ignore_case: !values.case,
     };
     search?.cancel();
@@ -72,6 +83,8 @@ export function searchPage(context, topic, query) {
   /** @param {string[][]} partitions */
   function toolbar(partitions) {
     const { values } = form;
+    if (values.in !== "path" && isOrder(values.match)) values.match = "contains";
+    const matches = CHOICES.match.filter(([match]) => values.in === "path" || !isOrder(match));
     return h(
       "form.card.stack.fields",
       { onsubmit: start, role: "search" },
@@ -80,7 +93,8 @@ export function searchPage(context, topic, query) {
         {},
         form.select("Look in", "in", CHOICES.in),
         values.in === "header" && form.input("Header name", "header", { placeholder: "Any", maxlength: 255 }),
-        form.select("Match", "match", CHOICES.match),
+        values.in === "path" && form.input("Field", "path", { placeholder: "customer.city", required: true, maxlength: 1024 }),
+        form.select("Match", "match", matches),
         h("div.grow", {}, form.input("Text", "text", { maxlength: 1024 })),
         form.checkbox("Case-sensitive", "case"),
       ),
@@ -121,6 +135,12 @@ export function searchPage(context, topic, query) {
       state !== "running" && progress < 1 && h("button", { onclick: () => search.resume() }, "Continue"),
     );
     return [
+      search.undecoded > 0 &&
+        notice(
+          "warning",
+          h("b", {}, `${plural(search.undecoded, "message")} could not be decoded, and only the bytes were searched. `),
+          sentence(search.undecodedWhy),
+        ),
       state === "failed" && notice("bad", sentence(search.error)),
       failed.length > 0 &&
         notice("warning", h("b", {}, `Could not search all of ${plural(failed.length, "partition")}.`), problemLines(failed)),
@@ -145,6 +165,7 @@ function formFrom(query) {
   return new Form({
     in: chosen("in"),
     header: text("header"),
+    path: text("path"),
     match: chosen("match"),
     text: text("text"),
     case: text("case"),

@@ -2,12 +2,13 @@
 
 /** @import { Content } from "../dom.js" */
 /** @import { Context } from "../main.js" */
-/** @import { ClusterNode, NodeSetting, TopicSetting } from "../types.js" */
+/** @import { ClusterNode, NodeSetting, Topic, TopicSetting } from "../types.js" */
 import { call, Remote } from "../api.js";
 import { h } from "../dom.js";
 import { sentence } from "../format.js";
 import { Table } from "../table.js";
 import { badge, card, code, empty, facts, heading, loaded, notice } from "../widgets.js";
+import { changeSettingsAction, deleteTopicAction } from "./change-topic.js";
 import { nodeBadges } from "./overview.js";
 import { topicHeading } from "./topic.js";
 
@@ -50,7 +51,19 @@ export function topicSettingsPage(context, name) {
   /** @type {(one: TopicSetting) => Row} */
   const row = ({ kafka, is_set, ...one }) => ({ ...one, alias: kafka, origin: is_set ? "topic" : "" });
   const hidden = h("div.card", {}, empty("Not allowed", "The settings need DESCRIBE_CONFIGS on this topic."));
-  return () => [head(), loaded(topic, ({ effective }) => (effective ? settings(effective.map(row)) : hidden))];
+  const [change, remove] = [changeSettingsAction(context, name, topic), deleteTopicAction(context, name)];
+  /** @param {Topic} data */
+  const view = ({ effective, may_configure, may_delete }) => [
+    !name.startsWith("@") &&
+      h(
+        "div.buttons",
+        {},
+        change.view(!may_configure && "Needs the admin right"),
+        remove.button(!may_delete && "Needs the admin right"),
+      ),
+    effective ? settings(effective.map(row)) : hidden,
+  ];
+  return () => [head(), loaded(topic, view), remove.dialog()];
 }
 
 /**

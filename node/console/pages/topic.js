@@ -208,8 +208,8 @@ function moveTable() {
   ]);
 }
 
-/** @param {Row} row */
-function messageCount({ log }) {
+/** @param {Partition} partition */
+export function messageCount({ log }) {
   return log ? Number(BigInt(log.end) - BigInt(log.start)) : NaN;
 }
 

@@ -127,6 +127,9 @@ impl Bindings {
         let (kind, name) = match resource {
             Resource::Cluster | Resource::Users => (BindingResource::Cluster, CLUSTER_NAME),
             Resource::Topic(name) | Resource::WholeTopic(name) => (BindingResource::Topic, name),
+            Resource::Subject(name) => {
+                return self.verdict(who, right, Resource::Topic(&super::rights::topic_of(name)));
+            }
             Resource::Group(name) => (BindingResource::Group, name),
             Resource::TransactionalId(name) => (BindingResource::TransactionalId, name),
             // No binding allows it, and a denial of any part denies the whole.

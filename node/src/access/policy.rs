@@ -3,7 +3,7 @@
 use super::{
     Resource, Right,
     bindings::{Requester, Verdict, operation_name},
-    rights::{AclRecord, is_cluster, kind_name, right_name},
+    rights::{AclRecord, is_cluster, kind_name, right_name, topic_of},
     users::Users,
 };
 use crate::failure::{Failure, Subreason};
@@ -20,6 +20,14 @@ pub(crate) struct Policy<'a> {
 
 impl<'a> Policy<'a> {
     pub fn check(self, right: Right, resource: Resource<'_>) -> Result<(), Failure> {
+        if let Resource::Subject(subject) = resource {
+            let topic = topic_of(subject);
+            let check = |right| self.check(right, Resource::Topic(&topic));
+            return match right {
+                Right::Read => check(Right::Write).or_else(|_| check(Right::Read)),
+                _ => check(right),
+            };
+        }
         let verdict = self.verdict(right, resource);
         if verdict == Verdict::Allowed {
             return Ok(());

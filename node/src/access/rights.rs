@@ -85,15 +85,30 @@ pub(crate) enum Resource<'a> {
     Topic(&'a str),
     /// A topic that is created or deleted, which the same operation on the cluster allows too.
     WholeTopic(&'a str),
+    /// Of the schema registry. It has the rights of [`topic_of`] it, except that writing includes reading.
+    Subject(&'a str),
     Group(&'a str),
     TransactionalId(&'a str),
+}
+
+/// `T-key` and `T-value` belong to topic T. Any other subject follows the topic of its own name, with `_` for each character that
+/// no topic's name has.
+pub(crate) fn topic_of(subject: &str) -> String {
+    let name = subject
+        .strip_suffix("-key")
+        .or(subject.strip_suffix("-value"))
+        .unwrap_or(subject);
+    name.replace(
+        |c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c),
+        "_",
+    )
 }
 
 impl<'a> Resource<'a> {
     pub fn kind(self) -> AclResource {
         match self {
             Self::Cluster | Self::Everything | Self::Backup | Self::Users => AclResource::Cluster,
-            Self::Topic(_) | Self::WholeTopic(_) => AclResource::Topic,
+            Self::Topic(_) | Self::WholeTopic(_) | Self::Subject(_) => AclResource::Topic,
             Self::Group(_) => AclResource::Group,
             Self::TransactionalId(_) => AclResource::TransactionalId,
         }
@@ -112,7 +127,7 @@ impl<'a> Resource<'a> {
                 AlterConfigs,
                 IdempotentWrite,
             ],
-            Self::Topic(_) | Self::WholeTopic(_) => &[
+            Self::Topic(_) | Self::WholeTopic(_) | Self::Subject(_) => &[
                 Read,
                 Write,
                 Create,
@@ -141,6 +156,7 @@ impl<'a> Resource<'a> {
             Self::Cluster | Self::Everything | Self::Backup | Self::Users => "",
             Self::Topic(name)
             | Self::WholeTopic(name)
+            | Self::Subject(name)
             | Self::Group(name)
             | Self::TransactionalId(name) => name,
         }

@@ -1,6 +1,6 @@
 //! `imprint acl`.
 
-use super::bindings::{self, Filter};
+use super::bindings::{self, Filter, NewBindings};
 use super::context::Context;
 use super::exit::CliError;
 use super::output::{self, table};
@@ -25,7 +25,14 @@ pub enum AclCommand {
         #[arg(value_name = "USER")]
         name: Option<String>,
     },
-    /// List the ACLs that Kafka clients have created, including denials
+    /// Deny operations, whatever is granted or allowed
+    #[command(
+        after_help = "Example: imprint acl deny '*' read,write --topic 'payroll.*' --host 10.2.0.0/16"
+    )]
+    Deny(NewBindings),
+    /// Allow operations as a Kafka ACL does, which can name a host
+    Allow(NewBindings),
+    /// List the denials, and the other ACLs of Kafka's kind
     Bindings(Filter),
     /// Remove the bindings that `imprint acl bindings` lists with the same flags
     #[command(
@@ -128,6 +135,8 @@ pub async fn run(context: &Context, command: AclCommand) -> Result<(), CliError>
             }
             Ok(())
         }
+        AclCommand::Deny(new) => bindings::create(context, new, true).await,
+        AclCommand::Allow(new) => bindings::create(context, new, false).await,
         AclCommand::Bindings(filter) => bindings::list(context, &filter).await,
         AclCommand::Unbind(filter) => bindings::remove(context, &filter).await,
     }

@@ -92,6 +92,9 @@ pub enum Command {
     /// List, describe, reset and delete consumer groups and work queues
     #[command(subcommand)]
     Group(super::group::GroupCommand),
+    /// List, show, register, check, delete and import schemas
+    #[command(subcommand)]
+    Schema(super::schema::SchemaCommand),
     /// List, describe and abort transactions
     #[command(subcommand)]
     Transaction(super::transaction::TransactionCommand),
@@ -199,6 +202,7 @@ yet, choose `--at-least-once` or `--at-most-once`.
 
   echo 'user-7:signed in' | imprint produce events -K :
   echo 'user-7:' | imprint produce events -K : --tombstones
+  echo '{\"id\": 7}' | imprint produce orders --value-subject orders-value
   imprint consume a -e -o json | imprint produce b --input json")]
 pub struct ProduceArgs {
     /// Topic
@@ -257,6 +261,20 @@ pub struct ProduceArgs {
     /// Time after which the cluster aborts the transaction; at most 15m [default: 1m]
     #[arg(long, value_name = "TIME", value_parser = units::timeout, requires = "transactional_id")]
     pub transaction_timeout: Option<Duration>,
+    /// Take each payload as JSON, and encode it with the latest schema of this subject
+    #[arg(long, value_name = "SUBJECT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub value_subject: Option<String>,
+    /// The same for each key
+    #[arg(long, value_name = "SUBJECT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub key_subject: Option<String>,
+    /// Protobuf message type of the payloads [default: the schema's first]
+    #[arg(long, value_name = "NAME", requires = "value_subject")]
+    pub value_message: Option<String>,
+    /// The same for the keys
+    #[arg(long, value_name = "NAME", requires = "key_subject")]
+    pub key_message: Option<String>,
+    #[command(flatten)]
+    pub registry: super::schema::RegistryArgs,
 }
 
 /// The partitioners of `produce`.
@@ -290,7 +308,9 @@ Template fields: %s or %v payload, %S or %V payload length, %o offset, %p partit
 sign. Escapes: \\n \\r \\t \\0 \\\\ \\xHH. No newline is added after a template.
 
 `-o json` writes one object per line. Bytes that are not UTF-8 appear as `payload_base64`, `key_base64` or `value_base64`. Each \
-header has a `value_kind`; numbers and booleans also have a readable `value_text`. A tombstone has an empty payload and `\"tombstone\": true`.
+header has a `value_kind`; numbers and booleans also have a readable `value_text`. A tombstone has an empty payload and `\"tombstone\": true`. \
+With `--decode`, a decoded `key` or `payload` is JSON, with `key_schema_id` or `payload_schema_id`. One that cannot be decoded keeps its \
+bytes, and has `key_error` or `payload_error`.
 
 With `--group`, partitions are assigned among the members of the consumer group, and `--from` applies only to partitions without a \
 committed offset; one that is newer than the group's commits starts at its beginning. A message is processed once it is written to \
@@ -359,7 +379,7 @@ pub struct ConsumeArgs {
         long,
         value_name = "COMMAND",
         requires = "membership",
-        conflicts_with_all = ["partition", "to", "format"]
+        conflicts_with_all = ["partition", "to", "format", "registry_url"]
     )]
     pub exec: Option<String>,
     /// Stop an --exec command that runs longer than this, and count a failed delivery
@@ -389,6 +409,11 @@ pub struct ConsumeArgs {
     /// Text after each payload, with the escapes \n \r \t \0 \\ \xHH; '' writes nothing
     #[arg(long, default_value = "\\n", value_name = "TEXT", value_parser = units::Delimiter::parse)]
     pub delimiter: units::Delimiter,
+    /// Write keys and payloads that name a schema as JSON; --registry-url implies it
+    #[arg(long, conflicts_with = "exec")]
+    pub decode: bool,
+    #[command(flatten)]
+    pub registry: super::schema::RegistryArgs,
 }
 
 /// What `consume` shows of transactions.

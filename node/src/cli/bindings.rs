@@ -1,16 +1,119 @@
-//! `imprint acl bindings` and `imprint acl unbind`: the ACLs that Kafka clients have created.
+//! `imprint acl deny`, `allow`, `bindings` and `unbind`: ACLs of Kafka's kind.
 
 use super::context::Context;
 use super::exit::CliError;
 use super::output::{self, table};
 use crate::access::{
-    bindings::{describe, operation_name, permission_name, resource_name},
+    bindings::{CLUSTER_NAME, describe, operation_name, permission_name, resource_name},
     users::MAX_ACLS_PER_USER,
 };
 use crate::failure::Subreason;
-use clap::Args;
-use imprint_client::v1;
+use clap::{ArgGroup, Args};
+use imprint_client::v1::{self, BindingOperation, BindingResource};
 use serde_json::{Value, json};
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("resources").args(["topic", "group", "transactional_id", "cluster"]).required(true).multiple(true)))]
+pub struct NewBindings {
+    /// User, or * for all
+    #[arg(value_name = "USER")]
+    name: String,
+    /// One or more of Kafka's operations, such as read, write, alter-configs or all
+    #[arg(value_name = "OPERATION", required = true, value_delimiter = ',', value_parser = operation)]
+    operations: Vec<BindingOperation>,
+    /// A topic, or a prefix followed by *; may be repeated
+    #[arg(long, value_name = "NAME")]
+    topic: Vec<String>,
+    /// A consumer group, or a prefix followed by *; may be repeated
+    #[arg(long, value_name = "NAME")]
+    group: Vec<String>,
+    /// A transactional id, or a prefix followed by *; may be repeated
+    #[arg(long, value_name = "NAME")]
+    transactional_id: Vec<String>,
+    /// The cluster, without its topics and groups
+    #[arg(long)]
+    cluster: bool,
+    /// Only from this IP address or range, such as 10.0.0.0/8; may be repeated
+    #[arg(long, value_name = "ADDRESS", default_value = "*", value_parser = host)]
+    host: Vec<String>,
+}
+
+fn operation(text: &str) -> Result<BindingOperation, String> {
+    let name = format!(
+        "BINDING_OPERATION_{}",
+        text.trim().to_ascii_uppercase().replace('-', "_")
+    );
+    let known = BindingOperation::from_str_name(&name)
+        .filter(|operation| *operation != BindingOperation::Unspecified);
+    known.ok_or_else(|| "expected all, read, write, create, delete, alter, describe, describe-configs or alter-configs".to_owned())
+}
+
+/// A rule for a host name would never apply.
+fn host(text: &str) -> Result<String, String> {
+    match text == "*"
+        || text.parse::<std::net::IpAddr>().is_ok()
+        || text.parse::<ipnet::IpNet>().is_ok()
+    {
+        true => Ok(text.to_owned()),
+        false => Err("expected an IP address, or a range such as 10.0.0.0/8".to_owned()),
+    }
+}
+
+pub(super) async fn create(
+    context: &Context,
+    new: NewBindings,
+    deny: bool,
+) -> Result<(), CliError> {
+    let principal = format!(
+        "User:{}",
+        new.name.strip_prefix("User:").unwrap_or(&new.name)
+    );
+    let mut bindings = Vec::new();
+    for (resource, patterns) in [
+        (
+            BindingResource::Cluster,
+            Vec::from_iter(new.cluster.then(|| CLUSTER_NAME.to_owned())),
+        ),
+        (BindingResource::Topic, new.topic),
+        (BindingResource::Group, new.group),
+        (BindingResource::TransactionalId, new.transactional_id),
+    ] {
+        for (pattern, host) in patterns
+            .iter()
+            .flat_map(|pattern| new.host.iter().map(move |host| (pattern, host)))
+        {
+            let prefix = pattern
+                .strip_suffix('*')
+                .filter(|prefix| !prefix.is_empty());
+            bindings.extend(new.operations.iter().map(|operation| v1::Binding {
+                principal: principal.clone(),
+                host: host.clone(),
+                deny,
+                operation: (*operation).into(),
+                resource: resource.into(),
+                name: prefix.unwrap_or(pattern).to_owned(),
+                prefix: prefix.is_some(),
+            }));
+        }
+    }
+    context
+        .client
+        .access()
+        .create_bindings(bindings.clone())
+        .await?;
+    changed(context, "created", &bindings)
+}
+
+fn changed(context: &Context, verb: &str, bindings: &[v1::Binding]) -> Result<(), CliError> {
+    output::document(context.format, &value(bindings), || {
+        Vec::from_iter(
+            bindings
+                .iter()
+                .map(|one| format!("{verb} {}\n", describe(one))),
+        )
+        .concat()
+    })
+}
 
 /// Each flag is compared with a column of `imprint acl bindings`.
 #[derive(Debug, Args)]
@@ -84,12 +187,7 @@ pub(super) async fn remove(context: &Context, filter: &Filter) -> Result<(), Cli
     for some in found.chunks(MAX_ACLS_PER_USER) {
         removed.extend(access.delete_bindings(some.into()).await?);
     }
-    output::document(context.format, &value(&removed), || {
-        let lines = removed
-            .iter()
-            .map(|one| format!("removed {}\n", describe(one)));
-        Vec::from_iter(lines).concat()
-    })
+    changed(context, "removed", &removed)
 }
 
 pub(super) fn value(bindings: &[v1::Binding]) -> Value {

@@ -32,6 +32,7 @@ mod consume;
 mod context;
 mod contexts;
 mod dial;
+mod encode;
 mod exit;
 mod explain;
 mod group;
@@ -52,6 +53,7 @@ mod recover;
 #[cfg(test)]
 mod reference;
 mod roster;
+mod schema;
 mod support_bundle;
 mod template;
 mod time;
@@ -159,6 +161,7 @@ async fn quick(context: &Context, command: Command) -> Result<(), CliError> {
         Command::User(command) => user::run(context, command).await,
         Command::Acl(command) => acl::run(context, command).await,
         Command::Mirror(command) => Box::pin(mirror::run(context, command)).await,
+        Command::Schema(command) => Box::pin(schema::run(context, command)).await,
         Command::Backup(args) => Box::pin(backup::run(context, args)).await,
         Command::Restore(args) => Box::pin(backup::restore::run(context, args)).await,
         Command::SupportBundle(args) => Box::pin(support_bundle::run(context, args)).await,

@@ -5,12 +5,13 @@
 
 use super::args::{Format, InputFormat, KeyHash, ProduceArgs};
 use super::context::{Context, interrupted, interrupted_again};
+use super::encode::Encoder;
 use super::exit::CliError;
 use super::input::{Decoder, Line};
 use super::lines::Splitter;
 use super::output::{self, say};
 use super::progress;
-use crate::units::format_size;
+use crate::{schema_codecs::Part, units::format_size};
 use imprint_client::{
     Guarantee, NewMessage, Outcome, Partitioner, ProduceError, Producer, ProducerOptions,
     TransactionOptions, UserHeader,
@@ -41,12 +42,21 @@ struct Sent {
     begun: Option<Instant>,
 }
 
+/// From a line of the input to a message.
+struct Conversion<'a> {
+    decoder: Decoder<'a>,
+    encoder: Encoder,
+}
+
 /// Produces until the input ends, an error, or Ctrl-C; then waits for the answers and says how much was stored.
 pub async fn run(context: &Context, mut args: ProduceArgs) -> Result<(), CliError> {
     args.file.take_if(|path| path.as_os_str() == "-");
-    let decoder = Decoder::new(&args)?;
+    let conversion = Conversion {
+        decoder: Decoder::new(&args)?,
+        encoder: Encoder::new(&context.client, &args).await?,
+    };
     if let Some(id) = &args.transactional_id {
-        return Box::pin(transact(context, &args, id, decoder)).await;
+        return Box::pin(transact(context, &args, id, conversion)).await;
     }
     let producer = context
         .client
@@ -55,7 +65,7 @@ pub async fn run(context: &Context, mut args: ProduceArgs) -> Result<(), CliErro
     let producer = producer.with_partitioner(partitioner(&args));
     warn_of_other_hash(context, &args).await;
     let mut sent = Sent::default();
-    let copied = copy(&producer, &args, decoder, &mut sent).await;
+    let copied = copy(&producer, &args, conversion, &mut sent).await;
     summary(context.format, &args.topic, producer.acknowledged(), &sent)?;
     copied
 }
@@ -65,7 +75,7 @@ async fn transact(
     context: &Context,
     args: &ProduceArgs,
     id: &str,
-    decoder: Decoder<'_>,
+    conversion: Conversion<'_>,
 ) -> Result<(), CliError> {
     let mut settings = TransactionOptions::default();
     settings.timeout = args.transaction_timeout.unwrap_or(settings.timeout);
@@ -76,7 +86,7 @@ async fn transact(
     let topic = producer.topic(&args.topic).await?;
     warn_of_other_hash(context, args).await;
     let copied = async {
-        copy(topic, args, decoder, &mut sent).await?;
+        copy(topic, args, conversion, &mut sent).await?;
         if args.file.is_none() {
             tokio::time::sleep(SIGNAL_LAG).await;
         }
@@ -145,14 +155,14 @@ async fn warn_of_other_hash(context: &Context, args: &ProduceArgs) {
 async fn copy(
     producer: &Producer,
     args: &ProduceArgs,
-    decoder: Decoder<'_>,
+    conversion: Conversion<'_>,
     sent: &mut Sent,
 ) -> Result<(), CliError> {
     producer.wait_for_quota(true);
     tokio::select! {
         biased;
         never = warn_of_quota(producer) => match never {},
-        copied = send_and_flush(producer, args, decoder, sent) => copied,
+        copied = send_and_flush(producer, args, conversion, sent) => copied,
     }
 }
 
@@ -169,7 +179,7 @@ async fn warn_of_quota(producer: &Producer) -> Infallible {
 async fn send_and_flush(
     producer: &Producer,
     args: &ProduceArgs,
-    decoder: Decoder<'_>,
+    conversion: Conversion<'_>,
     sent: &mut Sent,
 ) -> Result<(), CliError> {
     check_partition(producer, args)?;
@@ -180,10 +190,10 @@ async fn send_and_flush(
     let mut splitter = Splitter::new(
         &args.delimiter.0,
         args.keep_delimiter,
-        decoder.max_line_bytes(limit),
+        conversion.decoder.max_line_bytes(limit),
     );
     let pumped = tokio::select! {
-        pumped = pump(producer, args, input, &mut splitter, decoder, sent) => pumped,
+        pumped = pump(producer, args, input, &mut splitter, conversion, sent) => pumped,
         ended = interrupted() => Err(ended),
     };
     // A second Ctrl-C does not wait for the answers, but says what is known.
@@ -252,7 +262,10 @@ async fn pump(
     args: &ProduceArgs,
     mut input: mpsc::Receiver<io::Result<Vec<u8>>>,
     splitter: &mut Splitter,
-    mut decoder: Decoder<'_>,
+    Conversion {
+        mut decoder,
+        encoder,
+    }: Conversion<'_>,
     sent: &mut Sent,
 ) -> Result<(), CliError> {
     let headers: Vec<UserHeader<'_>> = args
@@ -277,7 +290,7 @@ async fn pump(
             .next_message()
             .map_err(|error| CliError::Usage(error.to_string()))?
         {
-            send_line(producer, decoder.decode(line)?, common, sent).await?;
+            send_line(producer, decoder.decode(line)?, &encoder, common, sent).await?;
         }
         if let Some(error) = producer.first_failure() {
             return Err(error.into());
@@ -286,7 +299,7 @@ async fn pump(
         progress.set_position(sent.bytes);
     }
     if let Some(line) = splitter.rest() {
-        send_line(producer, decoder.decode(line)?, common, sent).await?;
+        send_line(producer, decoder.decode(line)?, &encoder, common, sent).await?;
     }
     Ok(())
 }
@@ -295,6 +308,7 @@ async fn pump(
 async fn send_line(
     producer: &Producer,
     line: Line<'_>,
+    encoder: &Encoder,
     common: NewMessage<'_>,
     sent: &mut Sent,
 ) -> Result<(), CliError> {
@@ -321,6 +335,33 @@ async fn send_line(
         payload,
         headers,
         ..common
+    };
+    if encoder.is_off() {
+        return send(producer, message, time, sent).await;
+    }
+    // A tombstone's header says that its empty payload is null.
+    let is_extra = |header: &UserHeader<'_>| header.key == NewMessage::tombstone_header().key;
+    let is_tombstone = payload.is_empty() && headers.iter().any(is_extra);
+    if matches!(line, Line::Plain { key: None, .. }) && payload.trim_ascii().is_empty() {
+        return Ok(());
+    }
+    let key = encoder.encode(Part::Key, message.key, sent.messages + 1)?;
+    let value = encoder.encode(
+        Part::Value,
+        Some(payload).filter(|_| !is_tombstone),
+        sent.messages + 1,
+    )?;
+    let headers = Vec::from_iter(
+        headers
+            .iter()
+            .copied()
+            .filter(|header| !encoder.replaces(header)),
+    );
+    let message = NewMessage {
+        key: key.as_deref().or(message.key),
+        payload: value.as_deref().unwrap_or(payload),
+        headers: &headers,
+        ..message
     };
     send(producer, message, time, sent).await
 }

@@ -52,19 +52,19 @@ impl Template {
         Ok(Template(pieces))
     }
 
-    /// Writes one record.
+    /// Writes one record, with this key and payload for its own.
     pub fn write(
         &self,
         out: &mut impl Write,
-        topic: &str,
-        partition: u32,
+        (topic, partition): (&str, u32),
         record: &Record<'_>,
+        (key, payload): (Option<&[u8]>, &[u8]),
     ) -> io::Result<()> {
         for piece in &self.0 {
             match piece {
                 Piece::Text(text) => out.write_all(text)?,
-                Piece::Payload => write_data(out, record.payload())?,
-                Piece::PayloadLength => write!(out, "{}", record.payload().len())?,
+                Piece::Payload => write_data(out, payload)?,
+                Piece::PayloadLength => write!(out, "{}", payload.len())?,
                 Piece::Offset => write!(out, "{}", record.offset)?,
                 Piece::Partition => write!(out, "{partition}")?,
                 Piece::Topic => out.write_all(topic.as_bytes())?,
@@ -72,9 +72,9 @@ impl Template {
                 Piece::TimeText => out.write_all(format_micros(record.timestamp_us).as_bytes())?,
                 Piece::OriginMillis => write!(out, "{}", record.origin_timestamp_us / 1000)?,
                 Piece::Id => write!(out, "{:032x}", record.id())?,
-                Piece::Key => write_data(out, record.key().unwrap_or_default())?,
+                Piece::Key => write_data(out, key.unwrap_or_default())?,
                 // As kcat has it: -1 for none, so that an empty key can be told apart.
-                Piece::KeyLength => match record.key() {
+                Piece::KeyLength => match key {
                     Some(key) => write!(out, "{}", key.len())?,
                     None => out.write_all(b"-1")?,
                 },
@@ -148,7 +148,14 @@ mod tests {
         let (batch, mut out) = (stored(), Vec::new());
         let template = Template::parse(template).unwrap();
         for record in records_of(&batch) {
-            template.write(&mut out, "topic", 7, &record).unwrap();
+            template
+                .write(
+                    &mut out,
+                    ("topic", 7),
+                    &record,
+                    (record.key(), record.payload()),
+                )
+                .unwrap();
         }
         out
     }

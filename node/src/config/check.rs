@@ -65,6 +65,7 @@ pub(super) fn check(written: &Written, problems: &mut Vec<ConfigError>) -> NodeC
     reader.tls();
     reader.admins();
     reader.oidc();
+    reader.outside_registry();
     reader.bucket_endpoints();
     config
 }
@@ -192,6 +193,28 @@ impl Reader<'_> {
                     "is not an https:// URL; to fetch keys without TLS, name them in {key_set}"
                 );
                 self.refuse(issuer.path, problem);
+            }
+            _ => {}
+        }
+    }
+
+    fn outside_registry(&mut self) {
+        let (key, credentials) = (
+            keys::CONSOLE_REGISTRY_URL,
+            keys::CONSOLE_REGISTRY_CREDENTIALS_FILE,
+        );
+        self.require_with(key, credentials);
+        self.require_with(key, keys::CONSOLE_REGISTRY_CA);
+        match self
+            .get(key)
+            .map(|url| crate::object_stores::http_url(&url))
+        {
+            Some(None) => self.refuse(key.path, "is not an http:// or https:// URL"),
+            Some(Some(url)) if !url.username().is_empty() || url.password().is_some() => {
+                self.refuse(
+                    key.path,
+                    format!("has credentials; put them into the file of {credentials}"),
+                );
             }
             _ => {}
         }

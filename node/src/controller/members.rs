@@ -159,6 +159,7 @@ impl Mutation for RecoverFrom {
         let restarts = |partition| !self.replicas.contains_key(&partition);
         state.restart_epochs(restarts);
         state.restart_restored(restarts);
+        state.count_recovery();
         let all = state
             .partitions()
             .map(|(_, partition)| partition.partition_id)

@@ -35,6 +35,7 @@ pub(crate) mod redundancy;
 mod registry;
 pub(crate) mod restore;
 pub(crate) mod roster;
+mod schemas;
 mod setting_values;
 pub mod settings;
 mod state;
@@ -57,6 +58,7 @@ pub use records::{
     GROUPS_TOPIC, NodeRecord, PartitionRecord, ReplicaRecord, RollSettings, TopicRecord,
     is_internal,
 };
+pub(crate) use schemas::{CreateSchemasTopic, Recoveries, SCHEMAS_TOPIC};
 pub use state::ControllerState;
 pub(crate) use state::DEFAULT_REPLICATION;
 pub(crate) use transactions::{CreateTransactionsTopic, TRANSACTIONS_TOPIC};

@@ -65,6 +65,8 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::mirrors::topics::SealMirrors>(),
     Handler::of::<super::mirrors::topics::PromoteMirrors>(),
     Handler::of::<super::mirrors::settings::AcceptSettings>(),
+    // 200 to 219: the schema registry.
+    Handler::of::<super::CreateSchemasTopic>(),
 ];
 
 macro_rules! sections {
@@ -108,4 +110,5 @@ sections! {
     placement: super::maintenance::PlacementRecord,
     restore: super::restore::RestoreRecord,
     mirrors: super::mirrors::MirrorsRecord,
+    recoveries: super::Recoveries,
 }

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     access::{
         Principal,
-        Resource::{Cluster, Everything, Group, Topic, TransactionalId, WholeTopic},
+        Resource::{Cluster, Everything, Group, Subject, Topic, TransactionalId, WholeTopic},
         Right::{Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, Read, Write},
         token,
     },
@@ -206,6 +206,23 @@ macro_rules! with_calls {
                     { mirrors.export_access, needs OWNER, audit whole(r), waits LONG }
                 import_user(ImportUserRequest) -> ImportUserResponse
                     { mirrors.import_user, needs OWNER, audit [format!("ImportUser {{ name: {:?} }}", r.name)] }
+            }
+
+            // The handlers check the rights on ids and references.
+            SchemaService {
+                list_subjects(ListSubjectsRequest) -> ListSubjectsResponse
+                    { schemas.list, needs r.subject.as_deref().and_then(named).map(|name| (Read, Subject(name))) }
+                get_schema(GetSchemaRequest) -> GetSchemaResponse { schemas.get, needs ANY_USER }
+                find_schema(FindSchemaRequest) -> SchemaEntry { schemas.find, needs [(Read, Subject(&r.subject))] }
+                register_schema(RegisterSchemaRequest) -> RegisterSchemaResponse
+                    { schemas.register, needs [(Write, Subject(&r.subject))], audit [format!("RegisterSchema {{ subject: {:?} }}", r.subject)] }
+                check_schema(CheckSchemaRequest) -> CheckSchemaResponse { schemas.check, needs [(Read, Subject(&r.subject))] }
+                delete_schema(DeleteSchemaRequest) -> DeleteSchemaResponse { schemas.delete, needs to_delete_schema(r), audit whole(r) }
+                configure_schemas(ConfigureSchemasRequest) -> ConfigureSchemasResponse
+                    { schemas.configure, needs to_configure_schemas(r.config.as_ref()), audit whole(r) }
+                export_schemas(ExportSchemasRequest) -> ExportSchemasResponse { schemas.export, needs BACKUP }
+                import_schemas(ImportSchemasRequest) -> ImportSchemasResponse
+                    { schemas.import, needs OWNER, audit import_audit_lines(r), waits LONG }
             }
 
             AccessService {

@@ -120,6 +120,11 @@ impl Core {
         self.queues.change_configs(change, context).await
     }
 
+    /// A batch of one message, for a `SendRequest`.
+    pub(crate) fn batch_of(&self, message: super::Draft<'_>) -> Result<bytes::Bytes, Failure> {
+        self.produce.build([message])
+    }
+
     pub fn node_id(&self) -> NodeId {
         self.node.node_id()
     }

@@ -68,6 +68,11 @@ impl LocalNode {
         self.io.get_or_init(|| io.clone());
     }
 
+    /// `None` in tests without a disk.
+    pub(crate) fn io(&self) -> Option<&Io> {
+        self.io.get()
+    }
+
     /// Runs work that passes over about `bytes`: off the runtime's threads, unless they are few.
     pub(crate) async fn compute<T: Send + 'static>(
         &self,

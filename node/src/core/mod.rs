@@ -1,7 +1,7 @@
 //! Request handling, independent of the protocol that a request arrived by.
 //!
 //! ```text
-//! Core ─▶ mirrors ─▶ queues, transactions ─▶ produce, fetch, admin, coordinator ─▶ control ─▶ routing ─▶ local
+//! Core ─▶ mirrors ─▶ queues, transactions ─▶ produce, fetch, admin, coordinator, schemas ─▶ control ─▶ routing ─▶ local
 //! ```
 //!
 //! [`Core`] is the front that the listeners and the handler of forwarded requests share. Each part behind it is a type that uses only
@@ -36,6 +36,7 @@ mod reach;
 mod released;
 pub(crate) mod replicated;
 mod routing;
+mod schemas;
 pub(crate) mod stalls;
 mod streams;
 pub(crate) mod transactions;
@@ -51,7 +52,10 @@ pub(crate) use fetch::{
 };
 pub use fetch::{poll::Polled, poll_stream::PolledOne};
 pub(crate) use hosted::Hosted;
-pub(crate) use produce::pipeline::{Pipeline, Submission};
+pub(crate) use produce::{
+    pipeline::{Pipeline, Submission},
+    text::Draft,
+};
 pub(crate) use routing::{
     lookup::{Found, all_partitions, partition_in},
     query::ask_each,
@@ -144,6 +148,7 @@ pub struct Core {
     pub(crate) transactions: Arc<transactions::Transactions>,
     pub(crate) queues: Arc<queues::Queues>,
     pub(crate) mirrors: Arc<mirrors::Mirrors>,
+    pub(crate) schemas: schemas::Schemas,
 }
 
 /// The dependencies that most services share.
@@ -186,6 +191,7 @@ impl Core {
         };
         Arc::new(Self {
             mirrors: mirrors::Mirrors::new(&base, &services),
+            schemas: schemas::Schemas::new(&base),
             transactions: transactions::Transactions::new(&base, &produce, &coordinator),
             queues,
             produce,

@@ -12,6 +12,8 @@ use std::{
 const LOOPBACK: &str = "127.0.0.1";
 /// The first node's Kafka port; each further node has the next one.
 const FIRST_KAFKA_PORT: u16 = 9092;
+/// The same for the schema registry.
+const FIRST_REGISTRY_PORT: u16 = 8081;
 
 #[derive(Debug, Default, clap::Args)]
 pub(super) struct NetworkArgs {
@@ -81,7 +83,7 @@ impl NetworkArgs {
         let KafkaPort { listen, advertise } = chosen.unwrap_or_else(|| {
             let port = match args.ephemeral {
                 true => 0,
-                false => or_any_port(&self.listening(FIRST_KAFKA_PORT + index)),
+                false => or_any_port(&self.listening(FIRST_KAFKA_PORT + index), "Kafka clients"),
             };
             KafkaPort {
                 listen: port,
@@ -89,6 +91,18 @@ impl NetworkArgs {
             }
         });
         format!("{}@{}", self.listening(listen), self.advertised(advertise))
+    }
+
+    /// The value of `listen.registry` for the node at `index`.
+    pub fn registry_listener(&self, index: u16, args: &super::DevArgs) -> String {
+        let port = match args.ephemeral {
+            true => 0,
+            false => or_any_port(
+                &self.listening(FIRST_REGISTRY_PORT + index),
+                "the schema registry",
+            ),
+        };
+        self.listening(port).to_string()
     }
 
     /// The host that clients are told.
@@ -113,14 +127,14 @@ impl NetworkArgs {
     }
 }
 
-/// The port of `wanted`, or 0 for any free port: a developer's machine may run a Kafka broker too.
-fn or_any_port(wanted: &HostPort) -> u16 {
+/// The port of `wanted`, or 0 for any free port: a developer's machine may run a Kafka broker or a registry too.
+fn or_any_port(wanted: &HostPort, purpose: &str) -> u16 {
     let port = wanted.port;
     match TcpListener::bind(wanted.to_string()) {
         Ok(_) => port,
         Err(error) => {
             say(format_args!(
-                "warning: can't listen on port {port} for Kafka clients, using a free port instead: {error}"
+                "warning: can't listen on port {port} for {purpose}, using a free port instead: {error}"
             ));
             0
         }
@@ -135,7 +149,7 @@ mod tests {
     fn a_taken_kafka_port_gives_way_to_a_free_one() {
         let taken = TcpListener::bind((LOOPBACK, 0)).expect("a free port");
         let port = taken.local_addr().expect("bound").port();
-        assert_eq!(or_any_port(&HostPort::new(LOOPBACK, port)), 0);
+        assert_eq!(or_any_port(&HostPort::new(LOOPBACK, port), "a test"), 0);
     }
 
     #[test]

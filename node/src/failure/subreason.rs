@@ -108,6 +108,12 @@ subreasons! {
     MirrorRefused = "MIRROR_REFUSED", FailedPrecondition, InvalidArgument;
     /// A link's source is down, refuses the link, or sends what can't be read; the message says which.
     SourceUnavailable = "SOURCE_UNAVAILABLE", FailedPrecondition, InvalidArgument;
+    /// The schema registry has no such subject, version or id.
+    SchemaNotFound = "SCHEMA_NOT_FOUND", NotFound, InvalidArgument;
+    /// The schema breaks its subject's compatibility level; the message names the version, the field and the rule.
+    SchemaIncompatible = "SCHEMA_INCOMPATIBLE", FailedPrecondition, InvalidArgument;
+    /// The registry's mode, its size limit or a reference does not allow the change; the message says which.
+    SchemaRefused = "SCHEMA_REFUSED", FailedPrecondition, InvalidArgument;
 }
 
 impl Subreason {

@@ -99,6 +99,24 @@ macro_rules! with_forwarded_calls {
                     { Box::pin(core.mirrors.verify(r, context)).await?, rights request }
                 PromoteMirrors = 113, promote_mirrors(proto v1::PromoteMirrorsRequest => proto v1::PromoteMirrorsResponse)
                     { Box::pin(core.mirrors.promote(r, context)).await?, rights request }
+                ListSubjects = 120, list_subjects(proto v1::ListSubjectsRequest => proto v1::ListSubjectsResponse)
+                    { Box::pin(core.schemas.list(r, context)).await?, rights request }
+                GetSchema = 121, get_schema(proto v1::GetSchemaRequest => proto v1::GetSchemaResponse)
+                    { Box::pin(core.schemas.get(r, context)).await?, rights request }
+                FindSchema = 122, find_schema(proto v1::FindSchemaRequest => proto v1::SchemaEntry)
+                    { Box::pin(core.schemas.find(r, context)).await?, rights request }
+                RegisterSchema = 123, register_schema(proto v1::RegisterSchemaRequest => proto v1::RegisterSchemaResponse)
+                    { Box::pin(core.schemas.register(r, context)).await?, rights request }
+                CheckSchema = 124, check_schema(proto v1::CheckSchemaRequest => proto v1::CheckSchemaResponse)
+                    { Box::pin(core.schemas.check(r, context)).await?, rights request }
+                DeleteSchema = 125, delete_schema(proto v1::DeleteSchemaRequest => proto v1::DeleteSchemaResponse)
+                    { Box::pin(core.schemas.delete(r, context)).await?, rights request }
+                ConfigureSchemas = 126, configure_schemas(proto v1::ConfigureSchemasRequest => proto v1::ConfigureSchemasResponse)
+                    { Box::pin(core.schemas.configure(r, context)).await?, rights request }
+                ExportSchemas = 127, export_schemas(proto v1::ExportSchemasRequest => proto v1::ExportSchemasResponse)
+                    { Box::pin(core.schemas.export(r, context)).await?, rights request }
+                ImportSchemas = 128, import_schemas(proto v1::ImportSchemasRequest => proto v1::ImportSchemasResponse)
+                    { Box::pin(core.schemas.import(r, context)).await?, rights request }
             }
         }
     };

@@ -24,7 +24,8 @@ use axum::{
     routing::{MethodRouter, get},
     serve::IncomingStream,
 };
-use imprint_raft::seams::{BoxStream, Listener, Session};
+use futures_util::{StreamExt, stream};
+use imprint_raft::seams::{BoxStream, Listener};
 use std::{future::Future, sync::Arc, time::Duration};
 
 /// After a failed accept the next one waits this long.
@@ -123,27 +124,11 @@ pub async fn serve(
     listener: Box<dyn Listener>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) {
-    let listener = Pages(listener, Evicting::new(HTTP_CONNECTIONS));
-    let pages = pages(core).into_make_service_with_connect_info::<Principal>();
-    let served = axum::serve(listener, pages).with_graceful_shutdown(stop);
-    if let Err(error) = served.await {
-        tracing::error!(%error, "the HTTP server ended");
-    }
-}
-
-/// A listener of the network seam, as axum takes it.
-struct Pages(Box<dyn Listener>, Evicting);
-
-impl axum::serve::Listener for Pages {
-    type Io = BoxStream;
-    type Addr = Principal;
-
-    async fn accept(&mut self) -> (BoxStream, Principal) {
+    let clients = stream::unfold(listener, async |mut listener| {
         loop {
-            match self.0.accept_session().await {
+            match listener.accept_session().await {
                 Ok((stream, from, session)) => {
-                    let client = Principal::connected(from, session);
-                    return (self.1.admit(stream).await, client);
+                    return Some(((stream, Principal::connected(from, session)), listener));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "an HTTP connection could not be accepted");
@@ -151,13 +136,48 @@ impl axum::serve::Listener for Pages {
                 }
             }
         }
+    });
+    serve_clients(
+        pages(core),
+        clients.boxed(),
+        Evicting::new(HTTP_CONNECTIONS),
+        stop,
+    )
+    .await;
+}
+
+pub(super) async fn serve_clients(
+    router: Router,
+    clients: Clients,
+    limit: Evicting,
+    stop: impl Future<Output = ()> + Send + 'static,
+) {
+    let service = router.into_make_service_with_connect_info::<Principal>();
+    let served = axum::serve(Pages(clients, limit), service).with_graceful_shutdown(stop);
+    if let Err(error) = served.await {
+        tracing::error!(%error, "the HTTP server ended");
+    }
+}
+
+/// Connections of the network seam, without an end.
+type Clients = stream::BoxStream<'static, (BoxStream, Principal)>;
+
+/// The same as axum takes them.
+struct Pages(Clients, Evicting);
+
+impl axum::serve::Listener for Pages {
+    type Io = BoxStream;
+    type Addr = Principal;
+
+    async fn accept(&mut self) -> (BoxStream, Principal) {
+        match self.0.next().await {
+            Some((stream, client)) => (self.1.admit(stream).await, client),
+            None => std::future::pending().await,
+        }
     }
 
     fn local_addr(&self) -> std::io::Result<Principal> {
-        Ok(Principal::connected(
-            self.0.local_addr()?,
-            Session::default(),
-        ))
+        Ok(Principal::default())
     }
 }
 

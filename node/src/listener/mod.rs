@@ -8,3 +8,4 @@ mod evict;
 pub mod grpc;
 pub mod http;
 pub(crate) mod kafka;
+pub(crate) mod registry;

@@ -23,7 +23,7 @@ use crate::{
     core::{Core, CoreParts},
     disk_space::RoomBoard,
     formation::{Formation, FormationError, FormationParts},
-    listener::{grpc, http, kafka},
+    listener::{grpc, http, kafka, registry},
     metrics::{Metrics, RpcCollector},
     tasks::{
         collect::{NodeCollector, TierCollector},
@@ -126,6 +126,7 @@ pub struct Addresses {
 pub struct RunningNode {
     addresses: Addresses,
     kafka_addresses: Vec<(String, HostPort)>,
+    registry_address: Option<HostPort>,
     core: Arc<Core>,
     groups: Arc<Groups>,
     peers: Arc<PeerTable>,
@@ -194,6 +195,8 @@ impl Node {
         let advertised =
             |endpoint: &kafka::Endpoint| (endpoint.name.clone(), endpoint.advertised.clone());
         let kafka_addresses: Vec<_> = kafka_endpoints.iter().map(advertised).collect();
+        let (registry_address, registry) =
+            bind_registry(&settings, seams.net.as_ref()).await?.unzip();
         let formation_cell: Arc<OnceLock<Arc<Formation>>> = Arc::default();
         let versions = Arc::new(VersionBoard::new(storage.mark, config.max_version));
         let hello = hello(&config, &storage, &bound.addresses, &formation_cell);
@@ -274,7 +277,7 @@ impl Node {
         let mut servers = serve_clients(
             &config,
             &core,
-            connections,
+            Arc::clone(&connections),
             bound.clients,
             bound.http,
             &tls,
@@ -283,6 +286,15 @@ impl Node {
         for mut endpoint in kafka_endpoints {
             endpoint.socket = tls.listener(Port::Kafka, endpoint.socket, &close);
             servers.spawn(Arc::clone(&kafka).serve(endpoint, close.subscribe()));
+        }
+        if let Some(socket) = registry {
+            let socket = tls.listener(Port::Http, socket, &close);
+            servers.spawn(registry::serve(
+                Arc::clone(&core),
+                socket,
+                connections,
+                closed(&close),
+            ));
         }
         let (failed_tx, failed) = watch::channel(None);
         let mut background = spawn_tasks(&config, &settings, &seams, &storage, &core, &groups);
@@ -309,6 +321,7 @@ impl Node {
         Ok(RunningNode {
             addresses: bound.addresses,
             kafka_addresses,
+            registry_address,
             core,
             groups,
             peers,
@@ -468,6 +481,11 @@ impl RunningNode {
         &self.kafka_addresses
     }
 
+    /// Where the schema registry's HTTP API listens, if it does.
+    pub fn registry_address(&self) -> Option<&HostPort> {
+        self.registry_address.as_ref()
+    }
+
     /// What the node serves its callers with; for in-process callers and tests.
     pub fn core(&self) -> &Arc<Core> {
         &self.core
@@ -558,6 +576,17 @@ async fn bind_kafka(settings: &Settings, net: &dyn Net) -> Result<Vec<kafka::End
     Ok(endpoints)
 }
 
+async fn bind_registry(
+    settings: &Settings,
+    net: &dyn Net,
+) -> Result<Option<(HostPort, Box<dyn Listener>)>, NodeError> {
+    let Some(address) = settings.get(keys::LISTEN_REGISTRY) else {
+        return Ok(None);
+    };
+    let socket = bind(net, &address, "the schema registry").await?;
+    Ok(Some((with_port(&address, socket.as_ref()), socket)))
+}
+
 async fn bind(
     net: &dyn Net,
     address: &HostPort,
@@ -644,6 +673,11 @@ fn peer_table(
     })
 }
 
+fn closed(close: &watch::Sender<bool>) -> impl Future<Output = ()> + use<> {
+    let mut closed = close.subscribe();
+    async move { drop(closed.wait_for(|closed| *closed).await) }
+}
+
 fn serve_clients(
     config: &NodeConfig,
     core: &Arc<Core>,
@@ -655,10 +689,6 @@ fn serve_clients(
 ) -> JoinSet<()> {
     let mut servers = JoinSet::new();
     let calls = Arc::new(Semaphore::new(config.limits.max_calls));
-    let closed = || {
-        let mut closed = close.subscribe();
-        async move { drop(closed.wait_for(|closed| *closed).await) }
-    };
     for (name, listener) in clients {
         let listener = tls.listener(Port::Client, listener, close);
         let parts = grpc::ServerParts {
@@ -666,7 +696,7 @@ fn serve_clients(
             connections: Arc::clone(&connections),
             calls: Arc::clone(&calls),
         };
-        let stop = closed();
+        let stop = closed(close);
         servers.spawn(async move {
             if let Err(error) = grpc::serve(parts, &name, listener, stop).await {
                 tracing::error!(listener = %name, %error, "the gRPC server stopped");
@@ -674,6 +704,6 @@ fn serve_clients(
         });
     }
     let pages = tls.listener(Port::Http, pages, close);
-    servers.spawn(http::serve(Arc::clone(core), pages, closed()));
+    servers.spawn(http::serve(Arc::clone(core), pages, closed(close)));
     servers
 }

@@ -3,17 +3,15 @@
 use super::token::Key;
 use crate::{
     config::{Settings, keys, without_credentials},
-    object_stores::{http_url, install_tls, is_loopback},
+    http_client::{body_of, client_for, problem, roots},
+    object_stores::{http_url, is_loopback},
     tls::FileSetting,
 };
-use imprint_client::tls;
 use imprint_raft::disk::{Io, offloaded};
-use reqwest::{Certificate, Client, Url, redirect::Policy};
+use reqwest::{Client, Url};
 use serde_json::Value;
-use std::{error::Error, fmt::Display, time::Duration};
+use std::fmt::Display;
 
-/// For one document, from the DNS lookup to its last byte.
-const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_DOCUMENT_BYTES: usize = 1 << 20;
 
 pub(super) struct Fetcher {
@@ -71,7 +69,6 @@ impl Fetcher {
 
     async fn get(&self, url: &Url, io: &Io) -> Result<Value, String> {
         let client = self.client(url, io).await?;
-        let failed = |error: reqwest::Error| at(url, causes(&error.without_url()));
         let mut request = client.get(url.clone());
         if let Some(file) = &self.bearer {
             if url.scheme() != "https" && !is_loopback(url) {
@@ -80,44 +77,30 @@ impl Fetcher {
             let token = file.read(io).await.map_err(|error| error.to_string())?;
             request = request.bearer_auth(String::from_utf8_lossy(&token).trim());
         }
-        let mut response = request.send().await.map_err(failed)?;
+        let response = request
+            .send()
+            .await
+            .map_err(|error| at(url, problem(error)))?;
         if !response.status().is_success() {
             return Err(at(url, format!("answered {}", response.status())));
         }
-        let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(failed)? {
-            if body.len() + chunk.len() > MAX_DOCUMENT_BYTES {
-                return Err(at(
-                    url,
-                    format!("the answer exceeds {MAX_DOCUMENT_BYTES} bytes"),
-                ));
-            }
-            body.extend_from_slice(&chunk);
-        }
+        let body = body_of(response, MAX_DOCUMENT_BYTES)
+            .await
+            .map_err(|problem| at(url, problem))?;
         serde_json::from_slice(&body).map_err(|error| at(url, format!("is not JSON: {error}")))
     }
 
     /// A new one each time, so that it follows the CA file.
     async fn client(&self, url: &Url, io: &Io) -> Result<Client, String> {
-        install_tls();
-        let mut builder = Client::builder().timeout(TIMEOUT).redirect(Policy::none());
-        if is_loopback(url) {
-            builder = builder.no_proxy();
-        }
+        let mut given = None;
         if let Some(ca) = &self.ca {
             let pem = ca.read(io).await.map_err(|error| error.to_string())?;
-            let roots = tls::certificates(&pem).map_err(|error| ca.error(error).to_string())?;
-            builder =
-                builder.tls_certs_only(roots.iter().flat_map(|der| Certificate::from_der(der)));
-        } else if url.scheme() == "http" {
-            // The system need not have any CAs then.
-            builder = builder.tls_certs_only([]);
+            given = Some(roots(&pem).map_err(|error| ca.error(error).to_string())?);
         }
-        // It may read the system's CAs.
-        let built = offloaded(io, move || builder.build()).await;
-        built
+        let url = url.clone();
+        offloaded(io, move || client_for(&url, given))
+            .await
             .map_err(|error| error.to_string())?
-            .map_err(|error| causes(&error))
     }
 }
 
@@ -128,11 +111,6 @@ fn parse(text: &str) -> Result<Url, String> {
 /// A problem at a URL, for the log.
 fn at(url: &Url, problem: impl Display) -> String {
     format!("{}: {problem}", without_credentials(url.as_str()))
-}
-
-fn causes(error: &(dyn Error + 'static)) -> String {
-    let chain = std::iter::successors(Some(error), |&error| error.source());
-    Vec::from_iter(chain.map(ToString::to_string)).join(": ")
 }
 
 #[cfg(test)]

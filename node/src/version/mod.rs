@@ -129,6 +129,7 @@ pub(crate) const RECORD_TIME_SEEK: &str = "record-time-seek";
 pub(crate) const BUCKET_CUSTODY: &str = "bucket-custody";
 /// Links copy topics and group offsets from another cluster.
 pub(crate) const MIRRORING: &str = "mirroring";
+pub(crate) const SCHEMA_REGISTRY: &str = "schema-registry";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -335,6 +336,12 @@ pub const FEATURES: &[Feature] = &[
         since: 5,
         always: true,
         about: "links copy topics from another cluster with the same offsets",
+    },
+    Feature {
+        name: SCHEMA_REGISTRY,
+        since: 5,
+        always: true,
+        about: "the schema registry",
     },
 ];
 

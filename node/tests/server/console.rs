@@ -29,6 +29,13 @@ fn body_for(path: &str) -> Option<Value> {
         "reset-group" => {
             json!({ "group": "x", "topic": "x", "partition": null, "to": "end", "dry_run": false })
         }
+        "update-topic" => {
+            json!({ "name": "x", "set": { "retention_ms": "1d" }, "unset": [], "dry_run": true })
+        }
+        "delete-topic" | "delete-group" => json!({ "name": "x" }),
+        "grant" | "revoke" => {
+            json!({ "who": "x", "deny": false, "right": "read", "resource": "topic", "name": "x", "prefix": false, "host": "*", "kafka": false })
+        }
         _ => return None,
     })
 }
@@ -54,7 +61,18 @@ async fn send(broker: &Broker, target: &str, headers: &str, body: Option<Value>)
     (head[9..12].parse().unwrap(), body.to_owned())
 }
 
-async fn api(broker: &Broker, target: &str) -> (u16, Value) {
+pub async fn post(broker: &Broker, name: &str, body: Value) -> (u16, Value) {
+    let (status, body) = send(
+        broker,
+        &format!("/console/api/{name}"),
+        OWN_HEADERS,
+        Some(body),
+    )
+    .await;
+    (status, serde_json::from_str(&body).unwrap())
+}
+
+pub async fn api(broker: &Broker, target: &str) -> (u16, Value) {
     let (status, body) = request(broker, &format!("/console/api/{target}"), OWN_HEADERS).await;
     (status, serde_json::from_str(&body).unwrap())
 }

@@ -106,7 +106,15 @@ fn cycles(mut edges: Edges) -> Edges {
 #[test]
 fn no_product_crate_has_a_cycle_between_top_level_modules() {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let found = ["proto", "raft", "client", "node", "node/mirror"].map(|name| {
+    let found = [
+        "proto",
+        "raft",
+        "client",
+        "node",
+        "node/mirror",
+        "node/schemas",
+    ]
+    .map(|name| {
         let edges = dependencies(&workspace.join(name).join("src"));
         assert!(!edges.is_empty(), "no dependency was found in {name}");
         (name, cycles(edges))

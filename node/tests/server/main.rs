@@ -15,6 +15,7 @@ mod layering;
 mod names;
 mod queues;
 mod readiness;
+mod registry;
 mod rust_client;
 mod stock_clients;
 mod streams;

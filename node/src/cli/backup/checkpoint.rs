@@ -4,6 +4,7 @@
 //! 2. Wait for the markers of the transactions that are committed, since a commit is acknowledged before them.
 //! 3. Take the first checkpoint.
 //! 4. Repeat 2 and 3, so that a transaction with one marker in the first checkpoint has all of them in the second.
+//! 5. Read the schemas. A record's schema was registered before the record was written.
 //!
 //! The [generations](super::generations) are listed before all this. So a transaction whose marker compaction has removed has its
 //! other markers in the first checkpoint, and every message that superseded another is in the backup.
@@ -80,6 +81,7 @@ pub async fn take(client: &Client, lacks: &mut Lacks) -> Result<(Manifest, u64),
             }
         }
     }
+    let schemas = lacks.or_default("the schema registry", super::schemas::export(client).await)?;
     let manifest = Manifest {
         format: PLAIN_FORMAT,
         cluster_id: checkpoint.cluster_id,
@@ -87,6 +89,7 @@ pub async fn take(client: &Client, lacks: &mut Lacks) -> Result<(Manifest, u64),
         next_producer_id: checkpoint.next_producer_id,
         users_base64: STANDARD.encode(checkpoint.users),
         group_configs_base64: STANDARD.encode(checkpoint.group_configs),
+        schemas_base64: STANDARD.encode(prost::Message::encode_to_vec(&schemas)),
         topics: topics.into_values().collect(),
         lacks: Vec::new(),
     };

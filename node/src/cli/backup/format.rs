@@ -14,6 +14,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub const PLAIN_FORMAT: u32 = 1;
 /// Adds packed batches, generations and share groups.
 const PACKED_FORMAT: u32 = 2;
+/// Adds the schema registry.
+const SCHEMAS_FORMAT: u32 = 3;
 pub const DATA: &str = "data";
 pub const MANIFESTS: &str = "manifests";
 /// Has the manifests of backups that lack something. Older releases do not look there.
@@ -35,7 +37,7 @@ pub enum Damage {
     #[error("the file's content does not match its name")]
     Name,
     #[error(
-        "the backup has format {0}, and this release reads formats {PLAIN_FORMAT} to {PACKED_FORMAT}"
+        "the backup has format {0}, and this release reads formats {PLAIN_FORMAT} to {SCHEMAS_FORMAT}"
     )]
     Format(u32),
     #[error("the chunks of partition id {0} do not cover its offsets")]
@@ -59,6 +61,9 @@ pub struct Manifest {
     pub users_base64: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub group_configs_base64: String,
+    /// See [`super::schemas`].
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub schemas_base64: String,
     pub topics: Vec<Topic>,
     /// What could not be read, each with the reason. A partition that was not copied is empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -201,6 +206,7 @@ impl Manifest {
         let needs_format_2 = self.chunks().any(|c| c.packed || c.generation > 0)
             || offsets.any(|one| !one.queue_base64.is_empty());
         self.format = match needs_format_2 {
+            _ if !self.schemas_base64.is_empty() => SCHEMAS_FORMAT,
             true => PACKED_FORMAT,
             false => PLAIN_FORMAT,
         };
@@ -224,7 +230,7 @@ impl Manifest {
         }
         check_digest(bytes, id.digest)?;
         let AnyFormat { format } = serde_json::from_slice(bytes)?;
-        if !(PLAIN_FORMAT..=PACKED_FORMAT).contains(&format) {
+        if !(PLAIN_FORMAT..=SCHEMAS_FORMAT).contains(&format) {
             return Err(Damage::Format(format));
         }
         let manifest: Self = serde_json::from_slice(bytes)?;
@@ -371,7 +377,7 @@ mod tests {
 
     #[test]
     fn a_later_format_is_named_whatever_its_fields() {
-        let bytes = br#"{"format": 3}"#;
+        let bytes = br#"{"format": 4}"#;
         let id = BackupId {
             time: Timestamp::UNIX_EPOCH,
             digest: xxh3_64(bytes),
@@ -380,7 +386,7 @@ mod tests {
         assert_eq!(BackupId::from_path(&id.path()), Some(id));
         assert!(matches!(
             Manifest::decode(id, bytes),
-            Err(Damage::Format(3))
+            Err(Damage::Format(4))
         ));
         assert!(matches!(
             Manifest::decode(id, b"{}"),

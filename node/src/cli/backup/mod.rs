@@ -13,6 +13,7 @@ mod lacks;
 mod meter;
 pub mod restore;
 mod restore_topic;
+mod schemas;
 mod store;
 mod transactions;
 mod verify;
@@ -344,7 +345,7 @@ fn too_old(error: CliError) -> CliError {
     match error {
         CliError::Call(error) if error.code() == Code::Unimplemented => {
             CliError::Unusable(format!(
-                "the cluster at {} has a node whose release has no backups: upgrade every node first",
+                "the cluster at {} has a node whose release has no backups, or no schema registry: upgrade every node first",
                 error.server()
             ))
         }

@@ -5,6 +5,7 @@ use super::{
     format::{BackupId, Manifest, Topic},
     meter::Meter,
     restore_topic::{self, TopicArgs},
+    schemas::Saved,
     store::{Mode, Store, StoreArgs},
     summary, too_old,
     verify::{Verified, verify},
@@ -75,13 +76,19 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
         output::say(&format!("warning: backup {id} lacks {lack}"));
     }
     let (mut value, text) = summary(id, &manifest);
+    let schemas = Saved::of(&manifest)?;
     if args.verify {
         verify(&store, &manifest, u64::MAX).await?;
         return output::document(context.format, &value, || format!("verified {text}\n"));
     }
 
     adjust(&mut manifest, &args);
-    if args.one.topic.is_some() {
+    if let Some(topic) = &args.one.topic {
+        if let Some(schemas) = &schemas
+            && let Some(warning) = schemas.warning_for(&context.client, topic).await
+        {
+            output::say(&format!("warning: {warning}"));
+        }
         let restore = restore_topic::run(context, &store, (id, manifest), args.one, args.max_rate);
         return Box::pin(restore).await;
     }
@@ -97,6 +104,11 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
     if !plan.resumed {
         check_space(context, &manifest, plan.max_replication).await?;
     }
+    // They are restored before the topics, so an interrupted restore has them.
+    let schemas = schemas.filter(|_| !plan.resumed);
+    if let Some(schemas) = &schemas {
+        schemas.check_fits(&context.client).await?;
+    }
     let verified = verify(&store, &manifest, u64::MAX).await?;
     check_batch_limit(context, verified.largest_batch).await?;
     let mut warnings = warnings(&manifest, &plan, &verified);
@@ -105,6 +117,11 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
         output::say(&format!("warning: {warning}"));
     }
 
+    if let Some(schemas) = &schemas {
+        Box::pin(schemas.restore(&context.client))
+            .await
+            .map_err(too_old)?;
+    }
     begin.dry_run = false;
     // A topic that was restored on its own may have another cluster's ids.
     begin.first_producer_id = begin.first_producer_id.max(verified.next_producer_id);

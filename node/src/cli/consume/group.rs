@@ -218,7 +218,7 @@ async fn copy(
         for message in &batch {
             let handled = match &mut handler {
                 Some(handler) => handler.handle(message, reader.lost(), out).await?,
-                None => write(style, message, out).map(Ok)?,
+                None => write(style, message, out).await.map(Ok)?,
             };
             if let Err(why) = handled {
                 warn_of_failure(args, message, &why);
@@ -249,13 +249,15 @@ fn warn_of_failure(args: &ConsumeArgs, message: &Received, why: &Failure) {
     ));
 }
 
-fn write(style: &Style, message: &Received, out: &mut impl Write) -> std::io::Result<()> {
+async fn write(style: &Style, message: &Received, out: &mut impl Write) -> Result<(), CliError> {
     let TopicPartition { topic, partition } = &message.partition;
     let more = [
         ("deliveries", message.deliveries.into()),
         ("generation", message.generation),
     ];
-    style.write(out, (topic, *partition), &message.record(), &more)
+    style
+        .write(out, (topic, *partition), &message.record(), &more)
+        .await
 }
 
 /// The next messages; `None` when the group has read everything up to `ends`.

@@ -6,6 +6,7 @@
 //! `group` is the same as a member of a group, `queue` as a worker of a queue, `write` how a message is
 //! written, `range` where reading ends.
 
+mod decode;
 mod exec;
 mod group;
 mod job;
@@ -22,7 +23,7 @@ use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream::SelectAll
 use imprint_client::{ConsumeError, ConsumerOptions, Fetched, ReadOptions};
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{BufWriter, Write};
 use std::ops::ControlFlow;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -49,7 +50,7 @@ pub async fn run(context: &Context, mut args: ConsumeArgs) -> Result<(), CliErro
         Some(_) if context.format_is_wish => Format::Table,
         _ => context.streaming_format()?,
     };
-    let style = Style::of(format, &args)?;
+    let style = Style::of(&context.client, format, &args)?;
     let mut out = output::bulk_stdout()?;
     end_when_stuck();
     let ended = match (&args.group, &args.queue) {
@@ -110,7 +111,10 @@ async fn copy(
         if fetched.skipped > 0 {
             say(&skipped_line(topic, &fetched));
         }
-        if write_all(style, topic, &fetched, &mut left, out)?.is_break() {
+        if write_all(style, topic, &fetched, &mut left, out)
+            .await?
+            .is_break()
+        {
             return Ok(());
         }
     }
@@ -239,15 +243,17 @@ async fn next<T>(
     Ok(fetched.transpose()?)
 }
 
-fn write_all(
+async fn write_all(
     style: &Style,
     topic: &str,
     fetched: &Fetched,
     left: &mut u64,
     out: &mut BufWriter<File>,
-) -> io::Result<ControlFlow<()>> {
+) -> Result<ControlFlow<()>, CliError> {
     for record in fetched.records() {
-        style.write(out, (topic, fetched.partition), &record, &[])?;
+        style
+            .write(out, (topic, fetched.partition), &record, &[])
+            .await?;
         *left -= 1;
         if *left == 0 {
             return Ok(ControlFlow::Break(()));

@@ -162,7 +162,9 @@ impl Session<'_> {
         for job in &jobs {
             let TopicPartition { topic, partition } = &job.partition;
             let more = [("deliveries", job.deliveries.into())];
-            style.write(out, (topic, *partition), &job.record(), &more)?;
+            style
+                .write(out, (topic, *partition), &job.record(), &more)
+                .await?;
         }
         out.flush()?;
         self.acknowledge(jobs, Verdict::Accept).await;

@@ -1,16 +1,27 @@
 //! How a message is written: its payload, a template, or JSON.
 
-use super::super::args::{ConsumeArgs, Format};
-use super::super::exit::CliError;
-use super::super::template::Template;
-use crate::cli::json::record_value;
-use crate::cli::output::write_data;
-use imprint_client::Record;
+use super::decode::Decoder;
+use crate::cli::{
+    args::{ConsumeArgs, Format},
+    exit::CliError,
+    json::record_value,
+    output::write_data,
+    schema::Registry,
+    template::Template,
+};
+use crate::schema_codecs::Parts;
+use imprint_client::{Client, Record};
+use serde_json::Value;
 use std::io::{self, Write};
+use tokio::sync::Mutex;
 
 /// How a message is written.
-#[derive(Debug)]
-pub(super) enum Style {
+pub(super) struct Style {
+    form: Form,
+    decoder: Option<Mutex<Decoder>>,
+}
+
+enum Form {
     /// Payload and delimiter.
     Plain(Vec<u8>),
     Template(Template),
@@ -19,41 +30,88 @@ pub(super) enum Style {
 
 impl Style {
     /// What the arguments ask for.
-    pub fn of(format: Format, args: &ConsumeArgs) -> Result<Style, CliError> {
-        match (&args.format, format) {
+    pub fn of(client: &Client, format: Format, args: &ConsumeArgs) -> Result<Style, CliError> {
+        let form = match (&args.format, format) {
             (Some(_), Format::Json) => Err(CliError::Usage(
                 "-f and -o json cannot be used together".to_owned(),
             )),
             (Some(text), _) => Template::parse(text)
-                .map(Style::Template)
+                .map(Form::Template)
                 .map_err(CliError::Usage),
-            (None, Format::Json) => Ok(Style::Json),
-            (None, _) => Ok(Style::Plain(args.delimiter.0.clone())),
-        }
+            (None, Format::Json) => Ok(Form::Json),
+            (None, _) => Ok(Form::Plain(args.delimiter.0.clone())),
+        };
+        let decodes = args.decode || args.registry.registry_url.is_some();
+        let registry = decodes
+            .then(|| Registry::of(client, &args.registry))
+            .transpose()?;
+        Ok(Style {
+            form: form?,
+            decoder: registry.map(|registry| Mutex::new(Decoder::new(registry))),
+        })
     }
 
-    /// Writes a message. `more` are fields that only JSON shows.
-    pub fn write(
+    /// Writes a message, whole or not at all if it is cancelled. `more` are fields that only JSON shows.
+    pub async fn write(
         &self,
         out: &mut impl Write,
-        (topic, partition): (&str, u32),
+        place: (&str, u32),
         record: &Record<'_>,
         more: &[(&str, u64)],
-    ) -> io::Result<()> {
-        match self {
-            Style::Plain(delimiter) => {
-                write_data(out, record.payload())?;
-                out.write_all(delimiter)
+    ) -> Result<(), CliError> {
+        let parts = match &self.decoder {
+            Some(decoder) => {
+                let wanted = [!matches!(self.form, Form::Plain(_)), true];
+                Box::pin(async { decoder.lock().await.decode(place, record, wanted).await }).await?
             }
-            Style::Template(template) => template.write(out, topic, partition, record),
-            Style::Json => {
-                let mut value = record_value(topic, partition, record);
+            None => Parts::default(),
+        };
+        let json = |at: usize| {
+            parts[at]
+                .iter()
+                .flatten()
+                .next()
+                .map(|decoded| decoded.json.as_bytes())
+        };
+        let (key, payload) = (
+            json(0).or(record.key()),
+            json(1).unwrap_or(record.payload()),
+        );
+        match &self.form {
+            Form::Plain(delimiter) => {
+                write_data(out, payload).and_then(|()| out.write_all(delimiter))?
+            }
+            Form::Template(template) => template.write(out, place, record, (key, payload))?,
+            Form::Json => {
+                let mut value = record_value(place.0, place.1, record);
                 for (name, number) in more {
                     value[*name] = (*number).into();
                 }
-                write_data(out, &serde_json::to_vec(&value)?)?;
-                out.write_all(b"\n")
+                write_json(out, value, &parts)?;
             }
         }
+        Ok(())
     }
+}
+
+/// Decoded parts are copied in as text, which keeps the order of their fields and their large numbers.
+fn write_json(out: &mut impl Write, mut value: Value, parts: &Parts) -> io::Result<()> {
+    let mut decoded = String::new();
+    for (name, part) in ["key", "payload"].into_iter().zip(parts) {
+        match (part, &mut value) {
+            (Some(Ok(part)), Value::Object(fields)) => {
+                fields.retain(|field, _| field.strip_suffix("_base64").unwrap_or(field) != name);
+                decoded += &format!(
+                    r#","{name}_schema_id":{},"{name}":{}"#,
+                    part.codec.id, part.json
+                );
+            }
+            (Some(Err(why)), value) => value[format!("{name}_error")] = why.as_str().into(),
+            _ => {}
+        }
+    }
+    let mut line = serde_json::to_vec(&value)?;
+    line.splice(line.len() - 1..line.len() - 1, decoded.bytes());
+    write_data(out, &line)?;
+    out.write_all(b"\n")
 }

@@ -39,6 +39,8 @@ keys! {
         "Listen address for other nodes. Default: port 7461 on 0.0.0.0 if advertise.peer is not a loopback address, otherwise on 127.0.0.1.";
     LISTEN_HTTP: Option<HostPort> = "listen.http", ADDRESS, "",
         "Listen address for the console, /metrics, /livez and /readyz. Default: port 7462 on the host of listen.client. Port 0 chooses a free one.";
+    LISTEN_REGISTRY: Option<HostPort> = "listen.registry", ADDRESS, "",
+        "Listen address for the schema registry's HTTP API, usually port 8081. It has the TLS and logins of listen.http. Default: none.";
 
     ADVERTISE_CLIENT: Option<HostPort> = "advertise.client", ADDRESS, "",
         "Address advertised to clients. Default: listen.client; a wildcard such as 0.0.0.0 is refused.";
@@ -294,9 +296,15 @@ keys! {
     CONSOLE_MESSAGES: bool = "console.messages", BOOLEAN, "false",
         "Whether the console shows messages. Without auth.required, anyone who reaches the HTTP port can then read them.";
     CONSOLE_ACTIONS: bool = "console.actions", BOOLEAN, "false",
-        "Whether the console creates topics, produces messages and resets consumer groups. Without auth.required, anyone who reaches the HTTP port can then do so.";
+        "Whether the console produces messages, and changes topics, consumer groups and rights. Without auth.required, anyone who reaches the HTTP port can then do so.";
     CONSOLE_HOSTS: Option<String> = "console.hosts", TEXT, "",
-        "Comma-separated host names, without ports, at which the console answers besides localhost and IP addresses. Guards against DNS rebinding; ignored with auth.required.";
+        "Comma-separated host names, without ports, at which the console and the schema registry answer besides localhost and IP addresses. Guards against DNS rebinding; ignored with auth.required.";
+    CONSOLE_REGISTRY_URL: Option<String> = "console.registry_url", TEXT, "",
+        "URL of another schema registry, with which the console decodes and encodes records. Default: the cluster's own.";
+    CONSOLE_REGISTRY_CREDENTIALS_FILE: Option<String> = "console.registry_credentials_file", TEXT, "",
+        "File with USER:PASSWORD or a bearer token for console.registry_url.";
+    CONSOLE_REGISTRY_CA: Option<String> = "console.registry_ca", TEXT, "",
+        "PEM file with the CAs of the HTTPS certificate of console.registry_url. Default: the system's.";
 
     SHUTDOWN_GRACE: Duration = "shutdown.grace", duration(0, 600 * SECOND), "10s",
         "How long calls in flight may take to finish at shutdown.";

@@ -116,6 +116,17 @@ impl Access {
             .map_err(|failure| self.audit.refused(principal, failure))
     }
 
+    /// Logs a failure that is a refusal for lack of rights, and returns it.
+    pub fn logged(&self, context: &CallContext, failure: Failure) -> Failure {
+        match context
+            .principal()
+            .filter(|_| failure.subreason() == Some(Subreason::PermissionDenied))
+        {
+            Some(principal) => self.audit.refused(principal, failure),
+            None => failure,
+        }
+    }
+
     /// Whether the caller has a right. For filtering lists: nothing is logged.
     pub fn may(&self, context: &CallContext, right: Right, resource: Resource<'_>) -> bool {
         context

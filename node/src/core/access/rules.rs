@@ -3,9 +3,12 @@
 use crate::access::{
     AuthMethod, Principal,
     Resource::{
-        self, Backup, Cluster, Everything, Group, Topic, TransactionalId, Users, WholeTopic,
+        self, Backup, Cluster, Everything, Group, Subject, Topic, TransactionalId, Users,
+        WholeTopic,
     },
-    Right::{self, Admin, Alter, AlterConfigs, Create, Describe, DescribeConfigs, Read, Write},
+    Right::{
+        self, Admin, Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, Read, Write,
+    },
     bindings,
     rights::describe,
     users::MAX_ACLS_PER_USER,
@@ -136,6 +139,38 @@ pub(crate) fn to_configure_queue(request: &v1::ConfigureQueueRequest) -> Vec<Nee
     let mut needs = vec![(AlterConfigs, Group(&request.group))];
     needs.extend(dead_letters.map(|topic| (Write, Topic(topic))));
     needs
+}
+
+/// A permanent deletion makes records unreadable, whichever topic has them.
+pub(crate) fn to_delete_schema(request: &v1::DeleteSchemaRequest) -> Vec<Need<'_>> {
+    match request.permanent {
+        true => OWNER.into(),
+        false => vec![(Delete, Subject(&request.subject))],
+    }
+}
+
+pub(crate) fn to_configure_schemas(config: Option<&v1::SchemaConfig>) -> Vec<Need<'_>> {
+    match config.and_then(|config| named(&config.subject)) {
+        Some(subject) => vec![(AlterConfigs, Subject(subject))],
+        None => OWNER.into(),
+    }
+}
+
+/// They leave out the schemas' texts.
+pub(crate) fn import_audit_lines(request: &v1::ImportSchemasRequest) -> Vec<String> {
+    let versions = request
+        .entries
+        .iter()
+        .flat_map(|entry| &entry.version)
+        .map(|one| format!("Import{one:?}"));
+    let configs = request.configs.iter().map(|one| format!("Import{one:?}"));
+    let ids =
+        (request.next_id > 0).then(|| format!("ImportSchemas {{ next_id: {} }}", request.next_id));
+    versions
+        .chain(configs)
+        .chain(ids)
+        .take(MAX_ACLS_PER_USER)
+        .collect()
 }
 
 pub(crate) fn named(name: &str) -> Option<&str> {

@@ -2,7 +2,7 @@
 
 use crate::{
     access::{Resource, Right},
-    controller::{ControllerState, Verdict},
+    controller::{ControllerState, Verdict, settings::Settings},
     core::{Core, control::refusal},
     failure::Failure,
     request_context::CallContext,
@@ -10,17 +10,17 @@ use crate::{
 use imprint_proto::v1;
 
 impl Core {
-    /// Whether [`Core::update_topic`] would succeed.
+    /// Whether [`Core::update_topic`] would succeed, and the settings after it.
     pub(crate) async fn check_update_topic(
         &self,
         request: v1::UpdateTopicRequest,
         context: &CallContext,
-    ) -> Result<(), Failure> {
+    ) -> Result<Settings, Failure> {
         self.authorize(context, Right::AlterConfigs, Resource::Topic(&request.name))?;
         let command = self.admin.update_command(request, context).await?;
         let answer = ControllerState::clone(&self.controller()).apply(command);
         match answer.verdict {
-            Verdict::Done => Ok(()),
+            Verdict::Done => Ok(answer.topic.map(|topic| topic.settings).unwrap_or_default()),
             _ => Err(refusal(answer)),
         }
     }

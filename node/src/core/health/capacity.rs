@@ -8,10 +8,11 @@ use crate::{
     access::users::{MAX_ACLS, MAX_TOKENS, MAX_USERS},
     config::keys,
     consumer_groups::pending::MAX_PENDING_BYTES,
-    controller::{GROUPS_TOPIC, QUEUES_TOPIC, TRANSACTIONS_TOPIC},
+    controller::{GROUPS_TOPIC, QUEUES_TOPIC, SCHEMAS_TOPIC, TRANSACTIONS_TOPIC},
     core::routing::lookup::partitions_of,
     metrics::StreamKind,
     queues::QueuesState,
+    schemas::{MAX_STATE_BYTES, SchemasState},
     transactions::TransactionsState,
 };
 use imprint_proto::{ids::GroupId, limits::MAX_PRODUCER_NAMES};
@@ -60,6 +61,7 @@ impl Health {
         let mut all = self.group_capacities();
         all.extend(self.transaction_capacities());
         all.push(self.queue_capacity());
+        all.push(self.schema_capacity());
         all.push(self.producer_capacity());
         all.extend(self.controller_capacities());
         all.extend(self.client_capacities());
@@ -187,6 +189,21 @@ impl Health {
             QUEUE_STATE,
             shards.map(|shard| (shard.read(QueuesState::bytes), limit)),
             "delete unused share groups or raise queues.max_state_bytes",
+        )
+    }
+
+    fn schema_capacity(&self) -> Option<Capacity> {
+        let logs = self.local_partitions(SCHEMAS_TOPIC).into_iter();
+        let bytes = logs.map(|log| {
+            self.shards
+                .hosted
+                .of::<SchemasState>(log)
+                .read(SchemasState::bytes)
+        });
+        fullest(
+            "schema_bytes",
+            bytes.map(|used| (used, MAX_STATE_BYTES)),
+            "delete unused subjects permanently",
         )
     }
 

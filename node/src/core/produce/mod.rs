@@ -13,7 +13,7 @@ mod producers;
 mod records;
 mod retries;
 mod stream;
-mod text;
+pub(super) mod text;
 mod unary;
 
 use super::{

@@ -14,6 +14,17 @@ use imprint_proto::{
     },
     v1,
 };
+use std::collections::HashMap;
+
+/// A message that the node puts into a batch for its client.
+#[derive(Clone, Copy)]
+pub(crate) struct Draft<'a> {
+    /// Empty for none.
+    pub key: &'a [u8],
+    pub payload: &'a [u8],
+    pub headers: &'a HashMap<String, String>,
+    pub tombstone: bool,
+}
 
 impl Produce {
     /// Appends messages given as text, as one batch.
@@ -22,7 +33,12 @@ impl Produce {
         request: v1::SendTextRequest,
         context: &CallContext,
     ) -> Result<v1::SendResponse, Failure> {
-        let batch = self.build(&request.messages)?;
+        let batch = self.build(request.messages.iter().map(|message| Draft {
+            key: message.key.as_bytes(),
+            payload: message.text.as_bytes(),
+            headers: &message.headers,
+            tombstone: message.tombstone,
+        }))?;
         let partition = self.partition_of(&request, context).await?;
         let request = v1::SendRequest {
             topic: request.topic,
@@ -63,7 +79,10 @@ impl Produce {
         Ok(chosen.unwrap_or_default())
     }
 
-    fn build(&self, messages: &[v1::TextMessage]) -> Result<Bytes, Failure> {
+    pub(in crate::core) fn build<'a>(
+        &self,
+        messages: impl IntoIterator<Item = Draft<'a>>,
+    ) -> Result<Bytes, Failure> {
         let mut builder = BatchBuilder::new(self.node.batch_limits());
         let now = self.clock.now_micros();
         for message in messages {
@@ -79,7 +98,7 @@ impl Produce {
                 _ => "",
             });
             if message.tombstone {
-                if !message.text.is_empty() {
+                if !message.payload.is_empty() {
                     return Err(Failure::invalid(
                         "messages",
                         "a tombstone cannot have a text",
@@ -88,13 +107,13 @@ impl Produce {
                 headers.insert(0, NewMessage::tombstone_header());
             }
             if !message.key.is_empty() {
-                let key = HeaderValue::Raw(message.key.as_bytes());
+                let key = HeaderValue::Raw(message.key);
                 headers.insert(0, UserHeader::new(KEY_HEADER, key));
             }
             let message = Message {
                 id: u128::from_le_bytes(id),
                 origin_timestamp_us: now,
-                payload: message.text.as_bytes(),
+                payload: message.payload,
                 headers: &headers,
             };
             builder.push(message).map_err(|e| build_failure(&e))?;

@@ -6,6 +6,7 @@ use crate::{
     core::{Core, coordinator, queues, transactions},
     queues::QueuesState,
     replicated::{ShardMachine, Shards, StateMachine},
+    schemas::SchemasState,
     transactions::TransactionsState,
 };
 use futures_util::future::BoxFuture;
@@ -13,7 +14,7 @@ use imprint_proto::ids::GroupId;
 use imprint_raft::consensus::Machine;
 use std::sync::Arc;
 
-pub(crate) const INTERNAL_TOPICS: [InternalTopic; 3] = [
+pub(crate) const INTERNAL_TOPICS: [InternalTopic; 4] = [
     InternalTopic::of::<GroupsState>(|core, config| {
         let service = Arc::clone(&core.coordinator);
         Box::pin(coordinator::driver::run(
@@ -23,6 +24,7 @@ pub(crate) const INTERNAL_TOPICS: [InternalTopic; 3] = [
     }),
     InternalTopic::of::<TransactionsState>(|core, _| Box::pin(transactions::driver::run(core))),
     InternalTopic::of::<QueuesState>(|core, _| Box::pin(queues::driver::run(&core.queues))),
+    InternalTopic::of::<SchemasState>(|_, _| Box::pin(async {})),
 ];
 
 /// A topic whose partitions have a state machine.

@@ -8,9 +8,7 @@ use crate::{
     failure::Failure,
     request_context::CallContext,
 };
-use imprint_client::Partitioner;
 use imprint_proto::v1::{self, position::At};
-use prost::Message;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -19,22 +17,31 @@ pub(super) fn is_enabled(core: &Core) -> bool {
     core.node.settings.get(keys::CONSOLE_ACTIONS)
 }
 
+pub(super) fn check_enabled(core: &Core) -> Result<(), Failure> {
+    match is_enabled(core) {
+        true => Ok(()),
+        false => Err(forbidden(
+            "actions are off on this node: see the setting console.actions",
+        )),
+    }
+}
+
+pub(super) fn may_delete_group(core: &Core, group: &str, context: &CallContext) -> bool {
+    core.may(context, Right::Delete, Resource::Group(group))
+}
+
 pub(super) fn may_reset(core: &Core, group: &str, context: &CallContext) -> bool {
     core.may(context, Right::Read, Resource::Group(group))
 }
 
 /// `detail` is the audit line of a request that has none.
-async fn act<R: Unary>(
+pub(super) async fn act<R: Unary>(
     core: &Core,
     request: R,
     detail: Option<String>,
     context: &CallContext,
 ) -> Result<R::Response, Failure> {
-    if !is_enabled(core) {
-        return Err(forbidden(
-            "actions are off on this node: see the setting console.actions",
-        ));
-    }
+    check_enabled(core)?;
     let action = core.node.access.audit_always(&request, detail, context)?;
     let context = within(super::TIMEOUT + request.wait(), context);
     let result = core.call(request, &context).await;
@@ -64,83 +71,6 @@ pub(super) async fn create_topic(
     };
     act(core, request, None, context).await?;
     Ok(json!({}))
-}
-
-#[derive(Deserialize)]
-pub(super) struct NewMessage {
-    topic: String,
-    /// Unless a hash of the key chooses it.
-    partition: u32,
-    /// A name in `Partitioner::NAMED`.
-    #[serde(default)]
-    key_hash: Option<String>,
-    key: String,
-    /// Null for a tombstone.
-    value: Option<String>,
-    headers: BTreeMap<String, String>,
-}
-
-async fn get_topic(
-    core: &Core,
-    name: &str,
-    detect_key_hash: bool,
-    context: &CallContext,
-) -> Result<v1::GetTopicResponse, Failure> {
-    let name = name.to_owned();
-    let request = v1::GetTopicRequest {
-        name,
-        detect_key_hash,
-    };
-    core.call(request, context).await
-}
-
-/// The hash that the form for a new message preselects.
-pub(super) async fn key_hash(
-    core: &Core,
-    topic: super::Named,
-    context: &CallContext,
-) -> Result<Value, Failure> {
-    let found = get_topic(core, &topic.name, true, context).await?;
-    Ok(json!({ "key_hash": found.key_hash }))
-}
-
-pub(super) async fn produce(
-    core: &Core,
-    new: NewMessage,
-    context: &CallContext,
-) -> Result<Value, Failure> {
-    let partition = match &new.key_hash {
-        Some(name) => {
-            let mut named = Partitioner::NAMED.iter();
-            let hash = named.find(|(known, _)| known == name);
-            let (_, hash) = hash.ok_or_else(|| Failure::invalid("key_hash", "is unknown"))?;
-            let topic = get_topic(core, &new.topic, false, context).await?.topic;
-            let count = topic.map_or(0, |topic| topic.partitions.len());
-            hash.partition(new.key.as_bytes(), count as u32)
-        }
-        None => new.partition,
-    };
-    let message = v1::TextMessage {
-        key: new.key,
-        tombstone: new.value.is_none(),
-        text: new.value.unwrap_or_default(),
-        headers: new.headers.into_iter().collect(),
-    };
-    // The message itself must stay out of the log.
-    let detail = format!(
-        "Produce {{ topic: {:?}, bytes: {}, tombstone: {} }}",
-        new.topic,
-        message.encoded_len(),
-        message.tombstone
-    );
-    let request = v1::SendTextRequest {
-        topic: new.topic,
-        partition,
-        messages: vec![message],
-        exact_partition: true,
-    };
-    let sent = act(core, request, Some(detail), context).await?;
-    Ok(json!({ "partition": sent.partition, "offset": sent.base_offset.to_string() }))
 }
 
 #[derive(Deserialize)]

@@ -48,6 +48,7 @@ pub(super) async fn describe(
         "generation": group.generation,
         "coordinator": group.coordinator_node.to_string(),
         "may_reset": super::actions::may_reset(core, &group.group, context),
+        "may_delete": super::actions::may_delete_group(core, &group.group, context),
         "kafka_state": group.kafka_state,
         "members": members(&group.members),
         "partitions": Value::from_iter(partitions),
@@ -88,6 +89,7 @@ async fn describe_queue(
     Ok(json!({
         "queue": true,
         "may_reset": super::actions::may_reset(core, &queue.group, context),
+        "may_delete": super::actions::may_delete_group(core, &queue.group, context),
         "coordinator": queue.coordinator_node.to_string(),
         "members": members(&queue.members),
         "partitions": Value::from_iter(partitions),

@@ -1,8 +1,11 @@
 //! Committed messages: previews from several partitions, or one message in detail.
 //!
-//! Long keys, values and headers are cut, so a response stays below 2 MiB whatever the log holds.
+//! Long keys, values and headers are cut, so a response stays below 3 MiB whatever the log holds.
 
-use super::{forbidden, invalid};
+use super::{
+    decode::{self, Undecoded},
+    forbidden, invalid,
+};
 use crate::{
     access::{Resource, Right},
     config::keys,
@@ -124,23 +127,38 @@ pub(super) async fn list(
         .iter()
         .map(|read| scan(core, &query.topic, read, MAX_SCAN_BYTES / count, &context))
         .collect();
-    let results = join_all(scans).await.into_iter();
-    let results =
-        results.map(|result| result.unwrap_or_else(|failure| json!({ "error": failure.message })));
-    Ok(json!({ "partitions": partitions, "reads": Value::from_iter(results) }))
+    let (mut results, mut counts, mut all) = (Vec::new(), Vec::new(), Vec::new());
+    for result in join_all(scans).await {
+        let (result, previews) =
+            result.unwrap_or_else(|failure| (json!({ "error": failure.message }), VecDeque::new()));
+        results.push(result);
+        counts.push(previews.len());
+        all.extend(previews);
+    }
+    let mut all = decode::finish(core, all, [PREVIEW_BYTES; 2], &context)
+        .await?
+        .into_iter();
+    for (result, count) in results
+        .iter_mut()
+        .zip(counts)
+        .filter(|(result, _)| result.get("error").is_none())
+    {
+        result["messages"] = all.by_ref().take(count).collect();
+    }
+    Ok(json!({ "partitions": partitions, "reads": results }))
 }
 
-/// The result holds every visible message between its offsets `from` and `next`.
+/// The previews are of every visible message between the result's offsets `from` and `next`.
 async fn scan(
     core: &Core,
     topic: &str,
     read: &Read,
     mut budget: usize,
     context: &CallContext,
-) -> Result<Value, Failure> {
+) -> Result<(Value, VecDeque<Undecoded>), Failure> {
     let mut polled = poll(core, topic, read.partition, read.from, POLL_BYTES, context).await?;
     let mut from = polled.head.position_offset;
-    let mut previews = VecDeque::<(u64, Value)>::new();
+    let mut previews = VecDeque::<Undecoded>::new();
     loop {
         let head = &polled.head;
         let end = head.stable_offset.unwrap_or(head.commit_offset);
@@ -164,10 +182,12 @@ async fn scan(
                     next = record.offset;
                     break;
                 }
-                from = previews.pop_front().map_or(from, |(offset, _)| offset + 1);
+                from = previews
+                    .pop_front()
+                    .map_or(from, |dropped| dropped.offset + 1);
             }
-            previews.push_back((
-                record.offset,
+            previews.push_back(Undecoded::new(
+                &record,
                 message(&record, PREVIEW_BYTES, PREVIEW_BYTES),
             ));
         }
@@ -180,14 +200,14 @@ async fn scan(
             || budget == 0
             || context.left() < READ_TIMEOUT / 2
         {
-            return Ok(json!({
+            let result = json!({
                 "from": from.to_string(),
                 "next": next.to_string(),
                 "start": head.start_offset.to_string(),
                 "end": end.to_string(),
                 "open_transaction": end < head.commit_offset,
-                "messages": Value::from_iter(previews.into_iter().map(|(_, preview)| preview)),
-            }));
+            });
+            return Ok((result, previews));
         }
         // The next poll may wait for this one's share of the read budget.
         drop((batches, polled));
@@ -264,7 +284,13 @@ pub(super) async fn get(
     detail["headers"] = shown.collect();
     detail["header_count"] = headers().count().into();
     detail["producer_time_us"] = record.origin_timestamp_us.into();
-    Ok(detail)
+    let all = vec![Undecoded::new(&record, detail)];
+    Ok(
+        decode::finish(core, all, [FIELD_BYTES, VALUE_BYTES], context)
+            .await?
+            .pop()
+            .unwrap_or_default(),
+    )
 }
 
 /// A committed read. An offset that was trimmed stands for the log's start.

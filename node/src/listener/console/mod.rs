@@ -8,16 +8,22 @@
 mod access;
 mod actions;
 mod assets;
+mod changes;
 mod cluster;
+mod decode;
 mod groups;
+mod matcher;
 mod messages;
 mod node;
+mod produce;
 mod same_origin;
+mod schemas;
 mod search;
 mod topic;
 mod transactions;
 
 pub(super) use assets::page_for;
+pub(super) use same_origin::check_host;
 
 use crate::{
     access::Principal,
@@ -71,6 +77,14 @@ enum Endpoint {
     Produce,
     KeyHash,
     ResetGroup,
+    Subjects,
+    Subject,
+    Schema,
+    UpdateTopic,
+    DeleteTopic,
+    DeleteGroup,
+    Grant,
+    Revoke,
 }
 
 pub(super) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
@@ -97,6 +111,14 @@ pub(super) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
         ("/console/api/produce", Endpoint::Produce),
         ("/console/api/key-hash", Endpoint::KeyHash),
         ("/console/api/reset-group", Endpoint::ResetGroup),
+        ("/console/api/subjects", Endpoint::Subjects),
+        ("/console/api/subject", Endpoint::Subject),
+        ("/console/api/schema", Endpoint::Schema),
+        ("/console/api/update-topic", Endpoint::UpdateTopic),
+        ("/console/api/delete-topic", Endpoint::DeleteTopic),
+        ("/console/api/delete-group", Endpoint::DeleteGroup),
+        ("/console/api/grant", Endpoint::Grant),
+        ("/console/api/revoke", Endpoint::Revoke),
     ];
     let mut routes = assets::routes();
     for (path, endpoint) in endpoints {
@@ -106,6 +128,11 @@ pub(super) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
             | Endpoint::Search
             | Endpoint::CreateTopic
             | Endpoint::Produce
+            | Endpoint::UpdateTopic
+            | Endpoint::DeleteTopic
+            | Endpoint::DeleteGroup
+            | Endpoint::Grant
+            | Endpoint::Revoke
             | Endpoint::ResetGroup => MethodFilter::POST,
             _ => MethodFilter::GET,
         };
@@ -166,9 +193,17 @@ async fn call(core: &Arc<Core>, endpoint: Endpoint, request: Request) -> Result<
         Endpoint::Mirrors => cluster::links(core, context).boxed(),
         Endpoint::Access => access::describe(core, context).boxed(),
         Endpoint::CreateTopic => actions::create_topic(core, read(body).await?, context).boxed(),
-        Endpoint::Produce => actions::produce(core, read(body).await?, context).boxed(),
-        Endpoint::KeyHash => actions::key_hash(core, parse(query)?, context).boxed(),
+        Endpoint::Produce => produce::produce(core, read(body).await?, context).boxed(),
+        Endpoint::KeyHash => produce::defaults(core, parse(query)?, context).boxed(),
         Endpoint::ResetGroup => actions::reset_group(core, read(body).await?, context).boxed(),
+        Endpoint::Subjects => schemas::list(core, parse(query)?, context).boxed(),
+        Endpoint::Subject => schemas::describe(core, parse(query)?, context).boxed(),
+        Endpoint::Schema => schemas::get(core, parse(query)?, context).boxed(),
+        Endpoint::UpdateTopic => changes::update_topic(core, read(body).await?, context).boxed(),
+        Endpoint::DeleteTopic => changes::delete_topic(core, read(body).await?, context).boxed(),
+        Endpoint::DeleteGroup => changes::delete_group(core, read(body).await?, context).boxed(),
+        Endpoint::Grant => changes::grant(core, read(body).await?, context).boxed(),
+        Endpoint::Revoke => changes::revoke(core, read(body).await?, context).boxed(),
     };
     handler.await
 }

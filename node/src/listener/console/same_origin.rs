@@ -18,6 +18,10 @@ pub(super) fn check(core: &Core, headers: &HeaderMap) -> Result<(), Failure> {
     if site.is_some_and(|site| site != "same-origin") {
         return Err(forbidden("the request comes from another site"));
     }
+    check_host(core, headers)
+}
+
+pub(crate) fn check_host(core: &Core, headers: &HeaderMap) -> Result<(), Failure> {
     let authority = headers.get(header::HOST);
     let authority = authority.and_then(|host| Authority::try_from(host.as_bytes()).ok());
     let host = authority.as_ref().map_or("", Authority::host);
@@ -34,7 +38,7 @@ pub(super) fn check(core: &Core, headers: &HeaderMap) -> Result<(), Failure> {
         return Ok(());
     }
     Err(forbidden(&format!(
-        "this node has no authentication, so its console answers only at localhost, an IP address or a name in the setting \
+        "this node has no authentication, so it answers only at localhost, an IP address or a name in the setting \
          console.hosts, which lacks \"{host:.253}\""
     )))
 }

@@ -4,36 +4,34 @@
 //! ends when its tab does. A step is an ordinary read: it needs the right, and counts against the user's quota.
 
 use super::{
-    decimal, invalid,
-    messages::{MAX_PREVIEWS, PREVIEW_BYTES, READ_TIMEOUT, admit, cut, message, poll, visible},
+    decimal, decode,
+    matcher::{Filter, Matcher},
+    messages::{MAX_PREVIEWS, READ_TIMEOUT, admit, poll, visible},
     within,
 };
 use crate::{
-    core::{Core, Polled},
+    core::Core,
     failure::Failure,
     request_context::CallContext,
-    scalars::scalar_text,
+    schema_codecs::{Known, Part},
 };
 use futures_util::{StreamExt, stream};
-use imprint_client::{KEY_HEADER, Record, records_of};
+use imprint_client::records_of;
 use imprint_proto::{
-    kafka::EXTRA_HEADER,
+    batch::StampedBatch,
     v1::{self, position::At},
 };
-use memchr::memmem::Finder;
+use imprint_schemas::Tag;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::{borrow::Cow, ops::Range, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-const MAX_TEXT_BYTES: usize = 1024;
 /// A step ends with the poll that reaches either.
 const STEP_BYTES: u64 = 16 << 20;
 const STEP_TIME: Duration = Duration::from_millis(500);
 const POLL_BYTES: u64 = 1 << 20;
 const RANGES_AT_ONCE: usize = 128;
-/// Of an excerpt, the bytes before the match.
-const LEAD_BYTES: usize = 32;
 
 #[derive(Deserialize)]
 pub(super) struct RangeQuery {
@@ -110,28 +108,6 @@ pub(super) struct Step {
     filter: Filter,
 }
 
-#[derive(Deserialize)]
-struct Filter {
-    field: Field,
-    /// With [`Field::Header`], its exact name; empty for any header.
-    header: String,
-    text: String,
-    /// Whether the text is the whole field, instead of a part.
-    whole: bool,
-    ignore_case: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum Field {
-    Any,
-    Key,
-    Value,
-    Header,
-    /// The key of a tombstone.
-    Tombstone,
-}
-
 /// The result holds every match between `from` and its offset `next`.
 pub(super) async fn step(core: &Core, step: Step, context: &CallContext) -> Result<Value, Failure> {
     admit(core, &step.topic, context).await?;
@@ -148,14 +124,21 @@ pub(super) async fn step(core: &Core, step: Step, context: &CallContext) -> Resu
         let polled = poll(core, &step.topic, step.partition, at, max_bytes, &context).await?;
         let bytes: u64 = polled.batches.iter().map(|piece| piece.len() as u64).sum();
         let (stable, commit) = (polled.head.stable_offset, polled.head.commit_offset);
-        let (matcher, until) = (Arc::clone(&matcher), step.until);
-        let scan = move || progress.scan(&polled, until, &matcher);
-        progress = core.node.compute(bytes, scan).await??;
+        let wanted = progress.next.max(polled.head.position_offset)..step.until;
+        progress.next = progress.next.max(polled.head.next_offset).min(step.until);
+        let find_tags = move || visible(&polled).map(|batches| (tags_in(&batches), batches));
+        let (tags, batches) = core.node.compute(bytes, find_tags).await??;
+        let work = if tags.is_empty() { bytes } else { u64::MAX };
+        decode::load(core, &mut progress.known, tags, &context).await;
+        let matcher = Arc::clone(&matcher);
+        let scan = move || progress.scan(&batches, wanted, &matcher, Instant::now() + STEP_TIME);
+        progress = core.node.compute(work, scan).await?;
         progress.bytes += bytes;
         if progress.next >= step.until
             || progress.matches.len() == MAX_PREVIEWS
             || progress.bytes >= limit
             || bytes == 0
+            || progress.known.is_full()
             || started.elapsed() >= STEP_TIME
         {
             let is_held = |stable| stable < commit.min(step.until) && progress.next >= stable;
@@ -165,6 +148,8 @@ pub(super) async fn step(core: &Core, step: Step, context: &CallContext) -> Resu
                 "messages": progress.messages,
                 "open_transaction": stable.is_some_and(is_held),
                 "matches": progress.matches,
+                "undecoded": progress.undecoded,
+                "undecoded_why": progress.undecoded_why,
             }));
         }
     }
@@ -176,120 +161,55 @@ struct Progress {
     bytes: u64,
     messages: u64,
     matches: Vec<Value>,
+    known: Known,
+    /// The messages that name a schema and were searched as bytes, and the reason for the last.
+    undecoded: u64,
+    undecoded_why: String,
+}
+
+/// In the order of their first use.
+fn tags_in(batches: &[StampedBatch]) -> Vec<Tag> {
+    let (records, mut seen) = (batches.iter().flat_map(records_of), BTreeSet::new());
+    let framed = records
+        .flat_map(|record| [Part::Value, Part::Key].map(|part| part.framed_in(&record)))
+        .flatten();
+    framed
+        .map(|framed| framed.tag)
+        .filter(|tag| seen.insert(*tag))
+        .collect()
 }
 
 impl Progress {
-    fn scan(mut self, polled: &Polled, until: u64, matcher: &Matcher) -> Result<Self, Failure> {
-        let wanted = self.next.max(polled.head.position_offset)..until;
-        self.next = self.next.max(polled.head.next_offset).min(until);
-        let batches = visible(polled)?;
-        let records = batches.iter().flat_map(records_of);
+    /// Stops early with a full page, or when decoding has taken `until`.
+    fn scan(
+        mut self,
+        batches: &[StampedBatch],
+        wanted: Range<u64>,
+        matcher: &Matcher,
+        until: Instant,
+    ) -> Self {
+        let (records, mut is_late) = (batches.iter().flat_map(records_of), false);
         for record in records.filter(|record| wanted.contains(&record.offset)) {
-            if self.matches.len() == MAX_PREVIEWS {
+            if self.matches.len() == MAX_PREVIEWS || is_late {
                 self.next = record.offset;
                 break;
             }
-            self.messages += 1;
-            self.matches.extend(matcher.preview(&record));
-        }
-        Ok(self)
-    }
-}
-
-/// Takes time in proportion to the bytes that it passes over, whatever the text.
-struct Matcher {
-    filter: Filter,
-    finder: Finder<'static>,
-}
-
-impl Matcher {
-    fn new(filter: Filter) -> Result<Self, Failure> {
-        let bytes = filter.text.len().max(filter.header.len());
-        if bytes > MAX_TEXT_BYTES {
-            return Err(invalid(format!(
-                "the search text has {bytes} bytes; the limit is {MAX_TEXT_BYTES}"
-            )));
-        }
-        let finder = Finder::new(&filter.folded(filter.text.as_bytes())).into_owned();
-        Ok(Self { filter, finder })
-    }
-
-    /// The position of the match. Lower case can differ in length, so it is approximate.
-    fn find(&self, bytes: &[u8]) -> Option<usize> {
-        let bytes = self.filter.folded(bytes);
-        match self.filter.whole {
-            true => (*bytes == *self.finder.needle()).then_some(0),
-            false => self.finder.find(&bytes),
-        }
-    }
-
-    /// If the record matches, its preview with the part of the value or the header that does.
-    fn preview(&self, record: &Record<'_>) -> Option<Value> {
-        let looks_at = |field| [field, Field::Any].contains(&self.filter.field);
-        let preview = || message(record, PREVIEW_BYTES, PREVIEW_BYTES);
-        let is_in_key = match self.filter.field {
-            Field::Tombstone => {
-                record.is_tombstone() && self.find(record.key().unwrap_or_default()).is_some()
+            let parts = Part::BOTH.map(|part| {
+                part.framed_in(&record)
+                    .map(|framed| self.known.decode(framed))
+            });
+            let mut searched = Part::BOTH
+                .into_iter()
+                .zip(&parts)
+                .filter(|(part, _)| matcher.looks_at(*part));
+            if let Some(why) = searched.find_map(|(_, decoded)| decoded.as_ref()?.as_ref().err()) {
+                self.undecoded += 1;
+                self.undecoded_why.clone_from(why);
             }
-            _ => looks_at(Field::Key) && record.key().is_some_and(|key| self.find(key).is_some()),
-        };
-        if is_in_key {
-            return Some(preview());
+            self.messages += 1;
+            self.matches.extend(matcher.preview(&record, &parts));
+            is_late = parts.iter().any(Option::is_some) && Instant::now() >= until;
         }
-        if looks_at(Field::Value)
-            && let Some(at) = self.find(record.payload())
-            && !record.is_tombstone()
-        {
-            let mut preview = preview();
-            preview["excerpt"] = excerpt(record.payload(), at);
-            return Some(preview);
-        }
-        if !looks_at(Field::Header) {
-            return None;
-        }
-        let wanted = self.filter.header.as_bytes();
-        let mut headers = record.typed_headers().filter(|header| {
-            let is_internal = [KEY_HEADER, EXTRA_HEADER]
-                .map(str::as_bytes)
-                .contains(&header.key);
-            !is_internal && (wanted.is_empty() || header.key == wanted)
-        });
-        headers.find_map(|header| {
-            let text = scalar_text(header.value_kind, header.value);
-            let value = text.as_ref().map_or(header.value, String::as_bytes);
-            let at = self.find(value)?;
-            let mut preview = preview();
-            preview["header"] = cut(header.key, PREVIEW_BYTES);
-            preview["excerpt"] = excerpt(value, at);
-            Some(preview)
-        })
+        self
     }
-}
-
-impl Filter {
-    fn folded<'a>(&self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
-        match self.ignore_case {
-            true => String::from_utf8_lossy(bytes)
-                .to_lowercase()
-                .into_bytes()
-                .into(),
-            false => bytes.into(),
-        }
-    }
-}
-
-fn excerpt(bytes: &[u8], at: usize) -> Value {
-    let start = at.min(bytes.len()).saturating_sub(LEAD_BYTES);
-    let continuations = bytes[start..]
-        .iter()
-        .take(3)
-        .take_while(|byte| **byte >> 6 == 0b10);
-    let start = if start == 0 {
-        0
-    } else {
-        start + continuations.count()
-    };
-    let mut excerpt = cut(&bytes[start..], PREVIEW_BYTES);
-    excerpt["skipped"] = start.into();
-    excerpt
 }

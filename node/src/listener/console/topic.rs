@@ -51,6 +51,8 @@ pub(super) async fn describe(
         "replication": topic.replication,
         "settings": topic.settings,
         "effective": core.may(context, Right::DescribeConfigs, Resource::Topic(&name)).then(|| effective(core, &topic)),
+        "may_configure": core.may(context, Right::AlterConfigs, Resource::Topic(&name)),
+        "may_delete": core.may(context, Right::Delete, Resource::WholeTopic(&name)),
         "may_verify": core.may(context, Right::Alter, Resource::Topic(&name)),
         "partitions": Value::from_iter(partitions.iter().map(|one| partition(one, &leaders))),
         "moves": Value::from_iter(moves),

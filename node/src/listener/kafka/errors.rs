@@ -175,6 +175,7 @@ pub(super) fn error(failure: &Failure) -> Kafka {
         | S(Subreason::ClusterNotEmpty)
         | S(Subreason::HistoryNotLost)
         | S(Subreason::LinkNotFound | Subreason::MirrorRefused | Subreason::SourceUnavailable)
+        | S(Subreason::SchemaNotFound | Subreason::SchemaIncompatible | Subreason::SchemaRefused)
         | S(Subreason::NotRestoring) => Kafka::InvalidRequest,
         S(Subreason::NotHeld) => Kafka::InvalidRecordState,
         S(Subreason::InvalidTransactionState) => Kafka::InvalidTxnState,

@@ -8,7 +8,8 @@ use imprint_proto::v1::{
 };
 
 async fn call(secured: &Secured, path: &str, user: &User) -> (u16, String) {
-    let target = format!("{path}?name=x&topic=x&reads=0:0&partition=0&offset=0&id=1");
+    let target =
+        format!("{path}?name=x&topic=x&reads=0:0&partition=0&offset=0&id=1&subject=x&version=1");
     let headers = format!("{OWN_HEADERS}Authorization: Bearer {}\r\n", user.token);
     request(&secured.broker, &target, &headers).await
 }
@@ -24,9 +25,21 @@ async fn every_console_route_follows_its_rule() {
                 assert_eq!(anonymous, 200, "{path}");
                 continue;
             }
-            Some("session" | "cluster" | "groups" | "transactions" | "access") => &[],
+            Some("session" | "cluster" | "groups" | "transactions" | "access" | "subjects") => &[],
             Some("topic" | "key-hash") => &[(Describe, Topic)],
-            Some("verify") => &[(Admin, Topic)],
+            // Either of two rights suffices.
+            Some("subject" | "schema") => {
+                let user = secured.user_with(&[(Describe, Topic)]).await;
+                assert_eq!(
+                    (anonymous, call(&secured, path, &user).await.0),
+                    (401, 403),
+                    "{path}"
+                );
+                continue;
+            }
+            Some("delete-group") => &[(Admin, Group)],
+            Some("grant" | "revoke") => &[(Admin, Cluster)],
+            Some("verify" | "update-topic" | "delete-topic") => &[(Admin, Topic)],
             Some("group") => &[(Describe, Group)],
             Some("messages" | "message" | "search" | "search-range") => &[(Read, Topic)],
             Some("node" | "mirrors") => &[(Describe, Cluster)],

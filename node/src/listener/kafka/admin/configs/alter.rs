@@ -250,7 +250,10 @@ impl<'a> Alter<'a> {
             unset: change.unset,
         };
         match self.validate_only {
-            true => core.check_update_topic(update, &self.context).await,
+            true => core
+                .check_update_topic(update, &self.context)
+                .await
+                .map(drop),
             false => core.call(update, &self.context).await.map(drop),
         }
     }

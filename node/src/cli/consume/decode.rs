@@ -1,0 +1,75 @@
+//! `consume --decode`: the keys and values that name a schema, as JSON.
+
+use crate::{
+    cli::{
+        exit::{CliError, ExitStatus},
+        output::say,
+        schema::Registry,
+    },
+    schema_codecs::{Known, Part, Parts, request_for},
+};
+use imprint_client::Record;
+
+/// Further ones are only in the JSON output.
+const MAX_WARNINGS: u32 = 10;
+
+pub(super) struct Decoder {
+    registry: Registry,
+    known: Known,
+    warnings: u32,
+}
+
+impl Decoder {
+    pub fn new(registry: Registry) -> Self {
+        Self {
+            registry,
+            known: Known::default(),
+            warnings: 0,
+        }
+    }
+
+    /// Fails if the registry does not answer, so that a group commits no message that was printed as bytes for that reason.
+    pub async fn decode(
+        &mut self,
+        (topic, partition): (&str, u32),
+        record: &Record<'_>,
+        wanted: [bool; 2],
+    ) -> Result<Parts, CliError> {
+        let mut parts = Parts::default();
+        for (at, part) in Part::BOTH
+            .into_iter()
+            .enumerate()
+            .filter(|(at, _)| wanted[*at])
+        {
+            let Some(framed) = part.framed_in(record) else {
+                continue;
+            };
+            if !self.known.has(framed.tag) {
+                let codec = match self.registry.codec(request_for(framed.tag)).await {
+                    Err(error) if error.status() == ExitStatus::Unavailable => return Err(error),
+                    codec => codec.map_err(|error| error.to_string()),
+                };
+                if self.known.is_full() {
+                    self.known = Known::default();
+                }
+                self.known.insert(framed.tag, codec);
+            }
+            if let Err(why) = parts[at].insert(self.known.decode(framed))
+                && self.warnings < MAX_WARNINGS
+            {
+                self.warnings += 1;
+                let last = if self.warnings == MAX_WARNINGS {
+                    "; no further warnings follow"
+                } else {
+                    ""
+                };
+                say(&format!(
+                    "warning: {topic}/{partition}, offset {}: the {} is not decoded: {why}{last}",
+                    record.offset,
+                    part.name()
+                ));
+            }
+        }
+        Ok(parts)
+    }
+}

@@ -1,0 +1,280 @@
+//! `imprint schema import`: copies another registry's versions, ids and levels.
+
+use super::registry::{LoginArgs, error_of};
+use crate::{
+    cli::{
+        context::Context,
+        exit::{CliError, ExitStatus},
+        output, units,
+    },
+    failure::{Failure, Subreason},
+    schema_codecs::OutsideRegistry,
+    schemas::READONLY,
+};
+use clap::Args;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use imprint_client::{Client, v1};
+use prost::Message;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::{collections::BTreeSet, time::Duration};
+
+const SUBJECTS_AT_A_TIME: usize = 8;
+/// A request has at most this many entries, and ends with the one that reaches this size.
+const BATCH: (usize, usize) = (50, 512 << 10);
+
+#[derive(Debug, Args)]
+pub struct ImportArgs {
+    /// The other registry, such as http://registry:8081
+    url: String,
+    /// Keep importing until interrupted, as a standby does
+    #[arg(long)]
+    follow: bool,
+    /// With --follow, the pause between two rounds
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = units::timeout, requires = "follow")]
+    interval: Duration,
+    #[command(flatten)]
+    login: LoginArgs,
+}
+
+/// Subject, version, and whether it is soft-deleted.
+type Seen = BTreeSet<(String, u32, bool)>;
+
+#[derive(Default)]
+struct Found {
+    entries: Vec<v1::SchemaEntry>,
+    configs: Vec<v1::SchemaConfig>,
+    problems: Vec<String>,
+}
+
+pub(super) async fn run(context: &Context, args: ImportArgs) -> Result<(), CliError> {
+    let (source, client) = (args.login.connect(&args.url)?, &context.client);
+    // A wrong URL must not leave this registry read-only.
+    source
+        .json::<Vec<String>>(&["subjects"], false)
+        .await
+        .map_err(error_of)?;
+    let config = v1::SchemaConfig {
+        mode: Some(READONLY.to_owned()),
+        ..Default::default()
+    };
+    client
+        .schemas()
+        .configure(v1::ConfigureSchemasRequest {
+            config: Some(config),
+        })
+        .await?;
+    let (mut seen, mut told) = (Seen::new(), Vec::new());
+    loop {
+        let round = match round(&source, client, &mut seen).await {
+            Err(error) if args.follow && error.status() == ExitStatus::Unavailable => {
+                v1::ImportSchemasResponse {
+                    changed: 0,
+                    problems: vec![error.to_string()],
+                }
+            }
+            round => round?,
+        };
+        let v1::ImportSchemasResponse { changed, problems } = round;
+        problems
+            .iter()
+            .filter(|problem| !told.contains(*problem))
+            .for_each(|problem| output::say(&format!("not imported: {problem}")));
+        if changed > 0 || !args.follow {
+            let value = json!({ "changed": changed, "problems": problems });
+            output::document(context.format, &value, || {
+                format!(
+                    "imported {changed} new or changed version(s) and level(s); the mode is {READONLY}\n"
+                )
+            })?;
+        }
+        match (args.follow, problems.len()) {
+            (false, 0) => return Ok(()),
+            (false, count) => {
+                return Err(CliError::Unusable(format!(
+                    "{count} item(s) were not imported"
+                )));
+            }
+            (true, _) => told = problems,
+        }
+        tokio::time::sleep(args.interval).await;
+        if super::one_subject(client, "")
+            .await
+            .is_ok_and(|(_, defaults)| defaults.mode() == crate::schemas::READWRITE)
+        {
+            return Err(CliError::Unusable(
+                "this registry now issues ids itself, so the import has ended".to_owned(),
+            ));
+        }
+    }
+}
+
+async fn round(
+    source: &OutsideRegistry,
+    client: &Client,
+    seen: &mut Seen,
+) -> Result<v1::ImportSchemasResponse, CliError> {
+    let mut subjects: Vec<String> = source.json(&["subjects"], true).await.map_err(error_of)?;
+    subjects.push(String::new());
+    let reads = stream::iter(&subjects).map(|subject| read_subject(source, subject, seen));
+    let all: Vec<Found> = reads
+        .buffered(SUBJECTS_AT_A_TIME)
+        .try_collect()
+        .await
+        .map_err(error_of)?;
+    let mut found = Found::default();
+    for one in all {
+        found.entries.extend(one.entries);
+        found.configs.extend(one.configs);
+        found.problems.extend(one.problems);
+    }
+    let read = Vec::from_iter(found.entries.iter().flat_map(|entry| entry.version.clone()));
+    let mut result = send(client, references_first(found.entries), found.configs, 0).await?;
+    if result.problems.is_empty() {
+        for one in read {
+            seen.remove(&(one.subject.clone(), one.version, !one.deleted));
+            seen.insert((one.subject, one.version, one.deleted));
+        }
+    }
+    result.problems.extend(found.problems);
+    Ok(result)
+}
+
+async fn if_there<T>(read: impl Future<Output = Result<T, Failure>>) -> Result<Option<T>, Failure> {
+    match read.await {
+        Err(failure) if failure.subreason() == Some(Subreason::SchemaNotFound) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+async fn or_default<T: DeserializeOwned + Default>(
+    source: &OutsideRegistry,
+    path: &[&str],
+    deleted: bool,
+) -> Result<T, Failure> {
+    Ok(if_there(source.json(path, deleted))
+        .await?
+        .unwrap_or_default())
+}
+
+/// The empty name stands for the defaults. The last version is always read, which shows a subject that was deleted and made anew.
+async fn read_subject(
+    source: &OutsideRegistry,
+    subject: &str,
+    seen: &Seen,
+) -> Result<Found, Failure> {
+    let mut found = Found::default();
+    let config: Value = or_default(
+        source,
+        &["config", subject][..if subject.is_empty() { 1 } else { 2 }],
+        false,
+    )
+    .await?;
+    let level = config["compatibilityLevel"]
+        .as_str()
+        .or(config["compatibility"].as_str());
+    found.configs.push(v1::SchemaConfig {
+        subject: subject.to_owned(),
+        compatibility: Some(level.unwrap_or_default().to_owned()),
+        mode: None,
+    });
+    if subject.is_empty() {
+        return Ok(found);
+    }
+    // In this order, a version that is added meanwhile does not look deleted.
+    let path = ["subjects", subject, "versions"];
+    let all: BTreeSet<u32> = or_default(source, &path, true).await?;
+    let live: BTreeSet<u32> = or_default(source, &path, false).await?;
+    for number in all.union(&live).copied() {
+        let deleted = !live.contains(&number);
+        if seen.contains(&(subject.to_owned(), number, deleted)) && all.last() != Some(&number) {
+            continue;
+        }
+        let body = match if_there(source.version(subject, number)).await? {
+            Some(body) => body
+                .check_no_rules()
+                .map(|()| body)
+                .map_err(|failure| failure.message),
+            None => Err("the other registry lists it, but does not return it".to_owned()),
+        };
+        match body.map(|body| body.into_entry(subject)) {
+            Ok(entry) => {
+                let version = entry.version.map(|read| v1::SchemaVersion {
+                    version: number,
+                    deleted,
+                    ..read
+                });
+                found.entries.push(v1::SchemaEntry { version, ..entry });
+            }
+            Err(why) => found
+                .problems
+                .push(format!("version {number} of subject {subject:?}: {why}")),
+        }
+    }
+    Ok(found)
+}
+
+/// Entries that refer to each other in a circle come last, and are refused.
+fn references_first(mut waiting: Vec<v1::SchemaEntry>) -> Vec<v1::SchemaEntry> {
+    let mut ordered = Vec::new();
+    loop {
+        let open = BTreeSet::from_iter(
+            waiting
+                .iter()
+                .flat_map(|entry| &entry.version)
+                .map(|one| (one.subject.clone(), one.version)),
+        );
+        let is_ready = |entry: &mut v1::SchemaEntry| {
+            entry
+                .schema
+                .iter()
+                .flat_map(|schema| &schema.references)
+                .all(|one| !open.contains(&(one.subject.clone(), one.version)))
+        };
+        let before = ordered.len();
+        ordered.extend(waiting.extract_if(.., is_ready));
+        if ordered.len() == before {
+            ordered.extend(waiting);
+            return ordered;
+        }
+    }
+}
+
+/// Imports entries in their order, and then configs.
+pub async fn send(
+    client: &Client,
+    entries: impl IntoIterator<Item = v1::SchemaEntry>,
+    configs: Vec<v1::SchemaConfig>,
+    next_id: u32,
+) -> Result<v1::ImportSchemasResponse, CliError> {
+    let (mut entries, mut configs) = (entries.into_iter(), configs.into_iter());
+    let (mut request, mut total) = (
+        v1::ImportSchemasRequest {
+            next_id,
+            ..Default::default()
+        },
+        v1::ImportSchemasResponse::default(),
+    );
+    loop {
+        let mut bytes = 0;
+        while request.entries.len() < BATCH.0
+            && bytes < BATCH.1
+            && let Some(entry) = entries.next()
+        {
+            bytes += entry.encoded_len();
+            request.entries.push(entry);
+        }
+        if request.entries.is_empty() {
+            request.configs.extend(configs.by_ref().take(BATCH.0));
+        }
+        if request == v1::ImportSchemasRequest::default() {
+            return Ok(total);
+        }
+        let response = client
+            .schemas()
+            .import(std::mem::take(&mut request))
+            .await?;
+        total.changed += response.changed;
+        total.problems.extend(response.problems);
+    }
+}

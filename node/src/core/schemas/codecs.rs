@@ -1,0 +1,135 @@
+//! The schemas with which the console decodes and encodes records: the registry's own, or those of `console.registry_url`.
+
+use super::Schemas;
+use crate::{
+    access::{Resource, Right},
+    config::keys,
+    failure::{Failure, Reason, Subreason},
+    request_context::CallContext,
+    schema_codecs::{Codec, OutsideRegistry},
+    tls::FileSetting,
+};
+use imprint_proto::v1;
+use parking_lot::Mutex;
+use prost::Message;
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::{Instant, timeout_at};
+
+const MAX_FETCHED_BYTES: usize = 16 << 20;
+const FETCHED_FOR: Duration = Duration::from_secs(60);
+
+/// What an outside registry has answered for ids, by request. It is emptied when it is full or old.
+#[derive(Default)]
+pub(super) struct Fetched(Mutex<Option<Answers>>);
+
+struct Answers {
+    until: Instant,
+    bytes: usize,
+    by_request: BTreeMap<Vec<u8>, v1::GetSchemaResponse>,
+}
+
+impl Fetched {
+    fn with<T>(&self, work: impl FnOnce(&mut Answers) -> T) -> T {
+        let mut answers = self.0.lock();
+        answers
+            .take_if(|answers| answers.bytes > MAX_FETCHED_BYTES || answers.until < Instant::now());
+        work(answers.get_or_insert_with(|| Answers {
+            until: Instant::now() + FETCHED_FOR,
+            bytes: 0,
+            by_request: BTreeMap::new(),
+        }))
+    }
+}
+
+impl Schemas {
+    /// A schema that the caller may read, parsed.
+    pub async fn codec(
+        &self,
+        request: v1::GetSchemaRequest,
+        context: &CallContext,
+    ) -> Result<Codec, Failure> {
+        let response = match self.node.settings.get(keys::CONSOLE_REGISTRY_URL) {
+            Some(url) => Box::pin(self.get_outside(&url, request, context)).await?,
+            None => Box::pin(self.get(request, context)).await?,
+        };
+        self.parse(context, move || Codec::parse(&response)).await?
+    }
+
+    /// The node logs in there as itself, so it applies its own rule to the subjects.
+    async fn get_outside(
+        &self,
+        url: &str,
+        mut request: v1::GetSchemaRequest,
+        context: &CallContext,
+    ) -> Result<v1::GetSchemaResponse, Failure> {
+        if !request.subject.is_empty() {
+            self.node.access.check(
+                context,
+                &[(Right::Read, Resource::Subject(&request.subject))],
+            )?;
+            return self.fetch(url, &request, context).await;
+        }
+        request.uses = !self
+            .node
+            .access
+            .may(context, Right::Admin, Resource::Everything);
+        let key = request.encode_to_vec();
+        let response = match self
+            .fetched
+            .with(|answers| answers.by_request.get(&key).cloned())
+        {
+            Some(response) => response,
+            None => {
+                let response = self.fetch(url, &request, context).await?;
+                self.fetched.with(|answers| {
+                    answers.bytes += 256 + response.encoded_len();
+                    answers.by_request.insert(key, response.clone());
+                });
+                response
+            }
+        };
+        match !request.uses
+            || response
+                .uses
+                .iter()
+                .any(|one| self.may_read(context)(&one.subject))
+        {
+            true => Ok(response),
+            false => Err(Subreason::PermissionDenied.failure(
+                "the schema needs the read or write right on the topic of one of its subjects",
+            )),
+        }
+    }
+
+    async fn fetch(
+        &self,
+        url: &str,
+        request: &v1::GetSchemaRequest,
+        context: &CallContext,
+    ) -> Result<v1::GetSchemaResponse, Failure> {
+        let read = async |key| match (FileSetting::of(&self.node.settings, key), self.node.io()) {
+            (Some(file), Some(io)) => file.read(io).await.map(Some).map_err(Failure::internal),
+            _ => Ok(None),
+        };
+        let (ca, credentials) = (
+            read(keys::CONSOLE_REGISTRY_CA).await?,
+            read(keys::CONSOLE_REGISTRY_CREDENTIALS_FILE).await?,
+        );
+        let url = url.to_owned();
+        let registry = self
+            .node
+            .compute(u64::MAX, move || {
+                OutsideRegistry::new(&url, ca.as_deref(), credentials.as_deref())
+            })
+            .await??;
+        let late = |_| {
+            Failure::new(
+                Reason::DeadlineExceeded,
+                "the registry of console.registry_url did not answer in time",
+            )
+        };
+        timeout_at(context.deadline, registry.get(request))
+            .await
+            .map_err(late)?
+    }
+}

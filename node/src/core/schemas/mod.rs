@@ -1,0 +1,164 @@
+//! The schema registry's calls. Each runs at the leader of `@schemas`, except that any replica answers for an id that it knows.
+//!
+//! A row of `core/calls.rs` checks the right on the subject that a request names. What depends on the state, such as the right to
+//! read an id or a reference, is checked here, by the node that answers.
+
+mod changes;
+mod check;
+mod codecs;
+mod reads;
+
+use super::{
+    Base, Found,
+    forwarded::Call,
+    local::LocalNode,
+    replicated::{Host, Leader},
+    routing::{
+        Router,
+        leader::{Effect, confirm_leader, pause_to_repeat},
+    },
+};
+use crate::{
+    access::{Resource, Right},
+    backend::Replica,
+    failure::{Failure, Reason},
+    replicated::Shard,
+    request_context::CallContext,
+    schemas::SchemasState,
+};
+use futures_util::future::BoxFuture;
+use std::sync::Arc;
+use tokio::{sync::Semaphore, time::timeout_at};
+
+/// Each may take a second and tens of megabytes.
+const PARSES_AT_A_TIME: usize = 2;
+
+type Reply<'a, T> = BoxFuture<'a, Result<T, Failure>>;
+type State = Arc<Shard<SchemasState>>;
+
+pub(crate) struct Schemas {
+    node: Arc<LocalNode>,
+    router: Arc<Router>,
+    host: Host,
+    parses: Arc<Semaphore>,
+    fetched: codecs::Fetched,
+}
+
+impl Schemas {
+    pub(super) fn new(base: &Base<'_>) -> Self {
+        Self {
+            node: Arc::clone(base.node),
+            router: Arc::clone(base.router),
+            host: Host::new(base),
+            parses: Arc::new(Semaphore::new(PARSES_AT_A_TIME)),
+            fetched: codecs::Fetched::default(),
+        }
+    }
+
+    /// Runs `look` on the newest state. Before the first change, that is an empty one.
+    async fn read<'a, T>(
+        &self,
+        call: Call<'_, impl Sync, T>,
+        context: &CallContext,
+        look: &(dyn Fn(State) -> Reply<'a, T> + Sync),
+    ) -> Result<T, Failure> {
+        self.node.check_formed()?;
+        let Some(topic) = self.host.topic::<SchemasState>(context).await? else {
+            return look(State::default()).await;
+        };
+        let place = Found { topic, index: 0 };
+        let local =
+            |replica| async { look(self.confirmed(&place, replica, context).await?.shard).await };
+        self.router
+            .leader(&place, Effect::Reads, context)
+            .call(call, local)
+            .await
+    }
+
+    /// Runs `change` at the leader. With [`Effect::Repeats`], again after an unknown outcome: most serializers do not retry.
+    async fn write<'a, T, R: Sync>(
+        &self,
+        call: impl Fn() -> Call<'a, R, T>,
+        effect: Effect,
+        context: &CallContext,
+        change: &(dyn Fn(Leader<SchemasState>) -> Reply<'a, T> + Sync),
+    ) -> Result<T, Failure>
+    where
+        R: 'a,
+    {
+        let topic = Box::pin(self.host.topic_or_create::<SchemasState>(context)).await?;
+        let place = Found { topic, index: 0 };
+        let local =
+            |replica| async { change(self.confirmed(&place, replica, context).await?).await };
+        loop {
+            let failure = match self
+                .router
+                .leader(&place, effect, context)
+                .call(call(), &local)
+                .await
+            {
+                Err(failure) if effect == Effect::Repeats => failure,
+                result => return result,
+            };
+            if !pause_to_repeat(&failure, context).await {
+                return Err(failure);
+            }
+        }
+    }
+
+    async fn confirmed(
+        &self,
+        place: &Found,
+        replica: Arc<dyn Replica>,
+        context: &CallContext,
+    ) -> Result<Leader<SchemasState>, Failure> {
+        confirm_leader(replica.as_ref(), context.deadline).await?;
+        Ok(self.host.at(place.group(), replica))
+    }
+
+    /// Runs work that parses schemas, off the runtime's threads.
+    async fn parse<T: Send + 'static>(
+        &self,
+        context: &CallContext,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let permit = timeout_at(context.deadline, Arc::clone(&self.parses).acquire_owned())
+            .await
+            .map_err(|_| busy())?;
+        self.node
+            .compute(u64::MAX, move || (work(), drop(permit)).0)
+            .await
+    }
+
+    fn may_read(&self, context: &CallContext) -> impl Fn(&str) -> bool {
+        move |subject| {
+            self.node
+                .access
+                .may(context, Right::Read, Resource::Subject(subject))
+        }
+    }
+
+    /// Whoever may read a version may read those that it refers to.
+    fn check_readable(
+        &self,
+        state: &SchemasState,
+        subject: &str,
+        version: u32,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        match state.is_readable(vec![(subject, version)], &self.may_read(context)) {
+            true => Ok(()),
+            false => self
+                .node
+                .access
+                .check(context, &[(Right::Read, Resource::Subject(subject))]),
+        }
+    }
+}
+
+fn busy() -> Failure {
+    Failure::new(
+        Reason::OverloadedCalls,
+        "too many schemas are being checked",
+    )
+}

@@ -1,0 +1,255 @@
+//! The calls that change nothing.
+
+use super::{
+    Schemas, State,
+    check::{Comparison, parsed},
+};
+use crate::{
+    controller::SCHEMAS_TOPIC,
+    core::{Found, forwarded},
+    failure::{Failure, Subreason},
+    request_context::CallContext,
+    schemas::{Code, SchemasState, Source, check_subject},
+};
+use futures_util::{FutureExt, future::ready};
+use imprint_proto::v1;
+use std::sync::Arc;
+use uuid::Uuid;
+
+impl Schemas {
+    pub async fn list(
+        &self,
+        request: v1::ListSubjectsRequest,
+        context: &CallContext,
+    ) -> Result<v1::ListSubjectsResponse, Failure> {
+        let look = |state: State| {
+            ready(Ok(
+                state.read(|state| state.list(&request, &self.may_read(context)))
+            ))
+            .boxed()
+        };
+        self.read(forwarded::list_subjects(&request), context, &look)
+            .await
+    }
+
+    pub async fn export(
+        &self,
+        request: v1::ExportSchemasRequest,
+        context: &CallContext,
+    ) -> Result<v1::ExportSchemasResponse, Failure> {
+        let look =
+            |state: State| ready(Ok(state.read(|state| state.export(request.page_token)))).boxed();
+        self.read(forwarded::export_schemas(&request), context, &look)
+            .await
+    }
+
+    pub async fn get(
+        &self,
+        request: v1::GetSchemaRequest,
+        context: &CallContext,
+    ) -> Result<v1::GetSchemaResponse, Failure> {
+        if request.subject.is_empty()
+            && !request.uses
+            && let Some(state) = self.local_state()
+            && state.read(|state| self.readable_id(state, &request, context).is_ok())
+        {
+            return self.get_in(state, &request, context).await;
+        }
+        let look = |state| self.get_in(state, &request, context).boxed();
+        self.read(forwarded::get_schema(&request), context, &look)
+            .await
+    }
+
+    /// That of this node's replica, which may lag.
+    fn local_state(&self) -> Option<State> {
+        let topic = Arc::clone(self.node.controller().topics.get(SCHEMAS_TOPIC)?);
+        let log = Found { topic, index: 0 }.group();
+        Some(self.host.at(log, self.node.replica(log)?).shard)
+    }
+
+    fn readable_id(
+        &self,
+        state: &SchemasState,
+        request: &v1::GetSchemaRequest,
+        context: &CallContext,
+    ) -> Result<u32, Failure> {
+        let ids = match request.guid.as_str() {
+            "" => vec![state.schema(request.id).map(|_| request.id)?],
+            guid => Uuid::try_parse(guid)
+                .iter()
+                .flat_map(|guid| state.ids_with_guid(guid.into_bytes()))
+                .collect(),
+        };
+        let Some(first) = ids.first() else {
+            return Err(Code::SchemaNotFound.failure(format!(
+                "there is no schema with the GUID \"{:.40}\"",
+                request.guid
+            )));
+        };
+        let readable = ids
+            .iter()
+            .find(|id| state.is_id_readable(**id, &self.may_read(context)));
+        let denied = || {
+            Subreason::PermissionDenied.failure(format!(
+                "schema {first} needs the read or write right on the topic of one of its subjects"
+            ))
+        };
+        readable.copied().ok_or_else(denied)
+    }
+
+    async fn get_in(
+        &self,
+        state: State,
+        request: &v1::GetSchemaRequest,
+        context: &CallContext,
+    ) -> Result<v1::GetSchemaResponse, Failure> {
+        let (mut response, source) = state.read(|state| self.describe(state, request, context))?;
+        let Some(source) = source else {
+            return Ok(response);
+        };
+        if request.dependencies {
+            let all = source.dependencies.iter();
+            response.dependencies = all
+                .map(|(name, schema)| v1::SchemaDependency {
+                    name: name.clone(),
+                    text: schema.text.clone(),
+                })
+                .collect();
+        }
+        if let Some(schema) = response
+            .schema
+            .as_mut()
+            .filter(|schema| request.serialized && schema.format == "PROTOBUF")
+        {
+            schema.text = self
+                .parse(context, move || {
+                    source.parse().map(|file| file.descriptor())
+                })
+                .await??
+                .unwrap_or_default();
+        }
+        Ok(response)
+    }
+
+    /// Also returns the source, if the rest of the response needs it.
+    fn describe(
+        &self,
+        state: &SchemasState,
+        request: &v1::GetSchemaRequest,
+        context: &CallContext,
+    ) -> Result<(v1::GetSchemaResponse, Option<Source>), Failure> {
+        let mut response = v1::GetSchemaResponse::default();
+        let id = match request.subject.as_str() {
+            "" => self
+                .readable_id(state, request, context)
+                .map_err(|failure| self.node.access.logged(context, failure))?,
+            subject => {
+                check_subject(subject)?;
+                self.check_readable(state, subject, request.version, context)?;
+                response
+                    .version
+                    .insert(state.version(subject, request.version, request.deleted)?)
+                    .id
+            }
+        };
+        let (schema, may_read) = (state.schema(id)?, self.may_read(context));
+        response.schema = Some(schema.to_wire(id));
+        if request.uses {
+            response.uses = state
+                .uses(id)
+                .filter(|one| state.is_readable(vec![(&one.subject, one.version)], &may_read))
+                .collect();
+            let referrers = response
+                .version
+                .iter()
+                .flat_map(|one| state.referrers_of(&one.subject, one.version));
+            response.referenced_by = referrers
+                .filter(|id| {
+                    state
+                        .uses(*id)
+                        .any(|one| !one.deleted && may_read(&one.subject))
+                })
+                .collect();
+        }
+        let source =
+            (request.dependencies || request.serialized).then(|| state.source(Arc::clone(schema)));
+        Ok((response, source.transpose()?))
+    }
+
+    pub async fn find(
+        &self,
+        request: v1::FindSchemaRequest,
+        context: &CallContext,
+    ) -> Result<v1::SchemaEntry, Failure> {
+        check_subject(&request.subject)?;
+        let look = |state| self.find_in(state, &request, context).boxed();
+        self.read(forwarded::find_schema(&request), context, &look)
+            .await
+    }
+
+    async fn find_in(
+        &self,
+        state: State,
+        request: &v1::FindSchemaRequest,
+        context: &CallContext,
+    ) -> Result<v1::SchemaEntry, Failure> {
+        let v1::FindSchemaRequest {
+            subject,
+            schema,
+            deleted,
+        } = request;
+        state.read(|state| state.version(subject, 0, *deleted))?;
+        let source = self.source_of(&state, schema.as_ref(), context)?;
+        let find = |hashes| {
+            state.read(|state| {
+                let version = state.find(subject, hashes, *deleted)?;
+                Some(v1::SchemaEntry {
+                    schema: Some(state.schema(version.id).ok()?.to_wire(version.id)),
+                    version: Some(version),
+                })
+            })
+        };
+        if let Some(entry) = find(source.schema.hashes()) {
+            return Ok(entry);
+        }
+        let hashes = self
+            .parse(context, move || {
+                parsed(&source).map(|(stored, _)| stored.hashes())
+            })
+            .await??;
+        find(hashes).ok_or_else(|| {
+            Code::SchemaNotFound.failure(format!("subject {subject:?} has no such schema"))
+        })
+    }
+
+    pub async fn check(
+        &self,
+        request: v1::CheckSchemaRequest,
+        context: &CallContext,
+    ) -> Result<v1::CheckSchemaResponse, Failure> {
+        check_subject(&request.subject)?;
+        let look = |state| self.check_in(state, &request, context).boxed();
+        self.read(forwarded::check_schema(&request), context, &look)
+            .await
+    }
+
+    async fn check_in(
+        &self,
+        state: State,
+        request: &v1::CheckSchemaRequest,
+        context: &CallContext,
+    ) -> Result<v1::CheckSchemaResponse, Failure> {
+        let source = self.source_of(&state, request.schema.as_ref(), context)?;
+        let comparison =
+            state.read(|state| Comparison::of(state, &request.subject, request.version))?;
+        let check = move || {
+            let schema = source.parse()?;
+            schema.check_new().map_err(crate::schemas::Refusal::from)?;
+            Ok(v1::CheckSchemaResponse {
+                problems: comparison.problems(&schema),
+                compatibility: comparison.level,
+            })
+        };
+        self.parse(context, check).await?
+    }
+}

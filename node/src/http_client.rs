@@ -1,0 +1,50 @@
+//! Requests to the HTTP services that an operator names: login providers and schema registries.
+
+use crate::object_stores::{install_tls, is_loopback};
+use imprint_client::tls;
+use reqwest::{Certificate, Client, Response, Url, redirect::Policy};
+use std::{error::Error, time::Duration};
+
+/// For one request, from the DNS lookup to its last byte.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The CAs in a PEM file.
+pub(crate) fn roots(pem: &[u8]) -> Result<Vec<Certificate>, String> {
+    let roots = tls::certificates(pem).map_err(|error| error.to_string())?;
+    Ok(roots
+        .iter()
+        .flat_map(|der| Certificate::from_der(der))
+        .collect())
+}
+
+/// A client that follows no redirect. Without `roots` it may read the system's CAs, which blocks.
+pub(crate) fn client_for(url: &Url, roots: Option<Vec<Certificate>>) -> Result<Client, String> {
+    install_tls();
+    let mut builder = Client::builder().timeout(TIMEOUT).redirect(Policy::none());
+    if is_loopback(url) {
+        builder = builder.no_proxy();
+    }
+    // Without TLS the system need not have any CAs.
+    if let Some(roots) = roots.or((url.scheme() == "http").then(Vec::new)) {
+        builder = builder.tls_certs_only(roots);
+    }
+    builder.build().map_err(problem)
+}
+
+pub(crate) async fn body_of(mut response: Response, max_bytes: usize) -> Result<Vec<u8>, String> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(problem)? {
+        if body.len() + chunk.len() > max_bytes {
+            return Err(format!("the answer exceeds {max_bytes} bytes"));
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Ok(body)
+}
+
+/// With its causes, and without the URL, which may hold a secret.
+pub(crate) fn problem(error: reqwest::Error) -> String {
+    let error: &(dyn Error + 'static) = &error.without_url();
+    let chain = std::iter::successors(Some(error), |&error| error.source());
+    Vec::from_iter(chain.map(ToString::to_string)).join(": ")
+}

@@ -1,0 +1,122 @@
+//! Decodes the keys and values of one request, with the schemas that its user may read.
+
+use super::messages::cut;
+use crate::{
+    core::Core,
+    failure::Failure,
+    request_context::CallContext,
+    schema_codecs::{Decoded, Known, Part, request_for},
+};
+use imprint_client::Record;
+use imprint_schemas::{Framed, MAX_RECORD_BYTES, Tag};
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// For all schemas of a request. Without a registry, records are still shown.
+const LOAD_TIME: Duration = Duration::from_secs(3);
+const DECODE_TIME: Duration = Duration::from_secs(2);
+
+pub(super) async fn load(
+    core: &Core,
+    known: &mut Known,
+    tags: impl IntoIterator<Item = Tag>,
+    context: &CallContext,
+) {
+    let context = super::within(LOAD_TIME, context);
+    for tag in tags {
+        if !known.has(tag) && !known.is_full() {
+            let codec = core.schemas.codec(request_for(tag), &context).await;
+            known.insert(tag, codec.map_err(|failure| failure.message));
+        }
+    }
+}
+
+/// Adds the JSON, or why there is none, to the bytes of a key or value.
+pub(super) fn attach(bytes: &mut Value, decoded: &Result<Decoded, String>, limit: usize) {
+    match decoded {
+        Ok(Decoded { json, codec }) => {
+            bytes["decoded"] = json!({ "json": cut(json.as_bytes(), limit), "id": codec.id, "format": codec.format })
+        }
+        Err(why) => bytes["undecoded"] = why.as_str().into(),
+    }
+}
+
+/// A key or value that names a schema, copied out of its batch.
+struct Copied {
+    part: Part,
+    data: Vec<u8>,
+    header: Option<Vec<u8>>,
+}
+
+impl Copied {
+    fn framed(&self) -> Option<Framed<'_>> {
+        Framed::of(&self.data, self.header.as_deref())
+    }
+}
+
+/// A message for a response, with its parts that are yet to be decoded.
+pub(super) struct Undecoded {
+    pub offset: u64,
+    message: Value,
+    parts: Vec<Copied>,
+}
+
+impl Undecoded {
+    pub fn new(record: &Record<'_>, message: Value) -> Self {
+        let framed = Part::BOTH
+            .into_iter()
+            .filter(|part| part.framed_in(record).is_some());
+        let parts = framed.filter_map(|part| {
+            let (data, header) = part.bytes_in(record)?;
+            // What is left of a larger one is still refused for its size.
+            let data = data[..data.len().min(2 * MAX_RECORD_BYTES)].to_vec();
+            Some(Copied {
+                part,
+                data,
+                header: header.map(Vec::from),
+            })
+        });
+        Self {
+            offset: record.offset,
+            message,
+            parts: parts.collect(),
+        }
+    }
+}
+
+/// The messages, with the first bytes of the JSON of their keys and values.
+pub(super) async fn finish(
+    core: &Core,
+    all: Vec<Undecoded>,
+    limits: [usize; 2],
+    context: &CallContext,
+) -> Result<Vec<Value>, Failure> {
+    let tags = Vec::from_iter(
+        all.iter()
+            .flat_map(|one| &one.parts)
+            .filter_map(Copied::framed)
+            .map(|framed| framed.tag),
+    );
+    let (mut known, bytes) = (Known::default(), if tags.is_empty() { 0 } else { u64::MAX });
+    load(core, &mut known, tags, context).await;
+    let until = Instant::now() + DECODE_TIME;
+    let decode = move |Undecoded {
+                           mut message, parts, ..
+                       }| {
+        for (part, framed) in parts
+            .iter()
+            .filter_map(|one| Some((one.part, one.framed()?)))
+        {
+            let decoded = match Instant::now() < until {
+                true => known.decode(framed),
+                false => Err("the other messages took too long; open it to decode it".to_owned()),
+            };
+            attach(&mut message[part.name()], &decoded, limits[part as usize]);
+        }
+        message
+    };
+    core.node
+        .compute(bytes, move || all.into_iter().map(decode).collect())
+        .await
+}

@@ -1,0 +1,148 @@
+//! The action that writes one message, as text or encoded with a subject's schema.
+
+use super::{Named, actions::act};
+use crate::{
+    access::{Resource, Right},
+    core::{Core, Draft},
+    failure::Failure,
+    request_context::CallContext,
+    schema_codecs::{Part, request_for_latest},
+};
+use imprint_client::Partitioner;
+use imprint_proto::v1;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::collections::HashMap;
+
+#[derive(Deserialize)]
+pub(super) struct NewMessage {
+    topic: String,
+    /// Unless a hash of the key chooses it.
+    partition: u32,
+    /// A name in `Partitioner::NAMED`.
+    #[serde(default)]
+    key_hash: Option<String>,
+    key: String,
+    /// Null for a tombstone.
+    value: Option<String>,
+    headers: HashMap<String, String>,
+    /// Empty for text.
+    #[serde(default)]
+    key_subject: String,
+    #[serde(default)]
+    value_subject: String,
+    /// Only encode it.
+    #[serde(default)]
+    dry_run: bool,
+}
+
+async fn get_topic(
+    core: &Core,
+    name: &str,
+    detect_key_hash: bool,
+    context: &CallContext,
+) -> Result<v1::GetTopicResponse, Failure> {
+    core.call(
+        v1::GetTopicRequest {
+            name: name.to_owned(),
+            detect_key_hash,
+        },
+        context,
+    )
+    .await
+}
+
+/// The hash and the subjects that the form for a new message preselects.
+pub(super) async fn defaults(
+    core: &Core,
+    topic: Named,
+    context: &CallContext,
+) -> Result<Value, Failure> {
+    let mut found =
+        json!({ "key_hash": get_topic(core, &topic.name, true, context).await?.key_hash });
+    let context = &super::within(super::messages::READ_TIMEOUT, context);
+    for part in Part::BOTH {
+        let subject = format!("{}-{}", topic.name, part.name());
+        let exists = core.may(context, Right::Read, Resource::Subject(&subject))
+            && core
+                .schemas
+                .codec(request_for_latest(&subject), context)
+                .await
+                .is_ok();
+        found[format!("{}_subject", part.name())] =
+            if exists { subject } else { String::new() }.into();
+    }
+    Ok(found)
+}
+
+async fn encoded(
+    core: &Core,
+    part: Part,
+    subject: &str,
+    text: String,
+    context: &CallContext,
+) -> Result<Vec<u8>, Failure> {
+    if subject.is_empty() {
+        return Ok(text.into());
+    }
+    let codec = core
+        .schemas
+        .codec(request_for_latest(subject), context)
+        .await?;
+    core.node
+        .compute(u64::MAX, move || codec.encode(part, None, text.as_bytes()))
+        .await?
+}
+
+pub(super) async fn produce(
+    core: &Core,
+    new: NewMessage,
+    context: &CallContext,
+) -> Result<Value, Failure> {
+    super::actions::check_enabled(core)?;
+    core.authorize(context, Right::Write, Resource::Topic(&new.topic))?;
+    let key = match new.key.is_empty() {
+        true => Vec::new(),
+        false => encoded(core, Part::Key, &new.key_subject, new.key, context).await?,
+    };
+    let value = match new.value {
+        Some(text) => Some(encoded(core, Part::Value, &new.value_subject, text, context).await?),
+        None => None,
+    };
+    let partition = match &new.key_hash {
+        Some(name) => {
+            let mut named = Partitioner::NAMED.iter();
+            let hash = named.find(|(known, _)| known == name);
+            let (_, hash) = hash.ok_or_else(|| Failure::invalid("key_hash", "is unknown"))?;
+            let topic = get_topic(core, &new.topic, false, context).await?.topic;
+            let count = topic.map_or(0, |topic| topic.partitions.len());
+            hash.partition(&key, count as u32)
+        }
+        None => new.partition,
+    };
+    let draft = Draft {
+        key: &key,
+        payload: value.as_deref().unwrap_or_default(),
+        headers: &new.headers,
+        tombstone: value.is_none(),
+    };
+    let batch = core.batch_of(draft)?;
+    if new.dry_run {
+        return Ok(json!({ "partition": partition, "offset": "" }));
+    }
+    // The message itself must stay out of the log.
+    let detail = format!(
+        "Produce {{ topic: {:?}, bytes: {}, tombstone: {} }}",
+        new.topic,
+        key.len() + draft.payload.len(),
+        draft.tombstone
+    );
+    let request = v1::SendRequest {
+        topic: new.topic,
+        partition,
+        batch,
+        expected_offset: None,
+    };
+    let sent = act(core, request, Some(detail), context).await?;
+    Ok(json!({ "partition": partition, "offset": sent.base_offset.to_string() }))
+}

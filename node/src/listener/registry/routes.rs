@@ -1,0 +1,485 @@
+//! The routes of Confluent's API. Each is one or more calls of its user.
+
+use super::{
+    query::{self, Query},
+    refused,
+};
+use crate::{
+    core::{Core, calls::Unary},
+    failure::Failure,
+    request_context::CallContext,
+    schema_codecs::SchemaBody,
+    schemas::{Code, check_subject},
+};
+use axum::http::{StatusCode, request::Parts};
+use imprint_proto::v1;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
+
+/// Of the texts in a list of schemas.
+const MAX_LISTED_BYTES: usize = 16 << 20;
+
+type Answer = Result<Value, Failure>;
+
+struct Api<'a> {
+    core: &'a Core,
+    query: Query,
+    body: &'a [u8],
+    context: &'a CallContext,
+}
+
+/// The two settings of a subject.
+#[derive(Clone, Copy, PartialEq)]
+enum Setting {
+    Level,
+    Mode,
+}
+
+pub(super) async fn answer(
+    core: &Core,
+    head: &Parts,
+    body: &[u8],
+    context: &CallContext,
+) -> Result<String, Failure> {
+    let (segments, query) = query::parse(&head.uri)?;
+    let (api, path) = (
+        Api {
+            core,
+            query,
+            body,
+            context,
+        },
+        Vec::from_iter(segments.iter().map(String::as_str)),
+    );
+    let text_of = |response: v1::GetSchemaResponse| response.schema.unwrap_or_default().text;
+    let value = match (head.method.as_str(), &path[..]) {
+        ("GET", []) => json!({}),
+        ("GET", ["contexts"]) => json!(["."]),
+        ("GET", ["subjects"]) => api.subjects().await?,
+        ("POST", ["subjects", subject]) => api.find(subject).await?,
+        ("DELETE", ["subjects", subject]) => json!(api.delete(subject, None).await?),
+        ("GET", ["subjects", subject, "versions"]) => api.versions(subject).await?,
+        ("POST", ["subjects", subject, "versions"]) => api.register(subject).await?,
+        ("GET", ["subjects", subject, "versions", version]) => {
+            described(api.get(by_version(subject, version)?, false).await?)
+        }
+        ("GET", ["subjects", subject, "versions", version, "schema"]) => {
+            return api
+                .get(by_version(subject, version)?, false)
+                .await
+                .map(text_of);
+        }
+        ("GET", ["subjects", subject, "versions", version, "referencedby"]) => api
+            .query
+            .page(
+                api.get(by_version(subject, version)?, true)
+                    .await?
+                    .referenced_by,
+            )
+            .collect(),
+        ("DELETE", ["subjects", subject, "versions", version]) => json!(
+            api.delete(subject, Some(query::version(version)?))
+                .await?
+                .first()
+        ),
+        ("POST", ["compatibility", "subjects", subject, "versions"]) => {
+            api.check(subject, None).await?
+        }
+        ("POST", ["compatibility", "subjects", subject, "versions", version]) => {
+            api.check(subject, Some(query::version(version)?)).await?
+        }
+        ("GET", ["schemas"]) => api.schemas().await?,
+        ("GET", ["schemas", "types"]) => json!(["JSON", "PROTOBUF", "AVRO"]),
+        ("GET", ["schemas", "ids", id]) => described(api.get(by_id(id)?, false).await?),
+        ("GET", ["schemas", "ids", id, "schema"]) => {
+            return api.get(by_id(id)?, false).await.map(text_of);
+        }
+        ("GET", ["schemas", "ids", id, "subjects"]) => api
+            .query
+            .page(BTreeSet::from_iter(
+                api.uses(id).await?.into_iter().map(|one| one.subject),
+            ))
+            .collect(),
+        ("GET", ["schemas", "ids", id, "versions"]) => api
+            .query
+            .page(api.uses(id).await?)
+            .map(|one| json!({ "subject": one.subject, "version": one.version }))
+            .collect(),
+        ("GET", ["schemas", "guids", guid]) => described(api.get(by_guid(guid), false).await?),
+        ("GET", ["schemas", "guids", guid, "ids"]) => {
+            json!([{ "context": ".", "id": described(api.get(by_guid(guid), false).await?)["id"] }])
+        }
+        (method @ ("GET" | "PUT" | "DELETE"), [name @ ("config" | "mode"), subject @ ..])
+            if subject.len() <= 1 =>
+        {
+            let setting = if *name == "mode" {
+                Setting::Mode
+            } else {
+                Setting::Level
+            };
+            api.setting(
+                method,
+                setting,
+                subject.first().copied().unwrap_or_default(),
+            )
+            .await?
+        }
+        // Serializers ask for /associations, and go on without them after a 404.
+        _ => {
+            return Err(refused(
+                StatusCode::NOT_FOUND,
+                format!(
+                    "there is no {:.20} {:.200}",
+                    head.method.as_str(),
+                    head.uri.path()
+                ),
+            ));
+        }
+    };
+    Ok(value.to_string())
+}
+
+fn by_version(subject: &str, version: &str) -> Result<v1::GetSchemaRequest, Failure> {
+    Ok(v1::GetSchemaRequest {
+        subject: subject.to_owned(),
+        version: query::version(version)?,
+        ..Default::default()
+    })
+}
+
+fn by_id(id: &str) -> Result<v1::GetSchemaRequest, Failure> {
+    let id = id.parse().map_err(|_| {
+        Code::SchemaNotFound.failure(format!("there is no schema with id \"{id:.40}\""))
+    })?;
+    Ok(v1::GetSchemaRequest {
+        id,
+        ..Default::default()
+    })
+}
+
+fn by_guid(guid: &str) -> v1::GetSchemaRequest {
+    v1::GetSchemaRequest {
+        guid: guid.to_owned(),
+        ..Default::default()
+    }
+}
+
+fn described(
+    v1::GetSchemaResponse {
+        schema, version, ..
+    }: v1::GetSchemaResponse,
+) -> Value {
+    let schema = schema.unwrap_or_default();
+    let mut value = json!({ "id": schema.id, "guid": schema.guid, "schemaType": schema.format, "schema": schema.text });
+    if !schema.references.is_empty() {
+        let references = schema.references.iter();
+        value["references"] = references
+            .map(|one| json!({ "name": one.name, "subject": one.subject, "version": one.version }))
+            .collect();
+    }
+    if let Some(version) = version {
+        (value["subject"], value["version"], value["deleted"]) = (
+            version.subject.into(),
+            version.version.into(),
+            version.deleted.into(),
+        );
+    }
+    value
+}
+
+fn name_of(subject: &v1::Subject) -> &str {
+    subject.config.as_ref().map_or("", |config| &config.subject)
+}
+
+impl Api<'_> {
+    async fn call<R: Unary>(&self, request: R) -> Result<R::Response, Failure> {
+        self.core.call(request, self.context).await
+    }
+
+    fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+        let invalid = |error: serde_json::Error| {
+            refused(
+                StatusCode::BAD_REQUEST,
+                format!("invalid request: {:.200}", error.to_string()),
+            )
+        };
+        serde_json::from_slice(self.body).map_err(invalid)
+    }
+
+    fn entry(&self, subject: &str) -> Result<v1::SchemaEntry, Failure> {
+        let body: SchemaBody = self.read()?;
+        body.check_no_rules().map(|()| body.into_entry(subject))
+    }
+
+    async fn get(
+        &self,
+        request: v1::GetSchemaRequest,
+        uses: bool,
+    ) -> Result<v1::GetSchemaResponse, Failure> {
+        let serialized = self.query.text("format").eq_ignore_ascii_case("serialized");
+        self.call(v1::GetSchemaRequest {
+            deleted: self.query.with_deleted(),
+            serialized,
+            uses,
+            ..request
+        })
+        .await
+    }
+
+    async fn uses(&self, id: &str) -> Result<Vec<v1::SchemaVersion>, Failure> {
+        let mut uses = self.get(by_id(id)?, true).await?.uses;
+        uses.retain(|one| self.query.shows(one.deleted));
+        Ok(uses)
+    }
+
+    /// Those with the prefix of the query.
+    async fn all_subjects(&self) -> Result<Vec<v1::Subject>, Failure> {
+        let given = self.query.text("subjectPrefix");
+        let prefix = given
+            .strip_prefix(":.:")
+            .or(given.strip_prefix(":*:"))
+            .unwrap_or(given);
+        let (mut all, mut request) = (
+            Vec::new(),
+            v1::ListSubjectsRequest {
+                prefix: prefix.to_owned(),
+                ..Default::default()
+            },
+        );
+        loop {
+            let page = self.call(request.clone()).await?;
+            all.extend(
+                page.subjects
+                    .into_iter()
+                    .filter(|subject| !subject.versions.is_empty()),
+            );
+            request.page_token = page.next_page_token;
+            if request.page_token.is_empty() {
+                return Ok(all);
+            }
+        }
+    }
+
+    /// With an empty name, only the defaults.
+    async fn one_subject(&self, subject: &str) -> Result<(v1::Subject, v1::SchemaConfig), Failure> {
+        let mut page = self
+            .call(v1::ListSubjectsRequest {
+                subject: Some(subject.to_owned()),
+                ..Default::default()
+            })
+            .await?;
+        Ok((
+            page.subjects.pop().unwrap_or_default(),
+            page.defaults.unwrap_or_default(),
+        ))
+    }
+
+    async fn subjects(&self) -> Answer {
+        let all = self.all_subjects().await?;
+        let shown = all.iter().filter(|subject| {
+            self.query
+                .shows(subject.versions.iter().all(|one| one.deleted))
+        });
+        Ok(self.query.page(shown).map(name_of).collect())
+    }
+
+    async fn versions(&self, subject: &str) -> Answer {
+        check_subject(subject)?;
+        let mut versions = self.one_subject(subject).await?.0.versions;
+        if versions
+            .iter()
+            .all(|one| one.deleted && !self.query.with_deleted())
+        {
+            return Err(Code::SubjectNotFound.failure(format!("there is no subject {subject:?}")));
+        }
+        versions.retain(|one| self.query.shows(one.deleted));
+        Ok(self.query.page(versions).map(|one| one.version).collect())
+    }
+
+    async fn schemas(&self) -> Answer {
+        let (mut wanted, mut listed, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for subject in self.all_subjects().await? {
+            let shown = Vec::from_iter(
+                subject
+                    .versions
+                    .iter()
+                    .filter(|one| self.query.shows(one.deleted)),
+            );
+            let older = if self.query.flag("latestOnly") {
+                shown.len().saturating_sub(1)
+            } else {
+                0
+            };
+            wanted.extend(shown.into_iter().skip(older).map(|one| v1::SchemaVersion {
+                subject: name_of(&subject).to_owned(),
+                ..*one
+            }));
+        }
+        for version in self.query.page(wanted) {
+            let response = self
+                .get(
+                    v1::GetSchemaRequest {
+                        id: version.id,
+                        ..Default::default()
+                    },
+                    false,
+                )
+                .await?;
+            bytes += prost::Message::encoded_len(&response);
+            if bytes > MAX_LISTED_BYTES {
+                return Err(Code::TooLarge.failure(format!("the list has more than {MAX_LISTED_BYTES} bytes; use subjectPrefix, or offset and limit")));
+            }
+            listed.push(described(v1::GetSchemaResponse {
+                version: Some(version),
+                ..response
+            }));
+        }
+        Ok(listed.into())
+    }
+
+    async fn find(&self, subject: &str) -> Answer {
+        let (schema, deleted) = (self.entry(subject)?.schema, self.query.with_deleted());
+        let v1::SchemaEntry { version, schema } = self
+            .call(v1::FindSchemaRequest {
+                subject: subject.to_owned(),
+                schema,
+                deleted,
+            })
+            .await?;
+        let response = match (self.query.text("format"), &version) {
+            ("", _) | (_, None) => v1::GetSchemaResponse {
+                schema,
+                ..Default::default()
+            },
+            (_, Some(version)) => {
+                self.get(
+                    v1::GetSchemaRequest {
+                        id: version.id,
+                        ..Default::default()
+                    },
+                    false,
+                )
+                .await?
+            }
+        };
+        Ok(described(v1::GetSchemaResponse {
+            version,
+            ..response
+        }))
+    }
+
+    /// A body with an id is an import.
+    async fn register(&self, subject: &str) -> Answer {
+        let entry = self.entry(subject)?;
+        if let Some(id @ 1..) = entry.version.as_ref().map(|version| version.id) {
+            let imported = self
+                .call(v1::ImportSchemasRequest {
+                    entries: vec![entry],
+                    ..Default::default()
+                })
+                .await?;
+            return imported
+                .problems
+                .first()
+                .map_or(Ok(json!({ "id": id })), |problem| {
+                    Err(Code::NotPermitted.failure(problem))
+                });
+        }
+        let added = self
+            .call(v1::RegisterSchemaRequest {
+                subject: subject.to_owned(),
+                schema: entry.schema,
+            })
+            .await?;
+        let version = added.version.unwrap_or_default();
+        Ok(
+            json!({ "id": version.id, "guid": added.guid, "subject": version.subject, "version": version.version }),
+        )
+    }
+
+    async fn check(&self, subject: &str, version: Option<u32>) -> Answer {
+        let schema = self.entry(subject)?.schema;
+        let problems = self
+            .call(v1::CheckSchemaRequest {
+                subject: subject.to_owned(),
+                schema,
+                version,
+            })
+            .await?
+            .problems;
+        Ok(json!({ "is_compatible": problems.is_empty(), "messages": problems }))
+    }
+
+    async fn delete(&self, subject: &str, version: Option<u32>) -> Result<Vec<u32>, Failure> {
+        let request = v1::DeleteSchemaRequest {
+            subject: subject.to_owned(),
+            version,
+            permanent: self.query.flag("permanent"),
+        };
+        Ok(self.call(request).await?.versions)
+    }
+
+    async fn setting(&self, method: &str, setting: Setting, subject: &str) -> Answer {
+        let (written, read, not_set, invalid) = match setting {
+            Setting::Level => (
+                "compatibility",
+                "compatibilityLevel",
+                Code::LevelNotSet,
+                Code::InvalidLevel,
+            ),
+            Setting::Mode => ("mode", "mode", Code::ModeNotSet, Code::InvalidMode),
+        };
+        let set = |value: &str| {
+            let of = |wanted| (setting == wanted).then(|| value.to_owned());
+            let config = v1::SchemaConfig {
+                subject: subject.to_owned(),
+                compatibility: of(Setting::Level),
+                mode: of(Setting::Mode),
+            };
+            self.call(v1::ConfigureSchemasRequest {
+                config: Some(config),
+            })
+        };
+        if method == "PUT" {
+            let mut body: Map<String, Value> = self.read()?;
+            let value = [written, read]
+                .map(|name| body.remove(name))
+                .into_iter()
+                .flatten()
+                .next()
+                .unwrap_or_default();
+            // Schemas are always normalized.
+            body.remove("normalize");
+            body.iter()
+                .try_for_each(|(name, value)| SchemaBody::check_absent(name, value))?;
+            let value = value
+                .as_str()
+                .filter(|value| !value.is_empty())
+                .ok_or_else(|| invalid.failure(format!("the request lacks \"{written}\"")))?;
+            return set(value)
+                .await
+                .map(|_| json!({ written: value.to_ascii_uppercase() }));
+        }
+        let (own, defaults) = self.one_subject(subject).await?;
+        let of = |config: v1::SchemaConfig| {
+            if setting == Setting::Level {
+                config.compatibility
+            } else {
+                config.mode
+            }
+        };
+        let falls_back = subject.is_empty() || self.query.flag("defaultToGlobal");
+        let value = own
+            .config
+            .and_then(of)
+            .or(of(defaults).filter(|_| falls_back));
+        let value = value.ok_or_else(|| {
+            not_set.failure(format!("subject {subject:?} has no {written} of its own"))
+        })?;
+        if method == "DELETE" {
+            set("").await?;
+        }
+        Ok(json!({ read: value }))
+    }
+}

@@ -1,0 +1,186 @@
+//! What the console and the command line share to turn records into JSON and back. Each fetches schemas in its own way, with its
+//! user's rights.
+
+mod api;
+mod outside;
+
+pub(crate) use api::SchemaBody;
+pub(crate) use outside::OutsideRegistry;
+
+use crate::{
+    failure::{Failure, Reason},
+    schemas::{Refusal, format_name, format_of},
+};
+use imprint_client::Record;
+use imprint_proto::v1;
+use imprint_schemas::{Dependency, Framed, KEY_HEADER, Schema, Tag, VALUE_HEADER};
+use std::{collections::BTreeMap, sync::Arc};
+use uuid::Uuid;
+
+const MAX_KNOWN: usize = 100;
+const MAX_KNOWN_BYTES: usize = 16 << 20;
+
+/// The key or the value of a record.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Part {
+    Key,
+    Value,
+}
+
+impl Part {
+    pub const BOTH: [Self; 2] = [Self::Key, Self::Value];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Key => "key",
+            Self::Value => "value",
+        }
+    }
+
+    /// The header that may name its schema.
+    pub fn header(self) -> &'static str {
+        match self {
+            Self::Key => KEY_HEADER,
+            Self::Value => VALUE_HEADER,
+        }
+    }
+
+    /// Its bytes and that header's; `None` if it is null.
+    pub fn bytes_in<'a>(self, record: &Record<'a>) -> Option<(&'a [u8], Option<&'a [u8]>)> {
+        let data = match self {
+            Self::Key => record.key()?,
+            Self::Value => (!record.is_tombstone()).then(|| record.payload())?,
+        };
+        Some((data, record.header(self.header())))
+    }
+
+    /// `None` if it names no schema.
+    pub fn framed_in<'a>(self, record: &Record<'a>) -> Option<Framed<'a>> {
+        self.bytes_in(record)
+            .and_then(|(data, header)| Framed::of(data, header))
+    }
+}
+
+/// The request for all that it takes to decode records with this tag.
+pub(crate) fn request_for(tag: Tag) -> v1::GetSchemaRequest {
+    let (id, guid) = match tag {
+        Tag::Id(id) => (id, String::new()),
+        Tag::Guid(guid) => (0, Uuid::from_bytes(guid).to_string()),
+    };
+    v1::GetSchemaRequest {
+        id,
+        guid,
+        dependencies: true,
+        ..Default::default()
+    }
+}
+
+/// The same to encode with a subject's latest version.
+pub(crate) fn request_for_latest(subject: &str) -> v1::GetSchemaRequest {
+    v1::GetSchemaRequest {
+        subject: subject.to_owned(),
+        dependencies: true,
+        ..Default::default()
+    }
+}
+
+/// A parsed schema with its id.
+pub(crate) struct Codec {
+    pub id: u32,
+    pub format: &'static str,
+    schema: Schema,
+    /// Of its texts.
+    bytes: usize,
+}
+
+impl Codec {
+    /// It can take a second.
+    pub fn parse(response: &v1::GetSchemaResponse) -> Result<Self, Failure> {
+        let given = response
+            .schema
+            .as_ref()
+            .ok_or_else(|| Failure::internal("the registry sent no schema"))?;
+        let dependencies = Vec::from_iter(response.dependencies.iter().map(|one| Dependency {
+            name: &one.name,
+            text: &one.text,
+        }));
+        let format = format_of(&given.format)?;
+        Ok(Self {
+            id: given.id,
+            format: format_name(format),
+            schema: Schema::parse(format, &given.text, &dependencies).map_err(Refusal::from)?,
+            bytes: given.text.len() + dependencies.iter().map(|one| one.text.len()).sum::<usize>(),
+        })
+    }
+
+    /// `message` names Protobuf's message type.
+    pub fn encode(
+        &self,
+        part: Part,
+        message: Option<&str>,
+        json: &[u8],
+    ) -> Result<Vec<u8>, Failure> {
+        let text = std::str::from_utf8(json).map_err(|error| error.to_string());
+        let encoded = text.and_then(|text| {
+            self.schema
+                .encode(self.id, message, text)
+                .map_err(|error| error.to_string())
+        });
+        encoded.map_err(|why| {
+            Failure::new(
+                Reason::InvalidArgument,
+                format!("the {} does not fit schema {}: {why}", part.name(), self.id),
+            )
+        })
+    }
+}
+
+pub(crate) struct Decoded {
+    /// On one line.
+    pub json: String,
+    pub codec: Arc<Codec>,
+}
+
+/// Of the key and the value. `None` if it names no schema, and an error if it stays as it is.
+pub(crate) type Parts = [Option<Result<Decoded, String>>; 2];
+
+/// The schemas that one reader has asked for, or why it could not have them.
+#[derive(Default, Clone)]
+pub(crate) struct Known {
+    by_tag: BTreeMap<Tag, Result<Arc<Codec>, String>>,
+    bytes: usize,
+}
+
+impl Known {
+    pub fn has(&self, tag: Tag) -> bool {
+        self.by_tag.contains_key(&tag)
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.by_tag.len() >= MAX_KNOWN || self.bytes >= MAX_KNOWN_BYTES
+    }
+
+    pub fn insert(&mut self, tag: Tag, codec: Result<Codec, String>) {
+        self.bytes += codec.as_ref().map_or(0, |codec| codec.bytes);
+        self.by_tag.insert(tag, codec.map(Arc::new));
+    }
+
+    /// The error is for the user.
+    pub fn decode(&self, framed: Framed<'_>) -> Result<Decoded, String> {
+        let too_many = || {
+            Err(format!(
+                "these records name more than {MAX_KNOWN} schemas, or more than {MAX_KNOWN_BYTES} bytes of them"
+            ))
+        };
+        let codec = self
+            .by_tag
+            .get(&framed.tag)
+            .cloned()
+            .unwrap_or_else(too_many)?;
+        let json = codec
+            .schema
+            .decode(framed)
+            .map_err(|why| format!("it does not fit schema {}: {why}", codec.id))?;
+        Ok(Decoded { json, codec })
+    }
+}

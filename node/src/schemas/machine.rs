@@ -1,0 +1,63 @@
+//! Makes the registry a replicated state machine.
+
+use super::{Code, SchemaAnswer, SchemaAnswers, SchemasState};
+use crate::{
+    controller::{CommandError, CreateSchemasTopic, SCHEMAS_TOPIC, mutation::Mutation as _},
+    replicated::{Creation, StateMachine},
+    version::SCHEMA_REGISTRY,
+};
+use bytes::Bytes;
+use imprint_proto::envelope::{self, EnvelopeError};
+use std::{collections::BTreeMap, time::Duration};
+
+impl StateMachine for SchemasState {
+    const TOPIC: &'static str = SCHEMAS_TOPIC;
+    const FEATURE: &'static str = SCHEMA_REGISTRY;
+    /// It has no driver.
+    const TICK: Duration = Duration::MAX;
+    const BATCHES: bool = true;
+
+    type Answer = SchemaAnswer;
+    /// The leader checks one new schema at a time, since each change voids the checks under way.
+    type Local = tokio::sync::Mutex<()>;
+
+    fn creation(settings: BTreeMap<String, String>) -> Creation {
+        Creation::Mutation(CreateSchemasTopic { settings }.to_command())
+    }
+
+    fn apply_command(
+        &mut self,
+        command: Bytes,
+        _stamp_us: u64,
+    ) -> Result<(SchemaAnswer, bool), CommandError> {
+        Ok((self.apply(envelope::decode_checked(command)?), false))
+    }
+
+    fn unsupported(message: String) -> SchemaAnswer {
+        SchemaAnswer {
+            refusal: Some(Code::NotPermitted.refusal(message)),
+            ..SchemaAnswer::default()
+        }
+    }
+
+    fn encode_answers(answers: Vec<SchemaAnswer>) -> Bytes {
+        envelope::encode(&SchemaAnswers { answers })
+    }
+
+    fn decode_answers(reply: Bytes) -> Result<Vec<SchemaAnswer>, String> {
+        let reply: SchemaAnswers = envelope::decode(reply).map_err(|error| error.to_string())?;
+        Ok(reply.answers)
+    }
+
+    fn snapshot(&self) -> Bytes {
+        envelope::encode_checked(&self.record())
+    }
+
+    fn restore(snapshot: Bytes) -> Result<Self, EnvelopeError> {
+        envelope::decode_checked(snapshot).map(Self::from_record)
+    }
+
+    fn resign(_: &Self::Local) -> bool {
+        false
+    }
+}

@@ -36,8 +36,8 @@ ENV IMPRINT_DATA_DIR=/data
 USER imprint
 WORKDIR /data
 VOLUME /data
-# gRPC for clients and admin, RPC between nodes, HTTP for the console, metrics and health.
-EXPOSE 7460 7461 7462 9092
+# gRPC for clients and admin, RPC between nodes, HTTP for the console, metrics and health; the schema registry and Kafka.
+EXPOSE 7460 7461 7462 8081 9092
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=5s --timeout=4s --start-period=30s --retries=3 \
   CMD ["imprint", "cluster", "wait-ready", "--local", "--server", "127.0.0.1:7460", "--timeout", "3s"]

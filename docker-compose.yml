@@ -8,6 +8,7 @@
 # the default one (7460) says imprint-N:7460 to clients on this network, `host` (7463) says localhost and the mapped port to
 # clients on the machine. Host ports of the nodes: 7460, 7470, 7480 gRPC; +1 RPC between nodes; +2 HTTP (console, metrics, health).
 # Kafka clients use imprint-N:9092 on this network, and 127.0.0.1:19092, 19093 and 19094 on the machine.
+# The schema registry is at http://imprint-N:8081 on this network, and at http://localhost:8081, 8082 and 8083 on the machine.
 # All ports are bound to loopback: there is no authentication, and the advertised localhost means nothing to other machines anyway.
 
 x-node: &node
@@ -30,6 +31,8 @@ x-environment: &environment
   IMPRINT_LISTEN_CLIENT: 0.0.0.0:7460
   IMPRINT_LISTEN_PEER: 0.0.0.0:7461
   IMPRINT_LISTEN_HTTP: 0.0.0.0:7462
+  IMPRINT_LISTEN_REGISTRY: 0.0.0.0:8081
+  IMPRINT_CONSOLE_HOSTS: imprint-1,imprint-2,imprint-3,imprint-4,imprint-5
   IMPRINT_KAFKA_AUTO_CREATE_TOPICS: "true"
   IMPRINT_CONSOLE_MESSAGES: "true"
   IMPRINT_CONSOLE_ACTIONS: "true"
@@ -48,7 +51,7 @@ services:
       IMPRINT_ADVERTISE_PEER: imprint-1:7461
       IMPRINT_LISTENERS: host=0.0.0.0:7463@localhost:7460
       IMPRINT_KAFKA_LISTENERS: net=0.0.0.0:9092@imprint-1:9092,host=0.0.0.0:9093@127.0.0.1:19092
-    ports: ["127.0.0.1:7460:7463", "127.0.0.1:7461:7461", "127.0.0.1:7462:7462", "127.0.0.1:19092:9093"]
+    ports: ["127.0.0.1:7460:7463", "127.0.0.1:7461:7461", "127.0.0.1:7462:7462", "127.0.0.1:19092:9093", "127.0.0.1:8081:8081"]
     volumes: ["imprint-1:/data"]
 
   imprint-2:
@@ -60,7 +63,7 @@ services:
       IMPRINT_ADVERTISE_PEER: imprint-2:7461
       IMPRINT_LISTENERS: host=0.0.0.0:7463@localhost:7470
       IMPRINT_KAFKA_LISTENERS: net=0.0.0.0:9092@imprint-2:9092,host=0.0.0.0:9093@127.0.0.1:19093
-    ports: ["127.0.0.1:7470:7463", "127.0.0.1:7471:7461", "127.0.0.1:7472:7462", "127.0.0.1:19093:9093"]
+    ports: ["127.0.0.1:7470:7463", "127.0.0.1:7471:7461", "127.0.0.1:7472:7462", "127.0.0.1:19093:9093", "127.0.0.1:8082:8081"]
     volumes: ["imprint-2:/data"]
 
   imprint-3:
@@ -72,7 +75,7 @@ services:
       IMPRINT_ADVERTISE_PEER: imprint-3:7461
       IMPRINT_LISTENERS: host=0.0.0.0:7463@localhost:7480
       IMPRINT_KAFKA_LISTENERS: net=0.0.0.0:9092@imprint-3:9092,host=0.0.0.0:9093@127.0.0.1:19094
-    ports: ["127.0.0.1:7480:7463", "127.0.0.1:7481:7461", "127.0.0.1:7482:7462", "127.0.0.1:19094:9093"]
+    ports: ["127.0.0.1:7480:7463", "127.0.0.1:7481:7461", "127.0.0.1:7482:7462", "127.0.0.1:19094:9093", "127.0.0.1:8083:8081"]
     volumes: ["imprint-3:/data"]
 
   # They join after `imprint member add`: see docs/operations.md. `docker compose --profile grow down` stops all five.
@@ -86,7 +89,7 @@ services:
       IMPRINT_ADVERTISE_PEER: imprint-4:7461
       IMPRINT_LISTENERS: host=0.0.0.0:7463@localhost:7490
       IMPRINT_KAFKA_LISTENERS: net=0.0.0.0:9092@imprint-4:9092,host=0.0.0.0:9093@127.0.0.1:19095
-    ports: ["127.0.0.1:7490:7463", "127.0.0.1:7491:7461", "127.0.0.1:7492:7462", "127.0.0.1:19095:9093"]
+    ports: ["127.0.0.1:7490:7463", "127.0.0.1:7491:7461", "127.0.0.1:7492:7462", "127.0.0.1:19095:9093", "127.0.0.1:8084:8081"]
     volumes: ["imprint-4:/data"]
 
   imprint-5:
@@ -99,7 +102,7 @@ services:
       IMPRINT_ADVERTISE_PEER: imprint-5:7461
       IMPRINT_LISTENERS: host=0.0.0.0:7463@localhost:7500
       IMPRINT_KAFKA_LISTENERS: net=0.0.0.0:9092@imprint-5:9092,host=0.0.0.0:9093@127.0.0.1:19096
-    ports: ["127.0.0.1:7500:7463", "127.0.0.1:7501:7461", "127.0.0.1:7502:7462", "127.0.0.1:19096:9093"]
+    ports: ["127.0.0.1:7500:7463", "127.0.0.1:7501:7461", "127.0.0.1:7502:7462", "127.0.0.1:19096:9093", "127.0.0.1:8085:8081"]
     volumes: ["imprint-5:/data"]
 
   # `docker compose --profile observe up -d`: alerts on http://localhost:9090/alerts, the dashboard on http://localhost:3000.

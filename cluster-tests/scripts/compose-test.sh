@@ -49,6 +49,7 @@ main() {
   check "another container reaches the cluster" docker run --rm --network "$(network)" "$IMAGE" --server imprint-1:7460 topic list
   check "a Kafka client on the machine reads the text file" kafka_reads_text
   check "each node answers on its http port" each_node http_ready
+  check "each node serves the schema registry" each_node registry_ready
   check "a topic is created" run_on 1 topic create "$TOPIC" -p 1 -r 3
   check "produce with all nodes up" produce_without 0
   compare
@@ -235,10 +236,16 @@ healthy() { [[ $(docker inspect -f '{{.State.Health.Status}}' "$(container "$1")
 # A node that was just started keeps no "healthy" from before: the engine begins again at "starting".
 all_healthy() { until_true "$READY_SECONDS" each_node healthy; }
 
-http_ready() {
+http_ready() { answers "$1" $((7452 + 10 * $1)) /readyz localhost; }
+
+# The name is the one that another container would use.
+registry_ready() { answers "$1" $((8080 + $1)) /subjects "imprint-$1:8081"; }
+
+# answers NODE PORT PATH HOST
+answers() {
   local status
-  exec 3<>"/dev/tcp/localhost/$((7452 + 10 * $1))" || return 1
-  printf 'GET /readyz HTTP/1.0\r\nHost: localhost\r\n\r\n' >&3
+  exec 3<>"/dev/tcp/localhost/$2" || return 1
+  printf 'GET %s HTTP/1.0\r\nHost: %s\r\n\r\n' "$3" "$4" >&3
   read -r status <&3
   exec 3<&- 3>&-
   echo "node $1: $status"

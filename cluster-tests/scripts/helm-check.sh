@@ -15,6 +15,7 @@ image: {repository: imprint, tag: 20270101, pullSecrets: [registry]}
 settings: {limits.max_connections: 1000000, kafka: {auto_create_topics: true}, auth.admins: ["oidc:deployer", root, ops]}
 env: [{name: TZ, value: UTC}]
 secrets: [bucket]
+schemaRegistry: true
 storage: {className: fast}
 nodeSelector: {pool: log}
 tolerations: [{key: log, operator: Exists}]
@@ -53,6 +54,7 @@ check "a given affinity is kept beside that" prints '"topologyKey":"rack"},{"lab
   render --set 'affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey=rack'
 check "nodes may share workers on request" has_no_affinity --set spread.hosts=DoNotSchedule
 check "jobs log in as the first administrator" prints 'value: "root"' all -s templates/users.yaml
+check "the registry answers at the Service's names" prints '"IMPRINT_CONSOLE_HOSTS", value: "log-imprint,log-imprint.default,' all
 check "each load balancer has its annotation" prints '"name":"lb-3"' all
 check "the certificate has each outside name" prints kafka-3.example.com all -s templates/certificates.yaml
 check "the packaged chart has the alerts" prints 'alert: ImprintClusterDown' packaged

@@ -79,6 +79,9 @@ auth:
   #     grants: ["read --topic orders.* --group billing"]
   users: []
 
+# Serves the schema registry on port 8081 of the Service.
+schemaRegistry: false
+
 # A Service for each node, for clients outside Kubernetes.
 external:
   # LoadBalancer or NodePort. Default: none.

@@ -7,6 +7,11 @@
 {{- $defaults := dict "data_dir" "/data/node" "advertise.client" (print $host ":7460") "advertise.peer" (print $host ":7461") }}
 {{- $_ := set $defaults "kafka.listeners" (print "internal=0.0.0.0:9092@" $host ":9092") }}
 {{- $_ := set $defaults "rack" "$(ZONE)" }}
+{{- if .Values.schemaRegistry }}
+{{- $_ := set $defaults "listen.registry" "0.0.0.0:8081" }}
+{{- $inNamespace := print $name "." .Release.Namespace }}
+{{- $_ := set $defaults "console.hosts" (join "," (list $name $inNamespace (print $inNamespace ".svc") (print $inNamespace ".svc." .Values.clusterDomain))) }}
+{{- end }}
 {{- with .Values.tls.secret }}
 {{- $_ := set $secrets "/tls" . }}
 {{- $_ := set $defaults "tls" (dict "cert" "/tls/tls.crt" "key" "/tls/tls.key" "ca" "/tls/ca.crt" "peer_name" (print "*." (include "imprint.domain" $))) }}
@@ -160,6 +165,9 @@ spec:
             - {name: peer, containerPort: 7461}
             - {name: http, containerPort: 7462}
             - {name: kafka, containerPort: 9092}
+            {{- if .Values.schemaRegistry }}
+            - {name: registry, containerPort: 8081}
+            {{- end }}
           # Recovery after a crash may take long.
           startupProbe:
             httpGet: {path: /livez, port: http, scheme: {{ $scheme }}}

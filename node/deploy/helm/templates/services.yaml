@@ -10,6 +10,9 @@ spec:
     - {name: grpc, port: 7460}
     - {name: http, port: 7462}
     - {name: kafka, port: 9092}
+    {{- if .Values.schemaRegistry }}
+    - {name: registry, port: 8081}
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service

@@ -135,3 +135,12 @@ export async function signIn(page, user, secret) {
   await page.getByLabel("Password").fill(secret);
   await page.keyboard.press("Enter");
 }
+
+/** @type {(page: Page, fields: Record<string, string>) => Promise<void>} */
+export async function fill(page, fields) {
+  for (const [name, value] of Object.entries(fields)) {
+    const control = page.locator(`label[data-key=${name}] > *`);
+    if (await control.evaluate((element) => element.tagName === "SELECT")) await control.selectOption(value);
+    else await control.fill(value);
+  }
+}

@@ -5,7 +5,20 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { writeFileSync } from "node:fs";
 import { after, before } from "node:test";
-import { browserTests, card, column, eventually, hasCount, hasTexts, press, review, screenshot, see, signIn } from "./browser.js";
+import {
+  browserTests,
+  card,
+  column,
+  eventually,
+  fill,
+  hasCount,
+  hasTexts,
+  press,
+  review,
+  screenshot,
+  see,
+  signIn,
+} from "./browser.js";
 import { Cluster, IMPRINT } from "./cluster.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
@@ -49,15 +62,6 @@ after(() => cluster.stop());
 async function open(page, path, user = "admin") {
   await page.goto(`${cluster.url()}#/${path}`);
   await signIn(page, user, PASSWORD);
-}
-
-/** @type {(page: Page, fields: Record<string, string>) => Promise<void>} */
-async function fill(page, fields) {
-  for (const [name, value] of Object.entries(fields)) {
-    const control = page.locator(`label[data-key=${name}] > *`);
-    if (await control.evaluate((element) => element.tagName === "SELECT")) await control.selectOption(value);
-    else await control.fill(value);
-  }
 }
 
 /** @type {(line: RegExp) => Promise<unknown>} */

@@ -4,6 +4,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { indentJson } from "../../node/console/bytes.js";
+import { diff } from "../../node/console/diff.js";
 import { dateTime, integer } from "../../node/console/format.js";
 import { History } from "../../node/console/history.js";
 import { Reader } from "../../node/console/reader.js";
@@ -57,4 +58,17 @@ test("indenting JSON changes only white space, and its output is bounded", () =>
 
 test("a producer's time may be out of range", () => {
   assert.equal(dateTime(2 ** 64 / 1000), "–");
+});
+
+test("a diff keeps both texts, and finds what they share", () => {
+  for (const [before, after, changes] of /** @type {const} */ ([
+    ["abcd", "axcdy", 3],
+    ["aaa", "aa", 1],
+    ["", "ab", 2],
+    [`x${"a".repeat(3000)}`, `${"b".repeat(3000)}x`, 6002],
+  ])) {
+    const lines = diff([...before], [...after]);
+    const without = (/** @type {string} */ change) => lines.flatMap((line) => (line.change === change ? [] : line.text)).join("");
+    assert.deepEqual([without("added"), without("removed"), without("same").length], [before, after, changes]);
+  }
 });

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs and builds the Kafka client programs of cluster-tests/kafka, unless they are cached.
 #
-# usage: kafka-clients.sh [kcat|java|java3|python|go|node|oidc|azurite|flink]...     default: all but flink, which only a long test needs
+# usage: kafka-clients.sh [kcat|java|java3|python|go|node|oidc|azurite|avro|apicurio|flink]...     default: all but flink, which only a long test needs
 # Prints the directory of each.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
@@ -28,6 +28,17 @@ install_flink() {
   jars=$("$ROOT/cluster-tests/scripts/kafka-jars.sh" "$PWD/pom.xml")
   ln -s "$jars" "$1/jars"
   quietly javac -J-XX:TieredStopAtLevel=1 -proc:none -encoding UTF-8 -Xlint:all,-path -Werror -cp "$jars/*" -d "$1" ./*.java
+}
+
+# Not a client: Java's verdicts on pairs of Avro schemas.
+install_avro() { install_flink "$1"; }
+
+# Not a client: another schema registry.
+install_apicurio() {
+  local jars
+  jars=$("$ROOT/cluster-tests/scripts/kafka-jars.sh" "$PWD/pom.xml")
+  tar -xzf "$jars"/*.tar.gz -C "$1"
+  mv "$1"/*-runner.jar "$1/runner.jar"
 }
 
 # Not a client: the OpenID Connect provider that clients log in through.
@@ -57,7 +68,7 @@ install_node() {
 # Not a client: the emulator of Azure Blob Storage.
 install_azurite() { install_node "$1"; }
 
-(($#)) || set -- kcat java java3 python go node oidc azurite
+(($#)) || set -- kcat java java3 python go node oidc azurite avro apicurio
 mkdir -p "$CACHE/kafka-clients"
 for client; do
   case $client in
@@ -69,8 +80,8 @@ for client; do
     java) inputs=("$ROOT"/cluster-tests/{kafka/java/*.java,apache-kafka/pom.xml}) ;;
     java3) inputs=("$ROOT"/cluster-tests/kafka/{java/Client.java,java3/pom.xml}) ;;
     python) inputs=("$ROOT/cluster-tests/kafka/python/requirements.txt") ;;
-    go | node | oidc | azurite | flink) inputs=("$ROOT/cluster-tests/kafka/$client"/*.*) ;;
-    *) die "no client $client; there are: kcat java java3 python go node oidc azurite flink" ;;
+    go | node | oidc | azurite | avro | apicurio | flink) inputs=("$ROOT/cluster-tests/kafka/$client"/*.*) ;;
+    *) die "no client $client; there are: kcat java java3 python go node oidc azurite avro apicurio flink" ;;
   esac
   dir=$CACHE/kafka-clients/$client-$(cat "${inputs[@]}" | cksum | cut -d ' ' -f 1)
   exec 9>"$dir.lock"

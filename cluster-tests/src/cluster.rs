@@ -34,6 +34,7 @@ pub struct NodeProcess {
     pub http: String,
     kafka: String,
     advertised_kafka: Option<String>,
+    registry: String,
     peer_port: u16,
     pub data_dir: PathBuf,
     log: PathBuf,
@@ -57,6 +58,7 @@ pub struct Cluster {
     is_direct: bool,
     tls: tls::TlsUse,
     has_kafka: bool,
+    has_registry: bool,
     dir: TempDir,
     _slot_lock: File,
 }
@@ -177,6 +179,21 @@ impl Cluster {
         self.has_kafka = true;
     }
 
+    /// The same for the schema registry's HTTP API.
+    pub fn enable_registry(&mut self) {
+        self.has_registry = true;
+    }
+
+    /// A value for `schema.registry.url`.
+    pub fn registry_urls(&self) -> String {
+        Vec::from_iter(
+            self.nodes
+                .iter()
+                .map(|node| format!("http://{}", node.registry)),
+        )
+        .join(",")
+    }
+
     /// Where the node tells Kafka clients to reach it, from its next start on.
     pub fn advertise_kafka(&mut self, id: u64, address: String) {
         self.node_mut(id).advertised_kafka = Some(address);
@@ -238,15 +255,16 @@ impl Cluster {
     async fn prepare_nodes(count: usize) -> Cluster {
         let (slot, lock) = take_slot().await;
         let dir = TempDir::new().expect("a temporary directory");
-        let ports = free_ports(slot, 4 * count);
+        let ports = free_ports(slot, 5 * count);
         let nodes: Vec<NodeProcess> = ports
-            .chunks(4)
+            .chunks(5)
             .zip(1..)
             .map(|(ports, id)| NodeProcess {
                 id,
                 client: format!("127.0.0.1:{}", ports[0]),
                 kafka: format!("127.0.0.1:{}", ports[3]),
                 advertised_kafka: None,
+                registry: format!("127.0.0.1:{}", ports[4]),
                 peer_port: ports[1],
                 http: format!("127.0.0.1:{}", ports[2]),
                 data_dir: dir.path().join(format!("node-{id}")),
@@ -267,6 +285,7 @@ impl Cluster {
             is_direct: false,
             tls: tls::TlsUse::Nobody,
             has_kafka: false,
+            has_registry: false,
             dir,
             _slot_lock: lock,
         }
@@ -310,6 +329,12 @@ impl Cluster {
                 None => self.kafka_address(id),
             };
             settings.push(("IMPRINT_KAFKA_LISTENERS".into(), listener));
+        }
+        if self.has_registry {
+            settings.push((
+                "IMPRINT_LISTEN_REGISTRY".into(),
+                self.node(id).registry.clone(),
+            ));
         }
         let tls = self.node_tls_env(id);
         let program = self.binaries.get(&id).cloned().unwrap_or_else(binary);

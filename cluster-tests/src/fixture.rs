@@ -30,6 +30,7 @@ pub mod restored;
 pub mod restored_topic;
 pub mod rights;
 pub mod safeguards;
+pub mod schemas;
 pub mod tiered;
 pub mod transactions;
 pub mod users;
@@ -164,6 +165,7 @@ pub async fn write_features(cluster: &mut Cluster, contents: Contents) -> v1::To
     dead_letters::write(cluster).await;
     if contents >= Contents::Version5 {
         safeguards::write(cluster).await;
+        schemas::write(cluster).await;
     }
     assigned::write(cluster).await;
     assigned::pin_again(cluster);
@@ -212,6 +214,7 @@ pub async fn check_features(cluster: &Cluster, contents: Contents) {
     }
     if contents >= Contents::Version5 {
         safeguards::check(cluster).await;
+        assert_eq!(schemas::check(cluster), 5);
         tiered::check_failed_move(cluster).await;
     }
 }

@@ -20,6 +20,10 @@ func main() {
 		produce(seeds, topic)
 		return
 	}
+	if os.Args[1] == "schemas" {
+		useRegistry(os.Args[2], os.Args[3])
+		return
+	}
 	if os.Args[1] == "member" {
 		member(seeds, topic, os.Args[4], os.Args[5], os.Args[6])
 		return

@@ -11,6 +11,7 @@ mod faults;
 mod history;
 mod mirror;
 mod plan;
+mod random_faults;
 mod runner;
 mod scenario;
 mod workload;
@@ -49,7 +50,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 52] = [
+const BUGS: [(&str, Bug); 54] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -108,6 +109,8 @@ const BUGS: [(&str, Bug); 52] = [
     ("mirror-matches-by-sequence", Bug::MirrorMatchesBySequence),
     ("mirror-keeps-stale-leader", Bug::MirrorKeepsStaleLeader),
     ("deposed-leader-notes-gap", Bug::DeposedLeaderNotesGap),
+    ("schema-id-reused", Bug::SchemaIdReused),
+    ("schema-revision-ignored", Bug::SchemaRevisionIgnored),
 ];
 
 /// What a history depends on besides the seed.
@@ -149,6 +152,9 @@ struct Variant {
     /// Mirror a scripted Kafka source and a second cluster, in place of the usual workload
     #[arg(long, conflicts_with_all = ["break_sync", "flip_bit", "transactions", "kafka", "consumer_protocol", "compaction", "lean", "queues", "lasting", "clones"])]
     mirror: bool,
+    /// Register, read and delete schemas, in place of the usual workload
+    #[arg(long, conflicts_with_all = ["break_sync", "flip_bit", "transactions", "kafka", "consumer_protocol", "compaction", "lean", "queues", "lasting", "clones", "mirror"])]
+    schemas: bool,
 }
 
 impl Variant {
@@ -170,6 +176,7 @@ impl Variant {
         arguments.extend(self.lasting.then(|| "--lasting".to_owned()));
         arguments.extend(self.clones.then(|| "--clones".to_owned()));
         arguments.extend(self.mirror.then(|| "--mirror".to_owned()));
+        arguments.extend(self.schemas.then(|| "--schemas".to_owned()));
         arguments
     }
 
@@ -201,6 +208,7 @@ fn main() -> ExitCode {
         match cli.variant {
             Variant { clones: true, .. } => clones::run(seed),
             Variant { mirror: true, .. } => mirror::run(seed),
+            Variant { schemas: true, .. } => workload::schemas::run(seed),
             _ => scenario::run(seed, &cli.variant),
         }
         std::process::exit(0)

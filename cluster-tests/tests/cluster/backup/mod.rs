@@ -11,6 +11,7 @@ mod one_topic;
 mod queues;
 mod refusals;
 mod rights;
+mod schemas;
 mod under_load;
 
 use std::path::{Path, PathBuf};

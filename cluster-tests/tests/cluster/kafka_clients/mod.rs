@@ -17,6 +17,7 @@ mod lifecycle;
 mod mirror;
 mod operator_tools;
 mod round_trip;
+mod schemas;
 mod secured;
 mod share_consumer;
 pub mod sizes;

@@ -64,6 +64,8 @@ pub enum Invariant {
     MirrorPromotion,
     MirrorGroups,
     MirrorWrites,
+    SchemaIds,
+    SchemaVersions,
 }
 
 impl fmt::Display for Invariant {
@@ -105,6 +107,8 @@ impl fmt::Display for Invariant {
             Self::MirrorPromotion => "I33 (promotion on equal ends)",
             Self::MirrorGroups => "I34 (moved groups)",
             Self::MirrorWrites => "I35 (writes after a promotion)",
+            Self::SchemaIds => "I36 (one schema for each id)",
+            Self::SchemaVersions => "I37 (versions stay and are compatible)",
         })
     }
 }

@@ -9,6 +9,7 @@ pub mod operator;
 pub mod probes;
 pub mod queue;
 mod readers;
+pub mod schemas;
 pub mod tables;
 pub mod tiering;
 pub mod transactions;

@@ -70,6 +70,13 @@ impl<'a> Reader<'a> {
         })?;
         self.scalar(schema, kind, json).ok_or_else(|| {
             let expected = match schema {
+                Schema::Decimal(of)
+                    if json
+                        .as_number()
+                        .is_some_and(|number| !is_exact(number, of.scale)) =>
+                {
+                    "exact decimal; give it as a string".to_owned()
+                }
                 Schema::Decimal(of) => format!("decimal({}, {})", of.precision, of.scale),
                 _ => kind.name().to_owned(),
             };
@@ -109,14 +116,18 @@ impl<'a> Reader<'a> {
             }
             (_, Schema::Decimal(decimal)) => match json {
                 Json::String(text) => logical::parse_decimal(decimal, text),
-                Json::Number(number) => logical::parse_decimal(decimal, &number.to_string()),
+                Json::Number(number) if is_exact(number, decimal.scale) => {
+                    logical::parse_decimal(decimal, &number.to_string())
+                }
                 _ => None,
             },
             (Type::Null, _) => json.as_null().map(|()| Value::Null),
             (Type::Boolean, _) => json.as_bool().map(Value::Boolean),
             (Type::Int, _) => integer()?.try_into().ok().map(Value::Int),
             (Type::Long, _) => integer().map(Value::Long),
-            (Type::Float, _) => float().map(|number| Value::Float(number as f32)),
+            (Type::Float, _) => float()
+                .filter(|number| (*number as f32).is_finite() == number.is_finite())
+                .map(|number| Value::Float(number as f32)),
             (Type::Double, _) => float().map(Value::Double),
             (Type::String, _) => json.as_str().map(Value::from),
             (Type::Bytes, _) => bytes().map(Value::Bytes),
@@ -146,10 +157,17 @@ impl<'a> Reader<'a> {
                 inner,
             ))
         });
+        // A number goes to the branch that rounds it least.
+        let mut order = Vec::from_iter(0..branches.len());
+        order.sort_by_key(|index| match types.type_of(&branches[*index]) {
+            Type::Float if !self.in_default => 2,
+            Type::Double if !self.in_default => 1,
+            _ => 0,
+        });
         let mut closest = None;
         for (index, json) in named
             .into_iter()
-            .chain((0..branches.len()).map(|index| (index, json)))
+            .chain(order.into_iter().map(|index| (index, json)))
         {
             match decided(self.value(&branches[index], json))? {
                 Ok(value) => return Ok(Value::Union(index as u32, Box::new(value))),
@@ -203,6 +221,14 @@ impl<'a> Reader<'a> {
         });
         fields.collect::<Result<_, _>>().map(Value::Record)
     }
+}
+
+/// A fraction was parsed as a double, which has 15 reliable digits.
+fn is_exact(number: &serde_json::Number, scale: usize) -> bool {
+    !number.is_f64()
+        || number
+            .as_f64()
+            .is_some_and(|number| number.abs().log10() + (scale as f64) < 15.0)
 }
 
 /// Schemas often give a decimal the default `""`.

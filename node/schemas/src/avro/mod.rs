@@ -36,8 +36,35 @@ const PRIMITIVES: [&str; 8] = [
 /// What the values of one record may take.
 const MAX_ALLOCATION_BYTES: usize = 16 << 20;
 
-/// Holds a record with a field for each dependency, and the schema itself as the last.
-pub(crate) struct Avro(Schema);
+/// The library takes tens of kilobytes of stack for each level of a schema or a value. Beyond this depth it gets a thread.
+const SHALLOW_DEPTH: usize = 12;
+/// Only what is used of it takes memory.
+const LARGE_STACK_BYTES: usize = 64 << 20;
+
+pub(crate) struct Avro {
+    /// A record with a field for each dependency, and the schema itself as the last.
+    all: Schema,
+    /// Whether a value can nest deeper than [`SHALLOW_DEPTH`].
+    is_deep: bool,
+}
+
+fn on_stack<T: Send>(
+    is_large: bool,
+    work: impl FnOnce() -> Result<T, String> + Send,
+) -> Result<T, String> {
+    if !is_large {
+        return work();
+    }
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().stack_size(LARGE_STACK_BYTES);
+        let thread = thread
+            .spawn_scoped(scope, work)
+            .map_err(|error| format!("no thread for it: {error}"))?;
+        thread
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
 
 /// A schema with the definitions of its names.
 struct Types<'a> {
@@ -108,17 +135,21 @@ impl Avro {
             }
         }
         let all = json!({ "type": "record", "name": "imprint_dependencies", "fields": fields });
-        let avro = Self(Schema::parse(all).map_err(|error| error.to_string())?);
-        avro.types()?;
+        let avro = on_stack(true, || {
+            let all = Schema::parse(all).map_err(|error| error.to_string())?;
+            let mut avro = Self { all, is_deep: true };
+            avro.is_deep = avro.types()?.is_deep();
+            Ok(avro)
+        })?;
         Ok((avro, read(text, Form::Canonical)?.to_string()))
     }
 
     fn types(&self) -> Result<Types<'_>, String> {
-        let last = match &self.0 {
+        let last = match &self.all {
             Schema::Record(all) => all.fields.last(),
             _ => None,
         };
-        let resolved = ResolvedSchema::new(&self.0).map_err(|error| error.to_string())?;
+        let resolved = ResolvedSchema::new(&self.all).map_err(|error| error.to_string())?;
         Ok(Types {
             root: last.map_or(&Schema::Null, |last| &last.schema),
             resolved,
@@ -146,7 +177,15 @@ impl Avro {
         Ok(())
     }
 
-    pub fn decode(&self, mut body: &[u8]) -> Result<String, String> {
+    pub fn decode(&self, body: &[u8]) -> Result<String, String> {
+        on_stack(self.is_deep, || self.read(body))
+    }
+
+    pub fn encode(&self, json: &Value, record: &mut Vec<u8>) -> Result<(), String> {
+        on_stack(self.is_deep, || self.write(json, record))
+    }
+
+    fn read(&self, mut body: &[u8]) -> Result<String, String> {
         // The first call of each decides for the process.
         max_allocation_bytes(MAX_ALLOCATION_BYTES);
         max_decode_recursion_depth(limits::MAX_DEPTH);
@@ -163,7 +202,7 @@ impl Avro {
         limits::to_json(|out| to_json::Shown::new(&types, &value).serialize(out))
     }
 
-    pub fn encode(&self, json: &Value, record: &mut Vec<u8>) -> Result<(), String> {
+    fn write(&self, json: &Value, record: &mut Vec<u8>) -> Result<(), String> {
         let types = self.types()?;
         let value = from_json::Reader::new(&types)
             .value(types.root, json)
@@ -178,6 +217,27 @@ impl Avro {
 }
 
 impl<'a> Types<'a> {
+    /// A schema with very many paths counts as deep too.
+    fn is_deep(&self) -> bool {
+        let mut open = vec![(self.root, 0)];
+        for _ in 0..10_000 {
+            let Some((schema, depth)) = open.pop() else {
+                return false;
+            };
+            let depth = depth + 1 + usize::from(matches!(schema, Schema::Ref { .. }));
+            match self.type_of(schema) {
+                _ if depth > SHALLOW_DEPTH => break,
+                Type::Array(inner) | Type::Map(inner) => open.push((inner, depth)),
+                Type::Union(branches) => open.extend(branches.iter().map(|branch| (branch, depth))),
+                Type::Record(record) => {
+                    open.extend(record.fields.iter().map(|field| (&field.schema, depth)))
+                }
+                _ => {}
+            }
+        }
+        true
+    }
+
     /// Follows a reference to its definition.
     fn defined(&self, schema: &'a Schema) -> &'a Schema {
         let Schema::Ref { name } = schema else {

@@ -28,6 +28,8 @@ use std::collections::BTreeMap;
 const MAX_NESTING: usize = 32;
 /// Of a message, with its package and the messages around it.
 const MAX_FULL_NAME_BYTES: usize = 2 * MAX_NAME_BYTES;
+/// Of the paths along `import public`, from all files. The library may walk each of them.
+const MAX_PUBLIC_PATHS: usize = 1000;
 /// The file name of the schema itself.
 const OWN_NAME: &str = "schema-in-registry.proto";
 
@@ -188,6 +190,7 @@ fn compile(text: &str, dependencies: &[Dependency<'_>]) -> Result<FileDescriptor
     }]) {
         files.insert(one.name.to_owned(), read(one.name, one.text)?);
     }
+    check_public_imports(&files)?;
     let mut compiler = Compiler::with_file_resolver(Files(files));
     compiler
         .open_file(OWN_NAME)
@@ -195,6 +198,21 @@ fn compile(text: &str, dependencies: &[Dependency<'_>]) -> Result<FileDescriptor
     let pool: DescriptorPool = compiler.descriptor_pool();
     pool.get_file_by_name(OWN_NAME)
         .ok_or_else(|| "it defines no file".to_owned())
+}
+
+fn check_public_imports(files: &BTreeMap<String, File>) -> Result<(), String> {
+    let (mut open, mut paths) = (Vec::from_iter(files.values()), 0);
+    while let Some(file) = open.pop().map(File::file_descriptor_proto) {
+        paths += file.public_dependency.len();
+        if paths > MAX_PUBLIC_PATHS {
+            return Err(format!(
+                "its public imports form a cycle, or more than {MAX_PUBLIC_PATHS} paths"
+            ));
+        }
+        let imported = |at: &i32| files.get(file.dependency.get(usize::try_from(*at).ok()?)?);
+        open.extend(file.public_dependency.iter().filter_map(imported));
+    }
+    Ok(())
 }
 
 /// Only the debug form has the line and column.

@@ -112,6 +112,35 @@ fn records_round_trip_through_json() {
 }
 
 #[test]
+fn a_number_is_not_rounded_if_its_type_could_hold_it() {
+    let decimal = r#"{"type":"array","items":{"type":"bytes","logicalType":"decimal","precision":38,"scale":18}}"#;
+    for (schema, json, expected) in [
+        (
+            decimal,
+            "[0.123456789012345678]",
+            Err("give it as a string"),
+        ),
+        (
+            decimal,
+            r#"["0.123456789012345678"]"#,
+            Ok(r#"["0.123456789012345678"]"#),
+        ),
+        (r#""float""#, "1e40", Err("is no float")),
+        (
+            r#"["float","long"]"#,
+            "16777217",
+            Ok(r#"{"long":16777217}"#),
+        ),
+        (r#"["float","double"]"#, "0.1", Ok(r#"{"double":0.1}"#)),
+    ] {
+        match (round_trip(&avro(schema), json), expected) {
+            (Err(problem), Err(part)) => assert!(problem.contains(part), "{problem}"),
+            (found, expected) => assert_eq!(found.as_deref().ok(), expected.ok(), "{json}"),
+        }
+    }
+}
+
+#[test]
 fn a_wrong_default_is_refused_only_in_a_new_schema() {
     let schema = record(r#"{"name":"a","type":"string","default":null}"#);
     assert!(
@@ -195,10 +224,12 @@ fn generate(dice: &mut Dice, depth: u32, names: &mut Vec<String>) -> Value {
                 let (is_there, has_default, alias) = (
                     !dice.one_in(4),
                     dice.one_in(2),
-                    dice.pick(&["a", "b", "e", "f", "g", "h", "i", "j"]),
+                    dice.pick(&["a", "b", "e", "f"]),
                 );
+                // Java has no verdict on a field that is its own alias: it throws.
+                let aliases = Vec::from_iter((dice.one_in(12) && alias != name).then_some(alias));
                 let mut field = is_there
-                    .then(|| json!({ "name": name, "aliases": [alias], "type": inner(dice) }))?;
+                    .then(|| json!({ "name": name, "aliases": aliases, "type": inner(dice) }))?;
                 if has_default {
                     field["default"] = Value::Null;
                 }
@@ -224,7 +255,7 @@ fn ten_thousand_generated_pairs_get_the_verdict_of_java() {
             format!("{reader}\t{writer}"),
         ))
     });
-    let pairs = Vec::from_iter(pairs.take(10_000));
+    let pairs = Vec::from_iter(pairs.take(12_500));
     let input = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("avro-pairs.tsv");
     std::fs::write(
         &input,
@@ -253,10 +284,17 @@ fn ten_thousand_generated_pairs_get_the_verdict_of_java() {
             .arg(input),
     );
     assert_eq!(verdicts.lines().count(), pairs.len());
-    let differing = Vec::from_iter(
+    // Java throws on ambiguous aliases, even in a union's branch that has another name than the writer's.
+    let judged = Vec::from_iter(
         pairs
             .iter()
             .zip(verdicts.lines())
+            .filter(|(_, java)| java.ends_with("COMPATIBLE")),
+    );
+    assert!(judged.len() >= 10_000, "only {} verdicts", judged.len());
+    let differing = Vec::from_iter(
+        judged
+            .iter()
             .filter(|((ours, _), java)| ours.is_empty() != (*java == "COMPATIBLE")),
     );
     assert!(
@@ -265,10 +303,13 @@ fn ten_thousand_generated_pairs_get_the_verdict_of_java() {
         differing.len(),
         differing.iter().min_by_key(|((_, line), _)| line.len())
     );
-    let compatible = pairs.iter().filter(|(ours, _)| ours.is_empty()).count();
+    let compatible = judged
+        .iter()
+        .filter(|((ours, _), _)| ours.is_empty())
+        .count();
     assert!(
         (2000..8000).contains(&compatible),
         "{compatible} are compatible"
     );
-    println!("{compatible} of {} are compatible", pairs.len());
+    println!("{compatible} of {} are compatible", judged.len());
 }

@@ -3,7 +3,7 @@
 use super::*;
 use Format::*;
 use base64::{Engine, engine::general_purpose::STANDARD};
-use imprint_schemas::Dependency;
+use imprint_schemas::{Dependency, Error};
 use serde_json::{Value, json};
 
 fn refusal(format: Format, text: &str) -> String {
@@ -163,26 +163,44 @@ fn the_deepest_schemas_that_parse_can_be_compared_and_used() {
         [&arrays, &objects].map(|schema| round_trip(schema, &lists)),
         [Ok(lists.clone()), Ok(lists)]
     );
+    let chain = |at| {
+        format!(
+            "import \"{}.proto\"; message M{at} {{ optional M{0} m = 1; }}",
+            at - 1
+        )
+    };
+    assert_eq!(with_imports(chain).err(), None);
+}
+
+/// The last of 201 files. The first has the message `M0`.
+fn with_imports(text_of: impl Fn(usize) -> String) -> Result<Schema, Error> {
     let names = Vec::from_iter((0..200).map(|at| format!("{at}.proto")));
-    let texts = Vec::from_iter((0..200).map(|at| {
-        if at == 0 {
-            "message M {}".into()
-        } else {
-            format!("import public \"{}.proto\";", at - 1)
-        }
-    }));
-    let chain = Vec::from_iter(
+    let texts = Vec::from_iter(
+        ["message M0 {}".to_owned()]
+            .into_iter()
+            .chain((1..200).map(&text_of)),
+    );
+    let files = Vec::from_iter(
         names
             .iter()
             .zip(&texts)
             .map(|(name, text)| Dependency { name, text }),
     );
-    let parsed = Schema::parse(
-        Protobuf,
-        r#"import "199.proto"; message N { optional M m = 1; }"#,
-        &chain,
+    Schema::parse(Protobuf, &text_of(200), &files)
+}
+
+#[test]
+fn public_imports_with_too_many_paths_are_refused() {
+    let all_before = |at| {
+        (0..at)
+            .map(|other| format!("import public \"{other}.proto\";"))
+            .collect()
+    };
+    let error = with_imports(all_before).err().unwrap();
+    assert!(
+        error.to_string().contains("more than 1000 paths"),
+        "{error}"
     );
-    assert_eq!(parsed.err(), None);
 }
 
 #[test]

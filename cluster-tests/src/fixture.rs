@@ -165,7 +165,7 @@ pub async fn write_features(cluster: &mut Cluster, contents: Contents) -> v1::To
     dead_letters::write(cluster).await;
     if contents >= Contents::Version5 {
         safeguards::write(cluster).await;
-        schemas::write(cluster).await;
+        schemas::write(cluster);
     }
     assigned::write(cluster).await;
     assigned::pin_again(cluster);

@@ -113,8 +113,8 @@ pub enum Bug {
     DeposedLeaderNotesGap,
     /// The id of a permanently deleted schema is issued again.
     SchemaIdReused,
-    /// The registry applies a registration that was checked against an older state.
-    SchemaRevisionIgnored,
+    /// The registry checks registrations side by side, and applies one that was checked against an older state.
+    SchemaChecksRace,
 }
 
 #[cfg(debug_assertions)]

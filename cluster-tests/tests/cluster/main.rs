@@ -39,6 +39,7 @@ mod refusals;
 mod released;
 mod restored;
 mod retention;
+mod schemas;
 mod sick;
 mod terms;
 mod tiering;

@@ -153,6 +153,12 @@ fn each_invariant_of_a_mirror_catches_its_bugs() {
     }
 }
 
+#[test]
+fn each_invariant_of_the_schema_registry_catches_its_bug() {
+    assert_caught("schema-id-reused", "I36", 4, &["--schemas"]);
+    assert_caught("schema-checks-race", "I37", 1, &["--schemas"]);
+}
+
 /// These bugs need no bucket.
 macro_rules! planted_bugs {
     ($($test:ident: $bug:literal by $invariant:literal from seed $seed:literal $(with $flag:literal)?,)+) => {$(

@@ -35,6 +35,10 @@ impl Encoder {
         self.0.iter().all(Option::is_none)
     }
 
+    pub fn encodes(&self, part: Part) -> bool {
+        self.0[part as usize].is_some()
+    }
+
     /// `None` if that part has no subject. `number` counts the messages.
     pub fn encode(
         &self,
@@ -53,8 +57,8 @@ impl Encoder {
 
     /// Whether it names the schema that a part had before it was encoded anew.
     pub fn replaces(&self, header: &UserHeader<'_>) -> bool {
-        Part::BOTH.into_iter().any(|part| {
-            self.0[part as usize].is_some() && header.key == HeaderValue::String(part.header())
-        })
+        Part::BOTH
+            .into_iter()
+            .any(|part| self.encodes(part) && header.key == HeaderValue::String(part.header()))
     }
 }

@@ -296,10 +296,12 @@ fn get_bytes(fields: &Value, name: &str) -> Result<Option<Vec<u8>>, String> {
     }
 }
 
-/// As [`get_bytes`], but any other value than a string or null stands for its own text.
+/// As [`get_bytes`], but any other value than a string or null stands for its own text. So does every value that `consume` has decoded.
 fn get_content(fields: &Value, line: &[u8], name: &str) -> Result<Option<Vec<u8>>, String> {
     match &fields[name] {
-        Value::Null | Value::String(_) => get_bytes(fields, name),
+        Value::Null | Value::String(_) if fields[format!("{name}_schema_id")].is_null() => {
+            get_bytes(fields, name)
+        }
         _ if fields[format!("{name}_base64")].is_null() => {
             Ok(source::field(line, name).map(Vec::from))
         }

@@ -342,7 +342,10 @@ async fn send_line(
     // A tombstone's header says that its empty payload is null.
     let is_extra = |header: &UserHeader<'_>| header.key == NewMessage::tombstone_header().key;
     let is_tombstone = payload.is_empty() && headers.iter().any(is_extra);
-    if matches!(line, Line::Plain { key: None, .. }) && payload.trim_ascii().is_empty() {
+    if encoder.encodes(Part::Value)
+        && matches!(line, Line::Plain { key: None, .. })
+        && payload.trim_ascii().is_empty()
+    {
         return Ok(());
     }
     let key = encoder.encode(Part::Key, message.key, sent.messages + 1)?;

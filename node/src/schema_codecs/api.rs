@@ -3,7 +3,7 @@
 use crate::{failure::Failure, schemas::Code};
 use imprint_proto::v1;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -24,6 +24,14 @@ struct ReferenceBody {
     name: String,
     subject: String,
     version: i32,
+}
+
+pub(crate) fn references_json(schema: &v1::Schema) -> Value {
+    schema
+        .references
+        .iter()
+        .map(|one| json!({ "name": one.name, "subject": one.subject, "version": one.version }))
+        .collect()
 }
 
 fn positive(number: Option<i32>) -> u32 {
@@ -53,9 +61,14 @@ impl SchemaBody {
         }
     }
 
+    /// 0 if it has none.
+    pub fn id(&self) -> u32 {
+        positive(self.id)
+    }
+
     /// Its version and id are 0 if it has none.
     pub fn into_entry(self, subject: &str) -> v1::SchemaEntry {
-        let id = positive(self.id);
+        let id = self.id();
         let references = self
             .references
             .into_iter()

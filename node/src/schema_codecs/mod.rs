@@ -4,7 +4,7 @@
 mod api;
 mod outside;
 
-pub(crate) use api::SchemaBody;
+pub(crate) use api::{SchemaBody, references_json};
 pub(crate) use outside::OutsideRegistry;
 
 use crate::{
@@ -158,6 +158,10 @@ impl Known {
 
     pub fn is_full(&self) -> bool {
         self.by_tag.len() >= MAX_KNOWN || self.bytes >= MAX_KNOWN_BYTES
+    }
+
+    pub fn forget_failures(&mut self) {
+        self.by_tag.retain(|_, codec| codec.is_ok());
     }
 
     pub fn insert(&mut self, tag: Tag, codec: Result<Codec, String>) {

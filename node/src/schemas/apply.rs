@@ -12,6 +12,9 @@ use imprint_raft::planted::Bug;
 const MAX_NUMBER: u32 = i32::MAX as u32;
 /// More than another registry, or a lost part of the log, can have issued.
 const ID_GAP: u32 = 1_000_000;
+/// A gap is wider by a random part of this. Two clusters that go on from one state, such as a standby and the cluster that it
+/// replaces, would otherwise give the same ids to different schemas.
+const ID_SPREAD: u32 = 4_000_000;
 /// For each forced recovery, if no id at all is known after it.
 const LOST_ID_GAP: u32 = 100_000_000;
 
@@ -45,13 +48,13 @@ impl SchemasState {
     }
 
     /// The one that a new schema would get.
-    pub(super) fn next_id(&self, recoveries: u32) -> u32 {
+    pub(super) fn next_id(&self, recoveries: u32, spread: u32) -> u32 {
         let gap = match (self.ids.last, recoveries > self.ids.recoveries) {
             (0, true) => LOST_ID_GAP * recoveries.min(20),
             (_, was_recovered) if was_recovered || self.ids.is_behind => ID_GAP,
-            _ => 0,
+            _ => return self.ids.last.saturating_add(1),
         };
-        self.ids.last.saturating_add(gap + 1)
+        self.ids.last.saturating_add(gap + spread % ID_SPREAD + 1)
     }
 
     fn check_room(&self, subject: &str, more: u64) -> Result<(), Refusal> {
@@ -76,16 +79,17 @@ impl SchemasState {
             subject,
             schema,
             recoveries,
+            spread,
         }: Register,
     ) -> Result<bool, Refusal> {
-        if revision != self.revision && !Bug::SchemaRevisionIgnored.is_planted() {
+        if revision != self.revision && !Bug::SchemaChecksRace.is_planted() {
             return Ok(false);
         }
         let hashes = schema.hashes();
         let own = self.find(&subject, hashes, true).map(|version| version.id);
         let known = own.or_else(|| self.ids_like(hashes).next());
         let (id, number) = (
-            known.unwrap_or_else(|| self.next_id(recoveries)),
+            known.unwrap_or_else(|| self.next_id(recoveries, spread)),
             self.next_version(&subject),
         );
         check_numbers(id, number)?;

@@ -104,6 +104,8 @@ envelope! {
         schema: StoredSchema,
         /// The cluster's forced recoveries so far.
         recoveries: u32,
+        /// A random number, for a gap in the ids.
+        spread: u32,
     }
 }
 

@@ -76,9 +76,12 @@ impl SchemasState {
             .unwrap_or(DEFAULT_LEVEL)
     }
 
+    /// A subject's own mode cannot lift the default one, which keeps a standby from issuing ids.
     pub fn mode(&self, subject: &str) -> &str {
-        self.in_force(subject, |own| own.mode.as_deref())
-            .unwrap_or(READWRITE)
+        self.in_force(subject, |own| {
+            own.mode.as_deref().filter(|mode| *mode != READWRITE)
+        })
+        .unwrap_or(READWRITE)
     }
 
     pub fn check_writable(&self, subject: &str) -> Result<(), Refusal> {
@@ -285,7 +288,7 @@ impl SchemasState {
     }
 
     /// The versions that were added after this revision. In that order, a change between two pages leaves no reference open.
-    pub fn export(&self, after: u64) -> v1::ExportSchemasResponse {
+    pub fn export(&self, after: u64, recoveries: u32) -> v1::ExportSchemasResponse {
         let all = self.subjects.iter().flat_map(|(name, subject)| {
             subject
                 .versions
@@ -318,7 +321,7 @@ impl SchemasState {
         page.configs = configured
             .map(|(name, subject)| wire_config(name, subject))
             .collect();
-        page.next_id = self.next_id(self.ids.recoveries);
+        page.next_id = self.next_id(recoveries, 0);
         page
     }
 }

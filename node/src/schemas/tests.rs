@@ -32,6 +32,7 @@ fn register_after(
         subject: subject.into(),
         schema,
         recoveries,
+        spread: 0,
     };
     refusal(state, SchemaCommand::Register(register))?;
     Ok(state.version(subject, 0, false).unwrap().id)
@@ -104,6 +105,7 @@ fn equal_schemas_share_an_id_and_a_stale_check_adds_nothing() {
         subject: "b".into(),
         schema: schema("z", &[]),
         recoveries: 0,
+        spread: 0,
     };
     assert_eq!(
         state.apply(SchemaCommand::Register(stale)),
@@ -161,7 +163,7 @@ fn ids_leave_a_gap_after_an_import_or_a_recovery() {
         import(&mut state, ("b", 1, 8), schema("y", &[("c", 1)])),
         Err(42201)
     );
-    assert_eq!(state.export(0).next_id, 1_000_008);
+    assert_eq!(state.export(0, 0).next_id, 1_000_008);
     set_mode(&mut state, READWRITE);
     assert_eq!(
         ["y", "z"].map(|text| register(&mut state, "a", text)),
@@ -174,6 +176,11 @@ fn ids_leave_a_gap_after_an_import_or_a_recovery() {
     assert_eq!(
         register_after(&mut SchemasState::default(), "a", schema("x", &[]), 2),
         Ok(200_000_001)
+    );
+    assert_eq!(SchemasState::default().export(0, 1).next_id, 100_000_001);
+    assert_eq!(
+        [1, 2].map(|recoveries| state.next_id(recoveries, 4_000_007)),
+        [2_000_012, 3_000_019]
     );
 }
 
@@ -189,8 +196,8 @@ fn a_full_registry_refuses_new_schemas_and_still_deletes() {
         [Ok(()), Ok(())]
     );
     assert_eq!(register_after(&mut state, "a", large(31), 0), Ok(32));
-    let pages = std::iter::successors(Some(state.export(0)), |page| {
-        (page.next_page_token > 0).then(|| state.export(page.next_page_token))
+    let pages = std::iter::successors(Some(state.export(0, 0)), |page| {
+        (page.next_page_token > 0).then(|| state.export(page.next_page_token, 0))
     });
     assert!(
         pages

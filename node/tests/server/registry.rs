@@ -401,6 +401,7 @@ async fn the_console_encodes_decodes_and_searches_with_an_outside_registry() {
             .unwrap()
             .contains("field totals[].cents")
     );
+    assert_eq!(produce(values[0], ":.:x-value").await.0, 400);
     assert_eq!(produce("\0\0\0\0\x63 no such id", "").await.0, 200);
 
     let listed = &crate::console::api(&broker, "messages?topic=x&reads=0:0")

@@ -110,7 +110,7 @@ const BUGS: [(&str, Bug); 54] = [
     ("mirror-keeps-stale-leader", Bug::MirrorKeepsStaleLeader),
     ("deposed-leader-notes-gap", Bug::DeposedLeaderNotesGap),
     ("schema-id-reused", Bug::SchemaIdReused),
-    ("schema-revision-ignored", Bug::SchemaRevisionIgnored),
+    ("schema-checks-race", Bug::SchemaChecksRace),
 ];
 
 /// What a history depends on besides the seed.

@@ -9,13 +9,18 @@ use crate::{
     schema_codecs::{Known, Part, Parts, request_for},
 };
 use imprint_client::Record;
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Further ones are only in the JSON output.
 const MAX_WARNINGS: u32 = 10;
+/// A schema that was missing may have been imported since, or its right granted.
+const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) struct Decoder {
     registry: Registry,
     known: Known,
+    failures_since: Instant,
     warnings: u32,
 }
 
@@ -24,6 +29,7 @@ impl Decoder {
         Self {
             registry,
             known: Known::default(),
+            failures_since: Instant::now(),
             warnings: 0,
         }
     }
@@ -35,6 +41,10 @@ impl Decoder {
         record: &Record<'_>,
         wanted: [bool; 2],
     ) -> Result<Parts, CliError> {
+        if self.failures_since.elapsed() >= ASK_AGAIN_AFTER {
+            self.known.forget_failures();
+            self.failures_since = Instant::now();
+        }
         let mut parts = Parts::default();
         for (at, part) in Part::BOTH
             .into_iter()

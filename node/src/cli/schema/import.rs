@@ -37,14 +37,21 @@ pub struct ImportArgs {
     login: LoginArgs,
 }
 
-/// Subject, version, and whether it is soft-deleted.
-type Seen = BTreeSet<(String, u32, bool)>;
+/// What earlier rounds have imported.
+#[derive(Default)]
+struct Seen {
+    /// Subject, version, and whether it is soft-deleted.
+    versions: BTreeSet<(String, u32, bool)>,
+    next_id: u32,
+}
 
 #[derive(Default)]
 struct Found {
     entries: Vec<v1::SchemaEntry>,
     configs: Vec<v1::SchemaConfig>,
     problems: Vec<String>,
+    /// Also of the entries that are left out.
+    last_id: u32,
 }
 
 pub(super) async fn run(context: &Context, args: ImportArgs) -> Result<(), CliError> {
@@ -64,7 +71,7 @@ pub(super) async fn run(context: &Context, args: ImportArgs) -> Result<(), CliEr
             config: Some(config),
         })
         .await?;
-    let (mut seen, mut told) = (Seen::new(), Vec::new());
+    let (mut seen, mut told) = (Seen::default(), Vec::new());
     loop {
         let round = match round(&source, client, &mut seen).await {
             Err(error) if args.follow && error.status() == ExitStatus::Unavailable => {
@@ -127,13 +134,27 @@ async fn round(
         found.entries.extend(one.entries);
         found.configs.extend(one.configs);
         found.problems.extend(one.problems);
+        found.last_id = found.last_id.max(one.last_id);
     }
     let read = Vec::from_iter(found.entries.iter().flat_map(|entry| entry.version.clone()));
-    let mut result = send(client, references_first(found.entries), found.configs, 0).await?;
+    // Even if nothing is imported, the other registry's ids must not be issued here.
+    let next_id = Some(found.last_id + 1)
+        .filter(|id| *id > seen.next_id)
+        .unwrap_or(0);
+    let mut result = send(
+        client,
+        references_first(found.entries),
+        found.configs,
+        next_id,
+    )
+    .await?;
+    seen.next_id = seen.next_id.max(next_id);
     if result.problems.is_empty() {
         for one in read {
-            seen.remove(&(one.subject.clone(), one.version, !one.deleted));
-            seen.insert((one.subject, one.version, one.deleted));
+            seen.versions
+                .remove(&(one.subject.clone(), one.version, !one.deleted));
+            seen.versions
+                .insert((one.subject, one.version, one.deleted));
         }
     }
     result.problems.extend(found.problems);
@@ -157,7 +178,7 @@ async fn or_default<T: DeserializeOwned + Default>(
         .unwrap_or_default())
 }
 
-/// The empty name stands for the defaults. The last version is always read, which shows a subject that was deleted and made anew.
+/// The empty name stands for the defaults. The first and the last version are always read, which shows a subject that was deleted and made anew.
 async fn read_subject(
     source: &OutsideRegistry,
     subject: &str,
@@ -187,14 +208,20 @@ async fn read_subject(
     let live: BTreeSet<u32> = or_default(source, &path, false).await?;
     for number in all.union(&live).copied() {
         let deleted = !live.contains(&number);
-        if seen.contains(&(subject.to_owned(), number, deleted)) && all.last() != Some(&number) {
+        if seen
+            .versions
+            .contains(&(subject.to_owned(), number, deleted))
+            && ![all.first(), all.last()].contains(&Some(&number))
+        {
             continue;
         }
         let body = match if_there(source.version(subject, number)).await? {
-            Some(body) => body
-                .check_no_rules()
-                .map(|()| body)
-                .map_err(|failure| failure.message),
+            Some(body) => {
+                found.last_id = found.last_id.max(body.id());
+                body.check_no_rules()
+                    .map(|()| body)
+                    .map_err(|failure| failure.message)
+            }
             None => Err("the other registry lists it, but does not return it".to_owned()),
         };
         match body.map(|body| body.into_entry(subject)) {
@@ -214,22 +241,29 @@ async fn read_subject(
     Ok(found)
 }
 
+/// Its subject and version.
+fn place_of(entry: &v1::SchemaEntry) -> (String, u32) {
+    entry
+        .version
+        .as_ref()
+        .map(|one| (one.subject.clone(), one.version))
+        .unwrap_or_default()
+}
+
+fn references_of(entry: &v1::SchemaEntry) -> Vec<(String, u32)> {
+    let references = entry.schema.iter().flat_map(|schema| &schema.references);
+    references
+        .map(|one| (one.subject.clone(), one.version))
+        .collect()
+}
+
 /// Entries that refer to each other in a circle come last, and are refused.
 fn references_first(mut waiting: Vec<v1::SchemaEntry>) -> Vec<v1::SchemaEntry> {
     let mut ordered = Vec::new();
     loop {
-        let open = BTreeSet::from_iter(
-            waiting
-                .iter()
-                .flat_map(|entry| &entry.version)
-                .map(|one| (one.subject.clone(), one.version)),
-        );
+        let open = BTreeSet::from_iter(waiting.iter().map(place_of));
         let is_ready = |entry: &mut v1::SchemaEntry| {
-            entry
-                .schema
-                .iter()
-                .flat_map(|schema| &schema.references)
-                .all(|one| !open.contains(&(one.subject.clone(), one.version)))
+            references_of(entry).iter().all(|one| !open.contains(one))
         };
         let before = ordered.len();
         ordered.extend(waiting.extract_if(.., is_ready));
@@ -241,13 +275,21 @@ fn references_first(mut waiting: Vec<v1::SchemaEntry>) -> Vec<v1::SchemaEntry> {
 }
 
 /// Imports entries in their order, and then configs.
+///
+/// An entry that others refer to is sent alone. If it is refused, so are they: here, that version may be another schema.
 pub async fn send(
     client: &Client,
-    entries: impl IntoIterator<Item = v1::SchemaEntry>,
+    entries: impl IntoIterator<Item = v1::SchemaEntry> + Clone,
     configs: Vec<v1::SchemaConfig>,
     next_id: u32,
 ) -> Result<v1::ImportSchemasResponse, CliError> {
-    let (mut entries, mut configs) = (entries.into_iter(), configs.into_iter());
+    let referred = BTreeSet::from_iter(
+        entries
+            .clone()
+            .into_iter()
+            .flat_map(|entry| references_of(&entry)),
+    );
+    let (mut entries, mut configs) = (entries.into_iter().peekable(), configs.into_iter());
     let (mut request, mut total) = (
         v1::ImportSchemasRequest {
             next_id,
@@ -255,12 +297,28 @@ pub async fn send(
         },
         v1::ImportSchemasResponse::default(),
     );
+    let mut refused = BTreeSet::new();
     loop {
-        let mut bytes = 0;
+        let (mut bytes, mut alone) = (0, None);
         while request.entries.len() < BATCH.0
             && bytes < BATCH.1
-            && let Some(entry) = entries.next()
+            && alone.is_none()
+            && let Some(entry) = entries
+                .next_if(|entry| request.entries.is_empty() || !referred.contains(&place_of(entry)))
         {
+            let place = place_of(&entry);
+            if references_of(&entry)
+                .iter()
+                .any(|one| refused.contains(one))
+            {
+                total.problems.push(format!(
+                    "version {} of subject {:?}: it refers to a version that was not imported",
+                    place.1, place.0
+                ));
+                refused.insert(place);
+                continue;
+            }
+            alone = referred.contains(&place).then_some(place);
             bytes += entry.encoded_len();
             request.entries.push(entry);
         }
@@ -274,6 +332,7 @@ pub async fn send(
             .schemas()
             .import(std::mem::take(&mut request))
             .await?;
+        refused.extend(alone.filter(|_| !response.problems.is_empty()));
         total.changed += response.changed;
         total.problems.extend(response.problems);
     }

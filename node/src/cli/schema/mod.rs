@@ -341,10 +341,6 @@ async fn list(context: &Context, prefix: String, deleted: bool) -> Result<(), Cl
 async fn show(context: &Context, request: v1::GetSchemaRequest) -> Result<(), CliError> {
     let found = context.client.schemas().get(request).await?;
     let schema = found.schema.unwrap_or_default();
-    let references = schema
-        .references
-        .iter()
-        .map(|one| json!({ "name": one.name, "subject": one.subject, "version": one.version }));
     let uses = found.uses.iter().map(
         |one| json!({ "subject": one.subject, "version": one.version, "deleted": one.deleted }),
     );
@@ -354,7 +350,7 @@ async fn show(context: &Context, request: v1::GetSchemaRequest) -> Result<(), Cl
         "type": schema.format,
         "version": found.version.map(|one| one.version),
         "schema": schema.text,
-        "references": Value::from_iter(references),
+        "references": crate::schema_codecs::references_json(&schema),
         "uses": Value::from_iter(uses),
     });
     output::document(context.format, &value, || {

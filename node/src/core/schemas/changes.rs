@@ -15,6 +15,7 @@ use crate::{
 };
 use futures_util::FutureExt;
 use imprint_proto::{envelope, v1};
+use imprint_raft::planted::Bug;
 use std::sync::Arc;
 use tokio::time::timeout_at;
 use uuid::Uuid;
@@ -92,7 +93,7 @@ impl Schemas {
             if let Some(found) = find(source.schema.hashes(), false) {
                 return Ok(found);
             }
-            if turn.is_none() {
+            if turn.is_none() && !Bug::SchemaChecksRace.is_planted() {
                 turn = Some(
                     timeout_at(context.deadline, state.lock())
                         .await
@@ -123,12 +124,12 @@ impl Schemas {
                     problems.join("; ")
                 )));
             }
-            let recoveries = self.node.controller().sections.recoveries.count;
             let register = Register {
                 revision,
                 subject: subject.clone(),
                 schema,
-                recoveries,
+                recoveries: self.recoveries(),
+                spread: self.entropy.next_u64() as u32,
             };
             if commit(&leader, SchemaCommand::Register(register), context)
                 .await?

@@ -63,6 +63,8 @@ impl Schemas {
         context: &CallContext,
     ) -> Result<v1::GetSchemaResponse, Failure> {
         if !request.subject.is_empty() {
+            // The other registry would resolve a context, which the rights do not see.
+            crate::schemas::check_subject(&request.subject)?;
             self.node.access.check(
                 context,
                 &[(Right::Read, Resource::Subject(&request.subject))],

@@ -27,6 +27,7 @@ use crate::{
     schemas::SchemasState,
 };
 use futures_util::future::BoxFuture;
+use imprint_raft::seams::Entropy;
 use std::sync::Arc;
 use tokio::{sync::Semaphore, time::timeout_at};
 
@@ -40,6 +41,7 @@ pub(crate) struct Schemas {
     node: Arc<LocalNode>,
     router: Arc<Router>,
     host: Host,
+    entropy: Arc<dyn Entropy>,
     parses: Arc<Semaphore>,
     fetched: codecs::Fetched,
 }
@@ -50,9 +52,14 @@ impl Schemas {
             node: Arc::clone(base.node),
             router: Arc::clone(base.router),
             host: Host::new(base),
+            entropy: Arc::clone(&base.parts.entropy),
             parses: Arc::new(Semaphore::new(PARSES_AT_A_TIME)),
             fetched: codecs::Fetched::default(),
         }
+    }
+
+    fn recoveries(&self) -> u32 {
+        self.node.controller().sections.recoveries.count
     }
 
     /// Runs `look` on the newest state. Before the first change, that is an empty one.
@@ -76,16 +83,13 @@ impl Schemas {
     }
 
     /// Runs `change` at the leader. With [`Effect::Repeats`], again after an unknown outcome: most serializers do not retry.
-    async fn write<'a, T, R: Sync>(
+    async fn write<'a, T, R: Sync + 'a>(
         &self,
         call: impl Fn() -> Call<'a, R, T>,
         effect: Effect,
         context: &CallContext,
         change: &(dyn Fn(Leader<SchemasState>) -> Reply<'a, T> + Sync),
-    ) -> Result<T, Failure>
-    where
-        R: 'a,
-    {
+    ) -> Result<T, Failure> {
         let topic = Box::pin(self.host.topic_or_create::<SchemasState>(context)).await?;
         let place = Found { topic, index: 0 };
         let local =

@@ -37,8 +37,8 @@ impl Schemas {
         request: v1::ExportSchemasRequest,
         context: &CallContext,
     ) -> Result<v1::ExportSchemasResponse, Failure> {
-        let look =
-            |state: State| ready(Ok(state.read(|state| state.export(request.page_token)))).boxed();
+        let export = |state: &SchemasState| state.export(request.page_token, self.recoveries());
+        let look = |state: State| ready(Ok(state.read(export))).boxed();
         self.read(forwarded::export_schemas(&request), context, &look)
             .await
     }

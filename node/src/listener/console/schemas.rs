@@ -100,11 +100,7 @@ pub(super) async fn get(
         .await?
         .schema
         .unwrap_or_default();
-    let references = schema
-        .references
-        .iter()
-        .map(|one| json!({ "name": one.name, "subject": one.subject, "version": one.version }));
     Ok(
-        json!({ "id": schema.id, "format": schema.format, "text": schema.text, "references": Value::from_iter(references) }),
+        json!({ "id": schema.id, "format": schema.format, "text": schema.text, "references": crate::schema_codecs::references_json(&schema) }),
     )
 }

@@ -8,7 +8,7 @@ use crate::{
     core::{Core, calls::Unary},
     failure::Failure,
     request_context::CallContext,
-    schema_codecs::SchemaBody,
+    schema_codecs::{SchemaBody, references_json},
     schemas::{Code, check_subject},
 };
 use axum::http::{StatusCode, request::Parts};
@@ -173,10 +173,7 @@ fn described(
     let schema = schema.unwrap_or_default();
     let mut value = json!({ "id": schema.id, "guid": schema.guid, "schemaType": schema.format, "schema": schema.text });
     if !schema.references.is_empty() {
-        let references = schema.references.iter();
-        value["references"] = references
-            .map(|one| json!({ "name": one.name, "subject": one.subject, "version": one.version }))
-            .collect();
+        value["references"] = references_json(&schema);
     }
     if let Some(version) = version {
         (value["subject"], value["version"], value["deleted"]) = (

@@ -1,0 +1,99 @@
+//! The schema registry through the command line. `kafka_clients` has the real serializers.
+
+use imprint_cluster_tests::cluster::Cluster;
+
+use crate::tour::{blocks, document, run};
+
+async fn start() -> Cluster {
+    let mut cluster = Cluster::prepare_growing(1, 0).await;
+    cluster.enable_registry();
+    cluster.start_all().await;
+    cluster.wait_version(5).await;
+    cluster
+}
+
+/// Returns stdout and stderr. `avro SUBJECT SCHEMA [FLAG...]` registers a schema.
+fn script(cluster: &Cluster, lines: &str) -> (String, String) {
+    let avro = r#"avro() { echo "$2" | imprint schema register "$1" - --type avro "${@:3}"; }"#;
+    run(&format!(
+        "export IMPRINT_SERVER={}\n{avro}\n{lines}",
+        cluster.servers().join(",")
+    ))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_go_from_json_to_a_schema_and_back_unchanged() {
+    let cluster = start().await;
+    let (stdout, _) = script(
+        &cluster,
+        &blocks(&document("docs/schemas.md"), "```sh schemas"),
+    );
+    assert!(stdout.ends_with("{\"id\":7}\n"), "{stdout}");
+    let (stdout, _) = script(
+        &cluster,
+        r#"avro word '["null","string"]' >&2
+        imprint topic create first second blank >&2
+        printf '%s\n' '"null"' null '"\"a\""' | imprint produce first --value-subject word
+        imprint consume first -e --decode -o json | imprint produce second --input json --value-subject word
+        imprint consume second -e --decode
+        printf 'a\n\nb\n' | imprint produce blank --key k --key-subject word
+        imprint consume blank -e"#,
+    );
+    assert_eq!(stdout, "\"null\"\nnull\n\"\\\"a\\\"\"\na\n\nb\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_gives_no_id_another_meaning() {
+    let _pair = Cluster::lock_pair();
+    let (main, standby) = (start().await, start().await);
+    let import = format!("imprint schema import {}", main.registry_urls());
+    let money = |kind| {
+        format!(
+            r#"avro money '{{"type":"record","name":"Money","fields":[{{"name":"n","type":"{kind}"}}]}}'"#
+        )
+    };
+    script(&main, &money("long"));
+    let (_, stderr) = script(
+        &standby,
+        &format!(
+            "{import}\nimprint schema configure own --mode readwrite\nif avro own '\"int\"'; then exit 1; fi"
+        ),
+    );
+    assert!(stderr.contains("the mode is READONLY"), "{stderr}");
+
+    script(
+        &main,
+        &format!(
+            r#"imprint schema delete money -y; imprint schema delete money -y --permanent
+            {}
+            avro order '{{"type":"array","items":"Money"}}' --reference Money=money
+            avro other '"bytes"'"#,
+            money("string")
+        ),
+    );
+    let (_, stderr) = script(&standby, &format!("if {import}; then exit 1; fi"));
+    for problem in [
+        "has id 1 here, and not 2",
+        "\"order\": it refers to a version that was not imported",
+        "2 item(s)",
+    ] {
+        assert!(stderr.contains(problem), "{stderr}");
+    }
+    let (stdout, _) = script(&standby, "imprint schema show --id 4");
+    assert_eq!(stdout, "\"bytes\"\n");
+
+    script(&main, r#"avro late '"double"'"#);
+    let (stdout, stderr) = script(
+        &standby,
+        &format!(
+            r#"timeout 60 {import} --follow --interval 100ms >&2 &
+            timeout 60 sh -c 'until imprint schema show --id 5; do sleep 0.1; done' >&2
+            imprint schema configure --mode readwrite >&2
+            avro own '"int"' -o json
+            wait"#
+        ),
+    );
+    let added: serde_json::Value = serde_json::from_str(&stdout).unwrap();
+    assert!(added["id"].as_u64() > Some(1_000_005), "{added}");
+    assert!(stderr.contains("the import has ended"), "{stderr}");
+}

@@ -59,6 +59,18 @@ impl Admin {
     /// that the topic was created but is not ready. If the outcome is unknown, it may have been created: check with
     /// [`Admin::get_topic`].
     pub async fn create_topic(&self, new: NewTopic) -> Result<v1::Topic, ClientError> {
+        let reply = self.create_topic_with_warnings(new).await?;
+        Ok(reply.topic.unwrap_or_default())
+    }
+
+    /// As [`Admin::create_topic`], with what the node warns of.
+    ///
+    /// # Errors
+    /// Those of [`Admin::create_topic`].
+    pub async fn create_topic_with_warnings(
+        &self,
+        new: NewTopic,
+    ) -> Result<v1::CreateTopicResponse, ClientError> {
         let request = v1::CreateTopicRequest {
             name: new.name,
             partitions: new.partitions,
@@ -66,8 +78,7 @@ impl Admin {
             settings: new.settings,
         };
         let policy = Policy::once_for_partitions(new.partitions).large_replies(&self.client);
-        let reply = self.client.ask_with(request, policy).await?;
-        Ok(reply.topic.unwrap_or_default())
+        self.client.ask_with(request, policy).await
     }
 
     /// A topic's id, settings, partitions and replicas.

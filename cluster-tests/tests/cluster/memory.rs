@@ -1,7 +1,7 @@
 //! Resident memory of real nodes, against their configured budgets.
 
 use imprint_client::{BatchBuilder, BatchLimits, Message, RetryUnknown, SendOptions};
-use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE, eventually};
 use imprint_proto::v1::{self, log_service_client::LogServiceClient, position::At};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -22,6 +22,26 @@ fn number_after(text: &str, name: &str) -> u64 {
 pub(super) fn peak_bytes(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"));
     number_after(&status.expect("the node runs"), "VmHWM:") << 10
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn creating_a_topic_and_health_warn_of_replicas_that_would_fill_the_memory() {
+    let cluster = Cluster::start_with(&[("IMPRINT_LIMITS_MEMORY_BYTES", "128MiB")]).await;
+    // Whether the command succeeds, and whether it warns.
+    let says = |line: &str| {
+        let output = cluster.imprint(&Vec::from_iter(line.split(' ')));
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        (
+            output.status.success(),
+            text.contains("replica_memory_bytes is at"),
+        )
+    };
+    assert_eq!(says("topic create few -p 50"), (true, false));
+    assert_eq!(says("topic create more -p 30"), (true, true));
+    eventually("a healthy cluster that warns", async || {
+        says("cluster health") == (true, true)
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -33,17 +33,28 @@ pub(super) fn fit(written: &mut Written, detected: Option<u64>) {
         });
     };
     let memory = given.get(keys::LIMITS_MEMORY_BYTES).or(detected);
-    let Some(memory) = memory.filter(|bytes| *bytes < FULL_DEFAULTS_FROM) else {
+    // Version 1 of cgroups writes a huge number for no limit.
+    let Some(memory) = memory.filter(|bytes| *bytes <= keys::MOST_MEMORY_BYTES) else {
         return;
     };
     let memory = memory.max(keys::LEAST_MEMORY_BYTES);
     default_to(keys::LIMITS_MEMORY_BYTES.path, memory);
+    if memory >= FULL_DEFAULTS_FROM {
+        return;
+    }
     for (budget, floor) in BUDGETS {
         let full = Settings::default().get(budget);
         let share = full * memory / FULL_DEFAULTS_FROM / MIB * MIB;
         let floor = floor.map_or(0, |key| given.get(key));
         default_to(budget.path, share.max(floor).min(full));
     }
+}
+
+/// What the budgets leave of the node's memory, and at least half of it: they are seldom all full. `None` without a limit.
+pub(crate) fn memory_for_replicas(settings: &Settings) -> Option<u64> {
+    let memory = settings.get(keys::LIMITS_MEMORY_BYTES)?;
+    let budgets = BUDGETS.into_iter().map(|(budget, _)| settings.get(budget));
+    Some(memory - budgets.sum::<u64>().min(memory / 2))
 }
 
 /// The lowest memory limit of this process's cgroup and its ancestors, in version 1 or 2. `root` is the file system's.
@@ -97,6 +108,19 @@ mod tests {
         );
         assert_eq!(budgets(512, &["limits.memory_bytes=1GiB"]), [128, 64, 64]);
         assert_eq!(budgets(512, &["limits.memory_bytes=8GiB"]), [256, 128, 128]);
+    }
+
+    #[test]
+    fn replicas_get_what_the_budgets_leave_of_any_limit() {
+        let left = |detected: u64| {
+            let (_, written) =
+                load_within(&ServeArgs::default(), &Default::default(), Some(detected)).unwrap();
+            memory_for_replicas(&Settings::of(&written)).map(|bytes| bytes / MIB)
+        };
+        assert_eq!(
+            [512 * MIB, 4096 * MIB + 4096, 1 << 62].map(left),
+            [Some(288), Some(3200), None]
+        );
     }
 
     fn limit(cgroups: &str, files: &[(&str, &str)]) -> Option<u64> {

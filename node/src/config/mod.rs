@@ -19,7 +19,7 @@ mod written;
 pub use args::ServeArgs;
 pub(crate) use kafka::kafka_listeners;
 pub(crate) use log_level::LogLevel;
-pub(crate) use memory::cgroup_limit;
+pub(crate) use memory::{cgroup_limit, memory_for_replicas};
 pub(crate) use print::effective;
 pub use print::print;
 pub use settings::Settings;

@@ -1,6 +1,6 @@
 //! Readiness of this node, and the cluster status as this node sees it.
 
-mod capacity;
+pub(super) mod capacity;
 mod mirrors;
 mod tiering;
 

@@ -163,11 +163,17 @@ async fn create_one(
         replication: args.replication,
         settings: args.set.iter().cloned().collect(),
     };
-    match context.admin().create_topic(new).await {
+    match context.admin().create_topic_with_warnings(new).await {
         Err(error) if args.if_not_exists && error.code() == Code::AlreadyExists => {
             Ok((context.admin().get_topic(name).await?, false))
         }
-        created => Ok((created?, true)),
+        created => {
+            let v1::CreateTopicResponse { topic, warnings } = created?;
+            warnings
+                .iter()
+                .for_each(|warning| output::say(&format!("warning: {warning}")));
+            Ok((topic.unwrap_or_default(), true))
+        }
     }
 }
 

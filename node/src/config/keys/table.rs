@@ -15,6 +15,7 @@ const SECOND: u64 = 1_000_000;
 const MODES: Shape<Option<String>> = choice(&["off", "optional", "required"]);
 
 pub(crate) const LEAST_MEMORY_BYTES: u64 = 128 * MIB;
+pub(crate) const MOST_MEMORY_BYTES: u64 = 16 * 1024 * GIB;
 
 keys! {
     // Replica ids below 1024 are the controller's own, one for each node.
@@ -138,7 +139,7 @@ keys! {
         "Deadline of a call that sets none, except long polls.";
     LIMITS_MAX_DEADLINE: Duration = "limits.max_deadline", duration(100 * MS, 600 * SECOND), "30s",
         "Maximum deadline of a call, except long polls; a longer one is clamped to it.";
-    LIMITS_MEMORY_BYTES: Option<u64> = "limits.memory_bytes", optional_size(LEAST_MEMORY_BYTES, 16 * 1024 * GIB), "",
+    LIMITS_MEMORY_BYTES: Option<u64> = "limits.memory_bytes", optional_size(LEAST_MEMORY_BYTES, MOST_MEMORY_BYTES), "",
         "The memory that this node may use. Below 2GiB, the defaults of the memory budgets shrink in proportion. Default: the limit of the process's cgroup.";
     LIMITS_NODE_BYTES: u64 = "limits.node_bytes", size(MIB, 64 * GIB), "128MiB",
         "Produce bytes in flight through this node; above it, sends are refused with RESOURCE_EXHAUSTED.";

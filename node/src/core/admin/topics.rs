@@ -42,6 +42,9 @@ impl Admin {
         self.router.wait_usable(&topic, context).await?;
         Ok(v1::CreateTopicResponse {
             topic: Some(to_wire(&topic)),
+            warnings: Vec::from_iter(crate::core::health::capacity::replica_memory_warning(
+                &self.node,
+            )),
         })
     }
 

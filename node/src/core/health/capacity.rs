@@ -6,10 +6,10 @@
 use super::Health;
 use crate::{
     access::users::{MAX_ACLS, MAX_TOKENS, MAX_USERS},
-    config::keys,
+    config::{keys, memory_for_replicas},
     consumer_groups::pending::MAX_PENDING_BYTES,
     controller::{GROUPS_TOPIC, QUEUES_TOPIC, SCHEMAS_TOPIC, TRANSACTIONS_TOPIC},
-    core::routing::lookup::partitions_of,
+    core::{local::LocalNode, routing::lookup::partitions_of},
     metrics::StreamKind,
     queues::QueuesState,
     schemas::{MAX_STATE_BYTES, SchemasState},
@@ -20,8 +20,11 @@ use imprint_proto::{ids::GroupId, limits::MAX_PRODUCER_NAMES};
 const WARNING_PERCENT: u64 = 80;
 /// Refusals begin a little below 100%, where the next request does not fit.
 const PROBLEM_PERCENT: u64 = 95;
-/// A full producer table refuses nobody, so it is only ever a warning.
+/// A full producer table refuses nobody, so it is only ever a warning. The same holds for the replicas' memory.
 const PRODUCERS: &str = "producers";
+const REPLICA_MEMORY: &str = "replica_memory_bytes";
+/// What a replica takes once openraft has cycled through its queues.
+const USED_REPLICA_BYTES: u64 = 900 << 10;
 const GROUP_STATE: &str = "group_state_bytes";
 const QUEUE_STATE: &str = "queue_state_bytes";
 const NAMED_QUEUES: usize = 5;
@@ -34,6 +37,45 @@ pub(crate) struct Capacity {
     pub used: u64,
     pub limit: u64,
     remedy: &'static str,
+}
+
+impl Capacity {
+    /// `None` unless it is at least so full.
+    fn sentence(self, percent: u64, node: &LocalNode) -> Option<String> {
+        let Self {
+            name,
+            used,
+            limit,
+            remedy,
+        } = self;
+        (used * 100 >= limit * percent).then(|| {
+            format!(
+                "{name} is at {}% of its limit on node {} ({used} of {limit}): {remedy}",
+                used * 100 / limit.max(1),
+                node.node_id()
+            )
+        })
+    }
+}
+
+/// What the replicas that are placed on this node will take once they are in use.
+fn replica_memory(node: &LocalNode) -> Option<Capacity> {
+    let (limit, state) = (memory_for_replicas(&node.settings)?, node.controller());
+    let replicas = state
+        .partitions()
+        .flat_map(|(_, partition)| &partition.replicas);
+    let own = replicas
+        .filter(|replica| replica.node_id == node.node_id().0)
+        .count() as u64;
+    fullest(
+        REPLICA_MEMORY,
+        [(own * USED_REPLICA_BYTES, limit)],
+        "each replica takes 900 KiB once it is in use; add memory or nodes, or delete partitions",
+    )
+}
+
+pub(crate) fn replica_memory_warning(node: &LocalNode) -> Option<String> {
+    replica_memory(node)?.sentence(WARNING_PERCENT, node)
 }
 
 /// The fullest of these pairs of use and limit; `None` if there are none.
@@ -63,6 +105,7 @@ impl Health {
         all.push(self.queue_capacity());
         all.push(self.schema_capacity());
         all.push(self.producer_capacity());
+        all.push(replica_memory(&self.node));
         all.extend(self.controller_capacities());
         all.extend(self.client_capacities());
         all.into_iter().flatten().collect()
@@ -74,26 +117,19 @@ impl Health {
 
     pub(super) fn capacity_problems(&self) -> Vec<String> {
         let mut refusing = self.capacities();
-        refusing.retain(|one| one.name != PRODUCERS);
+        refusing.retain(|one| ![PRODUCERS, REPLICA_MEMORY].contains(&one.name));
         self.describe(refusing, PROBLEM_PERCENT)
     }
 
     /// A sentence for each of these that is at least so full.
-    fn describe(&self, mut low: Vec<Capacity>, percent: u64) -> Vec<String> {
-        low.retain(|one| one.used * 100 >= one.limit * percent);
+    fn describe(&self, all: Vec<Capacity>, percent: u64) -> Vec<String> {
         let sentence = |one: Capacity| {
-            format!(
-                "{} is at {}% of its limit on node {} ({} of {}): {}{}",
-                one.name,
-                one.used * 100 / one.limit.max(1),
-                self.node.node_id(),
-                one.used,
-                one.limit,
-                one.remedy,
-                self.idle_queues(one.name).unwrap_or_default()
+            Some(
+                one.sentence(percent, &self.node)?
+                    + &self.idle_queues(one.name).unwrap_or_default(),
             )
         };
-        low.into_iter().map(sentence).collect()
+        all.into_iter().filter_map(sentence).collect()
     }
 
     /// Queues never expire, so the limits that they fill name those that have been idle longest.

@@ -1,4 +1,4 @@
-"""Writes and reads records with confluent-kafka's three serializers, each round with new schemas and without cached ones.
+"""Writes and reads records with confluent-kafka's three serializers, each round with new schemas and empty caches.
 
 usage: with_schemas.py BOOTSTRAP REGISTRY_URLS
 Prints a line for each round, until it gets SIGTERM.

@@ -238,7 +238,10 @@ fn value(rng: &mut StdRng, depth: u32) -> Value {
             .collect(),
         _ => ["a", "b", "xa", "xy", "c"]
             .into_iter()
-            .filter_map(|name| rng.random_bool(0.3).then(|| (name, value(rng, depth - 1))))
+            .filter_map(|name| {
+                let inner = rng.random_bool(0.3).then(|| value(rng, depth - 1))?;
+                Some((name, inner))
+            })
             .collect(),
     }
 }

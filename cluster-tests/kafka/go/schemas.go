@@ -72,6 +72,10 @@ func useRegistry(urls, subject string) {
 		same(len(versions), last.Version)
 	}
 	_, err = client.SchemaByID(ctx, last.ID)
+	// A follower serves the id until it has applied the deletion.
+	for end := time.Now().Add(30 * time.Second); err == nil && time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+		_, err = client.SchemaByID(ctx, last.ID)
+	}
 	refused(err, sr.ErrSchemaNotFound)
 }
 

@@ -9,7 +9,7 @@ mod codecs;
 mod reads;
 
 use super::{
-    Base, Found,
+    Base, CONTROLLER, Found,
     forwarded::Call,
     local::LocalNode,
     replicated::{Host, Leader},
@@ -28,11 +28,15 @@ use crate::{
 };
 use futures_util::future::BoxFuture;
 use imprint_raft::seams::Entropy;
-use std::sync::Arc;
-use tokio::{sync::Semaphore, time::timeout_at};
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep, timeout_at},
+};
 
 /// Each may take a second and tens of megabytes.
 const PARSES_AT_A_TIME: usize = 2;
+const START_POLL: Duration = Duration::from_millis(20);
 
 type Reply<'a, T> = BoxFuture<'a, Result<T, Failure>>;
 type State = Arc<Shard<SchemasState>>;
@@ -62,6 +66,15 @@ impl Schemas {
         self.node.controller().sections.recoveries.count
     }
 
+    /// A node listens a moment before it has opened the controller's replica, and not every client tries another node after an error.
+    async fn wait_started(&self, context: &CallContext) {
+        while self.node.replica(CONTROLLER).is_none()
+            && Instant::now() + START_POLL < context.deadline
+        {
+            sleep(START_POLL).await;
+        }
+    }
+
     /// Runs `look` on the newest state. Before the first change, that is an empty one.
     async fn read<'a, T>(
         &self,
@@ -69,6 +82,7 @@ impl Schemas {
         context: &CallContext,
         look: &(dyn Fn(State) -> Reply<'a, T> + Sync),
     ) -> Result<T, Failure> {
+        self.wait_started(context).await;
         self.node.check_formed()?;
         let Some(topic) = self.host.topic::<SchemasState>(context).await? else {
             return look(State::default()).await;
@@ -90,6 +104,7 @@ impl Schemas {
         context: &CallContext,
         change: &(dyn Fn(Leader<SchemasState>) -> Reply<'a, T> + Sync),
     ) -> Result<T, Failure> {
+        self.wait_started(context).await;
         let topic = Box::pin(self.host.topic_or_create::<SchemasState>(context)).await?;
         let place = Found { topic, index: 0 };
         let local =

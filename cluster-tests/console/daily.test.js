@@ -1,44 +1,19 @@
 // Search, the actions, and the pages for settings, transactions and rights: as an administrator, and as a user without the right.
 
-/** @import { Page } from "playwright-core" */
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { writeFileSync } from "node:fs";
 import { after, before } from "node:test";
-import {
-  browserTests,
-  card,
-  column,
-  eventually,
-  fill,
-  hasCount,
-  hasTexts,
-  press,
-  review,
-  screenshot,
-  see,
-  signIn,
-} from "./browser.js";
+import { audited, PASSWORD } from "./audited.js";
+import { browserTests, card, column, fill, hasCount, hasTexts, press, review, screenshot, see, signIn } from "./browser.js";
 import { Cluster, IMPRINT } from "./cluster.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
-const PASSWORD = "correct horse";
 
 const test = await browserTests();
 const cluster = new Cluster();
-let audit = "";
+const { start, open, isAudited, auditLog } = audited(cluster);
 before(async () => {
-  writeFileSync(`${cluster.dir}/password`, PASSWORD);
-  Object.assign(cluster.env, { IMPRINT_USER: "admin", IMPRINT_PASSWORD: PASSWORD, IMPRINT_NEW_PASSWORD: PASSWORD });
-  await cluster.start({
-    "auth.required": "true",
-    "auth.admin_password_file": `${cluster.dir}/password`,
-    "console.messages": "true",
-    "console.actions": "true",
-    "mirror.interval": "500ms",
-    log_level: "error,audit=info",
-  });
-  cluster.nodes[0].stderr?.removeAllListeners("data").on("data", (lines) => (audit += lines));
+  await start({ "mirror.interval": "500ms" });
   await cluster.run("topic create orders -p 2 --set retention_ms=7d --set transactions=true");
   const messages = [
     { key: "customer-7", payload: `{"city":"Zürich","note":"${MARKUP}"}`, headers: [{ key: "trace", value: "4bf92f35" }] },
@@ -57,15 +32,6 @@ before(async () => {
   await cluster.run("acl grant viewer describe --topic orders --group billing");
 });
 after(() => cluster.stop());
-
-/** @type {(page: Page, path: string, user?: string) => Promise<void>} */
-async function open(page, path, user = "admin") {
-  await page.goto(`${cluster.url()}#/${path}`);
-  await signIn(page, user, PASSWORD);
-}
-
-/** @type {(line: RegExp) => Promise<unknown>} */
-const isAudited = (line) => eventually(async () => assert.match(audit, line));
 
 test("a search finds keys, values, headers and tombstones in a range", async (page) => {
   await open(page, "topics/orders/search");
@@ -171,7 +137,7 @@ test("a topic is created and messages are produced only after a confirmation, an
   assert.deepEqual([first.key, first.payload, first.headers.at(-1).value], ["k", `private ${MARKUP}`, "b=c"]);
   assert.ok(second.tombstone);
   await isAudited(/Produce \{ topic: "made", bytes: \d+, tombstone: true \}.*user="?admin.*OK/);
-  assert.doesNotMatch(audit, /private/);
+  assert.doesNotMatch(auditLog(), /private/);
 });
 
 test("a tombstone goes to the partition that the topic's producers chose for its key", async (page) => {

@@ -1,29 +1,18 @@
 // Schemas, decoded records, and the actions that change or delete: as an administrator, and as a user without the right.
 
-/** @import { Page } from "playwright-core" */
 import assert from "node:assert/strict";
-import { writeFileSync } from "node:fs";
 import { after, before } from "node:test";
-import { browserTests, card, column, eventually, fill, hasCount, hasTexts, press, review, see, signIn } from "./browser.js";
+import { audited } from "./audited.js";
+import { browserTests, card, column, eventually, fill, hasCount, hasTexts, press, review, see } from "./browser.js";
 import { Cluster } from "./cluster.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
-const PASSWORD = "correct horse";
 
 const test = await browserTests();
 const cluster = new Cluster();
-let audit = "";
+const { start, open, isAudited } = audited(cluster);
 before(async () => {
-  writeFileSync(`${cluster.dir}/password`, PASSWORD);
-  Object.assign(cluster.env, { IMPRINT_USER: "admin", IMPRINT_PASSWORD: PASSWORD, IMPRINT_NEW_PASSWORD: PASSWORD });
-  await cluster.start({
-    "auth.required": "true",
-    "auth.admin_password_file": `${cluster.dir}/password`,
-    "console.messages": "true",
-    "console.actions": "true",
-    log_level: "error,audit=info",
-  });
-  cluster.nodes[0].stderr?.removeAllListeners("data").on("data", (lines) => (audit += lines));
+  await start();
   const fields = [
     { name: "city", type: "string", doc: MARKUP },
     { name: "total", type: "int" },
@@ -52,15 +41,6 @@ before(async () => {
   await cluster.run("acl deny reader write,delete --topic payroll.* --host 10.2.0.0/16");
 });
 after(() => cluster.stop());
-
-/** @type {(page: Page, path: string, user?: string) => Promise<void>} */
-async function open(page, path, user = "admin") {
-  await page.goto(`${cluster.url()}#/${path}`);
-  await signIn(page, user, PASSWORD);
-}
-
-/** @type {(line: RegExp) => Promise<unknown>} */
-const isAudited = (line) => eventually(async () => assert.match(audit, line));
 
 test("a subject shows what changed between versions, and markup stays text", async (page) => {
   await open(page, "schemas");

@@ -4,7 +4,7 @@ ARG RUST_IMAGE=rust:1.95-bookworm
 ARG RUNTIME_IMAGE=debian:bookworm-slim
 
 # The manifests, with an empty file for each target that cargo lists. Editing a source file does not change the result, so the
-# layer with the compiled dependencies stays cached. openraft is compiled against raft/no-histogram, which keeps its source.
+# layer with the compiled dependencies stays cached.
 FROM ${RUST_IMAGE} AS skeleton
 WORKDIR /src
 COPY . .
@@ -12,8 +12,7 @@ RUN mkdir /skeleton \
  && find /src -name 'Cargo.*' -exec cp --parents -t /skeleton {} + \
  && cargo metadata --no-deps --format-version 1 > /metadata.json \
  && echo 'fn main() {}' > /empty.rs \
- && grep -o '"src_path":"[^"]*"' /metadata.json | cut -d '"' -f 4 | xargs -I {} install -D /empty.rs /skeleton{} \
- && cp --parents -t /skeleton /src/raft/no-histogram/src/lib.rs
+ && grep -o '"src_path":"[^"]*"' /metadata.json | cut -d '"' -f 4 | xargs -I {} install -D /empty.rs /skeleton{}
 
 FROM ${RUST_IMAGE} AS build
 # A profile of Cargo.toml.
@@ -23,7 +22,7 @@ COPY --from=skeleton /skeleton/src .
 RUN cargo build --profile "$BUILD_PROFILE" --locked -p imprint-node --bin imprint
 COPY . .
 # Cargo compares modification times, and the sources may be older than the empty files that they replace.
-RUN find . -path ./target -prune -o -path ./raft/no-histogram -prune -o -name '*.rs' -exec touch {} + \
+RUN find . -path ./target -prune -o -name '*.rs' -exec touch {} + \
  && cargo build --profile "$BUILD_PROFILE" --locked -p imprint-node --bin imprint \
  && mv "target/$BUILD_PROFILE/imprint" /imprint \
  && rm -r target

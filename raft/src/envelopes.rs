@@ -10,7 +10,7 @@ use imprint_proto::envelope::{self, Decoder, Kind};
 use imprint_proto::limits::BatchLimits;
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 
 use crate::consensus::codec::{self, AppendMessage, StreamResult};
 use crate::consensus::history::rpc as history_rpc;
@@ -316,8 +316,11 @@ fn append_seeds() -> Vec<Bytes> {
 fn append_reply_seeds() -> Vec<Bytes> {
     let results: [StreamResult; 3] = [
         Ok(Some(types::log_id(pos(4)))),
-        Err(StreamAppendError::Conflict(types::log_id(pos(3)))),
-        Err(StreamAppendError::HigherVote(vote())),
+        Err(AppendError::Conflict {
+            log_id: types::log_id(pos(3)),
+            hint: None,
+        }),
+        Err(AppendError::HigherVote(vote())),
     ];
     results
         .iter()

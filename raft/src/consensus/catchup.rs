@@ -149,7 +149,7 @@ impl QuorumMonitor {
             };
             matched.is_none_or(|matched| matched.index < index) && is_alive()
         };
-        membership.learner_ids().any(needs) && !membership.voter_ids().any(needs)
+        membership.non_write_voter_ids().any(needs) && !membership.voter_ids().any(needs)
     }
 
     /// Completes when the quorum needs a lagging replica.

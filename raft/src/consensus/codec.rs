@@ -8,7 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use imprint_proto::batch::StampedBatch;
 use imprint_proto::envelope::{self, EnvelopeError};
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest, VoteResponse};
 use openraft::{EntryPayload, impls};
 
 use super::types::{
@@ -483,13 +483,13 @@ fn entry_from_wire(wire: EntryWire, group: u64) -> Result<Entry, CodecError> {
     Ok(Entry::new(id, payload))
 }
 
-pub(crate) type StreamResult = Result<Option<LogId>, StreamAppendError<TypeConfig>>;
+pub(crate) type StreamResult = Result<Option<LogId>, AppendError<TypeConfig>>;
 
 pub(crate) fn encode_append_reply(result: &StreamResult, has_no_readers: bool) -> Bytes {
     let (result, log_id, vote) = match result {
         Ok(matched) => (0, optional_log_id_to_wire(matched.as_ref()), None),
-        Err(StreamAppendError::Conflict(id)) => (1, Some(LogIdWire::from(id)), None),
-        Err(StreamAppendError::HigherVote(vote)) => (2, None, Some(VoteWire::from(vote))),
+        Err(AppendError::Conflict { log_id, .. }) => (1, Some(LogIdWire::from(log_id)), None),
+        Err(AppendError::HigherVote(vote)) => (2, None, Some(VoteWire::from(vote))),
     };
     envelope::encode(&AppendReply {
         result,
@@ -506,11 +506,14 @@ pub(crate) fn decode_append_reply(bytes: Bytes) -> Result<(StreamResult, bool), 
         0 => Ok(optional_log_id_from_wire(reply.log_id)),
         1 => {
             let id = reply.log_id.ok_or(CodecError::MissingField(1))?;
-            Err(StreamAppendError::Conflict(id.log_id()))
+            Err(AppendError::Conflict {
+                log_id: id.log_id(),
+                hint: None,
+            })
         }
         2 => {
             let vote = reply.vote.ok_or(CodecError::MissingField(2))?;
-            Err(StreamAppendError::HigherVote(vote.vote()))
+            Err(AppendError::HigherVote(vote.vote()))
         }
         other => return Err(CodecError::UnknownResult(other)),
     };
@@ -527,16 +530,19 @@ pub(crate) fn vote_message(
         replica,
         vote: VoteWire::from(&request.vote),
         last: optional_log_id_to_wire(request.last_log_id.as_ref()),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
 impl VoteMessage {
-    pub(crate) fn into_request(self) -> VoteRequest<TypeConfig> {
+    /// The message does not name the leader that began a transfer. It is that of the term before the candidate's, so the transfer
+    /// ends the lease of the voter's vote `own` only in that term.
+    pub(crate) fn into_request(self, own: Vote) -> VoteRequest<TypeConfig> {
+        let follows_own = self.vote.term.checked_sub(1) == Some(own.leader_id.term);
         VoteRequest {
             vote: self.vote.vote(),
             last_log_id: optional_log_id_from_wire(self.last),
-            leadership_transfer: self.leadership_transfer,
+            leadership_transfer_from: (self.leadership_transfer && follows_own).then_some(own),
         }
     }
 }

@@ -155,7 +155,7 @@ impl RaftDispatcher {
             return reply.error(status::NOT_READY, reason);
         }
         group.wake_for_vote();
-        let request = message.into_request();
+        let request = message.into_request(group.with_metrics(|m| m.vote));
         if pre_vote
             && let Some(leader) = group.vote_if_leader_healthy(request.vote.leader_id.voted_for)
         {

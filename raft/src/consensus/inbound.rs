@@ -28,7 +28,7 @@ pub(super) fn answer_append(group: Arc<Group>, request: Request, reply: Replier)
     if has_diverged(&group, &request) {
         return reject_as_diverged(reply);
     }
-    start_now(async move { send_reply(&group, append(&group, request).await, reply) });
+    start_now(async move { send_reply(&group, group.raft().append_entries(request).await, reply) });
 }
 
 /// Whether a request carries no entries and follows an entry that is synced here, so that it depends on no earlier request.
@@ -63,7 +63,7 @@ pub(super) fn answer_heartbeat(group: Arc<Group>, request: Request, reply: Repli
     };
     start_now(async move {
         let _pending = pending;
-        let mut answer = std::pin::pin!(append(&group, request));
+        let mut answer = std::pin::pin!(group.raft().append_entries(request));
         if let Some(reply) = reply {
             let patience = Duration::from_millis(group.raft().config().election_timeout_min);
             if let Ok(answer) = tokio::time::timeout(patience, &mut answer).await {
@@ -81,13 +81,6 @@ fn start_now(work: impl Future<Output = ()> + Send + 'static) {
     if work.as_mut().now_or_never().is_none() {
         tokio::spawn(work);
     }
-}
-
-async fn append(group: &Group, request: Request) -> Answer {
-    let previous = request.prev_log_id;
-    let last = request.entries.last().map(RaftEntry::log_id).or(previous);
-    let response = group.raft().append_entries(request).await?;
-    Ok(response.into_stream_result(previous, last))
 }
 
 /// Whether the request contradicts an entry committed here ([`Group::check_divergence`]).

@@ -10,9 +10,9 @@
 //! time-out: a peer that answers late is asked again at once. Replication to a dead node waits for it instead, since
 //! thousands of partitions that retry would take much of a core.
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,15 +24,14 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::codec::{
-    self, SnapshotMessage, TransferMessage, VoteReply, VoteWire, decode_append_reply,
+    self, SnapshotMessage, StreamResult, TransferMessage, VoteReply, VoteWire, decode_append_reply,
     encode_append, optional_log_id_to_wire,
 };
 use super::leadership::{AssumedReplies, Confirmations};
@@ -41,7 +40,7 @@ use super::types::{ReplicaNode, TypeConfig, Vote, encode_membership};
 use crate::rpc::{CallOptions, Class, PeerTable, RpcError, methods};
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
-type AppendResult = RpcResult<StreamAppendResult<TypeConfig>>;
+type AppendResult = RpcResult<StreamResult>;
 type SnapshotOf = openraft::alias::SnapshotOf<TypeConfig, Bytes>;
 
 /// The most AppendEntries requests in flight to one follower. Each carries up to 1 MiB, or one larger batch.
@@ -52,7 +51,7 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The slowest link that replication timeouts allow for: 1 Mbit/s. The transport detects a dead link much sooner.
 const MIN_LINK_BYTES_PER_MS: usize = 125;
 
-/// How long one attempt to replicate waits for a dead node. openraft purges no entries that an attempt may still send.
+/// How long one attempt to replicate waits for a dead node. openraft awaits the end of an attempt, also of one that it has stopped.
 const DEAD_NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a leader shares with the RPC clients of its followers.
@@ -62,8 +61,6 @@ pub(crate) struct Followers {
     /// The node heartbeats that followers accepted. They answer from their metrics, so no linearizable read rests on these.
     pub(super) node_heartbeats: Confirmations,
     pub(super) assumed_replies: AssumedReplies,
-    /// By replica id, how many heartbeats showed that the follower had lost entries that it had acknowledged.
-    reversions: Mutex<BTreeMap<u64, u64>>,
 }
 
 impl Followers {
@@ -73,30 +70,7 @@ impl Followers {
             confirmations: Confirmations::default(),
             node_heartbeats: Confirmations::default(),
             assumed_replies: AssumedReplies::default(),
-            reversions: Mutex::default(),
         })
-    }
-
-    /// Fails the acknowledgements of a replication stream that is older than the follower's last log reversion. They may predate
-    /// the loss, and openraft would raise the match index to entries that the follower no longer has.
-    fn guard_against_reversion(
-        self: &Arc<Self>,
-        follower: u64,
-        is_heartbeat: bool,
-    ) -> impl FnMut(AppendResult) -> AppendResult + use<> {
-        let count = move |all: &Self| all.reversions.lock().get(&follower).copied();
-        let (all, at_start) = (Arc::clone(self), count(self));
-        move |reply| match reply {
-            Ok(Err(StreamAppendError::Conflict(_))) if is_heartbeat => {
-                *all.reversions.lock().entry(follower).or_default() += 1;
-                reply
-            }
-            Ok(Ok(_)) if !is_heartbeat && count(&all) != at_start => {
-                let reason = anyerror::AnyError::error("the follower has lost entries since");
-                Err(RPCError::Network(NetworkError::new(&reason)))
-            }
-            _ => reply,
-        }
     }
 }
 
@@ -211,7 +185,7 @@ impl ReplicaNetwork {
             let reply = call.map_err(codec_error)?.await?;
             let (result, has_no_readers) = decode_append_reply(reply).map_err(codec_error)?;
             feedback.record_reply(sent.elapsed(), has_no_readers);
-            if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+            if !matches!(result, Err(AppendError::HigherVote(_))) {
                 self.followers.confirmations.record(self.replica, begun);
             }
             Ok(result)
@@ -231,6 +205,21 @@ impl ReplicaNetwork {
             .await?;
         codec::decode_vote_reply(reply).map_err(codec_error)
     }
+}
+
+/// Ends `replies` after a failed call. openraft reads a stream that it has stopped to its end, and [`CoalescingStream`] would wait
+/// for the missing reply forever.
+fn until_first_error(
+    replies: impl Stream<Item = AppendResult>,
+) -> impl Stream<Item = AppendResult> {
+    let (mut replies, mut has_failed) = (Box::pin(replies), false);
+    futures_util::stream::poll_fn(move |context| match has_failed {
+        true => Poll::Ready(None),
+        false => replies.poll_next_unpin(context).map(|reply| {
+            has_failed = matches!(reply, Some(Err(_)));
+            reply
+        }),
+    })
 }
 
 fn unreachable_error(reason: String) -> RPCError<TypeConfig> {
@@ -255,28 +244,17 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
-        let last = request
-            .entries
-            .last()
-            .map(|e| e.log_id)
-            .or(request.prev_log_id);
+    ) -> AppendResult {
         let call = self
             .clone()
             .start_append(request, FollowerFeedback::default());
-        let result = call.flatten().await?;
-        Ok(match result {
-            Ok(matched) if matched == last => AppendEntriesResponse::Success,
-            Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
-            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
-            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-        })
+        call.flatten().await
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> BoxFuture<'s, RpcResult<BoxStream<'s, AppendResult>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -290,14 +268,14 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
         let network = self.clone();
         let feedback = FollowerFeedback::default();
         let pacing = Arc::clone(&self.followers.pacing);
-        let guard = (self.followers).guard_against_reversion(self.replica, is_heartbeat);
         let replies = CoalescingStream::new(input, self.replica, pacing, feedback.clone())
             .then(move |request| network.clone().start_append(request, feedback.clone()))
-            .buffered(MAX_APPENDS_IN_FLIGHT)
-            .map(guard);
-        let mut stream: BoxStream<'s, _> = Box::pin(replies);
-        if !is_heartbeat && !self.peers.is_alive(self.node) {
-            // openraft can cancel the stream, but not the future that returns it.
+            .buffered(MAX_APPENDS_IN_FLIGHT);
+        let mut stream: BoxStream<'s, _> = Box::pin(until_first_error(replies));
+        if is_heartbeat {
+            // openraft sends no other heartbeat until this one has ended.
+            stream = Box::pin(stream.take_until(tokio::time::sleep(option.hard_ttl())));
+        } else if !self.peers.is_alive(self.node) {
             let (peers, node) = (&self.peers, self.node);
             let when_alive = async move {
                 match tokio::time::timeout(DEAD_NODE_TIMEOUT, peers.wait_alive(node)).await {

@@ -52,7 +52,7 @@ pub(super) fn raft_config(config: &GroupsConfig) -> Config {
     Config {
         cluster_name: "imprint".into(),
         // `leadership::heartbeat` sends the heartbeats, so this only sets their timeout, and with it the longest usable round
-        // trip. It is as long as openraft allows. A fifth of it is the resolution of the election timer.
+        // trip. It is as long as openraft allows.
         heartbeat_interval: ms(config.election_timeout_min)
             .saturating_sub(1)
             .max(ms(config.heartbeat_interval)),
@@ -77,9 +77,7 @@ pub(super) fn raft_config(config: &GroupsConfig) -> Config {
         // start empty; `membership::volume_replacement` makes that safe.
         allow_log_reversion: Some(true),
         broadcast_submitted_on_append: Some(true),
-        // Sizes buffers for statistics that are compiled out.
-        log_stage_capacity: Some(1),
-        backoff: "50ms 100ms 200ms ...1s".into(),
+        backoff: Some("50ms 100ms 200ms ...1s".into()),
         ..Config::default()
     }
 }

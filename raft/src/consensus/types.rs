@@ -31,7 +31,9 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = impls::leader_id_std::LeaderId<u64, u64>;
     type Vote = impls::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<AppRecord, u64, ReplicaNode>;
+    type Membership = GroupMembership;
+    type MembershipEdit = openraft::ChangeMembers<u64, ReplicaNode>;
+    type Payload = EntryPayload<AppRecord, GroupMembership>;
     type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
     type Responder<T: Send + 'static> = impls::ProgressResponder<Self, T>;
     /// Not openraft's inline batch, which would enlarge each of the thousands of slots in a replica's command queue.

@@ -32,15 +32,11 @@ pub(crate) enum IneligibleReason {
 pub(crate) struct LeaderEligibility(AtomicU8);
 
 impl LeaderEligibility {
-    /// Sets or clears a reason. Returns true if no reason is left.
-    fn set(&self, reason: IneligibleReason, holds: bool) -> bool {
-        let bit = reason as u8;
-        let before = if holds {
-            self.0.fetch_or(bit, Ordering::AcqRel) | bit
-        } else {
-            self.0.fetch_and(!bit, Ordering::AcqRel) & !bit
+    fn set(&self, reason: IneligibleReason, holds: bool) {
+        match holds {
+            true => self.0.fetch_or(reason as u8, Ordering::AcqRel),
+            false => self.0.fetch_and(!(reason as u8), Ordering::AcqRel),
         };
-        before == 0
     }
 
     fn has(&self, reason: IneligibleReason) -> bool {
@@ -59,8 +55,8 @@ impl LeaderEligibility {
 impl Group {
     /// Sets or clears a reason not to lead, and enables elections only if none is left.
     pub(crate) fn set_ineligible(&self, reason: IneligibleReason, holds: bool) {
-        let fit = self.leader_eligibility.set(reason, holds);
-        self.raft.runtime_config().elect(fit);
+        self.leader_eligibility.set(reason, holds);
+        self.review_election_timer();
     }
 
     /// For shutdown: this replica no longer campaigns, and no leader chooses it as successor. It still votes and replicates.
@@ -117,9 +113,11 @@ mod tests {
     #[test]
     fn stopping_hides_no_other_reason() {
         let fitness = LeaderEligibility::default();
-        assert!(!fitness.set(IneligibleReason::Stopping, true));
+        fitness.set(IneligibleReason::Stopping, true);
+        assert!(!fitness.is_eligible());
         assert!(fitness.is_eligible_ignoring(IneligibleReason::Stopping));
-        assert!(!fitness.set(IneligibleReason::DamagedRange, true));
+        fitness.set(IneligibleReason::DamagedRange, true);
+        assert!(!fitness.is_eligible());
         assert!(!fitness.is_eligible_ignoring(IneligibleReason::Stopping));
     }
 
@@ -127,14 +125,17 @@ mod tests {
     fn fit_again_when_the_last_reason_is_gone() {
         let fitness = LeaderEligibility::default();
         assert!(fitness.is_eligible());
-        assert!(!fitness.set(IneligibleReason::DamagedRange, true));
-        assert!(!fitness.set(IneligibleReason::MayHaveLostEntries, true));
-        assert!(!fitness.set(IneligibleReason::DamagedRange, false));
+        fitness.set(IneligibleReason::DamagedRange, true);
+        assert!(!fitness.is_eligible());
+        fitness.set(IneligibleReason::MayHaveLostEntries, true);
+        assert!(!fitness.is_eligible());
+        fitness.set(IneligibleReason::DamagedRange, false);
+        assert!(!fitness.is_eligible());
         assert!(
             fitness.has(IneligibleReason::MayHaveLostEntries)
                 && !fitness.has(IneligibleReason::DamagedRange)
         );
-        assert!(fitness.set(IneligibleReason::MayHaveLostEntries, false));
+        fitness.set(IneligibleReason::MayHaveLostEntries, false);
         assert!(fitness.is_eligible());
     }
 }

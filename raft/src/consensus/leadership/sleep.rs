@@ -17,13 +17,15 @@ use crate::consensus::Group;
 use crate::consensus::peer_query::ask_group_state;
 use crate::consensus::types::{TypeConfig, Vote};
 
-/// A replica's quiescence state. openraft's timer ticks are switched only under this lock, and run only in [`Phase::Awake`].
+/// A replica's quiescence state. openraft's election timer is switched only under this lock, and runs only in [`Phase::Awake`].
 #[derive(Debug)]
 pub(crate) struct Quiescence(Mutex<QuiescenceState>);
 
 #[derive(Debug)]
 struct QuiescenceState {
     phase: Phase,
+    /// Whether the election timer runs, provided that the replica may lead.
+    wants_timer: bool,
     /// The time of the last activity that wakes a replica or keeps it awake.
     last_active_at: Instant,
     /// When the leader was last heard from, or assumed alive on waking. `None` at first and once the leader is suspected.
@@ -50,6 +52,7 @@ impl Quiescence {
     pub(crate) fn new() -> Self {
         Quiescence(Mutex::new(QuiescenceState {
             phase: Phase::Awake,
+            wants_timer: true,
             last_active_at: Instant::now(),
             leader_seen_at: None,
             last_sleep: None,
@@ -73,7 +76,7 @@ impl Group {
             state.phase = Phase::Asleep {
                 since: Instant::now(),
             };
-            self.raft.runtime_config().tick(false);
+            self.switch_timer(&mut state, false);
         }
     }
 
@@ -128,7 +131,7 @@ impl Group {
         match state.phase {
             Phase::Asleep { .. } => return,
             Phase::Waking { .. } | Phase::AwaitingFailover => {}
-            Phase::Awake => self.raft.runtime_config().tick(false),
+            Phase::Awake => self.switch_timer(&mut state, false),
         }
         state.phase = Phase::Waking { since: now };
     }
@@ -168,11 +171,12 @@ impl Group {
         let mut state = self.quiescence.0.lock();
         *state = QuiescenceState {
             phase: Phase::AwaitingFailover,
+            wants_timer: false,
             last_active_at: Instant::now(),
             leader_seen_at: None,
             last_sleep: None,
         };
-        self.raft.runtime_config().tick(false);
+        self.switch_timer(&mut state, false);
         drop(state);
         self.crowd.add(self.id);
     }
@@ -200,9 +204,9 @@ impl Group {
     }
 
     pub(super) fn set_election_timer(&self, runs: bool) {
-        let state = self.quiescence.0.lock();
+        let mut state = self.quiescence.0.lock();
         if matches!(state.phase, Phase::Awake) {
-            self.raft.runtime_config().tick(runs);
+            self.switch_timer(&mut state, runs);
         }
     }
 
@@ -211,7 +215,23 @@ impl Group {
         if matches!(state.phase, Phase::Waking { since } if since.elapsed() >= self.lease_duration())
         {
             state.phase = Phase::Awake;
-            self.raft.runtime_config().tick(true);
+            self.switch_timer(&mut state, true);
+        }
+    }
+
+    /// Starts or stops the election timer after [`Group::may_lead`] has changed.
+    pub(crate) fn review_election_timer(&self) {
+        let mut state = self.quiescence.0.lock();
+        let wanted = state.wants_timer;
+        self.switch_timer(&mut state, wanted);
+    }
+
+    fn switch_timer(&self, state: &mut QuiescenceState, wanted: bool) {
+        state.wants_timer = wanted;
+        let (runs, switches) = (wanted && self.may_lead(), self.raft.runtime_config());
+        // Each switch wakes openraft's core.
+        if switches.is_elect_enabled() != runs {
+            switches.elect(runs);
         }
     }
 }

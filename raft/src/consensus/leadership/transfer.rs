@@ -40,7 +40,7 @@ impl Group {
         tokio::spawn(step_down_if_transfer_stalls(
             self.raft.clone(),
             self.id,
-            Vote::new(term + 1, target),
+            (Vote::new_committed(term, self.replica), target),
             self.lease_duration(),
         ));
         true
@@ -69,7 +69,13 @@ impl Group {
 
 /// If the transfer has not completed within `timeout`, steps down by granting the target a vote that it never requested. An
 /// ordinary election follows, which this replica may win.
-async fn step_down_if_transfer_stalls(raft: GroupRaft, group: u64, vote: Vote, timeout: Duration) {
+async fn step_down_if_transfer_stalls(
+    raft: GroupRaft,
+    group: u64,
+    (leader, target): (Vote, u64),
+    timeout: Duration,
+) {
+    let vote = Vote::new(leader.leader_id.term + 1, target);
     let wait = raft.wait(Some(timeout));
     let over = wait.metrics(
         |m| m.state != ServerState::Leader || m.current_term >= vote.leader_id.term,
@@ -89,7 +95,7 @@ async fn step_down_if_transfer_stalls(raft: GroupRaft, group: u64, vote: Vote, t
         .vote(VoteRequest {
             vote,
             last_log_id,
-            leadership_transfer: true,
+            leadership_transfer_from: Some(leader),
         })
         .await;
 }

@@ -221,7 +221,7 @@ impl Group {
         tracing::info!(
             group = self.id,
             voters = ?next.get_joint_config(),
-            learners = ?Vec::from_iter(next.learner_ids()),
+            learners = ?Vec::from_iter(next.non_write_voter_ids()),
             "changing the membership"
         );
         let unchanged = [

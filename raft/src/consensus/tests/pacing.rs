@@ -202,7 +202,7 @@ async fn a_leader_that_steps_down_in_its_sleep_is_replaced() {
     let step_down = VoteRequest {
         vote: Vote::new(2, replicas[&2].replica_id()),
         last_log_id: group.with_metrics(|m| m.last_applied),
-        leadership_transfer: true,
+        leadership_transfer_from: Some(group.with_metrics(|m| m.vote)),
     };
     let answer = group.raft().vote(step_down).await.expect("running");
     assert!(answer.vote_granted);

@@ -1,4 +1,4 @@
-//! Replies that openraft would give too early, queue behind another, or trust too late.
+//! Replies that openraft would give too early, queue behind another, or wait for without end.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,14 +8,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError};
+use openraft::raft::AppendEntriesRequest;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::super::codec::{VoteMessage, VoteWire};
 use super::super::network::{Followers, GroupNetwork};
 use super::super::outbound::Pacing;
 use super::super::snapshot::DecodedSnapshot;
-use super::super::types::LogId;
+use super::super::types::Vote;
 use super::super::{Group, GroupsConfig, ReplicaNode};
 use super::cluster::{TestCluster, leader, until};
 use super::links::{Replicas, ms, write};
@@ -126,39 +127,42 @@ async fn a_snapshot_is_refused_while_another_is_being_installed() {
     assert_eq!((first, second.ok()), (true, Some(false)));
 }
 
+/// openraft reads a stream that it has stopped to its end, and keeps the replica's log open until then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn an_acknowledgement_from_before_a_log_reversion_does_not_count() {
+async fn a_replication_stream_ends_after_a_failed_call() {
     let (cluster, replicas, node, _) = with_one_message().await;
     let leading = leader(&replicas);
     let (mut network, target) = network_of(&cluster, &leading, node);
-    let mut appends = network.new_client(100 + node, &target).await;
-    let mut heartbeats = network.new_heartbeat_client(100 + node, &target).await;
-    // openraft's metrics trail the commit offset, and the entry after a stale `last` is one that the follower has.
-    let applied = || leading.with_metrics(|m| m.last_applied.expect("applied"));
-    let end = leading.journal().last().expect("written").index;
-    until("the metrics show it", || applied().index == end).await;
-    let (vote, last) = (leading.with_metrics(|m| m.vote), applied());
-    let after = |prev: LogId| {
-        stream::iter([AppendEntriesRequest {
-            vote,
-            prev_log_id: Some(prev),
-            entries: Vec::new(),
-            leader_commit: None,
-        }])
+    let mut appends = network.new_client(999, &target).await;
+    let request = AppendEntriesRequest {
+        vote: leading.with_metrics(|m| m.vote),
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
     };
-    let option = || RPCOption::new(ms(5000));
+    let endless = stream::iter([request]).chain(stream::pending());
+    let replies = appends
+        .stream_append(endless, RPCOption::new(ms(5000)))
+        .await;
+    let replies: Vec<_> = timeout(ms(5000), replies.unwrap().collect())
+        .await
+        .expect("it ends");
+    assert!(matches!(replies[..], [Err(_)]), "{replies:?}");
+}
 
-    let mut earlier = appends.stream_append(after(last), option()).await.unwrap();
-    let lost = LogId::new(last.leader_id, last.index + 1);
-    let heartbeat = heartbeats.stream_append(after(lost), option()).await;
-    let reply = heartbeat.unwrap().next().await;
-    assert!(matches!(
-        reply,
-        Some(Ok(Err(StreamAppendError::Conflict(_))))
-    ));
-    assert!(matches!(earlier.next().await, Some(Err(_))));
-    drop(earlier);
-
-    let mut later = appends.stream_append(after(last), option()).await.unwrap();
-    assert!(matches!(later.next().await, Some(Ok(Ok(Some(id)))) if id == last));
+#[test]
+fn a_transfer_ends_only_the_lease_of_the_leader_that_began_it() {
+    let ends_lease = |own_term, leadership_transfer| {
+        let message = VoteMessage {
+            group: GROUP,
+            replica: 1,
+            vote: VoteWire::from(&Vote::new(8, 2)),
+            last: None,
+            leadership_transfer,
+        };
+        let own = Vote::new_committed(own_term, 3);
+        message.into_request(own).leadership_transfer_from == Some(own)
+    };
+    assert!(ends_lease(7, true));
+    assert!(!ends_lease(7, false) && !ends_lease(6, true) && !ends_lease(8, true));
 }

@@ -297,9 +297,25 @@ impl Admin {
     ) -> Result<Vec<v1::PartitionDescription>, ClientError> {
         let request = v1::DescribePartitionsRequest {
             topic: topic.to_owned(),
+            sample_compression: false,
         };
         let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(reply.partitions)
+    }
+
+    /// As [`Admin::describe_partitions`], with a sample of how well the topic's batches compress.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn describe_partitions_with_sample(
+        &self,
+        topic: &str,
+    ) -> Result<v1::DescribePartitionsResponse, ClientError> {
+        let request = v1::DescribePartitionsRequest {
+            topic: topic.to_owned(),
+            sample_compression: true,
+        };
+        self.client.ask_with(request, self.policy()).await
     }
 
     /// The cluster's state as seen by the node that replies. Works without a controller leader.

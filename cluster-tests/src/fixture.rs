@@ -13,6 +13,7 @@ pub mod assigned;
 pub mod bindings;
 pub mod clients;
 pub mod compacted;
+mod compressed;
 pub mod configs;
 pub mod consumer_protocol;
 pub mod dead_letters;
@@ -175,6 +176,7 @@ pub async fn write_features(cluster: &mut Cluster, contents: Contents) -> v1::To
     tiered::write(cluster).await;
     tiered::change_prefix(cluster).await;
     if contents >= Contents::Version5 {
+        compressed::write(cluster).await;
         tiered::fail_to_move(cluster);
     }
     users::write(cluster).await;
@@ -215,6 +217,7 @@ pub async fn check_features(cluster: &Cluster, contents: Contents) {
     if contents >= Contents::Version5 {
         safeguards::check(cluster).await;
         assert_eq!(schemas::check(cluster), 5);
+        compressed::check(cluster).await;
         tiered::check_failed_move(cluster).await;
     }
 }

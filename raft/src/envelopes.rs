@@ -102,6 +102,8 @@ fn at_rest() -> Vec<Kind> {
         Kind::of::<history::Pending>(),
         Kind::of::<history::Manifest>(),
         Kind::of::<history::ManifestRecord>(),
+        Kind::of::<history::Expansions>(),
+        Kind::of::<history::CompressedStep>(),
         Kind::of::<history::Commit>(),
         Kind::of::<history::HistoryEntry>(),
         Kind::of::<history::HistoryVoid>(),
@@ -355,18 +357,19 @@ fn snap() -> DecodedSnapshot {
 }
 
 /// One row, and a step that replaces it.
-fn manifest() -> history::Manifest {
+fn manifest() -> history::Catalog {
     let row = history::Row {
         to: 4,
         ..Default::default()
     };
     let step = history::Step::compact(std::slice::from_ref(&row), row.clone());
-    history::Manifest {
+    let manifest = history::Manifest {
         last: Some(pos(9)),
         rows: vec![row],
         pending: Some(history::Pending { id: pos(9), step }),
         ..Default::default()
-    }
+    };
+    manifest.into()
 }
 
 /// One producer with a batch.

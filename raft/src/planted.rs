@@ -115,6 +115,8 @@ pub enum Bug {
     SchemaIdReused,
     /// The registry checks registrations side by side, and applies one that was checked against an older state.
     SchemaChecksRace,
+    /// A compressed history file's index lacks the aborted transactions whose markers are in later files.
+    CompressionDropsAborted,
 }
 
 #[cfg(debug_assertions)]

@@ -192,6 +192,7 @@ planted_bugs! {
     a_read_from_a_stale_replica_is_caught: "stale-replica-serves" by "I18" from seed 1 with "--compaction",
     aborted_ranges_from_a_newer_manifest_are_caught: "aborted-from-newer-manifest" by "I18" from seed 2 with "--compaction",
     an_aborted_range_without_its_marker_is_caught: "range-outlives-marker" by "I18" from seed 2 with "--compaction",
+    a_compressed_file_without_its_aborted_ranges_is_caught: "compression-drops-aborted" by "I17" from seed 0 with "--compaction",
     a_start_that_skips_history_entries_is_caught: "start-skips-history" by "I19" from seed 1 with "--compaction",
     a_snapshot_without_its_manifest_is_caught: "snapshot-without-manifest" by "I19" from seed 0 with "--compaction",
     a_commit_before_the_copy_is_caught: "commit-before-copy" by "I20" from seed 0 with "--compaction",

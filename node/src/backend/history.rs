@@ -1,4 +1,4 @@
-//! A replica's history: the files below its journal, which compaction and tiering work on.
+//! A replica's history: the files below its journal, which compaction, compression and tiering work on.
 //!
 //! Reads need none of this: the methods of [`Replica`] cover history and the journal alike.
 
@@ -9,9 +9,9 @@ use imprint_raft::bucket::Bucket;
 use imprint_raft::consensus::history::{
     HistoryStatus, LocalRetention, Scratch, StepError, TierError, TierStatus,
 };
-use imprint_raft::journal::history::{Manifest, Row, Step};
+use imprint_raft::journal::history::{Catalog, Manifest, Row, Sample, Step};
 use imprint_raft::journal::{Journal, LogPos};
-use std::{io, sync::Arc, time::Duration};
+use std::{io, ops::Range, sync::Arc, time::Duration};
 
 /// Asked before a step's Prepare, while it waits, and before its Commit. False ends the step.
 #[doc(hidden)]
@@ -86,6 +86,38 @@ pub trait History: Send + Sync {
         _copy: Arc<dyn Bucket>,
     ) -> Result<Vec<String>, TierError> {
         Err(TierError::NoBucket)
+    }
+    /// As [`History::upload`]. No row that ends above offset `below` is uploaded for the first time.
+    async fn upload_below(
+        &self,
+        term: u64,
+        prefix: &str,
+        _below: u64,
+        is_wanted: IsWanted<'_>,
+    ) -> Result<usize, TierError> {
+        self.upload(term, prefix, is_wanted).await
+    }
+    /// The manifest, and which of its files are compressed.
+    fn catalog(&self) -> Arc<Catalog> {
+        self.local_journal().catalog()
+    }
+    /// The rows that are still to be compressed, oldest first. Uses only memory.
+    fn files_to_compress(&self) -> Vec<Row> {
+        Vec::new()
+    }
+    /// Replaces the row's file with a compressed one unless it would shrink little, and returns the bytes saved.
+    async fn compress(
+        &self,
+        _term: u64,
+        _row: &Row,
+        _bytes_per_second: u64,
+        _is_wanted: IsWanted<'_>,
+    ) -> Result<u64, StepError> {
+        Err(StepError::NotWanted)
+    }
+    /// Compresses a few blocks of the committed `offsets`. Empty if they can't be read.
+    async fn sample_compression(&self, _offsets: Range<u64>) -> Sample {
+        Sample::default()
     }
 }
 

@@ -35,6 +35,7 @@ pub(super) fn value(history: &v1::ReplicaHistory) -> Value {
         "clean_offset": history.clean_offset,
         "segments": history.segments,
         "bytes": history.bytes,
+        "plain_bytes": history.plain_bytes,
         "records": history.records,
         "missing_files": history.missing_files,
         "remote_bytes": history.remote_bytes,

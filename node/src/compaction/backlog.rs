@@ -4,7 +4,7 @@ use crate::{
     controller::settings::TopicSettings,
     retention::{Now, is_expired},
 };
-use imprint_raft::journal::history::{Manifest, Row};
+use imprint_raft::journal::history::{Catalog, Row};
 use std::ops::Range;
 
 /// The part of history after the clean end.
@@ -19,7 +19,7 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    pub fn of(manifest: &Manifest, topic: &TopicSettings, now: Now) -> Self {
+    pub fn of(manifest: &Catalog, topic: &TopicSettings, now: Now) -> Self {
         let is_older =
             |stamp_us, ms: u64| ms == 0 || is_expired(stamp_us, ms.saturating_mul(1000), now);
         let from = manifest.clean_end().max(manifest.log_start);
@@ -28,7 +28,10 @@ impl Backlog {
             .split_at(manifest.rows.partition_point(|row| row.to <= from));
         let is_cleanable = |row: &&Row| is_older(row.last_stamp_us, topic.min_compaction_lag_ms);
         let rows: Vec<Row> = dirty.iter().take_while(is_cleanable).cloned().collect();
-        let (clean_bytes, dirty_bytes) = (bytes_of(clean) as f64, bytes_of(&rows) as f64);
+        let (clean_bytes, dirty_bytes) = (
+            bytes_of(manifest, clean) as f64,
+            bytes_of(manifest, &rows) as f64,
+        );
         let is_dirty = dirty_bytes > (clean_bytes + dirty_bytes) * topic.min_cleanable_dirty_ratio;
         let oldest = rows.first().zip(topic.max_compaction_lag_ms);
         let is_late = oldest.is_some_and(|(row, ms)| is_older(row.first_stamp_us, ms));
@@ -46,14 +49,15 @@ impl Backlog {
     }
 }
 
-/// The size of these files' batches.
-pub(crate) fn bytes_of(rows: &[Row]) -> u64 {
-    rows.iter().map(|row| row.segment.bytes).sum()
+/// The size of these files' batches, before any compression.
+pub(crate) fn bytes_of(catalog: &Catalog, rows: &[Row]) -> u64 {
+    rows.iter().map(|row| catalog.plain_bytes(row)).sum()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use imprint_raft::journal::history::Manifest;
 
     const SECOND: u64 = 1_000_000;
 
@@ -81,7 +85,7 @@ mod tests {
             us: 60 * SECOND,
             watched_us: u64::MAX,
         };
-        Backlog::of(&manifest, &topic, now)
+        Backlog::of(&manifest.into(), &topic, now)
     }
 
     #[test]

@@ -38,6 +38,7 @@ pub(crate) struct Board {
     pub failures: AtomicU64,
     pub read_bytes: AtomicU64,
     pub removed_records: AtomicU64,
+    pub compression_saved_bytes: AtomicU64,
 }
 
 impl Board {
@@ -53,6 +54,14 @@ impl Board {
 
     pub fn update<T>(&self, group: GroupId, change: impl FnOnce(&mut Status) -> T) -> T {
         change(self.partitions.lock().entry(group).or_default())
+    }
+
+    /// Whether a pass over the partition is running, or will once it has its turn.
+    pub fn awaits_pass(&self, group: GroupId) -> bool {
+        let partitions = self.partitions.lock();
+        partitions
+            .get(&group)
+            .is_some_and(|status| status.due_since.is_some() && !status.is_blocked)
     }
 
     pub fn all(&self) -> BTreeMap<GroupId, Status> {

@@ -11,66 +11,36 @@ use imprint_proto::{
     compaction::{Record, Rewriter, for_each_digest},
 };
 use imprint_raft::{
-    consensus::history::Scratch,
-    disk::{Disk, DiskFile, OpenMode},
-    journal::{
-        AbortedRange,
-        history::{FileBuilder, Row},
-    },
+    consensus::history::{FileWriter, Scratch},
+    journal::{AbortedRange, history::Row},
 };
 use std::{error::Error, io, ops::ControlFlow, sync::Arc};
-
-const WRITE_BYTES: usize = 1 << 20;
 
 pub(crate) struct Rewrite {
     fates: Arc<Fates>,
     rewriter: Rewriter,
-    output: Output,
+    output: FileWriter,
     /// The aborted transactions of the inputs so far.
     aborted: Vec<AbortedRange>,
 }
 
-struct Output {
-    scratch: Scratch,
-    file: Arc<dyn DiskFile>,
-    builder: FileBuilder,
-    /// The end of the file, not yet written.
-    buffer: Vec<u8>,
-}
-
 impl Rewrite {
-    /// For inputs that begin at offset `from`. Blocks.
-    pub fn new(
-        fates: Arc<Fates>,
-        disk: &dyn Disk,
-        scratch: Scratch,
-        group: u64,
-        from: u64,
-    ) -> io::Result<Self> {
-        let output = Output {
-            file: disk.open(&scratch.segment_path(), OpenMode::CreateNew)?,
-            scratch,
-            builder: FileBuilder::new(group, from),
-            buffer: Vec::new(),
-        };
-        Ok(Self {
+    /// For inputs that begin at offset `from`.
+    pub fn new(fates: Arc<Fates>, output: FileWriter, group: u64, from: u64) -> Self {
+        Self {
             fates,
             rewriter: Rewriter::new(group, from),
             output,
             aborted: Vec::new(),
-        })
+        }
     }
 
     /// Completes the file and writes its index. Blocks.
-    pub fn finish(self, disk: &dyn Disk) -> io::Result<(Row, Scratch)> {
+    pub fn finish(self) -> io::Result<(Row, Scratch)> {
         let (mut output, mut batches) = (self.output, Vec::new());
         self.rewriter.finish(&mut batches);
-        output.push(&batches)?;
-        output.flush()?;
-        let built = output.builder.finish(&self.aborted)?;
-        let index = disk.open(&output.scratch.index_path(), OpenMode::CreateNew)?;
-        output.scratch.write(index.as_ref(), &built.index, 0)?;
-        Ok((built.row, output.scratch))
+        batches.iter().try_for_each(|batch| output.push(batch))?;
+        output.finish(&self.aborted)
     }
 }
 
@@ -102,30 +72,10 @@ impl Job for Rewrite {
                 })?;
             }
         }
-        self.output.push(&batches)?;
+        batches
+            .iter()
+            .try_for_each(|batch| self.output.push(batch))?;
         Ok(ControlFlow::Continue(()))
-    }
-}
-
-impl Output {
-    fn push(&mut self, batches: &[StampedBatch]) -> io::Result<()> {
-        for batch in batches {
-            self.builder.push(batch)?;
-            self.buffer.extend_from_slice(batch.parts().0);
-            self.buffer.extend_from_slice(batch.parts().1);
-        }
-        match self.buffer.len() >= WRITE_BYTES {
-            true => self.flush(),
-            false => Ok(()),
-        }
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        let position = self.builder.bytes() - self.buffer.len() as u64;
-        self.scratch
-            .write(self.file.as_ref(), &self.buffer, position)?;
-        self.buffer.clear();
-        Ok(())
     }
 }
 

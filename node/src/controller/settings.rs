@@ -273,7 +273,9 @@ impl Change {
 
     /// The settings after the change. A setting that it names loses the spelling that a Kafka client gave it.
     pub fn apply(self, settings: &Settings) -> Settings {
-        let was_tiered = settings.contains_key(TIERED.name);
+        // These also mark a topic that may have objects, or history files.
+        let marks = [TIERED.name, COMPRESS_HISTORY.name]
+            .map(|name| settings.contains_key(name).then_some(name));
         let mut settings = settings.clone();
         let is_named = |row: &Row| {
             self.set
@@ -290,9 +292,8 @@ impl Change {
             settings.remove(name);
         }
         settings.extend(self.set);
-        if was_tiered {
-            // The setting also marks a topic that may have objects.
-            let entry = settings.entry(TIERED.name.to_owned());
+        for name in marks.into_iter().flatten() {
+            let entry = settings.entry(name.to_owned());
             entry.or_insert_with(|| false.to_string());
         }
         settings
@@ -321,10 +322,22 @@ pub(crate) fn write_out_initial(settings: &mut Settings, is_on: impl Fn(&'static
         set: std::mem::take(settings),
         unset: Vec::new(),
     };
-    let available = COMPACTION.feature.is_some_and(is_on);
+    let available = COMPACTION.feature.is_some_and(&is_on);
     *settings = created
         .follow_cleanup_policy(&Settings::new(), available)
         .set;
+    let topic = TopicSettings::of(settings);
+    if (topic.is_compacted() || topic.tiered) && COMPRESS_HISTORY.feature.is_some_and(is_on) {
+        let entry = settings.entry(COMPRESS_HISTORY.name.to_owned());
+        entry.or_insert_with(|| true.to_string());
+    }
+}
+
+/// Whether the topic is or was compacted, compressed or tiered, so that its partitions may have history files.
+pub(crate) fn may_have_history(settings: &Settings) -> bool {
+    [COMPACTION.name, COMPRESS_HISTORY.name, TIERED.name]
+        .iter()
+        .any(|name| settings.contains_key(*name))
 }
 
 /// A setting's number, if the topic has that setting and it is not `none`.
@@ -577,6 +590,33 @@ mod tests {
         let mut created = parse(compact);
         write_out_initial(&mut created, |_| true);
         assert!(TopicSettings::of(&created).is_compacted());
+    }
+
+    #[test]
+    fn new_compacted_and_tiered_topics_compress_their_history_and_the_setting_stays() {
+        let created = |mut given: Settings, is_available: bool| {
+            write_out_initial(&mut given, |feature| {
+                is_available || Some(feature) != COMPRESS_HISTORY.feature
+            });
+            given
+        };
+        let compresses =
+            |given, is_available| created(given, is_available).remove(COMPRESS_HISTORY.name);
+        for given in [one("cleanup_policy", "compact"), one("tiered", "true")] {
+            assert_eq!(compresses(given.clone(), true).as_deref(), Some("true"));
+            assert_eq!(compresses(given.clone(), false), None);
+            let refused = given
+                .into_iter()
+                .chain(one("compress_history", "false"))
+                .collect();
+            assert_eq!(compresses(refused, true).as_deref(), Some("false"));
+        }
+        assert_eq!(compresses(one("retention_ms", "5"), true), None);
+        let unset =
+            Change::check(&Settings::new(), &["compress_history".to_owned()]).expect("valid");
+        assert!(may_have_history(
+            &unset.apply(&one("compress_history", "true"))
+        ));
     }
 
     #[test]

@@ -210,6 +210,7 @@ impl Health {
         problems.extend(state.unfinished_restores());
         problems.extend(self.tiering_problem());
         problems.extend(self.compaction_problem());
+        problems.extend(self.compression_problem());
         problems.extend(self.mirror_problems());
         let renewals = state.volumes.renewals().keys();
         let awaited = renewals.filter(|node| state.volumes.is_awaited(**node));

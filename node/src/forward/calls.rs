@@ -82,6 +82,8 @@ macro_rules! with_forwarded_calls {
                     { core.admin.history_here(GroupId(r.partition_id), &*replica(core, r.partition_id)?), rights none }
                 GiveUpHistory = 82, give_up_history(proto v1::GiveUpHistoryRequest => proto v1::GiveUpHistoryResponse)
                     { Box::pin(core.admin.give_up_history(r, context)).await?, rights request }
+                SampleCompression = 83, sample_compression(envelope ReplicaQuery => proto v1::CompressionSample)
+                    { Box::pin(core.admin.sample_here(&*replica(core, r.partition_id)?)).await, rights none }
                 ProbeBucket = 90, probe_bucket(envelope BucketProbe => empty ())
                     { Box::pin(core.admin.probe_here(&r, context)).await?, rights SetTieringRequest }
                 PurgeObjects = 91, purge_objects(envelope PurgePartition => proto v1::PurgeTieringResponse)

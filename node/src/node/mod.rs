@@ -459,6 +459,7 @@ fn spawn_tasks(
         seams.io.clone(),
         config.data_dir.clone(),
     ));
+    background.spawn(crate::tasks::compression::run(Arc::clone(core)));
     background.spawn(Arc::clone(&core.mirrors).run());
     background.spawn(Arc::clone(&core.logins).keep_users_fresh());
     if let Some(provider) = core.node.access.oidc.clone() {

@@ -202,8 +202,13 @@ impl Replica for RaftReplica {
 
     fn size(&self) -> (u64, u32) {
         let mut segments = self.log().segments();
-        let mut bytes = segments.iter().map(|segment| segment.bytes).sum();
-        if self.journal().manifest().has_uploads() {
+        let catalog = self.journal().catalog();
+        let later = segments
+            .iter()
+            .filter(|s| catalog.rows.is_empty() || s.end_offset > catalog.end());
+        let files = catalog.rows.iter().map(|row| row.segment.bytes);
+        let mut bytes = files.chain(later.map(|segment| segment.bytes)).sum();
+        if catalog.has_uploads() {
             let status = self.group.tier_status();
             segments.retain(|segment| segment.end_offset > status.local_start);
             bytes = status.local_bytes;

@@ -1,5 +1,5 @@
-//! What compacted and tiered partitions have in common: the leader closes the active segment when it is old enough, and adopts
-//! the closed segments as history.
+//! What compacted, compressed and tiered partitions have in common: the leader closes the active segment when it is old enough, and
+//! adopts the closed segments as history.
 
 use crate::{
     backend::{IsWanted, ProposeError, ReadError, Replica},

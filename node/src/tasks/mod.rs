@@ -5,9 +5,11 @@
 mod adoption;
 pub(crate) mod collect;
 pub(crate) mod compaction;
+pub(crate) mod compression;
 pub(crate) mod disk_monitor;
 pub(crate) mod leadership;
 pub(crate) mod membership;
+mod patrol;
 pub mod reconciler;
 pub mod retention;
 pub(crate) mod tiering;

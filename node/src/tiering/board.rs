@@ -14,7 +14,7 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// What a node does for tiered storage.
+/// What a node does for tiered storage, and the compression that precedes an upload or stands alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Work {
     Claim,
@@ -22,9 +22,11 @@ pub(crate) enum Work {
     Upload,
     Evict,
     Sweep,
+    Compress,
 }
 
 impl Work {
+    /// The work that needs the bucket.
     pub const ALL: [Self; 5] = [
         Self::Claim,
         Self::Release,
@@ -40,6 +42,7 @@ impl Work {
             Self::Upload => "upload",
             Self::Evict => "evict",
             Self::Sweep => "delete",
+            Self::Compress => "compress",
         }
     }
 
@@ -51,6 +54,7 @@ impl Work {
             Self::Upload => "upload",
             Self::Evict => "drop local copies of uploaded files",
             Self::Sweep => "delete unneeded objects",
+            Self::Compress => "compress closed segments",
         }
     }
 }
@@ -119,13 +123,24 @@ impl Board {
         }
     }
 
-    /// The end of a sentence about the first work that fails for this group.
+    /// The end of a sentence about the first work with the bucket that fails for this group.
     pub fn failure(&self, group: GroupId) -> Option<String> {
         let failures = self.failures.lock();
         let ((_, work), why) = failures
             .range((group, Work::Claim)..=(group, Work::Sweep))
             .next()?;
         Some(format!("cannot {}: {why}", work.verb()))
+    }
+
+    pub fn fails(&self, work: Work, group: GroupId) -> bool {
+        self.failures.lock().contains_key(&(group, work))
+    }
+
+    /// The first group for which the work fails, and why.
+    pub fn first_failure(&self, work: Work) -> Option<(GroupId, String)> {
+        let failures = self.failures.lock();
+        let ((group, _), why) = failures.iter().find(|(key, _)| key.1 == work)?;
+        Some((*group, why.clone()))
     }
 
     /// For how many groups the work fails.
@@ -140,6 +155,8 @@ impl Board {
     /// For a partition that this node no longer has.
     pub fn forget(&self, work: Work, group: GroupId) {
         self.note(work, group, None);
-        self.set_waiting(group, false);
+        if work == Work::Upload {
+            self.set_waiting(group, false);
+        }
     }
 }

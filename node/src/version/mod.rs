@@ -130,6 +130,8 @@ pub(crate) const BUCKET_CUSTODY: &str = "bucket-custody";
 /// Links copy topics and group offsets from another cluster.
 pub(crate) const MIRRORING: &str = "mirroring";
 pub(crate) const SCHEMA_REGISTRY: &str = "schema-registry";
+/// Topics may have the setting `compress_history`, and history files may be compressed.
+pub(crate) const COMPRESSED_HISTORY: &str = "compressed-history";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -342,6 +344,12 @@ pub const FEATURES: &[Feature] = &[
         since: 5,
         always: true,
         about: "the schema registry",
+    },
+    Feature {
+        name: COMPRESSED_HISTORY,
+        since: 5,
+        always: true,
+        about: "closed segments may be stored in compressed blocks",
     },
 ];
 

@@ -3,6 +3,7 @@
 mod backlog;
 mod checks;
 mod compaction;
+mod compression;
 mod custody;
 mod retention;
 mod tiering;

@@ -35,7 +35,7 @@ use super::types::{
     log_pos,
 };
 use crate::disk::offloaded;
-use crate::journal::history::{HistoryEntry, Manifest};
+use crate::journal::history::{Catalog, HistoryEntry};
 use crate::journal::{ControlKind, Journal, LogPos};
 use crate::planted::Bug;
 
@@ -413,7 +413,7 @@ impl GroupMachine {
             settings: self.0.journal.last_settings(last.index),
             machine_state: state.machine.snapshot(),
             producer_table: self.0.journal.producer_table(log_pos(&last)),
-            manifest: Manifest::default(),
+            manifest: Catalog::default(),
         })
     }
 
@@ -560,7 +560,7 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
         }
         // The manifest comes first: once the snapshot file exists, a start skips the entries that it covers.
         let manifest = std::mem::take(&mut snap.manifest);
-        self.0.journal.install_manifest(manifest).await?;
+        self.0.journal.install_catalog(manifest).await?;
         self.write_snapshot(snap.clone()).await?;
         self.0.journal.install_cut(snap.to_snapshot_point()).await?;
         self.0.journal.note_committed(log_pos(&snap.last));
@@ -577,7 +577,7 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
             return Ok(None);
         };
         if !Bug::SnapshotWithoutManifest.is_planted() {
-            snap.manifest = Manifest::clone(&self.0.journal.manifest());
+            snap.manifest = Catalog::clone(&self.0.journal.catalog());
         }
         Ok(Some(snap.into_openraft()))
     }

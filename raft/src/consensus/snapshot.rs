@@ -28,7 +28,7 @@ use super::types::{
 };
 use crate::disk::{Disk, parent, read_file, read_if_there, replace_file};
 use crate::identity::ClusterMark;
-use crate::journal::history::{Manifest, ManifestError};
+use crate::journal::history::{Catalog, ManifestError};
 use crate::journal::{Cut, LogPos, RollSettings, StartCut, producers};
 use crate::quarantine::Quarantine;
 
@@ -133,7 +133,7 @@ pub(crate) struct DecodedSnapshot {
     /// See [`crate::journal::Journal::producer_table`].
     pub(crate) producer_table: Bytes,
     /// Only in a snapshot that is sent: the sender's manifest, which covers at least the entries up to `last`.
-    pub(crate) manifest: Manifest,
+    pub(crate) manifest: Catalog,
 }
 
 impl DecodedSnapshot {
@@ -155,7 +155,7 @@ impl DecodedSnapshot {
             settings,
             machine_state: body.machine,
             producer_table: body.producers,
-            manifest: Manifest::decode(body.manifest)?,
+            manifest: Catalog::decode(body.manifest)?,
         })
     }
 
@@ -198,7 +198,7 @@ impl DecodedSnapshot {
                 true => Bytes::new(),
                 false => cut.producers,
             },
-            manifest: Manifest::default(),
+            manifest: Catalog::default(),
         })
     }
 
@@ -312,7 +312,7 @@ pub(crate) fn strip_producer_tables(disk: &dyn Disk, dir: &Path) -> io::Result<(
 
 /// What resetting a data partition's log to a leader's snapshot needs.
 pub(crate) struct LogReset {
-    pub(crate) manifest: Manifest,
+    pub(crate) manifest: Catalog,
     /// The content of the snapshot file.
     pub(crate) file: Bytes,
     pub(crate) cut: StartCut,

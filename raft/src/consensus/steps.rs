@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::group::{Group, ProposeError, unexpected_result};
 use super::types::{AppRecord, Applied};
 use crate::journal::LogPos;
-use crate::journal::history::{Commit, HistoryEntry, Manifest, Step};
+use crate::journal::history::{Commit, CompressedStep, Expansions, HistoryEntry, Manifest, Step};
 
 impl Group {
     /// Makes `step` the pending step on all replicas, which cancels any earlier one. Returns its Prepare entry's position.
@@ -17,7 +17,18 @@ impl Group {
     #[doc(hidden)]
     pub async fn prepare_step(
         &self,
+        step: Step,
+        deadline: Instant,
+    ) -> Result<LogPos, ProposeError> {
+        self.prepare_with(step, Expansions::default(), deadline)
+            .await
+    }
+
+    /// As [`Group::prepare_step`], given what the compressed outputs expand to.
+    pub(super) async fn prepare_with(
+        &self,
         mut step: Step,
+        expansions: Expansions,
         deadline: Instant,
     ) -> Result<LogPos, ProposeError> {
         if self.has_state_machine {
@@ -38,7 +49,10 @@ impl Group {
         ) {
             step.epochs = self.journal.leader_epochs(first.from..last.to);
         }
-        let entry = HistoryEntry::Prepare(step.clone());
+        let entry = match (step.clone(), expansions.files.is_empty()) {
+            (step, true) => HistoryEntry::Prepare(step),
+            (step, false) => HistoryEntry::PrepareCompressed(CompressedStep { step, expansions }),
+        };
         let (id, manifest) = self.propose_history(entry, deadline).await?;
         // A trim may have come between.
         check(&manifest, &step)?;

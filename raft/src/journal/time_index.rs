@@ -63,9 +63,14 @@ imprint_proto::envelope! {
 impl TimeBlocks {
     /// Adds the segment's next batch, which is at byte `pos`.
     pub(super) fn push(&mut self, pos: u64, batch: &StampedBatch) {
+        self.push_cutting(pos, batch, false);
+    }
+
+    /// With `starts_block`, the batch begins a block even if the last one has room.
+    pub(super) fn push_cutting(&mut self, pos: u64, batch: &StampedBatch, starts_block: bool) {
         let max_time_ms = max_timestamp(batch).unwrap_or(UNKNOWN);
         match self.blocks.last_mut() {
-            Some(last) if pos - last.pos < INDEX_STEP => {
+            Some(last) if pos - last.pos < INDEX_STEP && !starts_block => {
                 last.max_time_ms = last.max_time_ms.max(max_time_ms);
             }
             _ => self.blocks.push(TimeBlock {

@@ -10,14 +10,14 @@ use imprint_proto::batch::{BatchHeader, HEADER_LEN};
 
 use crate::datadir::identity;
 use crate::datadir::version_mark;
-use crate::journal::history::FileHash;
+use crate::journal::history::{BLOCK_MAGIC, FileHash};
 use crate::journal::{SegmentName, producers};
 use crate::statelog::record;
 
 /// What a file of a data directory is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileKind {
-    /// Batches back to back. The name is missing on a history file, and on a copy under another name.
+    /// Batches back to back, or in compressed blocks. The name is missing on a history file, and on a copy under another name.
     Segment(Option<SegmentName>),
     /// What recovery cut off a segment, from this byte of it on.
     SegmentTail {
@@ -106,9 +106,8 @@ fn by_front(front: &[u8]) -> Option<FileKind> {
     if front.starts_with(&record::MAGIC) {
         return Some(FileKind::StateLog);
     }
-    BatchHeader::decode_checked(front)
-        .is_ok()
-        .then_some(FileKind::Segment(None))
+    let has_batches = front.starts_with(&BLOCK_MAGIC) || BatchHeader::decode_checked(front).is_ok();
+    has_batches.then_some(FileKind::Segment(None))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 //! * Damage is a value. An error means that the tool itself can't continue.
 
 pub mod check;
+mod expanded;
 pub mod fields;
 pub mod kind;
 pub mod repair;
@@ -20,5 +21,6 @@ pub use kind::{FileKind, recognise};
 
 /// Reads one segment file with the journal's scanner.
 pub mod segment {
+    pub use super::expanded::expanded;
     pub use crate::journal::scan::reader::{Damage, Piece, SegmentReader, Start};
 }

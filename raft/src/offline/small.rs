@@ -16,7 +16,7 @@ use crate::datadir::identity::Identity;
 use crate::datadir::version_mark;
 use crate::disk::{Disk, OpenMode, read_exact_at};
 use crate::journal::history::index::FileIndex;
-use crate::journal::history::{ManifestRecord, Row, is_manifest_file};
+use crate::journal::history::{Catalog, ManifestRecord, Row, is_manifest_file};
 use crate::journal::integrity::damage::DamageRecord;
 use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::producers::record::ProducerTableRecord;
@@ -117,9 +117,14 @@ pub fn history_decoder(path: &Path) -> Option<(&'static str, Decode)> {
 
 fn manifest(bytes: Bytes) -> Result<Fields, EnvelopeError> {
     let ManifestRecord {
-        group, manifest, ..
+        group,
+        manifest,
+        expansions,
+        ..
     } = envelope::decode_checked(bytes)?;
-    let rows = |rows: &[Row]| Field::Many(rows.iter().map(|it| row(group, it)).collect());
+    let manifest = Catalog::of(manifest, expansions);
+    let rows =
+        |rows: &[Row]| Field::Many(rows.iter().map(|it| row(group, it, &manifest)).collect());
     let pending = manifest.pending.as_ref();
     let outputs = pending.map(|pending| &pending.step.outputs[..]);
     Ok(vec![
@@ -134,13 +139,14 @@ fn manifest(bytes: Bytes) -> Result<Fields, EnvelopeError> {
     ])
 }
 
-fn row(group: u64, row: &Row) -> Fields {
+fn row(group: u64, row: &Row, catalog: &Catalog) -> Fields {
     let object = row.object_names(group).map(|[segment, _]| segment);
     vec![
         ("from_offset", row.from.into()),
         ("to_offset", row.to.into()),
         ("records", row.records.into()),
         ("bytes", row.segment.bytes.into()),
+        ("plain_bytes", catalog.plain_bytes(row).into()),
         ("generation", row.generation.into()),
         ("segment", row.segment_name().into()),
         ("index", row.index_name().into()),

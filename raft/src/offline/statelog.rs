@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::fields::Fields;
-use crate::journal::history::HistoryEntry;
+use crate::journal::history::{CompressedStep, HistoryEntry};
 use crate::statelog::record::Record;
 use crate::statelog::{Control, ControlKind, LogPos};
 
@@ -129,7 +129,10 @@ fn control_fields(index: u64, control: &Control) -> Fields {
 
 fn history_fields(payload: &Bytes) -> (&'static str, Fields) {
     match HistoryEntry::decode(payload.clone()) {
-        Ok(HistoryEntry::Prepare(step)) => {
+        Ok(
+            HistoryEntry::Prepare(step)
+            | HistoryEntry::PrepareCompressed(CompressedStep { step, .. }),
+        ) => {
             let fields = vec![
                 ("inputs", (step.inputs.len() as u64).into()),
                 ("outputs", (step.outputs.len() as u64).into()),

@@ -1,5 +1,6 @@
 //! The journal, the state log, the meta store and the offline tools.
 
+mod history_blocks;
 mod history_files;
 mod journal_basics;
 mod journal_crash;

@@ -50,7 +50,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 54] = [
+const BUGS: [(&str, Bug); 55] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -76,6 +76,7 @@ const BUGS: [(&str, Bug); 54] = [
     ("stale-replica-serves", Bug::StaleReplicaServes),
     ("aborted-from-newer-manifest", Bug::AbortedFromNewerManifest),
     ("range-outlives-marker", Bug::RangeOutlivesMarker),
+    ("compression-drops-aborted", Bug::CompressionDropsAborted),
     ("snapshot-without-manifest", Bug::SnapshotWithoutManifest),
     ("start-skips-history", Bug::StartSkipsHistory),
     ("commit-before-copy", Bug::CommitBeforeCopy),

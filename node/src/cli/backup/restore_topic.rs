@@ -15,7 +15,7 @@ use crate::cli::{
     output,
     time::{self, TimeSpec},
 };
-use crate::{controller::settings::COMPACTION, tiering::may_have_objects};
+use crate::controller::settings::{COMPACTION, may_have_history};
 use clap::Args;
 use imprint_client::{Backups, Code, v1};
 use std::collections::BTreeSet;
@@ -251,7 +251,7 @@ fn check_compaction(
 ) -> Result<(), CliError> {
     // The gaps of another topic are files that were given up.
     let until_us = until_us.filter(|_| {
-        topic.settings.contains_key(COMPACTION.name) || !may_have_objects(&topic.settings)
+        topic.settings.contains_key(COMPACTION.name) || !may_have_history(&topic.settings)
     });
     let times = topic.partitions.iter().map(|one| match one.compacted_us {
         0 if with_gaps.contains(&one.partition_id) => time_of(id),

@@ -13,6 +13,7 @@ use imprint_proto::envelope::{self, EnvelopeError};
 use imprint_raft::disk::{Disk, DiskFile, OpenMode, RealDisk};
 use imprint_raft::offline::fields::hex;
 use imprint_raft::offline::kind::FRONT_LEN;
+use imprint_raft::offline::segment::expanded;
 use imprint_raft::offline::{Field, Fields, FileKind, recognise, small};
 use serde_json::{Value, json};
 use std::io;
@@ -56,7 +57,22 @@ fn one(global: &GlobalArgs, args: &InspectArgs, path: &Path) -> Result<(), CliEr
             path.display()
         )));
     };
-    let subject = Subject { path, file, kind };
+    let expanded = match kind {
+        FileKind::Segment(None) => expanded(&file).map_err(wrap)?,
+        _ => None,
+    };
+    let compressed_bytes = expanded
+        .as_ref()
+        .map(|_| file.len())
+        .transpose()
+        .map_err(wrap)?;
+    let file = expanded.unwrap_or(file);
+    let subject = Subject {
+        path,
+        file,
+        kind,
+        compressed_bytes,
+    };
     match kind {
         FileKind::Segment(_) | FileKind::SegmentTail { .. } => {
             segment::show(&subject, args, Out::streaming(global.output)?)
@@ -71,6 +87,8 @@ struct Subject<'a> {
     path: &'a Path,
     file: Arc<dyn DiskFile>,
     kind: FileKind,
+    /// The length of a compressed history file. Then `file` is what it expands to.
+    compressed_bytes: Option<u64>,
 }
 
 impl Subject<'_> {

@@ -7,9 +7,10 @@ use crate::cli::exit::CliError;
 use crate::cli::history;
 use crate::cli::output::{self, or_dash, table};
 use crate::cli::time::format_micros;
-use crate::controller::settings::TIERED;
+use crate::controller::settings::{COMPRESS_HISTORY, TIERED};
 use crate::retention::format;
 use imprint_client::v1;
+use imprint_raft::journal::history::MIN_SAVING_PERCENT;
 use serde_json::{Value, json};
 use std::iter::repeat;
 
@@ -17,20 +18,88 @@ use std::iter::repeat;
 pub(super) async fn run(context: &Context, name: &str) -> Result<(), CliError> {
     let admin = context.admin();
     let topic = admin.get_topic(name).await?;
-    let partitions = admin.describe_partitions(name).await?;
+    let v1::DescribePartitionsResponse {
+        partitions,
+        compression,
+    } = admin.describe_partitions_with_sample(name).await?;
     let mut value = topic_value(&topic);
     value["partitions"] = partitions.iter().map(partition_value).collect();
-    output::document(context.format, &value, || described(&topic, &partitions))
+    let saving = Saving::of(&partitions, compression);
+    value["compression"] =
+        json!({ "saved_bytes": saving.saved_bytes, "estimated_saving_percent": saving.percent });
+    output::document(context.format, &value, || {
+        described(&topic, &partitions, &saving)
+    })
 }
 
-fn described(topic: &v1::Topic, partitions: &[v1::PartitionDescription]) -> String {
+/// What compressing a topic's history has saved, and would save.
+struct Saving {
+    /// Of one copy of each partition.
+    saved_bytes: u64,
+    /// The share of a closed segment, by a sample.
+    percent: Option<u64>,
+}
+
+impl Saving {
+    fn of(partitions: &[v1::PartitionDescription], sample: Option<v1::CompressionSample>) -> Self {
+        let histories = partitions.iter().filter_map(leader_history);
+        let percent = |sample: v1::CompressionSample| {
+            let saved = sample.plain_bytes.saturating_sub(sample.compressed_bytes);
+            saved.saturating_mul(100).checked_div(sample.plain_bytes)
+        };
+        Self {
+            saved_bytes: histories
+                .map(|one| one.plain_bytes.saturating_sub(one.bytes))
+                .sum(),
+            percent: sample.and_then(percent),
+        }
+    }
+
+    /// A line, if there is anything to say.
+    fn line(&self, topic: &v1::Topic) -> String {
+        let is_on = topic
+            .settings
+            .get(COMPRESS_HISTORY.name)
+            .is_some_and(|value| value == "true");
+        let saved = (self.saved_bytes > 0)
+            .then(|| format!("has saved {} per copy", format::size(self.saved_bytes)));
+        let estimate = self
+            .percent
+            .map(|percent| match (is_on, percent >= MIN_SAVING_PERCENT) {
+                (_, false) => format!("these batches would shrink by only about {percent}%"),
+                (true, true) => format!("closed segments shrink by about {percent}%"),
+                (false, true) => format!(
+                    "{}=true would shrink closed segments by about {percent}%",
+                    COMPRESS_HISTORY.name
+                ),
+            });
+        match output::joined(saved.into_iter().chain(estimate), "; ") {
+            text if text.is_empty() => text,
+            text => format!("compression  {text}\n"),
+        }
+    }
+}
+
+fn leader_history(partition: &v1::PartitionDescription) -> Option<&v1::ReplicaHistory> {
+    let mut replicas = partition.replicas.iter();
+    replicas
+        .find(|replica| replica.node_id == partition.leader_node)?
+        .history
+        .as_ref()
+}
+
+fn described(
+    topic: &v1::Topic,
+    partitions: &[v1::PartitionDescription],
+    saving: &Saving,
+) -> String {
     let head = format!(
         "topic        {}\nid           {}\nreplication  {}\n",
         topic.name, topic.topic_id, topic.replication
     );
     let settings = options::in_force(topic).render();
     [
-        head,
+        head + &saving.line(topic),
         settings,
         partition_table(partitions) + &tier_section(topic, partitions),
         replica_table(partitions),
@@ -67,13 +136,7 @@ fn tier_section(topic: &v1::Topic, partitions: &[v1::PartitionDescription]) -> S
     if !is_tiered && partitions.iter().all(|one| one.remote_bytes == 0) {
         return String::new();
     }
-    let rows = partitions.iter().map(|one| {
-        let leader = one
-            .replicas
-            .iter()
-            .find(|replica| replica.node_id == one.leader_node);
-        (one, leader.and_then(|replica| replica.history.as_ref()))
-    });
+    let rows = partitions.iter().map(|one| (one, leader_history(one)));
     let table = table! {
         for (one, history) in rows,
         "PARTITION" => one.index,

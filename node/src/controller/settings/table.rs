@@ -100,6 +100,12 @@ topic_settings! {
         kafka: Some("imprint.compaction"),
         spared_by_alter_configs: true,
     }
+    COMPRESS_HISTORY, compress_history: bool {
+        kind: Kind::Boolean,
+        default: "false",
+        meaning: "Whether closed segments are stored in compressed blocks. New compacted and tiered topics start with true. Readers get the same batches, and retention_bytes counts them uncompressed.",
+        feature: Some(version::COMPRESSED_HISTORY),
+    }
     COMPRESSION, compression: Compression {
         kind: Kind::Choice(Compression::VALUES),
         default: "uncompressed",

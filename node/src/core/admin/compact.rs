@@ -114,7 +114,7 @@ impl Admin {
         });
         let manifest = replica
             .history()
-            .map(|history| history.manifest())
+            .map(|history| history.catalog())
             .unwrap_or_default();
         let clean_offset = manifest.clean_end().max(log.start);
         let topic = TopicSettings::of(&found.topic.settings);

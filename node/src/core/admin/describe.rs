@@ -33,7 +33,14 @@ impl Admin {
         let wanted = all_partitions(&topic);
         let asks = wanted.iter().map(|found| self.describe(found, context));
         let partitions = ask_each(asks).await;
-        Ok(v1::DescribePartitionsResponse { partitions })
+        let compression = match request.sample_compression {
+            true => Box::pin(self.sample_compression(&wanted, &partitions, context)).await,
+            false => None,
+        };
+        Ok(v1::DescribePartitionsResponse {
+            partitions,
+            compression,
+        })
     }
 
     async fn describe(&self, found: &Found, context: &CallContext) -> v1::PartitionDescription {

@@ -3,7 +3,7 @@
 use super::Admin;
 use crate::{
     backend::Replica,
-    controller::settings::COMPACTION,
+    controller::settings,
     core::{
         forwarded,
         health::{history_problem, upload_problem},
@@ -27,8 +27,7 @@ const MAX_LOST_FILES: usize = 64;
 
 /// Whether the partition's replicas may have history. If so, all nodes know [`forwarded::history`].
 pub(super) fn may_have_history(found: &Found) -> bool {
-    let settings = &found.topic.settings;
-    settings.contains_key(COMPACTION.name) || may_have_objects(settings)
+    settings::may_have_history(&found.topic.settings)
 }
 
 impl Admin {
@@ -54,7 +53,7 @@ impl Admin {
 
     /// The reply to [`forwarded::history`]; empty without history. Reads no file.
     pub(crate) fn history_here(&self, group: GroupId, replica: &dyn Replica) -> v1::ReplicaHistory {
-        let state = replica.history().map(|at| (at.manifest(), at.status()));
+        let state = replica.history().map(|at| (at.catalog(), at.status()));
         let (manifest, status) = state.unwrap_or_default();
         let (controller, tier) = (self.node.controller(), replica.tier_status());
         let mut tiered = controller
@@ -79,11 +78,15 @@ impl Admin {
         v1::ReplicaHistory {
             term,
             index,
-            manifest_digest: format!("{:016x}", xxh3_64(&envelope::encode(manifest.as_ref()))),
+            manifest_digest: format!(
+                "{:016x}",
+                xxh3_64(&envelope::encode(manifest.manifest().as_ref()))
+            ),
             end_offset: manifest.end(),
             clean_offset: manifest.clean_end(),
             segments: rows.len() as u64,
             bytes: rows.iter().map(|row| row.segment.bytes).sum(),
+            plain_bytes: rows.iter().map(|row| manifest.plain_bytes(row)).sum(),
             records: rows.iter().map(|row| row.records).sum(),
             missing_files: missing.len() as u64,
             missing_names: names.take(missing.len().min(MAX_MISSING_NAMES)).collect(),

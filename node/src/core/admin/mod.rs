@@ -1,6 +1,7 @@
 //! Administration of topics: create, change, delete, describe, trim, compact and verify.
 
 mod compact;
+mod compression;
 mod create;
 mod delete;
 mod describe;

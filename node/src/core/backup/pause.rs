@@ -8,7 +8,7 @@ use crate::{
     backend::Replica,
     controller::{
         ControllerState, TopicRecord,
-        settings::{COMPACTION, Settings},
+        settings::{COMPACTION, Settings, may_have_history},
     },
     core::forwarded,
     core::routing::{
@@ -17,7 +17,6 @@ use crate::{
     },
     failure::Failure,
     request_context::CallContext,
-    tiering::may_have_objects,
 };
 use imprint_proto::v1;
 use std::{sync::Arc, time::Duration};
@@ -56,11 +55,9 @@ impl Backups<'_> {
             let state = self.node.controller();
             state.sections.restore.check_finished()?;
             // A file that was given up has a generation too.
-            topics_with(&state, |settings| {
-                has_compaction(settings) || may_have_objects(settings)
-            })
-            .flat_map(all_partitions)
-            .collect()
+            topics_with(&state, may_have_history)
+                .flat_map(all_partitions)
+                .collect()
         } else {
             vec![self.router.find(topic, request.partition, context).await?]
         };

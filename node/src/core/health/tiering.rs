@@ -1,11 +1,11 @@
-//! What is wrong with tiered storage and compaction, as far as this node knows.
+//! What is wrong with tiered storage, compression and compaction, as far as this node knows.
 
 use super::Health;
 use crate::{
     compaction::IN_BUCKET,
     controller::TopicRecord,
     core::{CONTROLLER, local::LocalNode},
-    tiering::{MOVING, may_have_objects, wants_uploads, why_paused, writable_prefix},
+    tiering::{MOVING, Work, may_have_objects, wants_uploads, why_paused, writable_prefix},
 };
 use imprint_proto::ids::GroupId;
 use imprint_raft::consensus::history::TierStatus;
@@ -66,6 +66,19 @@ impl Health {
             count => format!(" ({count} more replica(s) have trouble with the bucket)"),
         };
         Some(format!("{} {problem}{others}", self.named(group)))
+    }
+
+    /// Names the first partition that this node cannot compress.
+    pub(super) fn compression_problem(&self) -> Option<String> {
+        let (group, why) = self.node.tiering.first_failure(Work::Compress)?;
+        let others = match self.node.tiering.failing(Work::Compress) {
+            0 | 1 => String::new(),
+            count => format!(" (nor can {} more)", count - 1),
+        };
+        Some(format!(
+            "{} cannot be compressed{others}: {why}",
+            self.named(group)
+        ))
     }
 
     /// Names the first partition that this node cannot compact.

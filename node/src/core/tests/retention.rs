@@ -42,7 +42,10 @@ fn trims(cluster: &FakeCluster) -> Vec<u64> {
 }
 
 async fn next_deletion(cluster: &FakeCluster) -> v1::NextDeletion {
-    let request = v1::DescribePartitionsRequest { topic: "t".into() };
+    let request = v1::DescribePartitionsRequest {
+        topic: "t".into(),
+        ..Default::default()
+    };
     let answer = cluster
         .core(3)
         .describe_partitions(request, &context())

@@ -97,7 +97,10 @@ async fn replicas_are_described_and_compared() {
         .send(send(batch(3)), &context())
         .await
         .expect("sent");
-    let request = v1::DescribePartitionsRequest { topic: "t".into() };
+    let request = v1::DescribePartitionsRequest {
+        topic: "t".into(),
+        ..Default::default()
+    };
     let described = cluster
         .core(2)
         .describe_partitions(request.clone(), &context())

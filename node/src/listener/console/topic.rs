@@ -29,6 +29,7 @@ pub(super) async fn describe(
     let topic = topic.unwrap_or_default();
     let request = v1::DescribePartitionsRequest {
         topic: name.clone(),
+        sample_compression: false,
     };
     let (leaders, moves, described) = tokio::join!(
         core.operations.leaders(context),

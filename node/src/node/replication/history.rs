@@ -8,9 +8,9 @@ use imprint_raft::bucket::Bucket;
 use imprint_raft::consensus::history::{
     HistoryStatus, LocalRetention, Scratch, StepError, TierError, TierStatus,
 };
-use imprint_raft::journal::history::{Manifest, Row, Step};
+use imprint_raft::journal::history::{Manifest, Row, Sample, Step};
 use imprint_raft::journal::{Journal, LogPos};
-use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, io, ops::Range, sync::Arc, time::Duration};
 
 #[async_trait]
 impl History for RaftReplica {
@@ -135,6 +135,41 @@ impl History for RaftReplica {
         copy: Arc<dyn Bucket>,
     ) -> Result<Vec<String>, TierError> {
         self.group.verify_copy(row, copy).await
+    }
+
+    async fn upload_below(
+        &self,
+        term: u64,
+        prefix: &str,
+        below: u64,
+        is_wanted: IsWanted<'_>,
+    ) -> Result<usize, TierError> {
+        self.group
+            .upload_below(term, prefix, below, is_wanted)
+            .await
+    }
+
+    fn files_to_compress(&self) -> Vec<Row> {
+        self.group.files_to_compress()
+    }
+
+    async fn compress(
+        &self,
+        term: u64,
+        row: &Row,
+        bytes_per_second: u64,
+        is_wanted: IsWanted<'_>,
+    ) -> Result<u64, StepError> {
+        self.group
+            .compress_row(term, row, bytes_per_second, is_wanted)
+            .await
+    }
+
+    async fn sample_compression(&self, offsets: Range<u64>) -> Sample {
+        self.log()
+            .sample_compression(offsets)
+            .await
+            .unwrap_or_default()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Compaction, which only a partition's leader exports.
+//! Compaction and compression, which only a partition's leader exports.
 
 use crate::core::Core;
 use crate::metrics::scrape::{gauges, single};
@@ -28,6 +28,11 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
             "compaction_removed_records",
             "Records and markers that compaction has removed",
             &board.removed_records,
+        ),
+        (
+            "compression_saved_bytes",
+            "Bytes by which compression has shrunk the closed segments of the partitions that this node leads",
+            &board.compression_saved_bytes,
         ),
     ] {
         single(encoder, name, help, &ConstCounter::new(count.load(Relaxed)))?;

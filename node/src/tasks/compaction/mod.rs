@@ -219,7 +219,7 @@ impl<'a> Visit<'a> {
     fn needs_pass(&self) -> bool {
         let (core, topic) = (self.core, TopicSettings::of(&self.topic.settings));
         let now = core.retention.now(core.parts.clock.as_ref());
-        let manifest = self.replica.history().map(|history| history.manifest());
+        let manifest = self.replica.history().map(|history| history.catalog());
         let is_due = manifest.as_ref().is_some_and(|manifest| {
             let Backlog {
                 cleanable, is_due, ..
@@ -237,14 +237,15 @@ impl<'a> Visit<'a> {
 
     async fn run_pass(&self) -> Result<(), VisitError> {
         let history = self.replica.history().ok_or(StepError::NotWanted)?;
+        let topic = TopicSettings::of(&self.topic.settings);
         let pass = Pass {
             core: self.core,
             group: self.group,
             history,
             term: history.leader_term().ok_or(StepError::NotLeader)?,
             is_wanted: &|| self.is_wanted(),
+            compresses: topic.compress_history,
         };
-        let topic = TopicSettings::of(&self.topic.settings);
         Ok(pass
             .run(&topic, self.replica.roll_settings().segment_bytes)
             .await?)

@@ -12,9 +12,9 @@ use crate::{
 use futures_util::future::join;
 use imprint_proto::ids::GroupId;
 use imprint_raft::{
-    consensus::history::{Scratch, StepError},
+    consensus::history::{FileWriter, Scratch, StepError},
     disk::{SpaceLevel, offloaded},
-    journal::history::{MAX_STEP_ROWS, Row, Step},
+    journal::history::{Catalog, MAX_STEP_ROWS, Row, Step},
     planted::Bug,
 };
 use std::{
@@ -31,6 +31,8 @@ pub(super) struct Pass<'a> {
     /// The term in which this replica leads. No step takes effect in another.
     pub term: u64,
     pub is_wanted: IsWanted<'a>,
+    /// Whether the topic has the setting `compress_history`.
+    pub compresses: bool,
 }
 
 /// Files that were rewritten before their turn.
@@ -42,12 +44,13 @@ struct Rewritten {
 impl Pass<'_> {
     /// Compacts as much of the backlog as the key map covers. Neighbouring files are merged up to `segment_bytes`.
     pub async fn run(&self, topic: &TopicSettings, segment_bytes: u64) -> Result<(), PassError> {
-        let (core, manifest) = (self.core, self.history.manifest());
+        let (core, manifest) = (self.core, self.history.catalog());
         let now = core.retention.now(core.parts.clock.as_ref());
         let backlog = Backlog::of(&manifest, topic, now);
         let before =
             |end: u64| &manifest.rows[..manifest.rows.partition_point(|row| row.from < end)];
-        let total = bytes_of(&backlog.rows) + bytes_of(before(backlog.cleanable.end));
+        let total =
+            bytes_of(&manifest, &backlog.rows) + bytes_of(&manifest, before(backlog.cleanable.end));
         let progress = Progress { done: 0, total };
         core.compaction
             .update(self.group, |status| status.pass = Some(progress));
@@ -64,10 +67,13 @@ impl Pass<'_> {
         let scan = self
             .read(&backlog.rows, Scan::new(keys, backlog.cleanable))
             .await?;
-        let fates =
-            Arc::new(scan.into_fates(Arc::clone(&manifest), topic.delete_retention_ms, now));
+        let fates = Arc::new(scan.into_fates(
+            Arc::clone(manifest.manifest()),
+            topic.delete_retention_ms,
+            now,
+        ));
 
-        let mut groups = neighbours(before(fates.map_end), segment_bytes);
+        let mut groups = neighbours(&manifest, before(fates.map_end), segment_bytes);
         if Bug::NewestFileFirst.is_planted() {
             groups.reverse();
         }
@@ -154,20 +160,20 @@ impl Pass<'_> {
             [_] if !survey().await?.would_change => return Ok(None),
             [first, ..] => first.from,
         };
-        let journal = self.history.local_journal();
-        let (io, group) = (journal.io(), self.group.0);
-        let (disk, fates, scratch) = (
-            Arc::clone(&io.disk),
-            Arc::clone(fates),
-            self.history.scratch().await?,
-        );
-        let rewrite = offloaded(io, move || {
-            Rewrite::new(fates, disk.as_ref(), scratch, group, from)
-        });
-        let rewrite = self.read(rows, rewrite.await??).await?;
-        let disk = Arc::clone(&io.disk);
-        let finish = move || rewrite.finish(disk.as_ref());
-        Ok(Some(offloaded(io, finish).await??))
+        let (journal, catalog) = (self.history.local_journal(), self.history.catalog());
+        let (io, scratch) = (journal.io(), self.history.scratch().await?);
+        // Expanding them, even until they are compressed again, could fill the disk.
+        let has_compressed = rows
+            .iter()
+            .any(|row| catalog.expansion(row.segment.hash).is_some());
+        let create = match self.compresses && has_compressed {
+            true => FileWriter::compressed,
+            false => FileWriter::plain,
+        };
+        let output = offloaded(io, move || create(scratch, from)).await??;
+        let rewrite = Rewrite::new(Arc::clone(fates), output, self.group.0, from);
+        let rewrite = self.read(rows, rewrite).await?;
+        Ok(Some(offloaded(io, move || rewrite.finish()).await??))
     }
 
     async fn replace(&self, rows: &[Row], output: Row, scratch: Scratch) -> Result<(), PassError> {
@@ -239,15 +245,15 @@ impl Pass<'_> {
 }
 
 /// Divides `rows` into runs of at most `max_bytes`, or of one larger file, and returns their offsets.
-fn neighbours(rows: &[Row], max_bytes: u64) -> Vec<Range<u64>> {
+fn neighbours(catalog: &Catalog, rows: &[Row], max_bytes: u64) -> Vec<Range<u64>> {
     let (mut runs, mut bytes, mut count) = (Vec::<Range<u64>>::new(), 0, 0);
     for row in rows {
-        (bytes, count) = (bytes + row.segment.bytes, count + 1);
+        (bytes, count) = (bytes + catalog.plain_bytes(row), count + 1);
         match runs.last_mut() {
             Some(run) if bytes <= max_bytes && count <= MAX_STEP_ROWS => run.end = row.to,
             _ => {
                 runs.push(row.offsets());
-                (bytes, count) = (row.segment.bytes, 1);
+                (bytes, count) = (catalog.plain_bytes(row), 1);
             }
         }
     }

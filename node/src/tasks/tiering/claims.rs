@@ -4,7 +4,7 @@
 //! soon lacks the newest claim. An owner that finds a rival leaves a mark that pauses the rival too. A node that has not proved
 //! ownership since its start leaves none, so a stale copy does not disturb its original.
 
-use super::{CONTROLLER_TIMEOUT, patrol::VISIT_EVERY};
+use super::{CONTROLLER_TIMEOUT, VISIT_EVERY};
 use crate::{
     config::keys,
     controller::{

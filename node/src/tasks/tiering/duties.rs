@@ -1,14 +1,14 @@
 //! What is done to one tiered partition: upload, evict and sweep.
 
-use super::{
-    claims::writable_place,
-    patrol::{Duty, VISIT_EVERY, Visit},
-};
+use super::claims::writable_place;
 use crate::{
     backend::History,
     config::keys,
     controller::settings::TopicSettings,
-    tasks::adoption::{self, Adoption, Roll},
+    tasks::{
+        adoption::{self, Adoption, Roll},
+        patrol::{Duty, VISIT_EVERY, Visit},
+    },
     tiering::{Work, wants_uploads, writable_prefix},
 };
 use async_trait::async_trait;
@@ -106,7 +106,8 @@ impl Upload {
             .run(core, replica, settings, |_| roll, &adopts)
             .await;
         // Uploads free the disk space that adoption may lack.
-        match (history.upload(term, &prefix, &is_wanted).await, adopted) {
+        let upload = history.upload_below(term, &prefix, visit.compressed_below(), &is_wanted);
+        match (upload.await, adopted) {
             (Ok(1..), _) => Ok(true),
             (Err(TierError::Step(error)), _) if adoption::is_outdated(&error) => Ok(false),
             (Err(error), _) => Err(error.to_string()),

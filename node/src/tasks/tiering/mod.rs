@@ -5,11 +5,11 @@
 mod claims;
 mod duties;
 mod moving;
-mod patrol;
 mod restored;
 
 pub(crate) use restored::hold_if_restored;
 
+use super::patrol::{RETRY_AFTER_MAX, VISIT_EVERY, patrol};
 use crate::{
     config::keys,
     core::{CONTROLLER, Core},
@@ -24,7 +24,6 @@ use imprint_raft::{
     disk::Io,
     planted::Bug,
 };
-use patrol::{RETRY_AFTER_MAX, VISIT_EVERY, patrol};
 use std::{
     collections::BTreeMap,
     path::PathBuf,

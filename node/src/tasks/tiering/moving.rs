@@ -3,7 +3,7 @@
 //! A node that lags may still commit an upload to the old bucket. No replica drops its copy of that file, since an eviction needs a
 //! new claim and looks for the objects. So the file is uploaded again.
 
-use super::{CONTROLLER_TIMEOUT, patrol::VISIT_EVERY};
+use super::{CONTROLLER_TIMEOUT, VISIT_EVERY};
 use crate::{
     controller::custody::{ReportMove, StartMove},
     core::{CONTROLLER, Core, VerifyCopy},

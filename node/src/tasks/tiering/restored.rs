@@ -3,7 +3,7 @@
 //! A start removes the file `restored` long before the controller has a leader. So it leaves another file, which keeps this node
 //! from uploading and deleting until the controller has the pause.
 
-use super::{CONTROLLER_TIMEOUT, catch_up, patrol::VISIT_EVERY};
+use super::{CONTROLLER_TIMEOUT, VISIT_EVERY, catch_up};
 use crate::{
     controller::tiering::PauseTiering,
     core::Core,

@@ -37,7 +37,7 @@ impl Cluster {
         (cluster, files)
     }
 
-    async fn verify(&self) -> v1::PartitionVerification {
+    pub(super) async fn verify(&self) -> v1::PartitionVerification {
         eventually("every replica is compared", async || {
             let admin = self.client.admin();
             let verified = admin.verify("t", Duration::from_secs(30)).await;

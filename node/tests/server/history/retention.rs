@@ -4,7 +4,7 @@ use super::{compaction::values, *};
 
 impl Cluster {
     /// Waits until every replica starts at `start`, and has no file of an earlier row.
-    async fn wait_for_start(&self, start: u64) {
+    pub(super) async fn wait_for_start(&self, start: u64) {
         for node in NODES {
             let journal = self.journal(node).await;
             eventually("the replica has dropped the expired files", async || {

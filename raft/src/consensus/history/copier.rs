@@ -15,7 +15,7 @@ use super::directory::{ChangeFailure, Directory};
 use super::download::download;
 use crate::consensus::Group;
 use crate::disk::{OpenMode, SpaceLevel, is_no_space, read_in_chunks};
-use crate::journal::history::{FileHash, Manifest, Pending, Row};
+use crate::journal::history::{Catalog, FileHash, Pending, Row};
 use crate::journal::quarantine::QuarantineReason;
 
 /// The pause after a pass that left work undone; doubles up to the maximum.
@@ -87,7 +87,8 @@ pub(super) async fn run(replica: Weak<Group>) {
         let history = held.history();
         let directory = Arc::clone(&history.state.directory);
         let mut manifests = history.journal.watch_manifest();
-        let manifest = Arc::clone(&manifests.borrow_and_update());
+        manifests.mark_unchanged();
+        let manifest = history.journal.catalog();
         let mut pass = Pass {
             history,
             directory: &directory,
@@ -122,7 +123,7 @@ pub(super) async fn run(replica: Weak<Group>) {
 struct Pass<'a> {
     history: History<'a>,
     directory: &'a Arc<Directory>,
-    manifest: Arc<Manifest>,
+    manifest: Arc<Catalog>,
     /// The adopted files, by `.seg` hash, whose local segment differs and is already quarantined.
     contradicted: &'a mut BTreeSet<FileHash>,
 }
@@ -242,7 +243,7 @@ impl Pass<'_> {
                 move |directory: &Directory| install_files(directory, &row, built.paths());
             return Ok(self.directory.run(install).await?);
         }
-        let is_adopted = pending.map_or(row.generation.is_none(), |p| p.step.is_adoption());
+        let is_adopted = pending.map_or(self.manifest.is_adopted(row), |p| p.step.is_adoption());
         if is_adopted && self.adopt_own_segment(row, pending).await? {
             return Ok(());
         }
@@ -310,7 +311,7 @@ impl Pass<'_> {
         let is_awaited = |row: &&Row| {
             row.to > start
                 && !row.is_uploaded()
-                && (has_space || row.generation.is_none())
+                && (has_space || self.manifest.is_adopted(row))
                 && !self.directory.has_files(row)
         };
         let rows = &self.manifest.rows;

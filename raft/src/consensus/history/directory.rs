@@ -64,8 +64,10 @@ pub(super) struct ChangeFailure {
 
 /// Temporary names for a history file's segment and index. Files that still have them are deleted after this is dropped.
 pub struct Scratch {
-    directory: Arc<Directory>,
+    pub(super) directory: Arc<Directory>,
     id: u64,
+    /// What the finished file expands to, if it is compressed.
+    pub(in crate::consensus) expansion: Option<FileRef>,
 }
 
 impl Scratch {
@@ -74,6 +76,7 @@ impl Scratch {
         let scratch = Self {
             directory: Arc::clone(directory),
             id,
+            expansion: None,
         };
         // An earlier process may have left these names as links to a segment, which writing to them would destroy.
         let paths = scratch.paths();

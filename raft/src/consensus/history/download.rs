@@ -1,7 +1,7 @@
 //! Fetches a history file from other replicas. Only its hash decides whether the result is kept.
 //!
 //! Each replica is tried in turn. If every reachable copy is damaged, the file is pieced together from them: a `.seg` from
-//! the batches that are valid in some copy, an `.idx` from the bytes on which most copies agree.
+//! the batches or blocks that are valid in some copy, an `.idx` from the bytes on which most copies agree.
 
 use std::io;
 use std::ops::Range;
@@ -17,7 +17,7 @@ use super::directory::{Directory, find_file};
 use super::rpc::{MAX_READ_BYTES, Purpose, ReadFileError};
 use super::{History, Scratch};
 use crate::disk::{DiskFile, OpenMode, SpaceLevel};
-use crate::journal::history::{FileHash, FileRef};
+use crate::journal::history::{BLOCK_HEADER_LEN, FileHash, FileRef, StoredBlock};
 
 /// Fetches `file` and installs it as `name`.
 pub(super) async fn download(
@@ -144,9 +144,16 @@ impl Download<'_> {
 
     async fn piece_together(&self, holders: &[Holder]) -> Result<Option<Scratch>, CopyError> {
         let mut output = Output::create(self.history).await?;
+        let is_compressed = self
+            .history
+            .journal
+            .catalog()
+            .expansion(self.file.hash)
+            .is_some();
         while output.len < self.file.bytes {
             self.check_wanted()?;
             let piece = match self.name.ends_with(".seg") {
+                true if is_compressed => self.valid_block(holders, output.len).await,
                 true => self.valid_batches(holders, output.len).await,
                 false => self.majority_bytes(holders, output.len).await,
             };
@@ -173,6 +180,22 @@ impl Download<'_> {
                 if valid > 0 {
                     return Some(window.slice(..usize::try_from(valid).ok()?));
                 }
+            }
+        }
+        None
+    }
+
+    /// The block at position `at`, from the first copy in which it is valid.
+    async fn valid_block(&self, holders: &[Holder], at: u64) -> Option<Bytes> {
+        for holder in holders {
+            let header = self.read(*holder, at..at + BLOCK_HEADER_LEN as u64).await;
+            let Some(length) = header.and_then(|header| StoredBlock::length_in(&header).ok())
+            else {
+                continue;
+            };
+            let block = self.read(*holder, at..at + length).await;
+            if let Some(block) = block.filter(|block| StoredBlock::take(&mut &block[..]).is_ok()) {
+                return Some(block);
             }
         }
         None

@@ -6,8 +6,8 @@ use std::io;
 
 use imprint_proto::compaction::empty_batches;
 
-use super::{Directory, History, Scratch, StepError};
-use crate::journal::history::{FileBuilder, Row, Step};
+use super::{Directory, FileWriter, History, Scratch, StepError};
+use crate::journal::history::{Row, Step};
 
 impl History<'_> {
     /// Gives up the records of `row`, as the leader of `term`. The caller has found it in every replica's
@@ -17,7 +17,7 @@ impl History<'_> {
         let files = |error: io::Error| StepError::Files(error.to_string());
         let scratch = self.scratch().await.map_err(files)?;
         let write =
-            move |directory: &Directory| Ok((write_empty(directory, &lost, &scratch)?, scratch));
+            move |directory: &Directory| write_empty(directory.journal().group(), &lost, scratch);
         let (empty, scratch) = directory.run(write).await.map_err(files)?;
         // A file that had no records may be its own replacement.
         let is_same = empty.segment == row.segment;
@@ -33,16 +33,10 @@ impl History<'_> {
 }
 
 /// Writes a history file without records, to replace `lost`. Blocks.
-fn write_empty(directory: &Directory, lost: &Row, scratch: &Scratch) -> io::Result<Row> {
-    let group = directory.journal().group();
-    let (mut builder, mut segment) = (FileBuilder::new(group, lost.from), Vec::new());
+fn write_empty(group: u64, lost: &Row, scratch: Scratch) -> io::Result<(Row, Scratch)> {
+    let mut writer = FileWriter::plain(scratch, lost.from)?;
     for batch in empty_batches(group, lost.offsets(), lost.last_stamp_us) {
-        builder.push(&batch)?;
-        segment.extend_from_slice(&batch.to_contiguous());
+        writer.push(&batch)?;
     }
-    let built = builder.finish(&[])?;
-    for (path, bytes) in scratch.paths().iter().zip([&segment[..], &built.index[..]]) {
-        directory.write(directory.create(path)?.as_ref(), bytes, 0)?;
-    }
-    Ok(built.row)
+    writer.finish(&[])
 }

@@ -4,6 +4,8 @@
 //! | module | job |
 //! |---|---|
 //! | `step` | the leader's side of a manifest change: Prepare, wait for the copies, Commit; and the check before a change of voters |
+//! | `writer` | writes the output of a manifest change |
+//! | `compress` | replaces a plain file with a compressed one |
 //! | `copier` | one task per replica with history, which makes its directory match its manifest |
 //! | `directory` | the local files, and which of them are intact |
 //! | `download` | fetches a file from other replicas |
@@ -19,6 +21,7 @@
 //!   when a majority of the new ones has all files. One lock keeps the two apart.
 //! * Copying uses no Raft message, so it does not wake a Raft group.
 
+mod compress;
 mod copier;
 mod directory;
 mod download;
@@ -28,6 +31,7 @@ mod released;
 pub(crate) mod rpc;
 mod step;
 mod tier;
+mod writer;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -42,6 +46,7 @@ pub use directory::Scratch;
 pub use rpc::HistoryState;
 pub use step::StepError;
 pub use tier::{LocalRetention, Swept, TierConfig, TierCounts, TierError, TierStatus};
+pub use writer::FileWriter;
 
 pub(super) use directory::Directory;
 
@@ -75,6 +80,8 @@ pub(super) struct NodeHistory {
     /// Separate from `catch_up_permits`, so that throttled copies do not delay a manifest change.
     change_permits: Semaphore,
     pub catch_up_permits: Semaphore,
+    /// A compression keeps one thread busy, so a node builds one file at a time.
+    compression_permits: Semaphore,
     /// Not per replica: a reopened replica must not reuse a name that a writer of the old one still has.
     next_scratch_id: AtomicU64,
     stats: Arc<RepairStats>,
@@ -86,6 +93,7 @@ impl NodeHistory {
         Self {
             change_permits: Semaphore::new(MAX_CONCURRENT_COPIES),
             catch_up_permits: Semaphore::new(MAX_CONCURRENT_COPIES),
+            compression_permits: Semaphore::new(1),
             next_scratch_id: AtomicU64::new(0),
             stats,
             tier: tier::NodeTier::default(),
@@ -105,6 +113,8 @@ pub(super) struct ReplicaHistory {
     pub voters_lock: tokio::sync::Mutex<Option<LogPos>>,
     /// By replica id, the bytes of history that the replica had at the last check before a change of voters.
     pub copied_bytes: Mutex<BTreeMap<u64, u64>>,
+    /// The files that would shrink little, by their first offsets.
+    kept_plain: Mutex<BTreeMap<u64, FileHash>>,
     tier: tier::ReplicaTier,
     /// For background tasks, which must not keep the replica in memory.
     owner: Weak<super::Group>,
@@ -131,6 +141,7 @@ impl ReplicaHistory {
             change_lock: Arc::default(),
             voters_lock: tokio::sync::Mutex::default(),
             copied_bytes: Mutex::default(),
+            kept_plain: Mutex::default(),
             tier: tier::ReplicaTier::default(),
             owner: Weak::new(),
         }

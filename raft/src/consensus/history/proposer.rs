@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::consensus::types::StoredMembership;
 use crate::consensus::{Group, ProposeError};
 use crate::journal::LogPos;
-use crate::journal::history::Step;
+use crate::journal::history::{Expansions, Step};
 
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -20,7 +20,16 @@ pub(super) struct Proposer<'a>(pub &'a Group);
 
 impl Proposer<'_> {
     pub fn prepare(self, step: Step) -> impl Future<Output = Result<LogPos, ProposeError>> {
-        self.0.prepare_step(step, Instant::now() + PROPOSAL_TIMEOUT)
+        self.prepare_with(step, Expansions::default())
+    }
+
+    pub fn prepare_with(
+        self,
+        step: Step,
+        expansions: Expansions,
+    ) -> impl Future<Output = Result<LogPos, ProposeError>> {
+        self.0
+            .prepare_with(step, expansions, Instant::now() + PROPOSAL_TIMEOUT)
     }
 
     pub fn commit(self, id: LogPos) -> impl Future<Output = Result<bool, ProposeError>> {

@@ -94,7 +94,36 @@ impl Group {
         prefix: &str,
         is_wanted: impl Fn() -> bool + Send + Sync,
     ) -> Result<usize, TierError> {
-        self.history().upload(term, prefix, is_wanted).await
+        self.upload_below(term, prefix, u64::MAX, is_wanted).await
+    }
+
+    /// As [`Group::upload`]. No file that ends above offset `below` is uploaded for the first time.
+    pub async fn upload_below(
+        &self,
+        term: u64,
+        prefix: &str,
+        below: u64,
+        is_wanted: impl Fn() -> bool + Send + Sync,
+    ) -> Result<usize, TierError> {
+        self.history()
+            .upload(term, (prefix, below), is_wanted)
+            .await
+    }
+
+    pub fn files_to_compress(&self) -> Vec<Row> {
+        self.history().files_to_compress()
+    }
+
+    pub async fn compress_row(
+        self: &Arc<Self>,
+        term: u64,
+        row: &Row,
+        bytes_per_second: u64,
+        is_wanted: impl Fn() -> bool + Send + Sync,
+    ) -> Result<u64, StepError> {
+        self.history()
+            .compress(term, (self.log(), row), bytes_per_second, is_wanted)
+            .await
     }
 
     pub async fn evict(&self, keep: LocalRetention) -> Result<u64, TierError> {

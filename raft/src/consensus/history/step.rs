@@ -16,8 +16,11 @@ use super::directory::Directory;
 use super::rpc::HistoryStateReply;
 use super::{History, Scratch};
 use crate::consensus::ProposeError;
+use crate::disk::{OpenMode, read_file};
 use crate::journal::LogPos;
-use crate::journal::history::{MAX_ROWS, MAX_STEP_ROWS, Manifest, Step, StepFault};
+use crate::journal::history::{
+    Expansions, MAX_ROWS, MAX_STEP_ROWS, Manifest, Step, StepFault, prove_expansion,
+};
 use crate::planted::Bug;
 
 /// The pause between two rounds of asking the voters: the time since the Prepare divided by this, within the two bounds.
@@ -41,7 +44,7 @@ const ADOPTION_BYTES: u64 = 256 << 20;
 pub enum StepError {
     #[error("this replica no longer leads in that term")]
     NotLeader,
-    #[error("the topic is no longer compacted or tiered")]
+    #[error("the topic is no longer compacted, compressed or tiered")]
     NotWanted,
     #[error("the step's inputs were trimmed or replaced")]
     Void,
@@ -164,15 +167,17 @@ impl History<'_> {
         is_wanted: impl Fn() -> bool + Send + Sync,
     ) -> Result<Arc<Manifest>, StepError> {
         let _only_change = self.state.change_lock.lock().await;
+        let expansion = built.as_ref().and_then(|built| built.expansion);
         let _offered = match built {
             Some(built) => Some(self.offer_output(&step, built).await?),
             None => None,
         };
         self.check_still_wanted(term, &is_wanted)?;
         let before = self.journal.manifest();
-        // Giving up a lost file is the only rewrite while history files are in the bucket.
+        // While history files are in the bucket, giving up a lost file is the only step that changes batches.
+        let only_compresses = expansion.is_some_and(|plain| step.inputs == [plain.hash]);
         let rewrites = !step.is_adoption() && step.outputs.iter().any(|row| row.records > 0);
-        if rewrites && before.has_uploads() {
+        if rewrites && !only_compresses && before.has_uploads() {
             return Err(StepError::NotWanted);
         }
         before.check_step(&step).map_err(|fault| match fault {
@@ -180,7 +185,9 @@ impl History<'_> {
             _ => StepError::Void,
         })?;
         let bytes: u64 = step.outputs.iter().map(|row| row.segment.bytes).sum();
-        let id = self.raft.prepare(step).await?;
+        let outputs = step.outputs.iter().map(|row| row.segment.hash);
+        let files = outputs.zip(expansion).collect();
+        let id = self.raft.prepare_with(step, Expansions { files }).await?;
         if id.term != term {
             return Err(StepError::NotLeader);
         }
@@ -196,17 +203,26 @@ impl History<'_> {
         Ok(self.journal.manifest())
     }
 
-    /// Checks and syncs the files that were built for `step`, and offers them to the copier.
+    /// Checks and syncs the files that were built for `step`, and offers them to the copier. A compressed file must expand to the
+    /// batches that went into it.
     async fn offer_output(&self, step: &Step, built: Scratch) -> Result<Arc<Scratch>, StepError> {
         let [row] = &step.outputs[..] else {
             let what = "files were built for a step that does not have exactly one output";
             return Err(StepError::Files(what.to_owned()));
         };
         let (built, files) = (Arc::new(built), [row.segment, row.index]);
-        let paths = built.paths();
+        let (paths, expansion, output, group) =
+            (built.paths(), built.expansion, row.clone(), self.group);
         let verify = move |directory: &Directory| {
-            let mut files = paths.iter().zip(files);
-            files.try_for_each(|(path, file)| directory.verify_and_sync(path, file))
+            for (path, file) in paths.iter().zip(files) {
+                directory.verify_and_sync(path, file)?;
+            }
+            let Some(plain) = expansion else {
+                return Ok(());
+            };
+            let file = directory.disk().open(&paths[0], OpenMode::Read)?;
+            let index = read_file(directory.disk(), &paths[1])?;
+            prove_expansion(file.as_ref(), (&output, index.into()), group, plain)
         };
         let verified = self.state.directory.run(verify).await;
         verified.map_err(|error| StepError::Files(error.to_string()))?;

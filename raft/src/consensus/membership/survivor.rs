@@ -91,7 +91,7 @@ impl Survivor {
         for row in &manifest.rows {
             let holds_row =
                 |segment: &SegmentInfo| (segment.base_offset..segment.end_offset) == row.offsets();
-            if row.is_uploaded() || row.generation.is_none() && segments.iter().any(holds_row) {
+            if row.is_uploaded() || manifest.is_adopted(row) && segments.iter().any(holds_row) {
                 continue;
             }
             for (name, _) in row.files() {

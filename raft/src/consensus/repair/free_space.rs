@@ -44,7 +44,7 @@ impl Groups {
             return false;
         };
         let journal = group.journal();
-        let installed = journal.install_manifest(answer.manifest);
+        let installed = journal.install_catalog(answer.manifest);
         if !matches!(
             tokio::time::timeout(TRIM_TIMEOUT, installed).await,
             Ok(Ok(()))

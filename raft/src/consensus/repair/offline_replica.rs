@@ -17,7 +17,7 @@ use crate::consensus::groups::{GroupSpec, Groups};
 use crate::consensus::snapshot::{LogReset, NEWEST_FILE_NAME, decode_log_reset_point};
 use crate::disk::offloaded;
 use crate::disk::replace_file;
-use crate::journal::history::{Manifest, Replace, store_for_next_start};
+use crate::journal::history::{Catalog, Replace, store_for_next_start};
 use crate::journal::{BadRange, Journal, Mend, RepairBatch, Rescue};
 use crate::statelog::Record;
 
@@ -199,7 +199,7 @@ impl Groups {
     pub(super) async fn store_leader_manifest(
         &self,
         group: u64,
-        manifest: Manifest,
+        manifest: Catalog,
         replace: Replace,
     ) -> std::io::Result<()> {
         let replica = (group, self.group_dir(group));

@@ -95,7 +95,7 @@ async fn read_log_reply(groups: &Groups, message: ReadLogMessage) -> Result<Vec<
     .await;
     let pieces = read.map_err(|e| e.to_string())?.unwrap_or_default();
     let leads = leads && group.is_leader();
-    let manifest = (from == START_ONLY).then(|| group.journal().manifest());
+    let manifest = (from == START_ONLY).then(|| group.journal().catalog());
     Ok(encode_repair_reply(
         start,
         end,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use imprint_proto::batch::{BatchError, StampedBatch};
 use imprint_proto::envelope::{self, EnvelopeError};
 
-use crate::journal::history::{Manifest, ManifestError};
+use crate::journal::history::{Catalog, ManifestError};
 use crate::journal::{LogPos, RepairBatch, SegmentDigest};
 
 imprint_proto::envelope! {
@@ -102,7 +102,7 @@ pub(crate) struct RepairReply {
     pub end_offset: u64,
     pub is_confirmed_leader: bool,
     pub batches: Vec<RepairBatch>,
-    pub manifest: Manifest,
+    pub manifest: Catalog,
 }
 
 /// Why a reply to [`ReadLogMessage`] is invalid.
@@ -124,14 +124,14 @@ pub(crate) fn encode_repair_reply(
     end_offset: u64,
     leads: bool,
     pieces: &[RepairBatch],
-    manifest: Option<&Manifest>,
+    manifest: Option<&Catalog>,
 ) -> Vec<Bytes> {
     let head = ReadLogReply {
         start_offset,
         end_offset,
         leads,
         pieces: pieces.iter().map(PieceWire::from).collect(),
-        manifest: manifest.map(Manifest::encode).unwrap_or_default(),
+        manifest: manifest.map(Catalog::encode).unwrap_or_default(),
     };
     let mut parts = Vec::with_capacity(1 + pieces.len() * 2);
     parts.push(envelope::encode(&head));
@@ -182,7 +182,7 @@ pub(crate) fn decode_repair_reply(
         end_offset: head.end_offset,
         is_confirmed_leader: head.leads,
         batches: pieces,
-        manifest: Manifest::decode(head.manifest)?,
+        manifest: Catalog::decode(head.manifest)?,
     })
 }
 

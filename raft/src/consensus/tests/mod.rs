@@ -1,6 +1,7 @@
 //! Groups of real replicas: real files, real sockets on the loopback, real openraft.
 
 mod cluster;
+mod compressed_history;
 mod compression;
 mod conformance;
 mod durability;

@@ -18,7 +18,7 @@ use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::index::{FileIndex, TransactionalBatches};
-use super::{FileHash, FileRef, Row};
+use super::{FileHash, FileRef, Row, StoredBlock};
 use crate::disk::{DiskFile, OpenMode, read_file, read_in_chunks};
 use crate::journal::read::{READ_CHUNK_BYTES, verify_batch, whole_batches};
 use crate::journal::scan::reader::SegmentReader;
@@ -62,6 +62,14 @@ impl FileRef {
 pub struct Built {
     pub row: Row,
     pub index: Bytes,
+}
+
+impl Built {
+    pub(super) fn of(mut row: Row, index: &FileIndex) -> Self {
+        let index = envelope::encode_checked(index);
+        row.index = FileRef::of(&index);
+        Self { row, index }
+    }
 }
 
 /// Computes the row and the index of a history file from its batches. The caller writes the files.
@@ -110,6 +118,15 @@ impl FileBuilder {
     /// # Errors
     /// `InvalidData` if it is of another partition, or its offset or server time does not continue the file.
     pub fn push(&mut self, batch: &StampedBatch) -> io::Result<()> {
+        self.push_cutting(batch, false)
+    }
+
+    /// With `starts_block`, the batch begins a block of the index even if the one before has room.
+    pub(super) fn push_cutting(
+        &mut self,
+        batch: &StampedBatch,
+        starts_block: bool,
+    ) -> io::Result<()> {
         let row = &mut self.row;
         if batch.partition_id() != self.group {
             let (found, group) = (batch.partition_id(), self.group);
@@ -120,7 +137,8 @@ impl FileBuilder {
         batch
             .verify_chain(row.to, row.last_stamp_us)
             .map_err(invalid)?;
-        self.times.push(row.segment.bytes, batch);
+        self.times
+            .push_cutting(row.segment.bytes, batch, starts_block);
         self.hash.update(batch.parts().0);
         self.hash.update(batch.parts().1);
         if row.segment.bytes == 0 {
@@ -143,7 +161,13 @@ impl FileBuilder {
     ///
     /// # Errors
     /// `InvalidInput` if there is no batch.
-    pub fn finish(mut self, aborted: &[AbortedRange]) -> io::Result<Built> {
+    pub fn finish(self, aborted: &[AbortedRange]) -> io::Result<Built> {
+        let (row, index) = self.describe(aborted)?;
+        Ok(Built::of(row, &index))
+    }
+
+    /// The row, which does not name its index yet, and the index.
+    pub(super) fn describe(mut self, aborted: &[AbortedRange]) -> io::Result<(Row, FileIndex)> {
         if self.bytes() == 0 {
             let what = "a history file needs at least one batch";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
@@ -159,16 +183,12 @@ impl FileBuilder {
         self.aborted.dedup();
         self.row.segment.hash = FileHash(self.hash.finalize().into());
         self.row.max_time_ms = self.times.max_time_ms();
-        let index = envelope::encode_checked(&FileIndex {
+        let index = FileIndex {
             segment: self.row.segment.hash,
             blocks: self.times.blocks,
             aborted: self.aborted,
-        });
-        self.row.index = FileRef::of(&index);
-        Ok(Built {
-            row: self.row,
-            index,
-        })
+        };
+        Ok((self.row, index))
     }
 }
 
@@ -245,6 +265,7 @@ impl Journal {
         Ok(RowReader {
             index: FileIndex::decode(row, index.into())?,
             file: disk.open(&dir.join(row.segment_name()), OpenMode::Read)?,
+            is_compressed: self.catalog().expansion(row.segment.hash).is_some(),
             group: self.group,
             next: BatchStart::first_of(row),
             row: row.clone(),
@@ -256,7 +277,7 @@ impl Journal {
     }
 }
 
-/// Where a batch of a history file begins.
+/// Where a batch of a plain history file begins, or a block of a compressed one.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BatchStart {
     pub pos: u64,
@@ -308,15 +329,23 @@ impl BatchStart {
         Ok(prefix)
     }
 
-    /// Moves past the batch that begins here. The last batch must end where both the row and the file do.
+    /// Moves past the batch that begins here.
     pub fn advance(&mut self, batch: &BatchPrefix, row: &Row) -> io::Result<()> {
-        let header = batch.header();
-        let (pos, offset) = (self.pos + header.batch_length, batch.next_offset());
-        let ends = (pos.cmp(&row.segment.bytes), offset.cmp(&row.to));
+        let next = Self {
+            pos: self.pos + batch.header().batch_length,
+            offset: batch.next_offset(),
+            stamp_us: batch.header().base_timestamp,
+        };
+        self.move_to(next, row)
+    }
+
+    /// The last batch must end where both the row and the file do.
+    pub fn move_to(&mut self, next: Self, row: &Row) -> io::Result<()> {
+        let ends = (next.pos.cmp(&row.segment.bytes), next.offset.cmp(&row.to));
         if ends.0 != ends.1 || ends.0.is_gt() {
             return Err(self.fault("the batches do not end where the manifest says"));
         }
-        (self.pos, self.offset, self.stamp_us) = (pos, offset, header.base_timestamp);
+        *self = next;
         Ok(())
     }
 
@@ -327,7 +356,7 @@ impl BatchStart {
         self.pos..row.segment.bytes.min(self.pos + wanted)
     }
 
-    fn fault(&self, found: impl std::fmt::Display) -> io::Error {
+    pub fn fault(&self, found: impl std::fmt::Display) -> io::Error {
         invalid(format!(
             "byte {}, offset {}: {found}",
             self.pos, self.offset
@@ -381,6 +410,7 @@ enum FileCheck {
 pub struct RowReader {
     index: FileIndex,
     file: Arc<dyn DiskFile>,
+    is_compressed: bool,
     group: u64,
     row: Row,
     next: BatchStart,
@@ -416,17 +446,32 @@ impl RowReader {
             self.hashed.add(row, self.headers);
             return Ok(());
         }
-        let first = next.prefix(&self.file.read_to_vec(PREFIX_LEN, next.pos)?)?;
-        let wanted = next.bytes_for(&first, READ_CHUNK_BYTES, row);
-        let bytes = read_range(self.file.as_ref(), wanted)?;
-        self.batches = next.split(bytes, self.group, row)?.into();
-        for batch in &self.batches {
-            self.headers = with_header(self.headers, batch);
+        let mut hash = |bytes: &[u8]| {
             if let FileCheck::Hash(hash) = &mut check {
-                hash.update(batch.parts().0);
-                hash.update(batch.parts().1);
+                hash.update(bytes);
             }
-        }
+        };
+        let front = self.file.read_to_vec(PREFIX_LEN, next.pos)?;
+        let batches = if self.is_compressed {
+            let length = StoredBlock::length_in(&front).map_err(|error| next.fault(error))?;
+            let stored = read_range(
+                self.file.as_ref(),
+                next.pos..row.segment.bytes.min(next.pos + length),
+            )?;
+            hash(&stored);
+            let block = StoredBlock::take(&mut &stored[..]).map_err(|error| next.fault(error))?;
+            block.batches(next, self.group, row)?
+        } else {
+            let wanted = next.bytes_for(&next.prefix(&front)?, READ_CHUNK_BYTES, row);
+            let batches = next.split(read_range(self.file.as_ref(), wanted)?, self.group, row)?;
+            for batch in &batches {
+                hash(batch.parts().0);
+                hash(batch.parts().1);
+            }
+            batches
+        };
+        self.headers = batches.iter().fold(self.headers, with_header);
+        self.batches = batches.into();
         self.check = Some(check);
         Ok(())
     }

@@ -5,8 +5,7 @@
 use std::fmt;
 use std::ops::Range;
 
-use bytes::Bytes;
-use imprint_proto::envelope::{self, EnvelopeError, Field, Scope, Specimens};
+use imprint_proto::envelope::{EnvelopeError, Field, Scope, Specimens};
 
 use super::{ObjectId, Step};
 use crate::statelog::LogPos;
@@ -81,7 +80,7 @@ imprint_proto::envelope! {
         last_stamp_us: u64,
         /// The highest record time.
         max_time_ms: i64,
-        /// The Prepare entry of the compaction that wrote the files; `None` for an adopted segment. Commit sets it.
+        /// The Prepare entry of the compaction that wrote the batches; `None` for those of an adopted segment. Commit sets it.
         generation: Option<LogPos>,
         /// Where the files are in the bucket; `None` until they are uploaded.
         #[since(1)]
@@ -220,21 +219,5 @@ impl Manifest {
             Some(pending) => Ok(self.check_step(&pending.step)?),
             None => Ok(()),
         }
-    }
-
-    /// The form in a snapshot or a repair reply: no bytes for a partition without history.
-    pub(crate) fn encode(&self) -> Bytes {
-        self.last
-            .map_or_else(Bytes::new, |_| envelope::encode(self))
-    }
-
-    /// The inverse of [`Manifest::encode`].
-    pub(crate) fn decode(bytes: Bytes) -> Result<Self, ManifestError> {
-        if bytes.is_empty() {
-            return Ok(Self::default());
-        }
-        let manifest: Self = envelope::decode(bytes)?;
-        manifest.check()?;
-        Ok(manifest)
     }
 }

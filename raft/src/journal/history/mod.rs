@@ -1,8 +1,8 @@
 //! History: immutable files below the Raft log, named by SHA-256 in a replicated manifest.
 //!
-//! The journal finds Raft indexes by counting batches, so it is never rewritten. A compacted or tiered partition first *adopts* its
-//! closed segments as history files; compaction then replaces those, or tiering uploads them. The leader changes the manifest one [`Step`] at a time, with
-//! two control entries: Prepare names the files, and Commit swaps the rows once a majority has them.
+//! The journal finds Raft indexes by counting batches, so it is never rewritten. A compacted, compressed or tiered partition first *adopts*
+//! its closed segments as history files; compaction and compression then replace those, or tiering uploads them. The leader changes the
+//! manifest one [`Step`] at a time, with two control entries: Prepare names the files, and Commit swaps the rows once a majority has them.
 //!
 //! ```text
 //!  log start                   history end
@@ -15,21 +15,25 @@
 //!
 //! Clients see the manifest's log start. The journal's start follows the history end, once this replica has the files.
 //!
-//! `manifest` is the state, `step` the entries that change it, and `store` keeps it on disk. `file` and `index` are a row's two
-//! files, and `read` serves clients from them or from the journal. `object` names them in the bucket, and `remote` is
-//! how a reader gets them from there. This module must not know consensus.
+//! `manifest` and `catalog` are the state, `step` the entries that change it, and `store` keeps it on disk. `file` and `index` are a
+//! row's two files, `blocks` is the compressed form of the first, and `read` serves clients from them or from the journal. `object`
+//! names them in the bucket, and `remote` is how a reader gets them from there. This module must not know consensus.
 
+mod blocks;
+mod catalog;
 mod file;
 pub(crate) mod index;
 mod manifest;
 mod object;
 mod read;
 mod remote;
+mod sample;
 mod step;
 mod store;
 #[cfg(test)]
 mod tests;
 
+pub use catalog::Catalog;
 pub(super) use file::HashedFiles;
 pub use file::{Built, FileBuilder, RowReader};
 pub use index::TransactionalBatches;
@@ -37,11 +41,16 @@ pub use manifest::{FileHash, FileRef, MAX_ROWS, Manifest, ManifestError, Pending
 pub use object::{MAX_PREFIX_BYTES, ObjectId};
 pub use read::{FileCopies, LogReader};
 pub use remote::{RemoteBytes, RemoteFiles};
+pub use sample::{MIN_SAVING_PERCENT, Sample};
 pub use step::{MAX_STEP_ROWS, Step, StepFault};
 pub use store::{DIR_NAME, is_manifest_file};
 
+pub(crate) use blocks::{
+    BLOCK_HEADER_LEN, CompressedBuilder, MAGIC as BLOCK_MAGIC, StoredBlock, prove_expansion,
+};
+pub(crate) use catalog::Expansions;
 pub(crate) use object::object_dir;
-pub(crate) use step::{Commit, HistoryEntry, HistoryVoid};
+pub(crate) use step::{Commit, CompressedStep, HistoryEntry, HistoryVoid};
 pub(crate) use store::{
     FoundCopy, ManifestCopies, ManifestRecord, ManifestStore, Replace, newest_copy,
     store_for_next_start,

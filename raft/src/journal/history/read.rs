@@ -13,9 +13,10 @@ use bytes::Bytes;
 use imprint_proto::batch::{BatchPrefix, PREFIX_LEN, StampedBatch};
 use imprint_proto::ids::NodeId;
 
+use super::blocks::Selection;
 use super::file::{BatchStart, invalid, read_range};
 use super::index::FileIndex;
-use super::{FileHash, Manifest, RemoteBytes, RemoteFiles, Row};
+use super::{Catalog, FileHash, RemoteBytes, RemoteFiles, Row};
 use crate::disk::{OpenMode, is_media_error, offloaded};
 use crate::journal::segment::INDEX_STEP;
 use crate::journal::time_index::{Block, TimeSearch, UNKNOWN};
@@ -50,9 +51,9 @@ impl<'a> LogReader<'a> {
         Self { journal, copies }
     }
 
-    /// The history files, which count as sealed, and then the segments after them.
+    /// The history files, which count as sealed, and then the segments after them. A compressed file has the length of its batches.
     pub fn segments(&self) -> Vec<SegmentInfo> {
-        let (segments, manifest) = (self.journal.segments(), self.journal.manifest());
+        let (segments, manifest) = (self.journal.segments(), self.journal.catalog());
         if manifest.rows.is_empty() {
             return segments;
         }
@@ -60,7 +61,7 @@ impl<'a> LogReader<'a> {
         let rows = manifest.rows.iter().map(|row| SegmentInfo {
             base_offset: row.from,
             end_offset: row.to,
-            bytes: row.segment.bytes,
+            bytes: manifest.plain_bytes(row),
             sealed: true,
             path: dir.join(row.segment_name()),
         });
@@ -102,8 +103,8 @@ impl<'a> LogReader<'a> {
         self.route(
             offset,
             |file| async move {
-                let first = file.batch_at(offset).await?;
-                file.read(first, offset..below, max_bytes).await
+                let read = file.read(offset..below, max_bytes, u64::MAX).await?;
+                Ok(read.expect("no batch exceeds that limit"))
             },
             move |journal| journal.read_stamped(offset, below, max_bytes),
         )
@@ -126,20 +127,14 @@ impl<'a> LogReader<'a> {
         }
         self.route(
             offset,
-            |file| async move {
-                let first = file.batch_at(offset).await?;
-                match first.1.header().batch_length {
-                    length if length > max_bytes => Ok(Err(length)),
-                    _ => file.read(first, offset..below, max_bytes).await.map(Ok),
-                }
-            },
+            |file| async move { file.read(offset..below, max_bytes, max_bytes).await },
             move |journal| journal.read_stamped_at_most(offset, below, max_bytes),
         )
         .await
     }
 
     /// As [`Journal::aborted`]. A history file lists only transactions that have a data batch in it. They match the batches of an
-    /// earlier read only if [`Manifest::last_committed`] has not changed since.
+    /// earlier read only if [`super::Manifest::last_committed`] has not changed since.
     pub async fn aborted(&self, offsets: Range<u64>) -> Result<Vec<AbortedRange>, ReadError> {
         let (mut found, mut at, end) = (Vec::new(), offsets.start, offsets.end);
         while at < end {
@@ -194,7 +189,7 @@ impl<'a> LogReader<'a> {
 
     async fn batch_for_time(&self, stamp_us: u64) -> Result<u64, ReadError> {
         loop {
-            let manifest = self.journal.manifest();
+            let manifest = self.journal.catalog();
             let rows = &manifest.rows;
             let older = rows.partition_point(|row| row.last_stamp_us < stamp_us);
             let found = match rows.get(older) {
@@ -249,7 +244,7 @@ impl<'a> LogReader<'a> {
         in_journal: impl FnOnce(&Journal) -> Result<T, ReadError> + Copy + Send + 'static,
     ) -> Result<T, ReadError> {
         loop {
-            let manifest = self.journal.manifest();
+            let manifest = self.journal.catalog();
             let result = match manifest.row_at(offset) {
                 _ if offset < manifest.log_start => Err(ReadError::BelowStart {
                     offset,
@@ -265,7 +260,7 @@ impl<'a> LogReader<'a> {
         }
     }
 
-    fn file(&self, manifest: &Arc<Manifest>, row: &Row) -> RowFile<'a> {
+    fn file(&self, manifest: &Arc<Catalog>, row: &Row) -> RowFile<'a> {
         RowFile {
             log: *self,
             manifest: Arc::clone(manifest),
@@ -273,7 +268,7 @@ impl<'a> LogReader<'a> {
         }
     }
 
-    async fn blocking<T: Send + 'static, E: From<io::Error> + Send + 'static>(
+    pub(super) async fn blocking<T: Send + 'static, E: From<io::Error> + Send + 'static>(
         &self,
         work: impl FnOnce(&Journal) -> Result<T, E> + Send + 'static,
     ) -> Result<T, E> {
@@ -288,11 +283,15 @@ type FoundBatch = (BatchStart, BatchPrefix);
 /// The files of one row of one manifest.
 struct RowFile<'a> {
     log: LogReader<'a>,
-    manifest: Arc<Manifest>,
+    manifest: Arc<Catalog>,
     row: Row,
 }
 
 impl<'a> RowFile<'a> {
+    fn is_compressed(&self) -> bool {
+        self.manifest.expansion(self.row.segment.hash).is_some()
+    }
+
     /// `None` unless the row is uploaded.
     fn remote(&self) -> Option<&'a dyn RemoteFiles> {
         self.log.copies.remote().filter(|_| self.row.is_uploaded())
@@ -330,6 +329,15 @@ impl<'a> RowFile<'a> {
         let block = index.last_block(&self.row, |block| block.stamp_us < stamp_us);
         let end = block.as_ref().map_or(0, |block| block.offsets.end);
         let is_late = move |batch: &BatchPrefix| batch.header().base_timestamp >= stamp_us;
+        if let Some(block) = block.as_ref().filter(|_| self.is_compressed()) {
+            // A large batch is alone in its block, whose server time is too early.
+            let batches = self
+                .load_block(block, INDEX_STEP)
+                .await?
+                .unwrap_or_default();
+            let found = batches.iter().find(|batch| is_late(batch.prefix()));
+            return Ok(found.map_or(end, StampedBatch::base_offset));
+        }
         let found = self.find(block, move |b| is_late(b) || b.next_offset() >= end);
         let (start, batch) = found.await?;
         Ok(if is_late(&batch) { start.offset } else { end })
@@ -359,23 +367,50 @@ impl<'a> RowFile<'a> {
             .await
     }
 
-    /// Reads from the `first` batch, which holds the start of `offsets`, to the last that ends within them.
+    /// Reads from the batch that holds the start of `offsets` to the last that ends within them. The inner error is the length of
+    /// that first batch, if it exceeds `max_first_bytes`.
     async fn read(
         &self,
-        (start, first): FoundBatch,
         offsets: Range<u64>,
         max_bytes: u64,
-    ) -> Result<StampedRead, ReadError> {
-        let mut bytes = start.bytes_for(&first, max_bytes, &self.row);
-        if let Some(remote) = self.evicted(self.row.segment.hash) {
-            // The next range may still be loading.
-            let index = self.index().await?;
-            let range_end = index.range_end(&self.row, start.pos, remote.range_bytes());
-            bytes.end = bytes.end.min(range_end);
-        }
-        let mut batches = self.load_batches(start, bytes).await?;
-        batches.retain(|batch| batch.next_offset() <= offsets.end);
-        Ok(self.with_epochs(offsets.start, batches))
+        max_first_bytes: u64,
+    ) -> Result<Result<StampedRead, u64>, ReadError> {
+        let (row, index) = (&self.row, self.index().await?);
+        // Of an evicted file, the next range may still be loading.
+        let end = match self.evicted(row.segment.hash) {
+            Some(remote) => {
+                let block = index.last_block(row, |block| block.offset <= offsets.start);
+                index.range_end(
+                    row,
+                    block.map_or(0, |block| block.bytes.start),
+                    remote.range_bytes(),
+                )
+            }
+            None => row.segment.bytes,
+        };
+        let batches = if self.is_compressed() {
+            let selection = Selection {
+                offset: offsets.start,
+                below: offsets.end,
+                max_bytes,
+                max_first_bytes,
+            };
+            let blocks = selection.blocks(&index, row, end);
+            let (first, bytes) = blocks.ok_or_else(|| invalid("the index has no blocks"))?;
+            self.load_selection(first, bytes, selection).await?
+        } else {
+            let (start, first) = self.batch_at(offsets.start).await?;
+            if first.header().batch_length > max_first_bytes {
+                return Ok(Err(first.header().batch_length));
+            }
+            let bytes = start.bytes_for(&first, max_bytes, row);
+            let mut batches = self
+                .load_batches(start, bytes.start..bytes.end.min(end))
+                .await?;
+            batches.retain(|batch| batch.next_offset() <= offsets.end);
+            Ok(batches)
+        };
+        Ok(batches.map(|batches| self.with_epochs(offsets.start, batches)))
     }
 
     async fn step(&self, search: &TimeSearch) -> Result<Option<TimeStep>, ReadError> {
@@ -388,8 +423,10 @@ impl<'a> RowFile<'a> {
         }
         let (mut step, block) = search.skip_blocks(self.index().await?.blocks_from(row, 0));
         if let Some(block) = block {
-            let batches = self.load_batches(BatchStart::from(&block), block.bytes);
-            step.block = self.with_epochs(block.offsets.start, batches.await?);
+            match self.load_block(&block, search.max_bytes).await? {
+                Ok(batches) => step.block = self.with_epochs(block.offsets.start, batches),
+                Err(bytes) => step.oversized_block = Some(bytes),
+            }
         }
         Ok(Some(step))
     }
@@ -405,6 +442,36 @@ impl<'a> RowFile<'a> {
             next_offset,
             epochs: epochs[begun.saturating_sub(1)..within.max(begun)].to_vec(),
         }
+    }
+
+    /// All batches of `block`. The inner error is the length of a compressed block's first batch, if that exceeds `max_first_bytes`.
+    async fn load_block(
+        &self,
+        block: &Block,
+        max_first_bytes: u64,
+    ) -> Result<Result<Vec<StampedBatch>, u64>, ReadError> {
+        let (first, bytes) = (BatchStart::from(block), block.bytes.clone());
+        if !self.is_compressed() {
+            return self.load_batches(first, bytes).await.map(Ok);
+        }
+        let selection = Selection {
+            offset: block.offsets.start,
+            below: block.offsets.end,
+            max_bytes: u64::MAX,
+            max_first_bytes,
+        };
+        self.load_selection(first, bytes, selection).await
+    }
+
+    async fn load_selection(
+        &self,
+        first: BatchStart,
+        bytes: Range<u64>,
+        selection: Selection,
+    ) -> Result<Result<Vec<StampedBatch>, u64>, ReadError> {
+        let group = self.log.journal.group;
+        let pick = move |row: &Row, stored: Vec<u8>| selection.pick(&stored, first, group, row);
+        self.load_segment(bytes, pick).await
     }
 
     async fn load_batches(

@@ -13,7 +13,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use imprint_proto::envelope::{self, EnvelopeError};
 
-use super::manifest::{FileHash, MAX_ROWS, Manifest, Pending, Row, tiled_offsets};
+use super::Expansions;
+use super::manifest::{FileHash, FileRef, MAX_ROWS, Manifest, Pending, Row, tiled_offsets};
 use super::object::{MAX_PREFIX_BYTES, ObjectId};
 use crate::journal::void::{HISTORY_KIND, VoidBody};
 use crate::statelog::{ControlKind, LogPos};
@@ -128,12 +129,23 @@ imprint_proto::envelope! {
     }
 }
 
+imprint_proto::envelope! {
+    /// A step with compressed outputs.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub(crate) struct CompressedStep: version 0, compat 0 {
+        step: Step,
+        expansions: Expansions,
+    }
+}
+
 imprint_proto::envelope_union! {
     /// A control entry of history.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) enum HistoryEntry: version 1, compat 0 {
         1 => Prepare(Step),
         2 => Commit(Commit),
+        /// Only with the feature `compressed-history`.
+        3 => PrepareCompressed(CompressedStep),
     }
 }
 
@@ -176,24 +188,6 @@ impl Manifest {
                 ControlKind::Void(payload) => HistoryEntry::is_in(payload),
                 _ => false,
             }
-    }
-
-    /// Applies a committed control entry. One that the manifest already covers is skipped.
-    pub(super) fn apply(&mut self, pos: LogPos, kind: &ControlKind) -> Result<(), EnvelopeError> {
-        if !self.is_changed_by(pos, kind) {
-            return Ok(());
-        }
-        match kind {
-            ControlKind::Trim { upto } => self.trim(*upto),
-            ControlKind::Void(payload) => match HistoryEntry::decode(payload.clone())? {
-                HistoryEntry::Prepare(step) => self.prepare(pos, step),
-                HistoryEntry::Commit(commit) => self.commit(pos, commit),
-            },
-            _ => {}
-        }
-        self.last = Some(pos);
-        debug_assert!(self.check().is_ok(), "{self:?}");
-        Ok(())
     }
 
     /// Whether `step` could be prepared now.
@@ -245,12 +239,18 @@ impl Manifest {
         Ok(first..first + inputs.len())
     }
 
-    fn prepare(&mut self, id: LogPos, step: Step) {
+    pub(super) fn prepare(&mut self, id: LogPos, step: Step) {
         let fits = !step.is_empty() && self.check_step(&step).is_ok();
         self.pending = fits.then_some(Pending { id, step });
     }
 
-    fn commit(&mut self, pos: LogPos, commit: Commit) {
+    /// `expansion` is as [`super::Catalog::expansion`].
+    pub(super) fn commit(
+        &mut self,
+        pos: LogPos,
+        commit: Commit,
+        expansion: impl Fn(FileHash) -> Option<FileRef>,
+    ) {
         if self.rows.is_empty() {
             self.trim(commit.log_start);
         }
@@ -268,7 +268,12 @@ impl Manifest {
             return;
         }
         for row in &mut step.outputs {
-            row.generation = (!replaced.is_empty()).then_some(id);
+            row.generation = match &self.rows[replaced.clone()] {
+                [] => None,
+                // Compression changes no batch, so readers and backups must not take it for a compaction.
+                [input] if expansion(row.segment.hash) == Some(input.segment) => input.generation,
+                _ => Some(id),
+            };
         }
         if let Some(object) = step.object_id(id) {
             for row in &mut self.rows[replaced] {
@@ -285,7 +290,7 @@ impl Manifest {
         self.last_committed = Some(id);
     }
 
-    fn trim(&mut self, upto: u64) {
+    pub(super) fn trim(&mut self, upto: u64) {
         let start = self.log_start.max(upto);
         self.log_start = start;
         self.rows.retain(|row| row.to > start);

@@ -21,7 +21,7 @@ use imprint_proto::envelope;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::manifest::{Manifest, ManifestError};
+use super::{Catalog, Expansions, Manifest, ManifestError};
 use crate::disk::{ClusterMark, Disk, Io, is_media_error, offloaded, read_if_file, replace_file};
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::{ControlKind, Journal, LogPos};
@@ -40,11 +40,14 @@ pub fn is_manifest_file(name: &str) -> bool {
 imprint_proto::envelope! {
     /// A copy of the manifest, and its owner.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub(crate) struct ManifestRecord: version 0, compat 0 {
+    pub(crate) struct ManifestRecord: version 1, compat 0 {
         /// A [`ClusterMark`].
         cluster: u64,
         group: u64,
         manifest: Manifest,
+        /// Older releases compress no file.
+        #[since(1)]
+        expansions: Expansions = Expansions::default(),
     }
 }
 
@@ -60,7 +63,7 @@ pub(crate) struct ManifestCopies<'a> {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "there are two, for a moment")]
 pub(crate) enum FoundCopy {
-    Valid(Manifest),
+    Valid(Catalog),
     Missing,
     /// With the reason.
     Invalid(String),
@@ -75,7 +78,7 @@ pub(crate) enum Replace {
 }
 
 /// The newer of the valid copies.
-pub(crate) fn newest_copy(found: &[(PathBuf, FoundCopy)]) -> Option<&Manifest> {
+pub(crate) fn newest_copy(found: &[(PathBuf, FoundCopy)]) -> Option<&Catalog> {
     let valid = found.iter().filter_map(|(_, copy)| match copy {
         FoundCopy::Valid(manifest) => Some(manifest),
         _ => None,
@@ -118,21 +121,22 @@ impl<'a> ManifestCopies<'a> {
         self.paths().into_iter().map(read).collect()
     }
 
-    fn decode(&self, bytes: bytes::Bytes) -> Result<Manifest, ManifestError> {
+    fn decode(&self, bytes: bytes::Bytes) -> Result<Catalog, ManifestError> {
         let record: ManifestRecord = envelope::decode_checked(bytes)?;
         if record.group != self.group || !self.cluster.agrees(ClusterMark(record.cluster)) {
             return Err(ManifestError::WrongOwner);
         }
         record.manifest.check()?;
-        Ok(record.manifest)
+        Ok(Catalog::of(record.manifest, record.expansions))
     }
 
     /// Replaces one file and then the other.
-    fn write(&self, manifest: &Manifest) -> io::Result<()> {
+    fn write(&self, manifest: &Catalog) -> io::Result<()> {
         let bytes = envelope::encode_checked(&ManifestRecord {
             cluster: self.cluster.0,
             group: self.group,
-            manifest: manifest.clone(),
+            manifest: Manifest::clone(manifest),
+            expansions: manifest.expansions(),
         });
         self.disk.create_dir_all(&self.group_dir.join(DIR_NAME))?;
         let replace = |path: &PathBuf| replace_file(self.disk, path, &[&bytes]);
@@ -140,7 +144,7 @@ impl<'a> ManifestCopies<'a> {
     }
 
     /// Writes `manifest` unless both copies in `found` hold it, and returns whether it did. Quarantines an invalid copy.
-    pub fn repair(&self, found: &[(PathBuf, FoundCopy)], manifest: &Manifest) -> io::Result<bool> {
+    pub fn repair(&self, found: &[(PathBuf, FoundCopy)], manifest: &Catalog) -> io::Result<bool> {
         let mut differs = false;
         for (path, copy) in found {
             differs |= !matches!(copy, FoundCopy::Valid(found) if found == manifest);
@@ -167,7 +171,7 @@ pub(crate) async fn store_for_next_start(
     io: &Io,
     state_log: &Arc<StateLog>,
     (group, group_dir): (u64, PathBuf),
-    manifest: Manifest,
+    manifest: Catalog,
     replace: Replace,
 ) -> io::Result<()> {
     let is_marked = state_log.has_history(group);
@@ -179,8 +183,7 @@ pub(crate) async fn store_for_next_start(
         let copies = ManifestCopies::of(&own_io, &group_dir, group);
         own_io.space.with_reserve(copies.disk, || {
             let found = copies.read()?;
-            let is_kept =
-                |own: &&Manifest| replace == Replace::IfNewer && own.last >= manifest.last;
+            let is_kept = |own: &&Catalog| replace == Replace::IfNewer && own.last >= manifest.last;
             let own = newest_copy(&found).filter(|own| is_marked && is_kept(own));
             copies.repair(&found, own.unwrap_or(&manifest))
         })
@@ -193,6 +196,8 @@ pub(crate) async fn store_for_next_start(
 pub(crate) struct ManifestStore {
     /// The durable manifest.
     current: watch::Sender<Arc<Manifest>>,
+    /// The same, with its compressed files. It changes under the lock of `current`.
+    catalog: Mutex<Arc<Catalog>>,
     /// The state log says that there is history, but neither copy is valid.
     is_lost: bool,
     /// Held for a whole change.
@@ -213,7 +218,7 @@ struct WriteState {
 type Control = (LogPos, ControlKind);
 
 /// `manifest` after the entries; `None` if none concerns it. Fails on an entry that this release can't decode.
-fn applied(manifest: &Manifest, entries: &[Control]) -> io::Result<Option<Manifest>> {
+fn applied(manifest: &Catalog, entries: &[Control]) -> io::Result<Option<Catalog>> {
     let is_change = |(pos, kind): &Control| manifest.is_changed_by(*pos, kind);
     if !entries.iter().any(is_change) {
         return Ok(None);
@@ -255,7 +260,8 @@ impl ManifestStore {
             state_log.mark_history_blocking(copies.group)?;
         }
         Ok(Self {
-            current: watch::Sender::new(Arc::new(manifest)),
+            current: watch::Sender::new(Arc::clone(manifest.manifest())),
+            catalog: Mutex::new(Arc::new(manifest)),
             is_lost,
             changing: tokio::sync::Mutex::default(),
             writing: Mutex::default(),
@@ -268,6 +274,12 @@ impl Journal {
     #[doc(hidden)]
     pub fn manifest(&self) -> Arc<Manifest> {
         Arc::clone(&self.manifest_store.current.borrow())
+    }
+
+    /// [`Journal::manifest`], and which of its files are compressed.
+    #[doc(hidden)]
+    pub fn catalog(&self) -> Arc<Catalog> {
+        Arc::clone(&self.manifest_store.catalog.lock())
     }
 
     #[doc(hidden)]
@@ -295,11 +307,11 @@ impl Journal {
     }
 
     /// The manifest as it will be if every entry of this log is committed.
-    pub(crate) fn manifest_at_log_end(&self) -> io::Result<Manifest> {
+    pub(crate) fn manifest_at_log_end(&self) -> io::Result<Catalog> {
         let last = self.last();
         let entries = self.inner.lock().metadata.trims_and_voids(last);
-        let current = self.manifest();
-        Ok(applied(&current, &entries)?.unwrap_or_else(|| Manifest::clone(&current)))
+        let current = self.catalog();
+        Ok(applied(&current, &entries)?.unwrap_or_else(|| Catalog::clone(&current)))
     }
 
     /// Whether both copies of the manifest are lost or damaged. The replica must not run then.
@@ -307,10 +319,16 @@ impl Journal {
         self.manifest_store.is_lost
     }
 
-    /// Stores a peer's manifest, if it is newer than this one.
+    /// Stores a peer's manifest, if it is newer than this one. It must name no compressed file that this replica does not know of.
     #[doc(hidden)]
     pub async fn install_manifest(self: &Arc<Self>, manifest: Manifest) -> io::Result<()> {
-        self.change_manifest(|own| Ok((own.last < manifest.last).then_some(manifest)))
+        self.install_catalog(Catalog::of(manifest, self.catalog().expansions()))
+            .await
+    }
+
+    /// Stores a peer's catalog, if it is newer than this one.
+    pub(crate) async fn install_catalog(self: &Arc<Self>, catalog: Catalog) -> io::Result<()> {
+        self.change_manifest(|own| Ok((own.last < catalog.last).then_some(catalog)))
             .await
     }
 
@@ -321,20 +339,23 @@ impl Journal {
 
     async fn change_manifest(
         self: &Arc<Self>,
-        change: impl FnOnce(&Manifest) -> io::Result<Option<Manifest>>,
+        change: impl FnOnce(&Catalog) -> io::Result<Option<Catalog>>,
     ) -> io::Result<()> {
         let store = &self.manifest_store;
         if store.is_lost {
             return Err(io::Error::other("no copy of the manifest is valid"));
         }
         let _changing = store.changing.lock().await;
-        let Some(next) = change(&self.manifest())?.map(Arc::new) else {
+        let Some(next) = change(&self.catalog())?.map(Arc::new) else {
             return Ok(());
         };
         self.write_manifest(Arc::clone(&next), |copies, next| copies.write(next))
             .await?;
         self.state_log.mark_history(self.group).await?;
-        store.current.send_replace(next);
+        store.current.send_modify(|current| {
+            *current = Arc::clone(next.manifest());
+            *store.catalog.lock() = next;
+        });
         Ok(())
     }
 
@@ -351,10 +372,10 @@ impl Journal {
         if found.iter().all(is_valid) {
             return Ok(false);
         }
-        let repair = |copies: &ManifestCopies<'_>, manifest: &Manifest| {
+        let repair = |copies: &ManifestCopies<'_>, manifest: &Catalog| {
             copies.repair(&copies.read()?, manifest).map(drop)
         };
-        self.write_manifest(self.manifest(), repair).await?;
+        self.write_manifest(self.catalog(), repair).await?;
         Ok(true)
     }
 
@@ -365,8 +386,8 @@ impl Journal {
     /// Runs `write` in a job, waiting for disk space if needed.
     async fn write_manifest(
         self: &Arc<Self>,
-        manifest: Arc<Manifest>,
-        write: fn(&ManifestCopies<'_>, &Manifest) -> io::Result<()>,
+        manifest: Arc<Catalog>,
+        write: fn(&ManifestCopies<'_>, &Catalog) -> io::Result<()>,
     ) -> io::Result<()> {
         let journal = Arc::clone(self);
         let job = move || {

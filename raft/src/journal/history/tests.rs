@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use super::step::MAX_CLEANED;
 use super::{
-    Commit, FileHash, FileRef, HistoryEntry, MAX_ROWS, Manifest, ManifestError, Replace, Row, Step,
-    StepFault, store_for_next_start,
+    Catalog, Commit, CompressedStep, Expansions, FileHash, FileRef, HistoryEntry, MAX_ROWS,
+    Manifest, ManifestError, Replace, Row, Step, StepFault, store_for_next_start,
 };
 use crate::disk::sim::Loss;
 use crate::disk::{Disk, InlineOffload, Io, SimDisk};
@@ -35,8 +35,8 @@ fn row(from: u64, to: u64, hash: u8) -> Row {
 #[derive(Default)]
 struct Log {
     entries: Vec<(LogPos, ControlKind)>,
-    manifests: Vec<Manifest>,
-    manifest: Manifest,
+    manifests: Vec<Catalog>,
+    manifest: Catalog,
     term: u64,
 }
 
@@ -165,7 +165,7 @@ fn a_trim_inside_the_first_input_does_not_cancel_the_step() {
 
 #[test]
 fn a_step_that_would_lose_or_repeat_offsets_never_becomes_pending() {
-    let rows = Log::of_three_rows().manifest.rows;
+    let rows = Log::of_three_rows().manifest.rows.clone();
     let apart = [rows[0].clone(), rows[2].clone()];
     let many = (30..95).map(|from| row(from, from + 1, 9)).collect();
     let no_output = Step {
@@ -221,7 +221,11 @@ fn a_full_manifest_refuses_adoption_but_not_compaction_and_fits_in_a_snapshot() 
     assert_eq!(manifest.check_step(&merge), Ok(()));
     // The producer table takes up to 54 MiB of the frame.
     let frame_bytes = imprint_proto::limits::DEFAULT_MAX_FRAME_BYTES as usize;
-    assert!(manifest.encode().len() + (55 << 20) < frame_bytes);
+    let expansion_bytes = imprint_proto::envelope::encode(&Expansions {
+        files: vec![Default::default(); MAX_ROWS],
+    })
+    .len();
+    assert!(Catalog::from(manifest).encode().len() + expansion_bytes + (55 << 20) < frame_bytes);
 }
 
 #[test]
@@ -229,7 +233,7 @@ fn the_first_adoption_learns_of_earlier_trims_and_must_hold_the_log_start() {
     for (log_start, takes_effect) in [(9, false), (10, true), (19, true), (20, false)] {
         let mut log = Log::default();
         log.trim(log_start);
-        assert_eq!(log.manifest, Manifest::default());
+        assert_eq!(log.manifest, Catalog::default());
         let id = log.prepare(Step::adopt(vec![row(10, 20, 1)]));
         assert_eq!(log.manifest.log_start_with(log_start), log_start);
         assert_eq!(log.commit_with(id, 0, log_start), takes_effect);
@@ -285,7 +289,7 @@ fn eventful_log() -> Log {
 fn entries_that_the_manifest_covers_are_skipped() {
     let log = eventful_log();
     for ahead in &log.manifests {
-        let mut manifest = Manifest::decode(ahead.encode()).unwrap();
+        let mut manifest = Catalog::decode(ahead.encode()).unwrap();
         for (pos, kind) in &log.entries {
             manifest.apply(*pos, kind).unwrap();
         }
@@ -294,10 +298,49 @@ fn entries_that_the_manifest_covers_are_skipped() {
 }
 
 #[test]
+fn compression_keeps_a_generation_and_compaction_gives_a_new_one() {
+    let mut log = Log::of_three_rows();
+    let mut compress = |inputs: &[Row], output: Row, plain: FileRef| {
+        let expansions = Expansions {
+            files: vec![(output.segment.hash, plain)],
+        };
+        let step = Step::compact(inputs, output);
+        let entry = HistoryEntry::PrepareCompressed(CompressedStep { step, expansions });
+        let prepare = log.push(ControlKind::Void(entry.encode()));
+        assert!(log.commit(prepare));
+        assert_eq!(
+            Catalog::decode(log.manifest.encode()).unwrap(),
+            log.manifest
+        );
+        (prepare, log.manifest.clone())
+    };
+    let (first, compressed) = (row(0, 10, 1), row(0, 10, 11));
+    let (_, catalog) = compress(
+        std::slice::from_ref(&first),
+        compressed.clone(),
+        first.segment,
+    );
+    assert_eq!(catalog.rows[0], compressed);
+    assert!(!catalog.is_adopted(&compressed) && catalog.is_adopted(&catalog.rows[1]));
+
+    let plain = FileRef {
+        bytes: 700,
+        ..row(0, 10, 21).segment
+    };
+    let (prepare, catalog) = compress(std::slice::from_ref(&compressed), row(0, 10, 12), plain);
+    assert_eq!(catalog.rows[0].generation, Some(prepare));
+    assert_eq!(catalog.plain_bytes(&catalog.rows[0]), 700);
+    assert_eq!(catalog.expansion(compressed.segment.hash), None);
+
+    log.push(ControlKind::Trim { upto: 10 });
+    assert_eq!(log.manifest.expansions(), Expansions::default());
+}
+
+#[test]
 fn a_manifest_with_a_gap_is_refused() {
-    let mut manifest = Log::of_three_rows().manifest;
+    let mut manifest = Manifest::clone(&Log::of_three_rows().manifest);
     manifest.rows.remove(1);
-    let decoded = Manifest::decode(manifest.encode());
+    let decoded = Catalog::decode(Catalog::from(manifest).encode());
     assert!(matches!(decoded, Err(ManifestError::NotTiled(0))));
 }
 
@@ -359,11 +402,11 @@ async fn a_power_cut_at_any_change_leaves_at_least_the_published_manifest() {
         let replica = Replica::open(&disk);
         disk.power_off_at(disk.changes() + change);
         let has_finished = replica.apply(&log).await.is_ok();
-        let published = replica.journal.manifest();
+        let published = replica.journal.catalog();
         disk.crash(change, loss);
 
         let journal = Replica::open(&disk).journal;
-        let found = journal.manifest();
+        let found = journal.catalog();
         assert!(!journal.lacks_manifest(), "change {change}");
         assert!(found.last >= published.last, "change {change}");
         if let Some(last) = found.last {
@@ -392,7 +435,7 @@ async fn a_start_applies_the_committed_entries_that_the_manifest_lacks() {
     assert_eq!(replica.journal.manifest_at_log_end().unwrap(), log.manifest);
     for _ in 0..2 {
         disk.crash(0, Loss::DropAll);
-        assert_eq!(*Replica::open(&disk).journal.manifest(), log.manifest);
+        assert_eq!(*Replica::open(&disk).journal.catalog(), log.manifest);
         assert_equal_copies(&disk);
     }
 }
@@ -406,7 +449,7 @@ async fn a_lost_or_damaged_copy_is_rewritten_at_a_start_and_by_a_scrub() {
         disk.rot(&copy_path(name), 40).unwrap();
         disk.crash(0, Loss::DropAll);
         let journal = Replica::open(&disk).journal;
-        assert_eq!(*journal.manifest(), log.manifest);
+        assert_eq!(*journal.catalog(), log.manifest);
         assert_equal_copies(&disk);
         assert_eq!(quarantined(&disk), 1);
 
@@ -434,7 +477,7 @@ async fn without_a_valid_copy_nothing_changes_until_the_leaders_manifest_is_stor
     assert!(journal.apply_to_manifest(&log.entries).await.is_err());
     assert_eq!(quarantined(&disk), 0);
 
-    for sent in [&log.manifest, &log.manifests[1], &Manifest::default()] {
+    for sent in [&log.manifest, &log.manifests[1], &Catalog::default()] {
         let replica = (GROUP, PathBuf::from(GROUP_DIR));
         store_for_next_start(
             journal.io(),
@@ -452,7 +495,7 @@ async fn without_a_valid_copy_nothing_changes_until_the_leaders_manifest_is_stor
         );
     }
     disk.crash(0, Loss::DropAll);
-    assert_eq!(*Replica::open(&disk).journal.manifest(), log.manifest);
+    assert_eq!(*Replica::open(&disk).journal.catalog(), log.manifest);
     assert_eq!(quarantined(&disk), 2);
 }
 

@@ -8,7 +8,7 @@ use super::group::{AT_START, FETCH};
 use super::{Checker, Failed, Fix, Item, Verdict};
 use crate::disk::{ClusterMark, OpenMode, ignore_media_error};
 use crate::journal::history::{
-    DIR_NAME, FileRef, FoundCopy, Manifest, ManifestCopies, Row, is_manifest_file, newest_copy,
+    Catalog, DIR_NAME, FileRef, FoundCopy, ManifestCopies, Row, is_manifest_file, newest_copy,
 };
 use crate::offline::kind::history_hash;
 
@@ -45,14 +45,14 @@ impl Checker<'_> {
         self.push(item(group, &dir, Verdict::Ok, summary(manifest)));
         self.manifest_copies(group, &copies, manifest);
         for row in &manifest.rows {
-            let is_in_journal = row.generation.is_none() && has_segment(row);
+            let is_in_journal = manifest.is_adopted(row) && has_segment(row);
             self.row(group, &dir, row, is_in_journal);
         }
         self.unnamed_files(group, &dir, &names, manifest);
         Ok(())
     }
 
-    fn manifest_copies(&mut self, group: u64, copies: &[(PathBuf, FoundCopy)], newest: &Manifest) {
+    fn manifest_copies(&mut self, group: u64, copies: &[(PathBuf, FoundCopy)], newest: &Catalog) {
         for (path, copy) in copies {
             let found = match copy {
                 FoundCopy::Valid(manifest) if manifest == newest => continue,
@@ -106,7 +106,7 @@ impl Checker<'_> {
         })
     }
 
-    fn unnamed_files(&mut self, group: u64, dir: &Path, names: &[String], manifest: &Manifest) {
+    fn unnamed_files(&mut self, group: u64, dir: &Path, names: &[String], manifest: &Catalog) {
         let files = manifest.named_rows().flat_map(Row::files);
         let named: BTreeSet<String> = files.map(|(name, _)| name).collect();
         for name in names.iter().filter(|name| !named.contains(*name)) {
@@ -128,7 +128,7 @@ fn item(group: u64, path: &Path, verdict: Verdict, found: impl Into<String>) -> 
     Item::new(HISTORY, Some(group), path, verdict, found)
 }
 
-fn summary(manifest: &Manifest) -> String {
+fn summary(manifest: &Catalog) -> String {
     let records: u64 = manifest.rows.iter().map(|row| row.records).sum();
     let uploaded = match manifest.rows.iter().filter(|row| row.is_uploaded()).count() {
         0 => String::new(),

@@ -11,7 +11,7 @@ use super::super::segment::{Piece, SegmentReader};
 use super::recover;
 use crate::consensus::snapshot::strip_producer_tables;
 use crate::disk::{ClusterMark, Disk, Io, OpenMode, remove_if_there};
-use crate::journal::history::{Manifest, ManifestCopies, newest_copy};
+use crate::journal::history::{ManifestCopies, newest_copy};
 use crate::journal::integrity::damage::Sidecar;
 use crate::journal::position_resolver::batch_index_at;
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
@@ -157,7 +157,7 @@ pub fn loss(
 fn check_above_history(disk: &dyn Disk, dir: &Path, group: u64, offset: u64) -> io::Result<()> {
     let found = ManifestCopies::new(disk, dir, group, ClusterMark::default()).read()?;
     match newest_copy(&found)
-        .map(Manifest::end)
+        .map(|manifest| manifest.end())
         .filter(|end| offset < *end)
     {
         Some(end) => Err(io::Error::other(format!(

@@ -9,7 +9,7 @@ use imprint_client::records_of;
 use imprint_proto::batch::split_batches;
 use imprint_raft::consensus::Group;
 use imprint_raft::disk::SimDisk;
-use imprint_raft::journal::history::{DIR_NAME, FileRef, Manifest, Row, is_manifest_file};
+use imprint_raft::journal::history::{Catalog, DIR_NAME, FileRef, Row, is_manifest_file};
 use imprint_raft::statelog::LogPos;
 use sha2::{Digest, Sha256};
 
@@ -24,8 +24,8 @@ use crate::world::{Host, Millis, Rng, World, now};
 /// What all replicas of a partition have shown so far.
 #[derive(Default)]
 pub struct History {
-    manifests: BTreeMap<Option<LogPos>, Arc<Manifest>>,
-    newest: Arc<Manifest>,
+    manifests: BTreeMap<Option<LogPos>, Arc<Catalog>>,
+    newest: Arc<Catalog>,
     /// When it last had no pending step. Every later step began after that.
     quiet_at: Millis,
     /// The bytes of each file that a disk has had with the right hash, by name.
@@ -91,7 +91,7 @@ impl Model {
 impl History {
     fn observe_manifest(&mut self, host: Host, replica: &Group, log: &mut Log) {
         let (partition, journal) = (log.partition.clone(), replica.journal());
-        let (start, manifest) = (journal.start_offset(), journal.manifest());
+        let (start, manifest) = (journal.start_offset(), journal.catalog());
         let (last, end) = (manifest.last, manifest.end());
         let known = self.manifests.entry(last);
         let known = known.or_insert_with(|| Arc::clone(&manifest));
@@ -127,8 +127,10 @@ impl History {
         self.passes += usize::from(clean_end > self.newest.clean_end());
         if (&manifest.rows, clean_end) != (&self.newest.rows, self.newest.clean_end()) {
             let uploaded = manifest.rows.iter().filter(|row| row.is_uploaded()).count();
+            let is_compressed = |row: &&Row| manifest.expansion(row.segment.hash).is_some();
+            let compressed = manifest.rows.iter().filter(is_compressed).count();
             note!(
-                "{partition} has the rows {rows:?} from {log_start}, clean up to {clean_end}, {uploaded} uploaded"
+                "{partition} has the rows {rows:?} from {log_start}, clean up to {clean_end}, {uploaded} uploaded, {compressed} compressed"
             );
         }
         self.newest = manifest;
@@ -164,13 +166,28 @@ impl History {
             let bytes = self.files.get(&name);
             has_all &= bytes.is_some();
             if let Some(bytes) = bytes.filter(|_| self.compared.insert(name)) {
-                self.compare(row, bytes.clone(), log);
+                self.compare(row, self.expanded(row, bytes), log);
                 has_new = true;
             }
         }
         if has_new && has_all && log.is_compacted() {
             log.records().require_removal_order(log.trim_requested);
         }
+    }
+
+    /// The batches in a row's file. A compressed file is expanded by zstd alone, and must be what the catalog says.
+    fn expanded(&self, row: &Row, file: &Bytes) -> Bytes {
+        let Some(expected) = self.newest.expansion(row.segment.hash) else {
+            return file.clone();
+        };
+        let (name, plain) = (row.segment_name(), zstd::decode_all(&file[..]));
+        let plain = plain.unwrap_or_else(|error| violated!(Integrity, "{name}: {error}"));
+        require!(
+            Integrity,
+            FileRef::of(&plain) == expected,
+            "{name} does not expand to {expected:?}"
+        );
+        plain.into()
     }
 
     fn compare(&self, row: &Row, file: Bytes, log: &mut Log) {
@@ -288,7 +305,14 @@ impl History {
         }
         replicas(world, id).iter().find_map(|(host, replica)| {
             let journal = replica.journal();
-            match journal.manifest() == *newest && journal.start_offset() >= newest.end() {
+            if let Some(row) = replica
+                .files_to_compress()
+                .pop()
+                .filter(|_| replica.is_leader())
+            {
+                return Some(format!("the row {:?} is not compressed", row.offsets()));
+            }
+            match journal.catalog() == *newest && journal.start_offset() >= newest.end() {
                 true => self.unmet_files(*host, log.voters.get(host)?, id),
                 false => Some(format!("{host} has not reached the newest manifest")),
             }

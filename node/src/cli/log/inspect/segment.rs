@@ -84,6 +84,7 @@ fn heading(
             "term": name.map(|name| name.term),
             "cut_at": cut_at,
             "file_bytes": file_bytes,
+            "compressed_bytes": subject.compressed_bytes,
         })
     };
     out.line(value, || match (name, cut_at) {
@@ -94,9 +95,10 @@ fn heading(
         (None, Some(at)) => {
             format!("{path}: truncated tail of a segment, from byte {at}; {file_bytes} bytes")
         }
-        (None, None) => {
-            format!("{path}: a segment, by its first bytes; {file_bytes} bytes")
-        }
+        (None, None) => match subject.compressed_bytes {
+            Some(bytes) => format!("{path}: a compressed segment; {bytes} bytes, shown as the {file_bytes} that they expand to"),
+            None => format!("{path}: a segment, by its first bytes; {file_bytes} bytes"),
+        },
     })?;
     out.heading(|| {
         row(&[

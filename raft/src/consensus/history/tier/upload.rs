@@ -17,19 +17,19 @@ const UPLOAD_BYTES: u64 = 64 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl History<'_> {
-    /// Uploads the next history files in one manifest change, as the leader of `term`, and returns their number. With none to
-    /// upload, the Raft group is not woken. `is_wanted` is asked before the Prepare, while uploading, and before the Commit.
+    /// Uploads the next history files that end by offset `below` in one manifest change, as the leader of `term`, and returns their
+    /// number. With none to upload, the Raft group is not woken. `is_wanted` is asked before the Prepare, while uploading, and before the Commit.
     pub async fn upload(
         &self,
         term: u64,
-        prefix: &str,
+        (prefix, below): (&str, u64),
         is_wanted: impl Fn() -> bool + Send + Sync,
     ) -> Result<usize, TierError> {
         if !(1..=MAX_PREFIX_BYTES).contains(&prefix.len()) {
             let what = format!("the prefix {prefix:?} must have 1 to {MAX_PREFIX_BYTES} bytes");
             return Err(TierError::Local(what));
         }
-        if self.files_to_upload(prefix).is_empty() {
+        if self.files_to_upload(prefix, below).is_empty() {
             return Ok(0);
         }
         let _permit = self.state.node.tier.upload_permits.acquire().await;
@@ -38,7 +38,7 @@ impl History<'_> {
         store.probe(&object_dir(prefix, self.group)).await?;
         let _only_change = self.state.change_lock.lock().await;
         self.check_still_wanted(term, &is_wanted)?;
-        let rows = self.files_to_upload(prefix);
+        let rows = self.files_to_upload(prefix, below);
         if rows.is_empty() {
             return Ok(0);
         }
@@ -69,11 +69,12 @@ impl History<'_> {
     }
 
     /// The first consecutive history files that are here, and have no good objects under `prefix`.
-    fn files_to_upload(&self, prefix: &str) -> Vec<Row> {
+    fn files_to_upload(&self, prefix: &str, below: u64) -> Vec<Row> {
         let is_due = |row: &&Row| {
             (!row.is_uploaded()
                 || row.is_under_other_prefix(prefix)
                 || !self.bad_objects(row).is_empty())
+                && (row.to <= below || row.is_uploaded())
                 && self.state.directory.has_files(row)
         };
         let (manifest, mut bytes) = (self.journal.manifest(), 0);

@@ -1,8 +1,8 @@
-//! Carries out one duty on each local replica of a topic that is or was tiered, a few at a time.
+//! Carries out one duty on each local replica of the topics that it covers, a few at a time.
 
 use crate::{
     backend::Replica,
-    controller::{ControllerState, TopicRecord},
+    controller::{ControllerState, TopicRecord, settings::Settings},
     core::Core,
     tasks::adoption::round_pause,
     tiering::{Work, may_have_objects},
@@ -34,6 +34,12 @@ pub(super) struct Visit<'a> {
 #[async_trait]
 pub(super) trait Duty: Default + Send + 'static {
     const WORK: Work;
+    const RETRY_AFTER_MAX: Duration = RETRY_AFTER_MAX;
+
+    /// Whether the partitions of a topic with these settings are visited.
+    fn covers(settings: &Settings) -> bool {
+        may_have_objects(settings)
+    }
 
     /// Called on every round, also while a visit waits or runs. It must use only memory.
     fn observe(_visit: &Visit<'_>) {}
@@ -50,12 +56,12 @@ struct Memory<D> {
     backoff: Option<Duration>,
 }
 
-fn visits<'a>(core: &'a Core, state: &ControllerState) -> BTreeMap<GroupId, Visit<'a>> {
+fn visits<'a, D: Duty>(core: &'a Core, state: &ControllerState) -> BTreeMap<GroupId, Visit<'a>> {
     let mut visits = BTreeMap::new();
     for topic in state
         .topics
         .values()
-        .filter(|topic| may_have_objects(&topic.settings))
+        .filter(|topic| D::covers(&topic.settings))
     {
         for group in topic
             .partitions
@@ -83,7 +89,12 @@ fn visits<'a>(core: &'a Core, state: &ControllerState) -> BTreeMap<GroupId, Visi
 pub(super) async fn patrol<D: Duty>(core: &Core) {
     let mut states = core.parts.controller.clone();
     if states
-        .wait_for(|state| state.sections.tiering.is_used)
+        .wait_for(|state| {
+            state
+                .topics
+                .values()
+                .any(|topic| D::covers(&topic.settings))
+        })
         .await
         .is_err()
     {
@@ -97,7 +108,7 @@ pub(super) async fn patrol<D: Duty>(core: &Core) {
         tokio::select! {
             biased;
             () = tokio::time::sleep_until(next) => {
-                let visits = visits(core, &core.controller());
+                let visits = visits::<D>(core, &core.controller());
                 next = Instant::now() + round_pause(VISIT_EVERY, visits.len());
                 let is_gone = |group: &GroupId, memory: &mut Option<_>| memory.is_some() && !visits.contains_key(group);
                 for (group, _) in memories.extract_if(.., is_gone) {
@@ -148,7 +159,7 @@ async fn carry_out<D: Duty>(visit: Visit<'_>, mut memory: Memory<D>) -> (Visit<'
                     D::WORK.verb()
                 );
             }
-            let pause = before.map_or(VISIT_EVERY, |pause| (pause * 2).min(RETRY_AFTER_MAX));
+            let pause = before.map_or(VISIT_EVERY, |pause| (pause * 2).min(D::RETRY_AFTER_MAX));
             memory.backoff = Some(pause);
             Some(Instant::now() + pause)
         }

@@ -1,0 +1,126 @@
+//! Compresses the closed segments of the partitions that this node leads, if their topics have the setting `compress_history`.
+//!
+//! A compacted or tiered partition adopts its segments as history anyway; any other does so here. The newest file goes first: it
+//! will be kept longest, and an upload that cannot wait takes the oldest.
+
+use super::{
+    adoption::{self, Adoption, Roll},
+    patrol::{Duty, VISIT_EVERY, Visit, patrol},
+};
+use crate::{
+    config::keys,
+    controller::settings::{COMPRESS_HISTORY, Settings, TopicSettings},
+    core::Core,
+    tiering::{Work, wants_uploads},
+};
+use async_trait::async_trait;
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+/// Uploads wait for the compression of this many files, and of more while those are no longer than [`MAX_AWAITED_BYTES`].
+const MAX_AWAITED_FILES: usize = 4;
+const MAX_AWAITED_BYTES: u64 = 1 << 30;
+
+/// Runs until the node stops taking calls.
+pub(crate) async fn run(core: Arc<Core>) {
+    let mut stopping = core.stopping();
+    tokio::select! {
+        biased;
+        _ = stopping.wait_for(|stopping| *stopping) => {}
+        () = Box::pin(patrol::<Compress>(&core)) => {}
+    }
+}
+
+impl Visit<'_> {
+    /// Whether the newest state has the topic, and wants its history compressed.
+    fn compresses(&self) -> bool {
+        let state = self.core.controller();
+        let topic = state.topics.get(&self.topic.name);
+        topic.is_some_and(|now| {
+            now.topic_id == self.topic.topic_id && Compress::covers(&now.settings)
+        })
+    }
+
+    /// The offset from which uploads wait for compression. They do not wait if it fails or falls behind, or if a disk is filling up.
+    pub(super) fn compressed_below(&self) -> u64 {
+        let history = self.replica.history().filter(|_| self.compresses());
+        let files = history
+            .map(|history| history.files_to_compress())
+            .unwrap_or_default();
+        let bytes: u64 = files.iter().map(|row| row.segment.bytes).sum();
+        let waits = |_: &_| {
+            (files.len() <= MAX_AWAITED_FILES || bytes <= MAX_AWAITED_BYTES)
+                && !self.core.node.tiering.fails(Work::Compress, self.group)
+                && !self.core.disks.is_tight(self.replica.as_ref())
+        };
+        files.first().filter(waits).map_or(u64::MAX, |row| row.from)
+    }
+}
+
+#[derive(Default)]
+struct Compress {
+    adoption: Adoption,
+}
+
+#[async_trait]
+impl Duty for Compress {
+    const WORK: Work = Work::Compress;
+    /// Each attempt may read a whole file.
+    const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+
+    fn covers(settings: &Settings) -> bool {
+        COMPRESS_HISTORY.of(settings) == "true"
+    }
+
+    async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, String> {
+        let (core, topic, replica) = (visit.core, &visit.topic, visit.replica.as_ref());
+        let leader = replica
+            .history()
+            .and_then(|history| Some((history, history.leader_term()?)));
+        let Some((history, term)) = leader.filter(|_| !topic.is_internal()) else {
+            return Ok(VISIT_EVERY);
+        };
+        let adopts = || {
+            visit.compresses()
+                && !TopicSettings::of(&topic.settings).is_compacted()
+                && !wants_uploads(topic)
+                && !core.controller().sections.restore.is_filling(topic)
+        };
+        let adopted = match adopts() {
+            true => {
+                self.adoption
+                    .run(
+                        core,
+                        replica,
+                        &topic.settings,
+                        |_| Roll::WhenOld(None),
+                        &adopts,
+                    )
+                    .await
+            }
+            false => Ok(()),
+        };
+        // A pass would lose its work if a file were replaced under it.
+        let is_wanted = || visit.compresses() && !core.compaction.awaits_pass(visit.group);
+        let Some(row) = history.files_to_compress().pop().filter(|_| is_wanted()) else {
+            return match adopted {
+                Err(error) if !error.is_outdated() => Err(error.to_string()),
+                _ => Ok(VISIT_EVERY),
+            };
+        };
+        let rate = core.node.settings.get(keys::COMPACTION_BYTES_PER_SECOND);
+        match history.compress(term, &row, rate, &is_wanted).await {
+            Ok(saved) => {
+                _ = core
+                    .compaction
+                    .compression_saved_bytes
+                    .fetch_add(saved, Relaxed)
+            }
+            Err(error) if adoption::is_outdated(&error) => return Ok(VISIT_EVERY),
+            Err(error) => return Err(error.to_string()),
+        }
+        Ok(Duration::ZERO)
+    }
+}

@@ -1,0 +1,224 @@
+//! Compressed history files: every read finds the batches of the plain file, and damage is repaired.
+
+use std::sync::Arc;
+
+use rand::{RngCore, SeedableRng, rngs::StdRng};
+
+use super::super::history::{FileWriter, StepError};
+use super::super::{Group, GroupsConfig};
+use super::cluster::{TestCluster, batch, deadline, leader, real_io, until};
+use super::history_files::{
+    GROUP, Replicas, adopt, first_row, flip_bit, follower, path, term, until_equal, write,
+};
+use crate::journal::RollSettings;
+use crate::journal::history::{FileRef, Row, Step};
+
+/// Around the lengths at which a batch gets a block of its own, and at which that block is not expanded in vain.
+const LARGE_PAYLOADS: [usize; 5] = [40_000, 65_000, 66_000, 130_000, 200_000];
+
+/// Three replicas with one adopted file of many blocks.
+async fn with_payloads(payloads: impl Iterator<Item = Vec<u8>>) -> (TestCluster, Replicas) {
+    let cluster = TestCluster::start(3, GroupsConfig::default()).await;
+    let replicas = cluster.open_group(GROUP).await;
+    let leading = leader(&replicas);
+    let roll = |segment_bytes| RollSettings {
+        segment_bytes,
+        segment_span_us: None,
+    };
+    leading
+        .change_roll(roll(64 << 20), deadline())
+        .await
+        .expect("it leads");
+    for payload in payloads {
+        let proposed = leading.propose(batch(GROUP, &payload), None, deadline());
+        proposed.await.expect("a majority is up");
+    }
+    leading
+        .change_roll(roll(64 << 10), deadline())
+        .await
+        .expect("it leads");
+    write(&replicas, 2).await;
+    assert_eq!(adopt(&replicas).await, 1);
+    until_equal(&replicas).await;
+    (cluster, replicas)
+}
+
+async fn with_text() -> (TestCluster, Replicas) {
+    let length = |n: usize| match n % 20 {
+        0 | 1 => LARGE_PAYLOADS[(n / 20 + n % 20) % LARGE_PAYLOADS.len()],
+        _ => 100 + n * 977 % 9_000,
+    };
+    let payload = |n| {
+        format!("event {n} ")
+            .bytes()
+            .cycle()
+            .take(length(n))
+            .collect()
+    };
+    with_payloads((2..102).map(payload)).await
+}
+
+async fn compress(replicas: &Replicas) -> u64 {
+    let leading = leader(replicas);
+    let row = leading.files_to_compress().remove(0);
+    let saved = leading.compress_row(term(&leading), &row, 0, || true).await;
+    assert_eq!(leading.files_to_compress(), []);
+    saved.expect("a majority is up")
+}
+
+/// A digest of the answers to reads of every shape.
+async fn answers(group: &Arc<Group>) -> Vec<String> {
+    let (log, end, mut answers) = (group.log(), first_row(group).to, Vec::new());
+    let show = |read: crate::journal::StampedRead| {
+        let checksums = read
+            .batches
+            .iter()
+            .map(|batch| batch.header().batch_checksum);
+        format!(
+            "{:?} {} {:?}",
+            Vec::from_iter(checksums),
+            read.next_offset,
+            read.epochs
+        )
+    };
+    for offset in 0..end {
+        let max_bytes = [1, 5_000, 66_000, 150_000, 400_000, u64::MAX][offset as usize % 6];
+        let below = [u64::MAX, offset + 1, offset + 25, offset, u64::MAX][offset as usize % 5];
+        answers.push(show(
+            log.read(offset, below, max_bytes).await.expect("intact"),
+        ));
+        let bounded = log
+            .read_at_most(offset, u64::MAX, 70_000)
+            .await
+            .expect("intact");
+        answers.push(format!("{:?}", bounded.map(show)));
+        let stamp_us =
+            log.read(offset, u64::MAX, 1).await.expect("intact").batches[0].base_timestamp();
+        for stamp_us in [stamp_us, stamp_us + 1] {
+            answers.push(
+                log.offset_for_time(stamp_us)
+                    .await
+                    .expect("intact")
+                    .to_string(),
+            );
+        }
+    }
+    let row = first_row(group);
+    let whole = group.journal().read_row(&row).into_iter().flatten();
+    answers.push(whole.map_while(Result::ok).count().to_string());
+    answers
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_replica_answers_as_before_also_one_that_missed_the_change() {
+    let (mut cluster, mut replicas) = with_text().await;
+    let (plain, before) = (first_row(&replicas[&1]), answers(&replicas[&1]).await);
+    let segments = leader(&replicas).log().segments();
+    let (absent, _) = follower(&replicas);
+    replicas.remove(&absent);
+    cluster.kill(absent).await;
+
+    let saved = compress(&replicas).await;
+    let (leading, row) = (leader(&replicas), first_row(&leader(&replicas)));
+    assert_eq!(saved, plain.segment.bytes - row.segment.bytes);
+    assert!(row.segment.bytes < plain.segment.bytes / 20, "{row:?}");
+    let (segment, index) = (plain.segment, plain.index);
+    assert_eq!(
+        Row {
+            segment,
+            index,
+            ..row.clone()
+        },
+        plain
+    );
+    assert_eq!(leading.log().segments()[0].bytes, segments[0].bytes);
+    let stored = std::fs::read(path(&leading, row.segment_name())).expect("it exists");
+    let expanded = zstd::decode_all(&stored[..]).expect("standard frames");
+    assert_eq!(FileRef::of(&expanded), plain.segment);
+
+    // The absent replica gets the catalog with a snapshot.
+    write(&replicas, 28).await;
+    assert!(adopt(&replicas).await > 0);
+    until_equal(&replicas).await;
+    cluster.revive(absent, real_io()).await;
+    replicas.insert(absent, cluster.open_on(absent, GROUP).await);
+    until_equal(&replicas).await;
+    for group in replicas.values() {
+        assert_eq!(group.journal().catalog(), leading.journal().catalog());
+        assert!(answers(group).await == before);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_corrupt_block_is_read_from_a_peer_and_repaired_even_if_every_copy_has_one() {
+    let (_cluster, replicas) = with_text().await;
+    let before = answers(&replicas[&1]).await;
+    compress(&replicas).await;
+    until_equal(&replicas).await;
+    let row = first_row(&replicas[&1]);
+    flip_bit(
+        path(&replicas[&1], row.segment_name()),
+        row.segment.bytes / 2,
+    );
+    // The last answer is that of the local file alone.
+    assert!(answers(&replicas[&1]).await[..before.len() - 1] == before[..before.len() - 1]);
+    until_equal(&replicas).await;
+
+    for (id, group) in &replicas {
+        flip_bit(
+            path(group, row.segment_name()),
+            (id - 1) * row.segment.bytes / 3,
+        );
+    }
+    assert_eq!(replicas[&1].check_history_files().await, [row.segment.hash]);
+    until_equal(&replicas).await;
+    assert!(answers(&replicas[&2]).await == before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_that_would_shrink_little_stays_as_it_is() {
+    let mut rng = StdRng::seed_from_u64(1);
+    let noise = |_| {
+        let mut payload = vec![0; 20_000];
+        rng.fill_bytes(&mut payload);
+        payload
+    };
+    let (_cluster, replicas) = with_payloads((0..20).map(noise)).await;
+    let before = leader(&replicas).journal().catalog();
+    assert_eq!(compress(&replicas).await, 0);
+    assert_eq!(leader(&replicas).journal().catalog(), before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_that_does_not_expand_to_its_input_replaces_nothing() {
+    let (_cluster, replicas) = with_text().await;
+    let (leading, row) = (leader(&replicas), first_row(&replicas[&1]));
+    let scratch = leading.history_scratch().await.expect("it has history");
+    let mut writer = FileWriter::compressed(scratch, row.from).expect("a new file");
+    for batch in leading.journal().read_row(&row).expect("it has the files") {
+        writer
+            .push(&batch.expect("intact"))
+            .expect("the next batch");
+    }
+    let (output, mut scratch) = writer.finish(&[]).expect("not empty");
+    scratch.expansion.as_mut().expect("compressed").hash.0[0] ^= 1;
+    let step = Step::compact(std::slice::from_ref(&row), output);
+    let refusal = leading
+        .run_history_step(term(&leading), step, Some(scratch), || true)
+        .await;
+    let expected = "the compressed file does not expand to its input";
+    assert_eq!(refusal.err(), Some(StepError::Files(expected.into())));
+
+    // A damaged input is repaired first.
+    flip_bit(path(&leading, row.segment_name()), row.segment.bytes - 1);
+    let _ = leading
+        .compress_row(term(&leading), &row, 0, || true)
+        .await
+        .expect_err("damaged");
+    until_equal(&replicas).await;
+    until("the file is due again", || {
+        !leading.files_to_compress().is_empty()
+    })
+    .await;
+    assert!(compress(&replicas).await > 0);
+}

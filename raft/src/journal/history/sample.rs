@@ -1,0 +1,62 @@
+//! Estimates what compression would save, from a few blocks.
+
+use std::ops::Range;
+
+use super::LogReader;
+use super::blocks::{compressor, put_block};
+use crate::journal::read::READ_CHUNK_BYTES;
+use crate::journal::segment::INDEX_STEP;
+use crate::journal::{Journal, ReadError};
+
+const SAMPLED_BLOCKS: u64 = 4;
+/// A smaller saving is not worth the copying, nor the work of each read.
+pub const MIN_SAVING_PERCENT: u64 = 25;
+
+/// Some batches of a log, and their length as compressed blocks.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Sample {
+    pub plain_bytes: u64,
+    pub compressed_bytes: u64,
+}
+
+impl Sample {
+    pub(crate) fn is_worth_compressing(self) -> bool {
+        self.compressed_bytes * 100 <= self.plain_bytes * (100 - MIN_SAVING_PERCENT)
+    }
+}
+
+impl LogReader<'_> {
+    /// Compresses a few blocks that are spread over the committed `offsets`. Leaves out very large batches, so it may be empty.
+    pub async fn sample_compression(&self, offsets: Range<u64>) -> Result<Sample, ReadError> {
+        let (mut sample, mut next) = (Sample::default(), offsets.start);
+        let stride = offsets.end.saturating_sub(offsets.start) / SAMPLED_BLOCKS;
+        for n in 0..SAMPLED_BLOCKS {
+            let offset = next.max(offsets.start + n * stride);
+            if offset >= offsets.end {
+                break;
+            }
+            let read = match self.read_at_most(offset, offsets.end, INDEX_STEP).await? {
+                Ok(read) => read,
+                Err(bytes) if bytes <= READ_CHUNK_BYTES => {
+                    self.read(offset, offsets.end, 1).await?
+                }
+                Err(_) => continue,
+            };
+            next = read.next_offset;
+            let compress = move |_: &Journal| {
+                let parts = read
+                    .batches
+                    .iter()
+                    .flat_map(|batch| [&batch.parts().0[..], &batch.parts().1[..]]);
+                let (plain, mut block) = (parts.collect::<Vec<_>>().concat(), Vec::new());
+                put_block(&mut compressor()?, &plain, &mut block)?;
+                Ok::<_, ReadError>((plain.len() as u64, block.len() as u64))
+            };
+            let (plain, compressed) = self.blocking(compress).await?;
+            sample.plain_bytes += plain;
+            sample.compressed_bytes += compressed;
+        }
+        Ok(sample)
+    }
+}

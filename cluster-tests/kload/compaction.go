@@ -38,7 +38,7 @@ func (l keyedLog) compaction(c cluster, scale float64) figures {
 	topic, drop := c.topic(*partitions)
 	defer drop()
 	last := l.write(c, topic)
-	ends := c.closeSegments(topic)
+	ends := c.closeSegments(topic, *partitions)
 	syscall.Sync()
 	f := figures{"input: MB": megabytes(allocated(c.dir).inNewDirectories(before).bytes() / replicas)}
 
@@ -96,12 +96,12 @@ func (l keyedLog) write(c cluster, topic string) (last []uint64) {
 }
 
 // closeSegments begins a new segment in each partition with one more record, and returns the offsets of those.
-func (c cluster) closeSegments(topic string) (ends []int64) {
+func (c cluster) closeSegments(topic string, partitions int) (ends []int64) {
 	c.configure(topic, map[string]string{"segment.ms": "1000"})
 	time.Sleep(2 * time.Second)
 	client := c.client(kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	defer client.Close()
-	for p := range int32(*partitions) {
+	for p := range int32(partitions) {
 		record := &kgo.Record{Topic: topic, Partition: p, Key: []byte("end"), Value: []byte("x")}
 		must(client.ProduceSync(ctx, record).FirstErr())
 		ends = append(ends, record.Offset)
@@ -132,26 +132,35 @@ func (c cluster) adopt(topic string, ends []int64) {
 	}
 }
 
-func (c cluster) hasHistoryUpTo(topic string, ends []int64) bool {
+type history struct {
+	End        int64 `json:"end_offset"`
+	Bytes      int64 `json:"bytes"`
+	PlainBytes int64 `json:"plain_bytes"`
+}
+
+// allHistories tells whether the history of each of Imprint's replicas passes the test.
+func (c cluster) allHistories(topic string, passes func(partition int, h history) bool) bool {
 	var described struct {
-		Partitions []struct {
-			Replicas []struct {
-				History struct {
-					End int64 `json:"end_offset"`
-				}
-			}
-		}
+		Partitions []struct{ Replicas []struct{ History history } }
 	}
 	must(json.Unmarshal(c.imprint.run("topic", "describe", topic, "-o", "json"), &described))
 	done := 0
 	for p, partition := range described.Partitions {
 		for _, replica := range partition.Replicas {
-			if replica.History.End == ends[p] {
+			if passes(p, replica.History) {
 				done++
 			}
 		}
 	}
-	return done == replicas*len(ends)
+	return done == replicas*len(described.Partitions)
+}
+
+func (c cluster) hasHistoryUpTo(topic string, ends []int64) bool {
+	return c.allHistories(topic, func(p int, h history) bool { return h.End == ends[p] })
+}
+
+func (c cluster) hasCompressedHistory(topic string) bool {
+	return c.allHistories(topic, func(_ int, h history) bool { return h.Bytes < h.PlainBytes })
 }
 
 func (c cluster) await(what, topic string, every time.Duration, isDone func() bool) {

@@ -29,6 +29,11 @@ var workloads = map[string]workload{
 	"steady-1000": steady(1000, 500),
 	"curve":       curve,
 
+	"light-100":     steady(100, 1000),
+	"closed-events": closedEvents,
+	"backlog":       backlog,
+	"used-replicas": usedReplicas,
+
 	"many":   many,
 	"memory": memory,
 
@@ -162,17 +167,8 @@ func bulk(records float64, values func() [][]byte, codec kgo.CompressionCodec) w
 		f["disk: written bytes/record"] = float64(written) / float64(replicas*n)
 
 		var fetched traffic
-		c.measure(f, "read: ", func() (total int) {
-			for end := time.Now().Add(*length); time.Now().Before(end); total += n {
-				reader := c.client(kgo.ConsumeTopics(topic), kgo.WithHooks(&fetched))
-				for got := 0; got < n+partitions; {
-					got += poll(reader).NumRecords()
-				}
-				reader.Close()
-			}
-			f["read: fetched bytes/record"] = float64(fetched.bytesRead.Load()) / float64(total)
-			return total
-		}, 0)
+		total := c.readRepeatedly(f, "read: ", topic, n+partitions, kgo.WithHooks(&fetched))
+		f["read: fetched bytes/record"] = float64(fetched.bytesRead.Load()) / float64(total)
 		return f
 	}
 }

@@ -6,13 +6,25 @@ use imprint_cluster_tests::cluster::{Cluster, eventually};
 
 const SECRET: &str = "a value that must be erased";
 
-/// The files of a node that contain `text`. `None` if one was deleted during the search.
+/// The files of a node that contain `text`, as it is or in compressed blocks. `None` if one was deleted during the search.
 fn files_with(cluster: &Cluster, node: u64, text: &str) -> Option<String> {
-    let mut grep = Command::new("grep");
-    grep.args(["-rlaF", text]).arg(&cluster.node(node).data_dir);
-    let output = grep.env("LC_ALL", "C").output().unwrap();
-    let is_complete = matches!(output.status.code(), Some(0 | 1));
-    is_complete.then(|| String::from_utf8(output.stdout).unwrap())
+    let grep = |pattern: &[&str]| {
+        let mut grep = Command::new("grep");
+        grep.arg("-rla")
+            .args(pattern)
+            .arg(&cluster.node(node).data_dir);
+        let output = grep.env("LC_ALL", "C").output().unwrap();
+        let is_complete = matches!(output.status.code(), Some(0 | 1));
+        is_complete.then(|| String::from_utf8(output.stdout).unwrap())
+    };
+    let mut found = grep(&["-F", text])?;
+    for path in grep(&["--include=*.seg", "-e", ""])?.lines() {
+        let expanded = zstd::decode_all(std::fs::File::open(path).ok()?).unwrap_or_default();
+        if String::from_utf8_lossy(&expanded).contains(text) {
+            found += path;
+        }
+    }
+    Some(found)
 }
 
 /// Gives many keys this value, in small batches that share syncs.

@@ -68,7 +68,7 @@ macro_rules! with_calls {
                 give_up_history(GiveUpHistoryRequest) -> GiveUpHistoryResponse
                     { admin.give_up_history, needs [(Delete, Topic(&r.topic))], audit whole(r) }
                 describe_partitions(DescribePartitionsRequest) -> DescribePartitionsResponse
-                    { admin.describe_partitions, needs [(Describe, Topic(&r.topic))] }
+                    { visible_partitions, needs [(Describe, Topic(&r.topic))] }
                 get_status(GetStatusRequest) -> GetStatusResponse { visible_status, needs ANY_USER }
                 get_limits(GetLimitsRequest) -> GetLimitsResponse { client_limits, needs ANY_USER }
                 replace_volume(ReplaceVolumeRequest) -> ReplaceVolumeResponse { control.replace_volume, needs OPERATOR, audit whole(r) }

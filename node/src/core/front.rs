@@ -50,6 +50,17 @@ impl Core {
         Ok(self.status_for(context))
     }
 
+    /// How well batches compress tells something of their content, so only a reader of the topic gets a sample.
+    pub(super) async fn visible_partitions(
+        &self,
+        mut request: v1::DescribePartitionsRequest,
+        context: &CallContext,
+    ) -> Result<v1::DescribePartitionsResponse, Failure> {
+        request.sample_compression &=
+            self.may(context, Right::Read, Resource::Topic(&request.topic));
+        self.admin.describe_partitions(request, context).await
+    }
+
     pub(super) async fn client_limits(
         &self,
         _: v1::GetLimitsRequest,

@@ -163,6 +163,24 @@ impl QuorumMonitor {
         }
     }
 
+    /// Completes when the read of entry `index` may be for a stream that openraft has closed. It purges nothing until that read
+    /// ends, and appends queue behind the purge.
+    pub(crate) async fn wait_until_maybe_unwanted(&self, index: u64) {
+        let members = || *self.metrics.borrow_watched().membership_config.log_id();
+        let is_wanted = || {
+            let metrics = self.metrics.borrow_watched();
+            let mut matched = metrics.replication.iter().flat_map(|all| all.values());
+            matched.any(|matched| matched.is_none_or(|matched| matched.index < index))
+        };
+        let at_first = members();
+        loop {
+            tokio::time::sleep(QUORUM_CHECK_INTERVAL).await;
+            if members() != at_first || !is_wanted() {
+                return;
+            }
+        }
+    }
+
     /// Whether a majority of each voter set is alive and near the end of the log.
     fn has_quorum_in_sync(&self, metrics: &RaftMetrics<TypeConfig>, journal: &Journal) -> bool {
         let membership = metrics.membership_config.membership();

@@ -38,8 +38,8 @@ pub(super) fn is_heartbeat(group: &Group, request: &Request) -> bool {
     request.entries.is_empty() && request.prev_log_id.is_none_or(is_synced)
 }
 
-/// Answers a heartbeat without waiting for the disk. openraft answers only after syncing all earlier appends, and heartbeats that
-/// wait for a slow disk would fill the urgent connection and block pings and votes.
+/// Answers a heartbeat without waiting for the disk. openraft's core waits while it saves a vote, and heartbeats that wait for a
+/// slow disk would fill the urgent connection and block pings and votes.
 ///
 /// Why is it safe to acknowledge the leader that the saved vote names? A later vote is saved before it is granted, so this replica
 /// has not helped to elect anybody else.

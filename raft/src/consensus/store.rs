@@ -191,10 +191,17 @@ impl LogStore {
         if self.journal.is_near_end(from) {
             return self.read_or_placeholder(from, to, max_bytes).await;
         }
+        let is_unwanted = async {
+            match self.quorum_monitor.get() {
+                Some(quorum) => quorum.wait_until_maybe_unwanted(from).await,
+                None => std::future::pending().await,
+            }
+        };
         tokio::select! {
             biased;
             () = self.quorum_needs_lagging_replica() => return self.read_or_placeholder(from, to, max_bytes).await,
             () = self.catch_up_limit.wait_until_allowed() => {}
+            () = is_unwanted => {}
         }
         let entries = self.read_or_placeholder(from, to, max_bytes).await?;
         self.catch_up_limit

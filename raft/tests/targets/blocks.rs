@@ -16,8 +16,10 @@ pub fn block(frame: &[u8], plain_bytes: u32) -> Vec<u8> {
 
 /// Reads `file` as `imprint log inspect` does, and returns what it expands to; `None` if it is not taken for a compressed file.
 pub fn expand(file: &[u8]) -> Option<Vec<u8>> {
-    let open = SimDisk::new()
-        .open(Path::new("/file"), OpenMode::CreateNew)
+    let disk = SimDisk::new();
+    disk.create_dir_all(Path::new("/history")).unwrap();
+    let open = disk
+        .open(Path::new("/history/file"), OpenMode::CreateNew)
         .unwrap();
     open.write_all_at(&[file], 0).unwrap();
     let plain = expanded(&open).unwrap()?;

@@ -6,7 +6,7 @@ use crate::{
         ControllerState, CreateTopic,
         maintenance::AddPartitions,
         mutation::Mutation,
-        settings::{Settings, TIERED, TopicSettings},
+        settings::{COMPRESS_HISTORY, Settings, TIERED, TopicSettings},
     },
     failure::{Failure, Reason},
     version::MIRRORING,
@@ -110,6 +110,9 @@ impl SyncMirror {
         );
         if link.spec.tiered && !TopicSettings::of(&settings).cleanup_policy.compacts() {
             settings.insert(TIERED.name.to_owned(), true.to_string());
+            settings
+                .entry(COMPRESS_HISTORY.name.to_owned())
+                .or_insert_with(|| true.to_string());
         }
         let answer = state.create_named(CreateTopic {
             name: self.name.clone(),

@@ -13,6 +13,7 @@ mod logins;
 mod operations;
 mod patterns;
 mod quotas;
+mod samples;
 mod schemas;
 mod share_fetch;
 mod sso;

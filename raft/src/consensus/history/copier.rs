@@ -1,7 +1,7 @@
 //! The task that makes a replica's `history/` match its manifest.
 //!
 //! A pass obtains the missing files, those of the pending manifest change first. The sources, in order, are this replica's
-//! compaction output, its own segment and another replica. The pass then releases the journal's segments that history covers,
+//! compaction output, its own segment, another replica and its own plain file. The pass then releases the journal's segments that history covers,
 //! and deletes unneeded files. It skips uploaded files, so it never waits for the bucket. An idle copier uses no timer.
 
 use std::collections::BTreeSet;
@@ -13,6 +13,7 @@ use std::time::Duration;
 use super::History;
 use super::directory::{ChangeFailure, Directory};
 use super::download::download;
+use super::rebuild::rebuild;
 use crate::consensus::Group;
 use crate::disk::{OpenMode, SpaceLevel, is_no_space, read_in_chunks};
 use crate::journal::history::{Catalog, FileHash, Pending, Row};
@@ -124,7 +125,8 @@ struct Pass<'a> {
     history: History<'a>,
     directory: &'a Arc<Directory>,
     manifest: Arc<Catalog>,
-    /// The adopted files, by `.seg` hash, whose local segment differs and is already quarantined.
+    /// The adopted files, by `.seg` hash, whose local segment differs and is already quarantined; and the compressed files that
+    /// the local plain one does not give.
     contradicted: &'a mut BTreeSet<FileHash>,
 }
 
@@ -248,11 +250,42 @@ impl Pass<'_> {
             return Ok(());
         }
         for (name, file) in row.files() {
-            if !self.directory.has(file.hash) {
-                download(self.history, &name, file).await?;
+            if self.directory.has(file.hash) {
+                continue;
+            }
+            let downloaded = download(self.history, &name, file).await;
+            let is_unavailable = matches!(
+                downloaded,
+                Err(CopyError::Lost { .. } | CopyError::Unavailable(_))
+            );
+            if !(is_unavailable && pending.is_none() && self.rebuild_compressed(row).await?) {
+                downloaded?;
             }
         }
         Ok(())
+    }
+
+    /// Makes the files of a compressed `row` from the plain file that it replaced. False if that is not possible.
+    async fn rebuild_compressed(&mut self, row: &Row) -> io::Result<bool> {
+        let plain = self.manifest.plain_row(row);
+        let Some(plain) = plain.filter(|_| !self.contradicted.contains(&row.segment.hash)) else {
+            return Ok(false);
+        };
+        let (wanted, scratch) = (row.clone(), self.history.scratch().await?);
+        let build = move |directory: &Directory| {
+            let built = rebuild(directory, &wanted, &plain, scratch)?;
+            install_files(directory, &wanted, built.paths())
+        };
+        let Err(error) = self.directory.run(build).await else {
+            return Ok(true);
+        };
+        // Reading the whole file again would give the same result.
+        if error.kind() == io::ErrorKind::InvalidData {
+            let (group, from) = (self.history.group, row.from);
+            tracing::warn!(group, from, %error, "a compressed history file can't be made from the plain one");
+            self.contradicted.insert(row.segment.hash);
+        }
+        Ok(false)
     }
 
     /// Makes the files of `row` from the journal's segment. False if they have to be downloaded.

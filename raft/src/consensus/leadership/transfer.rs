@@ -1,7 +1,8 @@
 //! Leadership transfer.
 //!
 //! Once openraft has begun a transfer, the leader takes no writes for the rest of its term, whether or not the target campaigns.
-//! So the target is checked first, and a transfer that has not succeeded within one lease ends the term.
+//! So the target is checked first, and a transfer that has not succeeded within one lease ends the term. openraft would campaign
+//! then, but not while the election timer is off.
 
 use std::time::Duration;
 

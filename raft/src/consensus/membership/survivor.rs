@@ -91,7 +91,13 @@ impl Survivor {
         for row in &manifest.rows {
             let holds_row =
                 |segment: &SegmentInfo| (segment.base_offset..segment.end_offset) == row.offsets();
-            if row.is_uploaded() || manifest.is_adopted(row) && segments.iter().any(holds_row) {
+            if row.is_uploaded() || row.generation.is_none() && segments.iter().any(holds_row) {
+                continue;
+            }
+            // A compressed file can be made from the plain one.
+            if let Some(plain) = manifest.plain_row(row)
+                && self.0.io().disk.exists(&dir.join(plain.segment_name()))?
+            {
                 continue;
             }
             for (name, _) in row.files() {

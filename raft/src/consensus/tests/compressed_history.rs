@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use imprint_proto::batch::StampedBatch;
 use rand::{RngCore, SeedableRng, rngs::StdRng};
 
 use super::super::history::{FileWriter, StepError};
@@ -64,6 +65,20 @@ async fn compress(replicas: &Replicas) -> u64 {
     let saved = leading.compress_row(term(&leading), &row, 0, || true).await;
     assert_eq!(leading.files_to_compress(), []);
     saved.expect("a majority is up")
+}
+
+async fn all_batches(group: &Arc<Group>) -> Vec<StampedBatch> {
+    let (mut batches, mut offset) = (Vec::new(), 0);
+    while offset < first_row(group).to {
+        let read = group
+            .log()
+            .read(offset, u64::MAX, u64::MAX)
+            .await
+            .expect("a good copy");
+        offset = read.next_offset;
+        batches.extend(read.batches);
+    }
+    batches
 }
 
 /// A digest of the answers to reads of every shape.
@@ -160,8 +175,8 @@ async fn a_corrupt_block_is_read_from_a_peer_and_repaired_even_if_every_copy_has
         path(&replicas[&1], row.segment_name()),
         row.segment.bytes / 2,
     );
-    // The last answer is that of the local file alone.
-    assert!(answers(&replicas[&1]).await[..before.len() - 1] == before[..before.len() - 1]);
+    // A read ends before the block, and the next one gets it from a peer.
+    assert!(all_batches(&replicas[&1]).await == all_batches(&replicas[&2]).await);
     until_equal(&replicas).await;
 
     for (id, group) in &replicas {
@@ -221,4 +236,22 @@ async fn a_file_that_does_not_expand_to_its_input_replaces_nothing() {
     })
     .await;
     assert!(compress(&replicas).await > 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_kept_the_plain_file_makes_the_compressed_one_if_the_others_lost_it() {
+    let (mut cluster, mut replicas) = with_text().await;
+    let before = answers(&replicas[&1]).await;
+    let (absent, _) = follower(&replicas);
+    replicas.remove(&absent);
+    cluster.kill(absent).await;
+    compress(&replicas).await;
+    until_equal(&replicas).await;
+    for group in replicas.values() {
+        std::fs::remove_file(path(group, first_row(group).segment_name())).expect("it exists");
+    }
+    cluster.revive(absent, real_io()).await;
+    replicas.insert(absent, cluster.open_on(absent, GROUP).await);
+    until_equal(&replicas).await;
+    assert!(answers(&leader(&replicas)).await == before);
 }

@@ -31,7 +31,7 @@ pub(crate) const MAGIC: [u8; 8] = [0x5c, 0x2a, 0x4d, 0x18, 16, 0, 0, 0];
 pub(crate) const BLOCK_HEADER_LEN: usize = 24;
 const LEVEL: i32 = 3;
 /// A block with several batches expands to less than this.
-const MAX_SHARED_BYTES: u64 = 2 * INDEX_STEP;
+pub(super) const MAX_SHARED_BYTES: u64 = 2 * INDEX_STEP;
 
 /// Appends `plain` to `out` as one block.
 pub(super) fn put_block(
@@ -85,6 +85,11 @@ impl<'a> StoredBlock<'a> {
     /// The length of the block whose header is at the front of `bytes`. Verifies no checksum.
     pub fn length_in(bytes: &[u8]) -> io::Result<u64> {
         header(bytes).map(|(frame, ..)| BLOCK_HEADER_LEN as u64 + frame)
+    }
+
+    /// As [`StoredBlock::length_in`], for the length that it expands to.
+    pub fn plain_length_in(bytes: &[u8]) -> io::Result<u64> {
+        header(bytes).map(|(_, plain, _)| plain)
     }
 
     /// Verifies the block at the front of `rest`, and removes it from there.
@@ -147,6 +152,11 @@ pub(super) struct Selection {
 }
 
 impl Selection {
+    /// Whether a first block that expands to `plain_bytes` is one batch that exceeds its limit.
+    pub fn refuses_first(&self, plain_bytes: u64) -> bool {
+        plain_bytes >= MAX_SHARED_BYTES && plain_bytes > self.max_first_bytes
+    }
+
     /// The blocks that may hold the batches, up to byte `end` but at least the first.
     pub fn blocks(
         &self,
@@ -180,16 +190,16 @@ impl Selection {
         let (mut picked, mut bytes) = (Vec::new(), 0);
         let wanted = self.max_bytes.min(READ_CHUNK_BYTES);
         'blocks: while picked.is_empty() || !stored.is_empty() && bytes < wanted {
-            let room = match picked.is_empty() {
-                true => self.max_first_bytes,
-                false => wanted - bytes,
-            };
             let batches = match StoredBlock::take(&mut stored) {
-                Ok(block) if block.plain_bytes >= MAX_SHARED_BYTES && block.plain_bytes > room => {
-                    match picked.is_empty() {
-                        true => return Ok(Err(block.plain_bytes)),
-                        false => break,
-                    }
+                Ok(block) if picked.is_empty() && self.refuses_first(block.plain_bytes) => {
+                    return Ok(Err(block.plain_bytes));
+                }
+                Ok(block)
+                    if !picked.is_empty()
+                        && block.plain_bytes >= MAX_SHARED_BYTES
+                        && bytes + block.plain_bytes > wanted =>
+                {
+                    break;
                 }
                 Ok(block) => block.batches(&mut next, group, row),
                 Err(error) => Err(next.fault(error)),

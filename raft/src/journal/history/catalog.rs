@@ -71,6 +71,15 @@ impl Catalog {
             .bytes
     }
 
+    /// `row` with the file that its own expands to, but with its own index. `None` unless it is compressed.
+    pub(crate) fn plain_row(&self, row: &Row) -> Option<Row> {
+        let segment = self.expansion(row.segment.hash)?;
+        Some(Row {
+            segment,
+            ..row.clone()
+        })
+    }
+
     /// Whether the row's file is a segment of the journal, so that a replica can make it from its own.
     pub(crate) fn is_adopted(&self, row: &Row) -> bool {
         row.generation.is_none() && self.expansion(row.segment.hash).is_none()

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use imprint_proto::batch::{BatchPrefix, PREFIX_LEN, StampedBatch};
 use imprint_proto::ids::NodeId;
 
-use super::blocks::Selection;
+use super::blocks::{BLOCK_HEADER_LEN, MAX_SHARED_BYTES, Selection, StoredBlock};
 use super::file::{BatchStart, invalid, read_range};
 use super::index::FileIndex;
 use super::{Catalog, FileHash, RemoteBytes, RemoteFiles, Row};
@@ -469,6 +469,19 @@ impl<'a> RowFile<'a> {
         bytes: Range<u64>,
         selection: Selection,
     ) -> Result<Result<Vec<StampedBatch>, u64>, ReadError> {
+        // Blocks this long may begin with a batch that the caller has no room for. Its header tells.
+        if bytes.end - bytes.start
+            > selection
+                .max_first_bytes
+                .saturating_add(2 * MAX_SHARED_BYTES)
+        {
+            let header = first.pos..first.pos + BLOCK_HEADER_LEN as u64;
+            let length = |_: &Row, header: Vec<u8>| StoredBlock::plain_length_in(&header);
+            let length = self.load_segment(header, length).await?;
+            if selection.refuses_first(length) {
+                return Ok(Err(length));
+            }
+        }
         let group = self.log.journal.group;
         let pick = move |row: &Row, stored: Vec<u8>| selection.pick(&stored, first, group, row);
         self.load_segment(bytes, pick).await

@@ -152,7 +152,7 @@ imprint_proto::envelope_union! {
 imprint_proto::envelope! {
     /// The payload of the void entry that carries a [`HistoryEntry`]. It begins as every [`VoidBody`] does.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub(crate) struct HistoryVoid: version 1, compat 0 {
+    pub(crate) struct HistoryVoid: version 2, compat 0 {
         kind: u32,
         unused: (u64, u64),
         entry: HistoryEntry,

@@ -113,7 +113,7 @@ fn an_eviction_before_the_upload_is_caught() {
 
 #[test]
 fn a_sweep_of_a_pending_object_is_caught() {
-    assert_caught("sweep-pending-object", "I20", 1, &[]);
+    assert_caught("sweep-pending-object", "I20", 2, &[]);
 }
 
 /// In this seed their searches for a producer id take turns.
@@ -130,7 +130,7 @@ fn a_copy_that_sweeps_without_proof_is_caught() {
 
 #[test]
 fn an_object_that_is_called_missing_without_proof_is_caught() {
-    assert_caught("missing-without-proof", "I27", 0, &["--clones"]);
+    assert_caught("missing-without-proof", "I27", 23, &["--clones"]);
 }
 
 #[test]
@@ -139,15 +139,15 @@ fn each_invariant_of_a_mirror_catches_its_bugs() {
         ("mirror-ignores-aborts", "I28", 1),
         ("mirror-follows-every-trim", "I29", 2),
         ("mirror-skips-comparison", "I30", 7),
-        ("mirror-never-suspect", "I31", 32),
+        ("mirror-never-suspect", "I31", 11),
         ("mirror-accepts-writes", "I32", 1),
         ("mirror-skips-sealing", "I32", 1),
-        ("mirror-promoted-early", "I33", 26),
+        ("mirror-promoted-early", "I33", 160),
         ("checkpoint-ahead-of-records", "I34", 6),
         ("mirrored-offset-replaces-local", "I34", 2),
         ("mirror-matches-by-sequence", "I35", 1),
-        ("deposed-leader-notes-gap", "I15", 155),
-        ("mirror-keeps-stale-leader", "I15", 3),
+        ("deposed-leader-notes-gap", "I15", 39),
+        ("mirror-keeps-stale-leader", "I15", 4),
     ] {
         assert_caught(bug, invariant, seed, &["--mirror"]);
     }
@@ -171,7 +171,7 @@ macro_rules! planted_bugs {
 
 planted_bugs! {
     an_acknowledgement_before_the_sync_is_caught: "ack-before-sync" by "I11" from seed 2,
-    an_unsynced_vote_is_caught: "vote-not-synced" by "I12" from seed 23,
+    an_unsynced_vote_is_caught: "vote-not-synced" by "I12" from seed 33,
     a_read_above_the_commit_point_is_caught: "serve-above-commit" by "I7" from seed 5,
     a_snapshot_without_producers_is_caught: "snapshot-without-producers" by "I10" from seed 1,
     a_stale_linearizable_read_is_caught: "skip-read-index" by "I8" from seed 8,
@@ -182,7 +182,7 @@ planted_bugs! {
     an_evicted_producer_that_skips_a_batch_is_caught: "forgotten-producer-starts-anywhere" by "I1" from seed 8 with "--kafka",
     a_false_truncation_is_caught: "epoch-ends-early" by "I9" from seed 4 with "--kafka",
     a_commit_from_an_old_generation_is_caught: "unfenced-commit" by "I13" from seed 16 with "--kafka",
-    a_second_owner_is_caught: "unfenced-commit" by "I13" from seed 0 with "--consumer-protocol",
+    a_second_owner_is_caught: "unfenced-commit" by "I13" from seed 3 with "--consumer-protocol",
     an_unlisted_aborted_transaction_is_caught: "fetch-omits-earlier-aborts" by "I16" from seed 3 with "--kafka",
     a_transaction_torn_by_a_late_request_is_caught: "end-keeps-epoch" by "I16" from seed 0 with "--kafka",
     a_superseding_aborted_record_is_caught: "aborted-supersedes" by "I17" from seed 2 with "--compaction",
@@ -190,16 +190,16 @@ planted_bugs! {
     an_early_tombstone_removal_is_caught: "tombstone-by-append-time" by "I18" from seed 0 with "--compaction",
     a_pass_from_the_newest_file_is_caught: "newest-file-first" by "I18" from seed 6 with "--compaction",
     a_read_from_a_stale_replica_is_caught: "stale-replica-serves" by "I18" from seed 1 with "--compaction",
-    aborted_ranges_from_a_newer_manifest_are_caught: "aborted-from-newer-manifest" by "I18" from seed 2 with "--compaction",
+    aborted_ranges_from_a_newer_manifest_are_caught: "aborted-from-newer-manifest" by "I18" from seed 3 with "--compaction",
     an_aborted_range_without_its_marker_is_caught: "range-outlives-marker" by "I18" from seed 2 with "--compaction",
-    a_compressed_file_without_its_aborted_ranges_is_caught: "compression-drops-aborted" by "I17" from seed 0 with "--compaction",
+    a_compressed_file_without_its_aborted_ranges_is_caught: "compression-drops-aborted" by "I17" from seed 17 with "--compaction",
     a_start_that_skips_history_entries_is_caught: "start-skips-history" by "I19" from seed 1 with "--compaction",
     a_snapshot_without_its_manifest_is_caught: "snapshot-without-manifest" by "I19" from seed 0 with "--compaction",
     a_commit_before_the_copy_is_caught: "commit-before-copy" by "I20" from seed 0 with "--compaction",
     a_promotion_without_the_files_is_caught: "promote-without-files" by "I20" from seed 1 with "--compaction",
-    a_removed_last_marker_is_caught: "drop-last-marker" by "I21" from seed 5 with "--compaction",
+    a_removed_last_marker_is_caught: "drop-last-marker" by "I21" from seed 6 with "--compaction",
     a_clean_end_that_stays_is_caught: "clean-end-stays" by "I21" from seed 1 with "--compaction",
-    an_acceptance_before_its_commit_is_caught: "accept-before-commit" by "I23" from seed 6 with "--queues",
+    an_acceptance_before_its_commit_is_caught: "accept-before-commit" by "I23" from seed 7 with "--queues",
     an_acknowledgement_by_a_stranger_is_caught: "acknowledge-unheld" by "I24" from seed 3 with "--queues",
     a_lost_dead_letter_is_caught: "archive-before-dead-letter" by "I25" from seed 2 with "--queues",
     sleep_under_a_leader_that_cannot_dial_is_caught: "sleep-hides-failed-dials" by "I26" from seed 239 with "--lasting",

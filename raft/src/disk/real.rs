@@ -275,11 +275,29 @@ impl DiskFile for RealFile {
 
     #[cfg(target_os = "linux")]
     fn read_cached(&self, len: usize, pos: u64) -> Option<Vec<u8>> {
-        let mut buf = vec![0; len];
-        let flags = rustix::io::ReadWriteFlags::NOWAIT;
-        let got =
-            rustix::io::preadv2(&self.0, &mut [io::IoSliceMut::new(&mut buf)], pos, flags).ok()?;
-        buf.truncate(got);
+        let (mut buf, file) = (
+            Vec::<u8>::with_capacity(len),
+            std::os::fd::AsRawFd::as_raw_fd(&self.0),
+        );
+        let spare = libc::iovec {
+            iov_base: buf.as_mut_ptr().cast(),
+            iov_len: len,
+        };
+        #[allow(
+            unsafe_code,
+            reason = "the safe wrapper takes only a zeroed buffer, and zeroing is a tenth of a fetch"
+        )]
+        // SAFETY: `spare` is memory that `buf` owns. The call returns how many of its bytes it has written, or a negative number.
+        unsafe {
+            let got = libc::preadv2(
+                file,
+                &raw const spare,
+                1,
+                pos.try_into().ok()?,
+                libc::RWF_NOWAIT,
+            );
+            buf.set_len(usize::try_from(got).ok()?.min(len));
+        }
         Some(buf)
     }
 

@@ -9,9 +9,11 @@ use crate::history::note;
 use crate::random_faults;
 use crate::workload::mirror::{self, Stage};
 use crate::workload::{Actor, Shared};
-use crate::world::{Host, Rng, World};
+use crate::world::{Host, Millis, Rng, World, now};
 
 const NODES: u64 = 3;
+/// Long enough for a copier to connect and fetch.
+const DEPOSED_FOR: Millis = 1500;
 
 /// Returns only if every invariant has held.
 pub fn run(seed: u64) {
@@ -25,6 +27,10 @@ pub fn run(seed: u64) {
     let second = rng.one_in(3).then(|| world.add_cluster_of_one(&rng));
     let stage = Rc::new(Stage::default());
     let task = world.spawn_client(mirror::run(actor, second, Rc::clone(&stage)));
+    let inject = |world: &mut World, rng: &Rng| match seed % 10 {
+        9 => depose_unnoticed(world, rng, Rc::clone(&stage)),
+        _ => inject(world, rng),
+    };
     random_faults::run(world, &task, &stage.has_faults, &rng, inject);
 }
 
@@ -34,6 +40,36 @@ fn inject(world: &mut World, rng: &Rng) -> Undo {
         return cut_off_broker(world, rng.pick(&mirror::BROKERS), rng);
     }
     random_faults::hit(host, world, rng)
+}
+
+/// A node is cut off from everything, and reaches the source again before its peers. So its copiers fetch as deposed leaders.
+fn depose_unnoticed(world: &mut World, rng: &Rng, stage: Rc<Stage>) -> Undo {
+    let (nodes, host) = (world.nodes(), rng.pick(&world.nodes()));
+    let peers = Vec::from_iter(nodes.into_iter().filter(|node| *node != host));
+    note!("fault: {host} is cut off from its peers, and at first from the brokers");
+    let set_cut = move |world: &mut World, others: &[Host], is_cut: bool| {
+        for (from, to) in others
+            .iter()
+            .flat_map(|other| [(host, *other), (*other, host)])
+        {
+            match is_cut {
+                true => world.network.lock().link(from, to).cuts += 1,
+                false => world.network.lock().link(from, to).cuts -= 1,
+            }
+        }
+    };
+    world.network.lock().reset_connections(host);
+    set_cut(world, &mirror::BROKERS, true);
+    set_cut(world, &peers, true);
+    Box::new(move |world| {
+        set_cut(world, &mirror::BROKERS, false);
+        let until = now() + DEPOSED_FOR;
+        // The checks after the faults read from any node, and expect none to be cut off.
+        while now() < until && stage.has_faults.get() {
+            world.step();
+        }
+        set_cut(world, &peers, false);
+    })
 }
 
 /// The source goes on without the mirror.

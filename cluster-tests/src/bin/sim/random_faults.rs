@@ -19,7 +19,7 @@ pub fn run(
     task: &JoinHandle<()>,
     has_faults: &Cell<bool>,
     rng: &Rng,
-    inject: fn(&mut World, &Rng) -> Undo,
+    inject: impl Fn(&mut World, &Rng) -> Undo,
 ) {
     let (mut faults, mut next_fault) = (Vec::<(Millis, Undo)>::new(), 0);
     while !task.is_finished() {

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 
 use imprint_client::{NewMessage, ProducerOptions};
 use imprint_cluster_tests::cluster::{Cluster, eventually};
-use imprint_cluster_tests::tamper::files_below;
+use imprint_cluster_tests::tamper::{files_below, noise};
 
 use super::{Filler, all_run, refusal, run, start, wait_state};
 
 const COMPACT: &str = "topic compact table --wait --timeout 60";
-/// Each has a value of 512 KiB. The first is written twice.
+/// Each has a value of 512 KiB that does not compress. The first is written twice.
 const KEYS: u64 = 20;
 
 /// The content of every node's history files, and of any temporary ones.
@@ -55,7 +55,7 @@ async fn a_pass_without_room_keeps_its_inputs_names_the_cause_and_finishes_later
         ("min_compaction_lag_ms", "1d"),
     ];
     cluster.create_topic("table", &settings).await;
-    let (client, payload) = (cluster.client(), vec![b'x'; 512 << 10]);
+    let (client, payload) = (cluster.client(), noise(512 << 10));
     let producer = client
         .producer("table", ProducerOptions::default())
         .await

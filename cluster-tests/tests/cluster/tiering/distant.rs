@@ -115,7 +115,9 @@ async fn fill(cluster: &Cluster, partitions: u64) {
     );
     run(
         cluster,
-        &format!("topic create {topic} --partitions {partitions} --set tiered=true"),
+        &format!(
+            "topic create {topic} --partitions {partitions} --set tiered=true --set compress_history=false"
+        ),
     );
     let mut batch = BatchBuilder::new(BatchLimits::default());
     for _ in 0..BATCH_RECORDS {

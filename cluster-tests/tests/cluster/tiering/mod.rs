@@ -28,10 +28,11 @@ const TOPIC: &str = "archive";
 const MESSAGES_PER_MIB: u64 = 32;
 const MESSAGE_BYTES: usize = (1 << 20) / MESSAGES_PER_MIB as usize;
 
-/// The payload at an offset, so that an audit of any size needs no ledger.
+/// The payload at an offset, so that an audit of any size needs no ledger. A batch does not compress, so it takes its size in the bucket.
 fn payload(offset: u64) -> Vec<u8> {
-    static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| noise(2 * MESSAGE_BYTES));
-    let noise = &NOISE[offset as usize % MESSAGE_BYTES..];
+    const STARTS: usize = 2 << 20;
+    static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| noise(STARTS + MESSAGE_BYTES));
+    let noise = &NOISE[offset as usize * (MESSAGE_BYTES + 1) % STARTS..];
     [&offset.to_be_bytes(), &noise[8..MESSAGE_BYTES]].concat()
 }
 

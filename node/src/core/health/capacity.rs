@@ -23,8 +23,8 @@ const PROBLEM_PERCENT: u64 = 95;
 /// A full producer table refuses nobody, so it is only ever a warning. The same holds for the replicas' memory.
 const PRODUCERS: &str = "producers";
 const REPLICA_MEMORY: &str = "replica_memory_bytes";
-/// What a replica takes once openraft has cycled through its queues.
-const USED_REPLICA_BYTES: u64 = 900 << 10;
+/// What a replica takes once it is in use, without its tail cache.
+const USED_REPLICA_BYTES: u64 = 200 << 10;
 const GROUP_STATE: &str = "group_state_bytes";
 const QUEUE_STATE: &str = "queue_state_bytes";
 const NAMED_QUEUES: usize = 5;
@@ -70,7 +70,7 @@ fn replica_memory(node: &LocalNode) -> Option<Capacity> {
     fullest(
         REPLICA_MEMORY,
         [(own * USED_REPLICA_BYTES, limit)],
-        "each replica takes 900 KiB once it is in use; add memory or nodes, or delete partitions",
+        "each replica takes 200 KiB once it is in use; add memory or nodes, or delete partitions",
     )
 }
 

@@ -203,7 +203,7 @@ mod tests {
         .join(" ");
         assert_eq!(
             settings,
-            "cleanup_policy=compact,delete compaction=true compression=producer delete_retention_ms=5000 kafka.flush.messages=1 \
+            "cleanup_policy=compact,delete compaction=true compress_history=true compression=producer delete_retention_ms=5000 kafka.flush.messages=1 \
              max_batch_bytes=4194304 retention_bytes=none retention_ms=604800000 segment_bytes=1048576 segment_ms=none transactions=true"
         );
         let noted = Vec::from_iter(notes.iter().filter_map(|note| note.split('=').next()));

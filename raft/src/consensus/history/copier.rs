@@ -1,8 +1,8 @@
 //! The task that makes a replica's `history/` match its manifest.
 //!
 //! A pass obtains the missing files, those of the pending manifest change first. The sources, in order, are this replica's
-//! compaction output, its own segment, another replica and its own plain file. The pass then releases the journal's segments that history covers,
-//! and deletes unneeded files. It skips uploaded files, so it never waits for the bucket. An idle copier uses no timer.
+//! compaction output, its own segment, another replica and its own plain file. The pass then releases the journal's segments that
+//! history covers, and deletes unneeded files. It skips uploaded files, so it never waits for the bucket. An idle copier uses no timer.
 
 use std::collections::BTreeSet;
 use std::io;

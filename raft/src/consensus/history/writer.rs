@@ -12,6 +12,7 @@ use crate::journal::history::{CompressedBuilder, FileBuilder, Row};
 
 const WRITE_BYTES: usize = 1 << 20;
 
+#[expect(clippy::large_enum_variant, reason = "there is one for each file")]
 enum Builder {
     Plain(FileBuilder),
     Compressed(CompressedBuilder),

@@ -61,7 +61,6 @@ pub(crate) struct ManifestCopies<'a> {
 
 /// What one manifest file holds.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "there are two, for a moment")]
 pub(crate) enum FoundCopy {
     Valid(Catalog),
     Missing,

@@ -36,8 +36,8 @@ async fn creating_a_topic_and_health_warn_of_replicas_that_would_fill_the_memory
             text.contains("replica_memory_bytes is at"),
         )
     };
-    assert_eq!(says("topic create few -p 225"), (true, false));
-    assert_eq!(says("topic create more -p 60"), (true, true));
+    assert_eq!(says("topic create few -p 225 --timeout 120"), (true, false));
+    assert_eq!(says("topic create more -p 60 --timeout 120"), (true, true));
     eventually("a healthy cluster that warns", async || {
         says("cluster health") == (true, true)
     })

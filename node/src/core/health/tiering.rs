@@ -71,10 +71,7 @@ impl Health {
     /// Names the first partition that this node cannot compress.
     pub(super) fn compression_problem(&self) -> Option<String> {
         let (group, why) = self.node.tiering.first_failure(Work::Compress)?;
-        let others = match self.node.tiering.failing(Work::Compress) {
-            0 | 1 => String::new(),
-            count => format!(" (nor can {} more)", count - 1),
-        };
+        let others = nor_can(self.node.tiering.failing(Work::Compress).saturating_sub(1));
         Some(format!(
             "{} cannot be compressed{others}: {why}",
             self.named(group)
@@ -92,13 +89,18 @@ impl Health {
                 Some((group, status.failure.or(blocked)?))
             });
         let (group, why) = problems.next()?;
-        let others = match problems.count() {
-            0 => String::new(),
-            count => format!(" (nor can {count} more)"),
-        };
+        let others = nor_can(problems.count());
         Some(format!(
             "{} cannot be compacted{others}: {why}",
             self.named(group)
         ))
+    }
+}
+
+/// The clause that counts the other partitions with the same problem.
+fn nor_can(others: usize) -> String {
+    match others {
+        0 => String::new(),
+        count => format!(" (nor can {count} more)"),
     }
 }

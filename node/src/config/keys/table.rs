@@ -90,7 +90,7 @@ keys! {
     COMPACTION_MAP_BYTES: u64 = "compaction.map_bytes", size(256, 64 * GIB), "128MiB",
         "Memory for the keys of a compaction pass, about 28 bytes each. A node runs one pass at a time; more keys take several passes.";
     COMPACTION_BYTES_PER_SECOND: u64 = "compaction.bytes_per_second", size(0, 100 * GIB), "0",
-        "Read rate limit of compaction passes, and again of compression; 0 sets no limit.";
+        "Read rate limit of compaction passes, and separately of history compression; 0 sets no limit.";
 
     TIER_S3_ENDPOINT: Option<String> = "tier.s3_endpoint", TEXT, "",
         "URL of the S3-compatible server for tiered storage. Default: AWS_ENDPOINT_URL, or Amazon S3.";

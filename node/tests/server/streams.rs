@@ -20,6 +20,7 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Streaming, transport::Channel};
+use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 use tonic_prost::ProstCodec;
 
 pub struct Nodes {
@@ -86,9 +87,13 @@ async fn the_server_has_every_method_of_the_contract() {
     let nodes = Nodes::start(1).await;
     let channel = nodes.channel(0).await;
     let contract = prost_types::FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).expect("valid");
-    let mut called = 0;
+    let (mut health, mut called) = (HealthClient::new(channel.clone()), 0);
     for file in &contract.file {
         for service in &file.service {
+            let request = HealthCheckRequest {
+                service: format!("{}.{}", file.package(), service.name()),
+            };
+            health.check(request).await.expect(service.name());
             for method in &service.method {
                 let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
                 let code = call(&channel, &path).await;

@@ -3,52 +3,70 @@
 use crate::core::Core;
 use imprint_proto::v1::{admin_service_server, group_service_server, log_service_server};
 use std::{sync::Arc, time::Duration};
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic_health::{ServingStatus, server::HealthReporter};
 
 /// How often readiness is looked at; more often while somebody may wait for it.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 const LOOK_EVERY_UNREADY: Duration = Duration::from_millis(10);
 
+const SERVICES: [&str; 12] = [
+    "",
+    log_service_server::SERVICE_NAME,
+    admin_service_server::SERVICE_NAME,
+    group_service_server::SERVICE_NAME,
+    imprint_proto::v1::queue_service_server::SERVICE_NAME,
+    imprint_proto::v1::access_service_server::SERVICE_NAME,
+    imprint_proto::v1::transaction_service_server::SERVICE_NAME,
+    imprint_proto::v1::backup_service_server::SERVICE_NAME,
+    imprint_proto::v1::member_service_server::SERVICE_NAME,
+    imprint_proto::v1::operations_service_server::SERVICE_NAME,
+    imprint_proto::v1::mirror_service_server::SERVICE_NAME,
+    imprint_proto::v1::schema_service_server::SERVICE_NAME,
+];
+
 /// Keeps the reporter up to date until the node stops; then reports NOT_SERVING and cancels `stopped`.
-pub(super) async fn follow(core: Arc<Core>, reporter: HealthReporter, stopped: CancellationToken) {
-    let services = [
-        "",
-        log_service_server::SERVICE_NAME,
-        admin_service_server::SERVICE_NAME,
-        group_service_server::SERVICE_NAME,
-        imprint_proto::v1::queue_service_server::SERVICE_NAME,
-        imprint_proto::v1::access_service_server::SERVICE_NAME,
-        imprint_proto::v1::transaction_service_server::SERVICE_NAME,
-        imprint_proto::v1::backup_service_server::SERVICE_NAME,
-        imprint_proto::v1::member_service_server::SERVICE_NAME,
-        imprint_proto::v1::operations_service_server::SERVICE_NAME,
-    ];
-    let mut told = None;
-    loop {
-        let stopping = core.is_stopping();
-        let readiness = core.readiness();
-        if told != Some(readiness.is_ok()) {
-            match &readiness {
-                Ok(()) => tracing::info!("ready: writes through this node work"),
-                Err(reason) => tracing::info!(%reason, "not ready"),
-            }
-            let status = match readiness {
-                Ok(()) => ServingStatus::Serving,
-                Err(_) => ServingStatus::NotServing,
+/// The first status is reported before this returns, since a new reporter says SERVING.
+pub(super) async fn follow(
+    core: Arc<Core>,
+    reporter: HealthReporter,
+    stopped: CancellationToken,
+) -> AbortOnDropHandle<()> {
+    let mut is_ready = report(&core, &reporter, None).await;
+    AbortOnDropHandle::new(tokio::spawn(async move {
+        loop {
+            let pause = if is_ready {
+                LOOK_EVERY
+            } else {
+                LOOK_EVERY_UNREADY
             };
-            for service in services {
-                reporter.set_service_status(service, status).await;
+            let _ = tokio::time::timeout(pause, core.node.stopped()).await;
+            let stopping = core.is_stopping();
+            is_ready = report(&core, &reporter, Some(is_ready)).await;
+            if stopping {
+                return stopped.cancel();
             }
-            told = Some(status == ServingStatus::Serving);
         }
-        if stopping {
-            return stopped.cancel();
-        }
-        let pause = match told {
-            Some(true) => LOOK_EVERY,
-            _ => LOOK_EVERY_UNREADY,
+    }))
+}
+
+/// Returns whether the node is ready, and reports it if that has changed.
+async fn report(core: &Core, reporter: &HealthReporter, was_ready: Option<bool>) -> bool {
+    let readiness = core.readiness();
+    if was_ready != Some(readiness.is_ok()) {
+        let status = match &readiness {
+            Ok(()) => {
+                tracing::info!("ready: writes through this node work");
+                ServingStatus::Serving
+            }
+            Err(reason) => {
+                tracing::info!(%reason, "not ready");
+                ServingStatus::NotServing
+            }
         };
-        let _ = tokio::time::timeout(pause, core.node.stopped()).await;
+        for service in SERVICES {
+            reporter.set_service_status(service, status).await;
+        }
     }
+    readiness.is_ok()
 }

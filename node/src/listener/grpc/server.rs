@@ -12,7 +12,7 @@ use imprint_proto::v1::{
 use imprint_raft::seams::Listener;
 use std::{future::Future, sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
-use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tokio_util::sync::CancellationToken;
 use tonic::{service::Routes, transport::Server};
 
 /// Room beside the batch in a message: names, numbers, the field's own header.
@@ -65,13 +65,8 @@ pub async fn serve(
         stopping.clone(),
     );
     let (reporter, health) = tonic_health::server::health_reporter();
-    let following = tokio::spawn(health::follow(
-        Arc::clone(&parts.core),
-        reporter,
-        stopping.clone(),
-    ));
     // Ends with this listener, however that ends.
-    let _following = AbortOnDropHandle::new(following);
+    let _following = health::follow(Arc::clone(&parts.core), reporter, stopping.clone()).await;
     let ceiling = parts.core.node.batch_sizes.ceiling;
     let max_request = message_bytes(limits.max_batch_bytes);
     let take = max_request.max((ceiling.bytes + WRAPPER_BYTES) as usize);

@@ -38,6 +38,8 @@ async fn creating_a_topic_and_health_warn_of_replicas_that_would_fill_the_memory
     };
     assert_eq!(says("topic create few -p 225 --timeout 120"), (true, false));
     assert_eq!(says("topic create more -p 60 --timeout 120"), (true, true));
+    let grow = "topic add-partitions more --total 61 --timeout 120";
+    assert_eq!(says(grow), (true, true));
     eventually("a healthy cluster that warns", async || {
         says("cluster health") == (true, true)
     })

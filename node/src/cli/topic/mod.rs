@@ -169,11 +169,15 @@ async fn create_one(
         }
         created => {
             let v1::CreateTopicResponse { topic, warnings } = created?;
-            warnings
-                .iter()
-                .for_each(|warning| output::say(&format!("warning: {warning}")));
+            warn(&warnings);
             Ok((topic.unwrap_or_default(), true))
         }
+    }
+}
+
+fn warn(warnings: &[String]) {
+    for warning in warnings {
+        output::say(&format!("warning: {warning}"));
     }
 }
 

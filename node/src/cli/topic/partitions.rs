@@ -30,6 +30,7 @@ pub async fn run(context: &Context, args: AddPartitionsArgs) -> Result<(), CliEr
         .admin()
         .add_partitions(&name, total, dry_run)
         .await?;
+    super::warn(&reply.warnings);
     let (before, partitions) = (
         reply.previous_total,
         reply.topic.unwrap_or_default().partitions,

@@ -8,7 +8,7 @@ use crate::{
         maintenance::AddPartitions,
         mutation::Mutation,
     },
-    core::routing::lookup::check_not_internal,
+    core::{health::capacity::replica_memory_warning, routing::lookup::check_not_internal},
     failure::{Failure, Reason},
     request_context::CallContext,
 };
@@ -39,6 +39,7 @@ impl Admin {
         Ok(v1::AddPartitionsResponse {
             topic: Some(to_wire(&topic)),
             previous_total,
+            warnings: Vec::from_iter(replica_memory_warning(&self.node)),
         })
     }
 

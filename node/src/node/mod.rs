@@ -11,6 +11,7 @@
 
 mod boot;
 mod dispatch;
+mod listeners;
 mod peers;
 pub(crate) mod recover;
 mod replication;
@@ -23,7 +24,7 @@ use crate::{
     core::{Core, CoreParts},
     disk_space::RoomBoard,
     formation::{Formation, FormationError, FormationParts},
-    listener::{grpc, http, kafka, registry},
+    listener::{kafka, registry},
     metrics::{Metrics, RpcCollector},
     tasks::{
         collect::{NodeCollector, TierCollector},
@@ -40,8 +41,9 @@ use imprint_raft::{
     meta::{MetaError, MetaStore, SledMeta},
     quarantine,
     rpc::{Hello, HelloSource, PeerTable, Refusal, RpcServer, TableParts},
-    seams::{Entropy, Listener, Net},
+    seams::{Entropy, Net},
 };
+use listeners::{Bound, bind_kafka, bind_registry, closed, serve_clients};
 use std::{
     io,
     path::PathBuf,
@@ -526,91 +528,6 @@ impl RunningNode {
     }
 }
 
-/// Listening sockets, with the addresses that others are told.
-struct Bound {
-    addresses: Addresses,
-    clients: Vec<(String, Box<dyn Listener>)>,
-    peer: Box<dyn Listener>,
-    http: Box<dyn Listener>,
-}
-
-impl Bound {
-    async fn listen(config: &NodeConfig, net: &dyn Net) -> Result<Self, NodeError> {
-        let peer = bind(net, &config.peer.listen, "other nodes").await?;
-        let http = bind(net, &config.http, "metrics and health").await?;
-        let mut clients = Vec::new();
-        let mut advertised = Vec::new();
-        for listener in &config.listeners {
-            let purpose = format!("clients ({})", listener.name);
-            let bound = bind(net, &listener.listen, &purpose).await?;
-            let address = with_port(&listener.advertise, bound.as_ref());
-            advertised.push((listener.name.clone(), address));
-            clients.push((listener.name.clone(), bound));
-        }
-        let addresses = Addresses {
-            clients: advertised,
-            peer: with_port(&config.peer.advertise, peer.as_ref()),
-            http: with_port(&config.http, http.as_ref()),
-        };
-        Ok(Self {
-            addresses,
-            clients,
-            peer,
-            http,
-        })
-    }
-}
-
-async fn bind_kafka(settings: &Settings, net: &dyn Net) -> Result<Vec<kafka::Endpoint>, NodeError> {
-    let text = settings.get(keys::KAFKA_LISTENERS).unwrap_or_default();
-    let mut endpoints = Vec::new();
-    // `Settings` are validated.
-    for listener in crate::config::kafka_listeners(&text).unwrap_or_default() {
-        let purpose = format!("Kafka clients ({})", listener.name);
-        let socket = bind(net, &listener.listen, &purpose).await?;
-        endpoints.push(kafka::Endpoint {
-            advertised: with_port(&listener.advertise, socket.as_ref()),
-            name: listener.name,
-            socket,
-        });
-    }
-    Ok(endpoints)
-}
-
-async fn bind_registry(
-    settings: &Settings,
-    net: &dyn Net,
-) -> Result<Option<(HostPort, Box<dyn Listener>)>, NodeError> {
-    let Some(address) = settings.get(keys::LISTEN_REGISTRY) else {
-        return Ok(None);
-    };
-    let socket = bind(net, &address, "the schema registry").await?;
-    Ok(Some((with_port(&address, socket.as_ref()), socket)))
-}
-
-async fn bind(
-    net: &dyn Net,
-    address: &HostPort,
-    purpose: &str,
-) -> Result<Box<dyn Listener>, NodeError> {
-    net.listen(&address.to_string())
-        .await
-        .map_err(|source| NodeError::Listen {
-            address: address.clone(),
-            purpose: purpose.to_string(),
-            source,
-        })
-}
-
-/// Port 0 stands for the one that listening chose.
-fn with_port(address: &HostPort, listener: &dyn Listener) -> HostPort {
-    let port = match address.port {
-        0 => listener.local_addr().map_or(0, |bound| bound.port()),
-        port => port,
-    };
-    HostPort::new(address.host.clone(), port)
-}
-
 fn groups_config(config: &NodeConfig) -> GroupsConfig {
     GroupsConfig {
         heartbeat_interval: config.raft.heartbeat_interval,
@@ -672,39 +589,4 @@ fn peer_table(
         }),
         config: peers::rpc_config(config),
     })
-}
-
-fn closed(close: &watch::Sender<bool>) -> impl Future<Output = ()> + use<> {
-    let mut closed = close.subscribe();
-    async move { drop(closed.wait_for(|closed| *closed).await) }
-}
-
-fn serve_clients(
-    config: &NodeConfig,
-    core: &Arc<Core>,
-    connections: Arc<Semaphore>,
-    clients: Vec<(String, Box<dyn Listener>)>,
-    pages: Box<dyn Listener>,
-    tls: &NodeTls,
-    close: &watch::Sender<bool>,
-) -> JoinSet<()> {
-    let mut servers = JoinSet::new();
-    let calls = Arc::new(Semaphore::new(config.limits.max_calls));
-    for (name, listener) in clients {
-        let listener = tls.listener(Port::Client, listener, close);
-        let parts = grpc::ServerParts {
-            core: Arc::clone(core),
-            connections: Arc::clone(&connections),
-            calls: Arc::clone(&calls),
-        };
-        let stop = closed(close);
-        servers.spawn(async move {
-            if let Err(error) = grpc::serve(parts, &name, listener, stop).await {
-                tracing::error!(listener = %name, %error, "the gRPC server stopped");
-            }
-        });
-    }
-    let pages = tls.listener(Port::Http, pages, close);
-    servers.spawn(http::serve(Arc::clone(core), pages, closed(close)));
-    servers
 }

@@ -34,13 +34,8 @@ pub(crate) async fn run(core: Arc<Core>) {
 }
 
 impl Visit<'_> {
-    /// Whether the newest state has the topic, and wants its history compressed.
     fn compresses(&self) -> bool {
-        let state = self.core.controller();
-        let topic = state.topics.get(&self.topic.name);
-        topic.is_some_and(|now| {
-            now.topic_id == self.topic.topic_id && Compress::covers(&now.settings)
-        })
+        self.topic_is_now(|topic| Compress::covers(&topic.settings))
     }
 
     /// The offset from which uploads wait for compression. They do not wait if it fails or falls behind, or if a disk is filling up.

@@ -30,6 +30,15 @@ pub(super) struct Visit<'a> {
     pub replica: Arc<dyn Replica>,
 }
 
+impl Visit<'_> {
+    /// Whether the newest state still has the topic, and it passes `test`.
+    pub fn topic_is_now(&self, test: impl FnOnce(&TopicRecord) -> bool) -> bool {
+        let state = self.core.controller();
+        let topic = state.topics.get(&self.topic.name);
+        topic.is_some_and(|now| now.topic_id == self.topic.topic_id && test(now))
+    }
+}
+
 /// A value is what the duty remembers of one partition. None of that matters after a restart.
 #[async_trait]
 pub(super) trait Duty: Default + Send + 'static {

@@ -46,11 +46,8 @@ impl Visit<'_> {
             || self.core.disks.is_tight(self.replica.as_ref())
     }
 
-    /// Whether the newest state has the topic, and wants its segments uploaded.
     fn is_tiered(&self) -> bool {
-        let state = self.core.controller();
-        let topic = state.topics.get(&self.topic.name);
-        topic.is_some_and(|now| now.topic_id == self.topic.topic_id && wants_uploads(now))
+        self.topic_is_now(wants_uploads)
     }
 }
 

@@ -153,3 +153,22 @@ func (c cluster) measure(f figures, prefix string, work func() int, settle time.
 	time.Sleep(settle)
 	f[prefix+cpuPerRecord] = (c.cpu() - before).Seconds() * 1e6 / records
 }
+
+// measureRepeatedly measures work on n records, again and again for the length of a workload, and returns the records of all passes.
+func (c cluster) measureRepeatedly(f figures, prefix string, n int, work func()) (total int) {
+	c.measure(f, prefix, func() int {
+		total = n * len(timeRepeatedly(work))
+		return total
+	}, 0)
+	return total
+}
+
+// timeRepeatedly calls work for the length of a workload, and returns how long each call took.
+func timeRepeatedly(work func()) (times []time.Duration) {
+	for end := time.Now().Add(*length); time.Now().Before(end); {
+		at := time.Now()
+		work()
+		times = append(times, time.Since(at))
+	}
+	return times
+}

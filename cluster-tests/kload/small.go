@@ -42,37 +42,35 @@ func (c cluster) writeEvents(topic string, partitions, n int) {
 
 // readRepeatedly reads the topic's first n records, again and again for the length of a workload, and returns how many it read.
 func (c cluster) readRepeatedly(f figures, prefix, topic string, n int, opts ...kgo.Opt) (total int) {
-	c.measure(f, prefix, func() int {
-		for end := time.Now().Add(*length); time.Now().Before(end); total += n {
-			reader := c.client(append(opts, kgo.ConsumeTopics(topic))...)
-			for got := 0; got < n; {
-				got += poll(reader).NumRecords()
-			}
-			reader.Close()
+	return c.measureRepeatedly(f, prefix, n, func() {
+		reader := c.client(append(opts, kgo.ConsumeTopics(topic))...)
+		defer reader.Close()
+		for got := 0; got < n; {
+			got += poll(reader).NumRecords()
 		}
-		return total
-	}, 0)
-	return total
+	})
 }
 
 // closedEvents measures closed files of one-record batches. Imprint reads them back before and after it has compressed them.
 func closedEvents(c cluster, scale float64) figures {
-	n, before, f := max(int(18e4*scale), smallPartitions), allocated(c.dir), figures{}
+	n, before, f := max(int(9e4*scale), smallPartitions), allocated(c.dir), figures{}
 	topic, drop := c.topic(smallPartitions)
 	defer drop()
 	c.writeEvents(topic, smallPartitions, n)
 	ends := c.closeSegments(topic, smallPartitions)
-	c.readRepeatedly(f, "read plain: ", topic, n)
 	isClosed := func(path string) bool { return strings.HasPrefix(filepath.Base(path), "00000000000000000000.") }
 	if c.imprint != nil {
+		c.readRepeatedly(f, "read plain: ", topic, n)
 		c.imprint.run("topic", "alter", topic, "--set", "compress_history=true")
 		c.await("adopted", topic, 200*time.Millisecond, func() bool { return c.hasHistoryUpTo(topic, ends) })
 		c.await("compressed", topic, 200*time.Millisecond, func() bool { return c.hasCompressedHistory(topic) })
 		// The replicas delete the plain files.
 		time.Sleep(time.Second)
-		c.readRepeatedly(f, "read compressed: ", topic, n)
-		f["read: rate compressed/plain"] = f["read compressed: records/s"] / f["read plain: records/s"]
 		isClosed = func(path string) bool { return filepath.Base(filepath.Dir(path)) == "history" }
+	}
+	c.readRepeatedly(f, "read: ", topic, n)
+	if plain, exists := f["read plain: records/s"]; exists {
+		f["read: rate compressed/plain"] = f["read: records/s"] / plain
 	}
 	syscall.Sync()
 	for path, size := range allocated(c.dir).inNewDirectories(before) {
@@ -80,22 +78,6 @@ func closedEvents(c cluster, scale float64) figures {
 			f["disk: allocated bytes/record"] += float64(size) / float64(replicas*n)
 		}
 	}
-	return f
-}
-
-// backlog reads batches of 16 KiB, the default of Java's producer.
-func backlog(c cluster, scale float64) figures {
-	n, keys, values, f := max(int(4e5*scale), 1), random(8), random(1024), figures{}
-	topic, drop := c.topic(smallPartitions)
-	defer drop()
-	writer := c.client(kgo.ProducerLinger(5*time.Millisecond), kgo.ProducerBatchMaxBytes(16<<10), kgo.MaxBufferedBytes(16<<20))
-	defer writer.Close()
-	for i := range n {
-		writer.Produce(ctx, &kgo.Record{Topic: topic, Key: keys[i%len(keys)], Value: values[i%len(values)]}, mustDeliver)
-	}
-	must(writer.Flush(ctx))
-	syscall.Sync()
-	c.readRepeatedly(f, "read: ", topic, n)
 	return f
 }
 

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// A workload runs once on a topic of its own. Only the bulk, queue and compaction ones and many use scale.
+// A workload runs once on a topic of its own. Those that run for a fixed time ignore scale.
 type workload func(c cluster, scale float64) figures
 
 // standard are the workloads that run when none is named.
@@ -31,8 +31,9 @@ var workloads = map[string]workload{
 
 	"light-100":     steady(100, 1000),
 	"closed-events": closedEvents,
-	"backlog":       backlog,
 	"used-replicas": usedReplicas,
+	"java-defaults": javaDefaults,
+	"transactions":  transactions,
 
 	"many":   many,
 	"memory": memory,
@@ -106,13 +107,7 @@ func singles(producers, partitions int) workload {
 		f := figures{}
 		c.measure(f, "", func() int {
 			latencies := make([][]time.Duration, producers)
-			inParallel(producers, func(p int) {
-				for end := time.Now().Add(*length); time.Now().Before(end); {
-					at := time.Now()
-					sends[p]()
-					latencies[p] = append(latencies[p], time.Since(at))
-				}
-			})
+			inParallel(producers, func(p int) { latencies[p] = timeRepeatedly(sends[p]) })
 			all := slices.Concat(latencies...)
 			f.addPercentiles("", all)
 			return len(all)

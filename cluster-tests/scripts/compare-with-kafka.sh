@@ -99,7 +99,7 @@ fi
 mkdir "$work/bin"
 cp "$1" "$work/bin/imprint"
 shift
-flags=(-imprint "$work/bin/imprint" -dir "$work" -port "$port")
+flags=(-imprint "$work/bin/imprint" -dir "$work" -source "$ROOT/cluster-tests" -port "$port")
 go build -C "$ROOT/cluster-tests/kload" -buildvcs=false -o "$work/bin/kload" .
 case ${AGAINST:-kafka} in
   kafka) use_kafka ;;

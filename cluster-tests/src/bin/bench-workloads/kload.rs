@@ -12,6 +12,7 @@ use crate::report::{Point, Subject, shown, with_range};
 /// The columns of kload's results.
 pub const IMPRINT: &str = "Imprint";
 pub const KAFKA: &str = "Kafka";
+pub const BASELINE: &str = "Baseline";
 
 pub struct Results(Vec<Value>);
 
@@ -19,11 +20,17 @@ pub struct Results(Vec<Value>);
 pub struct Rounds(pub Vec<f64>);
 
 impl Results {
-    /// `against` is `kafka` or `none`.
-    pub fn measure(against: &str, rounds: u32, workloads: &[&str]) -> Result<Self, Box<dyn Error>> {
+    /// `against` is `kafka`, `none` or another binary. The nodes get the environment variables `settings`.
+    pub fn measure(
+        against: &str,
+        settings: &[(&str, &str)],
+        rounds: u32,
+        workloads: &[&str],
+    ) -> Result<Self, Box<dyn Error>> {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/compare-with-kafka.sh");
         let file = tempfile::NamedTempFile::new()?;
         let mut command = Command::new(script);
+        command.envs(settings.iter().copied());
         command.env("AGAINST", against).arg(cluster::binary());
         command.args(["-rounds", &rounds.to_string(), "-json"]);
         let status = command.arg(file.path()).args(workloads).status()?;

@@ -55,7 +55,7 @@ struct Args {
     /// Write the plot of latency against throughput to this SVG file
     #[arg(long)]
     plot: Option<PathBuf>,
-    /// Measure Imprint beside its last release, then beside a warm Kafka with one client, and write docs/performance.md's tables, its
+    /// Measure Imprint beside its last release, then beside a warm Kafka with the same clients, and write docs/performance.md's tables, its
     /// plot and the README's figures
     #[arg(long, conflicts_with_all = ["systems", "only", "plot"])]
     write_docs: bool,
@@ -88,7 +88,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     print!("{}", report.table());
     if args.write_docs {
-        return pages::write(&report, args.rounds);
+        return pages::write(&report, args.rounds, &released_binary());
     }
     args.plot
         .map_or(Ok(()), |path| plot::draw(&path, &report.curves))
@@ -97,14 +97,16 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 fn prepare(subject: Subject) -> Box<dyn System> {
     match subject {
         Subject::Imprint => Box::new(Imprint::prepare(cluster::binary())),
-        Subject::Released => {
-            let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/released-binary.sh");
-            let binary = stdout_of(Command::new(script).arg("--release"));
-            Box::new(Imprint::prepare(binary.trim().into()))
-        }
+        Subject::Released => Box::new(Imprint::prepare(released_binary().into())),
         Subject::SyncedKafka => Box::new(Kafka::prepare(true)),
         Subject::Kafka => Box::new(Kafka::prepare(false)),
     }
+}
+
+fn released_binary() -> String {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/released-binary.sh");
+    let path = stdout_of(Command::new(script).arg("--release"));
+    path.trim().to_owned()
 }
 
 fn measure(mut runs: Vec<Run>, args: &Args, report: &mut Report) {

@@ -4,9 +4,9 @@ use std::error::Error;
 use std::fmt::Write;
 use std::path::Path;
 
-use crate::kload::{IMPRINT, KAFKA, Results};
+use crate::kload::{BASELINE, IMPRINT, KAFKA, Results};
 use crate::plot;
-use crate::report::{Report, quotient};
+use crate::report::{Report, Subject, quotient};
 
 /// A workload of kload, and one of its figures.
 type Row = (&'static str, &'static str);
@@ -32,6 +32,32 @@ const WITH_KAFKA: &[Row] = &[
     ("json-zstd", "read: server µs/record"),
     ("json-zstd", "read: fetched bytes/record"),
     ("json-zstd", "disk: allocated bytes/record"),
+    ("closed-events", "disk: allocated bytes/record"),
+    ("closed-events", "read: records/s"),
+    ("java-defaults", "write: records/s"),
+    ("java-defaults", "write: server µs/record"),
+    ("java-defaults", "read: records/s"),
+    ("java-defaults", "read: server µs/record"),
+    ("transactions", "p50 ms"),
+    ("transactions", "server µs/record"),
+];
+
+const CPU: &[Row] = &[
+    ("light-100", "server µs/record"),
+    ("large", "write: server µs/record"),
+    ("large", "read: server µs/record"),
+];
+
+const REPLICA_MEMORY: &[Row] = &[
+    ("used-replicas", "memory: KiB/new replica"),
+    ("used-replicas", "memory: KiB/used replica"),
+];
+
+/// The runs beside the last release: a setting, its value and the rows.
+const WITH_RELEASE: &[(&str, &str, &[Row])] = &[
+    ("worker_threads", "1", CPU),
+    ("worker_threads", "4", CPU),
+    ("storage.tail_cache_total_bytes", "4MiB", REPLICA_MEMORY),
 ];
 
 /// Omits the peak memory of `many`, whose partitions get too few messages to reach their working size.
@@ -45,6 +71,8 @@ const ALONE: &[Row] = &[
     ("many", "elections"),
     ("many", "memory: rested/idle"),
     ("many", "leaders after kill -9, s"),
+    ("used-replicas", "memory: KiB/used replica"),
+    ("closed-events", "read: rate compressed/plain"),
 ];
 
 /// The README's rows: a description, the workload and its figure.
@@ -76,35 +104,65 @@ const HEADLINES: &[[&str; 3]] = &[
 ];
 
 /// Runs kload's workloads, and replaces the pages' tables with its results and with `native`.
-pub fn write(native: &Report, rounds: u32) -> Result<(), Box<dyn Error>> {
+pub fn write(native: &Report, rounds: u32, released: &str) -> Result<(), Box<dyn Error>> {
     let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     let page = root.join("docs/performance.md");
     replace(&page, "native", &native.table())?;
+    replace(&page, "released", &released_table(released, rounds)?)?;
 
-    let mut workloads: Vec<_> = WITH_KAFKA.iter().map(|(workload, _)| *workload).collect();
-    workloads.dedup();
-    workloads.push("curve");
-    let compared = Results::measure("kafka", rounds, &workloads)?;
+    let workloads = [workloads_of(WITH_KAFKA), vec!["curve"]].concat();
+    let compared = Results::measure("kafka", &[], rounds, &workloads)?;
     replace(&page, "kafka", &kafka_table(&compared))?;
     replace(&root.join("README.md"), "headlines", &headlines(&compared))?;
     plot::draw(&root.join("docs/latency.svg"), &compared.curves())?;
 
-    let workloads = ["small", "large", "steady-100", "memory", "many"];
-    let alone = Results::measure("none", 1, &workloads)?;
+    let workloads = [vec!["small", "large", "steady-100"], workloads_of(ALONE)].concat();
+    let alone = Results::measure("none", &[], 1, &workloads)?;
     replace(&page, "alone", &alone_table(&alone))
+}
+
+fn workloads_of(rows: &[Row]) -> Vec<&'static str> {
+    let mut workloads: Vec<_> = rows.iter().map(|(workload, _)| *workload).collect();
+    workloads.dedup();
+    workloads
+}
+
+/// A table's line with Imprint's figure, that of the column `other`, and their ratio.
+fn comparison(results: &Results, (workload, figure): Row, other: &str) -> String {
+    let [ours, theirs] = [IMPRINT, other].map(|column| results.rounds(workload, figure, column));
+    let ratio = quotient(ours.median(), theirs.median());
+    let cells = [ours.with_range(), theirs.with_range(), ratio];
+    format!("| `{workload}` | {figure} | {} |\n", cells.join(" | "))
 }
 
 fn kafka_table(results: &Results) -> String {
     let mut table =
         "| workload | figure | Imprint | Kafka | ratio |\n|---|---|---:|---:|---:|\n".to_owned();
-    for (workload, figure) in WITH_KAFKA {
-        let [ours, theirs] =
-            [IMPRINT, KAFKA].map(|column| results.rounds(workload, figure, column));
-        let ratio = quotient(ours.median(), theirs.median());
-        let cells = [ours.with_range(), theirs.with_range(), ratio];
-        _ = writeln!(table, "| `{workload}` | {figure} | {} |", cells.join(" | "));
-    }
+    table.extend(
+        WITH_KAFKA
+            .iter()
+            .map(|row| comparison(results, *row, KAFKA)),
+    );
     table
+}
+
+fn released_table(binary: &str, rounds: u32) -> Result<String, Box<dyn Error>> {
+    let mut table = format!(
+        "| setting | workload | figure | Imprint | {} | ratio |\n|---|---|---|---:|---:|---:|\n",
+        Subject::Released.title()
+    );
+    for (key, value, rows) in WITH_RELEASE {
+        let variable = format!("IMPRINT_{}", key.to_uppercase().replace('.', "_"));
+        let results = Results::measure(binary, &[(&variable, value)], rounds, &workloads_of(rows))?;
+        for row in *rows {
+            _ = write!(
+                table,
+                "| `{key}={value}` {}",
+                comparison(&results, *row, BASELINE)
+            );
+        }
+    }
+    Ok(table)
 }
 
 fn alone_table(results: &Results) -> String {

@@ -15,7 +15,7 @@ use super::directory::{ChangeFailure, Directory};
 use super::download::download;
 use super::rebuild::rebuild;
 use crate::consensus::Group;
-use crate::disk::{OpenMode, SpaceLevel, is_no_space, read_in_chunks};
+use crate::disk::{OpenMode, SpaceLevel, is_media_error, is_no_space, read_in_chunks};
 use crate::journal::history::{Catalog, FileHash, Pending, Row};
 use crate::journal::quarantine::QuarantineReason;
 
@@ -153,7 +153,7 @@ impl Pass<'_> {
         };
         let (for_files, error) = self.obtain_files(&manifest.rows).await;
         let for_journal = self.release_segments().await?;
-        self.directory.run(Directory::tidy).await?;
+        self.tidy().await?;
         Ok((for_change.max(for_files).max(for_journal), error))
     }
 
@@ -162,7 +162,7 @@ impl Pass<'_> {
         for _ in 0..self.directory.run(Directory::run_requested_checks).await? {
             self.history.state.node.stats.record_damage_found();
         }
-        let has_manifests = self.directory.run(Directory::tidy).await?;
+        let has_manifests = self.tidy().await?;
         if self.directory.has_damage() {
             self.history.state.tier.repair_wake.notify_one();
         }
@@ -170,6 +170,19 @@ impl Pass<'_> {
             self.history.journal.repair_manifest_copies().await?;
         }
         self.release_segments().await.map(drop)
+    }
+
+    async fn tidy(&self) -> io::Result<bool> {
+        let keeps_replaced = self.keeps_replaced();
+        let tidy = move |directory: &Directory| directory.tidy(keeps_replaced);
+        self.directory.run(tidy).await
+    }
+
+    /// Whether a replaced file or segment stays until its replacement is here. A disk that is low on space relies on the other
+    /// voters instead; after a forced recovery there are none.
+    fn keeps_replaced(&self) -> bool {
+        self.history.journal.io().space.level() == SpaceLevel::Enough
+            || self.history.raft.voters().count() <= 1
     }
 
     async fn obtain_outputs(&mut self, pending: &Pending) -> Next {
@@ -276,16 +289,18 @@ impl Pass<'_> {
             let built = rebuild(directory, &wanted, &plain, scratch)?;
             install_files(directory, &wanted, built.paths())
         };
-        let Err(error) = self.directory.run(build).await else {
-            return Ok(true);
-        };
-        // Reading the whole file again would give the same result.
-        if error.kind() == io::ErrorKind::InvalidData {
-            let (group, from) = (self.history.group, row.from);
-            tracing::warn!(group, from, %error, "a compressed history file can't be made from the plain one");
-            self.contradicted.insert(row.segment.hash);
+        match self.directory.run(build).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            // Reading the whole file again would give the same result.
+            Err(error) if error.kind() == io::ErrorKind::InvalidData || is_media_error(&error) => {
+                let (group, from) = (self.history.group, row.from);
+                tracing::warn!(group, from, %error, "a compressed history file can't be made from the plain one");
+                self.contradicted.insert(row.segment.hash);
+                Ok(false)
+            }
+            // After any other error the batches may still be here, so the file must not count as lost.
+            built => built.map(|()| true),
         }
-        Ok(false)
     }
 
     /// Makes the files of `row` from the journal's segment. False if they have to be downloaded.
@@ -337,14 +352,11 @@ impl Pass<'_> {
     /// Raises the journal's start to the first missing history file that its segments may still serve, or to the history end.
     async fn release_segments(&self) -> io::Result<Next> {
         let journal = self.history.journal;
-        let (start, has_space) = (
-            journal.start_offset(),
-            journal.io().space.level() == SpaceLevel::Enough,
-        );
+        let (start, keeps_replaced) = (journal.start_offset(), self.keeps_replaced());
         let is_awaited = |row: &&Row| {
             row.to > start
                 && !row.is_uploaded()
-                && (has_space || self.manifest.is_adopted(row))
+                && (keeps_replaced || self.manifest.is_adopted(row))
                 && !self.directory.has_files(row)
         };
         let rows = &self.manifest.rows;
@@ -427,7 +439,7 @@ fn install_files(directory: &Directory, row: &Row, temporary: [PathBuf; 2]) -> i
 }
 
 /// Copies a segment into the quarantine; the journal deletes the original. Blocks.
-fn quarantine_segment(directory: &Directory, path: &Path) -> io::Result<()> {
+pub(super) fn quarantine_segment(directory: &Directory, path: &Path) -> io::Result<()> {
     let file = directory.disk().open(path, OpenMode::Read)?;
     let (reason, all) = (QuarantineReason::Foreign, 0..file.len()?);
     let quarantine = directory.quarantine()?;

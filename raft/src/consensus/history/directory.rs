@@ -12,9 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::HistoryStatus;
-use crate::disk::{
-    Disk, DiskFile, OpenMode, SpaceLevel, is_media_error, offloaded, remove_if_there,
-};
+use crate::disk::{Disk, DiskFile, OpenMode, is_media_error, offloaded, remove_if_there};
 use crate::journal::history::{Built, FileHash, FileRef, Manifest, Row, is_manifest_file};
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::{Journal, LogPos, Pace};
@@ -281,8 +279,11 @@ impl Directory {
     ///
     /// The manifest is read under the inventory's lock. Otherwise a new Prepare could name a file again, and the leader be told
     /// that it is here, just before it is deleted.
-    fn take_unneeded(&self, mut names: Vec<String>) -> (Vec<String>, Vec<Range<u64>>) {
-        let has_space = self.journal.io().space.level() == SpaceLevel::Enough;
+    fn take_unneeded(
+        &self,
+        mut names: Vec<String>,
+        keeps_replaced: bool,
+    ) -> (Vec<String>, Vec<Range<u64>>) {
         let mut inventory = self.inventory.lock();
         let manifest = self.journal.manifest();
         let files = inventory
@@ -302,8 +303,9 @@ impl Directory {
                 }
                 // A replaced file stays until its replacement is here: after the loss of a majority it may be all that is left.
                 Some(from) => {
-                    let is_awaited =
-                        |row: &Row| has_space && !row.is_uploaded() && !inventory.has_files(row);
+                    let is_awaited = |row: &Row| {
+                        keeps_replaced && !row.is_uploaded() && !inventory.has_files(row)
+                    };
                     !named.contains(name) && !manifest.row_at(from).is_some_and(is_awaited)
                 }
             }
@@ -441,11 +443,11 @@ impl Directory {
 
     /// Updates the inventory, and deletes temporary files and those that the manifest no longer needs. Files of
     /// offsets that were given up are quarantined instead. Returns whether both copies of the manifest exist.
-    pub(super) fn tidy(&self) -> io::Result<bool> {
+    pub(super) fn tidy(&self, keeps_replaced: bool) -> io::Result<bool> {
         let names = self.list()?;
         let manifest_files = names.iter().filter(|name| is_manifest_file(name)).count();
         // A deletion needs no sync: one that a crash undoes is repeated.
-        let (unneeded, given_up) = self.take_unneeded(names);
+        let (unneeded, given_up) = self.take_unneeded(names, keeps_replaced);
         for name in unneeded {
             let from = leading_number(&name).filter(|_| !name.ends_with(TEMPORARY_SUFFIX));
             let is_kept = from.is_some_and(|from| given_up.iter().any(|it| it.contains(&from)));

@@ -4,27 +4,50 @@
 //! copy of the batches. Another version of zstd may write other bytes; the rebuild then fails, and the plain file stays.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::Path;
 
 use imprint_proto::envelope;
 
+use super::copier::quarantine_segment;
 use super::{Directory, FileWriter, Scratch};
-use crate::disk::{OpenMode, read_file};
-use crate::journal::AbortedRange;
+use crate::disk::OpenMode;
 use crate::journal::history::Row;
 use crate::journal::history::index::FileIndex;
 use crate::journal::scan::reader::SegmentReader;
 
-/// Returns the synced files of `row`. `plain` is what [`crate::journal::history::Catalog::plain_row`] gives for it. Blocks.
+/// Returns the synced files of `row`. `plain` is what [`crate::journal::history::Catalog::plain_row`] gives for it. Fails with
+/// `NotFound` if the replica has no plain copy. Blocks.
 pub(super) fn rebuild(
     directory: &Directory,
     row: &Row,
     plain: &Row,
     scratch: Scratch,
 ) -> io::Result<Scratch> {
-    let (path, aborted) = find_plain(directory, plain)?;
+    let dir = directory.journal().history_dir();
+    if let Some(index) = FileIndex::of_replaced(directory.disk(), &dir, plain)? {
+        let path = dir.join(plain.segment_name());
+        return compress(directory, row, &path, &index, scratch);
+    }
+    let (built, segment) = directory.build_from_segment(plain.offsets())?;
+    let index = envelope::decode_checked(built.index).map_err(io::Error::other)?;
+    match compress(directory, row, &segment, &index, scratch) {
+        // If an operator gives up the file, the journal deletes this intact segment.
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            quarantine_segment(directory, &segment).and(Err(error))
+        }
+        compressed => compressed,
+    }
+}
+
+fn compress(
+    directory: &Directory,
+    row: &Row,
+    plain: &Path,
+    index: &FileIndex,
+    scratch: Scratch,
+) -> io::Result<Scratch> {
     let (file, group) = (
-        directory.disk().open(&path, OpenMode::Read)?,
+        directory.disk().open(plain, OpenMode::Read)?,
         directory.journal().group(),
     );
     let mut reader = SegmentReader::resume(file.as_ref(), group, 0, row.offsets(), 0)?;
@@ -36,31 +59,9 @@ pub(super) fn rebuild(
         writer.push(&batch)?;
         offset = batch.next_offset();
     }
-    let (_, scratch) = writer.finish(&aborted)?;
+    let (_, scratch) = writer.finish(&index.aborted)?;
     for (path, file) in scratch.paths().iter().zip([row.segment, row.index]) {
         directory.verify_and_sync(path, file)?;
     }
     Ok(scratch)
-}
-
-/// The file with the batches of `plain`, and their aborted transactions.
-fn find_plain(directory: &Directory, plain: &Row) -> io::Result<(PathBuf, Vec<AbortedRange>)> {
-    let (disk, prefix) = (directory.disk(), format!("{:020}-", plain.from));
-    let decode = |bytes| envelope::decode_checked::<FileIndex>(bytes).map_err(io::Error::other);
-    let names = disk.list(&directory.journal().history_dir())?;
-    for name in names
-        .iter()
-        .filter(|name| name.starts_with(&prefix) && name.ends_with(".idx"))
-    {
-        let index =
-            read_file(disk, &directory.path_of(name)).and_then(|bytes| decode(bytes.into()));
-        if let Some(index) = index
-            .ok()
-            .filter(|index| index.segment == plain.segment.hash)
-        {
-            return Ok((directory.path_of(&plain.segment_name()), index.aborted));
-        }
-    }
-    let (built, path) = directory.build_from_segment(plain.offsets())?;
-    Ok((path, decode(built.index)?.aborted))
 }

@@ -21,6 +21,7 @@ use crate::consensus::snapshot::{SnapshotOwner, producer_tables};
 use crate::consensus::store::APPEND_ENTRIES_MAX_BYTES;
 use crate::consensus::types::{GroupMembership, ReplicaNode, encode_membership, from_journal};
 use crate::disk::{Io, remove_if_there};
+use crate::journal::history::index::FileIndex;
 use crate::journal::{
     ControlKind, Cut, Journal, JournalConfig, LogPos, NewEntry, ProducerState, RollSettings,
     SegmentInfo, VoteRecord, group_dir,
@@ -96,7 +97,7 @@ impl Survivor {
             }
             // A compressed file can be made from the plain one.
             if let Some(plain) = manifest.plain_row(row)
-                && self.0.io().disk.exists(&dir.join(plain.segment_name()))?
+                && FileIndex::of_replaced(self.0.io().disk.as_ref(), &dir, &plain)?.is_some()
             {
                 continue;
             }

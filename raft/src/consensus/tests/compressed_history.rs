@@ -6,13 +6,16 @@ use imprint_proto::batch::StampedBatch;
 use rand::{RngCore, SeedableRng, rngs::StdRng};
 
 use super::super::history::{FileWriter, StepError};
-use super::super::{Group, GroupsConfig};
-use super::cluster::{TestCluster, batch, deadline, leader, real_io, until};
+use super::super::{Group, GroupsConfig, ReplicaNode, Survivor};
+use super::cluster::{SEGMENT_BYTES, TestCluster, batch, deadline, leader, real_io, until};
 use super::history_files::{
     GROUP, Replicas, adopt, first_row, flip_bit, follower, path, term, until_equal, write,
 };
+use crate::disk::{InlineOffload, Io, RealDisk, SpaceLevel};
 use crate::journal::RollSettings;
-use crate::journal::history::{FileRef, Row, Step};
+use crate::journal::history::{Catalog, Expansions, FileRef, Row, Step};
+use crate::seams::SystemClock;
+use crate::statelog::StateLog;
 
 /// Around the lengths at which a batch gets a block of its own, and at which that block is not expanded in vain.
 const LARGE_PAYLOADS: [usize; 5] = [40_000, 65_000, 66_000, 130_000, 200_000];
@@ -254,4 +257,82 @@ async fn a_replica_that_kept_the_plain_file_makes_the_compressed_one_if_the_othe
     replicas.insert(absent, cluster.open_on(absent, GROUP).await);
     until_equal(&replicas).await;
     assert!(answers(&leader(&replicas)).await == before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_survivor_that_is_low_on_space_keeps_the_plain_file_and_compresses_it() {
+    let (mut cluster, replicas) = with_text().await;
+    let (id, last) = follower(&replicas);
+    let before = answers(&last).await;
+    let paths = |group: &Group| first_row(group).files().map(|(name, _)| path(group, name));
+    let plain = paths(&last).map(|path| (std::fs::read(&path).expect("it exists"), path));
+    compress(&replicas).await;
+    until_equal(&replicas).await;
+    let compressed = paths(&last);
+    for node in replicas.keys() {
+        cluster.stop(*node).await;
+    }
+    // As if the replica had got the Commit, but not the files.
+    for path in compressed {
+        std::fs::remove_file(path).expect("it exists");
+    }
+
+    let data = cluster.path_of(id);
+    let (offload, clock) = (Arc::new(InlineOffload), Arc::new(SystemClock));
+    let io = Io::new(Arc::new(RealDisk), offload, clock);
+    let state = StateLog::open(io.clone(), &data.join("state")).expect("intact");
+    let roll = RollSettings {
+        segment_bytes: SEGMENT_BYTES,
+        segment_span_us: None,
+    };
+    let survivor = Survivor::open(&io, &data, &state, GROUP, roll).expect("intact");
+    for (bytes, path) in plain {
+        assert_eq!(survivor.missing_history().expect("readable").len(), 2);
+        std::fs::write(path, bytes).expect("a new file");
+    }
+    assert_eq!(survivor.missing_history().expect("readable"), []);
+    let node = ReplicaNode {
+        node_id: id,
+        address: String::new(),
+    };
+    let taken = survivor.take_over(100 + id, node, None).await;
+    taken.expect("writable");
+    survivor.close().await.expect("writable");
+
+    cluster.start_node(id).await;
+    cluster.cut_off(id);
+    cluster.nodes[&id]
+        .groups
+        .io
+        .space
+        .set_level(SpaceLevel::Low);
+    let alone = Replicas::from([(id, cluster.open_on(id, GROUP).await)]);
+    until_equal(&alone).await;
+    assert!(answers(&alone[&id]).await == before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_segment_that_compresses_to_other_bytes_is_kept_in_quarantine() {
+    let cluster = TestCluster::start(3, GroupsConfig::default()).await;
+    let replicas = cluster.open_group(GROUP).await;
+    write(&replicas, 12).await;
+    let (id, away) = follower(&replicas);
+    until("it has the first segment", || away.commit_offset() == 12).await;
+    until("it has synced", || away.journal().synced_offset() == 12).await;
+    cluster.cut_off(id);
+    assert_eq!(adopt(&replicas).await, 1);
+
+    let mut manifest = (*leader(&replicas).journal().manifest()).clone();
+    let other = FileRef::of(b"what another version of zstd writes");
+    let plain = std::mem::replace(&mut manifest.rows[0].segment, other);
+    let files = vec![(other.hash, plain)];
+    let catalog = Catalog::of(manifest, Expansions { files });
+    let installed = away.journal().install_catalog(catalog).await;
+    installed.expect("writable");
+    until("the quarantine has the segment", || {
+        let kept = std::fs::read_dir(cluster.path_of(id).join("quarantine"));
+        let mut kept = kept.into_iter().flatten().flatten();
+        kept.any(|file| std::fs::read(file.path()).is_ok_and(|bytes| FileRef::of(&bytes) == plain))
+    })
+    .await;
 }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -16,7 +17,7 @@ use parking_lot::Mutex;
 
 use super::file::invalid;
 use super::{FileHash, FileRef, Row};
-use crate::disk::Cooling;
+use crate::disk::{Cooling, Disk, read_file};
 use crate::journal::time_index::{Block, TimeBlock};
 use crate::journal::{AbortedRange, Journal};
 
@@ -44,6 +45,22 @@ impl FileIndex {
             return Err(invalid("the index is that of another file"));
         }
         Ok(index)
+    }
+
+    /// The index of `plain`, if `dir` has both of its files. The manifest no longer names the index of a file that was compressed,
+    /// so this looks at all with the same first offset. Blocks.
+    pub fn of_replaced(disk: &dyn Disk, dir: &Path, plain: &Row) -> io::Result<Option<Self>> {
+        if !disk.exists(&dir.join(plain.segment_name()))? {
+            return Ok(None);
+        }
+        let (names, prefix) = (disk.list(dir)?, format!("{:020}-", plain.from));
+        let read = |name: &String| {
+            let bytes = read_file(disk, &dir.join(name)).ok()?;
+            envelope::decode_checked::<Self>(bytes.into()).ok()
+        };
+        let is_candidate = |name: &&String| name.starts_with(&prefix) && name.ends_with(".idx");
+        let mut indexes = names.iter().filter(is_candidate).filter_map(read);
+        Ok(indexes.find(|index| index.segment == plain.segment.hash))
     }
 
     /// The blocks from the one at `first` on.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use super::group::{AT_START, FETCH};
 use super::{Checker, Failed, Fix, Item, Verdict};
 use crate::disk::{ClusterMark, OpenMode, ignore_media_error};
+use crate::journal::history::index::FileIndex;
 use crate::journal::history::{
     Catalog, DIR_NAME, FileRef, FoundCopy, ManifestCopies, Row, is_manifest_file, newest_copy,
 };
@@ -45,8 +46,13 @@ impl Checker<'_> {
         self.push(item(group, &dir, Verdict::Ok, summary(manifest)));
         self.manifest_copies(group, &copies, manifest);
         for row in &manifest.rows {
-            let is_in_journal = manifest.is_adopted(row) && has_segment(row);
-            self.row(group, &dir, row, is_in_journal);
+            let plain = manifest.plain_row(row);
+            let find = |plain| FileIndex::of_replaced(self.disk, &dir, &plain).ok()?;
+            let source = match row.generation.is_none() && has_segment(row) {
+                true => Some("the segment"),
+                false => plain.and_then(find).map(|_| "the plain file"),
+            };
+            self.row(group, &dir, row, source);
         }
         self.unnamed_files(group, &dir, &names, manifest);
         Ok(())
@@ -66,7 +72,8 @@ impl Checker<'_> {
         }
     }
 
-    fn row(&mut self, group: u64, dir: &Path, row: &Row, is_in_journal: bool) {
+    /// `source` names what the node can make the row's files from.
+    fn row(&mut self, group: u64, dir: &Path, row: &Row, source: Option<&str>) {
         let (from_offset, to_offset) = (row.from, row.to);
         for (name, file) in row.files() {
             let path = dir.join(name);
@@ -77,8 +84,8 @@ impl Checker<'_> {
                     format!("can't be read: {error}")
                 }
                 Err(_) if row.is_uploaded() => continue,
-                Err(_) if is_in_journal => {
-                    let found = "missing; the next start makes it from the segment";
+                Err(_) if let Some(source) = source => {
+                    let found = format!("missing; the next start makes it from {source}");
                     self.push(item(group, &path, Verdict::Note, found));
                     continue;
                 }

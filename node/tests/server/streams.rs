@@ -93,7 +93,8 @@ async fn the_server_has_every_method_of_the_contract() {
             let request = HealthCheckRequest {
                 service: format!("{}.{}", file.package(), service.name()),
             };
-            health.check(request).await.expect(service.name());
+            let status = health.check(request).await;
+            assert!(status.is_ok(), "{}: {status:?}", service.name());
             for method in &service.method {
                 let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
                 let code = call(&channel, &path).await;

@@ -31,7 +31,7 @@ var (
 	baseline   = flag.String("baseline", "", "another Imprint `binary` to compare it with")
 	kafka      = flag.String("kafka", "", "`'BROKERS PIDS DATA_DIR'` of a running Kafka to compare it with")
 	workDir    = flag.String("dir", "", "the `directory` for the data and logs of Imprint's nodes")
-	sourceDir  = flag.String("source", "", "the `directory` cluster-tests of a checkout, for Java's client")
+	sourceDir  = flag.String("source", "", "the path of the cluster-tests `directory`, which java-defaults needs")
 	basePort   = flag.Int("port", 31500, "the nodes use ports from 10 to 63 above this")
 )
 

@@ -128,15 +128,14 @@ async fn flipped_bits_on_one_replica_are_never_served_and_mended() {
         nothing_wrong_is_served(&cluster, &ledger, Some(victim)).await;
         bring_back(&mut cluster, other).await;
     }
+    // The scrub may have passed these segments, so only a read finds their damage, and a read stops at the first.
+    eventually("the node names each damaged segment", async || {
+        nothing_wrong_is_served(&cluster, &ledger, Some(victim)).await;
+        let said = cluster.log_since(victim, mark);
+        before.iter().all(|segment| said.contains(&segment.name))
+    })
+    .await;
     mended(&cluster, &topic, &ledger).await;
-    let said = cluster.log_since(victim, mark);
-    for segment in before {
-        assert!(
-            said.contains(&segment.name),
-            "{} is not named:\n{said}",
-            segment.name
-        );
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

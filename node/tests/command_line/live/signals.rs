@@ -72,6 +72,8 @@ fn commands_exit_quietly_when_their_output_is_closed() {
     let live = Live::start(1);
     live.ok("topic create t");
     live.pipe("produce t", "a\n");
+    // A consumer may notice its closed output before it has created the group.
+    live.ok("group seek g t --to 0 -y");
     for line in [
         "--help",
         "version",

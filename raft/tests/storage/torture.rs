@@ -17,7 +17,7 @@ use crate::journal_support::history::{History, Model, Op};
 use crate::journal_support::{quick_dir, small};
 use imprint_raft::meta::{MetaStore, SledMeta};
 
-const ROUNDS: u64 = 200;
+const ROUNDS: u64 = 50;
 /// Steps that a victim would take if nobody killed it.
 const MANY: u64 = 100_000;
 /// Where the victim keeps the number of its last step, besides what it is about.

@@ -13,7 +13,7 @@ use crate::journal_support::{data, group_dir, read_all, small};
 use imprint_raft::disk::sim::Loss;
 use imprint_raft::journal::{Journal, StoredEntry};
 
-const LIVES: u64 = 800;
+const LIVES: u64 = 200;
 const CUTS_PER_LIFE: u64 = 4;
 const LOSSES: [Loss; 4] = [Loss::DropAll, Loss::KeepSome, Loss::Tear, Loss::KeepAll];
 

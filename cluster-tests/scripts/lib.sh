@@ -4,7 +4,8 @@
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 TARGET=${CARGO_TARGET_DIR:-$ROOT/target}
 WORK=$TARGET/scripts
-OPTIMISED=$WORK/optimised
+# Cargo's flags for the build that the tests and the simulator share.
+OPTIMISED=(--config "$ROOT/cluster-tests/sim.toml")
 # Tools and builds that outlive a clone.
 CACHE=${BUILD_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/imprint}
 IMAGE=imprint:dev
@@ -61,14 +62,6 @@ release_binary() {
 
 # build_binaries FLAG...: the whole workspace and an example select the tests' features, so that this shares their dependencies.
 build_binaries() { cargo build --locked --workspace --example produce "$@"; }
-
-# Builds `imprint` and `sim` with optimisation and debug assertions. The links outlast cargo's next build of the same names.
-build_optimised() {
-  build_binaries --bin imprint --bin sim --config cluster-tests/sim.toml
-  mkdir -p "$OPTIMISED"
-  ln -f "$TARGET"/debug/{imprint,sim} "$OPTIMISED"
-  export CLUSTER_TESTS_BIN=${CLUSTER_TESTS_BIN:-$OPTIMISED/imprint} CLUSTER_TESTS_SIM=$OPTIMISED/sim
-}
 
 # copy_from_image PATH: the binary of $IMAGE.
 copy_from_image() { rm -f "$1" && docker run --rm --entrypoint cat "$IMAGE" /usr/local/bin/imprint >"$1" && chmod +x "$1"; }

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs every test that needs only Rust and a C compiler; the others are counted as skipped. Uses cargo-nextest if it is installed.
 #
-# usage: test.sh [quick]      quick leaves out clusters of processes and the simulator, and the optimised build that they run
+# usage: test.sh [quick]      quick leaves out clusters of processes and the simulator, and does not optimise
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
@@ -9,10 +9,11 @@ source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 cd "$ROOT"
 use_pinned_toolchain
 
-(($#)) || build_optimised
+flags=(--locked --workspace)
+(($#)) || flags+=("${OPTIMISED[@]}")
 if ! cargo nextest --version >/dev/null 2>&1; then
-  exec cargo test --locked --workspace --no-fail-fast ${1:+--exclude imprint-cluster-tests}
+  exec cargo test "${flags[@]}" --no-fail-fast ${1:+--exclude imprint-cluster-tests}
 fi
-cargo nextest run --locked --workspace ${1:+-E 'not package(imprint-cluster-tests)'}
+cargo nextest run "${flags[@]}" ${1:+-E 'not package(imprint-cluster-tests)'}
 # nextest does not run doc tests.
-cargo test --locked --workspace --doc
+cargo test "${flags[@]}" --doc

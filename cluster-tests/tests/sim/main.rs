@@ -4,10 +4,8 @@ mod deliveries;
 
 use std::process::{Command, Output};
 
-/// Runs the simulator that `CLUSTER_TESTS_SIM` names, or else the unoptimised one of this build.
 fn sim(args: &[&str]) -> Output {
-    let named = std::env::var_os("CLUSTER_TESTS_SIM");
-    Command::new(named.unwrap_or(env!("CARGO_BIN_EXE_sim").into()))
+    Command::new(env!("CARGO_BIN_EXE_sim"))
         .args(args)
         .output()
         .expect("the simulator is built")

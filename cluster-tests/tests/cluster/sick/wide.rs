@@ -65,7 +65,7 @@ async fn starve(cluster: &Cluster, time: Duration) {
 #[ignore = "long; needs an open-file limit of 6,000"]
 async fn long_5000_partitions_under_load_keep_their_leaders_and_settle_after_starvation() {
     let cluster = start().await;
-    cluster.imprint_ok(&["topic", "create", TOPIC, "-p", "5000"]);
+    cluster.imprint_ok(&["topic", "create", TOPIC, "-p", "5000", "--timeout", "60s"]);
     let client = cluster.client();
     let producer = client.producer(TOPIC, ProducerOptions::default()).await;
     let (stored, mut writer) = (Arc::<AtomicU64>::default(), JoinSet::new());

@@ -140,11 +140,18 @@ async fn fill(cluster: &Cluster, partitions: u64) {
         cluster,
         &format!("topic alter {topic} --set local_retention_ms=0"),
     );
-    eventually("the topic is only in the bucket", async || {
-        let described = client.admin().describe_partitions(topic).await;
-        described.is_ok_and(|all| all.iter().all(|one| one.bytes == 0))
-    })
-    .await;
+    // A slow machine needs over a minute for all of it.
+    let mut local = u64::MAX;
+    while local > 0 {
+        eventually("more of the topic is only in the bucket", async || {
+            let described = client.admin().describe_partitions(topic).await;
+            let now = described.map_or(local, |all| all.iter().map(|one| one.bytes).sum());
+            let before = local;
+            local = local.min(now);
+            local < before
+        })
+        .await;
+    }
 }
 
 /// Starts the node, and stops it again. Returns each reader's MB/s, the bytes fetched per byte delivered, and the most MiB in the cache.

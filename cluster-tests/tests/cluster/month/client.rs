@@ -70,9 +70,38 @@ impl Consumer {
     }
 }
 
+struct Connection {
+    address: String,
+    socket: BufReader<TcpStream>,
+    used: Instant,
+}
+
+impl Connection {
+    /// The default of `connections.max.idle.ms` in Kafka's clients. A node closes a connection a minute later.
+    const MAX_IDLE: Duration = Duration::from_secs(540);
+
+    async fn open(address: String) -> Self {
+        let socket = TcpStream::connect(&address).await.unwrap();
+        socket.set_nodelay(true).unwrap();
+        Self {
+            address,
+            socket: BufReader::new(socket),
+            used: Instant::now(),
+        }
+    }
+
+    async fn socket(&mut self) -> &mut BufReader<TcpStream> {
+        if self.used.elapsed() > Self::MAX_IDLE {
+            *self = Self::open(self.address.clone()).await;
+        }
+        self.used = Instant::now();
+        &mut self.socket
+    }
+}
+
 /// One connection to each node. Every method panics on an error that Kafka's clients would pass to the application.
 pub struct Client {
-    nodes: Vec<BufReader<TcpStream>>,
+    nodes: Vec<Connection>,
     /// An index into `nodes`.
     routes: HashMap<Role, usize>,
 }
@@ -81,11 +110,7 @@ impl Client {
     pub async fn connect(cluster: &Cluster) -> Self {
         let mut nodes = Vec::new();
         for node in 1..=3 {
-            let socket = TcpStream::connect(cluster.kafka_address(node))
-                .await
-                .unwrap();
-            socket.set_nodelay(true).unwrap();
-            nodes.push(BufReader::new(socket));
+            nodes.push(Connection::open(cluster.kafka_address(node)).await);
         }
         Self {
             nodes,
@@ -109,7 +134,7 @@ impl Client {
         request.encode(&mut frame, version).unwrap();
         let size = frame.len() as u32 - 4;
         (&mut frame[..4]).put_u32(size);
-        let socket = &mut self.nodes[node];
+        let socket = self.nodes[node].socket().await;
         socket.write_all(&frame).await.unwrap();
         frame.resize(socket.read_u32().await.unwrap() as usize, 0);
         socket.read_exact(&mut frame).await.unwrap();

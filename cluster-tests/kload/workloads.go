@@ -29,6 +29,7 @@ var workloads = map[string]workload{
 	"steady-1000": steady(1000, 500),
 	"curve":       curve,
 
+	"light-12":      steady(12, 300),
 	"light-100":     steady(100, 1000),
 	"closed-events": closedEvents,
 	"used-replicas": usedReplicas,

@@ -16,8 +16,7 @@
 //! | no leader heard since it opened, and it may not campaign | any | asks the members for the group's state |
 //! | asked for the group's state | leader | wakes and sends a heartbeat |
 //!
-//! A node that leads many Raft groups that are awake ([`super::leadership::Crowd`]) puts them to sleep sooner, and does not wait for
-//! followers on dead nodes.
+//! A crowded node ([`Crowd`]) puts its Raft groups to sleep sooner, and does not wait for followers on dead nodes.
 //!
 //! A replica may be closed or lost just after it agreed to sleep. Its successor campaigns or, if it may not, asks;
 //! either wakes the leader.
@@ -36,14 +35,12 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::codec::{LogIdWire, QuiesceItem, QuiesceMessage, QuiesceReply, VoteWire};
 use super::group::Group;
 use super::groups::Groups;
-use super::leadership::{HeartbeatSchedule, SickChecks};
+use super::leadership::{Crowd, HeartbeatSchedule, SickChecks};
 use super::peer_query::ask_group_states;
 use crate::rpc::{CallOptions, Class, PeerEvent, PeerTable, RpcError, RpcPeer, methods};
 
 /// The interval of the periodic sweep, which quiesces idle groups among other upkeep.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
-/// The idle time before sleep on a crowded node.
-const QUIESCE_AFTER_WITH_MANY_LEADERS: Duration = Duration::from_millis(300);
 /// How often changed synced offsets and commit positions are flushed to the state log.
 const CHECKPOINT_FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 /// The most Raft groups that one sweep quiesces.
@@ -178,10 +175,7 @@ impl Groups {
     async fn quiesce_idle_groups(&self) {
         let (awake, crowded) = (self.awake(), self.crowd.is_crowded());
         let after = match crowded {
-            true => self
-                .config
-                .quiesce_after
-                .min(QUIESCE_AFTER_WITH_MANY_LEADERS),
+            true => self.config.quiesce_after.min(Crowd::IDLE_AFTER),
             false => self.config.quiesce_after,
         };
         let idle: Vec<(Arc<Group>, QuiesceItem)> = awake

@@ -43,6 +43,7 @@ const WITH_KAFKA: &[Row] = &[
 ];
 
 const CPU: &[Row] = &[
+    ("light-12", "server µs/record"),
     ("light-100", "server µs/record"),
     ("large", "write: server µs/record"),
     ("large", "read: server µs/record"),

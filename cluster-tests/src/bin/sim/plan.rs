@@ -484,9 +484,11 @@ impl Plan {
             .collect()
     }
 
-    /// In a third of the seeds, a node is crowded as soon as it leads a Raft group that is awake.
+    /// In a third of the seeds, a node is crowded as soon as it leads a Raft group that is awake. In a sixth, one busy partition
+    /// crowds it, so that this begins and ends during the faults.
     pub fn choose_crowding(&mut self, rng: &Rng) {
-        self.max_awake_leaders = rng.one_in(3).then_some(0);
+        let always = rng.one_in(3).then_some(0);
+        self.max_awake_leaders = always.or_else(|| rng.one_in(4).then_some(15));
     }
 
     /// Half of the topics compress nothing or everything, native batches included.

@@ -17,6 +17,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use super::Metrics;
+use super::sick::is_fit;
 use crate::consensus::types::{TypeConfig, Vote};
 use crate::consensus::{Group, Groups};
 
@@ -151,7 +152,7 @@ impl Group {
     }
 
     /// The follower whose appends may linger: the last to campaign, so that its shorter log delays no failover. `None` unless
-    /// all voters are reachable and one can be spared.
+    /// all followers that vote are fit and one can be spared.
     pub(crate) fn standby(&self) -> Option<u64> {
         self.with_metrics(|m| {
             let [voters] = &m.membership_config.membership().get_joint_config()[..] else {
@@ -159,7 +160,7 @@ impl Group {
             };
             let mut followers = voters.iter().copied().filter(|id| *id != self.replica);
             let count = followers.clone().count();
-            if count < 2 || !followers.clone().all(|id| self.is_reachable(m, id)) {
+            if count < 2 || !followers.clone().all(|id| is_fit(m, &self.peers, id)) {
                 return None;
             }
             followers.nth_back(self.rotation(count))

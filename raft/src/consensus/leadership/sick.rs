@@ -85,11 +85,14 @@ fn has_replaceable_leader(group: &Group) -> bool {
     group.with_metrics(|m| should_replace_leader(m, &group.peers))
 }
 
+/// Whether a replica's node is alive and not sick.
+pub(super) fn is_fit(metrics: &Metrics, peers: &PeerTable, replica: u64) -> bool {
+    let node = metrics.membership_config.membership().get_node(&replica);
+    node.is_some_and(|node| peers.sickness(NodeId(node.node_id)).is_none())
+}
+
 /// Whether the leader is sick, and the voters that are fit are a quorum.
 pub(super) fn should_replace_leader(metrics: &Metrics, peers: &PeerTable) -> bool {
-    let is_fit = |replica| {
-        let node = metrics.membership_config.membership().get_node(&replica);
-        node.is_some_and(|node| peers.sickness(NodeId(node.node_id)).is_none())
-    };
+    let is_fit = |replica| is_fit(metrics, peers, replica);
     metrics.current_leader.is_some_and(|leader| !is_fit(leader)) && is_quorum(metrics, is_fit)
 }

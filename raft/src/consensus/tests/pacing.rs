@@ -65,6 +65,12 @@ async fn the_standby_gets_entries_together_and_at_once_when_it_is_needed() {
     sleep(ms(120)).await;
     assert_eq!(replicas[&standby].commit_offset(), 250);
 
+    for (is_slow, expected) in [(true, None), (false, group.standby())] {
+        cluster.nodes[&other].peers.set_slow_disk(is_slow);
+        sleep(ms(1000)).await;
+        assert_eq!(group.standby(), expected);
+    }
+
     // Before any ping or append has timed out.
     write_many(group, 50).await;
     links.cut(1, &[other], Fault::Freeze);
@@ -110,6 +116,46 @@ async fn a_crowded_node_sends_one_heartbeat_for_all_and_is_still_replaced() {
     stay_awake(&all, 40).await;
     write(&leader(&all[0])).await;
     assert!(all[1..].iter().all(|replicas| replicas[&2].epoch() == 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_few_partitions_in_steady_use_crowd_a_node_and_a_burst_does_not() {
+    let cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;
+    let all = join_all((1..=3).map(|id| cluster.open_group(id))).await;
+    let requests = || appends_to(&cluster, 2) + appends_to(&cluster, 3);
+    // The pauses keep each replication stream from counting as busy.
+    let requests_per_write = async |used: &[Replicas], rounds: usize| {
+        let before = requests();
+        for _ in 0..rounds {
+            for _ in 0..3 {
+                join_all(used.iter().map(|replicas| write(&replicas[&1]))).await;
+                sleep(ms(10)).await;
+            }
+            sleep(ms(120)).await;
+        }
+        (requests() - before) as f64 / (3 * rounds * used.len()) as f64
+    };
+    sleep(ms(1000)).await;
+
+    // Each follower gets an append and a commit notice.
+    let two_partitions = requests_per_write(&all[..2], 20).await;
+    assert!(two_partitions >= 4.0, "{two_partitions}");
+    let burst = requests_per_write(&all, 4).await;
+    assert!(burst >= 4.0, "{burst}");
+
+    requests_per_write(&all, 4).await;
+    let steady = requests_per_write(&all, 20).await;
+    assert!(steady <= 2.0, "{steady}");
+    for replicas in &all {
+        let end = replicas[&1].commit_offset();
+        assert!(replicas.values().all(|group| group.commit_offset() == end));
+    }
+
+    requests_per_write(&all[..2], 5).await;
+    let two_again = requests_per_write(&all[..2], 20).await;
+    assert!(two_again >= 4.0, "{two_again}");
+    let mut groups = all.iter().flat_map(Replicas::values);
+    assert!(groups.all(|group| group.epoch() == 1));
 }
 
 /// Node 1 is crowded, and has written to Raft group 5.

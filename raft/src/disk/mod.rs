@@ -33,7 +33,7 @@ use bytes::Bytes;
 pub use cluster_mark::ClusterMark;
 pub use offload::{InlineOffload, Offload, RealOffload, offloaded};
 pub(crate) use read_ahead::{
-    ReadAheadBuffer, SCAN_CHUNK_BYTES, ignore_media_error, is_media_error, scan_len,
+    ReadAheadBuffer, SCAN_CHUNK_BYTES, ignore_media_error, is_damage, is_media_error, scan_len,
 };
 pub use real::RealDisk;
 pub use sim::SimDisk;

@@ -159,6 +159,11 @@ pub(crate) fn is_media_error(error: &io::Error) -> bool {
     by_number || by_kind
 }
 
+/// Whether an error means that a file is corrupt or cannot be read from its device.
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData || is_media_error(error)
+}
+
 /// Turns an error for which [`is_media_error`] is true into `Ok(None)`.
 pub(crate) fn ignore_media_error<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {

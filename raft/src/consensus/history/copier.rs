@@ -15,7 +15,7 @@ use super::directory::{ChangeFailure, Directory};
 use super::download::download;
 use super::rebuild::rebuild;
 use crate::consensus::Group;
-use crate::disk::{OpenMode, SpaceLevel, is_media_error, is_no_space, read_in_chunks};
+use crate::disk::{OpenMode, SpaceLevel, is_damage, is_no_space, read_in_chunks};
 use crate::journal::history::{Catalog, FileHash, Pending, Row};
 use crate::journal::quarantine::QuarantineReason;
 
@@ -292,7 +292,7 @@ impl Pass<'_> {
         match self.directory.run(build).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             // Reading the whole file again would give the same result.
-            Err(error) if error.kind() == io::ErrorKind::InvalidData || is_media_error(&error) => {
+            Err(error) if is_damage(&error) => {
                 let (group, from) = (self.history.group, row.from);
                 tracing::warn!(group, from, %error, "a compressed history file can't be made from the plain one");
                 self.contradicted.insert(row.segment.hash);

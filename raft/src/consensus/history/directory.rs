@@ -12,7 +12,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::HistoryStatus;
-use crate::disk::{Disk, DiskFile, OpenMode, is_media_error, offloaded, remove_if_there};
+use crate::disk::{
+    Disk, DiskFile, OpenMode, is_damage, is_media_error, offloaded, remove_if_there,
+};
 use crate::journal::history::{Built, FileHash, FileRef, Manifest, Row, is_manifest_file};
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::{Journal, LogPos, Pace};
@@ -532,8 +534,7 @@ impl Directory {
     pub(super) fn build_from_segment(&self, offsets: Range<u64>) -> io::Result<(Built, PathBuf)> {
         let base = offsets.start;
         let built = self.journal.build_from_segment(offsets);
-        let is_bad = |e: &io::Error| e.kind() == io::ErrorKind::InvalidData || is_media_error(e);
-        if built.as_ref().is_err_and(is_bad) && !self.journal.is_damaged() {
+        if built.as_ref().is_err_and(is_damage) && !self.journal.is_damaged() {
             // A segment that is not sealed, or gone, can't be checked. The caller has the first error.
             let _ = self.journal.check_segment(base, &mut |_| true);
         }

@@ -10,7 +10,7 @@ use imprint_proto::envelope;
 
 use super::copier::quarantine_segment;
 use super::{Directory, FileWriter, Scratch};
-use crate::disk::OpenMode;
+use crate::disk::{OpenMode, is_media_error};
 use crate::journal::history::Row;
 use crate::journal::history::index::FileIndex;
 use crate::journal::scan::reader::SegmentReader;
@@ -30,13 +30,18 @@ pub(super) fn rebuild(
     }
     let (built, segment) = directory.build_from_segment(plain.offsets())?;
     let index = envelope::decode_checked(built.index).map_err(io::Error::other)?;
-    match compress(directory, row, &segment, &index, scratch) {
+    let compressed = match compress(directory, row, &segment, &index, scratch) {
         // If an operator gives up the file, the journal deletes this intact segment.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             quarantine_segment(directory, &segment).and(Err(error))
         }
         compressed => compressed,
-    }
+    };
+    // The segment was just read whole. A failed write of the output or the quarantine must not pass for damage to it.
+    compressed.map_err(|error| match is_media_error(&error) {
+        true => io::Error::other(error),
+        false => error,
+    })
 }
 
 fn compress(

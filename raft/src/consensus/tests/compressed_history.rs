@@ -290,6 +290,11 @@ async fn a_survivor_that_is_low_on_space_keeps_the_plain_file_and_compresses_it(
         assert_eq!(survivor.missing_history().expect("readable").len(), 2);
         std::fs::write(path, bytes).expect("a new file");
     }
+    // An error that says nothing about an index's content, here that of a link to itself, does not make it missing.
+    let unreadable = path(&last, format!("{:020}-0.idx", 0));
+    std::os::unix::fs::symlink(&unreadable, &unreadable).expect("a new link");
+    assert!(survivor.missing_history().is_err());
+    std::fs::remove_file(unreadable).expect("it exists");
     assert_eq!(survivor.missing_history().expect("readable"), []);
     let node = ReplicaNode {
         node_id: id,

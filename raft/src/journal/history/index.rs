@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use super::file::invalid;
 use super::{FileHash, FileRef, Row};
-use crate::disk::{Cooling, Disk, read_file};
+use crate::disk::{Cooling, Disk, ignore_media_error, read_file};
 use crate::journal::time_index::{Block, TimeBlock};
 use crate::journal::{AbortedRange, Journal};
 
@@ -54,13 +54,16 @@ impl FileIndex {
             return Ok(None);
         }
         let (names, prefix) = (disk.list(dir)?, format!("{:020}-", plain.from));
-        let read = |name: &String| {
-            let bytes = read_file(disk, &dir.join(name)).ok()?;
-            envelope::decode_checked::<Self>(bytes.into()).ok()
-        };
         let is_candidate = |name: &&String| name.starts_with(&prefix) && name.ends_with(".idx");
-        let mut indexes = names.iter().filter(is_candidate).filter_map(read);
-        Ok(indexes.find(|index| index.segment == plain.segment.hash))
+        for name in names.iter().filter(is_candidate) {
+            if let Some(bytes) = ignore_media_error(read_file(disk, &dir.join(name)))?
+                && let Ok(index) = envelope::decode_checked::<Self>(bytes.into())
+                && index.segment == plain.segment.hash
+            {
+                return Ok(Some(index));
+            }
+        }
+        Ok(None)
     }
 
     /// The blocks from the one at `first` on.

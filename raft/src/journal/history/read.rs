@@ -17,7 +17,7 @@ use super::blocks::{BLOCK_HEADER_LEN, MAX_SHARED_BYTES, Selection, StoredBlock};
 use super::file::{BatchStart, invalid, read_range};
 use super::index::FileIndex;
 use super::{Catalog, FileHash, RemoteBytes, RemoteFiles, Row};
-use crate::disk::{OpenMode, is_media_error, offloaded};
+use crate::disk::{OpenMode, is_damage, offloaded};
 use crate::journal::segment::INDEX_STEP;
 use crate::journal::time_index::{Block, TimeSearch, UNKNOWN};
 use crate::journal::{
@@ -534,7 +534,7 @@ impl<'a> RowFile<'a> {
             return Err(error.into());
         }
         let is_missing = error.kind() == io::ErrorKind::NotFound;
-        let is_damage = error.kind() == io::ErrorKind::InvalidData || is_media_error(&error);
+        let is_damage = is_damage(&error);
         if is_damage {
             copies.report_damage(file);
         }

@@ -98,7 +98,7 @@ pub(in crate::cli) fn replica_lag(
 }
 
 /// The highest commit offset of any replica: a new leader may not know it yet.
-fn high_watermark(partition: &v1::PartitionDescription) -> u64 {
+pub(in crate::cli) fn high_watermark(partition: &v1::PartitionDescription) -> u64 {
     let commits = partition
         .replicas
         .iter()

@@ -1,7 +1,8 @@
 //! `imprint topic describe`.
 
 use super::{options, topic_value};
-use crate::cli::cluster::ready::replica_lag;
+use crate::cli::args::Format;
+use crate::cli::cluster::ready::{high_watermark, replica_lag};
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::history;
@@ -12,7 +13,15 @@ use crate::retention::format;
 use imprint_client::v1;
 use imprint_raft::journal::history::MIN_SAVING_PERCENT;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::iter::repeat;
+use std::time::Duration;
+
+/// Under load, a leader delays requests to a follower by up to 100 ms. A replica that needs longer than this is lagging.
+const CATCH_UP_TIME: Duration = Duration::from_millis(300);
+
+/// Pairs of a partition's id and a node.
+type Replicas = BTreeSet<(u64, u64)>;
 
 /// Describes one topic.
 pub(super) async fn run(context: &Context, name: &str) -> Result<(), CliError> {
@@ -27,9 +36,32 @@ pub(super) async fn run(context: &Context, name: &str) -> Result<(), CliError> {
     let saving = Saving::of(&partitions, compression);
     value["compression"] =
         json!({ "saved_bytes": saving.saved_bytes, "estimated_saving_percent": saving.percent });
+    let mut lagging = behind(&partitions, &partitions);
+    if context.format == Format::Table && !lagging.is_empty() {
+        tokio::time::sleep(CATCH_UP_TIME).await;
+        if let Ok(later) = admin.describe_partitions(name).await {
+            lagging = &lagging & &behind(&later, &partitions);
+        }
+    }
     output::document(context.format, &value, || {
-        described(&topic, &partitions, &saving)
+        described(&topic, &partitions, &saving, &lagging)
     })
+}
+
+/// The reachable replicas of `partitions` that lack messages which were committed in `earlier`.
+fn behind(
+    partitions: &[v1::PartitionDescription],
+    earlier: &[v1::PartitionDescription],
+) -> Replicas {
+    let mut behind = Replicas::new();
+    for (partition, earlier) in partitions.iter().zip(earlier) {
+        for replica in &partition.replicas {
+            if replica.reachable && replica.commit_offset < high_watermark(earlier) {
+                behind.insert((partition.partition_id, replica.node_id));
+            }
+        }
+    }
+    behind
 }
 
 /// What compressing a topic's history has saved, and would save.
@@ -92,6 +124,7 @@ fn described(
     topic: &v1::Topic,
     partitions: &[v1::PartitionDescription],
     saving: &Saving,
+    lagging: &Replicas,
 ) -> String {
     let head = format!(
         "topic        {}\nid           {}\nreplication  {}\n",
@@ -102,7 +135,7 @@ fn described(
         head + &saving.line(topic),
         settings,
         partition_table(partitions) + &tier_section(topic, partitions),
-        replica_table(partitions),
+        replica_table(partitions, lagging),
     ]
     .join("\n")
 }
@@ -164,7 +197,7 @@ fn next_deletion(next: &v1::NextDeletion) -> String {
     }
 }
 
-fn replica_table(partitions: &[v1::PartitionDescription]) -> String {
+fn replica_table(partitions: &[v1::PartitionDescription], lagging: &Replicas) -> String {
     let rows = partitions
         .iter()
         .flat_map(|partition| repeat(partition).zip(&partition.replicas));
@@ -188,7 +221,7 @@ fn replica_table(partitions: &[v1::PartitionDescription]) -> String {
         "SEGMENTS" => or_dash(one.reachable.then_some(one.segments)),
         "EPOCH" => partition.leader_epoch,
         "LAG" => or_dash(replica_lag(partition, one)),
-        "STATE" => state(one, replica_lag(partition, one)),
+        "STATE" => state(one, lagging.contains(&(partition.partition_id, one.node_id))),
     };
     replicas + &histories
 }
@@ -200,14 +233,14 @@ fn leader(partition: &v1::PartitionDescription) -> String {
     }
 }
 
-fn state(replica: &v1::ReplicaDescription, lag: Option<u64>) -> String {
+fn state(replica: &v1::ReplicaDescription, is_lagging: bool) -> String {
     match (replica.reachable, replica.error.as_str()) {
         (true, "") if !replica.damaged.is_empty() => {
             let ranges = replica.damaged.iter();
             let ranges = ranges.map(|range| format!("{}..{}", range.from_offset, range.to_offset));
             format!("damaged: offsets {}", output::joined(ranges, ", "))
         }
-        (true, "") if lag != Some(0) => "lagging".to_owned(),
+        (true, "") if is_lagging => "lagging".to_owned(),
         (true, "") => "ok".to_owned(),
         (false, "") => "unreachable".to_owned(),
         (_, error) => error.to_owned(),
@@ -269,4 +302,30 @@ fn replica_value(partition: &v1::PartitionDescription, replica: &v1::ReplicaDesc
         "damaged": replica.damaged.iter().map(damaged_value).collect::<Value>(),
         "history": replica.history.as_ref().map(history::value),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn committed(offsets: [u64; 3]) -> [v1::PartitionDescription; 1] {
+        let replica = |(node_id, commit_offset)| v1::ReplicaDescription {
+            node_id,
+            commit_offset,
+            reachable: true,
+            ..Default::default()
+        };
+        [v1::PartitionDescription {
+            partition_id: 7,
+            replicas: (1..).zip(offsets).map(replica).collect(),
+            ..Default::default()
+        }]
+    }
+
+    #[test]
+    fn a_replica_that_keeps_up_with_new_writes_is_not_behind() {
+        let (first, later) = (committed([10, 9, 2]), committed([20, 19, 9]));
+        assert_eq!(behind(&first, &first), [(7, 2), (7, 3)].into());
+        assert_eq!(behind(&later, &first), [(7, 3)].into());
+    }
 }

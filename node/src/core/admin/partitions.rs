@@ -39,7 +39,7 @@ impl Admin {
         Ok(v1::AddPartitionsResponse {
             topic: Some(to_wire(&topic)),
             previous_total,
-            warnings: Vec::from_iter(replica_memory_warning(&self.node)),
+            warnings: Vec::from_iter(replica_memory_warning(&self.node, &topic, context)),
         })
     }
 

@@ -43,7 +43,7 @@ impl Admin {
         Ok(v1::CreateTopicResponse {
             topic: Some(to_wire(&topic)),
             warnings: Vec::from_iter(crate::core::health::capacity::replica_memory_warning(
-                &self.node,
+                &self.node, &topic, context,
             )),
         })
     }

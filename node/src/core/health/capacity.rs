@@ -5,13 +5,17 @@
 
 use super::Health;
 use crate::{
-    access::users::{MAX_ACLS, MAX_TOKENS, MAX_USERS},
+    access::{
+        Resource, Right,
+        users::{MAX_ACLS, MAX_TOKENS, MAX_USERS},
+    },
     config::{keys, memory_for_replicas},
     consumer_groups::pending::MAX_PENDING_BYTES,
-    controller::{GROUPS_TOPIC, QUEUES_TOPIC, SCHEMAS_TOPIC, TRANSACTIONS_TOPIC},
+    controller::{GROUPS_TOPIC, QUEUES_TOPIC, SCHEMAS_TOPIC, TRANSACTIONS_TOPIC, TopicRecord},
     core::{local::LocalNode, routing::lookup::partitions_of},
     metrics::StreamKind,
     queues::QueuesState,
+    request_context::CallContext,
     schemas::{MAX_STATE_BYTES, SchemasState},
     transactions::TransactionsState,
 };
@@ -58,13 +62,15 @@ impl Capacity {
     }
 }
 
-/// What the replicas that are placed on this node will take once they are in use.
-fn replica_memory(node: &LocalNode) -> Option<Capacity> {
+/// What the replicas that are placed on this node will take once they are in use. `changed` replaces the topic of its name.
+fn replica_memory(node: &LocalNode, changed: Option<&TopicRecord>) -> Option<Capacity> {
     let (limit, state) = (memory_for_replicas(&node.settings)?, node.controller());
-    let replicas = state
+    let own = state
         .partitions()
-        .flat_map(|(_, partition)| &partition.replicas);
-    let own = replicas
+        .filter(|(topic, _)| changed.is_none_or(|changed| changed.name != topic.name))
+        .map(|(_, partition)| partition)
+        .chain(changed.into_iter().flat_map(|topic| &topic.partitions))
+        .flat_map(|partition| &partition.replicas)
         .filter(|replica| replica.node_id == node.node_id().0)
         .count() as u64;
     fullest(
@@ -74,8 +80,17 @@ fn replica_memory(node: &LocalNode) -> Option<Capacity> {
     )
 }
 
-pub(crate) fn replica_memory_warning(node: &LocalNode) -> Option<String> {
-    replica_memory(node)?.sentence(WARNING_PERCENT, node)
+/// The warning for a caller who creates or grows `topic`, also in a dry run. Its figures count other users' partitions.
+pub(crate) fn replica_memory_warning(
+    node: &LocalNode,
+    topic: &TopicRecord,
+    context: &CallContext,
+) -> Option<String> {
+    let details = replica_memory(node, Some(topic))?.sentence(WARNING_PERCENT, node)?;
+    Some(match node.access.may(context, Right::Describe, Resource::Cluster) {
+        true => details,
+        false => "a node may run out of memory for its replicas; the details need the describe right on the cluster".to_owned(),
+    })
 }
 
 /// The fullest of these pairs of use and limit; `None` if there are none.
@@ -105,7 +120,7 @@ impl Health {
         all.push(self.queue_capacity());
         all.push(self.schema_capacity());
         all.push(self.producer_capacity());
-        all.push(replica_memory(&self.node));
+        all.push(replica_memory(&self.node, None));
         all.extend(self.controller_capacities());
         all.extend(self.client_capacities());
         all.into_iter().flatten().collect()

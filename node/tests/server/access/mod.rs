@@ -1,6 +1,7 @@
 //! Users, rights and quotas, on nodes that require authentication.
 
 mod bindings;
+mod capacity;
 mod cluster_acls;
 mod console;
 mod dead_letters;

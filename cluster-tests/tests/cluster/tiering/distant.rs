@@ -15,7 +15,7 @@ use imprint_cluster_tests::seaweed::Seaweed;
 use imprint_cluster_tests::tamper::noise;
 use tokio::task::JoinSet;
 
-use super::{metric, run, start_at_endpoint};
+use super::{metric, run, start_at_endpoint, wait_for_zero};
 use crate::kafka_clients::support::{Process, kcat, tool};
 
 const ROUND_TRIP: Duration = Duration::from_millis(30);
@@ -140,18 +140,11 @@ async fn fill(cluster: &Cluster, partitions: u64) {
         cluster,
         &format!("topic alter {topic} --set local_retention_ms=0"),
     );
-    // A slow machine needs over a minute for all of it.
-    let mut local = u64::MAX;
-    while local > 0 {
-        eventually("more of the topic is only in the bucket", async || {
-            let described = client.admin().describe_partitions(topic).await;
-            let now = described.map_or(local, |all| all.iter().map(|one| one.bytes).sum());
-            let before = local;
-            local = local.min(now);
-            local < before
-        })
-        .await;
-    }
+    wait_for_zero("the topic leaves the disk", async || {
+        let described = client.admin().describe_partitions(topic).await;
+        described.map_or(u64::MAX, |all| all.iter().map(|one| one.bytes).sum())
+    })
+    .await;
 }
 
 /// Starts the node, and stops it again. Returns each reader's MB/s, the bytes fetched per byte delivered, and the most MiB in the cache.

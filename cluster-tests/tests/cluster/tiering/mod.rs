@@ -166,12 +166,28 @@ async fn histories(cluster: &Cluster) -> Vec<v1::ReplicaHistory> {
     replicas.filter_map(|replica| replica.history).collect()
 }
 
-/// Waits until this many replicas have dropped their copies of everything below `mib`.
+/// Waits for as long as the remaining work falls, since a slow machine needs minutes to tier a large topic.
+async fn wait_for_zero(what: &str, mut remaining: impl AsyncFnMut() -> u64) {
+    let mut lowest = u64::MAX;
+    while lowest > 0 {
+        let before = lowest;
+        eventually(what, async || {
+            lowest = before.min(remaining().await);
+            lowest < before
+        })
+        .await;
+    }
+}
+
+/// Waits until all replicas, of which there are this many, have dropped their copies of everything below `mib`.
 async fn wait_evicted(cluster: &Cluster, replicas: usize, mib: u64) {
-    eventually("the replicas evict", async || {
-        let histories = histories(cluster).await;
-        let evicted = |at: &&v1::ReplicaHistory| at.local_start_offset >= mib * MESSAGES_PER_MIB;
-        histories.iter().filter(evicted).count() == replicas
+    wait_for_zero("the replicas evict", async || {
+        let (histories, end) = (histories(cluster).await, mib * MESSAGES_PER_MIB);
+        let kept = |at: &v1::ReplicaHistory| end.saturating_sub(at.local_start_offset);
+        match histories.len() == replicas {
+            true => histories.iter().map(kept).sum(),
+            false => u64::MAX,
+        }
     })
     .await;
 }

@@ -13,6 +13,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
+use tokio::time::{Instant, timeout_at};
 
 use super::TierError;
 use super::store::Object;
@@ -27,6 +28,9 @@ use crate::journal::history::{FileHash, Row};
 /// The pause after a pass that failed; doubles up to the maximum.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(16);
+/// The pause before altered objects are read whole again; doubles up to the maximum.
+const RECHECK_AFTER: Duration = Duration::from_secs(2);
+const RECHECK_AFTER_MAX: Duration = Duration::from_secs(3_600);
 /// A pass ends after this many history files have failed.
 const FAILURES_PER_PASS: usize = 64;
 
@@ -36,8 +40,25 @@ pub(super) enum Fault {
     Missing,
     /// Some of its bytes failed a check, which may have been the network's fault.
     Suspect,
-    /// The object has the wrong hash. It is read whole again only if an operator or a peer asks.
+    /// The object had the wrong hash. It is read whole again if an operator or a peer asks, and at each [`Recheck`].
     Altered,
+}
+
+/// When a replica next reads its altered objects. The network may have altered the bytes, and then nobody replaces the object.
+#[derive(Clone, Copy)]
+struct Recheck {
+    at: Instant,
+    pause: Duration,
+}
+
+impl Recheck {
+    fn after(pause: Duration) -> Self {
+        let pause = pause.min(RECHECK_AFTER_MAX);
+        Self {
+            at: Instant::now() + pause,
+            pause,
+        }
+    }
 }
 
 /// Runs until it is aborted. Holds the replica only during a pass.
@@ -46,11 +67,29 @@ pub(in crate::consensus::history) async fn run(replica: Weak<Group>) {
     let Some(wake) = replica.upgrade().map(wake) else {
         return;
     };
+    let mut recheck: Option<Recheck> = None;
     loop {
-        wake.notified().await;
+        match recheck {
+            Some(next) => _ = timeout_at(next.at, wake.notified()).await,
+            None => wake.notified().await,
+        }
         let mut pause = RETRY_AFTER;
-        while let Some(held) = replica.upgrade() {
-            if Box::pin(held.history().repair_uploaded_files()).await {
+        loop {
+            let Some(held) = replica.upgrade() else {
+                return;
+            };
+            let history = held.history();
+            if let Some(due) = recheck.filter(|next| next.at <= Instant::now()) {
+                let altered = history.altered_files();
+                history.state.tier.to_check.lock().extend(altered);
+                recheck = Some(Recheck::after(due.pause * 2));
+            }
+            let is_done = Box::pin(history.repair_uploaded_files()).await;
+            recheck = match history.altered_files().is_empty() {
+                true => None,
+                false => recheck.or_else(|| Some(Recheck::after(RECHECK_AFTER))),
+            };
+            if is_done {
                 break;
             }
             drop(held);
@@ -65,6 +104,12 @@ impl History<'_> {
     fn fault(&self, object: &Object) -> Option<Fault> {
         let faults = self.state.tier.faults.lock();
         faults.get(&(object.file.hash, object.prepare)).copied()
+    }
+
+    fn altered_files(&self) -> Vec<FileHash> {
+        let faults = self.state.tier.faults.lock();
+        let altered = faults.iter().filter(|(_, fault)| **fault == Fault::Altered);
+        altered.map(|((file, _), _)| *file).collect()
     }
 
     /// Whether an object of `row` is bad or suspect.

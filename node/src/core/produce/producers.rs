@@ -30,15 +30,9 @@ impl Produce {
         request: v1::InitProducerRequest,
         context: &CallContext,
     ) -> Result<v1::InitProducerResponse, Failure> {
-        self.node.check_not_stopping()?;
-        self.node.check_formed()?;
-        self.control
-            .need_feature(IDEMPOTENT_PRODUCERS, context)
-            .await?;
-        self.pass_over_ids(context).await?;
         let ProducerGrant { producer_id, epoch } = match request.name.is_empty() {
             true => ProducerGrant {
-                producer_id: self.fresh_producer_id(context).await?,
+                producer_id: self.fresh_producer_id(|_| true, context).await?,
                 epoch: 0,
             },
             false => self.named_producer(request.name, context).await?,
@@ -51,8 +45,13 @@ impl Produce {
         })
     }
 
-    /// After a restore from copies that were made one after the other, partitions may know of ids that the controller doesn't.
-    async fn pass_over_ids(&self, context: &CallContext) -> Result<(), Failure> {
+    async fn prepare_to_grant(&self, context: &CallContext) -> Result<(), Failure> {
+        self.node.check_not_stopping()?;
+        self.node.check_formed()?;
+        self.control
+            .need_feature(IDEMPOTENT_PRODUCERS, context)
+            .await?;
+        // After a restore from copies that were made one after the other, partitions may know of ids that the controller doesn't.
         if self.ids_may_repeat.load(Ordering::Acquire) {
             // Done twice it does no harm.
             let count = IDS_PASSED_OVER;
@@ -68,6 +67,7 @@ impl Produce {
         name: String,
         context: &CallContext,
     ) -> Result<ProducerGrant, Failure> {
+        self.prepare_to_grant(context).await?;
         if name.len() > MAX_PRODUCER_NAME_BYTES as usize {
             let problem = format!(
                 "{} bytes, the limit is {MAX_PRODUCER_NAME_BYTES}",
@@ -81,7 +81,14 @@ impl Produce {
         self.grant(&Command::NameProducer(ask), context).await
     }
 
-    async fn fresh_producer_id(&self, context: &CallContext) -> Result<u64, Failure> {
+    /// The next unused id that `fits`. The search holds the lock: callers that took turns could each draw only the ids that
+    /// another needs.
+    pub(in crate::core) async fn fresh_producer_id(
+        &self,
+        fits: impl Fn(u64) -> bool + Send + Sync,
+        context: &CallContext,
+    ) -> Result<u64, Failure> {
+        self.prepare_to_grant(context).await?;
         let ids = tokio::time::timeout_at(context.deadline, self.producer_ids.lock()).await;
         let Ok(mut ids) = ids else {
             let message = "the deadline passed before the controller allocated producer ids";
@@ -92,16 +99,19 @@ impl Produce {
             .restore
             .first_producer_id
             .max(sections.mirrors.first_producer_id);
-        if ids.is_empty() || ids.start < first_valid {
+        if ids.start < first_valid {
+            *ids = Range::default();
+        }
+        loop {
+            if let Some(id) = ids.find(|id| fits(*id)) {
+                return Ok(id);
+            }
             let count = IDS_PER_BLOCK;
             let block = self
                 .grant(&Command::TakeProducerIds { count }, context)
                 .await?;
             *ids = block.producer_id..block.producer_id + u64::from(count);
         }
-        let id = ids.start;
-        ids.start += 1;
-        Ok(id)
     }
 
     async fn grant(

@@ -23,7 +23,6 @@ use crate::{
 use imprint_proto::{
     envelope,
     ids::{GroupId, NodeId},
-    v1,
 };
 use imprint_raft::consensus::RESERVE_COMMAND_ID;
 use std::time::Duration;
@@ -228,25 +227,10 @@ impl Transactions {
 
     /// An unused producer id that maps to the same coordinator as `id`.
     async fn new_producer_id(&self, id: &str, context: &CallContext) -> Result<u64, Failure> {
-        let mut misses = 0;
-        loop {
-            let granted = Box::pin(
-                self.produce
-                    .init_producer(v1::InitProducerRequest::default(), context),
-            )
-            .await;
-            let producer_id = granted
-                .map_err(|failure| failure.with_leader(None))?
-                .producer_id;
-            if producer_id % u64::from(PARTITIONS) == u64::from(partition_of_id(id)) {
-                return Ok(producer_id);
-            }
-            misses += 1;
-            // Callers that take turns may each get only the ids that another needs. Pauses of different lengths end that.
-            if misses % PARTITIONS == 0 {
-                tokio::time::sleep(Duration::from_millis(producer_id % 3 * 5)).await;
-            }
-        }
+        let partition = u64::from(partition_of_id(id));
+        let maps_here = move |producer_id: u64| producer_id % u64::from(PARTITIONS) == partition;
+        let granted = Box::pin(self.produce.fresh_producer_id(maps_here, context)).await;
+        granted.map_err(|failure| failure.with_leader(None))
     }
 }
 

@@ -15,7 +15,7 @@ use super::directory::{ChangeFailure, Directory};
 use super::download::download;
 use super::rebuild::rebuild;
 use crate::consensus::Group;
-use crate::disk::{OpenMode, SpaceLevel, is_damage, is_no_space, read_in_chunks};
+use crate::disk::{OpenMode, SpaceLevel, is_no_space, read_in_chunks};
 use crate::journal::history::{Catalog, FileHash, Pending, Row};
 use crate::journal::quarantine::QuarantineReason;
 
@@ -285,21 +285,21 @@ impl Pass<'_> {
             return Ok(false);
         };
         let (wanted, scratch) = (row.clone(), self.history.scratch().await?);
-        let build = move |directory: &Directory| {
-            let built = rebuild(directory, &wanted, &plain, scratch)?;
-            install_files(directory, &wanted, built.paths())
+        let build = move |directory: &Directory| match rebuild(directory, &wanted, &plain, scratch)?
+        {
+            Some(built) => install_files(directory, &wanted, built.paths()).map(|()| true),
+            None => Ok(false),
         };
         match self.directory.run(build).await {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             // Reading the whole file again would give the same result.
-            Err(error) if is_damage(&error) => {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 let (group, from) = (self.history.group, row.from);
                 tracing::warn!(group, from, %error, "a compressed history file can't be made from the plain one");
                 self.contradicted.insert(row.segment.hash);
                 Ok(false)
             }
             // After any other error the batches may still be here, so the file must not count as lost.
-            built => built.map(|()| true),
+            built => built,
         }
     }
 

@@ -11,12 +11,15 @@ use super::cluster::{SEGMENT_BYTES, TestCluster, batch, deadline, leader, real_i
 use super::history_files::{
     GROUP, Replicas, adopt, first_row, flip_bit, follower, path, term, until_equal, write,
 };
+use super::repair::Fixture;
+use crate::disk::sim::Call;
 use crate::disk::{InlineOffload, Io, RealDisk, SpaceLevel};
 use crate::journal::RollSettings;
 use crate::journal::history::{Catalog, Expansions, FileRef, Row, Step};
 use crate::seams::SystemClock;
 use crate::statelog::StateLog;
 
+const EIO: i32 = 5;
 /// Around the lengths at which a batch gets a block of its own, and at which that block is not expanded in vain.
 const LARGE_PAYLOADS: [usize; 5] = [40_000, 65_000, 66_000, 130_000, 200_000];
 
@@ -316,16 +319,56 @@ async fn a_survivor_that_is_low_on_space_keeps_the_plain_file_and_compresses_it(
     assert!(answers(&alone[&id]).await == before);
 }
 
+/// Cuts off a follower that has the first segment, which the others then adopt.
+async fn adopt_without_one(cluster: &TestCluster, replicas: &Replicas) -> (u64, Arc<Group>) {
+    write(replicas, 12).await;
+    let (id, away) = follower(replicas);
+    until("it has the first segment", || away.commit_offset() == 12).await;
+    until("it has synced", || away.journal().synced_offset() == 12).await;
+    cluster.cut_off(id);
+    assert_eq!(adopt(replicas).await, 1);
+    (id, away)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rebuild_is_repeated_after_one_failed_read_write_or_rename() {
+    for failing in [Call::Open, Call::Read, Call::Write, Call::Rename] {
+        let Fixture { disks, cluster } = Fixture::start().await;
+        let replicas = cluster.open_group(GROUP).await;
+        let (id, away) = adopt_without_one(&cluster, &replicas).await;
+        let is_due = || !leader(&replicas).files_to_compress().is_empty();
+        until("the leader has the plain file", is_due).await;
+        assert!(compress(&replicas).await > 0);
+
+        let segment = away.journal().segments().remove(0).path;
+        let (report, mut failures) = tokio::sync::oneshot::channel();
+        let mut report = Some(report);
+        disks[&id].set_fault(Some(Box::new(move |call, path| {
+            let is_affected = match call {
+                Call::Open | Call::Read => path == segment,
+                _ => path.to_string_lossy().ends_with(".seg.tmp"),
+            };
+            let report = report.take_if(|_| call == failing && is_affected)?;
+            report.send(call).expect("the test waits");
+            Some(std::io::Error::from_raw_os_error(EIO))
+        })));
+        let catalog = Catalog::clone(&leader(&replicas).journal().catalog());
+        let installed = away.journal().install_catalog(catalog).await;
+        installed.expect("writable");
+        let compressed = path(&away, first_row(&away).segment_name());
+        until(&format!("rebuilt after a failed {failing:?}"), || {
+            disks[&id].files().contains(&compressed)
+        })
+        .await;
+        assert_eq!(failures.try_recv(), Ok(failing));
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_segment_that_compresses_to_other_bytes_is_kept_in_quarantine() {
     let cluster = TestCluster::start(3, GroupsConfig::default()).await;
     let replicas = cluster.open_group(GROUP).await;
-    write(&replicas, 12).await;
-    let (id, away) = follower(&replicas);
-    until("it has the first segment", || away.commit_offset() == 12).await;
-    until("it has synced", || away.journal().synced_offset() == 12).await;
-    cluster.cut_off(id);
-    assert_eq!(adopt(&replicas).await, 1);
+    let (id, away) = adopt_without_one(&cluster, &replicas).await;
 
     let mut manifest = (*leader(&replicas).journal().manifest()).clone();
     let other = FileRef::of(b"what another version of zstd writes");

@@ -28,7 +28,7 @@ use crate::journal::history::{FileHash, Row};
 /// The pause after a pass that failed; doubles up to the maximum.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(16);
-/// The pause before altered objects are read whole again; doubles up to the maximum.
+/// The pause before altered objects are read whole again; doubles up to the maximum, until another is found.
 const RECHECK_AFTER: Duration = Duration::from_secs(2);
 const RECHECK_AFTER_MAX: Duration = Duration::from_secs(3_600);
 /// A pass ends after this many history files have failed.
@@ -45,19 +45,25 @@ pub(super) enum Fault {
 }
 
 /// When a replica next reads its altered objects. The network may have altered the bytes, and then nobody replaces the object.
-#[derive(Clone, Copy)]
 struct Recheck {
+    files: BTreeSet<FileHash>,
     at: Instant,
     pause: Duration,
 }
 
 impl Recheck {
-    fn after(pause: Duration) -> Self {
-        let pause = pause.min(RECHECK_AFTER_MAX);
-        Self {
-            at: Instant::now() + pause,
-            pause,
+    /// The recheck of the `files` that are altered after a pass, which has read those of `last` if it `was_due`.
+    fn next(last: Option<Self>, was_due: bool, files: BTreeSet<FileHash>) -> Option<Self> {
+        if files.is_empty() {
+            return None;
         }
+        let pause = match last.filter(|last| files.is_subset(&last.files)) {
+            None => RECHECK_AFTER,
+            Some(last) if was_due => (last.pause * 2).min(RECHECK_AFTER_MAX),
+            Some(last) => return Some(Self { files, ..last }),
+        };
+        let at = Instant::now() + pause;
+        Some(Self { files, at, pause })
     }
 }
 
@@ -69,7 +75,7 @@ pub(in crate::consensus::history) async fn run(replica: Weak<Group>) {
     };
     let mut recheck: Option<Recheck> = None;
     loop {
-        match recheck {
+        match &recheck {
             Some(next) => _ = timeout_at(next.at, wake.notified()).await,
             None => wake.notified().await,
         }
@@ -79,16 +85,15 @@ pub(in crate::consensus::history) async fn run(replica: Weak<Group>) {
                 return;
             };
             let history = held.history();
-            if let Some(due) = recheck.filter(|next| next.at <= Instant::now()) {
+            let is_due = recheck
+                .as_ref()
+                .is_some_and(|next| next.at <= Instant::now());
+            if is_due {
                 let altered = history.altered_files();
                 history.state.tier.to_check.lock().extend(altered);
-                recheck = Some(Recheck::after(due.pause * 2));
             }
             let is_done = Box::pin(history.repair_uploaded_files()).await;
-            recheck = match history.altered_files().is_empty() {
-                true => None,
-                false => recheck.or_else(|| Some(Recheck::after(RECHECK_AFTER))),
-            };
+            recheck = Recheck::next(recheck, is_due, history.altered_files());
             if is_done {
                 break;
             }
@@ -106,7 +111,7 @@ impl History<'_> {
         faults.get(&(object.file.hash, object.prepare)).copied()
     }
 
-    fn altered_files(&self) -> Vec<FileHash> {
+    fn altered_files(&self) -> BTreeSet<FileHash> {
         let faults = self.state.tier.faults.lock();
         let altered = faults.iter().filter(|(_, fault)| **fault == Fault::Altered);
         altered.map(|((file, _), _)| *file).collect()
@@ -396,5 +401,29 @@ impl History<'_> {
             tracing::info!(group = self.group, file = %file.hash, "a damaged history file was repaired from the bucket");
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::journal::history::FileRef;
+
+    #[tokio::test]
+    async fn the_pause_grows_with_each_recheck_until_another_object_is_altered() {
+        let mut recheck = None;
+        for (was_due, files, seconds) in [
+            (false, "a", Some(2)),
+            (true, "a", Some(4)),
+            (false, "a", Some(4)),
+            (true, "a", Some(8)),
+            (false, "ab", Some(2)),
+            (true, "b", Some(4)),
+            (true, "", None),
+        ] {
+            let files = files.bytes().map(|name| FileRef::of(&[name]).hash);
+            recheck = Recheck::next(recheck, was_due, files.collect());
+            assert_eq!(recheck.as_ref().map(|next| next.pause.as_secs()), seconds);
+        }
     }
 }

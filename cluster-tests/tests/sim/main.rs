@@ -114,7 +114,7 @@ fn a_sweep_of_a_pending_object_is_caught() {
     assert_caught("sweep-pending-object", "I20", 2, &[]);
 }
 
-/// In this seed their searches for a producer id take turns.
+/// In this seed both search for a producer id at the same time.
 #[test]
 fn two_transactional_ids_start_at_once_on_one_node() {
     let run = sim(&["--seed", "400261", "--lasting"]);

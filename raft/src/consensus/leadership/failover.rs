@@ -128,11 +128,7 @@ impl Group {
         let is_needed = self.with_metrics(|m| {
             let membership = m.membership_config.membership();
             // A deposed leader that is sick still answers, but its longer log refuses both candidates.
-            let is_well = |id: &u64| {
-                let node = membership.get_node(id).map(|node| NodeId(node.node_id));
-                *id == candidate.voted_for
-                    || node.is_some_and(|node| self.peers.sickness(node).is_none())
-            };
+            let is_well = |id: &u64| *id == candidate.voted_for || is_fit(m, &self.peers, *id);
             let others = membership
                 .voter_ids()
                 .filter(|id| *id != self.replica && self.is_reachable(m, *id));

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::History;
 use super::directory::{ChangeFailure, Directory};
 use super::download::download;
-use super::rebuild::rebuild;
+use super::rebuild::{keep_segment, rebuild};
 use crate::consensus::Group;
 use crate::disk::{OpenMode, SpaceLevel, is_no_space, read_in_chunks};
 use crate::journal::history::{Catalog, FileHash, Pending, Row};
@@ -280,10 +280,18 @@ impl Pass<'_> {
 
     /// Makes the files of a compressed `row` from the plain file that it replaced. False if that is not possible.
     async fn rebuild_compressed(&mut self, row: &Row) -> io::Result<bool> {
-        let plain = self.manifest.plain_row(row);
-        let Some(plain) = plain.filter(|_| !self.contradicted.contains(&row.segment.hash)) else {
+        let Some(plain) = self.manifest.plain_row(row) else {
             return Ok(false);
         };
+        if !self.contradicted.contains(&row.segment.hash) && self.rebuild_from(plain, row).await? {
+            return Ok(true);
+        }
+        let offsets = row.offsets();
+        let keep = move |directory: &Directory| keep_segment(directory, offsets);
+        self.directory.run(keep).await.map(|()| false)
+    }
+
+    async fn rebuild_from(&mut self, plain: Row, row: &Row) -> io::Result<bool> {
         let (wanted, scratch) = (row.clone(), self.history.scratch().await?);
         let build = move |directory: &Directory| match rebuild(directory, &wanted, &plain, scratch)?
         {
@@ -439,7 +447,7 @@ fn install_files(directory: &Directory, row: &Row, temporary: [PathBuf; 2]) -> i
 }
 
 /// Copies a segment into the quarantine; the journal deletes the original. Blocks.
-pub(super) fn quarantine_segment(directory: &Directory, path: &Path) -> io::Result<()> {
+fn quarantine_segment(directory: &Directory, path: &Path) -> io::Result<()> {
     let file = directory.disk().open(path, OpenMode::Read)?;
     let (reason, all) = (QuarantineReason::Foreign, 0..file.len()?);
     let quarantine = directory.quarantine()?;

@@ -541,14 +541,19 @@ impl Directory {
         built
     }
 
-    /// Checks a temporary file's length and hash, and syncs it.
-    pub(super) fn verify_and_sync(&self, path: &Path, file: FileRef) -> io::Result<()> {
+    /// Opens a file, and fails with `InvalidData` unless it has this length and hash.
+    pub(super) fn verify(&self, path: &Path, file: FileRef) -> io::Result<Arc<dyn DiskFile>> {
         let open = self.disk().open(path, OpenMode::Read)?;
         if !file.matches(open.as_ref(), &mut |_| true)? {
             let what = format!("{} does not have the hash {}", path.display(), file.hash);
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
-        open.sync_all()
+        Ok(open)
+    }
+
+    /// Checks a temporary file's length and hash, and syncs it.
+    pub(super) fn verify_and_sync(&self, path: &Path, file: FileRef) -> io::Result<()> {
+        self.verify(path, file)?.sync_all()
     }
 
     /// Creates a temporary file, or replaces it.

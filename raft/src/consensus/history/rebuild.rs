@@ -4,52 +4,69 @@
 //! copy of the batches. Another version of zstd may write other bytes; the rebuild then fails, and the plain file stays.
 
 use std::io;
-use std::io::ErrorKind::{InvalidData, NotFound};
-use std::path::Path;
+use std::io::ErrorKind::NotFound;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 
 use imprint_proto::envelope;
 
-use super::copier::quarantine_segment;
 use super::{Directory, FileWriter, Scratch};
-use crate::disk::{OpenMode, is_media_error};
+use crate::disk::{OpenMode, ignore_media_error, is_damage};
 use crate::journal::history::Row;
 use crate::journal::history::index::FileIndex;
+use crate::journal::quarantine::QuarantineReason;
 use crate::journal::scan::reader::SegmentReader;
 
 /// Returns the synced files of `row`, or `None` if the replica has no usable plain copy now. `plain` is what
 /// [`crate::journal::history::Catalog::plain_row`] gives for `row`. Blocks.
 ///
 /// # Errors
-/// `InvalidData` if the plain copy does not give these files; it then outlasts giving them up. Other errors say nothing about it.
+/// `InvalidData` if an intact plain copy gives other files. Other errors say nothing about it.
 pub(super) fn rebuild(
     directory: &Directory,
     row: &Row,
     plain: &Row,
     scratch: Scratch,
 ) -> io::Result<Option<Scratch>> {
-    let journal = directory.journal();
-    let dir = journal.history_dir();
-    if let Some(index) = FileIndex::of_replaced(directory.disk(), &dir, plain)? {
-        let path = dir.join(plain.segment_name());
+    for verified_copy in [verified_file, verified_segment] {
+        let (path, index) = match verified_copy(directory, plain) {
+            Err(error) if is_damage(&error) => continue,
+            found => found?,
+        };
         return compress(directory, row, &path, &index, scratch).map(Some);
     }
-    let (built, segment) = match directory.build_from_segment(plain.offsets()) {
-        Err(error) if matches!(error.kind(), NotFound | InvalidData) => return Ok(None),
-        // The journal has read the segment again, and recorded an error that lasts.
-        Err(error) if is_media_error(&error) && journal.is_damaged() => return Ok(None),
-        found => found?,
-    };
-    let index = envelope::decode_checked(built.index).map_err(io::Error::other)?;
-    match compress(directory, row, &segment, &index, scratch) {
-        // If an operator gives up the file, the journal deletes this intact segment.
-        Err(error) if error.kind() == InvalidData => {
-            quarantine_segment(directory, &segment).and(Err(error))
-        }
-        compressed => compressed.map(Some),
-    }
+    Ok(None)
 }
 
-/// Fails with `InvalidData` if `plain` is damaged or gives other bytes, but not if the output can't be written.
+fn verified_file(directory: &Directory, plain: &Row) -> io::Result<(PathBuf, FileIndex)> {
+    let dir = directory.journal().history_dir();
+    let index = FileIndex::of_replaced(directory.disk(), &dir, plain)?.ok_or(NotFound)?;
+    let path = dir.join(plain.segment_name());
+    directory.verify(&path, plain.segment)?;
+    Ok((path, index))
+}
+
+fn verified_segment(directory: &Directory, plain: &Row) -> io::Result<(PathBuf, FileIndex)> {
+    let (built, path) = directory.build_from_segment(plain.offsets())?;
+    let index = envelope::decode_checked(built.index).map_err(io::Error::other)?;
+    Ok((path, index))
+}
+
+/// Puts the journal's segment with these offsets, if any, into the quarantine too. The journal deletes it if an operator gives up the
+/// compressed file, and a failed rebuild does not prove that it is damaged. Blocks.
+pub(super) fn keep_segment(directory: &Directory, offsets: Range<u64>) -> io::Result<()> {
+    let mut segments = directory.journal().segments().into_iter();
+    let Some(segment) = segments.find(|it| (it.base_offset..it.end_offset) == offsets) else {
+        return Ok(());
+    };
+    let quarantine = directory.quarantine()?;
+    let kept =
+        directory.change_names(|_| quarantine.link_once(QuarantineReason::LastCopy, &segment.path));
+    // A segment that the device has lost must not prevent giving it up.
+    ignore_media_error(kept).map(drop)
+}
+
+/// Fails with `InvalidData` only if `plain` gives other bytes. The caller has just verified `plain`, so a failed read proves nothing.
 fn compress(
     directory: &Directory,
     row: &Row,
@@ -57,18 +74,12 @@ fn compress(
     index: &FileIndex,
     scratch: Scratch,
 ) -> io::Result<Scratch> {
-    let of_input = |error: io::Error| match is_media_error(&error) {
-        true => io::Error::new(InvalidData, error),
-        false => error,
-    };
     let (disk, group) = (directory.disk(), directory.journal().group());
-    let file = disk.open(plain, OpenMode::Read).map_err(of_input)?;
-    let mut reader =
-        SegmentReader::resume(file.as_ref(), group, 0, row.offsets(), 0).map_err(of_input)?;
+    let file = disk.open(plain, OpenMode::Read)?;
+    let mut reader = SegmentReader::resume(file.as_ref(), group, 0, row.offsets(), 0)?;
     let (mut writer, mut offset) = (FileWriter::compressed(scratch, row.from)?, row.from);
     while offset < row.to {
-        let read = reader.next_batch().map_err(of_input)?;
-        let batch = read.map_err(|damage| io::Error::new(InvalidData, damage))?;
+        let batch = reader.next_batch()?.map_err(io::Error::other)?;
         writer.push(&batch)?;
         offset = batch.next_offset();
     }

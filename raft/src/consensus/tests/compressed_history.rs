@@ -1,6 +1,9 @@
 //! Compressed history files: every read finds the batches of the plain file, and damage is repaired.
 
+use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use imprint_proto::batch::StampedBatch;
 use rand::{RngCore, SeedableRng, rngs::StdRng};
@@ -12,7 +15,7 @@ use super::history_files::{
     GROUP, Replicas, adopt, first_row, flip_bit, follower, path, term, until_equal, write,
 };
 use super::repair::Fixture;
-use crate::disk::sim::Call;
+use crate::disk::sim::{Call, SimDisk};
 use crate::disk::{InlineOffload, Io, RealDisk, SpaceLevel};
 use crate::journal::RollSettings;
 use crate::journal::history::{Catalog, Expansions, FileRef, Row, Step};
@@ -330,37 +333,108 @@ async fn adopt_without_one(cluster: &TestCluster, replicas: &Replicas) -> (u64, 
     (id, away)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rebuild_is_repeated_after_one_failed_read_write_or_rename() {
-    for failing in [Call::Open, Call::Read, Call::Write, Call::Rename] {
+/// What a replica rebuilds a compressed file from.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Input {
+    Segment,
+    PlainFile,
+}
+
+/// A follower that is cut off, and learns that its first file was compressed.
+struct Rebuild {
+    _cluster: TestCluster,
+    disk: SimDisk,
+    replica: Arc<Group>,
+    calls: Arc<AtomicUsize>,
+}
+
+impl Rebuild {
+    /// Counts the calls of one `kind` on the input or the output, and fails those with the numbers in `failing`.
+    async fn start(input: Input, kind: Call, failing: Range<usize>) -> Self {
         let Fixture { disks, cluster } = Fixture::start().await;
         let replicas = cluster.open_group(GROUP).await;
-        let (id, away) = adopt_without_one(&cluster, &replicas).await;
+        let (id, replica) = adopt_without_one(&cluster, &replicas).await;
         let is_due = || !leader(&replicas).files_to_compress().is_empty();
         until("the leader has the plain file", is_due).await;
+        let learn = async || {
+            let catalog = Catalog::clone(&leader(&replicas).journal().catalog());
+            let installed = replica.journal().install_catalog(catalog).await;
+            installed.expect("writable");
+        };
+        let mut source = replica.journal().segments().remove(0).path;
+        if input == Input::PlainFile {
+            learn().await;
+            let is_released = || !replica.journal().has_segment(0);
+            until("the follower has only the plain file", is_released).await;
+            source = path(&replica, first_row(&replica).segment_name());
+        }
         assert!(compress(&replicas).await > 0);
 
-        let segment = away.journal().segments().remove(0).path;
-        let (report, mut failures) = tokio::sync::oneshot::channel();
-        let mut report = Some(report);
-        disks[&id].set_fault(Some(Box::new(move |call, path| {
+        let (disk, calls) = (disks[&id].clone(), Arc::new(AtomicUsize::new(0)));
+        let counter = Arc::clone(&calls);
+        disk.set_fault(Some(Box::new(move |call, path| {
             let is_affected = match call {
-                Call::Open | Call::Read => path == segment,
+                Call::Open | Call::Read => path == source,
                 _ => path.to_string_lossy().ends_with(".seg.tmp"),
             };
-            let report = report.take_if(|_| call == failing && is_affected)?;
-            report.send(call).expect("the test waits");
-            Some(std::io::Error::from_raw_os_error(EIO))
+            (call == kind && is_affected && failing.contains(&counter.fetch_add(1, Relaxed)))
+                .then(|| std::io::Error::from_raw_os_error(EIO))
         })));
-        let catalog = Catalog::clone(&leader(&replicas).journal().catalog());
-        let installed = away.journal().install_catalog(catalog).await;
-        installed.expect("writable");
-        let compressed = path(&away, first_row(&away).segment_name());
-        until(&format!("rebuilt after a failed {failing:?}"), || {
-            disks[&id].files().contains(&compressed)
-        })
-        .await;
-        assert_eq!(failures.try_recv(), Ok(failing));
+        learn().await;
+        Self {
+            _cluster: cluster,
+            disk,
+            replica,
+            calls,
+        }
+    }
+
+    fn is_done(&self) -> bool {
+        let compressed = path(&self.replica, first_row(&self.replica).segment_name());
+        self.disk.files().contains(&compressed)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rebuild_is_repeated_after_a_passing_error() {
+    // The input is verified, and then read again. The segment scanner repeats a failed read once, and `exists` counts as an open.
+    let faults = [
+        (Input::Segment, Call::Open, 0..1),
+        (Input::Segment, Call::Open, 1..2),
+        (Input::Segment, Call::Read, 0..2),
+        (Input::Segment, Call::Read, 1..3),
+        (Input::Segment, Call::Write, 0..1),
+        (Input::Segment, Call::Rename, 0..1),
+        (Input::PlainFile, Call::Open, 1..2),
+        (Input::PlainFile, Call::Open, 2..3),
+        (Input::PlainFile, Call::Read, 0..1),
+        (Input::PlainFile, Call::Read, 1..3),
+    ];
+    for (input, kind, failing) in faults {
+        let rebuild = Rebuild::start(input, kind, failing.clone()).await;
+        let what = format!("rebuilt from a {input:?} after {kind:?} {failing:?} failed");
+        until(&what, || rebuild.is_done()).await;
+        assert!(rebuild.calls.load(Relaxed) > failing.end, "{what}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_input_that_stays_unreadable_counts_as_no_copy_but_is_kept() {
+    for input in [Input::Segment, Input::PlainFile] {
+        let rebuild = Rebuild::start(input, Call::Open, 0..usize::MAX).await;
+        let error = || rebuild.replica.history_status().error;
+        let is_reported = || error().contains("no replica gave");
+        until(&format!("the {input:?} counts as no copy"), is_reported).await;
+        if input == Input::Segment {
+            // More passes must add no more links.
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            let files = rebuild.disk.files().into_iter();
+            let kept = files.filter(|path| path.to_string_lossy().contains("-last-copy-"));
+            assert_eq!(kept.count(), 1);
+        } else {
+            rebuild.disk.set_fault(None);
+            until("rebuilt once it is readable", || rebuild.is_done()).await;
+        }
     }
 }
 

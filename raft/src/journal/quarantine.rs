@@ -25,8 +25,6 @@ pub(crate) enum QuarantineReason {
     BelowLogStart,
     /// Data that an operator gave up, because no replica has an intact copy.
     AbandonedByOperator,
-    /// A segment whose compressed file can be neither fetched nor rebuilt.
-    LastCopy,
 }
 
 impl fmt::Display for QuarantineReason {
@@ -39,7 +37,6 @@ impl fmt::Display for QuarantineReason {
             Self::TruncatedByLeader => "cut-by-leader",
             Self::BelowLogStart => "below-start",
             Self::AbandonedByOperator => "given-up",
-            Self::LastCopy => "last-copy",
         })
     }
 }
@@ -73,29 +70,11 @@ impl<'a> Quarantine<'a> {
         let numbers = taken.iter().filter_map(|name| name.split('-').next());
         let last = numbers.filter_map(|n| n.parse::<u64>().ok()).max();
         let number = last.map_or(0, |last| last.saturating_add(1));
-        let suffix = self.suffix(reason, segment, from);
-        Ok(self.dir.join(format!("{number:06}{suffix}")))
-    }
-
-    /// The part of a name after its number.
-    fn suffix(&self, reason: QuarantineReason, segment: &Path, from: u64) -> String {
         let name = segment.file_name().unwrap_or_default().to_string_lossy();
-        format!("-group-{:020}-{reason}-{name}-at-{from}", self.group)
-    }
-
-    /// Links a whole file into the quarantine, unless it is already there for this reason.
-    pub fn link_once(&self, reason: QuarantineReason, segment: &Path) -> io::Result<()> {
-        let path = self.next_path(reason, segment, 0)?;
-        let (names, suffix) = (self.disk.list(&self.dir)?, self.suffix(reason, segment, 0));
-        if names.iter().any(|name| name.ends_with(&suffix)) {
-            return Ok(());
-        }
-        // On a file system without hard links this makes a copy, which needs a sync and can be incomplete.
-        if let Err(error) = self.disk.link(segment, &path) {
-            return disk::remove_if_there(self.disk, &path).and(Err(error));
-        }
-        self.disk.sync_dir(&self.dir)?;
-        self.disk.open(&path, OpenMode::Read)?.sync_all()
+        let group = self.group;
+        Ok(self.dir.join(format!(
+            "{number:06}-group-{group:020}-{reason}-{name}-at-{from}"
+        )))
     }
 
     /// Copies a byte range of a segment. Unreadable parts are skipped, and leave holes in the copy.
@@ -122,6 +101,22 @@ impl<'a> Quarantine<'a> {
             at += len as u64;
         }
         aside.sync_all()?;
+        self.disk.sync_dir(&self.dir)
+    }
+
+    /// Links a whole file into the quarantine, or else copies it. Does nothing if the file is absent.
+    pub fn link_file(&self, reason: QuarantineReason, segment: &Path) -> io::Result<()> {
+        let file = match self.disk.open(segment, OpenMode::Read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            opened => opened?,
+        };
+        let path = self.next_path(reason, segment, 0)?;
+        // On a file system without hard links this makes a copy, which needs a sync and ends at the first unreadable byte.
+        if self.disk.link(segment, &path).is_err() {
+            disk::remove_if_there(self.disk, &path)?;
+            return self.copy_range(reason, segment, file.as_ref(), 0..file.len()?);
+        }
+        self.disk.open(&path, OpenMode::Read)?.sync_all()?;
         self.disk.sync_dir(&self.dir)
     }
 

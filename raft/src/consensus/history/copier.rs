@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::History;
 use super::directory::{ChangeFailure, Directory};
 use super::download::download;
-use super::rebuild::{keep_segment, rebuild};
+use super::rebuild::rebuild;
 use crate::consensus::Group;
 use crate::disk::{OpenMode, SpaceLevel, is_no_space, read_in_chunks};
 use crate::journal::history::{Catalog, FileHash, Pending, Row};
@@ -280,18 +280,10 @@ impl Pass<'_> {
 
     /// Makes the files of a compressed `row` from the plain file that it replaced. False if that is not possible.
     async fn rebuild_compressed(&mut self, row: &Row) -> io::Result<bool> {
-        let Some(plain) = self.manifest.plain_row(row) else {
+        let plain = self.manifest.plain_row(row);
+        let Some(plain) = plain.filter(|_| !self.contradicted.contains(&row.segment.hash)) else {
             return Ok(false);
         };
-        if !self.contradicted.contains(&row.segment.hash) && self.rebuild_from(plain, row).await? {
-            return Ok(true);
-        }
-        let offsets = row.offsets();
-        let keep = move |directory: &Directory| keep_segment(directory, offsets);
-        self.directory.run(keep).await.map(|()| false)
-    }
-
-    async fn rebuild_from(&mut self, plain: Row, row: &Row) -> io::Result<bool> {
         let (wanted, scratch) = (row.clone(), self.history.scratch().await?);
         let build = move |directory: &Directory| match rebuild(directory, &wanted, &plain, scratch)?
         {
@@ -371,6 +363,10 @@ impl Pass<'_> {
         let upto = rows.iter().find(is_awaited).map(|row| row.from);
         let upto = upto.unwrap_or(self.manifest.end());
         if upto > start {
+            if self.directory.has_given_up_segments() {
+                let keep = move |directory: &Directory| directory.keep_given_up_segments(upto);
+                self.directory.run(keep).await?;
+            }
             self.history.raft.release_segments(upto).await?;
         }
         // A manifest that came with a snapshot is ahead of the log for a while.

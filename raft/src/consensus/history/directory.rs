@@ -41,6 +41,8 @@ struct Inventory {
     damaged: BTreeSet<FileHash>,
     /// Files of which no replica had a good copy, with their manifest entries. Each stays until the file or a replacement is here.
     lost: BTreeMap<FileHash, Row>,
+    /// The journal's segments with offsets that an operator gave up, by end offset, until they are quarantined.
+    given_up_segments: BTreeMap<u64, PathBuf>,
     to_check: BTreeSet<FileHash>,
     live_scratch_ids: BTreeSet<u64>,
     /// The files that this replica built for a manifest change, by their `.seg` hash.
@@ -238,6 +240,17 @@ impl Directory {
 
     pub(super) fn forget_lost(&self, file: FileHash) {
         self.inventory.lock().lost.remove(&file);
+    }
+
+    fn note_given_up_segments(&self, offsets: &Range<u64>) {
+        let mut segments = self.journal.segments();
+        segments.retain(|it| it.base_offset < offsets.end && offsets.start < it.end_offset);
+        let noted = segments.into_iter().map(|it| (it.end_offset, it.path));
+        self.inventory.lock().given_up_segments.extend(noted);
+    }
+
+    pub(super) fn has_given_up_segments(&self) -> bool {
+        !self.inventory.lock().given_up_segments.is_empty()
     }
 
     /// Returns whether the text changed.
@@ -450,6 +463,9 @@ impl Directory {
         let manifest_files = names.iter().filter(|name| is_manifest_file(name)).count();
         // A deletion needs no sync: one that a crash undoes is repeated.
         let (unneeded, given_up) = self.take_unneeded(names, keeps_replaced);
+        for offsets in &given_up {
+            self.note_given_up_segments(offsets);
+        }
         for name in unneeded {
             let from = leading_number(&name).filter(|_| !name.ends_with(TEMPORARY_SUFFIX));
             let is_kept = from.is_some_and(|from| given_up.iter().any(|it| it.contains(&from)));
@@ -463,6 +479,18 @@ impl Directory {
             })?;
         }
         Ok(manifest_files >= 2)
+    }
+
+    /// Quarantines the given-up segments below `upto`, before the journal deletes them. One may be intact, and only have failed
+    /// to give a compressed file.
+    pub(super) fn keep_given_up_segments(&self, upto: u64) -> io::Result<()> {
+        let segments = self.inventory.lock().given_up_segments.clone();
+        let (quarantine, reason) = (self.quarantine()?, QuarantineReason::AbandonedByOperator);
+        for (end, path) in segments.range(..=upto) {
+            self.change_names(|_| quarantine.link_file(reason, path))?;
+            self.inventory.lock().given_up_segments.remove(end);
+        }
+        Ok(())
     }
 
     /// Hashes the files for which a check was requested, and returns how many it newly found damaged.

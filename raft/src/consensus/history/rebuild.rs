@@ -5,16 +5,14 @@
 
 use std::io;
 use std::io::ErrorKind::NotFound;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use imprint_proto::envelope;
 
 use super::{Directory, FileWriter, Scratch};
-use crate::disk::{OpenMode, ignore_media_error, is_damage};
+use crate::disk::{OpenMode, is_damage};
 use crate::journal::history::Row;
 use crate::journal::history::index::FileIndex;
-use crate::journal::quarantine::QuarantineReason;
 use crate::journal::scan::reader::SegmentReader;
 
 /// Returns the synced files of `row`, or `None` if the replica has no usable plain copy now. `plain` is what
@@ -50,20 +48,6 @@ fn verified_segment(directory: &Directory, plain: &Row) -> io::Result<(PathBuf, 
     let (built, path) = directory.build_from_segment(plain.offsets())?;
     let index = envelope::decode_checked(built.index).map_err(io::Error::other)?;
     Ok((path, index))
-}
-
-/// Puts the journal's segment with these offsets, if any, into the quarantine too. The journal deletes it if an operator gives up the
-/// compressed file, and a failed rebuild does not prove that it is damaged. Blocks.
-pub(super) fn keep_segment(directory: &Directory, offsets: Range<u64>) -> io::Result<()> {
-    let mut segments = directory.journal().segments().into_iter();
-    let Some(segment) = segments.find(|it| (it.base_offset..it.end_offset) == offsets) else {
-        return Ok(());
-    };
-    let quarantine = directory.quarantine()?;
-    let kept =
-        directory.change_names(|_| quarantine.link_once(QuarantineReason::LastCopy, &segment.path));
-    // A segment that the device has lost must not prevent giving it up.
-    ignore_media_error(kept).map(drop)
 }
 
 /// Fails with `InvalidData` only if `plain` gives other bytes. The caller has just verified `plain`, so a failed read proves nothing.

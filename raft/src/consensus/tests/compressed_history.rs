@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
 
 use imprint_proto::batch::StampedBatch;
 use rand::{RngCore, SeedableRng, rngs::StdRng};
@@ -283,15 +282,7 @@ async fn a_survivor_that_is_low_on_space_keeps_the_plain_file_and_compresses_it(
         std::fs::remove_file(path).expect("it exists");
     }
 
-    let data = cluster.path_of(id);
-    let (offload, clock) = (Arc::new(InlineOffload), Arc::new(SystemClock));
-    let io = Io::new(Arc::new(RealDisk), offload, clock);
-    let state = StateLog::open(io.clone(), &data.join("state")).expect("intact");
-    let roll = RollSettings {
-        segment_bytes: SEGMENT_BYTES,
-        segment_span_us: None,
-    };
-    let survivor = Survivor::open(&io, &data, &state, GROUP, roll).expect("intact");
+    let survivor = open_survivor(&cluster, id);
     for (bytes, path) in plain {
         assert_eq!(survivor.missing_history().expect("readable").len(), 2);
         std::fs::write(path, bytes).expect("a new file");
@@ -302,6 +293,31 @@ async fn a_survivor_that_is_low_on_space_keeps_the_plain_file_and_compresses_it(
     assert!(survivor.missing_history().is_err());
     std::fs::remove_file(unreadable).expect("it exists");
     assert_eq!(survivor.missing_history().expect("readable"), []);
+    take_over(&mut cluster, id, survivor).await;
+    cluster.nodes[&id]
+        .groups
+        .io
+        .space
+        .set_level(SpaceLevel::Low);
+    let alone = Replicas::from([(id, cluster.open_on(id, GROUP).await)]);
+    until_equal(&alone).await;
+    assert!(answers(&alone[&id]).await == before);
+}
+
+fn open_survivor(cluster: &TestCluster, id: u64) -> Survivor {
+    let data = cluster.path_of(id);
+    let (offload, clock) = (Arc::new(InlineOffload), Arc::new(SystemClock));
+    let io = Io::new(Arc::new(RealDisk), offload, clock);
+    let state = StateLog::open(io.clone(), &data.join("state")).expect("intact");
+    let roll = RollSettings {
+        segment_bytes: SEGMENT_BYTES,
+        segment_span_us: None,
+    };
+    Survivor::open(&io, &data, &state, GROUP, roll).expect("intact")
+}
+
+/// Makes `survivor` the only voter, and starts its node.
+async fn take_over(cluster: &mut TestCluster, id: u64, survivor: Survivor) {
     let node = ReplicaNode {
         node_id: id,
         address: String::new(),
@@ -312,14 +328,6 @@ async fn a_survivor_that_is_low_on_space_keeps_the_plain_file_and_compresses_it(
 
     cluster.start_node(id).await;
     cluster.cut_off(id);
-    cluster.nodes[&id]
-        .groups
-        .io
-        .space
-        .set_level(SpaceLevel::Low);
-    let alone = Replicas::from([(id, cluster.open_on(id, GROUP).await)]);
-    until_equal(&alone).await;
-    assert!(answers(&alone[&id]).await == before);
 }
 
 /// Cuts off a follower that has the first segment, which the others then adopt.
@@ -419,19 +427,16 @@ async fn a_rebuild_is_repeated_after_a_passing_error() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_input_that_stays_unreadable_counts_as_no_copy_but_is_kept() {
+async fn an_input_that_stays_unreadable_counts_as_no_copy() {
     for input in [Input::Segment, Input::PlainFile] {
         let rebuild = Rebuild::start(input, Call::Open, 0..usize::MAX).await;
         let error = || rebuild.replica.history_status().error;
         let is_reported = || error().contains("no replica gave");
         until(&format!("the {input:?} counts as no copy"), is_reported).await;
-        if input == Input::Segment {
-            // More passes must add no more links.
-            tokio::time::sleep(Duration::from_millis(500)).await;
-            let files = rebuild.disk.files().into_iter();
-            let kept = files.filter(|path| path.to_string_lossy().contains("-last-copy-"));
-            assert_eq!(kept.count(), 1);
-        } else {
+        // The file is only out of reach. A copy in the quarantine would outlast the erasure of its values.
+        let mut files = rebuild.disk.files().into_iter();
+        assert!(!files.any(|path| path.iter().any(|part| part == "quarantine")));
+        if input == Input::PlainFile {
             rebuild.disk.set_fault(None);
             until("rebuilt once it is readable", || rebuild.is_done()).await;
         }
@@ -439,8 +444,8 @@ async fn an_input_that_stays_unreadable_counts_as_no_copy_but_is_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_segment_that_compresses_to_other_bytes_is_kept_in_quarantine() {
-    let cluster = TestCluster::start(3, GroupsConfig::default()).await;
+async fn a_segment_that_compresses_to_other_bytes_outlasts_giving_up_its_file() {
+    let mut cluster = TestCluster::start(3, GroupsConfig::default()).await;
     let replicas = cluster.open_group(GROUP).await;
     let (id, away) = adopt_without_one(&cluster, &replicas).await;
 
@@ -451,10 +456,34 @@ async fn a_segment_that_compresses_to_other_bytes_is_kept_in_quarantine() {
     let catalog = Catalog::of(manifest, Expansions { files });
     let installed = away.journal().install_catalog(catalog).await;
     installed.expect("writable");
-    until("the quarantine has the segment", || {
-        let kept = std::fs::read_dir(cluster.path_of(id).join("quarantine"));
-        let mut kept = kept.into_iter().flatten().flatten();
-        kept.any(|file| std::fs::read(file.path()).is_ok_and(|bytes| FileRef::of(&bytes) == plain))
+    for node in replicas.keys() {
+        cluster.stop(*node).await;
+    }
+    let survivor = open_survivor(&cluster, id);
+    take_over(&mut cluster, id, survivor).await;
+    // No file is lost while an assigned node does not answer.
+    cluster.nodes.retain(|node, _| *node == id);
+    let alone = cluster.open_on(id, GROUP).await;
+    let is_lost = || alone.leader_term().is_some() && !alone.history_status().lost.is_empty();
+    until("the file counts as lost", is_lost).await;
+
+    // The segment stays for as long as the quarantine can't take it.
+    let quarantine = cluster.path_of(id).join("quarantine");
+    std::fs::write(&quarantine, "").expect("nothing is quarantined yet");
+    assert_eq!(
+        alone.give_up_row(term(&alone), &first_row(&alone)).await,
+        Ok(())
+    );
+    let is_reported = || alone.history_status().error.contains("quarantine");
+    until("the quarantine's error is reported", is_reported).await;
+    assert!(alone.journal().has_segment(0));
+
+    std::fs::remove_file(&quarantine).expect("it exists");
+    until("the segment is released", || {
+        !alone.journal().has_segment(0)
     })
     .await;
+    let kept = std::fs::read_dir(quarantine).expect("it exists").flatten();
+    let kept = kept.map(|file| FileRef::of(&std::fs::read(file.path()).expect("readable")));
+    assert_eq!(Vec::from_iter(kept), [plain]);
 }

@@ -460,7 +460,6 @@ fn why(name: &str) -> &'static str {
         ("-cut-by-leader-", "truncated to match the leader"),
         ("-below-start-", "below every replica's log start offset"),
         ("-given-up-", "given up by an operator"),
-        ("-last-copy-", "a segment whose compressed file was missing"),
         ("-formation", "a formation record that could not be read"),
         ("-meta", "a meta store that did not open"),
         ("-unknown-", "a foreign file"),

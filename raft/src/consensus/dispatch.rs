@@ -165,6 +165,7 @@ impl RaftDispatcher {
         }
         tokio::spawn(async move {
             let response = if pre_vote {
+                group.end_startup_lease().await;
                 group.raft().pre_vote(request).await
             } else {
                 let response = group.raft().vote(request.clone()).await;

@@ -278,6 +278,7 @@ impl Groups {
         });
         self.restrict_if_suspect(&group);
         self.restrict_if_replaced(&group);
+        group.limit_startup_lease();
         group.history().start_copier();
         // A replica on a replaced volume never bootstraps its Raft group; the other members do, if that is still needed.
         let founds = spec.bootstrap_delay.filter(|_| !group.is_renewing());

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use imprint_proto::ids::NodeId;
-use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
@@ -60,10 +60,7 @@ impl Groups {
 
 impl Group {
     async fn replace_leader(self: Arc<Self>, old: Vote, slot: Duration, permits: Arc<Semaphore>) {
-        let leader = old.leader_id.voted_for;
-        // A transfer request that names another replica as its target only ends this follower's leader lease.
-        let end_lease = TransferLeaderRequest::new(old, leader, None);
-        if leader == self.replica || self.raft.handle_transfer_leader(end_lease).await.is_err() {
+        if !self.end_lease(old).await {
             return self.begin_failover();
         }
         let _permit = permits.acquire().await;

@@ -5,8 +5,10 @@
 //! [`super::Confirmations`] counts only real replies, so no linearizable read rests on such an answer.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::raft::TransferLeaderRequest;
 use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -14,6 +16,7 @@ use tokio::time::Instant;
 use super::Metrics;
 use crate::consensus::Group;
 use crate::consensus::freshness::last_quorum_contact;
+use crate::consensus::types::Vote;
 
 /// The followers whose next heartbeat is answered without being sent, each with the time at which that expires.
 #[derive(Default)]
@@ -27,6 +30,39 @@ impl AssumedReplies {
 }
 
 impl Group {
+    /// Ends the lease that this follower keeps for the leader of `vote`, for the rest of the term. False if the replica is that
+    /// leader, or has stopped.
+    pub(super) async fn end_lease(&self, vote: Vote) -> bool {
+        let leader = vote.leader_id.voted_for;
+        // A transfer request that names another replica as its target has no other effect.
+        let request = TransferLeaderRequest::new(vote, leader, None);
+        leader != self.replica && self.raft.handle_transfer_leader(request).await.is_ok()
+    }
+
+    /// Ends the lease of a leader that has given no sign. openraft starts a follower with a full lease for its last leader, which
+    /// only lease reads need; after a restart of the cluster it would delay every election.
+    pub(crate) async fn end_startup_lease(&self) {
+        let vote = self.with_metrics(|m| m.vote);
+        if vote.committed && !self.has_seen_leader() {
+            self.end_lease(vote).await;
+        }
+    }
+
+    /// Gives the last leader of a replica that has just opened the shortest election timeout to give a sign.
+    pub(crate) fn limit_startup_lease(self: &Arc<Self>) {
+        if !self.with_metrics(|m| m.vote.committed) {
+            return;
+        }
+        let replica = Arc::downgrade(self);
+        let patience = Duration::from_millis(self.raft.config().election_timeout_min);
+        tokio::spawn(async move {
+            tokio::time::sleep(patience).await;
+            if let Some(replica) = replica.upgrade() {
+                replica.end_startup_lease().await;
+            }
+        });
+    }
+
     /// Less than the whole lease, so that openraft's later check passes too.
     pub(crate) fn usable_lease(&self) -> Duration {
         self.lease_duration() * 3 / 4

@@ -160,6 +160,11 @@ impl Group {
         })
     }
 
+    /// Whether a leader has given a sign since this replica opened, and is not suspected.
+    pub(super) fn has_seen_leader(&self) -> bool {
+        self.is_asleep() || self.quiescence.0.lock().leader_seen_at.is_some()
+    }
+
     /// Whether this replica sleeps or has heard from its leader lately, so that its election timer will not fire.
     pub(super) fn relies_on_leader(&self) -> bool {
         let seen = self.quiescence.0.lock().leader_seen_at;

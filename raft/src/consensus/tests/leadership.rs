@@ -23,6 +23,25 @@ async fn successor(replicas: &Replicas) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restarted_followers_wait_for_no_lease_of_their_last_leader() {
+    let mut cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;
+    write(&cluster.open_group(1).await[&1]).await;
+    sleep(ms(200)).await;
+    for node in [3, 2, 1] {
+        cluster.stop(node).await;
+    }
+    let mut replicas = Replicas::new();
+    for node in [2, 3] {
+        cluster.start_node(node).await;
+        replicas.insert(node, cluster.open_on(node, 1).await);
+    }
+    let opened = Instant::now();
+    successor(&replicas).await;
+    let (took, lease) = (opened.elapsed(), replicas[&2].lease_duration());
+    assert!(took < lease * 3 / 2, "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_dead_leader_is_replaced_in_one_election_as_soon_as_it_is_noticed() {
     for (nodes, fault, within) in [
         (3, Fault::Refuse, ms(60)),

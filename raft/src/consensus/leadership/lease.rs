@@ -1,4 +1,4 @@
-//! The leader's lease, without which openraft rejects proposals.
+//! The leader's lease. Without it openraft rejects proposals; while a follower keeps it, that follower refuses votes.
 //!
 //! The lease runs out in sleep and on a crowded node, and the next write renews it with a round of heartbeats. That round costs more than
 //! the write, so a crowded node answers it itself if pings show a quorum. The write still needs a quorum to commit, and
@@ -48,7 +48,7 @@ impl Group {
         }
     }
 
-    /// Gives the last leader of a replica that has just opened the shortest election timeout to give a sign.
+    /// Ends the startup lease unless the leader is heard within the minimum election timeout.
     pub(crate) fn limit_startup_lease(self: &Arc<Self>) {
         if !self.with_metrics(|m| m.vote.committed) {
             return;

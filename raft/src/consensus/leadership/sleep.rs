@@ -148,7 +148,7 @@ impl Group {
     }
 
     /// Returns the current vote if the leader seems healthy, in which case `candidate` is refused a pre-vote. This replaces
-    /// openraft's lease where sleep has expired it, or a false suspicion has disabled it for the rest of the term.
+    /// openraft's lease where sleep has expired it, or a false suspicion or a restart has disabled it for the rest of the term.
     pub(crate) fn vote_if_leader_healthy(&self, candidate: u64) -> Option<Vote> {
         let seen = self.quiescence.0.lock().leader_seen_at?;
         self.with_metrics(|m| {

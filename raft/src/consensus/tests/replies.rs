@@ -8,9 +8,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::super::codec::{VoteMessage, VoteWire};
 use super::super::network::{Followers, GroupNetwork};
@@ -19,7 +19,7 @@ use super::super::snapshot::DecodedSnapshot;
 use super::super::types::Vote;
 use super::super::{Group, GroupsConfig, ReplicaNode};
 use super::cluster::{TestCluster, leader, until};
-use super::links::{Replicas, ms, write};
+use super::links::{Links, Replicas, ms, timing, write};
 use super::suspect::io_on;
 use crate::disk::SimDisk;
 use crate::disk::sim::Call;
@@ -40,9 +40,9 @@ async fn with_one_message() -> (TestCluster, Replicas, u64, SimDisk) {
     (cluster, replicas, follower, disks[&follower].clone())
 }
 
-/// A second network for the leader, and node `to` as its target.
-fn network_of(cluster: &TestCluster, leading: &Group, to: u64) -> (GroupNetwork, ReplicaNode) {
-    let node = &cluster.nodes[&(leading.replica_id() - 100)];
+/// A second network for the replica `from`, and node `to` as its target.
+fn network_of(cluster: &TestCluster, from: &Group, to: u64) -> (GroupNetwork, ReplicaNode) {
+    let node = &cluster.nodes[&(from.replica_id() - 100)];
     let network = GroupNetwork {
         group: GROUP,
         pre_vote_permits: Arc::new(Semaphore::new(1)),
@@ -165,4 +165,34 @@ fn a_transfer_ends_only_the_lease_of_the_leader_that_began_it() {
     };
     assert!(ends_lease(7, true));
     assert!(!ends_lease(7, false) && !ends_lease(6, true) && !ends_lease(8, true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_follower_grants_a_pre_vote_unless_it_has_heard_its_leader() {
+    for leader_stops in [true, false] {
+        let mut cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;
+        let replicas = cluster.open_group(GROUP).await;
+        write(&replicas[&1]).await;
+        sleep(ms(200)).await;
+        let last = replicas[&1].with_metrics(|m| m.last_applied);
+        let request = VoteRequest::new(Vote::new(99, 103), last);
+        cluster.stop(2).await;
+        if leader_stops {
+            cluster.stop(3).await;
+            cluster.stop(1).await;
+            cluster.start_node(3).await;
+        }
+        let (mut networks, target) = network_of(&cluster, &replicas[&3], 2);
+        drop(replicas);
+        cluster.start_node(2).await;
+        let follower = cluster.open_on(2, GROUP).await;
+        // Before the minimum election timeout, or after it.
+        sleep(ms(if leader_stops { 200 } else { 800 })).await;
+        let by_lease = follower.raft().pre_vote(request.clone()).await;
+        assert!(!by_lease.expect("it runs").vote_granted, "{leader_stops}");
+
+        let mut network = networks.new_client(102, &target).await;
+        let answer = network.pre_vote(request, RPCOption::new(ms(100))).await;
+        assert_eq!(answer.expect("it is up").vote_granted, leader_stops);
+    }
 }

@@ -5,6 +5,7 @@
 
 use crate::activity::{Diagnosis, HTTP_PORT};
 use crate::details::{Details, FieldViolation, LeaderHint};
+use crate::handshake::NO_HANDSHAKE;
 use crate::tls;
 use std::fmt;
 use std::time::Duration;
@@ -178,7 +179,7 @@ impl ClientError {
     pub(crate) fn diagnosed(mut self, cause: Option<Diagnosis>) -> ClientError {
         match cause.filter(|_| self.reason() == Some(CONNECTION_LOST)) {
             Some(Diagnosis::WrongPort(cause)) => self.0.message = cause.to_owned(),
-            // The outcome stays unknown: the call may have been sent on an earlier connection.
+            // The outcome is kept: the call may have been sent on an earlier connection.
             Some(Diagnosis::Tls(cause)) => {
                 return ClientError::tls_failed(&cause, self.outcome(), self.server());
             }
@@ -287,10 +288,11 @@ fn is_http_not_found(status: &Status) -> bool {
     status.code() == Code::Internal && status.message().ends_with("with status: 404 Not Found")
 }
 
-/// A request that meets a closing connection was not processed if hyper never dispatched it, or if a graceful GOAWAY
-/// excludes its stream. tonic does not export these error types; any other message leaves the outcome unknown.
+/// A request that meets a closing connection was not processed if it was held back or never dispatched, or if a graceful
+/// GOAWAY excludes its stream. tonic does not export these error types; any other message leaves the outcome unknown.
 fn outcome_of_lost(source: &(dyn std::error::Error + 'static)) -> Outcome {
-    const UNPROCESSED: [&str; 2] = [
+    const UNPROCESSED: [&str; 3] = [
+        NO_HANDSHAKE,
         "operation was canceled",
         "connection error received: not a result of an error",
     ];

@@ -65,6 +65,7 @@ mod details;
 mod dial;
 mod error;
 pub mod group;
+mod handshake;
 mod liveness;
 mod members;
 mod mirrors;

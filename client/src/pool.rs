@@ -5,6 +5,7 @@
 use crate::activity::Activity;
 use crate::coalesce::Coalesced;
 use crate::dial::Dial;
+use crate::handshake::AfterHandshake;
 use crate::options::ClientOptions;
 use crate::security::Credentials;
 use hyper_util::rt::TokioIo;
@@ -137,7 +138,8 @@ impl Pool {
             async move {
                 dialling.await.map(|stream| {
                     connections.fetch_add(1, Ordering::Relaxed);
-                    TokioIo::new(Coalesced::new(activity.observe(stream)))
+                    let stream = AfterHandshake::new(activity.observe(stream));
+                    TokioIo::new(Coalesced::new(stream))
                 })
             }
         });

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 /// How a server began its latest connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-enum Greeting {
+pub(crate) enum Greeting {
     /// With nothing so far, or with an unknown protocol.
     #[default]
     Other,
@@ -23,7 +23,7 @@ enum Greeting {
 }
 
 impl Greeting {
-    fn of(first_bytes: &[u8]) -> Greeting {
+    pub fn of(first_bytes: &[u8]) -> Greeting {
         match first_bytes {
             // A SETTINGS frame: three bytes of length, then type 4.
             [0] | [0, _] | [0, _, _] | [0, _, _, 4, ..] => Greeting::Http2,

@@ -3,6 +3,7 @@
 //! A node that is stopping or full closes connections that the kernel has already established. h2 would have sent a write by
 //! then, whose outcome would be unknown. A write that was held back can be retried.
 
+use crate::activity::Greeting;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -71,8 +72,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for AfterHandshake<S> {
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         let read = ready!(Pin::new(&mut self.stream).poll_read(cx, buf));
-        // A SETTINGS frame begins with a zero byte, unlike HTTP/1 or a TLS alert.
-        if self.is_holding && buf.filled().get(before) != Some(&0) {
+        if self.is_holding && Greeting::of(&buf.filled()[before..]) != Greeting::Http2 {
             buf.set_filled(before);
             return Poll::Ready(Err(io::Error::other(NO_HANDSHAKE)));
         }
@@ -142,6 +142,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, Join, duplex};
     use tokio::time::{sleep, timeout};
 
+    const GOAWAY_HEADER: [u8; 9] = [0, 0, 8, 7, 0, 0, 0, 0, 0];
     const EMPTY_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 
     #[derive(Debug)]
@@ -179,6 +180,7 @@ mod tests {
         for (answer, expected) in [
             (&b""[..], Outcome::NotSent),
             (b"HTTP/1.1 400 Bad Request", Outcome::NotSent),
+            (&GOAWAY_HEADER, Outcome::NotSent),
             (&EMPTY_SETTINGS, Outcome::Unknown),
         ] {
             // The output is smaller than the preface, so that writes are partial.

@@ -22,6 +22,7 @@ use tokio::{sync::Notify, time::Instant};
 pub struct Budget {
     limit: u64,
     used: AtomicU64,
+    largest_excess: AtomicU64,
     freed: Notify,
 }
 
@@ -30,6 +31,7 @@ impl Budget {
         Arc::new(Self {
             limit,
             used: AtomicU64::new(0),
+            largest_excess: AtomicU64::new(0),
             freed: Notify::new(),
         })
     }
@@ -51,18 +53,38 @@ impl Budget {
         ((self.limit / 2).saturating_sub(others) / 4).max(self.limit / 512)
     }
 
-    /// What to wait for before work that needs `bytes`. Replies leave about half of the budget free, so a larger claim
-    /// might never fit. The caller counts the excess at once, so those that follow wait for it.
-    pub(crate) fn claim_for(&self, bytes: u64) -> u64 {
-        bytes.min(self.limit / 2)
+    /// Takes `bytes` if they fit, or if half of the budget is free. Replies leave about half, so a larger claim might never fit.
+    /// At most one permit for more than half is granted at a time.
+    pub(crate) fn take_for_work(self: &Arc<Self>, bytes: u64) -> Option<Permit> {
+        let room = bytes.min(self.limit.div_ceil(2));
+        let permit = self.take_if_free(bytes, room)?;
+        if bytes > room {
+            self.largest_excess
+                .fetch_max(bytes - room, Ordering::Relaxed);
+        }
+        Some(permit)
+    }
+
+    /// As [`Budget::take_for_work`], waiting until it is granted. Safe to cancel.
+    pub(crate) async fn take_for_work_when_free(self: &Arc<Self>, bytes: u64) -> Permit {
+        self.wait_for(|budget| budget.take_for_work(bytes)).await
+    }
+
+    /// The most that [`Budget::take_for_work`] has granted beyond half of the budget.
+    pub(crate) fn largest_excess(&self) -> u64 {
+        self.largest_excess.load(Ordering::Relaxed)
     }
 
     /// Takes `bytes` if they fit. More than the whole budget fits only when nothing is in use, so
     /// that one large request is slow rather than impossible.
     pub fn take(self: &Arc<Self>, bytes: u64) -> Option<Permit> {
+        self.take_if_free(bytes, bytes)
+    }
+
+    fn take_if_free(self: &Arc<Self>, bytes: u64, room: u64) -> Option<Permit> {
         let fits = |used: u64| {
             let after = used.checked_add(bytes)?;
-            (after <= self.limit || used == 0).then_some(after)
+            (used + room <= self.limit || used == 0).then_some(after)
         };
         self.used
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits)
@@ -136,10 +158,8 @@ impl Permit {
         self.bytes = bytes;
     }
 
-    /// Takes over another permit of the same budget.
-    pub(crate) fn merge(&mut self, mut other: Self) {
-        debug_assert!(Arc::ptr_eq(&self.budget, &other.budget));
-        self.bytes += std::mem::take(&mut other.bytes);
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// Keeps this permit for as long as `bytes`, a part of the buffer that it stands for, are in use.
@@ -336,6 +356,20 @@ mod tests {
         assert_eq!(budget.used(), 12, "more than was asked for is there");
         drop(alone);
         assert_eq!(budget.used(), 0);
+    }
+
+    #[test]
+    fn large_work_passes_the_limit_by_one_excess_at_most() {
+        let budget = Budget::new(100);
+        let start = |bytes| budget.take_for_work(bytes);
+        let replies = start(50).expect("fits");
+        assert_eq!(budget.largest_excess(), 0);
+        let _large = start(70).expect("replies do not starve it");
+        assert_eq!((budget.used(), budget.largest_excess()), (120, 20));
+        assert!(start(1).is_none());
+        drop(replies);
+        assert!(start(90).is_none(), "a second excess waits");
+        assert_eq!(budget.largest_excess(), 20);
     }
 
     #[test]

@@ -252,6 +252,12 @@ impl Core {
         self.fetch.read_budget.used()
     }
 
+    /// The most that one read has needed beyond half of `limits.read_bytes`. Such a read waits only for that half, so the bytes in
+    /// flight can pass the limit by this much.
+    pub fn largest_read_excess(&self) -> u64 {
+        self.fetch.read_budget.largest_excess()
+    }
+
     pub(crate) fn lent_budget(&self) -> Arc<crate::permits::Budget> {
         Arc::clone(&self.fetch.lent_budget)
     }

@@ -107,9 +107,8 @@ impl Fetch {
             .max(DEFAULT_MAX_BATCH_BYTES);
         let output = plan.bytes.min(want.max_bytes + largest_piece);
         let memory = byte_count(&read) + plan.working_memory + output;
-        let claim = budget.claim_for(memory);
-        if let Some(_free) = budget.take(claim) {
-            held.settle(memory);
+        if let Some(all) = budget.take_for_work(memory) {
+            held = all;
         } else {
             // Never wait for the budget while holding a part of it.
             let below = plan
@@ -117,8 +116,9 @@ impl Fetch {
                 .last()
                 .map_or(offset, |last| last.next_offset());
             drop((plan, read, held));
-            held = want.wait_for_budget(budget.take_when_free(claim)).await?;
-            held.settle(memory);
+            held = want
+                .wait_for_budget(budget.take_for_work_when_free(memory))
+                .await?;
             let again = replica.read(offset, below, want.max_bytes).await;
             read = again.map_err(|error| failed_read(error, replica, offset))?;
             plan = match Plan::of(&read, want)? {

@@ -196,23 +196,16 @@ impl Log<'_> {
         let budget = &self.fetch.read_budget;
         let (mut span, chunk, inflated, held) = loop {
             let mut span = Span::empty(offsets.start);
-            let (chunk, mut held) = self.next_chunk(&mut span, offsets.end, target).await?;
+            let (chunk, held) = self.next_chunk(&mut span, offsets.end, target).await?;
             let (inflated, memory) = chunk.inflation().map_err(unreadable)?;
-            let stored = chunk.batches.iter().map(StampedBatch::len).sum();
-            held.settle(stored);
-            let claim = budget.claim_for(stored + memory);
-            let room = match claim.saturating_sub(stored) {
-                0 => Some(budget.take_anyway(0)),
-                more => budget.take(more),
-            };
-            if let Some(room) = room {
-                held.merge(room);
-                held.settle(stored + memory);
+            let stored: u64 = chunk.batches.iter().map(StampedBatch::len).sum();
+            drop(held);
+            if let Some(held) = budget.take_for_work(stored + memory) {
                 break (span, chunk, inflated, held);
             }
-            // Never wait for the budget while holding a part of it.
-            drop((chunk, held));
-            drop(budget.take_when_free(claim).await);
+            // Never wait for the budget while holding batches.
+            drop(chunk);
+            drop(budget.take_for_work_when_free(stored + memory).await);
         };
         // The permit goes with the work, which continues if the search is cancelled.
         let work = move || (chunk.examine(), held);
@@ -272,8 +265,7 @@ impl Log<'_> {
         let (replica, budget) = (&self.hosted.replica, &self.fetch.read_budget);
         let mut max_bytes = USUAL_BLOCK_BYTES;
         loop {
-            let mut held = budget.take_when_free(budget.claim_for(max_bytes)).await;
-            held.settle(max_bytes);
+            let held = budget.take_for_work_when_free(max_bytes).await;
             let step = replica.step_by_record_time(offsets.clone(), target, max_bytes);
             let step = step.await?;
             match step.oversized_block {

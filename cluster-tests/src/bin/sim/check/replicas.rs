@@ -229,7 +229,7 @@ fn check_bounds(machine: &Machine, node: &Internals) {
         (
             "read bytes in flight",
             node.core.read_bytes_in_flight(),
-            limits.read_bytes,
+            limits.read_bytes + node.core.largest_read_excess(),
         ),
         ("tasks", machine.tasks() as u64, MAX_TASKS as u64),
         (

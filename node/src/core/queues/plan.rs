@@ -186,7 +186,7 @@ mod tests {
                 batch: admitted.unwrap().stamp(from, 1).unwrap(),
                 epoch: 1,
                 messages: Vec::from_iter(std::iter::once(from..to)),
-                _held: Arc::new(Budget::new(0).take_anyway(0)),
+                held: Arc::new(Budget::new(0).take_anyway(0)),
             })
         };
         Stretch {

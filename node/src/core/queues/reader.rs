@@ -25,7 +25,7 @@ pub(super) struct Stored {
     /// The offsets that compaction has left, ascending.
     pub messages: Vec<Range<u64>>,
     /// Shared by the batches of one read.
-    pub _held: Arc<Permit>,
+    pub held: Arc<Permit>,
 }
 
 /// A stretch of a log. An offset in it that no batch has a message for is never to be delivered.
@@ -59,6 +59,16 @@ impl Stretch {
 
     pub fn bytes_from(&self, offset: u64) -> u64 {
         self.batches_from(offset).map(|one| one.batch.len()).sum()
+    }
+
+    /// Its share of the read budget. A read counts whole until its last batch is dropped.
+    pub fn held_bytes(&self) -> u64 {
+        let mut previous = None;
+        let permits = self.batches.iter().map(|one| &one.held);
+        permits
+            .filter(|held| previous.replace(Arc::as_ptr(held)) != Some(Arc::as_ptr(held)))
+            .map(|held| held.bytes())
+            .sum()
     }
 
     pub fn drop_below(&mut self, offset: u64) {
@@ -231,7 +241,7 @@ impl Queues {
                     messages,
                     batch,
                     epoch,
-                    _held: Arc::clone(&held),
+                    held: Arc::clone(&held),
                 }));
             }
         }

@@ -14,6 +14,8 @@ use tokio::time::Instant;
 const KEEP_BATCHES: Duration = Duration::from_secs(1);
 /// Of a read at the end of the log.
 const LONG_POLL: Duration = Duration::from_secs(5);
+/// A smaller read has probably reached the end of the log.
+const BACKLOG_BYTES: u64 = 32 << 10;
 
 pub(super) enum View {
     Unknown,
@@ -51,6 +53,12 @@ pub(super) struct Slot {
     pub is_verified: bool,
     /// The last read found nothing.
     pub is_at_end: bool,
+    /// The likely size of the next read; 0 if no backlog is known.
+    pub expected_bytes: u64,
+    /// The next read waits for memory.
+    pub is_deferred: bool,
+    /// When the last read began.
+    pub requested_at: Instant,
     pub claimed_at: Option<Instant>,
     pub read_at: Instant,
     pub wanted_at: Instant,
@@ -71,6 +79,9 @@ impl Slot {
             awaits_change: false,
             is_verified: false,
             is_at_end: false,
+            expected_bytes: 0,
+            is_deferred: false,
+            requested_at: Instant::now(),
             claimed_at: None,
             read_at: Instant::now(),
             wanted_at: Instant::now(),
@@ -88,6 +99,7 @@ impl Slot {
     pub fn is_settled(&self) -> bool {
         matches!(self.view, View::Present(_))
             && !self.awaits_change
+            && !self.is_deferred
             && self.job.as_ref().is_none_or(|job| job.is_long)
     }
 
@@ -100,12 +112,21 @@ impl Slot {
         (self.log, self.job, self.is_at_end) = (Stretch::at(offset), None, false);
     }
 
+    /// Drops the batches. The next read waits until they would all fit again.
+    pub fn evict(&mut self) {
+        self.expected_bytes = self.log.held_bytes().max(BACKLOG_BYTES);
+        self.paused_until = None;
+        self.clear_log(0);
+    }
+
     /// Returns the change that the queue needs, if the log has lost offsets.
     pub fn take_read(&mut self, read: Read) -> Option<QueueChange> {
         match read {
             Read::Stretch(stretch) => {
                 (self.is_verified, self.read_at) = (true, Instant::now());
                 self.is_at_end = stretch.offsets.is_empty();
+                let bytes = stretch.held_bytes();
+                self.expected_bytes = if bytes < BACKLOG_BYTES { 0 } else { bytes };
                 self.log.append(stretch);
                 None
             }
@@ -119,6 +140,11 @@ impl Slot {
     /// Whether the next offset to deliver was read.
     pub fn has_next(&self) -> bool {
         matches!(&self.view, View::Present(queue) if self.log.offsets.contains(&queue.next_offset()))
+    }
+
+    /// Whether the queue would grant its next offset.
+    pub fn is_claimable(&self, rules: &QueueRules) -> bool {
+        matches!(&self.view, View::Present(queue) if queue.next_offset() < queue.end() || queue.room(rules) > 0)
     }
 
     /// Fits the batches to the view, and says what to read next. `wanted` is the mode of the first waiting fetch,
@@ -135,7 +161,6 @@ impl Slot {
         };
         let (start, next, end, epoch) =
             (queue.start, queue.next_offset(), queue.end(), queue.epoch);
-        let is_claimable = next < end || queue.room(rules) > 0;
         let is_busy = self
             .claimed_at
             .is_some_and(|at| at.elapsed() < KEEP_BATCHES);
@@ -155,7 +180,7 @@ impl Slot {
         // Messages in flight stay if they are few, in case they are released.
         let is_large = self.log.bytes_from(start) > 4 * u64::from(max_bytes);
         self.log.drop_below(if is_large { next } else { start });
-        let is_awaited = wanted.is_some() && is_claimable;
+        let is_awaited = wanted.is_some() && self.is_claimable(rules);
         let has_enough = self.log.offsets.end - next >= u64::from(rules.max_in_flight)
             || self.log.bytes_from(next) > 2 * u64::from(max_bytes);
         if self.job.is_some() || has_enough {

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 const READ_BYTES: std::ops::RangeInclusive<usize> = 64 << 10..=1 << 20;
 
 impl Dispatcher {
-    /// Reading ahead leaves half of the read budget to other readers.
+    /// Reads are small while over half of the read budget is in use.
     fn read_bytes(&self) -> u32 {
         let (budget, (least, most)) = (&self.queues.fetch.read_budget, READ_BYTES.into_inner());
         match budget.used() > budget.limit() / 2 {
@@ -41,7 +41,9 @@ impl Dispatcher {
             }
         }
         let max_bytes = self.read_bytes();
+        let mut reads = BTreeMap::new();
         for (&id, slot) in &mut self.slots {
+            slot.is_deferred = false;
             let waiter = first_waiters.get(&id);
             if waiter.is_some() {
                 slot.wanted_at = now;
@@ -57,10 +59,7 @@ impl Dispatcher {
                 .map_or(0, |replica| replica.offsets().start);
             let mode = waiter.map(|waiter| waiter.mode);
             if let Some(request) = slot.next_read(mode, log_start, rules, max_bytes) {
-                let (queues, found) = (Arc::clone(&self.queues), slot.found.clone());
-                let read = async move { Event::Read(id, queues.read(&found, request).await) };
-                let (abort, is_long) = (Self::spawn(&self.tasks, read), !request.wait.is_zero());
-                slot.job = Some(Job { abort, is_long });
+                reads.insert(id, request);
             } else if let (View::Absent, None, Some(waiter)) = (&slot.view, &slot.job, waiter) {
                 let (queues, found) = (Arc::clone(&self.queues), slot.found.clone());
                 let (group, native_defaults) =
@@ -72,6 +71,14 @@ impl Dispatcher {
                 let (abort, is_long) = (Self::spawn(&self.tasks, search), false);
                 slot.job = Some(Job { abort, is_long });
             }
+        }
+        self.defer_reads(&mut reads, rules);
+        for (id, request) in reads {
+            let slot = self.slots.get_mut(&id).expect("a read has a slot");
+            let (queues, found) = (Arc::clone(&self.queues), slot.found.clone());
+            let read = async move { Event::Read(id, queues.read(&found, request).await) };
+            let (abort, is_long) = (Self::spawn(&self.tasks, read), !request.wait.is_zero());
+            (slot.job, slot.requested_at) = (Some(Job { abort, is_long }), now);
         }
         if self.watch.is_none() {
             self.start_watch();

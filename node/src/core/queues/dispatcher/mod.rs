@@ -10,6 +10,7 @@
 
 mod claims;
 mod jobs;
+mod memory;
 
 use super::{
     Delivery, QueueFetch, Queues,
@@ -208,6 +209,7 @@ impl Dispatcher {
                 self.handle(event);
             }
             self.start_exchange(&rules);
+            self.evict(&rules);
             self.start_jobs(&rules);
             self.answer_waiters();
             if self.retire(&orders) {

@@ -16,7 +16,7 @@ use super::directory::Directory;
 use super::rpc::HistoryStateReply;
 use super::{History, Scratch};
 use crate::consensus::ProposeError;
-use crate::disk::{OpenMode, read_file};
+use crate::disk::{OpenMode, is_damage, read_file};
 use crate::journal::LogPos;
 use crate::journal::history::{
     Expansions, MAX_ROWS, MAX_STEP_ROWS, Manifest, Step, StepFault, prove_expansion,
@@ -105,11 +105,20 @@ impl History<'_> {
         if segments.is_empty() {
             return Err(StepError::TooManyRows);
         }
+        let has_peers = self.raft.voters().count() > 1;
         let mut hashed = Vec::new();
         for offsets in segments {
             self.check_still_wanted(term, &is_wanted)?;
             let range = offsets.clone();
-            let build = move |directory: &Directory| directory.build_from_segment(range);
+            let build = move |directory: &Directory| {
+                let built = directory.build_from_segment(range.clone());
+                // A segment that only a roll entry closes is still the active one, which the scrub does not read. Its repair
+                // may close the replica, which could not reopen without a peer. Followers need no repair: they copy the leader's file.
+                if has_peers && built.as_ref().is_err_and(is_damage) {
+                    directory.journal().verify_if_active(range.start)?;
+                }
+                built
+            };
             match self.state.directory.run(build).await {
                 Ok(segment) => hashed.push(segment),
                 Err(_) if !hashed.is_empty() => break,

@@ -198,10 +198,7 @@ async fn each_replica_links_its_own_segments_and_then_sleeps() {
     assert!(leader(&replicas).is_asleep());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_segment_that_a_roll_entry_closes_is_adopted_without_its_zeros() {
-    let (_cluster, replicas) = with_history(GroupsConfig::default()).await;
-    let leading = leader(&replicas);
+async fn close_by_roll_entry(leading: &Group) {
     let usual = leading.roll_settings();
     let at_once = RollSettings {
         segment_span_us: Some(0),
@@ -211,6 +208,54 @@ async fn a_segment_that_a_roll_entry_closes_is_adopted_without_its_zeros() {
         let changed = leading.change_roll(settings, deadline()).await;
         changed.expect("a majority is up");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_in_the_leaders_last_segment_is_repaired_without_a_further_write() {
+    for (tail_cache_bytes, needs_peer) in [(1 << 20, false), (1_500, true)] {
+        let config = GroupsConfig {
+            tail_cache_bytes,
+            ..GroupsConfig::default()
+        };
+        let (cluster, replicas) = with_history(config).await;
+        let leading = leader(&replicas);
+        close_by_roll_entry(&leading).await;
+        flip_bit(leading.journal().segments()[0].path.clone(), 5_000);
+        let failed = leading.adopt(term(&leading), || true).await;
+        assert!(matches!(failed, Err(StepError::Files(_))), "{failed:?}");
+        assert_eq!(leading.journal().is_damaged(), needs_peer);
+
+        let open = || {
+            let nodes = cluster.nodes.iter();
+            let open = nodes.filter_map(|(id, node)| Some((*id, node.groups.get(GROUP)?)));
+            Replicas::from_iter(open.filter(|(_, group)| !group.journal().is_damaged()))
+        };
+        let keep_adopting = async {
+            loop {
+                for group in open().values() {
+                    if let Some(term) = group.leader_term() {
+                        // It fails before the repair, and when leadership moves.
+                        let _ = group.adopt(term, || true).await;
+                    }
+                }
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let has_adopted = |group: &Arc<Group>| group.journal().manifest().end() == 28;
+        let is_done = || open().into_values().filter(has_adopted).count() == 3;
+        tokio::select! {
+            () = until("all have adopted it", is_done) => {}
+            _ = keep_adopting => {}
+        }
+        until_equal(&open()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_segment_that_a_roll_entry_closes_is_adopted_without_its_zeros() {
+    let (_cluster, replicas) = with_history(GroupsConfig::default()).await;
+    let leading = leader(&replicas);
+    close_by_roll_entry(&leading).await;
     assert_eq!(adopt(&replicas).await, 1);
     until_equal(&replicas).await;
     assert_eq!(leading.journal().manifest().end(), 28);

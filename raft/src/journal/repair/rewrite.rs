@@ -1,7 +1,7 @@
 //! Repairs the active segment from the tail cache.
 //!
 //! The newest batches are served from memory, so their loss on disk would go unnoticed until the next start. A digest request
-//! reads the file: cached batches are rewritten, which needs no other replica, and the rest is marked as damaged.
+//! or a failed adoption reads the file: cached batches are rewritten, which needs no other replica, and the rest is marked as damaged.
 
 use std::io;
 use std::sync::Arc;
@@ -16,6 +16,16 @@ use crate::journal::writer::Work;
 use crate::journal::{Journal, JournalState};
 
 impl Journal {
+    /// As [`Journal::verify_active_segment`], if the segment with `offset` is the active one.
+    pub(crate) fn verify_if_active(self: &Arc<Self>, offset: u64) -> Result<(), ReadError> {
+        let (segment, cuts) = {
+            let shape = &self.inner.lock().metadata;
+            (shape.segment_by_offset(offset), shape.truncation_count)
+        };
+        let active = segment.filter(|segment| !segment.with(|body| body.sealed));
+        active.map_or(Ok(()), |segment| self.verify_active_segment(&segment, cuts))
+    }
+
     /// Verifies the synced part of the active segment on disk, and queues a rewrite from the tail cache if it is damaged.
     /// `cuts` is the truncation count from before the call. Blocks; reads the whole segment.
     pub(in crate::journal) fn verify_active_segment(

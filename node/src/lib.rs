@@ -7,54 +7,54 @@
 //!
 //! Request handling knows no file format, openraft type or internal frame: those are behind [`backend`].
 
-mod access;
+// The programs, and the assembly of a node. Each layer uses only itself and those listed after it.
 pub mod audit;
-pub mod backend;
 pub mod cli;
-mod cluster_time;
-mod compaction;
-pub mod config;
-pub mod consumer_groups;
-mod contexts;
-pub mod controller;
-pub mod core;
 pub mod dev;
-pub mod disk_space;
 #[doc(hidden)]
 pub mod envelopes;
-mod escape;
-pub mod failure;
-pub mod file_limit;
-pub mod formation;
-pub mod forward;
-mod http_client;
-mod link_view;
-pub mod listener;
-mod logging;
-pub mod metrics;
 pub mod node;
-mod object_stores;
-mod oidc;
-mod panic_exit;
-mod pattern;
-pub mod permits;
-mod private_file;
+pub mod serve;
+
+// Listeners and background work.
+pub mod listener;
+pub mod tasks;
+
+// Request handling.
+pub mod core;
+
+// State machines and policies.
+mod cluster_time;
+mod compaction;
+pub mod consumer_groups;
+pub mod disk_space;
 mod queues;
 mod replicated;
-pub mod request;
-mod request_context;
 pub mod retention;
-mod runtime;
-mod scalars;
 mod schema_codecs;
 mod schemas;
-pub mod serve;
-pub mod tasks;
-mod text_file;
+mod transactions;
+
+// The cluster: its metadata, replicas, connections and outside services.
+pub mod backend;
+pub mod controller;
+pub mod formation;
+pub mod forward;
+pub mod metrics;
+mod oidc;
 mod tiering;
 mod tls;
-mod transactions;
-mod units;
+
+// Settings, identities, limits and errors.
+mod access;
+pub mod config;
+pub mod failure;
+pub mod file_limit;
+mod logging;
+mod object_stores;
+pub mod permits;
+pub mod request;
+mod support;
 pub mod version;
 
 // Former paths.

@@ -17,9 +17,8 @@ use crate::{
     config::{self, NodeConfig, keys},
     file_limit::{self, Need},
     formation::FormationError,
-    logging,
+    logging::{self, ExitOnPanic},
     node::{Node, NodeError, RunningNode, Seams, StorageError},
-    panic_exit::ExitOnPanic,
     tasks::disk_monitor::StuckWatch,
     tls::LoadError,
 };
@@ -76,7 +75,7 @@ pub fn run(args: ServeArgs) -> ExitCode {
         return print_config(&config::print(&config, &written));
     }
     let settings = config::Settings::of(&written);
-    match crate::runtime::for_node(settings.get(keys::WORKER_THREADS)) {
+    match crate::support::runtime::for_node(settings.get(keys::WORKER_THREADS)) {
         Ok(runtime) => {
             let exit_on_panic = ExitOnPanic::install();
             let code = runtime.block_on(serve(config, settings));
@@ -259,7 +258,8 @@ impl StopSignals {
 
     /// Also stops when the terminal closes, except under `nohup`.
     pub(crate) fn listen_as_command() -> io::Result<Self> {
-        let hangup = (!crate::runtime::ignores_hangup()).then(|| signal(SignalKind::hangup()));
+        let hangup =
+            (!crate::support::runtime::ignores_hangup()).then(|| signal(SignalKind::hangup()));
         Ok(Self {
             hangup: hangup.transpose()?,
             ..Self::listen()?

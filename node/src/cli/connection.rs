@@ -6,8 +6,8 @@
 use super::args::GlobalArgs;
 use super::exit::CliError;
 use super::output::say;
-use crate::contexts::{Profile, Store};
-use crate::private_file;
+use crate::support::contexts::{Profile, Store};
+use crate::support::private_file;
 use clap::{Args, parser::ValueSource};
 use imprint_client::{Client, ClientOptions, Credentials, Security, Tls, TlsError};
 use parking_lot::Mutex;

@@ -2,7 +2,7 @@
 
 use super::args::{Format, GlobalArgs, PartitionArgs};
 use super::exit::CliError;
-use crate::runtime::ignores_hangup;
+use crate::support::runtime::ignores_hangup;
 use imprint_client::{Admin, Client, ClientOptions, Security};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};

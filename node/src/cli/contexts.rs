@@ -4,8 +4,8 @@ use super::args::{Format, GlobalArgs};
 use super::connection::{self, saved};
 use super::exit::CliError;
 use super::output::{self, Table, say};
-use crate::contexts::{Profile, Store};
-use crate::private_file::name;
+use crate::support::contexts::{Profile, Store};
+use crate::support::private_file::name;
 use clap::Subcommand;
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! How a command fails: the error line, its hint, and the exit status.
 
-use crate::escape;
 use crate::failure::Reason;
+use crate::support::escape;
 use imprint_client::{
     ClientError, Code, ConnectError, ConsumeError, GroupError, Outcome, ProduceError,
 };

@@ -10,7 +10,7 @@ mod source;
 mod timestamp;
 
 use super::time::format_micros;
-use crate::scalars::{scalar_bytes, scalar_text};
+use crate::support::scalars::{scalar_bytes, scalar_text};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use imprint_client::{HeaderValue, KEY_HEADER, Record, UserHeader};

@@ -11,7 +11,7 @@ use super::input::{Decoder, Line};
 use super::lines::Splitter;
 use super::output::{self, say};
 use super::progress;
-use crate::{schema_codecs::Part, units::format_size};
+use crate::{schema_codecs::Part, support::units::format_size};
 use imprint_client::{
     Guarantee, NewMessage, Outcome, Partitioner, ProduceError, Producer, ProducerOptions,
     TransactionOptions, UserHeader,

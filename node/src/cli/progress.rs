@@ -28,7 +28,10 @@ impl Progress {
             state.set_len(100);
             state.set_pos(percent as u64);
         });
-        bar.set_message(format!("{:.MESSAGE_CHARS$}", crate::escape::line(message)));
+        bar.set_message(format!(
+            "{:.MESSAGE_CHARS$}",
+            crate::support::escape::line(message)
+        ));
     }
 
     /// Prints a line that stays, also without a terminal, unless it repeats the last one.

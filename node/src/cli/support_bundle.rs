@@ -8,7 +8,7 @@ use super::exit::CliError;
 use super::time::{format_micros, now_micros};
 use super::topic::{describe::partition_value, topic_value};
 use super::{moves, output};
-use crate::private_file;
+use crate::support::private_file;
 use clap::Args;
 use flate2::{Compression, write::GzEncoder};
 use futures_util::future::join_all;

@@ -4,7 +4,7 @@
 
 use super::output::say;
 use super::units;
-use crate::units::parse_duration;
+use crate::support::units::parse_duration;
 use imprint_client::{Ambient, Position, SystemAmbient};
 use jiff::{Timestamp, civil::Time, fmt::temporal::Pieces, tz::Offset};
 use std::time::Duration;

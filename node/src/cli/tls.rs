@@ -4,7 +4,7 @@ use super::args::Format;
 use super::exit::CliError;
 use super::output::{self, Table};
 use super::units;
-use crate::private_file;
+use crate::support::private_file;
 use crate::tls::authority::{ADMIN, Authority, CA_LIFETIME, Pair};
 use clap::{ArgGroup, Args, Subcommand};
 use imprint_proto::ids::NodeId;

@@ -7,7 +7,7 @@ use super::output::{self, Table, table, yes_no};
 use super::time::format_micros;
 use super::{acl, bindings, units};
 use crate::config::format_size;
-use crate::text_file;
+use crate::support::text_file;
 use clap::{ArgGroup, Args, Subcommand};
 use imprint_client::v1;
 use serde_json::{Value, json};

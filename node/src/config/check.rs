@@ -9,6 +9,7 @@ use super::{
     units,
     written::Text,
 };
+use crate::support::http_client::{http_url, is_loopback};
 use imprint_proto::ids::NodeId;
 use std::{fmt::Display, path::PathBuf, sync::Arc};
 
@@ -162,7 +163,6 @@ impl Reader<'_> {
     }
 
     fn oidc(&mut self) {
-        use crate::object_stores::{http_url, is_loopback};
         let (issuer, key_set) = (keys::AUTH_OIDC_ISSUER, keys::AUTH_OIDC_JWKS_URL);
         let key_file = keys::AUTH_OIDC_JWKS_FILE;
         self.require_with(keys::AUTH_OIDC_AUDIENCE, issuer);
@@ -205,10 +205,7 @@ impl Reader<'_> {
         );
         self.require_with(key, credentials);
         self.require_with(key, keys::CONSOLE_REGISTRY_CA);
-        match self
-            .get(key)
-            .map(|url| crate::object_stores::http_url(&url))
-        {
+        match self.get(key).map(|url| http_url(&url)) {
             Some(None) => self.refuse(key.path, "is not an http:// or https:// URL"),
             Some(Some(url)) if !url.username().is_empty() || url.password().is_some() => {
                 self.refuse(
@@ -273,7 +270,7 @@ impl Reader<'_> {
             if let Some(ConfigError::Value { value, .. }) = self.problems.last_mut() {
                 "(hidden)".clone_into(value);
             }
-        } else if crate::object_stores::http_url(endpoint).is_none() {
+        } else if http_url(endpoint).is_none() {
             self.refuse(path, "is not an http:// or https:// URL");
         }
     }

@@ -1,6 +1,8 @@
 //! Value types of the configuration: addresses (`host:port`, an IPv6 host in brackets), sizes and durations.
 
-pub use crate::units::{UnitError, format_duration, format_size, parse_duration, parse_size};
+pub use crate::support::units::{
+    UnitError, format_duration, format_size, parse_duration, parse_size,
+};
 use std::{fmt, str::FromStr};
 
 /// `host:port` as written; the host is a name or an IP address and is resolved at each dial.

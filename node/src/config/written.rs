@@ -6,7 +6,7 @@
 //! program may use.
 
 use super::{ConfigError, ServeArgs, keys};
-use crate::text_file;
+use crate::support::text_file;
 use std::{collections::BTreeMap, fmt, path::Path};
 use toml::{
     Spanned,

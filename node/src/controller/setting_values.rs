@@ -4,7 +4,7 @@
 //! A bare duration counts milliseconds, because the setting's name says so (`retention_ms`).
 
 use super::settings::Unit;
-use crate::units::{UnitError, format_size, parse_duration_in, parse_size};
+use crate::support::units::{UnitError, format_size, parse_duration_in, parse_size};
 
 /// No limit, as it is kept.
 pub(crate) const NONE: &str = "none";

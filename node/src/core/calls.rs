@@ -21,7 +21,7 @@ use crate::{
         token,
     },
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use futures_util::future::BoxFuture;
 use imprint_proto::{unary::Method, v1};

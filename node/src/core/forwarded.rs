@@ -18,7 +18,7 @@ use crate::{
         ops::*,
         wire::Forwarded,
     },
-    request_context::CallContext,
+    request::context::CallContext,
     tiering::probe::BucketProbe,
 };
 use bytes::Bytes;

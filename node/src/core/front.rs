@@ -7,7 +7,7 @@ use crate::{
     controller::{ControllerState, configs::ChangeConfigs},
     failure::Failure,
     metrics::Metrics,
-    request_context::{CallContext, Caller},
+    request::context::{CallContext, Caller},
 };
 use imprint_proto::{ids::NodeId, v1};
 use std::sync::Arc;

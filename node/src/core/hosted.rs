@@ -17,7 +17,7 @@ use crate::{
     failure::{Failure, Reason},
     forward::ops::ReplicaState,
     permits::Budget,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::{ids::NodeId, v1};
 use std::{

@@ -221,7 +221,7 @@ impl Core {
     /// Waits until this node has applied what the controller had committed before the call.
     pub(crate) async fn catch_up_with_controller(
         &self,
-        context: &crate::request_context::CallContext,
+        context: &crate::request::context::CallContext,
     ) -> Result<(), crate::failure::Failure> {
         self.node.check_formed()?;
         self.router.catch_up_with_controller(context).await

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     backend::Replica, consumer_groups::Shards, controller::GROUPS_TOPIC,
-    core::routing::query::ask_each, forward::calls::Op, request_context::CallContext,
+    core::routing::query::ask_each, forward::calls::Op, request::context::CallContext,
     transactions::ProducerEpoch,
 };
 use imprint_proto::{batch::StampedBatch, ids::GroupId};

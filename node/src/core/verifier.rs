@@ -24,7 +24,7 @@ use crate::{
     consumer_groups::Shards,
     controller::TRANSACTIONS_TOPIC,
     failure::{Failure, Reason, Subreason},
-    request_context::CallContext,
+    request::context::CallContext,
     transactions::{PARTITIONS, Phase, ProducerEpoch, TransactionsState},
 };
 use imprint_proto::{batch::AdmittedBatch, envelope};

@@ -1,7 +1,7 @@
 //! `imprint dev --secure`: certificates in the data directory, and a context that logs in as the administrator.
 
-use crate::contexts::{Profile, Store};
 use crate::serve::say;
+use crate::support::contexts::{Profile, Store};
 use crate::tls::authority::{ADMIN, Authority, CA_LIFETIME, Pair};
 use imprint_proto::ids::NodeId;
 use std::{

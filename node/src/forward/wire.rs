@@ -8,7 +8,7 @@ use crate::{
     access::Principal,
     failure::{Failure, Reason},
     request,
-    request_context::{CallContext, Identity},
+    request::context::{CallContext, Identity},
 };
 use bytes::{Buf, Bytes};
 use imprint_proto::{envelope, ids::NodeId};

@@ -8,7 +8,7 @@ use crate::{
     access::Principal,
     metrics::Metrics,
     permits::Budget,
-    request_context::{Caller, Identity},
+    request::context::{Caller, Identity},
 };
 use futures_util::Stream;
 use imprint_raft::seams::{BoxStream, Listener, Session};

@@ -13,7 +13,7 @@ use crate::{
     failure::{Failure, Subreason},
     file_limit::HTTP_CONNECTIONS,
     metrics::CONTENT_TYPE,
-    request_context::{CallContext, Caller, Identity},
+    request::context::{CallContext, Caller, Identity},
 };
 use axum::{
     Router,

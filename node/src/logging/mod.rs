@@ -1,9 +1,11 @@
 //! Log lines on standard error, as text or as JSON. Logging never blocks and never fails: see [`queue`].
 
+mod panic_exit;
 mod queue;
 
 use crate::config::{LogConfig, LogFormat, LogLevel};
-use crate::escape;
+use crate::support::escape;
+pub(crate) use panic_exit::ExitOnPanic;
 pub(crate) use queue::Lost;
 use queue::Queue;
 use std::fmt;

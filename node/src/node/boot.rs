@@ -9,7 +9,7 @@ use crate::{
     formation::{Formation, FormationRecord, Formed},
     forward::{ForwardReply, wire},
     listener::kafka::registered_name,
-    request_context::CallContext,
+    request::context::CallContext,
     tasks::{compaction, membership, reconciler, retention, version},
 };
 use futures_util::future::join_all;

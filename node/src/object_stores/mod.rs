@@ -10,7 +10,10 @@ mod s3;
 
 pub(crate) use location::{FORMS, Location, Provider, Remote};
 
-use crate::private_file;
+use crate::support::{
+    http_client::{http_url, install_tls},
+    private_file,
+};
 use imprint_raft::causes::with_causes;
 use object_store::{
     Certificate, ClientOptions, ObjectStore, RetryConfig,
@@ -222,26 +225,6 @@ fn check_endpoint(endpoint: String) -> Result<(String, bool), SetupError> {
     let url = http_url(&endpoint).ok_or(SetupError::Endpoint(endpoint))?;
     let text = url.as_str().trim_end_matches('/').to_owned();
     Ok((text, url.scheme() == "http"))
-}
-
-/// Chooses the cryptography of HTTP clients. Call it before building one.
-pub(crate) fn install_tls() {
-    // It fails only if there is one already.
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
-    let _ = rustls::crypto::ring::default_provider().install_default();
-}
-
-pub(crate) fn is_loopback(url: &reqwest::Url) -> bool {
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    host == "localhost"
-        || host
-            .parse()
-            .is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
-}
-
-pub(crate) fn http_url(text: &str) -> Option<reqwest::Url> {
-    let url = reqwest::Url::parse(text).ok();
-    url.filter(|url| matches!(url.scheme(), "http" | "https"))
 }
 
 #[cfg(test)]

@@ -3,8 +3,7 @@
 use super::token::Key;
 use crate::{
     config::{Settings, keys, without_credentials},
-    http_client::{body_of, client_for, problem, roots},
-    object_stores::{http_url, is_loopback},
+    support::http_client::{body_of, client_for, http_url, is_loopback, problem, roots},
     tls::FileSetting,
 };
 use imprint_raft::disk::{Io, offloaded};

@@ -1,6 +1,6 @@
 //! Human-readable sizes and durations: rounded, with a unit.
 
-use crate::units::SIZE_UNITS;
+use crate::support::units::SIZE_UNITS;
 
 /// `12 MiB`, `1.5 GiB`, `900 bytes`.
 pub(crate) fn size(bytes: u64) -> String {

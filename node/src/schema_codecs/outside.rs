@@ -4,9 +4,10 @@ use super::SchemaBody;
 use crate::{
     config::without_credentials,
     failure::{Failure, Reason, Subreason},
-    http_client::{body_of, client_for, problem, roots},
-    object_stores::http_url,
-    text_file,
+    support::{
+        http_client::{body_of, client_for, http_url, problem, roots},
+        text_file,
+    },
 };
 use imprint_proto::v1;
 use imprint_schemas::{MAX_CLOSURE_BYTES, MAX_REFERENCES};

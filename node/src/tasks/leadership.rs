@@ -4,7 +4,7 @@ use crate::{
     config::keys,
     controller::maintenance::SetRack,
     core::{CONTROLLER, Core, operations::tracker::SAMPLE_EVERY},
-    request_context::CallContext,
+    request::context::CallContext,
     version::PLACEMENT,
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};

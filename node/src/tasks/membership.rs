@@ -13,7 +13,7 @@ use crate::{
     core::{CONTROLLER, Core},
     failure::Failure,
     formation::Formation,
-    request_context::CallContext,
+    request::context::CallContext,
     version::MEMBERSHIP,
 };
 use futures_util::future::join_all;

@@ -14,8 +14,8 @@ use crate::{
     backend::{LogState, OpenReplica, ReplicaError, Replicas},
     controller::{ControllerState, PartitionRecord, TopicRecord},
     core::{CONTROLLER, Core, LocalNode, replicated::InternalTopic},
-    request_context::CallContext,
-    runtime::release_free_memory,
+    request::context::CallContext,
+    support::runtime::release_free_memory,
     version::{MEMBERSHIP, REPLICATION_COMPRESSION, feature},
 };
 use futures_util::{StreamExt, stream};

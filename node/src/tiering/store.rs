@@ -46,7 +46,7 @@ const MAX_ERROR_BYTES: usize = 1000;
 static THREADS: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
     tokio::runtime::Builder::new_multi_thread()
         .thread_name("bucket")
-        .worker_threads(crate::runtime::default_workers().min(4))
+        .worker_threads(crate::support::runtime::default_workers().min(4))
         .max_blocking_threads(MAX_BLOCKING_THREADS)
         .enable_all()
         .build()
@@ -195,8 +195,8 @@ impl Client {
         use object_store::Error::{PermissionDenied, Unauthenticated};
         self.has_failed.store(true, Relaxed);
         let text = self.opened.describe(error);
-        let text =
-            crate::escape::line(&text[..text.floor_char_boundary(MAX_ERROR_BYTES)]).to_string();
+        let text = crate::support::escape::line(&text[..text.floor_char_boundary(MAX_ERROR_BYTES)])
+            .to_string();
         match error {
             PermissionDenied { .. } | Unauthenticated { .. } => BucketError::Denied(text),
             _ => BucketError::Unavailable(text),

@@ -1,7 +1,7 @@
 //! A certificate authority in a directory, for `imprint tls` and `imprint dev --secure`. A running node does not use it.
 
 use super::certificate::{Certificate, NODE_URI};
-use crate::private_file::{self, PUBLIC, SECRET};
+use crate::support::private_file::{self, PUBLIC, SECRET};
 use imprint_client::tls;
 use imprint_proto::ids::NodeId;
 use imprint_raft::seams::{Clock, SystemClock};

@@ -3,7 +3,7 @@
 use super::Port;
 use crate::{
     config::{Settings, keys},
-    text_file,
+    support::text_file,
 };
 use imprint_raft::disk::{Io, offloaded, read_file};
 use std::{collections::BTreeMap, fmt, io, path::PathBuf, sync::Arc};

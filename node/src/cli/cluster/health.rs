@@ -5,7 +5,7 @@ use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output;
 use crate::core::replicated::InternalTopic;
-use crate::escape;
+use crate::support::escape;
 use futures_util::{StreamExt, stream};
 use imprint_client::{Admin, ClientError, Code, v1};
 use serde_json::json;

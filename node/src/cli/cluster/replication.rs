@@ -4,7 +4,7 @@ use super::{described, status_value};
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, table, yes_no};
-use crate::escape;
+use crate::support::escape;
 use imprint_client::v1;
 use serde_json::{Value, json};
 use std::time::Duration;

@@ -6,7 +6,7 @@
 use super::super::exit::CliError;
 use super::super::output::say;
 use super::job::{Job, Watchdog};
-use crate::units::format_duration;
+use crate::support::units::format_duration;
 use imprint_client::Received;
 use imprint_client::group::DEAD_LETTER_HEADERS;
 use std::io::{self, Write};

@@ -21,7 +21,7 @@ pub(super) async fn run(context: &Context, group: &str) -> Result<(), CliError> 
 fn described(group: &v1::GroupDescription) -> String {
     let mut text = format!(
         "group        {}\ncoordinator  node {}\ngeneration   {}\nmembers      {}\nlag          {}\n",
-        crate::escape::line(&group.group),
+        crate::support::escape::line(&group.group),
         group.coordinator_node,
         group.generation,
         group.members.len(),
@@ -31,11 +31,14 @@ fn described(group: &v1::GroupDescription) -> String {
         let state = format!("{} {}", group.kafka_state, group.kafka_protocol);
         text.push_str(&format!(
             "kafka        {}\n",
-            crate::escape::line(state.trim_end())
+            crate::support::escape::line(state.trim_end())
         ));
     }
     for problem in problems(group) {
-        text.push_str(&format!("attention    {}\n", crate::escape::line(&problem)));
+        text.push_str(&format!(
+            "attention    {}\n",
+            crate::support::escape::line(&problem)
+        ));
     }
     if !group.members.is_empty() {
         text.push('\n');

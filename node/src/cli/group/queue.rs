@@ -7,7 +7,7 @@ use crate::cli::exit::CliError;
 use crate::cli::output::{self, or_dash, table};
 use crate::cli::time::{StartAt, TimeSpec};
 use crate::cli::units;
-use crate::escape;
+use crate::support::escape;
 use clap::Args;
 use imprint_client::v1::{self, queue_settings::Start};
 use serde_json::{Value, json};
@@ -201,7 +201,7 @@ fn start_text(settings: &v1::QueueSettings) -> Option<String> {
         Start::Latest(_) => "end".to_owned(),
         Start::MaxAgeMs(age) => format!(
             "-{}",
-            crate::units::format_duration(std::time::Duration::from_millis(age))
+            crate::support::units::format_duration(std::time::Duration::from_millis(age))
         ),
     })
 }

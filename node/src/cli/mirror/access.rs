@@ -7,7 +7,7 @@ use crate::{
         users::MAX_ACLS_PER_USER,
     },
     cli::{acl, bindings, context::Context, exit::CliError, output},
-    private_file, text_file,
+    support::{private_file, text_file},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Subcommand;

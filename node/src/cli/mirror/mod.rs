@@ -242,6 +242,6 @@ fn changed(context: &Context, verb: &str, topics: &[String], none: &str) -> Resu
 fn lines(lines: impl IntoIterator<Item = String>) -> String {
     lines
         .into_iter()
-        .map(|line| crate::escape::line(&line) + "\n")
+        .map(|line| crate::support::escape::line(&line) + "\n")
         .collect()
 }

@@ -7,8 +7,8 @@ use crate::{
         exit::CliError,
         output::{self, or_dash, table},
     },
-    link_view,
     retention::format,
+    support::link_view,
 };
 use imprint_client::v1;
 use serde_json::Value;

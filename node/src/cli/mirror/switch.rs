@@ -3,7 +3,7 @@
 use super::{Selection, lines, status};
 use crate::{
     cli::{confirm::confirm, context::Context, exit::CliError, output, progress::Progress, units},
-    link_view,
+    support::link_view,
 };
 use clap::Args;
 use imprint_client::v1;

@@ -12,7 +12,7 @@ use super::{
     exit::CliError,
     output::{self, joined, or_dash, table},
 };
-use crate::{failure::Subreason, text_file};
+use crate::{failure::Subreason, support::text_file};
 use clap::{ArgGroup, Args, Subcommand};
 use imprint_client::{Client, v1};
 use imprint_schemas::MAX_SCHEMA_BYTES;

@@ -1,7 +1,7 @@
 //! What a row of the table of topic settings says, and how each kind of value is checked and read.
 
 use super::{ROWS, Setting, Settings, Unit};
-use crate::{controller::setting_values as values, units::UnitError};
+use crate::{controller::setting_values as values, support::units::UnitError};
 use std::collections::BTreeSet;
 
 /// One topic setting.

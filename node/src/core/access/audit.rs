@@ -9,7 +9,7 @@ use crate::{
     core::CoreParts,
     failure::{Failure, Reason, Subreason},
     metrics::Metrics,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::ids::NodeId;
 use parking_lot::Mutex;

@@ -10,7 +10,7 @@ use crate::{
     },
     controller::{kafka_access::ChangeBindings, mutation::Mutation},
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1;
 use std::{collections::BTreeSet, sync::Arc};

@@ -16,8 +16,8 @@ use crate::{
     core::{Base, LocalNode, Router},
     failure::{Failure, Reason, Subreason},
     oidc::{Refusal, Verified},
-    request_context::CallContext,
-    text_file,
+    request::context::CallContext,
+    support::text_file,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_raft::{

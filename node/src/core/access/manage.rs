@@ -22,7 +22,7 @@ use crate::{
         routing::{Router, query::replica_query},
     },
     failure::{Failure, Subreason},
-    request_context::CallContext,
+    request::context::CallContext,
     version::{BACKUP_RIGHT, KAFKA_ACCESS},
 };
 use futures_util::future::join_all;

@@ -33,7 +33,7 @@ use crate::{
     controller::ControllerState,
     failure::{Failure, Reason, Subreason},
     oidc::Provider,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1;
 use imprint_raft::seams::{Clock, Listener};

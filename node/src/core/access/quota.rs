@@ -7,7 +7,7 @@ use crate::{
         users::{DEFAULT_USER, MAX_USERS},
     },
     failure::{Failure, Subreason},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

@@ -6,7 +6,7 @@ use crate::{
     access::{Resource, Right},
     core::{Core, Items, PolledOne, local::LocalNode},
     failure::Failure,
-    request_context::{CallContext, Caller},
+    request::context::{CallContext, Caller},
 };
 use futures_util::{
     StreamExt,

@@ -15,7 +15,7 @@ use crate::{
         query::ask_each,
     },
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
     version::COMPACTION,
 };
 use imprint_proto::v1;

@@ -16,7 +16,7 @@ use crate::{
     },
     failure::Failure,
     file_limit,
-    request_context::CallContext,
+    request::context::CallContext,
     version::WIDE_TOPICS,
 };
 use imprint_proto::{ids::NodeId, v1};

@@ -4,7 +4,7 @@ use crate::{
     controller::{TopicRecord, deletion::DeleteTopicById},
     core::Core,
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1;
 

@@ -12,7 +12,7 @@ use crate::{
         calls::Op,
         ops::{DamageWire, ReplicaDetails, ReplicaQuery, ReplicaState},
     },
-    request_context::CallContext,
+    request::context::CallContext,
     retention::{NextDeletion, Retention},
 };
 use imprint_proto::{

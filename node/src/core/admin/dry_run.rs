@@ -5,7 +5,7 @@ use crate::{
     controller::{ControllerState, Verdict, settings::Settings},
     core::{Core, control::refusal},
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1;
 

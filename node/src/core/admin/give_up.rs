@@ -15,7 +15,7 @@ use crate::{
         lookup::{Found, check_not_internal},
     },
     failure::{Failure, Reason, Subreason},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1;
 use imprint_raft::{consensus::history::StepError, journal::history::Row};

@@ -10,7 +10,7 @@ use crate::{
         routing::{lookup::Found, query::replica_query},
     },
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
     tiering::{may_have_objects, wants_uploads},
 };
 use imprint_proto::{

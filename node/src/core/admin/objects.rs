@@ -6,7 +6,7 @@ use crate::{
     core::forwarded,
     core::routing::leader::{Effect, confirm_leader},
     failure::{Failure, Reason, Subreason},
-    request_context::CallContext,
+    request::context::CallContext,
     tiering::{self, may_have_objects, ownership},
 };
 use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};

@@ -9,7 +9,7 @@ use crate::{
     core::forwarded,
     failure::{Failure, Reason},
     object_stores::{Location, Provider},
-    request_context::CallContext,
+    request::context::CallContext,
     tiering::{
         self, NO_BUCKET,
         probe::{BucketProbe, Prober},

@@ -12,7 +12,7 @@ use crate::{
         routing::lookup::{all_partitions, check_not_internal},
     },
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
     tiering::NO_BUCKET,
 };
 use imprint_proto::{limits::BatchLimits, v1};

@@ -21,7 +21,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     forward::ops::ContentsQuery,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::{ids::NodeId, v1};

@@ -17,7 +17,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     permits::Wanted,
-    request_context::CallContext,
+    request::context::CallContext,
     tiering::{wants_uploads, writable_prefix},
     version::PACKED_BATCHES,
 };

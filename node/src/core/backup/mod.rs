@@ -30,7 +30,7 @@ use crate::{
     },
     failure::{Failure, Reason, Subreason},
     forward::calls::Op,
-    request_context::CallContext,
+    request::context::CallContext,
     version::{BACKUP_RIGHT, KAFKA_ACCESS, KAFKA_CONFIGS, PACKED_BATCHES, RESTORE, WIDE_TOPICS},
 };
 use futures_util::{StreamExt, stream};

@@ -16,7 +16,7 @@ use crate::{
         lookup::{Found, all_partitions},
     },
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1;
 use std::{sync::Arc, time::Duration};

@@ -7,7 +7,7 @@ use crate::{
         version_step::{self, Blocker, MemberVersions},
     },
     failure::{Failure, Reason},
-    request_context::CallContext,
+    request::context::CallContext,
     version::{FEATURES, LATEST, feature},
 };
 use imprint_proto::{ids::NodeId, v1};

@@ -10,7 +10,7 @@ use crate::{
         Command, ControllerState, ReplaceVolume, Verdict, mutation::StoredMutation, version_step,
     },
     failure::{Failure, Reason},
-    request_context::CallContext,
+    request::context::CallContext,
     version::VOLUME_REPLACEMENT,
 };
 use bytes::Bytes;

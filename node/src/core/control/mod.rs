@@ -19,7 +19,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     forward::ForwardReply,
-    request_context::CallContext,
+    request::context::CallContext,
     version::VersionBoard,
 };
 use bytes::Bytes;

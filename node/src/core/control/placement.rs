@@ -5,7 +5,7 @@ use crate::{
     config::keys,
     controller::{ControllerState, assignment::PinLeaders, maintenance::SetDownNodes},
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
     version::{KAFKA_ADMIN, PLACEMENT},
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};

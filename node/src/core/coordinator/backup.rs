@@ -17,7 +17,7 @@ use crate::{
     controller::ControllerState,
     core::routing::query::questions,
     failure::{Failure, Reason},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1;
 

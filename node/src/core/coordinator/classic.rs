@@ -19,7 +19,7 @@ use crate::{
         consumer::ConsumerMember,
     },
     failure::{Failure, Reason},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use bytes::Bytes;
 use imprint_proto::ids::NodeId;

@@ -8,7 +8,7 @@ use crate::{
     },
     core::routing::lookup::all_partitions,
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use std::collections::BTreeMap;
 

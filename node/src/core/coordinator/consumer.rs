@@ -16,8 +16,8 @@ use crate::{
     },
     core::configs::GroupConfigs,
     failure::{Failure, Reason},
-    pattern::Pattern,
-    request_context::CallContext,
+    request::context::CallContext,
+    support::pattern::Pattern,
     version::{CONSUMER_PROTOCOL, SHARE_GROUPS},
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};

@@ -8,7 +8,7 @@ use crate::{
     core::routing::{Router, lookup::Found, query::ask_each},
     failure::{Failure, Reason},
     forward::ops::PlaceState,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1::{self, position::At};
 use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};

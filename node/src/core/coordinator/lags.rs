@@ -5,7 +5,7 @@ use crate::{
     config::keys,
     consumer_groups::{GroupsState, Lag},
     core::routing::{lookup::Found, query::QUESTIONS_AT_A_TIME},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::v1;

@@ -12,7 +12,7 @@ use crate::{
     controller::TopicRecord,
     core::routing::query::questions,
     failure::{Failure, Reason},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1;
 use std::{

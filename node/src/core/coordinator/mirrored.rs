@@ -4,7 +4,7 @@ use super::{Coordinator, calls::GroupCall, check};
 use crate::{
     consumer_groups::mirrored::MirrorOffsets,
     failure::{Failure, Reason},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1;
 use std::{collections::BTreeSet, sync::Arc};

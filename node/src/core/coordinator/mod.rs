@@ -55,7 +55,7 @@ use crate::{
     controller::{ControllerState, TopicRecord},
     failure::{Failure, Reason},
     forward::ops::GroupCallRecord,
-    request_context::CallContext,
+    request::context::CallContext,
     retention::RetentionState,
     version::{CONSUMER_GROUPS, KAFKA},
 };

@@ -5,7 +5,7 @@ use crate::{
     consumer_groups::{CommitOffsets, NewOffset, TopicOffsets},
     core::routing::lookup::Found,
     failure::{Failure, Subreason},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1;
 use std::{

@@ -7,7 +7,7 @@ use crate::{
     core::routing::lookup::Found,
     failure::{Failure, Reason},
     forward::ops::PlaceState,
-    request_context::CallContext,
+    request::context::CallContext,
     version::RECORD_TIME_SEEK,
 };
 use imprint_proto::v1::{self, position::At};

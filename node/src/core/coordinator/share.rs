@@ -14,7 +14,7 @@ use crate::{
         consumer::{ConsumerHeartbeat, JOIN, LEAVE, MakeShareGroup},
     },
     failure::{Failure, Reason},
-    request_context::CallContext,
+    request::context::CallContext,
     version::SHARE_GROUPS,
 };
 use imprint_proto::v1;

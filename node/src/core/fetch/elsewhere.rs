@@ -5,7 +5,7 @@ use crate::{
     core::forwarded,
     core::routing::lookup::Found,
     failure::{Failure, Reason},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::{ids::NodeId, v1};
 use std::time::Duration;

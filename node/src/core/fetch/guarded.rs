@@ -6,7 +6,7 @@ use super::{Fetch, poll::Polled};
 use crate::{
     core::access::{Direction, rules::to_poll},
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1;
 use std::time::Duration;

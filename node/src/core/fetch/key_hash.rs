@@ -2,7 +2,7 @@
 //! where it neither follows nor supersedes its earlier messages.
 
 use super::Fetch;
-use crate::{core::ask_each, request_context::CallContext};
+use crate::{core::ask_each, request::context::CallContext};
 use imprint_client::{Partitioner, records_of};
 use imprint_proto::{
     batch::batches_in,

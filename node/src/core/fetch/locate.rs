@@ -12,7 +12,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     forward::ops::PlaceState,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::{envelope, v1::Isolation};
 

@@ -18,7 +18,7 @@ use crate::{
     core::{Hosted, access::Direction},
     failure::{Failure, Reason, Subreason},
     permits::{Budget, Permit},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use imprint_proto::{

@@ -11,7 +11,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     forward::calls::Op,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_proto::{

@@ -30,7 +30,7 @@ use crate::{
     failure::{Failure, Reason, Subreason},
     forward::calls::Op,
     permits::Permit,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use bytes::{Bytes, BytesMut};
 use imprint_proto::{ids::NodeId, v1};

@@ -5,7 +5,7 @@ use crate::{
     core::streams::{Answers, Items},
     failure::Failure,
     metrics::StreamKind,
-    request_context::Caller,
+    request::context::Caller,
 };
 use futures_util::{Stream, StreamExt, stream::FuturesUnordered};
 use imprint_proto::v1;

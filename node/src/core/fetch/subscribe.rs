@@ -7,7 +7,7 @@ use crate::{
     core::streams::{Answers, Items},
     failure::Failure,
     metrics::StreamKind,
-    request_context::Caller,
+    request::context::Caller,
 };
 use imprint_proto::v1::{self, position::At};
 use std::{sync::Arc, time::Duration};

@@ -12,7 +12,7 @@ use crate::{
     core::Hosted,
     failure::{Failure, Reason},
     permits::Permit,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::{
     batch::{PackedError, StampedBatch, batches_in},

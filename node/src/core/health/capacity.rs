@@ -15,7 +15,7 @@ use crate::{
     core::{local::LocalNode, routing::lookup::partitions_of},
     metrics::StreamKind,
     queues::QueuesState,
-    request_context::CallContext,
+    request::context::CallContext,
     schemas::{MAX_STATE_BYTES, SchemasState},
     transactions::TransactionsState,
 };

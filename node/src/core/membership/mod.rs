@@ -23,7 +23,7 @@ use crate::{
         roster::MIN_THROTTLE,
     },
     failure::{Failure, Reason},
-    request_context::CallContext,
+    request::context::CallContext,
     version::MEMBERSHIP,
 };
 use bytes::Bytes;

@@ -8,7 +8,7 @@ use crate::{
     },
     core::Found,
     failure::{Failure, Reason},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use std::time::Duration;
 

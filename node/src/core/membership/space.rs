@@ -16,7 +16,7 @@ use crate::{
     },
     failure::{Failure, Subreason},
     forward::calls::Op,
-    request_context::CallContext,
+    request::context::CallContext,
     retention::format::size,
 };
 use futures_util::{StreamExt, stream};

@@ -5,7 +5,7 @@ use crate::{
     controller::{ControllerState, moves::Targets},
     core::forwarded,
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use futures_util::future::join_all;
 use imprint_proto::{ids::NodeId, v1};

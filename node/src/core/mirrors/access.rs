@@ -5,7 +5,7 @@ use crate::{
     access::{bindings::Binding, rights::AclRecord, users::Users},
     controller::mirrors::links::ImportUsers,
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_mirror::Access;
 use imprint_proto::{envelope, v1};

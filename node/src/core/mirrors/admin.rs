@@ -17,7 +17,7 @@ use crate::{
         settings,
     },
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
     tiering::NO_BUCKET,
 };
 use imprint_mirror::{SourceTopic, Survey};

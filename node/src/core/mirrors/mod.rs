@@ -49,7 +49,7 @@ use crate::{
     },
     failure::Failure,
     permits::Budget,
-    request_context::CallContext,
+    request::context::CallContext,
     version::MIRRORING,
 };
 use imprint_mirror::Seams;

@@ -10,7 +10,7 @@ use crate::{
         settings,
     },
     failure::{Failure, Subreason},
-    text_file,
+    support::text_file,
 };
 use imprint_mirror::{Reader, Source, SourceConfig, SourceError, SourceKind, SourcePartition};
 use imprint_proto::v1::{self, link_source::Kind};

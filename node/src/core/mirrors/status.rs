@@ -8,7 +8,7 @@ use crate::{
     },
     core::{ask_each, forwarded, routing::query::questions},
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1;
 use std::time::Duration;

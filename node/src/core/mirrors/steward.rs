@@ -18,7 +18,7 @@ use crate::{
     },
     core::ask_each,
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_mirror::{GroupQuery, SourceGroup, Survey};
 use imprint_raft::planted::Bug;

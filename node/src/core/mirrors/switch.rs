@@ -28,7 +28,7 @@ use crate::{
         },
     },
     failure::{Failure, Reason},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_mirror::{GroupQuery, SourceGroup};
 use imprint_proto::{envelope, ids::GroupId, v1};

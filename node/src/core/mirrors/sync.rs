@@ -15,7 +15,7 @@ use crate::{
     },
     failure::Failure,
     file_limit,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_mirror::{Configs, SourceError, SourcePartition, SourceTopic, Survey};
 use parking_lot::Mutex;

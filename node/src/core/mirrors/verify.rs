@@ -19,7 +19,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     forward::calls::Op,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use futures_util::{StreamExt, stream};
 use imprint_mirror::{Comparison, Difference};

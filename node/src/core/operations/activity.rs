@@ -10,7 +10,7 @@ use crate::{
     access::{Resource, Right},
     controller::TopicRecord,
     core::{Core, forwarded},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use futures_util::future::join_all;
 use imprint_proto::{

@@ -5,7 +5,7 @@ use crate::{
     config::keys,
     core::{Core, forwarded},
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::{ids::NodeId, v1};
 

@@ -8,7 +8,7 @@ use crate::{
     },
     failure::{Failure, Reason, Subreason},
     forward::{calls::Op, ops::ReplicaState},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::ids::NodeId;
 use std::{collections::BTreeMap, time::Duration};

@@ -12,7 +12,7 @@ use crate::{
         routing::{leader::Effect, lookup::Found},
     },
     failure::{Failure, Reason, Subreason},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use futures_util::future::join_all;
 use imprint_proto::{

@@ -8,7 +8,7 @@ use crate::{
     controller::{maintenance::SetDrained, placement::nodes_of},
     core::CONTROLLER,
     failure::{Failure, Subreason},
-    request_context::CallContext,
+    request::context::CallContext,
     tls::unusable_files,
     version::PLACEMENT,
 };

@@ -7,7 +7,7 @@ use crate::{
     controller::{ControllerState, redundancy},
     core::forwarded,
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
     tls::{NodeTls, expired_certificate},
 };
 use futures_util::future::join_all;

@@ -12,7 +12,7 @@ use crate::{
     core::routing::lookup::{Found, partition_in},
     failure::{Failure, Reason},
     permits::{AppendPermit, Wanted},
-    request_context::CallContext,
+    request::context::CallContext,
     version::PACKED_BATCHES,
 };
 use bytes::Bytes;

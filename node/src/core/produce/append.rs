@@ -18,7 +18,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     metrics::Metrics,
-    request_context::CallContext,
+    request::context::CallContext,
     version::{CAPACITY, IDEMPOTENT_PRODUCERS},
 };
 use futures_util::future::BoxFuture;

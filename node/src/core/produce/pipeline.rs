@@ -14,7 +14,7 @@ use crate::{
     core::routing::lookup::Found,
     failure::Failure,
     permits::AppendPermit,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use bytes::Bytes;
 use futures_util::future::BoxFuture;

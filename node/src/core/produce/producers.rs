@@ -5,7 +5,7 @@ use crate::{
     controller::{Command, NameProducer, ProducerGrant, Verdict},
     core::control::refusal,
     failure::{Failure, Reason},
-    request_context::CallContext,
+    request::context::CallContext,
     version::IDEMPOTENT_PRODUCERS,
 };
 use imprint_proto::{

@@ -3,7 +3,7 @@
 use super::Produce;
 use crate::{
     failure::{Failure, Reason},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use bytes::Bytes;
 use imprint_client::{KEY_HEADER, NewMessage, partition_for_key};

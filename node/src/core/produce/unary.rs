@@ -20,7 +20,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     permits::AppendPermit,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::{limits::BatchLimits, v1};
 use std::sync::Arc;

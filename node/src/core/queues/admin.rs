@@ -18,7 +18,7 @@ use crate::{
         DeleteQueue, EditOutcome, Phase, Queue, QueueChange, QueueEdit, QueuesState, ReleaseHeld,
         Span, holder_of,
     },
-    request_context::CallContext,
+    request::context::CallContext,
     version::SHARE_GROUPS,
 };
 use imprint_proto::v1;

@@ -7,7 +7,7 @@ use crate::{
     core::{all_partitions, coordinator::check_restored},
     failure::{Failure, Reason},
     queues::{PutQueue, Queue, QueueChange, QueueEdit, QueuesState},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::{envelope, v1};
 use std::collections::BTreeMap;

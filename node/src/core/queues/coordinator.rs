@@ -16,7 +16,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     queues::{ExchangeId, QueueCommand, QueueEdit, QueuesState},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::{
     envelope,

@@ -14,7 +14,7 @@ use crate::{
     core::{Form, Found, configs::ShareConfigs, routing::lookup::partition_in},
     failure::{Failure, Reason},
     queues::{DeadLettered, Phase, Queue, QueueChange, Span},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_client::group::is_dead_letter_header;
 use imprint_proto::{

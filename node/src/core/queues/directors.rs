@@ -11,7 +11,7 @@ use crate::{
     },
     core::local::LocalNode,
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
     version::QUEUE_SAFEGUARDS,
 };
 use serde::{Deserialize, Serialize};

@@ -6,7 +6,7 @@ use crate::{
     failure::Failure,
     queues::{DeleteQueue, ExpireLocks, QueueChange, QueueEdit, QueuesState, Span},
     replicated::StateMachine,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use std::{

@@ -13,7 +13,7 @@ use crate::{
     failure::{Failure, Reason},
     permits::Permit,
     queues::{Ack, AckRun, Acknowledge, Acquired, QueueChange, holder_of},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::{batch::StampedBatch, v1};
 use std::{sync::Arc, time::Duration};

@@ -44,7 +44,7 @@ use crate::{
     controller::ControllerState,
     failure::Failure,
     queues::{PutQueue, Queue, QueueChange, QueueRules, QueuesState},
-    request_context::CallContext,
+    request::context::CallContext,
     version::QUEUE_SAFEGUARDS,
 };
 use imprint_raft::seams::{Clock, Entropy};

@@ -7,7 +7,7 @@ use crate::{
     failure::{Failure, Reason},
     permits::Permit,
     queues::RewindQueue,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::{
     batch::{PackedError, StampedBatch, TransactionFilter, batches_in},

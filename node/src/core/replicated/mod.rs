@@ -23,7 +23,7 @@ use crate::{
     failure::{Failure, Reason},
     forward::calls::Op,
     replicated::{Creation, Log, NotProposed, Shard, StateMachine},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;

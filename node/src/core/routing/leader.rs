@@ -9,7 +9,7 @@ use crate::{
     core::forwarded::Call,
     failure::{Failure, Reason, Subreason},
     forward::{ForwardReply, calls::Op, wire},
-    request_context::{CallContext, MAX_HOPS},
+    request::context::{CallContext, MAX_HOPS},
 };
 use bytes::Bytes;
 use imprint_proto::ids::{GroupId, NodeId};

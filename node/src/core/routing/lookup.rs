@@ -6,7 +6,7 @@ use crate::{
     core::CONTROLLER,
     failure::{Failure, Reason},
     forward::calls::Op,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::ids::{GroupId, NodeId};
 use std::{

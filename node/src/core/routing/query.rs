@@ -15,7 +15,7 @@ use crate::{
         calls::Op,
         ops::{DamageWire, PlaceQuery, PlaceState, ReplicaQuery, ReplicaState},
     },
-    request_context::{CallContext, MAX_HOPS},
+    request::context::{CallContext, MAX_HOPS},
 };
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use imprint_proto::{

@@ -7,7 +7,7 @@ use super::{
 use crate::{
     core::{forwarded, replicated::Leader, routing::leader::Effect},
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
     schemas::{
         Code, Configure, Delete, Hash, Import, Refusal, Register, SchemaAnswer, SchemaCommand,
         SchemasState, SkipIds, check_config, check_subject,

@@ -3,7 +3,7 @@
 use super::{Schemas, State};
 use crate::{
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
     schemas::{
         Code, Level, Reference, Refusal, SchemasState, Source, StoredSchema, check_subject,
         format_name, format_of,

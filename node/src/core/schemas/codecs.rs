@@ -5,7 +5,7 @@ use crate::{
     access::{Resource, Right},
     config::keys,
     failure::{Failure, Reason, Subreason},
-    request_context::CallContext,
+    request::context::CallContext,
     schema_codecs::{Codec, OutsideRegistry},
     tls::FileSetting,
 };

@@ -23,7 +23,7 @@ use crate::{
     backend::Replica,
     failure::{Failure, Reason},
     replicated::Shard,
-    request_context::CallContext,
+    request::context::CallContext,
     schemas::SchemasState,
 };
 use futures_util::future::BoxFuture;

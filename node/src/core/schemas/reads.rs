@@ -8,7 +8,7 @@ use crate::{
     controller::SCHEMAS_TOPIC,
     core::{Found, forwarded},
     failure::{Failure, Subreason},
-    request_context::CallContext,
+    request::context::CallContext,
     schemas::{Code, SchemasState, Source, check_subject},
 };
 use futures_util::{FutureExt, future::ready};

@@ -13,7 +13,7 @@ use crate::{
         verifier::{coordinator_unavailable, has_ended},
     },
     failure::{Failure, Reason, Subreason},
-    request_context::CallContext,
+    request::context::CallContext,
     transactions::{
         Action, AddParticipants, PARTITIONS, Participant, ProducerEpoch, Shard, Transaction,
         TransactionCommand, TransactionsState, not_found,

@@ -16,7 +16,7 @@ use crate::{
     },
     failure::Failure,
     replicated::StateMachine as _,
-    request_context::CallContext,
+    request::context::CallContext,
     retention::is_expired,
     transactions::{
         AbortOpen, Action, Complete, Expire, Participant, Transaction, TransactionsState,

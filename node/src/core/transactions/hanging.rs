@@ -16,7 +16,7 @@ use crate::{
         verifier::has_ended,
     },
     failure::{Failure, Reason, Subreason},
-    request_context::CallContext,
+    request::context::CallContext,
     transactions::{AbortOpen, Action, Expire, Phase, forced_abort},
 };
 use imprint_proto::{envelope, envelope_enum};

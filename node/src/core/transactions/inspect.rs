@@ -11,7 +11,7 @@ use crate::{
         lookup::{Found, all_partitions, partitions_of},
     },
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
     transactions::{Phase, Transaction, TransactionsState, not_found},
 };
 use bytes::Bytes;

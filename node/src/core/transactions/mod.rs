@@ -34,7 +34,7 @@ use crate::{
     config::keys,
     failure::{Failure, Subreason},
     replicated::StateMachine,
-    request_context::CallContext,
+    request::context::CallContext,
     transactions::{Action, TransactionsState},
 };
 use bytes::Bytes;

@@ -19,7 +19,7 @@ use crate::{
         verifier::VerifyTransaction,
     },
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
     transactions::ProducerEpoch,
 };
 use imprint_proto::{batch::Marker, ids::GroupId};

@@ -6,7 +6,7 @@ use crate::{
     config::keys,
     core::{Core, calls::Unary},
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1::{self, position::At};
 use serde::Deserialize;

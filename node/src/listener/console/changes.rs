@@ -5,7 +5,7 @@ use crate::{
     controller::settings::{Settings, TopicSettings},
     core::Core,
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
     retention::{Retention, format::size},
 };
 use imprint_proto::v1::{self, AclResource, AclRight, BindingOperation, BindingResource};
@@ -74,7 +74,7 @@ async fn deletions(
         let now = count.map_or(String::new(), |count| {
             format!(", which is now up to {count} of them")
         });
-        let age = crate::units::format_duration(std::time::Duration::from_micros(age_us));
+        let age = crate::support::units::format_duration(std::time::Duration::from_micros(age_us));
         all.push(format!("the messages that are older than {age}{now}"));
     }
     if let Some(bytes) = stricter(old.bytes, new.bytes) {

@@ -8,10 +8,10 @@ use crate::{
         operations::activity::{Leaders, NodeActivity},
     },
     failure::Failure,
-    link_view,
     listener::kafka::registered_name,
     metrics::latency,
-    request_context::CallContext,
+    request::context::CallContext,
+    support::link_view,
 };
 use imprint_proto::{ids::NodeId, v1};
 use serde_json::{Value, json};

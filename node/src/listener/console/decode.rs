@@ -4,7 +4,7 @@ use super::messages::cut;
 use crate::{
     core::Core,
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
     schema_codecs::{Decoded, Known, Part, request_for},
 };
 use imprint_client::Record;

@@ -7,8 +7,8 @@ use super::{
 };
 use crate::{
     failure::Failure,
-    scalars::scalar_text,
     schema_codecs::{Part, Parts},
+    support::scalars::scalar_text,
 };
 use imprint_client::{KEY_HEADER, Record};
 use imprint_proto::kafka::EXTRA_HEADER;

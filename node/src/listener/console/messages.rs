@@ -11,7 +11,7 @@ use crate::{
     config::keys,
     core::{Core, Polled, access::Direction},
     failure::{Failure, Reason, Subreason},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use futures_util::future::join_all;

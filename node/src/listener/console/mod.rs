@@ -30,7 +30,7 @@ use crate::{
     config::keys,
     core::Core,
     failure::{Failure, Reason, Subreason},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use axum::{
     body::Body,

@@ -1,6 +1,6 @@
 //! One node's effective settings.
 
-use crate::{config::keys, core::Core, failure::Failure, request_context::CallContext};
+use crate::{config::keys, core::Core, failure::Failure, request::context::CallContext};
 use imprint_proto::v1;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@ use crate::{
     access::{Resource, Right},
     core::{Core, Draft},
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
     schema_codecs::{Part, request_for_latest},
 };
 use imprint_client::Partitioner;

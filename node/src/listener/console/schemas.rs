@@ -4,7 +4,7 @@ use super::{After, Named};
 use crate::{
     core::Core,
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
     schemas::{Code, check_subject},
 };
 use imprint_proto::v1;

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     core::Core,
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
     schema_codecs::{Known, Part},
 };
 use futures_util::{StreamExt, stream};

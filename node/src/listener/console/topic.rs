@@ -6,7 +6,7 @@ use crate::{
     controller::settings::{self, MAX_BATCH_BYTES, ROWS},
     core::{Core, operations::activity::Leaders},
     failure::{Failure, Reason},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1;
 use serde_json::{Value, json};

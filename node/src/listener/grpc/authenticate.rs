@@ -4,7 +4,7 @@ use super::services::has_rule;
 use crate::{
     core::Core,
     failure::{Failure, Reason},
-    request_context::Caller,
+    request::context::Caller,
 };
 use std::{
     sync::Arc,

@@ -9,7 +9,7 @@ use crate::{
         calls::{Unary, with_calls},
     },
     failure::{Failure, Reason},
-    request_context::{CallContext, Caller, Identity},
+    request::context::{CallContext, Caller, Identity},
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};

@@ -10,7 +10,7 @@ use crate::{
         users::MAX_ACLS_PER_USER,
     },
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
     version::KAFKA_ACCESS,
 };
 use imprint_proto::v1::{self, BindingOperation, BindingResource};

@@ -7,7 +7,7 @@ use crate::{
     controller::{TopicRecord, settings},
     core::{Core, Found, all_partitions},
     failure::Reason,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::{ids::NodeId, v1};

@@ -19,7 +19,7 @@ use crate::{
     core::{Cursor, Form, Found, ReadLimits, Sink, access::Direction},
     failure::Failure,
     permits::Permit,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::{
     batch::StampedBatch,

@@ -6,7 +6,7 @@
 use super::{Call, cluster, partitions::Epochs};
 use crate::{
     core::{Core, Found},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::ids::{GroupId, NodeId};
 use kafka_protocol::{ResponseError, messages::metadata_response::MetadataResponseBroker};

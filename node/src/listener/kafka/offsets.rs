@@ -9,7 +9,7 @@ use crate::{
     access::Right,
     core::{Hosted, Located, Lookup},
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use futures_util::{StreamExt, stream};
 use imprint_raft::planted::Bug;

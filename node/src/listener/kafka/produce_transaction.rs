@@ -4,7 +4,7 @@
 
 use super::Call;
 use crate::{
-    access::Right, core::Found, failure::Failure, request_context::CallContext,
+    access::Right, core::Found, failure::Failure, request::context::CallContext,
     transactions::ProducerEpoch,
 };
 use imprint_proto::{ids::GroupId, kafka::RecordBatch};

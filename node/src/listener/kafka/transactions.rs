@@ -10,7 +10,7 @@ use crate::{
     controller::is_internal,
     core::{coordinator::MAX_METADATA_BYTES, transactions::Transactions},
     failure::{Failure, Reason, Subreason},
-    pattern::Pattern,
+    support::pattern::Pattern,
     transactions::{Action, End, Init, ProducerEpoch},
 };
 use imprint_proto::v1::{self, TransactionState};

@@ -7,7 +7,7 @@ use super::{
 use crate::{
     core::{Core, calls::Unary},
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
     schema_codecs::{SchemaBody, references_json},
     schemas::{Code, check_subject},
 };

@@ -3,8 +3,8 @@
 use super::number;
 use crate::controller::mirrors::MirrorRecord;
 use crate::core::Core;
-use crate::link_view::state_name;
 use crate::metrics::scrape::gauges;
+use crate::support::link_view::state_name;
 use imprint_proto::v1::MirrorState;
 use prometheus_client::encoding::DescriptorEncoder;
 use std::fmt;

@@ -12,7 +12,7 @@ use crate::{
         tiering::PauseTiering,
     },
     core::{CONTROLLER, Core},
-    request_context::CallContext,
+    request::context::CallContext,
     tiering::{
         SECOND_OWNER, Work,
         ownership::{self, Mark, Place},

@@ -13,7 +13,7 @@ use super::patrol::{RETRY_AFTER_MAX, VISIT_EVERY, patrol};
 use crate::{
     config::keys,
     core::{CONTROLLER, Core},
-    request_context::CallContext,
+    request::context::CallContext,
     tiering::{self, Guarded, Work, probe, writable_prefix},
 };
 use duties::{Evict, Sweep, Upload};

@@ -8,7 +8,7 @@ use crate::{
     controller::custody::{ReportMove, StartMove},
     core::{CONTROLLER, Core, VerifyCopy},
     failure::{Failure, Reason},
-    request_context::CallContext,
+    request::context::CallContext,
     tiering::may_have_objects,
 };
 use futures_util::{StreamExt, stream};

@@ -11,7 +11,7 @@ use crate::{
     },
     failure::Failure,
     queues::{Acquired, Claim, EditOutcome, QueueChange, QueueEdit, QueueRefusal, QueueRules},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1;
 use imprint_raft::planted::Bug;

@@ -5,7 +5,7 @@ use crate::{
     access::{Resource, Right},
     core::{ask_each, coordinator::Seek, queues::QueueStatus},
     failure::{Failure, Reason},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1;
 use std::collections::BTreeMap;

@@ -11,7 +11,7 @@ use crate::{
     core::{Form, Found, coordinator::ShareWorker},
     failure::{Failure, Subreason},
     queues::{Ack, AckKind, QueueChange, UndoClaim, holder_of},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use bytes::Bytes;
 use imprint_client::KEY_HEADER;

@@ -9,7 +9,7 @@ use crate::{
     controller::mutation::Mutation,
     core::{access::rules::named, configs::GroupConfigs, coordinator::any_group},
     failure::Failure,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1::{self, Isolation, queue_settings::Start};
 use std::collections::BTreeMap;

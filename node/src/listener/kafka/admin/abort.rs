@@ -5,7 +5,7 @@ use crate::{
     core::Hosted,
     failure::{Failure, Reason},
     listener::kafka::{Call, errors, partitions::epoch},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use kafka_protocol::{
     ResponseError,

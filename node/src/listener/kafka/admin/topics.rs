@@ -4,7 +4,7 @@ use crate::{
     controller::is_internal,
     failure::{Failure, Reason},
     listener::kafka::{Call, errors},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1::{self, position::At};
 use kafka_protocol::messages::{

@@ -4,7 +4,7 @@ use crate::{
     access::{Resource, Right},
     failure::{Failure, Reason},
     listener::kafka::{Call, errors},
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::ids::NodeId;
 use kafka_protocol::{

@@ -11,7 +11,7 @@ use crate::{
     core::coordinator::MAX_METADATA_BYTES,
     failure::{Failure, Reason},
     listener::kafka::Call,
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::limits::MAX_TOPIC_NAME_BYTES;
 use kafka_protocol::{

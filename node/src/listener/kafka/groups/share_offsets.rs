@@ -11,7 +11,7 @@ use crate::{
         errors::{message, outcome},
         topic_ids,
     },
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::kafka::share_offsets::WithLags;
 use kafka_protocol::messages::{

@@ -17,7 +17,7 @@ use crate::{
             settings::{self, Translation},
         },
     },
-    request_context::CallContext,
+    request::context::CallContext,
 };
 use imprint_proto::v1;
 use kafka_protocol::messages::{

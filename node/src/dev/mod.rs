@@ -8,8 +8,8 @@ mod secure;
 use crate::{
     config::{ConfigErrors, HostPort, LogConfig, LogFormat, NodeConfig, Settings},
     file_limit, logging,
+    logging::ExitOnPanic,
     node::{Node, NodeError, RunningNode, Seams},
-    panic_exit::ExitOnPanic,
     serve::{EXIT_CONFIG, LAST_WAIT, StopSignals, say},
 };
 use imprint_proto::ids::NodeId;

@@ -1,12 +1,31 @@
 //! Requests to the HTTP services that an operator names: login providers and schema registries.
 
-use crate::object_stores::{install_tls, is_loopback};
 use imprint_client::tls;
 use reqwest::{Certificate, Client, Response, Url, redirect::Policy};
 use std::{error::Error, time::Duration};
 
 /// For one request, from the DNS lookup to its last byte.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Chooses the cryptography of HTTP clients. Call it before building one.
+pub(crate) fn install_tls() {
+    // It fails only if there is one already.
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
+    let _ = rustls::crypto::ring::default_provider().install_default();
+}
+
+pub(crate) fn is_loopback(url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost"
+        || host
+            .parse()
+            .is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+}
+
+pub(crate) fn http_url(text: &str) -> Option<Url> {
+    let url = Url::parse(text).ok();
+    url.filter(|url| matches!(url.scheme(), "http" | "https"))
+}
 
 /// The CAs in a PEM file.
 pub(crate) fn roots(pem: &[u8]) -> Result<Vec<Certificate>, String> {

@@ -9,6 +9,8 @@ use std::{
 };
 
 const EXIT_PANIC: i32 = 14;
+/// The released name, which `log_level` directives may use.
+const LOG_TARGET: &str = "imprint_node::panic_exit";
 
 /// Panics end the process while this lives. Drop it before the runtime, whose shutdown can make a late task panic.
 #[must_use]
@@ -32,8 +34,8 @@ fn report(panic: &PanicHookInfo<'_>, armed: &Weak<()>) {
     // The threads outside the runtime are sled's, and everything that it stores can be rebuilt.
     let is_needed = tokio::runtime::Handle::try_current().is_ok() && !panics::is_contained();
     if is_needed && armed.strong_count() > 0 {
-        tracing::error!(error = %panic, backtrace, "the node is exiting");
+        tracing::error!(target: LOG_TARGET, error = %panic, backtrace, "the node is exiting");
         logging::exit(EXIT_PANIC);
     }
-    tracing::error!(error = %panic, backtrace, "the node continues after a panic");
+    tracing::error!(target: LOG_TARGET, error = %panic, backtrace, "the node continues after a panic");
 }

@@ -2,7 +2,7 @@
 //!
 //! Each context is one file, so commands that change different contexts do not conflict.
 
-use crate::private_file::{self, SECRET};
+use crate::support::private_file::{self, SECRET};
 use serde::{Deserialize, Serialize};
 use std::{env, fs, io, path::PathBuf};
 

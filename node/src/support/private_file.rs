@@ -1,6 +1,6 @@
 //! Files that the command line writes for its user: keys, certificates, contexts and support bundles. Errors name the path.
 
-use crate::text_file;
+use crate::support::text_file;
 use std::{
     fs::{self, DirBuilder, File},
     io::{self, Write},

@@ -2,12 +2,14 @@
 //!
 //! Without a `connection`, a request is the program's own and needs no rights. With one, it is an anonymous client's.
 
-pub use crate::request_context::MAX_HOPS;
+pub(crate) mod context;
+
 use crate::{
     access::Principal,
     permits::Budget,
-    request_context::{self as private, Identity},
+    request::context::{self as private, Identity},
 };
+pub use context::MAX_HOPS;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 

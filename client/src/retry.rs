@@ -2,6 +2,7 @@
 
 use crate::error::{ClientError, Outcome};
 use crate::options::{ClientOptions, RetryUnknown};
+use imprint_proto::pacing::Backoff;
 use std::time::Duration;
 use tonic::Code;
 
@@ -43,10 +44,7 @@ fn is_damage(code: Code) -> bool {
 
 /// The pause before round number `round` (from 0): doubling, capped, with its upper half at random.
 pub(crate) fn pause(options: &ClientOptions, round: u32, asked: Option<Duration>) -> Duration {
-    let full = options
-        .backoff_first
-        .saturating_mul(1 << round.min(16))
-        .min(options.backoff_max);
+    let full = Backoff::new(options.backoff_first, options.backoff_max).after(round);
     let half = full / 2;
     let jitter_range = u64::try_from(half.as_micros()).unwrap_or(u64::MAX).max(1);
     let jitter = Duration::from_micros(options.ambient.random_u64() % jitter_range);

@@ -9,16 +9,14 @@
 //!   failure. This is also what makes an advertised address that only works inside the cluster
 //!   harmless: it is tried, skipped, and the given servers forward.
 
+use imprint_proto::pacing::Backoff;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
 
-/// Time for which an address is skipped after its first failure.
-const SICK_FIRST: Duration = Duration::from_millis(500);
-/// Longest such time: a server that came back is found again within it.
-const SICK_MAX: Duration = Duration::from_secs(10);
+/// How long an address is skipped after a failure. A server that came back is found again within the maximum.
+const SICK_FOR: Backoff = Backoff::from_millis(500, 10_000);
 /// Hints kept per table; beyond it the table starts over. Hints are cheap to learn again.
 const MAX_HINTS: usize = 65_536;
 
@@ -135,11 +133,8 @@ impl Routes {
             hints.current = (hints.current + 1) % self.servers.len();
         }
         let failures = hints.sick.get(address).map_or(0, |sick| sick.failures);
-        let pause = SICK_FIRST
-            .saturating_mul(1 << failures.min(5))
-            .min(SICK_MAX);
         let sick = Sick {
-            until: now + pause,
+            until: now + SICK_FOR.after(failures),
             failures: failures + 1,
         };
         hints.sick.insert(Arc::clone(address), sick);
@@ -227,7 +222,7 @@ mod tests {
         routes.learn_leader(&key(), "a:1");
         let want = Want::Leader(key());
         assert_eq!(&*routes.pick(&want, &[], now), "b:1");
-        assert_eq!(&*routes.pick(&want, &[], now + SICK_MAX), "a:1");
+        assert_eq!(&*routes.pick(&want, &[], now + SICK_FOR.max), "a:1");
     }
 
     #[test]

@@ -22,6 +22,8 @@ pub mod frame;
 pub mod ids;
 pub mod kafka;
 pub mod limits;
+#[doc(hidden)]
+pub mod pacing;
 pub mod packing;
 #[doc(hidden)]
 pub mod unary;

@@ -1,13 +1,13 @@
 //! Whether the disk counts as slow, given when its operations were late.
 
+use imprint_proto::pacing::Backoff;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// A disk stays slow for this long after a late operation, which bridges the pauses between slow syncs.
 const SLOW_FOR: Duration = Duration::from_secs(5);
 /// After that, leader balance waits for a quiet period. It doubles with each relapse.
-const FIRST_QUIET: Duration = Duration::from_secs(30);
-const LONGEST_QUIET: Duration = Duration::from_secs(16 * 60);
+const QUIET: Backoff = Backoff::from_millis(30_000, 16 * 60_000);
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Speed {
@@ -30,8 +30,10 @@ impl Latency {
         if is_late {
             self.quiet = match self.last_late.replace(now).map(|last| now - last) {
                 Some(pause) if pause < SLOW_FOR => self.quiet,
-                Some(pause) if pause < LONGEST_QUIET * 2 => LONGEST_QUIET.min(self.quiet * 2),
-                _ => FIRST_QUIET,
+                Some(pause) if pause < QUIET.max * 2 => {
+                    Backoff::new(self.quiet, QUIET.max).after(1)
+                }
+                _ => QUIET.delay,
             };
         }
         match self.last_late.map(|last| now - last) {

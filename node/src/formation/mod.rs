@@ -38,12 +38,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use crate::version::{VersionBoard, mark};
 use bytes::Bytes;
 use imprint_proto::envelope;
 use imprint_proto::ids::NodeId;
+use imprint_proto::pacing::Backoff;
 use imprint_raft::disk::{Io, is_no_space};
 use imprint_raft::identity::{self, Identity, IdentityError};
 use imprint_raft::meta::MetaStore;
@@ -60,9 +60,8 @@ use record::{read_record, record_path};
 pub use volumes::Access;
 use volumes::Standing;
 
-/// Between two rounds of asking while the cluster isn't formed; doubles up to the maximum.
-const ROUND_WAIT_MIN: Duration = Duration::from_millis(10);
-const ROUND_WAIT_MAX: Duration = Duration::from_millis(500);
+/// Between two rounds of asking while the cluster isn't formed.
+const ROUND_WAIT: Backoff = Backoff::from_millis(10, 500);
 
 /// Why this node can't belong to the cluster that it found. Final: an operator has to decide.
 #[derive(Debug, thiserror::Error)]
@@ -206,7 +205,7 @@ impl Formation {
 
     /// Waits until the node belongs to a cluster, or could if the controller took its volume. Fills the peer table on the way.
     pub async fn form(&self) -> Result<Formed, FormationError> {
-        let mut wait = ROUND_WAIT_MIN;
+        let mut wait = ROUND_WAIT;
         let mut refusals = Refusals::default();
         loop {
             if let Some(record) = self.record() {
@@ -217,7 +216,7 @@ impl Formation {
             let answers = self.ask_all(self.parts.seeds.clone()).await;
             if let Err(reason) = self.note_version(&answers).await {
                 self.note_waiting(reason);
-                tokio::time::sleep(ROUND_WAIT_MAX).await;
+                tokio::time::sleep(ROUND_WAIT.max).await;
                 continue;
             }
             let step = self.decide(&answers);
@@ -229,15 +228,14 @@ impl Formation {
             match step {
                 Step::Wait(reason) => {
                     self.note_waiting(reason);
-                    tokio::time::sleep(wait).await;
-                    wait = (wait * 2).min(ROUND_WAIT_MAX);
+                    tokio::time::sleep(wait.advance()).await;
                 }
                 // Nobody was heard as a member before there was a record.
                 Step::Write(record) => {
                     match self.write_record(record).await.map(|()| self.settle()) {
                         Err(FormationError::Write { source, path }) if is_no_space(&source) => {
                             self.note_waiting(format!("no disk space for {path}"));
-                            tokio::time::sleep(ROUND_WAIT_MAX).await;
+                            tokio::time::sleep(ROUND_WAIT.max).await;
                         }
                         written => written?,
                     }
@@ -250,7 +248,7 @@ impl Formation {
                 }
                 Step::Refuse(refused) if is_refused && !is_final => {
                     self.note_waiting(refused.to_string());
-                    tokio::time::sleep(ROUND_WAIT_MAX).await;
+                    tokio::time::sleep(ROUND_WAIT.max).await;
                 }
                 Step::Refuse(error) => return Err(error),
             }

@@ -20,6 +20,7 @@ use crate::{
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::ids::{GroupId, NodeId, ReplicaId};
+use imprint_proto::pacing::Backoff;
 use imprint_raft::consensus::{Machine, NoMachine};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,9 +33,8 @@ use tokio::time::Instant;
 const OPENS_AT_A_TIME: usize = 8;
 /// Replicas that are removed at a time, and share syncs of the state log.
 const REMOVALS_AT_A_TIME: usize = 8;
-/// What failed is tried again after this long, doubling up to the maximum.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+/// The pause after a pass that failed.
+const RETRY: Backoff = Backoff::from_millis(1_000, 60_000);
 /// A replica that was closed for a repair and then did not open is missed after this long.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// A restarted node that knows of later entries waits this long for them before it acts on an
@@ -132,7 +132,7 @@ pub async fn run(core: Arc<Core>, segment_bytes: u64) {
     wait_replayed(&core).await;
     let mut states = core.parts.controller.clone();
     let mut stopping = core.stopping();
-    let mut pause = RETRY_AFTER;
+    let mut backoff = RETRY;
     // The revision of the moves from which states are current. No replica was removed before their logical version.
     let noted = core.parts.versions.own().noted;
     let mut current_from = feature(MEMBERSHIP)
@@ -145,13 +145,10 @@ pub async fn run(core: Arc<Core>, segment_bytes: u64) {
         let retry = match apply(&core, &state, segment_bytes, current_from == Some(revision)).await
         {
             Pass::Done => {
-                pause = RETRY_AFTER;
+                backoff = RETRY;
                 LOOK_AGAIN_AFTER
             }
-            Pass::Failed => {
-                let doubled = (pause * 2).min(RETRY_AFTER_MAX);
-                std::mem::replace(&mut pause, doubled)
-            }
+            Pass::Failed => backoff.advance(),
             Pass::NeedsCurrentState => {
                 let context = CallContext::node(CATCH_UP_TIMEOUT);
                 match core.membership.current_state(&context).await {

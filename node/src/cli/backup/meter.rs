@@ -2,6 +2,7 @@
 
 use crate::cli::progress::Progress;
 use crate::retention::format::size;
+use imprint_proto::pacing::transfer_time;
 use parking_lot::Mutex;
 use std::{io::IsTerminal, time::Duration};
 use tokio::time::Instant;
@@ -80,8 +81,7 @@ impl Meter {
             state.progress.note(&format!("{percent:.0}%: {message}"));
             state.next_line = now + LINE_EVERY;
         }
-        if self.max_rate > 0 {
-            let cost = Duration::from_secs_f64(bytes as f64 / self.max_rate as f64);
+        if let Some(cost) = transfer_time(bytes, self.max_rate) {
             state.due = (state.due + cost).max(now);
         }
         state.due

@@ -1,8 +1,8 @@
 //! The leader's manifest change that replaces a plain history file with a compressed one of the same batches.
 
 use std::io;
-use std::time::Duration;
 
+use imprint_proto::pacing::transfer_time;
 use tokio::time::Instant;
 
 use super::{Directory, FileWriter, History, Scratch, StepError};
@@ -111,8 +111,7 @@ impl History<'_> {
             let bytes;
             let copy = move |_: &Directory| Ok((copy_slice(&mut ends)?, ends));
             (bytes, ends) = directory.run(copy).await.map_err(explain)?;
-            if bytes_per_second > 0 {
-                let pause = Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64);
+            if let Some(pause) = transfer_time(bytes, bytes_per_second) {
                 tokio::time::sleep_until(started + pause).await;
             }
             self.check_still_wanted(term, is_wanted)?;

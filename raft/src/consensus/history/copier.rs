@@ -4,11 +4,11 @@
 //! compaction output, its own segment, another replica and its own plain file. The pass then releases the journal's segments that
 //! history covers, and deletes unneeded files. It skips uploaded files, so it never waits for the bucket. An idle copier uses no timer.
 
+use imprint_proto::pacing::Backoff;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use super::History;
 use super::directory::{ChangeFailure, Directory};
@@ -19,13 +19,11 @@ use crate::disk::{OpenMode, SpaceLevel, is_no_space, read_in_chunks};
 use crate::journal::history::{Catalog, FileHash, Pending, Row};
 use crate::journal::quarantine::QuarantineReason;
 
-/// The pause after a pass that left work undone; doubles up to the maximum.
-const RETRY_AFTER: Duration = Duration::from_millis(20);
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(4);
+/// The pause after a pass that left work undone.
+const RETRY: Backoff = Backoff::from_millis(20, 4_000);
 /// The pause when a file is damaged on every replica. It is longer, since an attempt may read all copies. The first is short: a
 /// copy can't be read while its replica replaces it with a repaired one.
-const CORRUPT_RETRY_AFTER: Duration = Duration::from_secs(2);
-const CORRUPT_RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
+const CORRUPT_RETRY: Backoff = Backoff::from_millis(2_000, 30_000);
 /// A pass ends after obtaining this many history files, so that the files that they replace are deleted during a long catch-up.
 /// A pass also ends after this many failures that would probably repeat for the next file.
 const FILES_PER_PASS: usize = 64;
@@ -83,7 +81,7 @@ enum Next {
 
 /// Runs until it is aborted. Holds the replica only during a pass.
 pub(super) async fn run(replica: Weak<Group>) {
-    let (mut pause, mut contradicted) = (RETRY_AFTER, BTreeSet::new());
+    let (mut pause, mut contradicted) = (RETRY.delay, BTreeSet::new());
     while let Some(held) = replica.upgrade() {
         let history = held.history();
         let directory = Arc::clone(&history.state.directory);
@@ -99,8 +97,8 @@ pub(super) async fn run(replica: Weak<Group>) {
         let next = Box::pin(pass.run()).await;
         drop(held);
         pause = match next {
-            Next::RetryCorrupt => pause.max(CORRUPT_RETRY_AFTER),
-            _ => pause.min(RETRY_AFTER_MAX),
+            Next::RetryCorrupt => pause.max(CORRUPT_RETRY.delay),
+            _ => pause.min(RETRY.max),
         };
         // A failed pass wakes the copier itself, by dropping its scratch files. So only a new manifest cuts a pause short.
         let wait = async {
@@ -112,10 +110,10 @@ pub(super) async fn run(replica: Weak<Group>) {
         };
         pause = tokio::select! {
             biased;
-            Ok(()) = manifests.changed() => RETRY_AFTER,
+            Ok(()) = manifests.changed() => RETRY.delay,
             () = wait => match next {
-                Next::RetryCorrupt | Next::Retry => (pause * 2).min(CORRUPT_RETRY_AFTER_MAX),
-                _ => RETRY_AFTER,
+                Next::RetryCorrupt | Next::Retry => Backoff::new(pause, CORRUPT_RETRY.max).after(1),
+                _ => RETRY.delay,
             },
         };
     }

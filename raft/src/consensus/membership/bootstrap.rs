@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use imprint_proto::ids::NodeId;
+use imprint_proto::{ids::NodeId, pacing::Backoff};
 use openraft::entry::RaftEntry;
 use openraft::errors::InitializeError;
 use openraft::raft::AppendEntriesRequest;
@@ -25,9 +25,8 @@ use crate::consensus::types::{Entry, ReplicaNode, Vote, log_id};
 use crate::journal::LogPos;
 use crate::rpc::PeerTable;
 
-/// The delay between two polls of the other members. Doubles up to [`POLL_INTERVAL_MAX`].
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
-const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
+/// The delay between two polls of the other members.
+const POLL_INTERVAL: Backoff = Backoff::from_millis(5, 250);
 
 /// The most new Raft groups that await their first leader at once on a node. Each counts for at most [`BOOTSTRAP_SLOT_TIMEOUT`].
 const MAX_BOOTSTRAPS: usize = 32;
@@ -75,8 +74,7 @@ impl Bootstrap {
                 self.initialize().await;
                 break;
             }
-            tokio::time::sleep(interval).await;
-            interval = (interval * 2).min(POLL_INTERVAL_MAX);
+            tokio::time::sleep(interval.advance()).await;
         }
         self.await_first_entry().await;
     }

@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use imprint_proto::ids::NodeId;
+use imprint_proto::{ids::NodeId, pacing::Backoff};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -57,9 +57,8 @@ use sources::RepairReadMode;
 const REPAIR_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The most concurrent repairs on a node. Each holds about 1 MiB of batches and writes a segment.
 const MAX_CONCURRENT_REPAIRS: usize = 2;
-/// The wait after a failed repair; doubles up to the maximum.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
+/// The wait after a failed repair.
+const RETRY: Backoff = Backoff::from_millis(1_000, 30_000);
 /// The longest back-off when freeing disk space. It is short because the leader may trim at any moment.
 const FREE_SPACE_RETRY_MAX: Duration = Duration::from_secs(4);
 /// How often a leader with a damaged log tries to transfer leadership.
@@ -77,25 +76,25 @@ struct DamagedReplica {
     previous_commit_index: Option<u64>,
 }
 
-/// A Raft group's repair back-off: the time of the next attempt, and the current delay.
-struct RepairBackoff {
-    next_attempt_at: Instant,
-    delay: Duration,
-}
-
 impl Groups {
     /// Repairs damaged groups until the node stops; spawn it once.
     pub async fn repair(self: Arc<Self>) {
         let mut running: JoinSet<(u64, bool, Duration)> = JoinSet::new();
         let mut busy: BTreeMap<u64, Instant> = BTreeMap::new();
-        let mut retries: BTreeMap<u64, RepairBackoff> = BTreeMap::new();
+        // When each Raft group's repair last failed, and the pause after that.
+        let mut retries: BTreeMap<u64, (Instant, Duration)> = BTreeMap::new();
         let mut holed: BTreeMap<u64, DamagedReplica> = BTreeMap::new();
         loop {
             while let Some(done) = running.try_join_next() {
                 // A cancelled task reports no group, so its entry in `busy` stays until the node stops.
                 if let Ok((group, repaired, max_pause)) = done {
                     busy.remove(&group);
-                    update_backoff(&mut retries, group, repaired, max_pause);
+                    let last = retries.remove(&group);
+                    if !repaired {
+                        let doubled =
+                            last.map(|(_, pause)| Backoff::new(pause, max_pause).after(1));
+                        retries.insert(group, (Instant::now(), doubled.unwrap_or(RETRY.delay)));
+                    }
                 }
             }
             self.update_leader_eligibility(&mut holed);
@@ -103,7 +102,7 @@ impl Groups {
                 let id = work.group();
                 let due = retries
                     .get(&id)
-                    .is_none_or(|retry| retry.next_attempt_at <= Instant::now());
+                    .is_none_or(|(failed_at, pause)| failed_at.elapsed() >= *pause);
                 if running.len() >= MAX_CONCURRENT_REPAIRS || busy.contains_key(&id) || !due {
                     continue;
                 }
@@ -398,29 +397,7 @@ impl RepairTask {
     fn max_backoff(&self) -> Duration {
         match self {
             Self::FreeDiskSpace(_) => FREE_SPACE_RETRY_MAX,
-            _ => RETRY_AFTER_MAX,
+            _ => RETRY.max,
         }
     }
-}
-
-fn update_backoff(
-    retries: &mut BTreeMap<u64, RepairBackoff>,
-    group: u64,
-    repaired: bool,
-    max_pause: Duration,
-) {
-    if repaired {
-        retries.remove(&group);
-        return;
-    }
-    let before = retries.get(&group).map(|retry| retry.delay);
-    let pause = before.map_or(RETRY_AFTER, |pause| (pause * 2).min(max_pause));
-    let at = Instant::now() + pause;
-    retries.insert(
-        group,
-        RepairBackoff {
-            next_attempt_at: at,
-            delay: pause,
-        },
-    );
 }

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use imprint_proto::frame::FRAME_HEADER_LEN;
+use imprint_proto::{frame::FRAME_HEADER_LEN, pacing::Backoff};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
@@ -46,7 +46,6 @@ pub(crate) struct PeerChannel {
     pub(crate) config: Arc<RpcConfig>,
     stats: Arc<PeerStats>,
     label: String,
-    backoff_max: Duration,
     state: Mutex<State>,
     /// Bytes that came in, over all connections.
     pub(crate) received: Arc<AtomicU64>,
@@ -73,7 +72,7 @@ struct State {
     in_flight: BTreeMap<u32, InFlight>,
     next_correlation: u32,
     link: Link,
-    backoff: Duration,
+    backoff: Backoff,
 }
 
 #[derive(Debug)]
@@ -122,13 +121,12 @@ impl PeerChannel {
             in_flight: BTreeMap::new(),
             next_correlation: HELLO_CORRELATION + 1,
             link: Link::Down,
-            backoff: config.backoff_min,
+            backoff: Backoff::new(config.backoff_min, backoff_max),
         };
         Arc::new(PeerChannel {
             class,
             stats,
             label,
-            backoff_max,
             state: Mutex::new(state),
             received: Arc::default(),
             unwritten: AtomicU64::new(0),
@@ -489,7 +487,7 @@ impl PeerChannel {
     /// The hello went well; false if the lane is closed.
     pub(crate) fn connected(&self) -> bool {
         let mut state = self.state.lock();
-        state.backoff = self.config.backoff_min;
+        state.backoff.delay = self.config.backoff_min;
         self.stats.connects.one();
         state.turn(Link::Up)
     }
@@ -498,8 +496,7 @@ impl PeerChannel {
     pub(crate) fn connect_failed(&self, begun: Instant, why: Failure) {
         self.stats.connect_failures.one();
         let mut state = self.state.lock();
-        let until = begun + state.backoff;
-        state.backoff = (state.backoff * 2).min(self.backoff_max);
+        let until = begun + state.backoff.advance();
         state.turn(Link::HeldBack {
             until,
             why: why.clone(),
@@ -588,7 +585,7 @@ impl State {
 
     /// The next attempt isn't held back, and the one after that for the least time.
     fn lift(&mut self, backoff_min: Duration) {
-        self.backoff = backoff_min;
+        self.backoff.delay = backoff_min;
         if matches!(self.link, Link::HeldBack { .. }) {
             self.link = Link::Down;
         }

@@ -10,9 +10,9 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use futures_util::TryStreamExt;
+use imprint_proto::pacing::Backoff;
 use tokio::time::{Instant, timeout_at};
 
 use super::TierError;
@@ -25,12 +25,10 @@ use crate::consensus::history::rpc::Purpose;
 use crate::consensus::history::{Directory, History};
 use crate::journal::history::{FileHash, Row};
 
-/// The pause after a pass that failed; doubles up to the maximum.
-const RETRY_AFTER: Duration = Duration::from_millis(250);
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(16);
-/// The pause before altered objects are read whole again; doubles up to the maximum, until another is found.
-const RECHECK_AFTER: Duration = Duration::from_secs(2);
-const RECHECK_AFTER_MAX: Duration = Duration::from_secs(3_600);
+/// The pause after a pass that failed.
+const RETRY: Backoff = Backoff::from_millis(250, 16_000);
+/// The pause before altered objects are read whole again. It starts over when another is found.
+const RECHECK: Backoff = Backoff::from_millis(2_000, 3_600_000);
 /// A pass ends after this many history files have failed.
 const FAILURES_PER_PASS: usize = 64;
 
@@ -48,7 +46,7 @@ pub(super) enum Fault {
 struct Recheck {
     files: BTreeSet<FileHash>,
     at: Instant,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl Recheck {
@@ -57,13 +55,13 @@ impl Recheck {
         if files.is_empty() {
             return None;
         }
-        let pause = match last.filter(|last| files.is_subset(&last.files)) {
-            None => RECHECK_AFTER,
-            Some(last) if was_due => (last.pause * 2).min(RECHECK_AFTER_MAX),
+        let mut backoff = match last.filter(|last| files.is_subset(&last.files)) {
+            None => RECHECK,
+            Some(last) if was_due => last.backoff,
             Some(last) => return Some(Self { files, ..last }),
         };
-        let at = Instant::now() + pause;
-        Some(Self { files, at, pause })
+        let at = Instant::now() + backoff.advance();
+        Some(Self { files, at, backoff })
     }
 }
 
@@ -79,7 +77,7 @@ pub(in crate::consensus::history) async fn run(replica: Weak<Group>) {
             Some(next) => _ = timeout_at(next.at, wake.notified()).await,
             None => wake.notified().await,
         }
-        let mut pause = RETRY_AFTER;
+        let mut backoff = RETRY;
         loop {
             let Some(held) = replica.upgrade() else {
                 return;
@@ -98,8 +96,7 @@ pub(in crate::consensus::history) async fn run(replica: Weak<Group>) {
                 break;
             }
             drop(held);
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY_AFTER_MAX);
+            tokio::time::sleep(backoff.advance()).await;
         }
     }
 }

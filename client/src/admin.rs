@@ -6,7 +6,7 @@
 use crate::client::{Client, Position};
 use crate::error::ClientError;
 use crate::unary::Policy;
-use imprint_proto::v1;
+use imprint_proto::{paging::all_pages, v1};
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -113,19 +113,15 @@ impl Admin {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn list_topics(&self) -> Result<Vec<v1::Topic>, ClientError> {
-        let (mut topics, mut page_token) = (Vec::new(), String::new());
-        loop {
+        all_pages(|page_token| async move {
             let request = v1::ListTopicsRequest {
                 page_token,
                 ..v1::ListTopicsRequest::default()
             };
             let reply = self.client.ask_with(request, self.policy()).await?;
-            topics.extend(reply.topics);
-            page_token = reply.next_page_token;
-            if page_token.is_empty() {
-                return Ok(topics);
-            }
-        }
+            Ok((reply.topics, reply.next_page_token))
+        })
+        .await
     }
 
     /// Sets some settings of a topic and resets others to their defaults, atomically.

@@ -2,7 +2,7 @@
 
 use crate::client::Client;
 use crate::error::ClientError;
-use imprint_proto::v1;
+use imprint_proto::{paging::all_pages, v1};
 use std::time::Duration;
 
 /// Low-level transaction calls, for operators and for programs that build their own batches.
@@ -26,19 +26,15 @@ impl Transactions {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn list(&self) -> Result<Vec<v1::TransactionDescription>, ClientError> {
-        let (mut all, mut page_token) = (Vec::new(), String::new());
-        loop {
+        all_pages(|page_token| async move {
             let request = v1::ListTransactionsRequest {
                 page_size: 0,
                 page_token,
             };
             let reply = self.client.ask(request).await?;
-            all.extend(reply.transactions);
-            page_token = reply.next_page_token;
-            if page_token.is_empty() {
-                return Ok(all);
-            }
-        }
+            Ok((reply.transactions, reply.next_page_token))
+        })
+        .await
     }
 
     /// Describes a transactional id's latest transaction.

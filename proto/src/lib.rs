@@ -26,6 +26,8 @@ pub mod limits;
 pub mod pacing;
 pub mod packing;
 #[doc(hidden)]
+pub mod paging;
+#[doc(hidden)]
 pub mod unary;
 mod wire;
 

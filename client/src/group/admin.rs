@@ -8,7 +8,7 @@ use crate::options::ClientOptions;
 use crate::partition::TopicPartition;
 use crate::routes::Want;
 use crate::unary::Policy;
-use imprint_proto::v1;
+use imprint_proto::{paging::all_pages, v1};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -55,19 +55,15 @@ impl Groups {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn list(&self) -> Result<Vec<v1::GroupSummary>, ClientError> {
-        let (mut groups, mut page_token) = (Vec::new(), String::new());
-        loop {
+        all_pages(|page_token| async move {
             let request = v1::ListGroupsRequest {
                 page_size: 0,
                 page_token,
             };
             let reply = self.client.ask_with(request, self.policy()).await?;
-            groups.extend(reply.groups);
-            page_token = reply.next_page_token;
-            if page_token.is_empty() {
-                return Ok(groups);
-            }
-        }
+            Ok((reply.groups, reply.next_page_token))
+        })
+        .await
     }
 
     /// A consumer group's members, assignments, committed offsets and lag.

@@ -11,6 +11,7 @@ use crate::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
+use imprint_proto::paging::all_pages;
 use imprint_raft::bucket::{Body, Bucket, BucketError};
 use object_store::{
     MultipartUpload, ObjectStoreExt, PutPayload, PutResult, RetryConfig, UploadPart,
@@ -359,13 +360,7 @@ impl Bucket for ObjectBucket {
     }
 
     async fn list(&self, dir: &str) -> Result<Vec<String>, BucketError> {
-        let (mut names, mut token) = self.list_page(dir, None).await?;
-        while token.is_some() {
-            let page = self.list_page(dir, token).await?;
-            names.extend(page.0);
-            token = page.1;
-        }
-        Ok(names)
+        all_pages(|token| self.list_page(dir, token)).await
     }
 
     async fn list_page(&self, dir: &str, token: Option<String>) -> Result<Page, BucketError> {

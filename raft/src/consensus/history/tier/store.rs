@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
+use imprint_proto::paging::all_pages;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
@@ -233,12 +234,9 @@ impl Store {
 
     /// The last components of the names in `dir`, sorted. Each page has a timeout of its own.
     pub async fn list(&self, dir: &str) -> Result<Vec<String>, TierError> {
-        let (mut names, mut next) = (Vec::new(), Some(None));
-        while let Some(after) = next {
-            let page = self.call(dir, self.bucket()?.list_page(dir, after)).await?;
-            names.extend(page.0);
-            next = page.1.map(Some);
-        }
+        let page =
+            |token| async move { self.call(dir, self.bucket()?.list_page(dir, token)).await };
+        let mut names = all_pages(page).await?;
         names.sort_unstable();
         Ok(names)
     }

@@ -25,8 +25,6 @@ pub(crate) struct Status {
     /// A pass is due, and cannot run because of [`IN_BUCKET`].
     pub is_blocked: bool,
     pub pass: Option<Progress>,
-    /// Why the last attempt failed, until one succeeds.
-    pub failure: Option<String>,
 }
 
 #[derive(Debug, Default)]

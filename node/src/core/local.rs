@@ -30,6 +30,7 @@ pub(crate) struct LocalNode {
     pub(crate) batch_sizes: BatchSizes,
     pub(crate) settings: Settings,
     pub(crate) access: Access,
+    pub(crate) duties: super::duties::Board,
     pub(crate) tiering: crate::tiering::Board,
     pub(crate) mirrors: super::mirrors::Board,
     metrics: Arc<Metrics>,
@@ -51,6 +52,7 @@ impl LocalNode {
             batch_sizes: BatchSizes::new(&parts.limits, settings),
             settings: settings.clone(),
             access: Access::new(parts, settings),
+            duties: Default::default(),
             tiering: Default::default(),
             mirrors: Default::default(),
             metrics: Arc::clone(&parts.metrics),
@@ -236,7 +238,7 @@ impl LocalNode {
         Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()))
     }
 
-    /// A group as people know it.
+    /// A Raft group's name in messages.
     pub(super) fn label(&self, group: GroupId) -> String {
         if group == CONTROLLER {
             return "the controller".to_owned();

@@ -21,6 +21,7 @@ pub(crate) mod configs;
 mod control;
 pub(crate) mod coordinator;
 mod disk_guard;
+pub(crate) mod duties;
 mod fetch;
 pub(crate) mod forwarded;
 mod front;

@@ -1,49 +1,17 @@
 //! What compacted, compressed and tiered partitions have in common: the leader closes the active segment when it is old enough, and
 //! adopts the closed segments as history.
 
+use super::patrol::DutyError;
 use crate::{
-    backend::{IsWanted, ProposeError, ReadError, Replica},
+    backend::{IsWanted, ReadError, Replica},
     controller::settings::Settings,
     core::Core,
     retention::expiry,
 };
 use imprint_raft::consensus::history::StepError;
-use std::time::Duration;
 
 /// The age at which the active segment is closed if the topic sets no limit; Kafka's default of `segment.ms`.
 const DEFAULT_SEGMENT_SPAN_US: u64 = 7 * 24 * 3600 * 1_000_000;
-
-/// The pause between rounds is multiplied by the number of thousands of partitions in a round.
-pub(super) fn round_pause(shortest: Duration, partitions: usize) -> Duration {
-    shortest * partitions.div_ceil(1000).max(1) as u32
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(super) enum AdoptError {
-    #[error("could not read the active segment: {0}")]
-    Read(#[from] ReadError),
-    #[error("could not close the active segment: {0}")]
-    Roll(#[from] ProposeError),
-    #[error("could not adopt segments: {0}")]
-    Adopt(#[from] StepError),
-}
-
-impl AdoptError {
-    pub fn is_outdated(&self) -> bool {
-        match self {
-            Self::Adopt(error) => is_outdated(error),
-            other => matches!(other, Self::Roll(ProposeError::NotLeader { .. })),
-        }
-    }
-}
-
-/// Whether the leader, the settings or the log changed meanwhile, which is no failure.
-pub(super) fn is_outdated(error: &StepError) -> bool {
-    matches!(
-        error,
-        StepError::NotLeader | StepError::NotWanted | StepError::Void
-    )
-}
 
 /// When the active segment is closed.
 #[derive(Debug, Clone, Copy)]
@@ -54,7 +22,7 @@ pub(super) enum Roll {
     Never,
 }
 
-/// What is remembered of one partition.
+/// One partition's state between visits.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Adoption {
     /// The first offset of the active segment, and its server time.
@@ -70,7 +38,7 @@ impl Adoption {
         settings: &Settings,
         roll: impl FnOnce(u64) -> Roll,
         is_wanted: IsWanted<'_>,
-    ) -> Result<(), AdoptError> {
+    ) -> Result<(), DutyError> {
         let Some(history) = replica.history() else {
             return Ok(());
         };

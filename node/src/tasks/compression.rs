@@ -4,14 +4,14 @@
 //! will be kept longest, and an upload that cannot wait takes the oldest.
 
 use super::{
-    adoption::{self, Adoption, Roll},
-    patrol::{Duty, VISIT_EVERY, Visit, patrol},
+    adoption::{Adoption, Roll},
+    patrol::{Duty, DutyError, VISIT_EVERY, Visit, patrol_until_stopped},
 };
 use crate::{
     config::keys,
     controller::settings::{COMPRESS_HISTORY, Settings, TopicSettings},
-    core::Core,
-    tiering::{Work, wants_uploads},
+    core::{Core, duties::Work},
+    tiering::wants_uploads,
 };
 use async_trait::async_trait;
 use std::{
@@ -25,12 +25,7 @@ const MAX_AWAITED_BYTES: u64 = 1 << 30;
 
 /// Runs until the node stops taking calls.
 pub(crate) async fn run(core: Arc<Core>) {
-    let mut stopping = core.stopping();
-    tokio::select! {
-        biased;
-        _ = stopping.wait_for(|stopping| *stopping) => {}
-        () = Box::pin(patrol::<Compress>(&core)) => {}
-    }
+    patrol_until_stopped::<Compress>(&core).await;
 }
 
 impl Visit<'_> {
@@ -44,13 +39,16 @@ impl Visit<'_> {
         let files = history
             .map(|history| history.files_to_compress())
             .unwrap_or_default();
-        let bytes: u64 = files.iter().map(|row| row.segment.bytes).sum();
+        let bytes: u64 = files.iter().map(|file| file.segment.bytes).sum();
         let waits = |_: &_| {
             (files.len() <= MAX_AWAITED_FILES || bytes <= MAX_AWAITED_BYTES)
-                && !self.core.node.tiering.fails(Work::Compress, self.group)
+                && !self.core.node.duties.fails(Work::Compress, self.group)
                 && !self.core.disks.is_tight(self.replica.as_ref())
         };
-        files.first().filter(waits).map_or(u64::MAX, |row| row.from)
+        files
+            .first()
+            .filter(waits)
+            .map_or(u64::MAX, |file| file.from)
     }
 }
 
@@ -69,7 +67,7 @@ impl Duty for Compress {
         COMPRESS_HISTORY.of(settings) == "true"
     }
 
-    async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, String> {
+    async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, DutyError> {
         let (core, topic, replica) = (visit.core, &visit.topic, visit.replica.as_ref());
         let leader = replica
             .history()
@@ -99,23 +97,13 @@ impl Duty for Compress {
         };
         // A pass would lose its work if a file were replaced under it.
         let is_wanted = || visit.compresses() && !core.compaction.awaits_pass(visit.group);
-        let Some(row) = history.files_to_compress().pop().filter(|_| is_wanted()) else {
-            return match adopted {
-                Err(error) if !error.is_outdated() => Err(error.to_string()),
-                _ => Ok(VISIT_EVERY),
-            };
+        let Some(file) = history.files_to_compress().pop().filter(|_| is_wanted()) else {
+            return adopted.map(|()| VISIT_EVERY);
         };
         let rate = core.node.settings.get(keys::COMPACTION_BYTES_PER_SECOND);
-        match history.compress(term, &row, rate, &is_wanted).await {
-            Ok(saved) => {
-                _ = core
-                    .compaction
-                    .compression_saved_bytes
-                    .fetch_add(saved, Relaxed)
-            }
-            Err(error) if adoption::is_outdated(&error) => return Ok(VISIT_EVERY),
-            Err(error) => return Err(error.to_string()),
-        }
+        let saved = history.compress(term, &file, rate, &is_wanted).await;
+        let total = &core.compaction.compression_saved_bytes;
+        total.fetch_add(saved.map_err(DutyError::Compress)?, Relaxed);
         Ok(Duration::ZERO)
     }
 }

@@ -1,15 +1,16 @@
 //! Carries out one duty on each local replica of the topics that it covers, a few at a time.
 
 use crate::{
-    backend::Replica,
+    backend::{ProposeError, ReadError, Replica},
+    compaction::PassError,
     controller::{ControllerState, TopicRecord, settings::Settings},
-    core::Core,
-    tasks::adoption::round_pause,
-    tiering::{Work, may_have_objects},
+    core::{Core, duties::Work},
+    tiering::may_have_objects,
 };
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use imprint_proto::ids::GroupId;
+use imprint_raft::consensus::history::{StepError, TierError};
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
@@ -18,11 +19,47 @@ use std::{
 use tokio::time::Instant;
 
 pub(super) const VISIT_EVERY: Duration = Duration::from_millis(500);
+/// A pause that has always ended by the next round.
+pub(super) const NEXT_ROUND: Duration = Duration::from_millis(1);
 /// The pause after a failed visit doubles up to this.
 pub(super) const RETRY_AFTER_MAX: Duration = Duration::from_secs(8);
 const PARTITIONS_AT_A_TIME: usize = 8;
 
-/// One look at one partition.
+/// Why a visit ended early.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DutyError {
+    #[error("could not read the active segment: {0}")]
+    Read(#[from] ReadError),
+    #[error("could not close the active segment: {0}")]
+    Roll(#[from] ProposeError),
+    #[error("could not adopt segments: {0}")]
+    Adopt(#[from] StepError),
+    #[error("could not finish a pass: {0}")]
+    Pass(#[from] PassError),
+    #[error(transparent)]
+    Compress(StepError),
+    #[error(transparent)]
+    Tier(#[from] TierError),
+}
+
+impl DutyError {
+    /// Whether the leader, the settings or the log changed meanwhile, which is no failure.
+    fn is_outdated(&self) -> bool {
+        use StepError::{NotLeader, NotWanted, Void};
+        match self {
+            Self::Adopt(error)
+            | Self::Compress(error)
+            | Self::Pass(PassError::Step(error))
+            | Self::Tier(TierError::Step(error)) => matches!(error, NotLeader | NotWanted | Void),
+            other => matches!(other, Self::Roll(ProposeError::NotLeader { .. })),
+        }
+    }
+}
+
+/// The visits of one round.
+pub(super) type Visits<'a> = BTreeMap<GroupId, Visit<'a>>;
+
+/// One run of a duty on one partition.
 pub(super) struct Visit<'a> {
     pub core: &'a Core,
     pub topic: Arc<TopicRecord>,
@@ -44,17 +81,33 @@ impl Visit<'_> {
 pub(super) trait Duty: Default + Send + 'static {
     const WORK: Work;
     const RETRY_AFTER_MAX: Duration = RETRY_AFTER_MAX;
+    const VISITS_FOLLOWERS: bool = true;
 
     /// Whether the partitions of a topic with these settings are visited.
     fn covers(settings: &Settings) -> bool {
         may_have_objects(settings)
     }
 
-    /// Called on every round, also while a visit waits or runs. It must use only memory.
-    fn observe(_visit: &Visit<'_>) {}
+    /// Called on every round, also with the partitions whose last visit still waits or runs. It must use only memory.
+    fn observe(_core: &Core, _visits: &Visits<'_>) {}
 
-    /// Returns the pause before the next visit, or why this one failed.
-    async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, String>;
+    /// Returns the pause before the next visit.
+    async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, DutyError>;
+
+    /// Whether the next visit is exclusive. It is then queued at once, even after a failure. Exclusive visits run one at a
+    /// time and in order, and do not delay the others.
+    fn is_exclusive(&self) -> bool {
+        false
+    }
+
+    /// Called for each failure, before the board has it. By default only the first of a series is logged.
+    fn report(visit: &Visit<'_>, error: &DutyError, _pause: Duration) {
+        if !visit.core.node.duties.fails(Self::WORK, visit.group) {
+            let (topic, group, error) = (&visit.topic.name, visit.group.0, error.to_string());
+            let verb = Self::WORK.verb();
+            tracing::warn!(topic, group, error, "could not {verb}; retrying");
+        }
+    }
 }
 
 #[derive(Default)]
@@ -65,33 +118,41 @@ struct Memory<D> {
     backoff: Option<Duration>,
 }
 
-fn visits<'a, D: Duty>(core: &'a Core, state: &ControllerState) -> BTreeMap<GroupId, Visit<'a>> {
-    let mut visits = BTreeMap::new();
-    for topic in state
-        .topics
-        .values()
-        .filter(|topic| D::covers(&topic.settings))
-    {
-        for group in topic
-            .partitions
-            .iter()
-            .map(|partition| GroupId(partition.partition_id))
-        {
-            if let Some(replica) = core.parts.replicas.get(group) {
-                let topic = Arc::clone(topic);
-                visits.insert(
+impl<D: Duty> Memory<D> {
+    /// A request ends the back-off by clearing the failure from the board.
+    fn is_due(&self, visit: &Visit<'_>) -> bool {
+        self.due.is_none_or(|due| due <= Instant::now())
+            || (self.backoff.is_some() && !visit.core.node.duties.fails(D::WORK, visit.group))
+    }
+}
+
+fn visits<'a, D: Duty>(core: &'a Core, state: &ControllerState) -> Visits<'a> {
+    let (mut visits, topics) = (BTreeMap::new(), state.topics.values());
+    for topic in topics.filter(|topic| D::covers(&topic.settings)) {
+        for group in topic.partitions.iter().map(|p| GroupId(p.partition_id)) {
+            if let Some(replica) = core.parts.replicas.get(group)
+                && (D::VISITS_FOLLOWERS || replica.is_leader())
+            {
+                let visit = Visit {
+                    core,
+                    topic: Arc::clone(topic),
                     group,
-                    Visit {
-                        core,
-                        topic,
-                        group,
-                        replica,
-                    },
-                );
+                    replica,
+                };
+                visits.insert(group, visit);
             }
         }
     }
     visits
+}
+
+/// Runs until the node stops taking calls.
+pub(super) async fn patrol_until_stopped<D: Duty>(core: &Core) {
+    tokio::select! {
+        biased;
+        _ = core.node.stopped() => {}
+        () = Box::pin(patrol::<D>(core)) => {}
+    }
 }
 
 /// Runs as long as the controller's state exists.
@@ -112,30 +173,35 @@ pub(super) async fn patrol<D: Duty>(core: &Core) {
     // A value is `None` while its visit is queued or running.
     let mut memories: BTreeMap<GroupId, Option<Memory<D>>> = BTreeMap::new();
     let (mut queued, mut running) = (VecDeque::new(), FuturesUnordered::new());
+    let (mut queued_exclusive, mut exclusive) = (VecDeque::new(), FuturesUnordered::new());
     let mut next = Instant::now();
     loop {
-        tokio::select! {
+        let finished: Option<(Visit<'_>, Memory<D>)> = tokio::select! {
             biased;
             () = tokio::time::sleep_until(next) => {
                 let visits = visits::<D>(core, &core.controller());
-                next = Instant::now() + round_pause(VISIT_EVERY, visits.len());
+                // Each thousand partitions lengthen the pause between rounds.
+                next = Instant::now() + VISIT_EVERY * visits.len().div_ceil(1000).max(1) as u32;
                 let is_gone = |group: &GroupId, memory: &mut Option<_>| memory.is_some() && !visits.contains_key(group);
                 for (group, _) in memories.extract_if(.., is_gone) {
-                    core.node.tiering.forget(D::WORK, group);
+                    core.node.duties.note(D::WORK, group, None);
                 }
+                D::observe(core, &visits);
                 for (group, visit) in visits {
-                    D::observe(&visit);
                     let memory = memories.entry(group).or_insert_with(|| Some(Memory::default()));
-                    let due = memory.take_if(|memory| memory.due.is_none_or(|due| due <= Instant::now()));
+                    let due = memory.take_if(|memory| memory.is_due(&visit));
                     queued.extend(due.map(|memory| (visit, memory)));
                 }
+                None
             }
-            Some(finished) = running.next() => {
-                let (visit, memory): (Visit<'_>, Memory<D>) = finished;
-                match memory.due {
-                    None => queued.push_back((visit, memory)),
-                    Some(_) => _ = memories.insert(visit.group, Some(memory)),
-                }
+            Some(finished) = running.next() => Some(finished),
+            Some(finished) = exclusive.next() => Some(finished),
+        };
+        if let Some((visit, memory)) = finished {
+            match memory.due {
+                _ if memory.duty.is_exclusive() => queued_exclusive.push_back((visit, memory)),
+                None => queued.push_back((visit, memory)),
+                Some(_) => _ = memories.insert(visit.group, Some(memory)),
             }
         }
         while running.len() < PARTITIONS_AT_A_TIME
@@ -143,35 +209,36 @@ pub(super) async fn patrol<D: Duty>(core: &Core) {
         {
             running.push(carry_out(visit, memory));
         }
+        if exclusive.is_empty()
+            && let Some((visit, memory)) = queued_exclusive.pop_front()
+        {
+            exclusive.push(carry_out(visit, memory));
+        }
     }
 }
 
 /// Leaves `due` empty if the next visit should follow at once.
 async fn carry_out<D: Duty>(visit: Visit<'_>, mut memory: Memory<D>) -> (Visit<'_>, Memory<D>) {
-    let (started, before) = (Instant::now(), memory.backoff.take());
-    let result = memory.duty.run(&visit).await;
-    let board = &visit.core.node.tiering;
-    board.note(D::WORK, visit.group, result.clone().err());
-    memory.due = match result {
-        Ok(Duration::ZERO) => None,
+    let (started, was_exclusive) = (Instant::now(), memory.duty.is_exclusive());
+    let result = match memory.duty.run(&visit).await {
+        // An earlier failure and its back-off stay until the exclusive visit has succeeded too.
+        Ok(_) if memory.duty.is_exclusive() && !was_exclusive => return (visit, memory),
+        Err(error) if error.is_outdated() => Ok(VISIT_EVERY),
+        result => result,
+    };
+    let before = memory.backoff.take();
+    memory.due = match &result {
+        Ok(pause) if pause.is_zero() => None,
         // Early enough for the round at that time.
         Ok(pause) => Some(started + pause.saturating_sub(VISIT_EVERY / 2)),
         Err(error) => {
-            // Health and metrics show that it goes on.
-            if before.is_none() {
-                let (topic, group) = (&visit.topic.name, visit.group.0);
-                tracing::warn!(
-                    topic,
-                    group,
-                    error,
-                    "could not {}; retrying",
-                    D::WORK.verb()
-                );
-            }
             let pause = before.map_or(VISIT_EVERY, |pause| (pause * 2).min(D::RETRY_AFTER_MAX));
+            D::report(&visit, error, pause);
             memory.backoff = Some(pause);
             Some(Instant::now() + pause)
         }
     };
+    let failure = result.err().map(|error| error.to_string());
+    visit.core.node.duties.note(D::WORK, visit.group, failure);
     (visit, memory)
 }

@@ -9,7 +9,7 @@ pub(crate) mod ownership;
 pub(crate) mod probe;
 mod store;
 
-pub(crate) use board::{Board, Work};
+pub(crate) use board::Board;
 pub(crate) use guarded::Guarded;
 
 use crate::{

@@ -1,4 +1,4 @@
-//! Compacts partitions on request, and reports how far they are.
+//! Compacts partitions on request, and reports their progress.
 //!
 //! A request only tells the leader's compaction task its target. The caller repeats it to follow the progress, and so also
 //! gives it to a new leader.
@@ -8,6 +8,7 @@ use crate::{
     backend::Replica,
     compaction::{Backlog, why_paused},
     controller::settings::TopicSettings,
+    core::duties::Work,
     core::forwarded,
     core::routing::{
         leader::{Effect, confirm_leader},
@@ -108,10 +109,14 @@ impl Admin {
         let target_offset = log.commit.min(target.unwrap_or(u64::MAX));
         let status = self.compaction.update(found.group(), |status| {
             status.requested = status.requested.max(target_offset);
-            // A new request retries at once, and reports only its own failure.
-            status.failure.take_if(|_| target.is_none());
             status.clone()
         });
+        let duties = &self.node.duties;
+        if target.is_none() {
+            // A new request retries at once, and reports only its own failure.
+            duties.note(Work::Compact, found.group(), None);
+        }
+        let failure = duties.failure(Work::Compact, found.group());
         let manifest = replica
             .history()
             .map(|history| history.catalog())
@@ -142,7 +147,7 @@ impl Admin {
             pass_bytes_done: pass.done,
             pass_bytes_total: pass.total,
             waiting_for,
-            failure: status.failure.unwrap_or_default(),
+            failure: failure.unwrap_or_default(),
             ..Default::default()
         })
     }

@@ -4,8 +4,8 @@ use super::Health;
 use crate::{
     compaction::IN_BUCKET,
     controller::TopicRecord,
-    core::{CONTROLLER, local::LocalNode},
-    tiering::{MOVING, Work, may_have_objects, wants_uploads, why_paused, writable_prefix},
+    core::{CONTROLLER, duties::Work, local::LocalNode},
+    tiering::{MOVING, may_have_objects, wants_uploads, why_paused, writable_prefix},
 };
 use imprint_proto::ids::GroupId;
 use imprint_raft::consensus::history::TierStatus;
@@ -33,7 +33,7 @@ pub(in crate::core) fn upload_problem(
     };
     stopped
         .map(|why| format!("cannot upload: {why}"))
-        .or_else(|| node.tiering.failure(group))
+        .or_else(|| node.duties.tiering_failure(group))
         .or_else(unreadable)
 }
 
@@ -58,7 +58,7 @@ impl Health {
         let Some((group, problem)) = problems.next() else {
             return Some(format!(
                 "tiered storage {}",
-                self.node.tiering.failure(CONTROLLER)?
+                self.node.duties.tiering_failure(CONTROLLER)?
             ));
         };
         let others = match problems.count() {
@@ -70,8 +70,8 @@ impl Health {
 
     /// Names the first partition that this node cannot compress.
     pub(super) fn compression_problem(&self) -> Option<String> {
-        let (group, why) = self.node.tiering.first_failure(Work::Compress)?;
-        let others = nor_can(self.node.tiering.failing(Work::Compress).saturating_sub(1));
+        let (group, why) = self.node.duties.first_failure(Work::Compress)?;
+        let others = nor_can(self.node.duties.failing(Work::Compress).saturating_sub(1));
         Some(format!(
             "{} cannot be compressed{others}: {why}",
             self.named(group)
@@ -86,7 +86,8 @@ impl Health {
             .into_iter()
             .filter_map(|(group, status)| {
                 let blocked = status.is_blocked.then(|| IN_BUCKET.to_owned());
-                Some((group, status.failure.or(blocked)?))
+                let failure = self.node.duties.failure(Work::Compact, group);
+                Some((group, failure.or(blocked)?))
             });
         let (group, why) = problems.next()?;
         let others = nor_can(problems.count());

@@ -1,6 +1,6 @@
 //! Compaction and compression, which only a partition's leader exports.
 
-use crate::core::Core;
+use crate::core::{Core, duties::Work};
 use crate::metrics::scrape::{gauges, single};
 use imprint_proto::ids::GroupId;
 use prometheus_client::{encoding::DescriptorEncoder, metrics::counter::ConstCounter};
@@ -45,11 +45,12 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
                 ("topic", topic.name.clone()),
                 ("partition", index.to_string()),
             ];
-            Some((labels, statuses.get(&GroupId(partition.partition_id))?))
+            let group = GroupId(partition.partition_id);
+            Some((labels, statuses.get(&group)?, group))
         });
     let led: Vec<_> = led.collect();
     let help = "How long a due compaction pass has been waiting or running; 0 if none is due";
-    let delay = led.iter().map(|(labels, status)| {
+    let delay = led.iter().map(|(labels, status, _)| {
         (
             &labels[..],
             status
@@ -59,8 +60,9 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
     });
     gauges(encoder, "compaction_delay_seconds", help, delay)?;
     let help = "1 if the last attempt to compact the partition failed";
-    let failing = led
-        .iter()
-        .map(|(labels, status)| (&labels[..], i64::from(status.failure.is_some())));
+    let failing = led.iter().map(|(labels, _, group)| {
+        let fails = core.node.duties.fails(Work::Compact, *group);
+        (&labels[..], i64::from(fails))
+    });
     gauges(encoder, "compaction_failing", help, failing)
 }

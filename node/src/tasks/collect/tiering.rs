@@ -1,9 +1,9 @@
 //! Tiered storage: each replica's remote bytes, the leaders' upload lag, and this node's traffic with the bucket.
 
 use super::{gauge, number};
-use crate::core::Core;
+use crate::core::{Core, duties::Work};
 use crate::metrics::scrape::{counters, gauges, single};
-use crate::tiering::{Work, may_have_objects, wants_uploads, why_paused};
+use crate::tiering::{may_have_objects, wants_uploads, why_paused};
 use imprint_proto::ids::GroupId;
 use imprint_raft::consensus::Groups;
 use prometheus_client::{
@@ -144,7 +144,7 @@ fn partitions(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
     )?;
     let help = "How long closed segments have waited without any being uploaded; 0 if none waits";
     gauges(encoder, "tier_upload_delay_seconds", help, delays)?;
-    let failing = Work::ALL.map(|work| (work.label(), core.node.tiering.failing(work)));
+    let failing = Work::TIERING.map(|work| (work.label(), core.node.duties.failing(work)));
     let failing = failing.into_iter().chain([("read", unreadable)]);
     let failing = failing.map(|(work, count)| ([("work", work)], number(count as u64)));
     let help = "Replicas whose last attempt at this work with the bucket failed";

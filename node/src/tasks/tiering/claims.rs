@@ -11,10 +11,10 @@ use crate::{
         custody::{ClaimPrefix, NoteSecondOwner},
         tiering::PauseTiering,
     },
-    core::{CONTROLLER, Core},
+    core::{CONTROLLER, Core, duties::Work},
     request::context::CallContext,
     tiering::{
-        SECOND_OWNER, Work,
+        SECOND_OWNER,
         ownership::{self, Mark, Place},
         writable_prefix,
     },
@@ -53,7 +53,7 @@ pub(super) fn writable_place(core: &Core) -> Result<Place, &'static str> {
 }
 
 pub(super) async fn run(core: &Core) {
-    let (board, ownership) = (&core.node.tiering, &core.node.tiering.ownership);
+    let (board, ownership) = (&core.node.duties, &core.node.tiering.ownership);
     let (mut client, mut uncontested) = (None::<(String, Arc<dyn Bucket>)>, None::<Place>);
     let (mut has_failed, mut unstored) = (false, None);
     loop {
@@ -73,7 +73,7 @@ pub(super) async fn run(core: &Core) {
             let open = || {
                 (
                     place.url.clone(),
-                    board.open(&place.url, &core.node.settings),
+                    core.node.tiering.open(&place.url, &core.node.settings),
                 )
             };
             let bucket = Arc::clone(&client.get_or_insert_with(open).1);
@@ -146,7 +146,7 @@ impl Round<'_> {
         unstored: &mut Option<Recorded>,
         uncontested: &mut Option<Place>,
     ) -> Result<(), String> {
-        let (board, ownership) = (&self.core.node.tiering, &self.core.node.tiering.ownership);
+        let (board, ownership) = (&self.core.node.duties, &self.core.node.tiering.ownership);
         match self.claim(unstored).await {
             Ok((began, older)) => {
                 ownership.note_round(Ok((self.place.clone(), began)));

@@ -5,11 +5,12 @@ use crate::{
     backend::History,
     config::keys,
     controller::settings::TopicSettings,
+    core::{Core, duties::Work},
     tasks::{
-        adoption::{self, Adoption, Roll},
-        patrol::{Duty, VISIT_EVERY, Visit},
+        adoption::{Adoption, Roll},
+        patrol::{Duty, DutyError, VISIT_EVERY, Visit, Visits},
     },
-    tiering::{Work, wants_uploads, writable_prefix},
+    tiering::{wants_uploads, writable_prefix},
 };
 use async_trait::async_trait;
 use imprint_raft::{
@@ -82,11 +83,24 @@ impl Upload {
             _ => Roll::WhenOld(None),
         }
     }
+}
 
-    /// Returns whether it uploaded anything.
-    async fn attempt(&mut self, visit: &Visit<'_>) -> Result<bool, String> {
+#[async_trait]
+impl Duty for Upload {
+    const WORK: Work = Work::Upload;
+
+    fn observe(core: &Core, visits: &Visits<'_>) {
+        let lagging = visits.values().filter(|visit| {
+            let uploads = visit.replica.is_leader() && wants_uploads(&visit.topic);
+            uploads && visit.replica.tier_status().lag_bytes > 0
+        });
+        let groups = Vec::from_iter(lagging.map(|visit| visit.group));
+        core.node.tiering.set_waiting(&groups);
+    }
+
+    async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, DutyError> {
         let Some((history, term, prefix)) = visit.as_leader() else {
-            return Ok(false);
+            return Ok(VISIT_EVERY);
         };
         let (core, replica, settings) = (visit.core, visit.replica.as_ref(), &visit.topic.settings);
         let may_write =
@@ -95,7 +109,7 @@ impl Upload {
         let repairs = !history.tier_status().bad_objects.is_empty();
         let is_wanted = || may_write() && (repairs || visit.is_tiered());
         if !is_wanted() {
-            return Ok(false);
+            return Ok(VISIT_EVERY);
         }
         let (roll, adopts) = (self.roll(visit), || may_write() && visit.is_tiered());
         let adopted = self
@@ -104,31 +118,10 @@ impl Upload {
             .await;
         // Uploads free the disk space that adoption may lack.
         let upload = history.upload_below(term, &prefix, visit.compressed_below(), &is_wanted);
-        match (upload.await, adopted) {
-            (Ok(1..), _) => Ok(true),
-            (Err(TierError::Step(error)), _) if adoption::is_outdated(&error) => Ok(false),
-            (Err(error), _) => Err(error.to_string()),
-            (Ok(0), Err(error)) if !error.is_outdated() => Err(error.to_string()),
-            (Ok(0), _) => Ok(false),
+        if upload.await? == 0 {
+            return adopted.map(|()| VISIT_EVERY);
         }
-    }
-}
-
-#[async_trait]
-impl Duty for Upload {
-    const WORK: Work = Work::Upload;
-
-    fn observe(visit: &Visit<'_>) {
-        let uploads = visit.replica.is_leader() && wants_uploads(&visit.topic);
-        let lags = uploads && visit.replica.tier_status().lag_bytes > 0;
-        visit.core.node.tiering.set_waiting(visit.group, lags);
-    }
-
-    async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, String> {
-        if !self.attempt(visit).await? {
-            return Ok(VISIT_EVERY);
-        }
-        visit.core.node.tiering.set_waiting(visit.group, false);
+        core.node.tiering.note_upload(visit.group);
         Ok(Duration::ZERO)
     }
 }
@@ -146,7 +139,7 @@ pub(super) struct Evict {
 impl Duty for Evict {
     const WORK: Work = Work::Evict;
 
-    async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, String> {
+    async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, DutyError> {
         let (core, topic) = (visit.core, TopicSettings::of(&visit.topic.settings));
         // While paused, another cluster may delete the objects, and a local copy is worth keeping.
         let Some((history, place)) = visit.replica.history().zip(writable_place(core).ok()) else {
@@ -157,7 +150,7 @@ impl Duty for Evict {
         if let Some((prepare, _)) = self.awaited.take_if(|(_, since)| proved_at > Some(*since)) {
             self.protected = Some(prepare);
         }
-        let room = core.parts.room.own();
+        let disk = core.parts.room.own();
         let now = core.retention.now(core.parts.clock.as_ref());
         let age_us = topic
             .local_retention_ms
@@ -167,27 +160,27 @@ impl Duty for Evict {
             before_us: age_us.map(|age_us| now.us.saturating_sub(age_us)),
             bytes: topic.local_retention_bytes.own(),
             // Stay a soft floor above the soft floor, at which writes are refused.
-            shortfall_bytes: room
+            shortfall_bytes: disk
                 .spare_bytes()
-                .map_or(0, |spare| room.soft_bytes.saturating_sub(spare)),
+                .map_or(0, |spare| disk.soft_bytes.saturating_sub(spare)),
             prefix: place.prefix,
         };
         let needs_proof = AtomicBool::new(false);
         let is_protected = |prepare| {
             // On a full disk the controller cannot record a claim.
-            let is_protected = Some(prepare) <= self.protected || room.level == SpaceLevel::Full;
+            let is_protected = Some(prepare) <= self.protected || disk.level == SpaceLevel::Full;
             needs_proof.fetch_or(!is_protected, Relaxed);
             is_protected
         };
         let evicted = history.evict_protected(keep, &is_protected).await;
         if needs_proof.into_inner() {
             let manifest = history.manifest();
-            let uploads = manifest.rows.iter().filter_map(|row| row.object.as_ref());
+            let uploads = manifest.rows.iter().filter_map(|file| file.object.as_ref());
             let newest = uploads.map(|id| (id.prepare, Instant::now())).max();
             self.awaited = self.awaited.or(newest);
             ownership.request_round();
         }
-        evicted.map_err(|error| error.to_string())?;
+        evicted?;
         Ok(VISIT_EVERY)
     }
 }
@@ -200,7 +193,7 @@ pub(super) struct Sweep;
 impl Duty for Sweep {
     const WORK: Work = Work::Sweep;
 
-    async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, String> {
+    async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, DutyError> {
         let leader = visit
             .as_leader()
             .filter(|(history, ..)| history.manifest().last.is_some());
@@ -222,7 +215,7 @@ impl Duty for Sweep {
                     .ownership
                     .note_sign(&prefix, sign.to_string());
             }
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(error.into()),
         }
         // The next sweep deletes only what this one found a whole interval before.
         Ok(started.elapsed() + interval + VISIT_EVERY / 2)

@@ -12,9 +12,9 @@ pub(crate) use restored::hold_if_restored;
 use super::patrol::{RETRY_AFTER_MAX, VISIT_EVERY, patrol};
 use crate::{
     config::keys,
-    core::{CONTROLLER, Core},
+    core::{CONTROLLER, Core, duties::Work},
     request::context::CallContext,
-    tiering::{self, Guarded, Work, probe, writable_prefix},
+    tiering::{self, Guarded, probe, writable_prefix},
 };
 use duties::{Evict, Sweep, Upload};
 use imprint_proto::ids::GroupId;
@@ -106,7 +106,7 @@ async fn follow_url(core: &Core, groups: &Groups) {
 
 /// While this node leads the controller, deletes the objects of deleted partitions and of failed proofs of access.
 async fn sweep_deleted(core: &Core, groups: &Groups) {
-    let (settings, board) = (&core.node.settings, &core.node.tiering);
+    let (settings, board) = (&core.node.settings, &core.node.duties);
     let (interval, mut probes) = (settings.get(keys::TIER_SWEEP_INTERVAL), BTreeMap::new());
     loop {
         let state = core.controller();

@@ -5,7 +5,7 @@
 
 use crate::{
     config::SourceKind,
-    fetched::{Content, Fault, Fetched, MAX_WORK_BYTES, work_of},
+    fetched::{Content, Fault, Fetched, MAX_INFLATED_PER_REPLY, inflated_len},
 };
 use imprint_proto::{
     batch::{PackedError, StampedBatch},
@@ -19,12 +19,12 @@ use std::{
     ops::Range,
 };
 
-/// Further keys are left for another pass.
+/// Limit per side. Further keys are left for another pass.
 const MAX_PENDING_KEYS: usize = if cfg!(test) { 4 } else { 250_000 };
 const MAX_PAGE_RECORDS: usize = 250_000;
 
 #[derive(Clone, Copy, Debug)]
-struct Item {
+struct RecordDigest {
     offset: u64,
     digest: u64,
     key: Option<u64>,
@@ -34,8 +34,8 @@ struct Item {
 /// The records of one side up to `next`, as digests.
 #[derive(Debug, Default)]
 pub struct Page {
-    items: VecDeque<Item>,
-    /// Markers and aborted batches.
+    items: VecDeque<RecordDigest>,
+    /// The offsets of markers and aborted batches.
     hidden: Vec<Range<u64>>,
     pub next: u64,
 }
@@ -69,7 +69,7 @@ impl Page {
             CEILING_MAX_BATCH_BYTES,
             max_inflated_bytes.max(CEILING_MAX_BATCH_BYTES),
         );
-        let (mut page, mut work) = (Self::until(from), 0);
+        let (mut page, mut inflated_bytes) = (Self::until(from), 0);
         for entry in fetched.entries(from, limits) {
             let entry = match entry {
                 Err(_) if page.next > from => break,
@@ -78,22 +78,22 @@ impl Page {
             let unreadable = |error: PackedError| Fault::new(entry.offsets.start, error);
             match entry.content {
                 Content::Aborted | Content::Marker => page.hidden.push(entry.offsets.clone()),
-                Content::Kafka(batch) => work += page.add_kafka(&batch, limits)?,
+                Content::Kafka(batch) => inflated_bytes += page.add_kafka(&batch, limits)?,
                 Content::Stored(batch) if kind == SourceKind::Imprint => {
                     page.add_stored(&batch).map_err(unreadable)?;
-                    work += work_of(&batch);
+                    inflated_bytes += inflated_len(&batch);
                 }
                 Content::Stored(batch) => {
                     for rendered in fetched_batches(as_fetched(&batch).map_err(unreadable)?.into())
                     {
                         let rendered = rendered
                             .map_err(|error| Fault::of_kafka(entry.offsets.start, error))?;
-                        work += page.add_kafka(&rendered, limits)?;
+                        inflated_bytes += page.add_kafka(&rendered, limits)?;
                     }
                 }
             }
             page.next = entry.offsets.end;
-            if work >= MAX_WORK_BYTES || page.items.len() >= MAX_PAGE_RECORDS {
+            if inflated_bytes >= MAX_INFLATED_PER_REPLY || page.items.len() >= MAX_PAGE_RECORDS {
                 break;
             }
         }
@@ -107,7 +107,7 @@ impl Page {
 
     fn add_kafka(&mut self, batch: &FetchedBatch, limits: FetchedLimits) -> Result<u64, Fault> {
         let read = batch.for_each_record(limits, |record| {
-            self.items.push_back(Item {
+            self.items.push_back(RecordDigest {
                 offset: record.offset,
                 digest: record.digest,
                 key: record.key.map(hash),
@@ -121,7 +121,7 @@ impl Page {
         let mut digests = VecDeque::new();
         for_each_digest(batch, |_, digest| digests.push_back(digest))?;
         for_each_record(batch, |record| {
-            self.items.push_back(Item {
+            self.items.push_back(RecordDigest {
                 offset: record.offset,
                 digest: digests.pop_front().unwrap_or_default(),
                 key: record.key.map(hash),
@@ -138,7 +138,7 @@ impl Page {
     }
 }
 
-/// What a Fetch response has for a stored batch.
+/// Encodes a stored batch as a Fetch response would.
 fn as_fetched(batch: &StampedBatch) -> Result<Vec<u8>, PackedError> {
     if let Some(whole) = verbatim(batch, 0, i16::MAX)? {
         return Ok([&whole.header[..], &whole.records].concat());
@@ -174,12 +174,12 @@ const ONLY_ON: [&str; 2] = [
 pub struct Comparison {
     rules: Rules,
     next: u64,
-    /// Earlier passes have counted the records below it.
+    /// Earlier passes have counted the records below this offset.
     counted: u64,
     equal: u64,
     /// For each side, by key, the offset of a record that the other lacks.
     pending: [BTreeMap<u64, u64>; 2],
-    /// The first record whose key did not fit.
+    /// The offset of the first record whose key did not fit in `pending`.
     overflow: Option<u64>,
 }
 
@@ -195,12 +195,12 @@ impl Comparison {
         }
     }
 
-    /// Where both sides are to be read next.
+    /// The next offset to read on both sides.
     pub fn next(&self) -> u64 {
         self.next
     }
 
-    /// The records that both sides have.
+    /// The number of records found equal on both sides.
     pub fn equal(&self) -> u64 {
         self.equal
     }
@@ -228,7 +228,7 @@ impl Comparison {
             .fold(self.next, u64::min)
     }
 
-    /// Goes on at the source's log start. Returns how many offsets were never compared.
+    /// Skips to the source's log start offset. Returns how many offsets were never compared.
     pub fn expire(&mut self, start: u64) -> u64 {
         self.pending = Default::default();
         (self.overflow, self.next) = (None, self.next.max(start));
@@ -276,12 +276,12 @@ impl Comparison {
                     self.supersede(SOURCE, theirs);
                     self.supersede(MIRROR, ours);
                 }
-                (Some(theirs), None) => self.note_only(
+                (Some(theirs), None) => self.note_unmatched(
                     SOURCE,
                     theirs,
                     self.rules.mirror_compacts && !mirror.hides(offset),
                 )?,
-                (None, Some(ours)) => self.note_only(
+                (None, Some(ours)) => self.note_unmatched(
                     MIRROR,
                     ours,
                     self.rules.source_compacts && !source.hides(offset),
@@ -296,15 +296,15 @@ impl Comparison {
         }
     }
 
-    fn supersede(&mut self, side: usize, item: Item) -> bool {
+    fn supersede(&mut self, side: usize, item: RecordDigest) -> bool {
         item.key
             .is_some_and(|key| self.pending[side].remove(&key).is_some())
     }
 
-    fn note_only(
+    fn note_unmatched(
         &mut self,
         side: usize,
-        item: Item,
+        item: RecordDigest,
         may_be_compacted: bool,
     ) -> Result<(), Difference> {
         self.supersede(side, item);
@@ -343,7 +343,7 @@ mod tests {
             match byte {
                 b'.' => {}
                 b'#' => page.hidden.push(offset..offset + 1),
-                _ => page.items.push_back(Item {
+                _ => page.items.push_back(RecordDigest {
                     offset,
                     digest: byte.into(),
                     key: Some(byte.to_ascii_lowercase().into()),

@@ -29,13 +29,13 @@ pub enum SourceKind {
     Imprint,
 }
 
-/// It has no `Debug`, which would show the secrets.
+/// A source's address and credentials. `Debug` is left out, since it would show the secrets.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SourceConfig {
     kind: SourceKind,
     servers: Vec<String>,
     tls: bool,
-    /// PEM.
+    /// The CA certificates, as PEM.
     ca: Option<String>,
     /// The certificate chain and its key, as PEM.
     identity: Option<(String, String)>,
@@ -47,8 +47,8 @@ fn invalid<T>(problem: impl Into<String>) -> Result<T, SourceError> {
     Err(SourceError(problem.into()))
 }
 
-/// Each must have a port, since a wrong guess would connect to some other service.
-fn servers_in(list: &str) -> Result<Vec<String>, SourceError> {
+/// Each address must have a port, since a guessed one could belong to another service.
+fn parse_servers(list: &str) -> Result<Vec<String>, SourceError> {
     if list.len() > MAX_SERVERS_BYTES {
         return invalid(format!(
             "the addresses have {} bytes; allowed: {MAX_SERVERS_BYTES}",
@@ -91,7 +91,7 @@ impl SourceConfig {
     pub fn open(kind: SourceKind, servers: &str) -> Result<Self, SourceError> {
         Ok(Self {
             kind,
-            servers: servers_in(servers)?,
+            servers: parse_servers(servers)?,
             tls: false,
             ca: None,
             identity: None,

@@ -1,7 +1,7 @@
 //! Turns a reply into the batches that a mirror appends: what a `read_committed` consumer sees, at the same offsets and without
 //! producer ids. So a promotion has no transaction to end and nothing to truncate.
 
-use crate::fetched::{Content, Entry, Fault, Fetched, MAX_WORK_BYTES, work_of};
+use crate::fetched::{Content, Entry, Fault, Fetched, MAX_INFLATED_PER_REPLY, inflated_len};
 use imprint_proto::{
     batch::{Marker, StampedBatch},
     compaction::{Rewriter, empty_batches},
@@ -15,7 +15,7 @@ pub const MAX_GAP: u64 = 1 << 44;
 pub struct Target {
     /// The end of the mirror's log.
     pub next: u64,
-    /// For the markers. No producer has it.
+    /// The producer id of the mirror's markers, which is issued to no producer.
     pub producer_id: u64,
     pub limits: FetchedLimits,
     pub now_us: u64,
@@ -23,7 +23,7 @@ pub struct Target {
 
 #[derive(Debug, Default)]
 pub struct Converted {
-    /// They tile the offsets from [`Target::next`] to `next`. A server time of 0 is for the append to assign.
+    /// Contiguous batches from [`Target::next`] to `next`. The append replaces a server time of 0.
     pub batches: Vec<StampedBatch>,
     pub next: u64,
     /// Compaction at the source has removed some of these records.
@@ -40,16 +40,16 @@ pub fn convert(fetched: &Fetched, target: Target) -> Converted {
         },
         read: target.next,
         time_us: 0,
-        work: 0,
+        inflated_bytes: 0,
         target,
     };
     for entry in fetched.entries(target.next, target.limits) {
         writer.out.fault = entry.and_then(|entry| writer.add(entry)).err();
-        if writer.out.fault.is_some() || writer.work >= MAX_WORK_BYTES {
+        if writer.out.fault.is_some() || writer.inflated_bytes >= MAX_INFLATED_PER_REPLY {
             break;
         }
     }
-    writer.fill(writer.read);
+    writer.fill_gap(writer.read);
     writer.out
 }
 
@@ -59,7 +59,7 @@ struct Writer {
     read: u64,
     /// The server time of the last entry.
     time_us: u64,
-    work: u64,
+    inflated_bytes: u64,
     target: Target,
 }
 
@@ -83,7 +83,7 @@ impl Writer {
         let records = match content {
             Content::Aborted => span,
             Content::Marker => {
-                self.fill(offsets.end - 1);
+                self.fill_gap(offsets.end - 1);
                 self.push(vec![self.marker()]);
                 span
             }
@@ -115,7 +115,7 @@ impl Writer {
         let (mut rewriter, mut kept) = (Rewriter::within(batch, first), Vec::new());
         let filtered = rewriter.filter(batch, |record| record.offset >= first, &mut kept);
         filtered.map_err(|error| Fault::new(first, error))?;
-        self.fill(first);
+        self.fill_gap(first);
         self.push(kept);
         Ok(())
     }
@@ -133,7 +133,7 @@ impl Writer {
             .expect("the source's marker has this offset")
     }
 
-    fn fill(&mut self, until: u64) {
+    fn fill_gap(&mut self, until: u64) {
         self.push(empty_batches(0, self.out.next..until, self.time_us).collect());
     }
 
@@ -141,7 +141,7 @@ impl Writer {
         for batch in batches {
             assert_eq!(batch.base_offset(), self.out.next, "spans tile");
             self.out.next = batch.next_offset();
-            self.work += work_of(&batch);
+            self.inflated_bytes += inflated_len(&batch);
             self.out.batches.push(batch);
         }
     }

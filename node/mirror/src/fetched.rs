@@ -11,8 +11,8 @@ use imprint_raft::planted::Bug;
 use std::{collections::BTreeSet, fmt::Display, ops::Range, sync::Arc};
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
-/// A reply's batches are left for the next read once they have inflated to about this.
-pub(crate) const MAX_WORK_BYTES: u64 = 32 << 20;
+/// Once about this many bytes of a reply are decompressed, its other batches are left for the next read.
+pub(crate) const MAX_INFLATED_PER_REPLY: u64 = 32 << 20;
 
 #[derive(Debug)]
 pub struct Fetched {
@@ -23,17 +23,17 @@ pub struct Fetched {
     pub stable: u64,
     /// The high watermark.
     pub end: u64,
-    /// The log can have been truncated between two replies only if this differs.
+    /// The log can have been truncated between two replies only if their sessions differ.
     pub session: u64,
-    /// `end` covers all that the source had acknowledged by then.
+    /// `end` covers every record that the source had acknowledged by this time.
     pub as_of: Instant,
     /// Counts the reply's memory until it is dropped.
-    pub(crate) _held: Option<Arc<OwnedSemaphorePermit>>,
+    pub(crate) _permit: Option<Arc<OwnedSemaphorePermit>>,
 }
 
 #[derive(Debug)]
 pub(crate) enum Batches {
-    /// With the first offset and producer id of each aborted transaction.
+    /// Record batches, and the first offset and producer id of each aborted transaction.
     Kafka(Bytes, Vec<(u64, i64)>),
     Stored(Bytes, Vec<v1::AbortedTransaction>),
 }
@@ -89,7 +89,7 @@ pub(crate) enum Content {
 }
 
 impl Fetched {
-    /// From a poll with committed isolation, for batches as they are stored.
+    /// `reply` must come from a poll for stored batches with committed isolation.
     pub fn of_poll(reply: v1::PollResponse, as_of: Instant) -> Self {
         Self {
             start: reply.start_offset,
@@ -98,7 +98,7 @@ impl Fetched {
             batches: Batches::Stored(reply.batches, reply.aborted),
             session: 0,
             as_of,
-            _held: None,
+            _permit: None,
         }
     }
 
@@ -144,13 +144,17 @@ impl Fetched {
 
 type Entries = Box<dyn Iterator<Item = Result<Entry, Fault>>>;
 
-fn kafka_entries(records: Bytes, mut ahead: Vec<(u64, i64)>, limits: FetchedLimits) -> Entries {
-    ahead.sort_unstable_by(|a, b| b.cmp(a));
+fn kafka_entries(
+    records: Bytes,
+    mut upcoming_aborts: Vec<(u64, i64)>,
+    limits: FetchedLimits,
+) -> Entries {
+    upcoming_aborts.sort_unstable_by(|a, b| b.cmp(a));
     let mut aborting = BTreeSet::new();
     let mut entry = move |batch: Result<FetchedBatch, RecordError>| {
         let batch = batch?;
         let (offsets, producer) = (batch.offsets(), batch.transactional_producer());
-        while let Some((_, producer)) = ahead.pop_if(|(first, _)| *first < offsets.end) {
+        while let Some((_, producer)) = upcoming_aborts.pop_if(|(first, _)| *first < offsets.end) {
             aborting.insert(producer);
         }
         let aborted =
@@ -190,7 +194,7 @@ fn stored_entries(
         })?;
         let frames = u64::from(batch.record_count()) * FRAME_HEADER_LEN as u64;
         let (bytes, limit) = (
-            work_of(&batch).saturating_sub(frames),
+            inflated_len(&batch).saturating_sub(frames),
             limits.max_inflated_bytes,
         );
         if bytes > limit.max(batch.len()) {
@@ -211,8 +215,8 @@ fn stored_entries(
     }))
 }
 
-/// What it takes to read a batch's records, about.
-pub(crate) fn work_of(batch: &StampedBatch) -> u64 {
+/// The approximate size of a batch after decompression.
+pub(crate) fn inflated_len(batch: &StampedBatch) -> u64 {
     let packed = batch.packed().ok().flatten();
     packed
         .map_or(0, |packed| packed.plain_length())

@@ -15,14 +15,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::Instant};
 
 const BACKLOG_BYTES: u32 = 2 << 20;
-/// Every partition can have such a poll in flight.
+/// The size limit of a long poll. Every partition can have one in flight.
 const TAIL_BYTES: u32 = 64 << 10;
 const BACKLOG_POLLS: usize = 16;
 const TAIL_WAIT: Duration = Duration::from_secs(1);
-/// A replica that is further behind its leader does not tell the source's end.
+/// A replica that lags by more than this is not trusted for the source's high watermark.
 const MAX_STALENESS: Duration = Duration::from_secs(10);
-/// Kafka's epochs add the Raft term to a base, and the terms are taken to be below this.
-const TERMS: u32 = 100_000;
+/// An assumed bound on Raft terms. A Kafka leader epoch is the topic's epoch base plus the term.
+const MAX_TERM: u32 = 100_000;
 
 #[derive(Clone)]
 pub(crate) struct ImprintSource {
@@ -49,8 +49,8 @@ impl ImprintSource {
         }
     }
 
-    /// Reads the members, and the offsets again once no transaction can change them.
-    async fn finish(&self, group: &mut SourceGroup) -> Result<(), ClientError> {
+    /// Reads a group's members, and its offsets again once no transaction can change them.
+    async fn read_final_state(&self, group: &mut SourceGroup) -> Result<(), ClientError> {
         let described = self.client.groups().describe(&group.name).await?;
         group.has_members = !described.members.is_empty();
         let owned = described
@@ -104,7 +104,7 @@ impl Source for ImprintSource {
                 let surveyed = SourceTopic {
                     id: topic.topic_id.to_string(),
                     logs: topic.partitions.iter().map(log).collect(),
-                    epoch: topic.epoch_base.saturating_add(TERMS),
+                    epoch: topic.epoch_base.saturating_add(MAX_TERM),
                     configs: Some(Configs::Imprint(topic.settings.into_iter().collect())),
                 };
                 (topic.name, surveyed)
@@ -182,7 +182,7 @@ impl Source for ImprintSource {
                 .map(|(name, group)| SourceGroup { name, ..group }),
         );
         for group in groups.iter_mut().filter(|_| query.is_final) {
-            let finished = self.finish(group).await;
+            let finished = self.read_final_state(group).await;
             group.problem = finished
                 .err()
                 .filter(|error| error.reason() != Some("GROUP_NOT_FOUND"))
@@ -218,14 +218,14 @@ impl Source for ImprintSource {
 struct ImprintReader {
     source: ImprintSource,
     partition: SourcePartition,
-    /// The connections that had been opened when the ids were last checked, and the partition's id.
+    /// The count of opened connections when the ids were last checked, and the partition's id.
     identified: Option<(u64, u64)>,
     epoch: u64,
     session: u64,
 }
 
 impl ImprintReader {
-    /// Ids are never reused, so this vouches for the polls before it.
+    /// Checks the cluster and topic ids, and returns the partition's id. Ids are never reused, so the check covers earlier polls.
     async fn identify(&mut self) -> Result<u64, SourceError> {
         let (admin, opened) = (self.source.client.admin(), self.source.dial.opened());
         let (status, topic) =
@@ -242,7 +242,7 @@ impl ImprintReader {
 #[async_trait]
 impl Reader for ImprintReader {
     async fn read(&mut self, offset: u64, pace: Pace) -> Result<Fetched, ReadError> {
-        let (max_bytes, max_wait, held) = match pace {
+        let (max_bytes, max_wait, permit) = match pace {
             Pace::Tail => (TAIL_BYTES, TAIL_WAIT, None),
             Pace::Backlog => (
                 BACKLOG_BYTES,
@@ -316,7 +316,7 @@ impl Reader for ImprintReader {
             .unwrap_or(asked);
         Ok(Fetched {
             session: self.session,
-            _held: held.map(Arc::new),
+            _permit: permit.map(Arc::new),
             ..Fetched::of_poll(reply, as_of)
         })
     }

@@ -1,4 +1,4 @@
-//! What a mirror asks of the cluster that it copies.
+//! The interface to the cluster that a mirror copies.
 
 use crate::fetched::Fetched;
 use async_trait::async_trait;
@@ -9,7 +9,7 @@ use std::{
     ops::Range,
 };
 
-/// Why a source has not answered. It may contain the source's own text.
+/// Why a call to a source failed. The message may contain the source's own text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SourceError(pub String);
@@ -105,13 +105,13 @@ pub struct SourceTopic {
     pub logs: Vec<Option<Range<u64>>>,
     /// The highest leader epoch that a Kafka client can have seen.
     pub epoch: u32,
-    /// `None` if they can't be read.
+    /// `None` if the configs can't be read.
     pub configs: Option<Configs>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Configs {
-    /// Each effective value, and whether the topic has it of its own.
+    /// Each effective value, and whether it is a topic-level override.
     Kafka(BTreeMap<String, (String, bool)>),
     Imprint(BTreeMap<String, String>),
 }
@@ -128,12 +128,12 @@ pub struct GroupQuery<'a> {
 #[derive(Clone, Debug, Default)]
 pub struct SourceGroup {
     pub name: String,
-    /// In the wanted topics.
+    /// The committed offsets in the wanted topics.
     pub offsets: Vec<GroupOffset>,
-    /// Why its offsets are unknown, or not final.
+    /// Why the group's offsets are unknown, or not final.
     pub problem: Option<String>,
     pub has_members: bool,
-    /// The topics that its members read, as far as that is known.
+    /// The topics that the group's members are known to read.
     pub assigned: BTreeSet<String>,
     /// Further assignments, in the classic consumer protocol's encoding.
     pub assignments: Vec<Bytes>,

@@ -27,10 +27,10 @@ use tokio::{
 };
 
 const CLIENT_ID: &str = "imprint-mirror";
-/// The largest batch that can be stored, and a response's other partitions.
+/// Fits the largest batch that can be stored, plus a response's other partitions.
 const MAX_FRAME_BYTES: usize = 80 << 20;
 /// A broker that sends nothing for this long counts as down. A slow one may take longer for a whole response.
-const SILENCE: Duration = Duration::from_secs(10);
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(10);
 /// Memory is reserved as bytes arrive, at most this far ahead of them.
 const RESERVED_BYTES: usize = 16 << 20;
 
@@ -58,7 +58,7 @@ pub(super) struct Connection {
     /// By API key, the broker's lowest and highest version.
     versions: BTreeMap<i16, (i16, i16)>,
     correlation_id: i32,
-    /// The broker ends the login's session soon after this.
+    /// The broker ends the SASL session soon after this time.
     expires: Option<Instant>,
 }
 
@@ -118,9 +118,9 @@ impl Connection {
             self.stream.write_all(&frame).await?;
             self.stream.flush().await
         };
-        timeout(SILENCE, send)
+        timeout(SOCKET_TIMEOUT, send)
             .await
-            .map_err(|_| silent())?
+            .map_err(|_| timed_out())?
             .map_err(failed)?;
         let size = self.receive(size_of::<u32>()).await?.get_u32() as usize;
         if size > MAX_FRAME_BYTES {
@@ -151,9 +151,9 @@ impl Connection {
                 bytes.reserve_exact(missing.min(RESERVED_BYTES));
             }
             let mut rest = (&mut self.stream).take(missing as u64);
-            if timeout(SILENCE, rest.read_buf(&mut bytes))
+            if timeout(SOCKET_TIMEOUT, rest.read_buf(&mut bytes))
                 .await
-                .map_err(|_| silent())?
+                .map_err(|_| timed_out())?
                 .map_err(failed)?
                 == 0
             {
@@ -166,8 +166,8 @@ impl Connection {
     }
 }
 
-fn silent() -> SourceError {
-    failed(format_args!("no response for {SILENCE:?}"))
+fn timed_out() -> SourceError {
+    failed(format_args!("no response for {SOCKET_TIMEOUT:?}"))
 }
 
 fn malformed(key: ApiKey, problem: impl Display) -> SourceError {
@@ -212,7 +212,7 @@ impl Connector {
     }
 }
 
-/// A broker's idle connections. A call takes one, or opens one, so none waits behind another.
+/// A broker's idle connections. Each call takes or opens its own, so no call waits for another.
 pub(super) struct Pool {
     connector: Arc<Connector>,
     address: String,
@@ -232,7 +232,7 @@ impl Pool {
         }
     }
 
-    /// The connections that were opened so far. A broker that has restarted answers only after this has changed.
+    /// The number of connections opened so far. A restarted broker can answer only after the number has changed.
     pub fn opened(&self) -> u64 {
         self.opened.load(Ordering::Acquire)
     }
@@ -273,7 +273,7 @@ impl Pool {
                 }
                 Err(error) => {
                     idle.clear();
-                    if !was_idle || asked.elapsed() >= SILENCE {
+                    if !was_idle || asked.elapsed() >= SOCKET_TIMEOUT {
                         return Err(named(error));
                     }
                 }

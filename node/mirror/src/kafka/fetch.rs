@@ -1,6 +1,6 @@
 //! Fetches for many partitions in one request per broker and pace.
 //!
-//! Partitions that wait for new records share a long poll. Those with a backlog have a lane of their own, or each of their fetches
+//! Partitions that wait for new records share a long poll. Those with a backlog have a separate queue, or each of their fetches
 //! would wait for that poll to end.
 
 use super::{Cluster, KafkaSource, Pool, check, failed, id_of, survey};
@@ -34,45 +34,45 @@ use uuid::Uuid;
 
 const PARTITION_BYTES: i32 = 2 << 20;
 const RESPONSE_BYTES: u32 = 8 << 20;
-/// Of a lane's responses that are not converted yet.
-const HELD_BYTES: u32 = 2 * RESPONSE_BYTES;
+/// Limit per queue on the responses that are not converted yet.
+const MAX_BUFFERED_BYTES: u32 = 2 * RESPONSE_BYTES;
 /// A partition that joins the long poll waits at most this long for its next round.
 const MAX_WAIT_MS: i32 = 200;
-/// Lets records gather, so that a busy source is not asked for each one.
+/// Lets records accumulate, so that a busy source does not get one fetch per record.
 const TAIL_PAUSE: Duration = Duration::from_millis(20);
-/// A reader hears that nothing is new after this long.
+/// A reader gets an empty reply after this long without new records.
 const TAIL_WAIT: Duration = Duration::from_secs(1);
 const MAX_THROTTLE_MS: i32 = 30_000;
-const FIRST_WITH_IDS: i16 = 13;
+const FIRST_VERSION_WITH_TOPIC_IDS: i16 = 13;
 const READ_COMMITTED: i8 = 1;
 
-struct Want {
+struct PendingFetch {
     topic: TopicName,
     topic_id: Uuid,
     index: i32,
     epoch: i32,
     offset: u64,
     since: Instant,
-    reply: oneshot::Sender<Result<Fetched, Refusal>>,
+    reply: oneshot::Sender<Result<Fetched, FetchError>>,
 }
 
-enum Refusal {
+enum FetchError {
     OutOfRange,
     Failed(SourceError),
 }
 
-pub(super) struct Lanes {
-    tail: Lane,
-    backlog: Lane,
+pub(super) struct FetchQueues {
+    tail: FetchQueue,
+    backlog: FetchQueue,
 }
 
 /// Each reader has at most one request in the queue.
-struct Lane(
-    mpsc::UnboundedSender<Want>,
+struct FetchQueue(
+    mpsc::UnboundedSender<PendingFetch>,
     #[expect(dead_code, reason = "held for its drop")] AbortOnDropHandle<()>,
 );
 
-impl Lane {
+impl FetchQueue {
     fn new(pool: &Arc<Pool>, pace: Pace) -> Self {
         let (sender, queue) = mpsc::unbounded_channel();
         Self(
@@ -82,27 +82,30 @@ impl Lane {
     }
 }
 
-async fn run(pool: Arc<Pool>, pace: Pace, mut queue: mpsc::UnboundedReceiver<Want>) {
-    let (budget, mut wants) = (Arc::new(Semaphore::new(HELD_BYTES as usize)), Vec::new());
-    while !wants.is_empty() || queue.recv_many(&mut wants, usize::MAX).await > 0 {
-        let mut held = Arc::clone(&budget)
+async fn run(pool: Arc<Pool>, pace: Pace, mut queue: mpsc::UnboundedReceiver<PendingFetch>) {
+    let (budget, mut fetches) = (
+        Arc::new(Semaphore::new(MAX_BUFFERED_BYTES as usize)),
+        Vec::new(),
+    );
+    while !fetches.is_empty() || queue.recv_many(&mut fetches, usize::MAX).await > 0 {
+        let mut permit = Arc::clone(&budget)
             .acquire_many_owned(RESPONSE_BYTES)
             .await
             .expect("it is never closed");
-        wants.extend(std::iter::from_fn(|| queue.try_recv().ok()));
-        wants.retain(|want| !want.reply.is_closed());
+        fetches.extend(std::iter::from_fn(|| queue.try_recv().ok()));
+        fetches.retain(|fetch| !fetch.reply.is_closed());
         let mut seen = BTreeSet::new();
-        let (round, repeated): (Vec<_>, Vec<_>) = wants
+        let (round, repeated): (Vec<_>, Vec<_>) = fetches
             .into_iter()
-            .partition(|want| seen.insert((want.topic.clone(), want.index)));
-        wants = repeated;
+            .partition(|fetch| seen.insert((fetch.topic.clone(), fetch.index)));
+        fetches = repeated;
         if round.is_empty() {
             continue;
         }
-        let has_ids = round.iter().all(|want| !want.topic_id.is_nil());
+        let has_ids = round.iter().all(|fetch| !fetch.topic_id.is_nil());
         let (asked, opened) = (Instant::now(), pool.opened());
         let response = pool
-            .call_up_to(FIRST_WITH_IDS - i16::from(!has_ids), |_| {
+            .call_up_to(FIRST_VERSION_WITH_TOPIC_IDS - i16::from(!has_ids), |_| {
                 request(&round, pace)
             })
             .await;
@@ -112,8 +115,8 @@ async fn run(pool: Arc<Pool>, pace: Pace, mut queue: mpsc::UnboundedReceiver<Wan
             Duration::ZERO
         };
         match response.and_then(|response| check(response.error_code, None).map(|()| response)) {
-            // It may have come from the broker before or after a restart.
-            Ok(_) if pool.opened() != opened => wants.extend(round),
+            // The response may date from before or after a restart of the broker.
+            Ok(_) if pool.opened() != opened => fetches.extend(round),
             Ok(response) => {
                 pause += Duration::from_millis(
                     response.throttle_time_ms.clamp(0, MAX_THROTTLE_MS) as u64
@@ -130,19 +133,19 @@ async fn run(pool: Arc<Pool>, pace: Pace, mut queue: mpsc::UnboundedReceiver<Wan
                             .map_or(0, |records| records.len())
                     })
                     .sum();
-                drop(held.split((RESPONSE_BYTES as usize).saturating_sub(bytes)));
+                drop(permit.split((RESPONSE_BYTES as usize).saturating_sub(bytes)));
                 let round = Round {
-                    wants: round,
+                    fetches: round,
                     pace,
                     asked,
                     opened,
-                    held: Arc::new(held),
+                    permit: Arc::new(permit),
                 };
-                wants.extend(round.answer(response));
+                fetches.extend(round.answer(response));
             }
             Err(error) => round
                 .into_iter()
-                .for_each(|want| _ = want.reply.send(Err(Refusal::Failed(error.clone())))),
+                .for_each(|fetch| _ = fetch.reply.send(Err(FetchError::Failed(error.clone())))),
         }
         if !pause.is_zero() {
             tokio::time::sleep_until(asked + pause).await;
@@ -150,20 +153,20 @@ async fn run(pool: Arc<Pool>, pace: Pace, mut queue: mpsc::UnboundedReceiver<Wan
     }
 }
 
-/// Keeps the order: only the first partition with records may exceed the size limits.
-fn request(wants: &[Want], pace: Pace) -> FetchRequest {
-    let topics = wants.chunk_by(|a, b| a.topic == b.topic).map(|wants| {
-        let partition = |want: &Want| {
+/// Keeps the order of the partitions: only the first with records may exceed the size limits.
+fn request(fetches: &[PendingFetch], pace: Pace) -> FetchRequest {
+    let topics = fetches.chunk_by(|a, b| a.topic == b.topic).map(|fetches| {
+        let partition = |fetch: &PendingFetch| {
             FetchPartition::default()
-                .with_partition(want.index)
-                .with_current_leader_epoch(want.epoch)
-                .with_fetch_offset(want.offset.cast_signed())
+                .with_partition(fetch.index)
+                .with_current_leader_epoch(fetch.epoch)
+                .with_fetch_offset(fetch.offset.cast_signed())
                 .with_partition_max_bytes(PARTITION_BYTES)
         };
         FetchTopic::default()
-            .with_topic(wants[0].topic.clone())
-            .with_topic_id(wants[0].topic_id)
-            .with_partitions(wants.iter().map(partition).collect())
+            .with_topic(fetches[0].topic.clone())
+            .with_topic_id(fetches[0].topic_id)
+            .with_partitions(fetches.iter().map(partition).collect())
     });
     FetchRequest::default()
         .with_max_wait_ms(if pace == Pace::Tail { MAX_WAIT_MS } else { 0 })
@@ -174,11 +177,11 @@ fn request(wants: &[Want], pace: Pace) -> FetchRequest {
 }
 
 struct Round {
-    wants: Vec<Want>,
+    fetches: Vec<PendingFetch>,
     pace: Pace,
     asked: Instant,
     opened: u64,
-    held: Arc<OwnedSemaphorePermit>,
+    permit: Arc<OwnedSemaphorePermit>,
 }
 
 fn has_whole_batch(data: &PartitionData) -> bool {
@@ -189,8 +192,8 @@ fn has_whole_batch(data: &PartitionData) -> bool {
 }
 
 impl Round {
-    /// Returns the requests that go on waiting.
-    fn answer(mut self, response: FetchResponse) -> Vec<Want> {
+    /// Replies to the readers, and returns the fetches that keep waiting.
+    fn answer(mut self, response: FetchResponse) -> Vec<PendingFetch> {
         let mut partitions = BTreeMap::new();
         for topic in response.responses {
             let key =
@@ -198,38 +201,39 @@ impl Round {
             partitions.extend(topic.partitions.into_iter().map(|data| (key(&data), data)));
         }
         let (is_contended, mut waiting) = (partitions.values().any(has_whole_batch), Vec::new());
-        for want in std::mem::take(&mut self.wants) {
+        for fetch in std::mem::take(&mut self.fetches) {
             // A response has either names or ids.
-            let data = partitions.remove(&(want.topic.clone(), Uuid::nil(), want.index));
-            let data = data
-                .or_else(|| partitions.remove(&(TopicName::default(), want.topic_id, want.index)));
-            let goes_on = data.as_ref().is_some_and(|data| {
-                let was_crowded_out =
-                    is_contended && want.offset.cast_signed() < data.last_stable_offset;
-                let may_wait = self.pace == Pace::Tail && want.since.elapsed() < TAIL_WAIT;
-                data.error_code == 0 && !has_whole_batch(data) && (was_crowded_out || may_wait)
+            let data = partitions.remove(&(fetch.topic.clone(), Uuid::nil(), fetch.index));
+            let data = data.or_else(|| {
+                partitions.remove(&(TopicName::default(), fetch.topic_id, fetch.index))
             });
-            if goes_on {
-                waiting.push(want);
+            let keeps_waiting = data.as_ref().is_some_and(|data| {
+                let was_starved =
+                    is_contended && fetch.offset.cast_signed() < data.last_stable_offset;
+                let may_wait = self.pace == Pace::Tail && fetch.since.elapsed() < TAIL_WAIT;
+                data.error_code == 0 && !has_whole_batch(data) && (was_starved || may_wait)
+            });
+            if keeps_waiting {
+                waiting.push(fetch);
             } else {
-                let result = self.fetched(data, want.epoch);
-                _ = want.reply.send(result);
+                let result = self.fetched(data, fetch.epoch);
+                _ = fetch.reply.send(result);
             }
         }
         waiting
     }
 
-    fn fetched(&self, data: Option<PartitionData>, epoch: i32) -> Result<Fetched, Refusal> {
+    fn fetched(&self, data: Option<PartitionData>, epoch: i32) -> Result<Fetched, FetchError> {
         let malformed = |problem| {
-            Refusal::Failed(failed(format_args!(
+            FetchError::Failed(failed(format_args!(
                 "the Fetch response is malformed: {problem}"
             )))
         };
         let data = data.ok_or_else(|| malformed("it leaves out the partition"))?;
         if data.error_code == ResponseError::OffsetOutOfRange.code() {
-            return Err(Refusal::OutOfRange);
+            return Err(FetchError::OutOfRange);
         }
-        check(data.error_code, None).map_err(Refusal::Failed)?;
+        check(data.error_code, None).map_err(FetchError::Failed)?;
         let offset =
             |offset: i64| u64::try_from(offset).map_err(|_| malformed("it has a negative offset"));
         let aborted = data.aborted_transactions.unwrap_or_default().into_iter();
@@ -246,7 +250,7 @@ impl Round {
             end: offset(data.high_watermark)?,
             session: session.finish(),
             as_of: self.asked,
-            _held: Some(Arc::clone(&self.held)),
+            _permit: Some(Arc::clone(&self.permit)),
         })
     }
 }
@@ -256,9 +260,9 @@ pub(super) struct KafkaReader {
     partition: SourcePartition,
     /// Metadata from before this time has led to an error.
     failed_at: Option<Instant>,
-    /// The broker of the last reply, and how many others there were before it.
+    /// The broker of the last fetch.
     leader: Option<Arc<Pool>>,
-    leaders: u64,
+    leader_changes: u64,
 }
 
 /// A partition's leader.
@@ -275,7 +279,7 @@ impl KafkaReader {
             partition,
             failed_at: None,
             leader: None,
-            leaders: 0,
+            leader_changes: 0,
         }
     }
 
@@ -310,22 +314,22 @@ impl KafkaReader {
             .replace(Arc::clone(&broker.pool))
             .is_some_and(|known| Arc::ptr_eq(&known, &broker.pool))
         {
-            self.leaders += 1;
+            self.leader_changes += 1;
         }
-        let lanes = broker.lanes.get_or_init(|| Lanes {
-            tail: Lane::new(&broker.pool, Pace::Tail),
-            backlog: Lane::new(&broker.pool, Pace::Backlog),
+        let fetch_queues = broker.fetch_queues.get_or_init(|| FetchQueues {
+            tail: FetchQueue::new(&broker.pool, Pace::Tail),
+            backlog: FetchQueue::new(&broker.pool, Pace::Backlog),
         });
         let (topic, index) = (
             TopicName(self.partition.topic.clone().into()),
             self.partition.index.cast_signed(),
         );
-        let lane = if pace == Pace::Tail {
-            &lanes.tail
+        let queue = if pace == Pace::Tail {
+            &fetch_queues.tail
         } else {
-            &lanes.backlog
+            &fetch_queues.backlog
         };
-        _ = lane.0.send(Want {
+        _ = queue.0.send(PendingFetch {
             topic,
             topic_id,
             index,
@@ -336,11 +340,11 @@ impl KafkaReader {
         });
         match replied.await.map_err(failed)? {
             Ok(fetched) => Ok(Fetched {
-                session: fetched.session.wrapping_add(self.leaders),
+                session: fetched.session.wrapping_add(self.leader_changes),
                 ..fetched
             }),
-            Err(Refusal::Failed(error)) => Err(error.into()),
-            Err(Refusal::OutOfRange) => {
+            Err(FetchError::Failed(error)) => Err(error.into()),
+            Err(FetchError::OutOfRange) => {
                 let wanted = [(self.partition.topic.as_str(), index, epoch)];
                 let starts = survey::list_offsets(&broker.pool, &wanted, survey::EARLIEST).await?;
                 // Without topic ids in the requests, the answers may have been about another topic of that name.

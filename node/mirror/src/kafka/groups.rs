@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
 const GROUPS_PER_REQUEST: usize = 100;
-const FIRST_WITH_GROUPS: i16 = 8;
+const FIRST_BATCHED_VERSION: i16 = 8;
 
 pub(super) async fn groups(
     source: &KafkaSource,
@@ -69,33 +69,33 @@ async fn groups_at(pool: &Pool, query: GroupQuery<'_>) -> Result<Vec<SourceGroup
         );
     }
     let names = Vec::from_iter(groups.keys().cloned());
-    let (mut rest, takes_many) = (&names[..], AtomicBool::new(false));
+    let (mut rest, is_batched) = (&names[..], AtomicBool::new(false));
     while let [first, ..] = rest {
         let some = &rest[..rest.len().min(GROUPS_PER_REQUEST)];
         let request = |version| {
-            takes_many.store(version >= FIRST_WITH_GROUPS, Ordering::Relaxed);
+            is_batched.store(version >= FIRST_BATCHED_VERSION, Ordering::Relaxed);
             let request = OffsetFetchRequest::default().with_require_stable(query.is_final);
             let group = |name: &GroupId| {
                 OffsetFetchRequestGroup::default()
                     .with_group_id(name.clone())
                     .with_topics(None)
             };
-            match version >= FIRST_WITH_GROUPS {
+            match version >= FIRST_BATCHED_VERSION {
                 true => request.with_groups(some.iter().map(group).collect()),
                 false => request.with_group_id(first.clone()).with_topics(None),
             }
         };
         let response = pool.call(request).await?;
         let codes = response.groups.iter().map(|group| group.error_code);
-        // A coordinator that moves or loads hides offsets for a moment. No checkpoint may count as whole without them.
+        // A coordinator that moves or loads hides offsets for a moment. A checkpoint would be incomplete without them.
         codes
             .chain([response.error_code])
             .filter(|code| {
                 ResponseError::try_from_code(*code).is_some_and(|error| error.is_retriable())
             })
             .try_for_each(|code| check(code, None))?;
-        note_offsets(response, first, &mut groups, query);
-        rest = &rest[if takes_many.load(Ordering::Relaxed) {
+        add_offsets(response, first, &mut groups, query);
+        rest = &rest[if is_batched.load(Ordering::Relaxed) {
             some.len()
         } else {
             1
@@ -106,7 +106,7 @@ async fn groups_at(pool: &Pool, query: GroupQuery<'_>) -> Result<Vec<SourceGroup
             .get_mut(&listed.group_id)
             .filter(|group| group.has_members)
         {
-            group.problem = note_members(pool, listed, group)
+            group.problem = read_assignments(pool, listed, group)
                 .await
                 .err()
                 .map(|error| error.0)
@@ -116,8 +116,8 @@ async fn groups_at(pool: &Pool, query: GroupQuery<'_>) -> Result<Vec<SourceGroup
     Ok(groups.into_values().collect())
 }
 
-/// `only` is the group that an earlier version's response is about.
-fn note_offsets(
+/// `only` is the requested group, which a response before [`FIRST_BATCHED_VERSION`] does not name.
+fn add_offsets(
     response: OffsetFetchResponse,
     only: &GroupId,
     groups: &mut BTreeMap<GroupId, SourceGroup>,
@@ -179,7 +179,7 @@ fn note_offsets(
     }
 }
 
-async fn note_members(
+async fn read_assignments(
     pool: &Pool,
     listed: &ListedGroup,
     group: &mut SourceGroup,

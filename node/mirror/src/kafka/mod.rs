@@ -13,7 +13,7 @@ use crate::source::{
 };
 use async_trait::async_trait;
 use connection::{Connector, Pool, check, failed};
-use fetch::{KafkaReader, Lanes};
+use fetch::{FetchQueues, KafkaReader};
 use imprint_client::Dial;
 use imprint_raft::seams::Entropy;
 use kafka_protocol::messages::{
@@ -29,7 +29,7 @@ use tokio::time::Instant;
 
 /// The least time between two Metadata requests, however many partitions have lost their leader.
 const REFRESH_PAUSE: Duration = Duration::from_millis(100);
-/// A broker that has not answered by then is not waited for alone: the next one is asked too.
+/// If a broker has not answered a Metadata request within this time, the next broker is asked too.
 const ASK_NEXT_AFTER: Duration = Duration::from_secs(1);
 const MAX_BROKERS: usize = 1000;
 
@@ -44,20 +44,20 @@ struct Shared {
     /// The last metadata that arrived.
     known: Mutex<Option<Arc<Cluster>>>,
     /// Held during a refresh.
-    refreshed: tokio::sync::Mutex<Refreshed>,
+    refreshed: tokio::sync::Mutex<RefreshState>,
 }
 
 #[derive(Default)]
-struct Refreshed {
+struct RefreshState {
     /// When the last refresh began, and its result.
     last: Option<(Instant, Result<Arc<Cluster>, SourceError>)>,
     /// Each refresh begins at another broker, since one that is cut off keeps serving old metadata.
-    turn: usize,
+    rotation: usize,
 }
 
 struct Broker {
     pool: Arc<Pool>,
-    lanes: OnceLock<Lanes>,
+    fetch_queues: OnceLock<FetchQueues>,
 }
 
 struct Cluster {
@@ -148,7 +148,7 @@ impl KafkaSource {
             let pool = Arc::new(Pool::new(Arc::clone(&self.0.connector), address.to_owned()));
             Arc::new(Broker {
                 pool,
-                lanes: OnceLock::new(),
+                fetch_queues: OnceLock::new(),
             })
         };
         Arc::clone(
@@ -164,7 +164,7 @@ impl KafkaSource {
         Arc::clone(&self.broker(address).pool)
     }
 
-    /// Metadata that was requested at or after `since`, or without that, any.
+    /// Metadata that was requested at or after `since`. With `None`, cached metadata of any age.
     async fn cluster(&self, since: Option<Instant>) -> Result<Arc<Cluster>, SourceError> {
         let known = self.0.known.lock().clone();
         if let Some(known) = known.filter(|_| since.is_none()) {
@@ -177,10 +177,10 @@ impl KafkaSource {
             }
             tokio::time::sleep_until(*asked + REFRESH_PAUSE).await;
         }
-        refreshed.turn += 1;
+        refreshed.rotation += 1;
         let (asked, result) = (
             Instant::now(),
-            self.ask_metadata(refreshed.turn).await.map(Arc::new),
+            self.ask_metadata(refreshed.rotation).await.map(Arc::new),
         );
         if let Ok(cluster) = &result {
             let is_known = |address: &String| {
@@ -194,8 +194,8 @@ impl KafkaSource {
         result
     }
 
-    /// Asks for all topics, which creates none.
-    async fn ask_metadata(&self, turn: usize) -> Result<Cluster, SourceError> {
+    /// Requests all topics, so that none is created automatically.
+    async fn ask_metadata(&self, rotation: usize) -> Result<Cluster, SourceError> {
         use futures_util::{StreamExt, stream::FuturesUnordered};
         let known = self.0.known.lock().clone();
         let mut addresses = Vec::from_iter(
@@ -204,7 +204,7 @@ impl KafkaSource {
                 .flat_map(|known| known.brokers.values())
                 .cloned(),
         );
-        let first = turn % addresses.len().max(1);
+        let first = rotation % addresses.len().max(1);
         addresses.rotate_left(first);
         addresses.truncate(5);
         addresses.extend(Vec::from_iter(

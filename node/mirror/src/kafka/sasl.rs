@@ -8,7 +8,7 @@ use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use ring::{digest, hmac, pbkdf2};
 use std::{num::NonZeroU32, ops::RangeInclusive, str::FromStr, time::Duration};
 
-/// Kafka's range. Fewer would expose the password, and more would let a broker keep this thread busy.
+/// The SCRAM iterations that Kafka allows. Fewer would expose the password, and more would let a broker keep this thread busy.
 const ITERATIONS: RangeInclusive<u32> = 4096..=16_384;
 
 #[derive(Clone, PartialEq, Eq)]

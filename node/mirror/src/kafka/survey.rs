@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 
 pub(super) const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;
-/// A broker that takes longer leaves its own partitions unknown.
+/// The offsets and sizes at a broker that takes longer stay unknown.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(5);
 const TOPICS_PER_REQUEST: usize = 500;
 
@@ -37,7 +37,7 @@ pub(super) fn missing_cluster_right(cluster: &Cluster) -> Option<String> {
     (!allows(cluster.operations, v1::BindingOperation::Describe)).then(|| problem.to_owned())
 }
 
-/// By topic and index. Each partition comes with its leader epoch; those with an error are left out.
+/// Offsets by topic and partition, without those that failed. `partitions` holds topic, index and leader epoch.
 pub(super) async fn list_offsets(
     pool: &Pool,
     partitions: &[(&str, i32, i32)],

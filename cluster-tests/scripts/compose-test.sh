@@ -104,7 +104,7 @@ main() {
 # The steps of docs/security.md, on the volumes that the plaintext cluster has filled.
 secure_override() {
   check "the plaintext cluster stops" compose down
-  export COMPOSE_FILE=docker-compose.yml:docs/compose.secure.yml
+  export COMPOSE_FILE=${COMPOSE_FILE:-docker-compose.yml}:docs/compose.secure.yml
   check "the secure override starts" compose up -d --wait
   check "the certificates are copied out" compose cp imprint-1:/tls "$work/tls"
   check "plaintext is refused" refused 'the other side requires TLS'

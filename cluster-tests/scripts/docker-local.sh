@@ -2,7 +2,8 @@
 # Prepares a Debian machine that has no image registry for `docker compose build`. Steps whose result exists are skipped.
 #
 # usage: docker-local.sh engine       installs and starts the engine; exit code 77 if it cannot start on this machine
-#        docker-local.sh images       makes the two base images, under the names in RUNTIME_IMAGE and RUST_IMAGE
+#        docker-local.sh runtime      makes the base image RUNTIME_IMAGE
+#        docker-local.sh rust         makes that, and the base image RUST_IMAGE
 #        docker-local.sh prometheus   makes PROMETHEUS_IMAGE, on top of the image imprint:dev
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
@@ -26,30 +27,41 @@ exists() { docker image inspect "$1" >/dev/null 2>&1; }
 
 import() { tar -C "$scratch/root" --exclude './var/cache/apt/*' --exclude './var/lib/apt/*' -c . | docker import - "$1" >/dev/null; }
 
-# A minimal Debian from this machine's mirror, and the same with a C compiler and this machine's Rust.
-base_images() {
+# A minimal Debian from this machine's mirror, in $scratch/root.
+bootstrap() {
   local mirror
-  say "making $RUNTIME_IMAGE and $1"
+  [[ -d $scratch/root ]] && return
   install_packages debootstrap
   # shellcheck disable=SC2016 # apt's placeholder
   mirror=$(flock /var/lib/apt apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' "Codename: $RELEASE" 'Component: main' | sed -n 1p)
   [[ -n $mirror ]] || die "apt has no source for $RELEASE; set PULL_IMAGES=1 to use the public base images"
   quietly debootstrap --variant=minbase "$RELEASE" "$scratch/root" "$mirror"
+}
+
+runtime() {
+  exists "${RUNTIME_IMAGE:?}" && return
+  say "making $RUNTIME_IMAGE"
+  bootstrap
   import "$RUNTIME_IMAGE"
+}
+
+# toolchain IMAGE: Debian with a C compiler and this machine's Rust.
+toolchain() {
+  say "making $1"
+  bootstrap
   quietly chroot "$scratch/root" apt-get install -y --no-install-recommends -o Dpkg::Options::=--force-unsafe-io gcc libc6-dev
   cp -a "$(rustc --print sysroot)"/{bin,lib} "$scratch/root/usr/local"
   import "$1"
 }
 
 # The Rust image has the crates of Cargo.lock vendored, so the build needs no network.
-images() {
+rust() {
   local toolchain inputs
-  : "${RUNTIME_IMAGE:?}" "${RUST_IMAGE:?}"
+  : "${RUST_IMAGE:?}"
+  runtime
   use_pinned_toolchain
-  scratch=$(mktemp -d)
-  trap 'rm -rf --one-file-system "$scratch"' EXIT
   toolchain=imprint-toolchain:$(rustc --version | cut -d ' ' -f 2)
-  { exists "$RUNTIME_IMAGE" && exists "$toolchain"; } || base_images "$toolchain"
+  exists "$toolchain" || toolchain "$toolchain"
   inputs=$toolchain-$(grep '^checksum' Cargo.lock | sha256sum | cut -c 1-16)
   [[ $(docker image inspect -f '{{.Config.Labels.inputs}}' "$RUST_IMAGE" 2>/dev/null) == "$inputs" ]] && return
   say "making $RUST_IMAGE"
@@ -78,9 +90,12 @@ EOF
 
 cd "$ROOT"
 mkdir -p "$WORK"
+scratch=$(mktemp -d)
+trap 'rm -rf --one-file-system "$scratch"' EXIT
 case ${1-} in
   engine) engine ;;
-  images) images ;;
+  runtime) runtime ;;
+  rust) rust ;;
   prometheus) prometheus ;;
-  *) die "usage: docker-local.sh engine | images | prometheus" ;;
+  *) die "usage: docker-local.sh engine | runtime | rust | prometheus" ;;
 esac

@@ -10,10 +10,10 @@ cd "$ROOT"
 use_pinned_toolchain
 
 flags=(--locked --workspace)
-(($#)) || flags+=("${OPTIMISED[@]}")
+if (($#)); then flags+=(--exclude imprint-cluster-tests); else flags+=("${OPTIMISED[@]}"); fi
 if ! cargo nextest --version >/dev/null 2>&1; then
-  exec cargo test "${flags[@]}" --no-fail-fast ${1:+--exclude imprint-cluster-tests}
+  exec cargo test "${flags[@]}" --no-fail-fast
 fi
-cargo nextest run "${flags[@]}" ${1:+-E 'not package(imprint-cluster-tests)'}
+cargo nextest run "${flags[@]}"
 # nextest does not run doc tests.
 cargo test "${flags[@]}" --doc

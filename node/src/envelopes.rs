@@ -17,6 +17,7 @@ use imprint_proto::envelope::{self, Decoder, Envelope, Kind, Shape, Specimens};
 use imprint_proto::ids::{GroupId, NodeId};
 
 /// Every type.
+#[inline]
 pub fn all() -> Vec<Kind> {
     let mut all = vec![
         Kind::of::<formation::FormationRecord>(),
@@ -193,6 +194,7 @@ pub fn all() -> Vec<Kind> {
 }
 
 /// Every reader.
+#[inline]
 pub fn decoders() -> Vec<Decoder> {
     vec![
         Decoder {

@@ -3,6 +3,7 @@
 use crate::batch::producer::ProducerRecord;
 use crate::envelope::Kind;
 
+#[inline]
 pub fn all() -> Vec<Kind> {
     vec![
         Kind::of::<ProducerRecord>(),

@@ -32,10 +32,12 @@ use crate::statelog::types as state;
 use crate::version_mark;
 
 /// Every type.
+#[inline]
 pub fn all() -> Vec<Kind> {
     [messages(), at_rest()].concat()
 }
 
+#[inline]
 fn messages() -> Vec<Kind> {
     vec![
         Kind::of::<hello::Hello>(),
@@ -68,6 +70,7 @@ fn messages() -> Vec<Kind> {
     ]
 }
 
+#[inline]
 fn at_rest() -> Vec<Kind> {
     vec![
         Kind::of::<types::MembershipRecord>(),
@@ -119,6 +122,7 @@ fn at_rest() -> Vec<Kind> {
 const GROUP: u64 = 3;
 
 /// Every reader.
+#[inline]
 pub fn decoders() -> Vec<Decoder> {
     vec![
         Decoder {

@@ -216,6 +216,7 @@ envelope! {
 }
 
 /// Every envelope of the registry, for the corpus.
+#[inline]
 pub(crate) fn envelopes() -> Vec<Kind> {
     vec![
         Kind::of::<CreateSchemasTopic>(),

@@ -1,6 +1,6 @@
 //! Metadata of envelope types, and the compile-time checks of their declarations.
 
-use super::{Envelope, EnvelopeError, Field, Shape, Specimens, decode, encode, encode_as};
+use super::{Envelope, EnvelopeError, Shape, Specimens, decode, encode, encode_as};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -78,6 +78,8 @@ pub const fn assert_declared<T: Envelope>() {
 }
 
 /// A runtime descriptor of an envelope type, so that a crate can list its types.
+///
+/// Mark such a list `#[inline]`: its machine code is then generated only in the tests that call it.
 #[derive(Clone, Copy, Debug)]
 pub struct Kind {
     pub name: &'static str,
@@ -101,16 +103,16 @@ impl Kind {
             fields: T::FIELDS,
             rewrite: |bytes| decode::<T>(bytes).map(|value| encode(&value)),
             specimen: |shape, version| encode_as(&T::specimen(&mut Specimens::new(shape)), version),
-            nested: nested::<T>,
+            nested: || nested(|made| drop(T::specimen(made))),
         }
     }
 }
 
-fn nested<T: Field>() -> BTreeMap<&'static str, u8> {
+fn nested(specimen: fn(&mut Specimens)) -> BTreeMap<&'static str, u8> {
     // Each shape takes other variants of a union.
     let of_shape = |shape: &Shape| {
         let mut made = Specimens::new(*shape);
-        T::specimen(&mut made);
+        specimen(&mut made);
         made.nested_types().clone()
     };
     Shape::ALL.iter().flat_map(of_shape).collect()

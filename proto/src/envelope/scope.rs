@@ -8,6 +8,7 @@ use super::{Envelope, EnvelopeError, Header, spoken};
 use crate::limits::MAX_ENVELOPE_DEPTH;
 use crate::wire::{array, u32_at};
 use bytes::Bytes;
+use std::ops::RangeInclusive;
 
 /// A cursor that is bounded by the current envelope. Invariant: `at <= end <= input.len()`.
 #[derive(Debug)]
@@ -160,7 +161,7 @@ impl<'a> Scope<'a> {
 
     /// Takes an envelope: checks its header, reads its fields, and skips unknown bytes at its end.
     pub(super) fn envelope<T: Envelope>(&mut self, kind: Header) -> Result<T, EnvelopeError> {
-        let child_end = self.enter::<T>(kind)?;
+        let child_end = self.enter(kind, T::NAME, T::COMPAT..=spoken::<T>())?;
         let (end, names) = (self.end, self.names());
         (self.end, self.ty, self.field) = (child_end, T::NAME, "");
         self.depth += 1;
@@ -172,8 +173,12 @@ impl<'a> Scope<'a> {
     }
 
     /// Reads a header and checks the nesting depth, size, versions and CRC. Returns the envelope's end position.
-    fn enter<T: Envelope>(&mut self, kind: Header) -> Result<usize, EnvelopeError> {
-        let ty = T::NAME;
+    fn enter(
+        &mut self,
+        kind: Header,
+        ty: &'static str,
+        readable: RangeInclusive<u8>,
+    ) -> Result<usize, EnvelopeError> {
         if self.depth >= MAX_ENVELOPE_DEPTH {
             return Err(EnvelopeError::TooDeep {
                 ty,
@@ -185,7 +190,7 @@ impl<'a> Scope<'a> {
         let (writer_version, writer_compat) = (header[0], header[1]);
         let size = u32_at(header, 2);
         self.check_bounds(ty, size)?;
-        check_versions::<T>(writer_version, writer_compat)?;
+        check_versions(ty, readable, writer_version, writer_compat)?;
         let end = self.at + size as usize;
         if kind == Header::Checked {
             let (stored, computed) = (u32_at(header, 6), crc32c::crc32c(&self.input[self.at..end]));
@@ -222,21 +227,26 @@ impl<'a> Scope<'a> {
 }
 
 /// Checks that the writer is neither too new (R3) nor too old (R4) for this reader.
-fn check_versions<T: Envelope>(writer_version: u8, writer_compat: u8) -> Result<(), EnvelopeError> {
-    let reader_version = spoken::<T>();
+fn check_versions(
+    ty: &'static str,
+    readable: RangeInclusive<u8>,
+    writer_version: u8,
+    writer_compat: u8,
+) -> Result<(), EnvelopeError> {
+    let (reader_compat, reader_version) = readable.into_inner();
     if writer_compat > reader_version {
         return Err(EnvelopeError::WriterTooNew {
-            ty: T::NAME,
+            ty,
             writer_version,
             writer_compat,
             reader_version,
         });
     }
-    if writer_version < T::COMPAT {
+    if writer_version < reader_compat {
         return Err(EnvelopeError::WriterTooOld {
-            ty: T::NAME,
+            ty,
             writer_version,
-            reader_compat: T::COMPAT,
+            reader_compat,
         });
     }
     Ok(())

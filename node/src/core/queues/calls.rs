@@ -64,6 +64,7 @@ envelope! {
 }
 
 /// Every envelope of queues, for the corpus.
+#[inline]
 pub(crate) fn envelopes() -> Vec<Kind> {
     vec![
         Kind::of::<QueueCall>(),

@@ -81,6 +81,7 @@ envelope! {
 }
 
 /// Every envelope of transactions, for the corpus.
+#[inline]
 pub(crate) fn envelopes() -> Vec<Kind> {
     vec![
         Kind::of::<TransactionCall>(),

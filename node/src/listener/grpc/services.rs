@@ -19,6 +19,7 @@ use prost::Message;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, LazyLock},
+    time::Duration,
 };
 use tokio::time::Instant;
 use tonic::codegen::{BoxFuture, BoxStream, http};
@@ -29,7 +30,7 @@ use tonic::{Code, Request, Response, Status, Streaming, body::Body, server::Grpc
 pub(super) struct Services(pub Arc<Core>);
 
 /// Serves one method, from its encoded request to its encoded response.
-type Handler = fn(Services, Request<Bytes>) -> BoxFuture<Response<Bytes>, Status>;
+type Handler = fn(Arc<Core>, &Request<Bytes>) -> Result<BoxFuture<Vec<u8>, Status>, Status>;
 
 macro_rules! services {
     ($r:ident, $caller:ident:
@@ -53,7 +54,7 @@ macro_rules! services {
 
         /// The methods of the other services, by path.
         static HANDLERS: LazyLock<BTreeMap<&str, Handler>> = LazyLock::new(|| {
-            BTreeMap::from([$($((v1::$request::PATH, Services::unary_encoded::<v1::$request> as Handler),)*)*])
+            BTreeMap::from([$($((v1::$request::PATH, unary_encoded::<v1::$request> as Handler),)*)*])
         });
     };
 }
@@ -104,21 +105,12 @@ impl Services {
         let Some(&handler) = HANDLERS.get(request.uri().path()) else {
             return Status::unimplemented("").into_http();
         };
-        let method = tower::service_fn(move |request| handler(self.clone(), request));
+        let method = tower::service_fn(move |request| {
+            let reply = handler(Arc::clone(&self.0), &request);
+            async move { Ok::<_, Status>(Response::new(Bytes::from(reply?.await?))) }
+        });
         let grpc = Grpc::new(Encoded).apply_max_message_size_config(max_request, None);
         decompressing!(grpc).unary(method, request).await
-    }
-
-    fn unary_encoded<R: Unary>(
-        self,
-        request: Request<Bytes>,
-    ) -> BoxFuture<Response<Bytes>, Status> {
-        Box::pin(async move {
-            let (metadata, extensions, message) = request.into_parts();
-            let request = Request::from_parts(metadata, extensions, decode::<R>(message)?);
-            let response = self.unary(request).await?.into_inner();
-            Ok(Response::new(response.encode_to_vec().into()))
-        })
     }
 
     async fn unary<R: Unary>(&self, request: Request<R>) -> Result<Response<R::Response>, Status> {
@@ -127,6 +119,21 @@ impl Services {
         let status = |failure| self.0.status_of(failure, &context.listener);
         result.map(Response::new).map_err(status)
     }
+}
+
+/// Compiled once for each method, so it holds only the steps that need the method's types.
+fn unary_encoded<R: Unary>(
+    core: Arc<Core>,
+    request: &Request<Bytes>,
+) -> Result<BoxFuture<Vec<u8>, Status>, Status> {
+    let message = decode::<R>(request.get_ref().clone())?;
+    let context = context_of(&core, request, message.wait());
+    Ok(Box::pin(async move {
+        match core.call(message, &context).await {
+            Ok(response) => Ok(response.encode_to_vec()),
+            Err(failure) => Err(core.status_of(failure, &context.listener)),
+        }
+    }))
 }
 
 fn send_stream(
@@ -146,14 +153,18 @@ fn send_stream(
 
 /// Takes a request apart: how it arrived, and what it asks for.
 pub(super) fn open<T: Unary>(core: &Core, request: Request<T>) -> (CallContext, T) {
-    let wait = request.get_ref().wait();
+    let context = context_of(core, &request, request.get_ref().wait());
+    (context, request.into_inner())
+}
+
+fn context_of<T>(core: &Core, request: &Request<T>, wait: Duration) -> CallContext {
     let timeout = deadline::timeout(request.metadata(), core.limits(), wait);
     // `timeout` already accounts for the client's deadline.
     let caller = Caller {
         ends: None,
-        ..caller(&request)
+        ..caller(request)
     };
-    (caller.context(timeout), request.into_inner())
+    caller.context(timeout)
 }
 
 /// Who sent a request or opened a stream.

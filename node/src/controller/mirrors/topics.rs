@@ -383,7 +383,7 @@ envelope! {
     }
 }
 
-pub(crate) fn overtaken(topic: &str) -> Failure {
+pub(crate) fn state_changed(topic: &str) -> Failure {
     Failure::new(
         Reason::Stale,
         format!("the state of mirror {topic:?} has changed meanwhile; try again"),
@@ -402,7 +402,7 @@ impl Mutation for PromoteMirrors {
                     || mirror.partitions.len() != ends.len()
                     || is_doubted
                 {
-                    return Err(overtaken(&name.name));
+                    return Err(state_changed(&name.name));
                 }
                 for (partition, end) in mirror.partitions.iter_mut().zip(ends) {
                     partition.promoted_end = end;

@@ -1,6 +1,6 @@
-//! Hands a source's rights and users to the operator, and takes back the users that have been reviewed.
+//! Exports a source's ACLs and users for the operator to review, and imports the reviewed users.
 
-use super::{Mirrors, sync::in_time};
+use super::{Mirrors, sync::with_deadline};
 use crate::{
     access::{bindings::Binding, rights::AclRecord, users::Users},
     controller::mirrors::links::ImportUsers,
@@ -10,8 +10,8 @@ use crate::{
 use imprint_mirror::Access;
 use imprint_proto::{envelope, v1};
 
-/// One user with the tokens, and nothing else.
-fn only(users: &Users, name: &str) -> Users {
+/// A copy of `users` with only this user and its tokens.
+fn single_user(users: &Users, name: &str) -> Users {
     let mut only = Users::default();
     only.by_name.extend(
         users
@@ -42,7 +42,7 @@ impl Mirrors {
                 &state.sections.mirrors.link(&request.link)?.spec.source,
             )
             .await?;
-        let users: Users = match in_time(context, client.source.access()).await? {
+        let users: Users = match with_deadline(context, client.source.access()).await? {
             Access::Bindings(bindings) => {
                 return Ok(v1::ExportLinkAccessResponse {
                     bindings,
@@ -54,7 +54,7 @@ impl Mirrors {
             }
         };
         let exported = |name: &String| {
-            let mut only = only(&users, name);
+            let mut only = single_user(&users, name);
             let acls = only.acls_of(None);
             only.by_name.values_mut().for_each(|user| user.acls.clear());
             v1::ExportedUser {
@@ -76,7 +76,7 @@ impl Mirrors {
     ) -> Result<v1::ImportUserResponse, Failure> {
         let users = envelope::decode_checked(request.record)
             .map_err(|error| Failure::invalid("record", error.to_string()))?;
-        let (name, mut users) = (&request.name, only(&users, &request.name));
+        let (name, mut users) = (&request.name, single_user(&users, &request.name));
         let other = || Failure::invalid("record", format!("it is not that of user {name:?}"));
         let acls = request.acls.iter().map(AclRecord::try_from);
         users.by_name.get_mut(name).ok_or_else(other)?.acls = acls.collect::<Result<_, _>>()?;

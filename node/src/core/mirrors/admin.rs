@@ -3,7 +3,7 @@
 use super::{
     Mirrors, names, select,
     sources::SourceClient,
-    sync::{Skipped, in_time, survey_link},
+    sync::{SkippedTopics, survey_link, with_deadline},
 };
 use crate::{
     controller::{
@@ -24,9 +24,9 @@ use imprint_mirror::{SourceTopic, Survey};
 use imprint_proto::{ids::NodeId, v1};
 use std::ops::Range;
 
-/// Streams trims these topics itself.
-const FOLLOW_TRIMS: &str = "*-repartition";
-/// A source that has issued fewer ids than the least cannot have issued a later local one.
+/// Kafka Streams trims its repartition topics itself.
+const DEFAULT_FOLLOW_TRIMS: &str = "*-repartition";
+/// How many producer ids a new link skips. Later local ids can't collide with a source that has issued fewer than the minimum.
 const SKIPPED_PRODUCER_IDS: Range<u64> = 1 << 40..1 << 48;
 
 impl Mirrors {
@@ -48,7 +48,7 @@ impl Mirrors {
             topics: request.topics,
             follow_trims: Some(request.follow_trims)
                 .filter(|given| !given.is_empty())
-                .unwrap_or_else(|| vec![FOLLOW_TRIMS.to_owned()]),
+                .unwrap_or_else(|| vec![DEFAULT_FOLLOW_TRIMS.to_owned()]),
             bytes_per_second: request.bytes_per_second,
             replication: request.replication,
             tiered: request.tiered,
@@ -76,13 +76,14 @@ impl Mirrors {
                 .cloned()
                 .unwrap_or_default()
         };
-        let (at_us, patience) = (
+        let (at_us, source_context) = (
             self.clock.now_micros(),
             context.within(context.left() * 3 / 4),
         );
-        let (survey, skipped) = survey_link(&client, &state, (&name, &link), &patience).await?;
+        let (survey, skipped) =
+            survey_link(&client, &state, (&name, &link), &source_context).await?;
         let mut plan = self
-            .plan(&client, &link.spec, &survey, skipped, &patience)
+            .plan(&client, &link.spec, &survey, skipped, &source_context)
             .await;
         if let (false, Some(right)) = (request.dry_run, survey.missing_rights.first()) {
             return Err(refused(format!(
@@ -100,7 +101,7 @@ impl Mirrors {
             .mutate_or_preview(create, request.dry_run, context)
             .await?;
         if !request.dry_run {
-            // The link's steward does what is left.
+            // After a timeout, the link's task syncs the remaining topics.
             let synced =
                 tokio::time::timeout(context.left() / 2, self.sync(&name, &survey, at_us)).await;
             let state = self.node.controller();
@@ -123,7 +124,7 @@ impl Mirrors {
         client: &SourceClient,
         spec: &LinkSpec,
         survey: &Survey,
-        skipped: Skipped,
+        skipped: SkippedTopics,
         context: &CallContext,
     ) -> v1::CreateLinkResponse {
         let wanted = |name: &str| survey.topics.contains_key(name);
@@ -176,7 +177,7 @@ impl Mirrors {
             .transpose()?;
         if let Some(source) = &source {
             let client = self.new_client(source).await?;
-            let found = in_time(
+            let found = with_deadline(
                 &context.within(context.left() / 2),
                 client.source.survey(&|_| false),
             )

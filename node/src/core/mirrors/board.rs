@@ -1,4 +1,4 @@
-//! What this node's copiers and stewards know, for status, health and metrics.
+//! The state of this node's copiers and link tasks, for status, health and metrics.
 
 use crate::core::LocalNode;
 use imprint_proto::{envelope, ids::GroupId};
@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// A copier that has everything learns only this often that nothing is new.
+/// A copier that has caught up reports no lag for this long, which covers the time between two empty fetches.
 const IDLE_GRACE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
@@ -17,20 +17,21 @@ pub(crate) struct Board {
     pub notes: Mutex<BTreeMap<String, LinkNotes>>,
 }
 
+/// The state that a partition's copier shares with reports and promotions.
 #[derive(Debug, Default)]
 pub(super) struct Slot {
     /// Held from the check that the mirror may append until the outcome of those appends.
     pub appending: tokio::sync::Mutex<()>,
-    pub known: Mutex<Known>,
+    pub status: Mutex<CopyStatus>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Known {
+pub(super) struct CopyStatus {
     /// The source's last high watermark.
     pub source_end: Option<u64>,
-    /// The partition has all that the source had then.
+    /// The partition has every record that the source had at this time.
     pub current_at: Option<Instant>,
-    /// Why the last attempt to copy failed, and since when they do.
+    /// Why the last attempt to copy failed, and when the failures began.
     pub problem: Option<(String, Instant)>,
 }
 
@@ -38,7 +39,7 @@ envelope! {
     /// A mirror's partition, as its leader reports it.
     #[derive(Debug, Clone, Default, PartialEq)]
     pub(crate) struct Progress: version 0, compat 0 {
-        /// Its high watermark.
+        /// The mirror's high watermark.
         end: u64,
         source_end: Option<u64>,
         /// `None` until this leader has caught up once.
@@ -59,7 +60,7 @@ envelope! {
 }
 
 envelope! {
-    /// Of one node, or merged.
+    /// The progress of partitions and links, from one node or merged from all.
     #[derive(Debug, Clone, Default, PartialEq)]
     pub(crate) struct MirrorReport: version 0, compat 0 {
         /// By partition id.
@@ -77,7 +78,7 @@ impl Progress {
         self.source_end.map(|end| end.saturating_sub(self.end))
     }
 
-    /// `current_us` is the mirror's, which a new leader has to go by.
+    /// The lag, capped by the age of the mirror's stored `current_us`, which is all that a new leader knows.
     pub fn lag_ms_or(&self, current_us: u64, now_us: u64) -> u64 {
         let stored = now_us.saturating_sub(current_us) / 1000;
         self.lag_ms.map_or(stored, |own| own.min(stored))
@@ -89,7 +90,7 @@ impl Board {
         Arc::clone(self.slots.lock().entry(partition_id).or_default())
     }
 
-    /// A slot stays while somebody holds it, so that a partition never has two.
+    /// A slot stays while it is referenced, so that a partition never has two.
     pub(super) fn drop_unused_slots(&self) {
         self.slots
             .lock()
@@ -101,27 +102,29 @@ impl LocalNode {
     pub(crate) fn mirror_report(&self) -> MirrorReport {
         let slots = self.mirrors.slots.lock().clone();
         let progress = |(id, slot): (u64, Arc<Slot>)| {
-            let (end, known) = (
+            let (end, status) = (
                 self.led_replica(GroupId(id))?.offsets().commit,
-                slot.known.lock(),
+                slot.status.lock(),
             );
-            let has_all = known.source_end.is_some_and(|source_end| source_end <= end);
+            let has_all = status
+                .source_end
+                .is_some_and(|source_end| source_end <= end);
             let progress = Progress {
                 end,
-                source_end: known.source_end,
-                lag_ms: known.current_at.map(|at| {
+                source_end: status.source_end,
+                lag_ms: status.current_at.map(|at| {
                     if has_all && at.elapsed() < IDLE_GRACE {
                         0
                     } else {
                         millis_since(at)
                     }
                 }),
-                problem: known
+                problem: status
                     .problem
                     .as_ref()
                     .map(|(text, _)| text.clone())
                     .unwrap_or_default(),
-                problem_ms: known
+                problem_ms: status
                     .problem
                     .as_ref()
                     .map_or(0, |(_, since)| millis_since(*since)),

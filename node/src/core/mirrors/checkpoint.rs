@@ -1,6 +1,6 @@
 //! Stores the source's group offsets, once the mirrors have the records that those groups have read and written.
 
-use super::{MirrorReport, Mirrors, own_call};
+use super::{MirrorReport, Mirrors, node_context};
 use crate::{
     consumer_groups::{NewOffset, TopicFacts, classic::ClassicOffsets, mirrored::MirrorOffsets},
     controller::{ControllerState, mirrors::topics::MirrorName},
@@ -11,26 +11,26 @@ use imprint_mirror::{GroupOffset, SourceGroup};
 use imprint_proto::v1;
 use std::collections::BTreeMap;
 
-/// A group with more takes several commands.
-const COMMAND_BYTES: usize = 2 << 20;
-/// More than an offset takes in a command, without its metadata.
+/// The size limit of one command. A larger group takes several.
+const MAX_COMMAND_BYTES: usize = 2 << 20;
+/// An upper bound on an offset's size in a command, without its metadata.
 const OFFSET_BYTES: usize = 64;
 
 /// By topic name, a mirror and the offset that each of its partitions has to reach.
-pub(super) type Ends = BTreeMap<String, (MirrorName, Vec<u64>)>;
+pub(super) type EndOffsets = BTreeMap<String, (MirrorName, Vec<u64>)>;
 
 /// How a group's offsets are stored; see [`MirrorOffsets`].
 #[derive(Clone, Copy)]
-pub(in crate::core) struct Mode {
+pub(in crate::core) struct StoreMode {
     pub order: u64,
     pub is_move: bool,
     pub overwrites: bool,
 }
 
-/// The first partition that is short of its end, with the reason if its leader knows one.
+/// Describes the first partition that has not reached its offset in `ends`, with the reason if its leader knows one.
 pub(super) fn first_behind(
     state: &ControllerState,
-    ends: &Ends,
+    ends: &EndOffsets,
     report: &MirrorReport,
 ) -> Option<String> {
     ends.iter().find_map(|(name, (_, ends))| {
@@ -59,26 +59,26 @@ pub(super) fn first_behind(
 }
 
 impl Mirrors {
-    /// For offsets that are read after this call. The controller's log is the clock, and a final reading outranks a periodic one
+    /// The mode for offsets that are read after this call. The controller's log is the clock, and a final read outranks a periodic one
     /// of the same time.
-    pub(super) fn mode(&self, is_final: bool) -> Mode {
+    pub(super) fn mode(&self, is_final: bool) -> StoreMode {
         let now = self
             .node
             .replica(CONTROLLER)
             .map_or(0, |replica| replica.offsets().commit);
-        Mode {
+        StoreMode {
             order: 2 * now + u64::from(is_final),
             is_move: false,
             overwrites: false,
         }
     }
 
-    /// Stores a group's offsets in the topics of `ends`, capped at those.
+    /// Stores a group's offsets in the topics of `ends`, capped at those end offsets.
     pub(super) async fn store_group(
         &self,
         group: &SourceGroup,
-        ends: &Ends,
-        mode: Mode,
+        ends: &EndOffsets,
+        mode: StoreMode,
     ) -> Result<(), Failure> {
         let mut by_topic = BTreeMap::<&str, Vec<&GroupOffset>>::new();
         for offset in &group.offsets {
@@ -107,7 +107,7 @@ impl Mirrors {
                     (mirror, ends),
                     &queues,
                     mode,
-                    &own_call(),
+                    &node_context(),
                 ))
                 .await?;
             }
@@ -128,7 +128,7 @@ impl Mirrors {
             for some in offsets.chunks(OFFSETS_PER_COMMAND) {
                 let size = some.iter().map(|one| OFFSET_BYTES + one.metadata.len());
                 let size = name.len() + size.sum::<usize>();
-                if bytes + size > COMMAND_BYTES {
+                if bytes + size > MAX_COMMAND_BYTES {
                     commands.push(std::mem::take(&mut topics));
                     bytes = 0;
                 }
@@ -148,7 +148,7 @@ impl Mirrors {
                 overwrites: mode.overwrites,
                 topics,
             };
-            Box::pin(self.coordinator.mirror_offsets(&command, &own_call())).await?;
+            Box::pin(self.coordinator.mirror_offsets(&command, &node_context())).await?;
         }
         Ok(())
     }

@@ -6,9 +6,9 @@
 use super::{
     Mirrors,
     board::Slot,
-    micros, own_call,
+    micros, node_context,
     sources::{SourceClient, unavailable},
-    walk::{SHORTER, Stop, Walk, rules},
+    walk::{SOURCE_IS_SHORTER, Walk, WalkError, rules},
 };
 use crate::{
     backend::{Lane, Replica},
@@ -41,9 +41,9 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 const APPEND_TIMEOUT: Duration = Duration::from_secs(86_400);
 /// A reply that waits for the budget holds up the other partitions of its broker.
 const BUDGET_TIMEOUT: Duration = Duration::from_secs(5);
-/// A wrong checksum this often in a row is on the source's disk.
-const CORRUPT_FETCHES: u32 = 3;
-/// How far back the last record is looked for.
+/// After this many checksum failures in a row, the batch counts as corrupt on the source's disk.
+const MAX_CORRUPT_FETCHES: u32 = 3;
+/// Limit on the batches that are searched backwards for the last record.
 const MAX_TAIL_BATCHES: usize = 1000;
 /// The earliest server time, so that a skipped gap does not delay the times of the batches after it.
 const GAP_TIME_US: u64 = 1;
@@ -56,24 +56,24 @@ pub(super) async fn run(mirrors: Arc<Mirrors>, found: Found, slot: Arc<Slot>) {
         name: found.topic.name.clone(),
         topic_id: found.topic.topic_id,
     };
-    let partition = Partition {
+    let copier = Copier {
         mirrors: &mirrors,
         found: &found,
         name,
         replica: replica.as_ref(),
         slot: &slot,
     };
-    if let Err(failure) = Box::pin(partition.copy()).await {
-        partition.note_problem(Some(failure));
+    if let Err(failure) = Box::pin(copier.copy()).await {
+        copier.note_problem(Some(failure));
         sleep(FIRST_PAUSE).await;
     }
 }
 
-fn fetches(mirror: &MirrorRecord) -> bool {
+fn may_fetch(mirror: &MirrorRecord) -> bool {
     mirror.follows() || mirror.halt.is_none() && Bug::MirrorSkipsSealing.is_planted()
 }
 
-struct Partition<'a> {
+struct Copier<'a> {
     mirrors: &'a Mirrors,
     found: &'a Found,
     name: MirrorName,
@@ -81,50 +81,49 @@ struct Partition<'a> {
     slot: &'a Slot,
 }
 
-/// Batches to append.
 #[derive(Default)]
-struct Round {
+struct PendingAppend {
     batches: Vec<StampedBatch>,
-    /// The source's high watermark, and since when it had no more than that.
+    /// The source's high watermark, and when it was read.
     source_end: Option<(u64, Instant)>,
     _permit: Option<Permit>,
 }
 
-/// The reading side.
+/// The state of the copier's reads from the source.
 struct Fetcher {
     client: Option<(Arc<SourceClient>, Box<dyn Reader>)>,
-    /// The end of the log once all rounds are appended.
+    /// The end of the log once all pending batches are appended.
     next: u64,
     pace: Pace,
     /// The source's session in which its log was found to continue this one.
-    checked: Option<u64>,
+    verified_session: Option<u64>,
     corrupt_fetches: u32,
     suspected_at: Option<Instant>,
 }
 
-/// What has to wait until the earlier batches are committed.
-enum Event {
+/// A fetch result that can be handled only once the earlier batches are committed.
+enum FetchEvent {
     NewSession(u64),
     Trimmed(u64),
     Halt { reason: String, is_final: bool },
     Failed(Failure),
 }
 
-impl From<Failure> for Event {
+impl From<Failure> for FetchEvent {
     fn from(failure: Failure) -> Self {
         Self::Failed(failure)
     }
 }
 
-impl Partition<'_> {
-    /// `None` once the mirror must not fetch.
-    fn records(&self) -> Option<(LinkSpec, MirrorRecord)> {
+impl Copier<'_> {
+    /// The link and the mirror in the controller's state; `None` once the mirror must not fetch.
+    fn link_and_mirror(&self) -> Option<(LinkSpec, MirrorRecord)> {
         let state = self.mirrors.node.controller();
         let mirror = self
             .name
             .find(&state)
             .ok()
-            .filter(|mirror| fetches(mirror))?;
+            .filter(|mirror| may_fetch(mirror))?;
         Some((
             state.sections.mirrors.links.get(&mirror.link)?.spec.clone(),
             mirror.clone(),
@@ -132,7 +131,7 @@ impl Partition<'_> {
     }
 
     fn note_problem(&self, failure: Option<Failure>) {
-        let problem = &mut self.slot.known.lock().problem;
+        let problem = &mut self.slot.status.lock().problem;
         let since = problem
             .as_ref()
             .map_or_else(Instant::now, |(_, since)| *since);
@@ -141,59 +140,59 @@ impl Partition<'_> {
 
     /// Returns when the term ends or the mirror stops following.
     async fn copy(&self) -> Result<(), Failure> {
-        // The lane comes first: the state that is read afterwards then has every seal from before this term.
-        let mut lane = self.replica.lane().map_err(propose_failure)?;
-        confirm_leader(self.replica, own_call().deadline).await?;
+        // Open the pipeline first, so that the state read afterwards has every seal from before this term.
+        let mut pipeline = self.replica.lane().map_err(propose_failure)?;
+        confirm_leader(self.replica, node_context().deadline).await?;
         self.mirrors
             .router
-            .catch_up_with_controller(&own_call())
+            .catch_up_with_controller(&node_context())
             .await?;
         let next = self.replica.offsets().end;
         let mut fetcher = Fetcher {
             client: None,
             next,
             pace: Pace::Backlog,
-            checked: None,
+            verified_session: None,
             corrupt_fetches: 0,
             suspected_at: None,
         };
-        let (mut round, mut goal, mut pause) = (Round::default(), None, FIRST_PAUSE);
+        let (mut pending, mut goal, mut pause) = (PendingAppend::default(), None, FIRST_PAUSE);
         let mut state = self.mirrors.node.controller.clone();
-        let mut records = self.records();
-        while lane.is_open() && !self.mirrors.node.is_stopping() {
+        let mut records = self.link_and_mirror();
+        while pipeline.is_open() && !self.mirrors.node.is_stopping() {
             if state.has_changed().unwrap_or(true) {
                 state.mark_unchanged();
-                records = self.records();
+                records = self.link_and_mirror();
             }
             let Some((link, mirror)) = &records else {
                 break;
             };
             self.trim(link, mirror).await?;
             let (appended, fetched) = tokio::join!(
-                self.append(lane.as_mut(), round, &mut goal),
+                self.append(pipeline.as_mut(), pending, &mut goal),
                 self.fetch(&mut fetcher, link, mirror)
             );
             if !appended? {
                 break;
             }
             let result = match fetched {
-                Ok(round) => Ok(round),
+                Ok(pending) => Ok(pending),
                 Err(event) => Box::pin(self.handle(event, &mut fetcher, link, mirror)).await,
             };
             self.note_problem(result.as_ref().err().cloned());
-            (round, pause) = match result {
-                Ok(round) => (round, FIRST_PAUSE),
+            (pending, pause) = match result {
+                Ok(pending) => (pending, FIRST_PAUSE),
                 Err(_) => {
-                    (fetcher.checked, fetcher.pace) = (None, Pace::Backlog);
+                    (fetcher.verified_session, fetcher.pace) = (None, Pace::Backlog);
                     sleep(pause).await;
-                    (Round::default(), LONGEST_PAUSE.min(pause * 2))
+                    (PendingAppend::default(), LONGEST_PAUSE.min(pause * 2))
                 }
             };
         }
         Ok(())
     }
 
-    /// Deletes what lies before a skipped gap, or before the source's start if the link follows its trims.
+    /// Deletes the records before a skipped gap, or before the source's log start offset if the link follows its trims.
     async fn trim(&self, link: &LinkSpec, mirror: &MirrorRecord) -> Result<(), Failure> {
         let (known, log) = (
             &mirror.partitions[self.found.index as usize],
@@ -208,24 +207,24 @@ impl Partition<'_> {
         });
         if upto > log.start {
             self.replica
-                .trim(upto, own_call().deadline)
+                .trim(upto, node_context().deadline)
                 .await
                 .map_err(propose_failure)?;
         }
         Ok(())
     }
 
-    /// False if the mirror has stopped following. `goal` is the earliest end of the source that is not reached yet.
+    /// Returns false if the mirror has stopped following. `goal` is the source's earliest high watermark that is not reached yet.
     async fn append(
         &self,
-        lane: &mut dyn Lane,
-        round: Round,
+        pipeline: &mut dyn Lane,
+        pending: PendingAppend,
         goal: &mut Option<(u64, Instant)>,
     ) -> Result<bool, Failure> {
-        if !round.batches.is_empty() {
+        if !pending.batches.is_empty() {
             let (partition_id, bytes) = (
                 self.found.group().0,
-                round.batches.iter().map(StampedBatch::len).sum(),
+                pending.batches.iter().map(StampedBatch::len).sum(),
             );
             let deadline = Instant::now() + APPEND_TIMEOUT;
             let _permit = self
@@ -245,14 +244,14 @@ impl Partition<'_> {
             if !self
                 .name
                 .find(&self.mirrors.node.controller())
-                .is_ok_and(fetches)
+                .is_ok_and(may_fetch)
             {
                 return Ok(false);
             }
             let mut outcomes = Vec::new();
             let mut result = Ok(());
-            for batch in &round.batches {
-                match lane
+            for batch in &pending.batches {
+                match pipeline
                     .append(
                         AdmittedBatch::copied(batch, partition_id),
                         Some(batch.base_offset()),
@@ -276,7 +275,7 @@ impl Partition<'_> {
             }
             result?;
             let metrics = self.mirrors.node.metrics();
-            round
+            pending
                 .batches
                 .iter()
                 .for_each(|batch| metrics.appended(batch.len(), batch.record_count()));
@@ -286,13 +285,13 @@ impl Partition<'_> {
                 .bytes_in
                 .inc_by(bytes);
         }
-        let (commit, mut known) = (self.replica.offsets().commit, self.slot.known.lock());
-        let reached = [*goal, round.source_end]
+        let (commit, mut status) = (self.replica.offsets().commit, self.slot.status.lock());
+        let reached = [*goal, pending.source_end]
             .into_iter()
             .flatten()
             .filter(|(end, _)| *end <= commit);
-        known.current_at = reached.map(|(_, at)| at).max().max(known.current_at);
-        *goal = [*goal, round.source_end]
+        status.current_at = reached.map(|(_, at)| at).max().max(status.current_at);
+        *goal = [*goal, pending.source_end]
             .into_iter()
             .flatten()
             .find(|(end, _)| *end > commit);
@@ -304,14 +303,14 @@ impl Partition<'_> {
         fetcher: &mut Fetcher,
         link: &LinkSpec,
         mirror: &MirrorRecord,
-    ) -> Result<Round, Event> {
+    ) -> Result<PendingAppend, FetchEvent> {
         let client = self.mirrors.client_of(&mirror.link, &link.source).await?;
         if fetcher
             .client
             .take_if(|(known, _)| !Arc::ptr_eq(known, &client))
             .is_some()
         {
-            fetcher.checked = None;
+            fetcher.verified_session = None;
         }
         let new = || {
             (
@@ -323,20 +322,20 @@ impl Partition<'_> {
         self.mirrors.disks.check_room(self.replica)?;
         if let Some(delay) = client.throttle(link, 0) {
             sleep(delay.min(LONGEST_PAUSE)).await;
-            return Ok(Round::default());
+            return Ok(PendingAppend::default());
         }
         let fetched =
             reader
                 .read(fetcher.next, fetcher.pace)
                 .await
                 .map_err(|error| match error {
-                    ReadError::Unavailable(error) => Event::Failed(unavailable(error)),
-                    ReadError::Trimmed { start } => Event::Trimmed(start),
-                    ReadError::Shorter => truncated(fetcher.next, SHORTER),
+                    ReadError::Unavailable(error) => FetchEvent::Failed(unavailable(error)),
+                    ReadError::Trimmed { start } => FetchEvent::Trimmed(start),
+                    ReadError::Shorter => truncated(fetcher.next, SOURCE_IS_SHORTER),
                 })?;
-        self.slot.known.lock().source_end = Some(fetched.end);
-        if fetcher.checked != Some(fetched.session) {
-            return Err(Event::NewSession(fetched.session));
+        self.slot.status.lock().source_end = Some(fetched.end);
+        if fetcher.verified_session != Some(fetched.session) {
+            return Err(FetchEvent::NewSession(fetched.session));
         }
         client.throttle(link, fetched.bytes());
         let (stable, source_end) = (fetched.stable, Some((fetched.end, fetched.as_of)));
@@ -344,9 +343,9 @@ impl Partition<'_> {
         if let Some(fault) = converted.fault.filter(|_| converted.batches.is_empty()) {
             fetcher.corrupt_fetches += 1;
             return Err(
-                match fault.is_corrupt && fetcher.corrupt_fetches < CORRUPT_FETCHES {
-                    true => Event::Failed(unavailable(fault)),
-                    false => Event::Halt {
+                match fault.is_corrupt && fetcher.corrupt_fetches < MAX_CORRUPT_FETCHES {
+                    true => FetchEvent::Failed(unavailable(fault)),
+                    false => FetchEvent::Halt {
                         reason: fault.to_string(),
                         is_final: false,
                     },
@@ -363,7 +362,7 @@ impl Partition<'_> {
             Pace::Tail
         };
         (fetcher.next, fetcher.corrupt_fetches) = (converted.next, 0);
-        Ok(Round {
+        Ok(PendingAppend {
             batches: converted.batches,
             source_end,
             _permit: Some(permit),
@@ -423,11 +422,11 @@ impl Partition<'_> {
             .saturating_sub(mirror.current_us);
         let own_us = self
             .slot
-            .known
+            .status
             .lock()
             .current_at
             .map_or(u64::MAX, |at| micros(at.elapsed()));
-        // Marking it again voids a verification that is under way.
+        // Marking the mirror again invalidates a running verification.
         let is_marked = mirror.is_suspect
             && fetcher
                 .suspected_at
@@ -446,18 +445,22 @@ impl Partition<'_> {
 
     async fn handle(
         &self,
-        event: Event,
+        event: FetchEvent,
         fetcher: &mut Fetcher,
         link: &LinkSpec,
         mirror: &MirrorRecord,
-    ) -> Result<Round, Failure> {
+    ) -> Result<PendingAppend, Failure> {
         let event = match event {
-            Event::NewSession(session) => match self.check_tail(fetcher, session, mirror).await {
-                Ok(()) => return Ok(Round::default()),
-                Err(Stop::Failed(failure)) => Event::Failed(failure),
-                Err(Stop::Differs(difference)) => truncated(difference.offset, difference.problem),
-            },
-            Event::Trimmed(start) if start - fetcher.next > MAX_GAP => Event::Halt {
+            FetchEvent::NewSession(session) => {
+                match self.check_tail(fetcher, session, mirror).await {
+                    Ok(()) => return Ok(PendingAppend::default()),
+                    Err(WalkError::Failed(failure)) => FetchEvent::Failed(failure),
+                    Err(WalkError::Differs(difference)) => {
+                        truncated(difference.offset, difference.problem)
+                    }
+                }
+            }
+            FetchEvent::Trimmed(start) if start - fetcher.next > MAX_GAP => FetchEvent::Halt {
                 reason: format!(
                     "the source starts at offset {start}, more than {MAX_GAP} after the mirror's end"
                 ),
@@ -466,16 +469,16 @@ impl Partition<'_> {
             other => other,
         };
         match event {
-            Event::Trimmed(start) => self.skip(fetcher, start, link).await,
-            Event::Halt { reason, is_final } => {
+            FetchEvent::Trimmed(start) => self.skip(fetcher, start, link).await,
+            FetchEvent::Halt { reason, is_final } => {
                 let reason = format!("partition {}: {reason}", self.found.index);
                 self.mirrors
                     .halt(&self.name, reason, is_final)
                     .await
-                    .map(|()| Round::default())
+                    .map(|()| PendingAppend::default())
             }
-            Event::Failed(failure) => Err(failure),
-            Event::NewSession(_) => unreachable!("it was handled above"),
+            FetchEvent::Failed(failure) => Err(failure),
+            FetchEvent::NewSession(_) => unreachable!("it was handled above"),
         }
     }
 
@@ -484,13 +487,13 @@ impl Partition<'_> {
         fetcher: &mut Fetcher,
         to: u64,
         link: &LinkSpec,
-    ) -> Result<Round, Failure> {
+    ) -> Result<PendingAppend, Failure> {
         let (index, from) = (self.found.index, fetcher.next);
         // Another leader may have copied those offsets meanwhile.
         if !Bug::DeposedLeaderNotesGap.is_planted() {
-            confirm_leader(self.replica, own_call().deadline).await?;
+            confirm_leader(self.replica, node_context().deadline).await?;
             if self.replica.offsets().end != from {
-                return Ok(Round::default());
+                return Ok(PendingAppend::default());
             }
         }
         self.mirrors
@@ -502,14 +505,14 @@ impl Partition<'_> {
                     from,
                     to,
                 },
-                &own_call(),
+                &node_context(),
             )
             .await?;
         if self
-            .records()
+            .link_and_mirror()
             .is_none_or(|(_, mirror)| mirror.partitions[index as usize].skipped_to < to)
         {
-            return Ok(Round::default());
+            return Ok(PendingAppend::default());
         }
         if !link.follows_trims(&self.name.name) {
             tracing::warn!(
@@ -521,20 +524,20 @@ impl Partition<'_> {
             );
         }
         fetcher.next = to;
-        Ok(Round {
+        Ok(PendingAppend {
             batches: empty_batches(0, from..to, GAP_TIME_US).collect(),
-            ..Round::default()
+            ..PendingAppend::default()
         })
     }
 
-    /// Compares from the last record to the end. If those are the source's, so is all before them: a truncation would have taken
-    /// them too.
+    /// Compares the log with the source's from its last record on. If that tail is equal, so are the earlier records: a truncation
+    /// would have removed the tail too.
     async fn check_tail(
         &self,
         fetcher: &mut Fetcher,
         session: u64,
         mirror: &MirrorRecord,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), WalkError> {
         let (end, (from, has_record)) = (fetcher.next, self.last_record(fetcher.next).await?);
         let (client, reader) = fetcher.client.as_mut().expect("it has fetched");
         let settings = self
@@ -577,11 +580,11 @@ impl Partition<'_> {
                 )
                 .await?;
         }
-        fetcher.checked = Some(session);
+        fetcher.verified_session = Some(session);
         Ok(())
     }
 
-    /// The first offset of the last batch with records, or as far back as was looked.
+    /// The first offset of the last batch with records, and true. Without such a batch, the offset where the search ended, and false.
     async fn last_record(&self, mut end: u64) -> Result<(u64, bool), Failure> {
         let start = self.replica.offsets().start;
         for _ in 0..MAX_TAIL_BATCHES {
@@ -606,8 +609,8 @@ impl Partition<'_> {
     }
 }
 
-fn truncated(offset: u64, problem: &str) -> Event {
-    Event::Halt {
+fn truncated(offset: u64, problem: &str) -> FetchEvent {
+    FetchEvent::Halt {
         reason: format!(
             "the source's log was truncated or replaced: at offset {offset}, {problem}"
         ),

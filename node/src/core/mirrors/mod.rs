@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! each partition's leader:  copier ─▶ Raft log
-//! the controller's leader:  steward ─▶ sync, checkpoint      verify ─▶ switch
+//! the controller's leader:  link_task ─▶ sync, checkpoint      verify ─▶ switch
 //! any node:                 admin, status
 //! ```
 
@@ -23,7 +23,7 @@ mod walk;
 pub(crate) use board::{Board, LinkNotes, MirrorReport, Progress};
 pub(crate) use switch::SealedEnd;
 
-pub(in crate::core) use checkpoint::Mode;
+pub(in crate::core) use checkpoint::StoreMode;
 
 use super::{
     Base, CONTROLLER,
@@ -62,9 +62,9 @@ use std::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-/// How soon a new leader takes up its work.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// For a call of the node's own to other nodes.
+/// Bounds how long a new leader takes to start its copier or link task.
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
+/// The timeout of this node's own calls to other nodes.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_REASON_BYTES: usize = 1000;
 
@@ -98,7 +98,7 @@ pub(super) struct Services<'a> {
     pub queues: &'a Arc<Queues>,
 }
 
-fn own_call() -> CallContext {
+fn node_context() -> CallContext {
     CallContext::node(CALL_TIMEOUT)
 }
 
@@ -140,34 +140,34 @@ impl Mirrors {
         });
     }
 
-    /// Keeps a copier for each mirror's partition that this node leads, and while it leads the controller, a steward for each link.
+    /// Runs a copier for each mirror's partition that this node leads, and while it leads the controller, a task for each link.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut states, mut stopping) = (self.node.controller.clone(), self.node.stopping());
-        let (mut copiers, mut stewards) = (BTreeMap::new(), BTreeMap::new());
+        let (mut copiers, mut link_tasks) = (BTreeMap::new(), BTreeMap::new());
         let _jobs_end_with_the_node = self.verifications.guard();
-        let keep = async {
+        let reconcile = async {
             loop {
                 let state = Arc::clone(&states.borrow_and_update());
-                self.keep_copiers(&state, &mut copiers);
-                self.keep_stewards(&state, &mut stewards);
+                self.reconcile_copiers(&state, &mut copiers);
+                self.reconcile_link_tasks(&state, &mut link_tasks);
                 self.sources.retain(&state);
                 match state.sections.mirrors.links.is_empty() {
                     true if states.changed().await.is_err() => return,
                     true => {}
-                    false => tokio::time::sleep(LOOK_EVERY).await,
+                    false => tokio::time::sleep(RECONCILE_INTERVAL).await,
                 }
             }
         };
         tokio::select! {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => {}
-            () = keep => {}
+            () = reconcile => {}
         }
         // The copiers end by themselves, once their proposals are decided.
         std::future::pending::<()>().await;
     }
 
-    fn keep_copiers(
+    fn reconcile_copiers(
         self: &Arc<Self>,
         state: &ControllerState,
         copiers: &mut BTreeMap<u64, AbortOnDropHandle<()>>,
@@ -206,10 +206,10 @@ impl Mirrors {
     }
 
     /// Links are told apart by their producer ids, since a name can be used again.
-    fn keep_stewards(
+    fn reconcile_link_tasks(
         self: &Arc<Self>,
         state: &ControllerState,
-        stewards: &mut BTreeMap<u64, AbortOnDropHandle<()>>,
+        link_tasks: &mut BTreeMap<u64, AbortOnDropHandle<()>>,
     ) {
         let links = state
             .sections
@@ -218,7 +218,7 @@ impl Mirrors {
             .iter()
             .filter(|_| self.node.led_replica(CONTROLLER).is_some());
         let links = BTreeMap::from_iter(links.map(|(name, link)| (link.first_producer_id, name)));
-        stewards.retain(|id, steward| links.contains_key(id) && !steward.is_finished());
+        link_tasks.retain(|id, steward| links.contains_key(id) && !steward.is_finished());
         self.node
             .mirrors
             .notes
@@ -228,11 +228,11 @@ impl Mirrors {
             let spawn = || {
                 AbortOnDropHandle::new(tokio::spawn(steward::run(Arc::clone(self), name.clone())))
             };
-            stewards.entry(id).or_insert_with(spawn);
+            link_tasks.entry(id).or_insert_with(spawn);
         }
     }
 
-    /// The controller's state with all that was committed before the call.
+    /// The controller's state, with every change that was committed before the call.
     async fn fresh_state(&self, context: &CallContext) -> Result<Arc<ControllerState>, Failure> {
         self.node.check_not_stopping()?;
         self.node.check_formed()?;
@@ -260,7 +260,7 @@ impl Mirrors {
                     mirror: mirror.clone(),
                     halt,
                 },
-                &own_call(),
+                &node_context(),
             )
             .await
             .map(drop)
@@ -274,7 +274,7 @@ impl Mirrors {
                     mirror: mirror.clone(),
                     halt: None,
                 },
-                &own_call(),
+                &node_context(),
             )
             .await
             .map(drop)

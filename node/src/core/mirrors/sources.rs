@@ -21,7 +21,7 @@ use tokio::time::Instant;
 const READ_FILE_EVERY: Duration = Duration::from_secs(5);
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// By link.
+/// The cached clients, by link name.
 #[derive(Default)]
 pub(super) struct Sources(Mutex<BTreeMap<String, Cached>>);
 
@@ -127,7 +127,7 @@ impl SourceRecord {
 }
 
 impl Mirrors {
-    /// The same client for as long as the link's source and its file stay the same.
+    /// Returns the same client for as long as the link's source and its file stay the same.
     pub(super) async fn client_of(
         &self,
         link: &str,
@@ -160,7 +160,7 @@ impl Mirrors {
         Ok(client)
     }
 
-    /// A client that no link has yet.
+    /// An uncached client, for a source that no link has yet.
     pub(super) async fn new_client(
         &self,
         record: &SourceRecord,

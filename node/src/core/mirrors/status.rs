@@ -16,8 +16,8 @@ use std::time::Duration;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Mirrors {
-    /// Leaves out the nodes that do not answer.
-    pub(super) async fn gather(&self, context: &CallContext) -> MirrorReport {
+    /// Merges the reports of all nodes that answer.
+    pub(super) async fn gather_reports(&self, context: &CallContext) -> MirrorReport {
         let (state, context) = (
             self.node.controller(),
             questions(context).within(REPORT_TIMEOUT),
@@ -35,7 +35,7 @@ impl Mirrors {
         for report in reports.into_iter().flatten() {
             merged.links.extend(report.links);
             for (id, progress) in report.partitions {
-                // A deposed leader may not know it yet.
+                // A deposed leader may still report the partition.
                 let known = merged
                     .partitions
                     .entry(id)
@@ -54,7 +54,7 @@ impl Mirrors {
         context: &CallContext,
     ) -> Result<v1::ListLinksResponse, Failure> {
         self.node.check_formed()?;
-        // What this node knows is worth telling while the controller has no leader.
+        // While the controller has no leader, this node's possibly stale state is still useful.
         let caught_up = self.router.catch_up_with_controller(context).await;
         let state = self.node.controller();
         let links = &state.sections.mirrors.links;
@@ -66,7 +66,7 @@ impl Mirrors {
         }
         let report = match links.is_empty() {
             true => MirrorReport::default(),
-            false => self.gather(context).await,
+            false => self.gather_reports(context).await,
         };
         let wanted = links
             .iter()

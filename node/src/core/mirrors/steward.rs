@@ -5,10 +5,10 @@
 
 use super::{
     LinkNotes, MirrorReport, Mirrors,
-    checkpoint::{Ends, Mode, first_behind},
-    micros, own_call,
+    checkpoint::{EndOffsets, StoreMode, first_behind},
+    micros, node_context,
     sources::SourceClient,
-    sync::{in_time, logs_of, source_of, survey_link},
+    sync::{logs_of, source_of, survey_link, with_deadline},
 };
 use crate::{
     config::keys,
@@ -31,93 +31,94 @@ use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
-/// While a checkpoint waits or a mirror is copying.
-const ASK_PROGRESS_EVERY: Duration = Duration::from_millis(250);
-/// A copying mirror that is further behind would hold up the checkpoints.
-const COVERED_LAG_MS: u64 = 60_000;
-/// A hold-up that lasts this long is a problem.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How often progress is polled while a checkpoint is pending or a mirror is copying.
+const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Checkpoints leave out a copying mirror with this much lag, since it would delay them.
+const MAX_CHECKPOINT_LAG_MS: u64 = 60_000;
+/// A checkpoint that is stalled for this long is reported as a problem.
+const REPORT_STALL_AFTER: Duration = Duration::from_secs(30);
 /// Unchanged offsets are stored again after so many checkpoints, which keeps their groups from expiring.
 const STORE_ALL_EVERY: u32 = 30;
-/// A mirror's time is stored this often, or more often if its tombstones are short-lived.
+/// A mirror's `current_us` is stored this often, or more often if its tombstones are short-lived.
 const STORE_TIME_EVERY_US: u64 = 60_000_000;
 const MAX_PROBLEMS: usize = 10;
 
 struct Checkpoint {
     at_us: u64,
     began: Instant,
-    mode: Mode,
-    starts: Starts,
+    mode: StoreMode,
+    starts: StartOffsets,
     groups: Vec<SourceGroup>,
-    ends: Ends,
+    ends: EndOffsets,
 }
 
-/// By topic id and partition.
-type Starts = BTreeMap<(u64, u32), u64>;
+/// The source's log start offsets, by topic id and partition.
+type StartOffsets = BTreeMap<(u64, u32), u64>;
 
-struct Steward {
+struct LinkTask {
     mirrors: Arc<Mirrors>,
     link: String,
-    /// Of the last survey.
-    starts: Starts,
+    /// The log start offsets in the last survey.
+    starts: StartOffsets,
     /// The mirrors whose topic the last survey did not find. A broker's metadata may be outdated, so one miss halts none.
     missed: BTreeSet<u64>,
     pending: Option<Checkpoint>,
     /// By group, a digest of the offsets that were stored last.
     stored: BTreeMap<String, u64>,
     checkpoints: u32,
-    /// What the last round found, and what the last checkpoint could not store.
+    /// The findings of the last round.
     notes: LinkNotes,
+    /// A problem for each group whose offsets the last checkpoint could not store.
     refused_groups: Vec<String>,
-    /// What keeps the next checkpoint from being stored, and since when.
-    hold_up: Option<(String, Instant)>,
+    /// Why the next checkpoint can't be stored, and since when.
+    stall: Option<(String, Instant)>,
 }
 
 pub(super) async fn run(mirrors: Arc<Mirrors>, link: String) {
     let interval: Duration = mirrors.node.settings.get(keys::MIRROR_INTERVAL);
-    let mut steward = Steward {
+    let mut task = LinkTask {
         mirrors,
         link,
-        starts: Starts::new(),
+        starts: StartOffsets::new(),
         missed: BTreeSet::new(),
         pending: None,
         stored: BTreeMap::new(),
         checkpoints: 0,
         notes: LinkNotes::default(),
         refused_groups: Vec::new(),
-        hold_up: None,
+        stall: None,
     };
     loop {
-        let (next, spec) = (Instant::now() + interval, steward.spec());
-        let result = Box::pin(steward.round()).await;
+        let (next, spec) = (Instant::now() + interval, task.spec());
+        let result = Box::pin(task.round()).await;
         let (mut covered, has_failed) = (
-            steward.pending.as_ref().map(|pending| pending.ends.len()),
+            task.pending.as_ref().map(|pending| pending.ends.len()),
             result.is_err(),
         );
-        steward.note(result.err().map(|failure| failure.message));
-        while Instant::now() < next && steward.spec() == spec {
-            let state = steward.mirrors.node.controller();
+        task.publish_notes(result.err().map(|failure| failure.message));
+        while Instant::now() < next && task.spec() == spec {
+            let state = task.mirrors.node.controller();
             let is_copying = state
                 .sections
                 .mirrors
-                .of_link(&steward.link)
+                .of_link(&task.link)
                 .any(|(_, mirror)| mirror.follows() && mirror.is_copying);
-            if steward.pending.is_some() || is_copying {
-                let report = steward.mirrors.gather(&own_call()).await;
-                Box::pin(steward.store_if_reached(&report)).await;
+            if task.pending.is_some() || is_copying {
+                let report = task.mirrors.gather_reports(&node_context()).await;
+                Box::pin(task.store_if_reached(&report)).await;
                 // A mirror that has caught up need not wait for the interval.
-                let ready = steward.covered(&state, &report).count();
-                if steward.pending.is_none() && !has_failed && ready > *covered.get_or_insert(0) {
-                    sleep(ASK_PROGRESS_EVERY).await;
+                let ready = task.covered(&state, &report).count();
+                if task.pending.is_none() && !has_failed && ready > *covered.get_or_insert(0) {
+                    sleep(PROGRESS_POLL_INTERVAL).await;
                     break;
                 }
             }
-            sleep(ASK_PROGRESS_EVERY).await;
+            sleep(PROGRESS_POLL_INTERVAL).await;
         }
     }
 }
 
-impl Steward {
+impl LinkTask {
     fn spec(&self) -> Option<(Vec<String>, usize)> {
         let state = self.mirrors.node.controller();
         state
@@ -128,25 +129,25 @@ impl Steward {
             .map(|link| (link.spec.topics.clone(), link.deleted.len()))
     }
 
-    /// Publishes the notes. A link without mirrors has nothing that a hold-up could delay.
-    fn note(&mut self, hold_up: Option<String>) {
+    /// A stall is reported only while the link has a mirror that is not promoted.
+    fn publish_notes(&mut self, stall: Option<String>) {
         let since = self
-            .hold_up
+            .stall
             .as_ref()
             .map_or_else(Instant::now, |(_, since)| *since);
-        if hold_up.is_some() || self.pending.is_none() {
-            self.hold_up = hold_up.map(|text| (text, since));
+        if stall.is_some() || self.pending.is_none() {
+            self.stall = stall.map(|text| (text, since));
         }
         let state = self.mirrors.node.controller();
-        let matters = state
+        let has_mirrors = state
             .sections
             .mirrors
             .of_link(&self.link)
             .any(|(_, mirror)| !mirror.is_promoted());
         let lasting = self
-            .hold_up
+            .stall
             .iter()
-            .filter(|(_, since)| matters && since.elapsed() >= PATIENCE);
+            .filter(|(_, since)| has_mirrors && since.elapsed() >= REPORT_STALL_AFTER);
         let mut notes = self.notes.clone();
         notes.problems.splice(
             ..0,
@@ -162,6 +163,7 @@ impl Steward {
             .insert(self.link.clone(), notes);
     }
 
+    /// The mirrors that the next checkpoint includes.
     fn covered<'a>(
         &'a self,
         state: &'a ControllerState,
@@ -172,7 +174,7 @@ impl Steward {
                 .partitions
                 .get(&id)
                 .and_then(|progress| progress.lag_ms)
-                .is_some_and(|lag| lag < COVERED_LAG_MS)
+                .is_some_and(|lag| lag < MAX_CHECKPOINT_LAG_MS)
         };
         state
             .sections
@@ -190,10 +192,10 @@ impl Steward {
 
     async fn round(&mut self) -> Result<(), Failure> {
         let mirrors = Arc::clone(&self.mirrors);
-        let state = mirrors.fresh_state(&own_call()).await?;
+        let state = mirrors.fresh_state(&node_context()).await?;
         let link = state.sections.mirrors.link(&self.link)?;
         let client = mirrors.client_of(&self.link, &link.spec.source).await?;
-        let report = mirrors.gather(&own_call()).await;
+        let report = mirrors.gather_reports(&node_context()).await;
         let covered = Vec::from_iter(self.covered(&state, &report).map(MirrorName::of));
         let (mode, at_us, began) = (
             mirrors.mode(false),
@@ -222,7 +224,7 @@ impl Steward {
         problems.extend(mirrors.sync(&self.link, &survey, at_us).await);
         (self.notes.problems, self.notes.skipped) = (problems, skipped);
         if let Some(groups) = groups {
-            let (groups, state, mut ends) = (groups?, mirrors.node.controller(), Ends::new());
+            let (groups, state, mut ends) = (groups?, mirrors.node.controller(), EndOffsets::new());
             for name in covered {
                 if let Some(mirror) = name.find(&state).ok().filter(|mirror| mirror.follows()) {
                     let logs = logs_of(&survey, &link.spec, (&name.name, mirror))?;
@@ -244,7 +246,8 @@ impl Steward {
         Ok(())
     }
 
-    /// Notes the source's offsets, and halts the mirrors whose topic is gone. Returns the promoted ones whose source has gone on.
+    /// Records the source's offsets, and halts the mirrors whose topic is gone. Returns a problem for each promoted mirror whose
+    /// source has grown.
     async fn follow_topics(
         &mut self,
         state: &ControllerState,
@@ -297,12 +300,11 @@ impl Steward {
         checkpoint
             .ends
             .retain(|_, (name, _)| name.find(&state).is_ok_and(MirrorRecord::follows));
-        let hold_up = match first_behind(&state, &checkpoint.ends, report)
+        let stall = match first_behind(&state, &checkpoint.ends, report)
             .filter(|_| !Bug::CheckpointAheadOfRecords.is_planted())
         {
             Some(behind) => {
-                self.hold_up
-                    .get_or_insert((String::new(), checkpoint.began));
+                self.stall.get_or_insert((String::new(), checkpoint.began));
                 self.pending = Some(checkpoint);
                 Some(behind)
             }
@@ -312,7 +314,7 @@ impl Steward {
                 .err()
                 .map(|failure| failure.message),
         };
-        self.note(hold_up);
+        self.publish_notes(stall);
     }
 
     async fn store(
@@ -402,7 +404,7 @@ impl Steward {
         };
         self.mirrors
             .control
-            .mutate(store, &own_call())
+            .mutate(store, &node_context())
             .await
             .map(drop)
     }
@@ -422,7 +424,7 @@ async fn read_groups(
         topics: &topics,
         is_final: false,
     };
-    in_time(
+    with_deadline(
         &CallContext::node(SOURCE_TIMEOUT),
         client.source.groups(query),
     )

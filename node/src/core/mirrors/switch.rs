@@ -5,9 +5,9 @@
 
 use super::{
     Mirrors,
-    checkpoint::{Ends, Mode, first_behind},
-    names, own_call, select, select_of_one_link,
-    sync::{Logs, in_time},
+    checkpoint::{EndOffsets, StoreMode, first_behind},
+    names, node_context, select, select_of_one_link,
+    sync::{OffsetRanges, with_deadline},
     verify::Request,
 };
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
         ControllerState,
         mirrors::{
             refused,
-            topics::{MirrorName, PromoteMirrors, SealMirrors, overtaken},
+            topics::{MirrorName, PromoteMirrors, SealMirrors, state_changed},
         },
     },
     core::{
@@ -35,8 +35,8 @@ use imprint_proto::{envelope, ids::GroupId, v1};
 use imprint_raft::planted::Bug;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-/// The verified offsets that a promotion compares again.
-const OVERLAP: u64 = 100;
+/// How many verified offsets of each partition a promotion compares again.
+const RECHECKED_OFFSETS: u64 = 100;
 /// Keeps a caller that waits for the source from spinning.
 const WAIT_PAUSE: Duration = Duration::from_millis(250);
 
@@ -50,8 +50,8 @@ envelope! {
     }
 }
 
-fn ends_of(mirrors: &[MirrorName], logs: &[Logs]) -> Ends {
-    let ends = |(name, logs): (&MirrorName, &Logs)| {
+fn ends_of(mirrors: &[MirrorName], logs: &[OffsetRanges]) -> EndOffsets {
+    let ends = |(name, logs): (&MirrorName, &OffsetRanges)| {
         (
             name.name.clone(),
             (name.clone(), logs.iter().map(|log| log.end).collect()),
@@ -61,7 +61,7 @@ fn ends_of(mirrors: &[MirrorName], logs: &[Logs]) -> Ends {
 }
 
 /// The first partition whose ends differ.
-fn first_difference(before: &Ends, after: &Ends) -> Option<(String, usize)> {
+fn first_difference(before: &EndOffsets, after: &EndOffsets) -> Option<(String, usize)> {
     before
         .iter()
         .zip(after.values())
@@ -73,7 +73,7 @@ fn first_difference(before: &Ends, after: &Ends) -> Option<(String, usize)> {
 }
 
 /// One of `topics` that the group's members read.
-fn read_by<'a>(group: &SourceGroup, topics: &'a [MirrorName]) -> Option<&'a str> {
+fn consumed_topic<'a>(group: &SourceGroup, topics: &'a [MirrorName]) -> Option<&'a str> {
     let assigned = group
         .assignments
         .iter()
@@ -95,14 +95,17 @@ impl Mirrors {
         link: &str,
         query: GroupQuery<'_>,
         context: &CallContext,
-    ) -> Result<(Mode, Vec<SourceGroup>), Failure> {
-        let state = self.fresh_state(&own_call()).await?;
+    ) -> Result<(StoreMode, Vec<SourceGroup>), Failure> {
+        let state = self.fresh_state(&node_context()).await?;
         let (client, mode) = (
             self.client_of(link, &state.sections.mirrors.link(link)?.spec.source)
                 .await?,
             self.mode(true),
         );
-        Ok((mode, in_time(context, client.source.groups(query)).await?))
+        Ok((
+            mode,
+            with_deadline(context, client.source.groups(query)).await?,
+        ))
     }
 
     pub async fn move_group(
@@ -173,7 +176,8 @@ impl Mirrors {
                     u32::from(offset_in(index).is_some());
             }
         }
-        if let Some(waiting_for) = first_behind(&state, &ends, &self.gather(context).await) {
+        if let Some(waiting_for) = first_behind(&state, &ends, &self.gather_reports(context).await)
+        {
             check_not_halted(&state, &mirrors)?;
             tokio::time::sleep(WAIT_PAUSE).await;
             return Ok(v1::MoveGroupResponse {
@@ -184,7 +188,7 @@ impl Mirrors {
         self.store_group(
             &group,
             &ends,
-            Mode {
+            StoreMode {
                 is_move: true,
                 overwrites: request.overwrite,
                 ..mode
@@ -240,14 +244,14 @@ impl Mirrors {
             link: link.clone(),
             mirrors: mirrors.clone(),
             last_bytes: request.verify_last_bytes,
-            overlap: OVERLAP,
+            rechecked_offsets: RECHECKED_OFFSETS,
         };
         let status = self.verification(verify).await?;
         let (is_verified, differs) = (
             status.verification.done,
             !status.verification.differences.is_empty(),
         );
-        let is_short = status.verification.offsets_done < status.verification.offsets_total
+        let is_incomplete = status.verification.offsets_done < status.verification.offsets_total
             && !Bug::MirrorPromotedEarly.is_planted();
         let mut response = v1::PromoteMirrorsResponse {
             waiting_for: status.verification.waiting_for.clone(),
@@ -261,7 +265,7 @@ impl Mirrors {
             });
         }
         let ends = ends_of(&mirrors, &status.logs);
-        let waiting_for = match is_short {
+        let waiting_for = match is_incomplete {
             true => Some(response.waiting_for.clone()),
             false => {
                 self.switch(&link, &mirrors, &ends, &request.abandon_groups, context)
@@ -311,12 +315,12 @@ impl Mirrors {
         bounds.map_or(0, |(start, _)| offset.saturating_sub(start))
     }
 
-    /// Promotes mirrors that are verified up to `ends`, or says what has to come first.
+    /// Promotes mirrors that are verified up to `ends`, or returns the reason to wait.
     async fn switch(
         &self,
         link: &str,
         mirrors: &[MirrorName],
-        ends: &Ends,
+        ends: &EndOffsets,
         abandoned: &[String],
         context: &CallContext,
     ) -> Result<Option<String>, Failure> {
@@ -331,7 +335,7 @@ impl Mirrors {
             .filter(|group| !abandoned.contains(&group.name))
         {
             let name = &group.name;
-            if let Some(topic) = read_by(group, mirrors) {
+            if let Some(topic) = consumed_topic(group, mirrors) {
                 return Err(refused(format!(
                     "group {name:?} still reads topic {topic:?} at the source: move it first, or pass --abandon-group"
                 )));
@@ -419,7 +423,7 @@ impl Mirrors {
         let mut link = self.describe_link(
             &state,
             (&name, records.link(&name)?),
-            &self.gather(context).await,
+            &self.gather_reports(context).await,
         );
         link.mirrors
             .retain(|mirror| selected.contains(&mirror.topic));
@@ -430,12 +434,12 @@ impl Mirrors {
         Ok(v1::FailOverMirrorsResponse { link: Some(link) })
     }
 
-    /// Returns the attempt's number, and where the mirrors end.
+    /// Stops the copying. Returns the attempt's id and the mirrors' end offsets.
     async fn seal(
         &self,
         mirrors: &[MirrorName],
         context: &CallContext,
-    ) -> Result<(u64, Ends), Failure> {
+    ) -> Result<(u64, EndOffsets), Failure> {
         let attempt = self.entropy.next_u64();
         self.control
             .mutate(
@@ -472,7 +476,7 @@ impl Mirrors {
                 })
                 .await
         });
-        let mut ends = Ends::new();
+        let mut ends = EndOffsets::new();
         for ((name, _), end) in partitions.iter().zip(ask_each(asks).await) {
             ends.entry(name.name.clone())
                 .or_insert_with(|| (MirrorName::clone(name), Vec::new()))
@@ -494,7 +498,7 @@ impl Mirrors {
             == Some(query.attempt)
         {
             true => Ok(()),
-            false => Err(overtaken(&query.mirror.name)),
+            false => Err(state_changed(&query.mirror.name)),
         };
         self.router.look_up(&questions(context), is_sealed).await?;
         let slot = self.node.mirrors.slot(query.partition_id);
@@ -518,7 +522,7 @@ impl Mirrors {
     async fn commit_promotion(
         &self,
         attempt: u64,
-        ends: Ends,
+        ends: EndOffsets,
         needs_trust: bool,
         context: &CallContext,
     ) -> Result<(), Failure> {

@@ -1,9 +1,9 @@
 //! Surveys a link's source, and creates and updates its mirrors.
 
 use super::{
-    Mirrors, own_call,
+    Mirrors, node_context,
     sources::{SourceClient, unavailable},
-    translate::{Local, Translated, translate},
+    translate::{LocalLimits, Translated, translate},
 };
 use crate::{
     controller::{
@@ -24,15 +24,15 @@ use tokio::time::timeout_at;
 use xxhash_rust::xxh3::xxh3_64;
 
 const MAX_SKIPPED: usize = 1000;
-/// Lets a source elect a leader.
+/// Gives the source time to elect a leader.
 const SURVEY_AGAIN_AFTER: Duration = Duration::from_millis(250);
 
-pub(super) type Skipped = BTreeMap<String, String>;
+pub(super) type SkippedTopics = BTreeMap<String, String>;
 /// By partition, from the source's log start offset to its high watermark.
-pub(super) type Logs = Vec<Range<u64>>;
+pub(super) type OffsetRanges = Vec<Range<u64>>;
 
 /// Ends a call to a source at the context's deadline.
-pub(super) async fn in_time<T>(
+pub(super) async fn with_deadline<T>(
     context: &CallContext,
     call: impl Future<Output = Result<T, SourceError>>,
 ) -> Result<T, Failure> {
@@ -47,8 +47,8 @@ pub(super) async fn survey_link(
     state: &ControllerState,
     (name, link): (&str, &LinkRecord),
     context: &CallContext,
-) -> Result<(Survey, Skipped), Failure> {
-    let skipped = Mutex::new(Skipped::new());
+) -> Result<(Survey, SkippedTopics), Failure> {
+    let skipped = Mutex::new(SkippedTopics::new());
     let wanted = |topic: &str| {
         let Some(why) = link
             .spec
@@ -63,11 +63,11 @@ pub(super) async fn survey_link(
         skipped.extend(why.map(|why| (shown, why)));
         is_wanted
     };
-    let survey = in_time(context, client.source.survey(&wanted)).await?;
+    let survey = with_deadline(context, client.source.survey(&wanted)).await?;
     Ok((survey, skipped.into_inner()))
 }
 
-/// A mirror's topic in a survey, if it is still the same.
+/// A mirror's topic in a survey. Fails if the topic is gone, or its id or the cluster's has changed.
 pub(super) fn source_of<'a>(
     survey: &'a Survey,
     spec: &LinkSpec,
@@ -89,12 +89,12 @@ pub(super) fn source_of<'a>(
     })
 }
 
-/// The logs of a mirror's source, if all of them are known.
+/// The offset ranges of a mirror's source. Fails unless every partition's is known.
 pub(super) fn logs_of(
     survey: &Survey,
     spec: &LinkSpec,
     (name, mirror): (&String, &MirrorRecord),
-) -> Result<Logs, Failure> {
+) -> Result<OffsetRanges, Failure> {
     let topic = source_of(survey, spec, (name, mirror))
         .map_err(|error| refused(format!("topic {name:?}: {error}")))?;
     let (there, here) = (topic.logs.len(), mirror.partitions.len());
@@ -111,14 +111,14 @@ pub(super) fn logs_of(
 }
 
 impl Mirrors {
-    /// The source's logs of these mirrors of one link. It is asked again for half of the call's time.
+    /// The source's offset ranges for these mirrors of one link. Retries for half of the call's remaining time.
     pub(super) async fn source_logs(
         &self,
         link: &str,
         mirrors: &[MirrorName],
         context: &CallContext,
-    ) -> Result<Vec<Logs>, Failure> {
-        let patience = context.within(context.left() / 2);
+    ) -> Result<Vec<OffsetRanges>, Failure> {
+        let retry_window = context.within(context.left() / 2);
         loop {
             let state = self.node.controller();
             let spec = &state.sections.mirrors.link(link)?.spec;
@@ -128,7 +128,7 @@ impl Mirrors {
                     .binary_search_by(|one| one.name.as_str().cmp(topic))
                     .is_ok()
             };
-            let logs = in_time(context, client.source.survey(&wanted))
+            let logs = with_deadline(context, client.source.survey(&wanted))
                 .await
                 .and_then(|survey| {
                     mirrors
@@ -137,7 +137,7 @@ impl Mirrors {
                         .collect()
                 });
             match logs {
-                Err(_) if patience.left() > SURVEY_AGAIN_AFTER => {
+                Err(_) if retry_window.left() > SURVEY_AGAIN_AFTER => {
                     tokio::time::sleep(SURVEY_AGAIN_AFTER).await
                 }
                 logs => return logs,
@@ -151,7 +151,7 @@ impl Mirrors {
             (self.segment_bytes, self.node.batch_sizes.ceiling.bytes);
         translate(
             configs,
-            &Local {
+            &LocalLimits {
                 segment_bytes,
                 max_batch_bytes,
                 is_on: &|feature| state.versions.is_on(feature),
@@ -232,14 +232,16 @@ impl Mirrors {
             .enumerate()
             .map(start)
             .collect::<Result<_, _>>()?;
-        let context = own_call();
+        let context = node_context();
         if new > 0 {
             self.control.wait_all_registered(&context).await?;
-            // The nodes would stop once the partitions are written to. This node stands for all.
-            let share =
+            // Nodes that run out of file descriptors would stop once the partitions are written to. This node's limit stands for all.
+            let replicas_per_node =
                 new * self.replication_of(spec) / state.placeable_nodes().len().max(1) as u64;
-            file_limit::check_replicas(state.replica_count(self.node.node_id()) as u64 + share)
-                .map_err(|error| refused(error.to_string()))?;
+            file_limit::check_replicas(
+                state.replica_count(self.node.node_id()) as u64 + replicas_per_node,
+            )
+            .map_err(|error| refused(error.to_string()))?;
         }
         let (link, name, source_id) = (link.to_owned(), name.clone(), topic.id.clone());
         let sync = SyncMirror {

@@ -9,8 +9,8 @@ use crate::controller::{
 };
 use imprint_mirror::Configs;
 
-/// About this node and its cluster.
-pub(super) struct Local<'a> {
+/// The limits and features of this node and its cluster.
+pub(super) struct LocalLimits<'a> {
     pub segment_bytes: u64,
     pub max_batch_bytes: u64,
     pub is_on: &'a dyn Fn(&'static str) -> bool,
@@ -19,14 +19,14 @@ pub(super) struct Local<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Translated {
     pub settings: Settings,
-    /// Of a source that compacts the topic.
+    /// The source's `delete.retention.ms`, if it compacts the topic.
     pub tombstone_ms: Option<u64>,
-    /// What means something else here, or is not copied.
+    /// A note for each config that means something else here, or is not copied.
     pub notes: Vec<String>,
 }
 
-/// Replication, throttles and tiering are each cluster's own business.
-fn stays_behind(config: &str) -> Option<&'static str> {
+/// Replication, throttles and tiering are specific to each cluster.
+fn why_not_copied(config: &str) -> Option<&'static str> {
     match config {
         "min.insync.replicas" | "unclean.leader.election.enable" => {
             Some("every write here needs a majority of the replicas")
@@ -39,12 +39,12 @@ fn stays_behind(config: &str) -> Option<&'static str> {
     }
 }
 
-pub(super) fn translate(configs: &Configs, local: &Local<'_>) -> Translated {
+pub(super) fn translate(configs: &Configs, local: &LocalLimits<'_>) -> Translated {
     let mut out = Translated::default();
     match configs {
-        Configs::Kafka(configs) => configs
-            .iter()
-            .for_each(|(name, (value, is_own))| out.add_kafka(name, value, *is_own, local)),
+        Configs::Kafka(configs) => configs.iter().for_each(|(name, (value, is_override))| {
+            out.add_kafka(name, value, *is_override, local)
+        }),
         Configs::Imprint(settings) => settings
             .iter()
             .for_each(|(name, value)| out.add_setting(name, value, local)),
@@ -77,7 +77,7 @@ pub(super) fn translate(configs: &Configs, local: &Local<'_>) -> Translated {
 }
 
 impl Translated {
-    fn leave(&mut self, name: &str, value: &str, why: &str) {
+    fn note_not_copied(&mut self, name: &str, value: &str, why: &str) {
         let shown = |text: &str| {
             text[..text.floor_char_boundary(100)]
                 .escape_debug()
@@ -97,15 +97,15 @@ impl Translated {
         Ok(())
     }
 
-    fn add_kafka(&mut self, name: &str, value: &str, is_own: bool, local: &Local<'_>) {
+    fn add_kafka(&mut self, name: &str, value: &str, is_override: bool, local: &LocalLimits<'_>) {
         let config = Definition::find(configs::TOPIC, name);
         // A broker's default segment size suits its own files.
         let is_behaviour = config
             .and_then(|config| config.row)
             .is_some_and(|row| ![SEGMENT_BYTES.name, SEGMENT_MS.name].contains(&row.name));
-        let copied = match (config, stays_behind(name)) {
-            (_, None) if !is_own && !is_behaviour => Ok(()),
-            (_, Some(_)) if !is_own => Ok(()),
+        let copied = match (config, why_not_copied(name)) {
+            (_, None) if !is_override && !is_behaviour => Ok(()),
+            (_, Some(_)) if !is_override => Ok(()),
             (_, Some(why)) => Err(why.to_owned()),
             (None, None) => Err("Imprint has no such config".to_owned()),
             (Some(config), None) => config
@@ -113,7 +113,7 @@ impl Translated {
                 .and_then(|value| self.add_config(config, &value, local)),
         };
         if let Err(why) = copied {
-            self.leave(name, value, &why);
+            self.note_not_copied(name, value, &why);
         }
     }
 
@@ -121,7 +121,7 @@ impl Translated {
         &mut self,
         config: &Definition,
         value: &str,
-        local: &Local<'_>,
+        local: &LocalLimits<'_>,
     ) -> Result<(), String> {
         let Some(row) = config.row else {
             self.notes.extend(
@@ -140,7 +140,7 @@ impl Translated {
         self.set(row.name.to_owned(), stored)
     }
 
-    fn add_setting(&mut self, name: &str, value: &str, local: &Local<'_>) {
+    fn add_setting(&mut self, name: &str, value: &str, local: &LocalLimits<'_>) {
         let config = name
             .strip_prefix(PREFIX)
             .or_else(|| ROWS.iter().find(|row| row.name == name)?.kafka);
@@ -148,7 +148,7 @@ impl Translated {
             && config
                 .and_then(|name| Definition::find(configs::TOPIC, name)?.row)
                 .is_some();
-        let copied = match config.and_then(stays_behind) {
+        let copied = match config.and_then(why_not_copied) {
             _ if is_spelling => Ok(()),
             Some(why) => Err(why.to_owned()),
             None if name == MAX_BATCH_BYTES.name => self.set(
@@ -158,7 +158,7 @@ impl Translated {
             None => self.set(name.to_owned(), value.to_owned()),
         };
         if let Err(why) = copied {
-            self.leave(name, value, &why);
+            self.note_not_copied(name, value, &why);
         }
     }
 }
@@ -167,7 +167,7 @@ impl Translated {
 mod tests {
     use super::*;
 
-    const LOCAL: Local<'_> = Local {
+    const LOCAL: LocalLimits<'_> = LocalLimits {
         segment_bytes: 1 << 20,
         max_batch_bytes: 4 << 20,
         is_on: &|_| true,
@@ -188,8 +188,8 @@ mod tests {
             ("flush.messages", "1", true),
             ("vendor.option", "\u{1b}", true),
         ];
-        let configs =
-            configs.map(|(name, value, is_own)| (name.to_owned(), (value.to_owned(), is_own)));
+        let configs = configs
+            .map(|(name, value, is_override)| (name.to_owned(), (value.to_owned(), is_override)));
         let Translated {
             settings,
             tombstone_ms,

@@ -1,16 +1,16 @@
-//! Verifications. Each runs at the controller's leader for as long as somebody asks for it, and saves how far it has come.
+//! Verifications. Each runs at the controller's leader for as long as a client polls it, and saves its progress.
 
 use super::{
-    Mirrors, own_call, select_of_one_link,
+    Mirrors, node_context, select_of_one_link,
     sources::unavailable,
-    sync::Logs,
-    walk::{Stop, Walk, rules},
+    sync::OffsetRanges,
+    walk::{Walk, WalkError, rules},
 };
 use crate::{
     backend::Replica,
     controller::mirrors::{
         MirrorRecord, refused,
-        topics::{MirrorName, SaveVerified, overtaken},
+        topics::{MirrorName, SaveVerified, state_changed},
     },
     core::{
         CONTROLLER, all_partitions,
@@ -36,35 +36,35 @@ const MAX_JOBS: usize = 8;
 const PARTITIONS_AT_A_TIME: usize = 8;
 const MAX_DIFFERENCES: usize = 100;
 /// A call returns the progress after this long.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// A verification that nobody asks for ends, and so does one that makes no progress.
-const PATIENCE: Duration = Duration::from_secs(30);
+const MAX_POLL_WAIT: Duration = Duration::from_secs(1);
+/// A verification ends after this long without a poll, or without progress.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(50);
 const SAVE_EVERY: Duration = Duration::from_secs(10);
-/// A record stays unexplained only if this many later ends of the source have no other of its key.
-const CATCH_UPS: u32 = 2;
+/// How often a comparison reads on to the source's newest end, looking for a later record with an unmatched record's key.
+const MAX_CATCH_UPS: u32 = 2;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Request {
     pub link: String,
     pub mirrors: Vec<MirrorName>,
-    /// 0: all that is not verified yet.
+    /// Compares only about this many bytes at the end of each partition. 0 compares all unverified records.
     pub last_bytes: u64,
-    /// So many verified offsets are compared again, in case the source has just replaced them.
-    pub overlap: u64,
+    /// This many verified offsets are compared again, in case the source has just replaced them.
+    pub rechecked_offsets: u64,
 }
 
 #[derive(Clone, Default)]
 pub(super) struct Status {
     pub verification: v1::MirrorVerification,
-    /// By mirror, what the verification covers.
-    pub logs: Vec<Logs>,
+    /// By mirror, the offsets that the verification covers.
+    pub logs: Vec<OffsetRanges>,
     failure: Option<Failure>,
 }
 
 struct Job {
     status: watch::Receiver<Status>,
-    asked_at: Arc<Mutex<Instant>>,
+    polled_at: Arc<Mutex<Instant>>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -72,7 +72,7 @@ struct Job {
 pub(super) struct Jobs(Mutex<BTreeMap<Request, Job>>);
 
 impl Jobs {
-    /// Ends all jobs when it is dropped.
+    /// Dropping the guard ends all jobs.
     pub fn guard(&self) -> impl Drop {
         struct Guard<'a>(&'a Jobs);
         impl Drop for Guard<'_> {
@@ -91,7 +91,7 @@ impl Mirrors {
         context: &CallContext,
     ) -> Result<v1::MirrorVerification, Failure> {
         let local = async || {
-            let state = self.fresh_state(&own_call()).await?;
+            let state = self.fresh_state(&node_context()).await?;
             let (link, mirrors) = select_of_one_link(&state, request.mirrors.as_ref())?;
             if mirrors.is_empty() {
                 return Err(refused("those mirrors are promoted"));
@@ -101,7 +101,7 @@ impl Mirrors {
                     link,
                     mirrors,
                     last_bytes: request.last_bytes,
-                    overlap: 0,
+                    rechecked_offsets: 0,
                 })
                 .await?
                 .verification)
@@ -114,7 +114,7 @@ impl Mirrors {
         .await
     }
 
-    /// Runs a call that can be repeated at the controller's leader, which has the verifications.
+    /// Runs an idempotent call at the controller's leader, which has the verifications.
     pub(super) async fn at_controller<T, F: Future<Output = Result<T, Failure>>>(
         &self,
         call: Call<'_, impl Sync, T>,
@@ -145,7 +145,7 @@ impl Mirrors {
     ) -> Result<Status, Failure> {
         let mut status = {
             let mut jobs = self.verifications.0.lock();
-            jobs.retain(|_, job| job.asked_at.lock().elapsed() < PATIENCE);
+            jobs.retain(|_, job| job.polled_at.lock().elapsed() < IDLE_TIMEOUT);
             if jobs.len() >= MAX_JOBS && !jobs.contains_key(&request) {
                 return Err(refused(format!(
                     "the limit of {MAX_JOBS} verifications at a time is reached"
@@ -154,11 +154,11 @@ impl Mirrors {
             let job = jobs
                 .entry(request.clone())
                 .or_insert_with(|| self.start(request.clone()));
-            *job.asked_at.lock() = Instant::now();
+            *job.polled_at.lock() = Instant::now();
             job.status.clone()
         };
         _ = timeout(
-            ANSWER_WITHIN,
+            MAX_POLL_WAIT,
             status.wait_for(|status| status.verification.done),
         )
         .await;
@@ -179,15 +179,15 @@ impl Mirrors {
     }
 
     fn start(self: &Arc<Self>, request: Request) -> Job {
-        let ((sender, status), asked_at) = (
+        let ((sender, status), polled_at) = (
             watch::channel(Status::default()),
             Arc::new(Mutex::new(Instant::now())),
         );
-        let (mirrors, asked) = (Arc::clone(self), Arc::clone(&asked_at));
+        let (mirrors, last_poll) = (Arc::clone(self), Arc::clone(&polled_at));
         let task = tokio::spawn(async move {
             let abandoned = async {
-                while asked.lock().elapsed() < PATIENCE {
-                    sleep(ANSWER_WITHIN).await;
+                while last_poll.lock().elapsed() < IDLE_TIMEOUT {
+                    sleep(MAX_POLL_WAIT).await;
                 }
             };
             let verifier = Verifier {
@@ -203,7 +203,7 @@ impl Mirrors {
         });
         Job {
             status,
-            asked_at,
+            polled_at,
             _task: AbortOnDropHandle::new(task),
         }
     }
@@ -215,21 +215,20 @@ struct Verifier<'a> {
     status: &'a watch::Sender<Status>,
 }
 
-/// One partition's share.
-struct Part<'a> {
+/// The offsets to compare in one partition.
+struct PartitionPlan<'a> {
     name: &'a MirrorName,
     found: Found,
     from: u64,
-    /// The source's high watermark, or the mirror's if that does not get there.
+    /// The source's high watermark, or the mirror's if the mirror does not catch up.
     goal: u64,
     /// Everything before `from` was verified earlier.
-    continues: bool,
+    extends_verified: bool,
 }
 
-/// How a partition's comparison has ended.
 #[derive(Clone, Copy)]
-struct Compared {
-    settled: u64,
+struct PartitionOutcome {
+    verified_to: u64,
     differs: bool,
 }
 
@@ -242,13 +241,13 @@ impl Verifier<'_> {
         } = self.request;
         let logs = self
             .mirrors
-            .source_logs(link, names, &CallContext::node(PATIENCE))
+            .source_logs(link, names, &CallContext::node(IDLE_TIMEOUT))
             .await?;
         self.status
             .send_modify(|status| status.logs.clone_from(&logs));
         let ends = self.catch_up(&logs).await?;
-        // The gaps that a mirror has appended so far are in the comparison. A later one is another doubt.
-        let state = self.mirrors.fresh_state(&own_call()).await?;
+        // The comparison covers the gaps that a mirror has appended so far. A later gap raises `doubts` again.
+        let state = self.mirrors.fresh_state(&node_context()).await?;
         let mut parts = Vec::new();
         for (name, logs) in names.iter().zip(&logs) {
             let mirror = name.find(&state)?;
@@ -262,7 +261,7 @@ impl Verifier<'_> {
                 parts.push(self.plan((name, mirror), found, log.clone(), goal));
             }
         }
-        let parts: Vec<Part<'_>> = crate::core::ask_each(parts)
+        let parts: Vec<PartitionPlan<'_>> = crate::core::ask_each(parts)
             .await
             .into_iter()
             .collect::<Result<_, _>>()?;
@@ -278,7 +277,7 @@ impl Verifier<'_> {
         };
         let results = stream::iter((0..parts.len()).map(compare).collect::<Vec<_>>())
             .buffer_unordered(PARTITIONS_AT_A_TIME);
-        let results: BTreeMap<usize, Result<Compared, Failure>> = results.collect().await;
+        let results: BTreeMap<usize, Result<PartitionOutcome, Failure>> = results.collect().await;
         let mut results = parts.iter().zip(results.into_values());
         let mut failed = Ok(());
         for (name, logs) in names.iter().zip(&logs) {
@@ -286,16 +285,16 @@ impl Verifier<'_> {
             for ((part, result), log) in results.by_ref().take(logs.len()).zip(logs) {
                 let compared = result
                     .inspect_err(|failure| failed = Err(failure.clone()))
-                    .unwrap_or(Compared {
-                        settled: 0,
+                    .unwrap_or(PartitionOutcome {
+                        verified_to: 0,
                         differs: false,
                     });
                 verified.extend(
-                    part.continues
-                        .then_some((part.found.index, compared.settled)),
+                    part.extends_verified
+                        .then_some((part.found.index, compared.verified_to)),
                 );
                 (is_whole, differs) = (
-                    is_whole && part.continues && compared.settled >= log.end,
+                    is_whole && part.extends_verified && compared.verified_to >= log.end,
                     differs || compared.differs,
                 );
             }
@@ -315,11 +314,11 @@ impl Verifier<'_> {
                         verified,
                         is_whole,
                     },
-                    &own_call(),
+                    &node_context(),
                 )
                 .await?;
             if name.find(&self.mirrors.node.controller())?.doubts != doubts {
-                failed = Err(overtaken(&name.name));
+                failed = Err(state_changed(&name.name));
             }
         }
         match self.status.borrow().verification.differences.is_empty() {
@@ -328,15 +327,15 @@ impl Verifier<'_> {
         }
     }
 
-    /// Waits while the mirrors get closer to the source's ends. Returns their own, by partition id.
-    async fn catch_up(&self, logs: &[Logs]) -> Result<BTreeMap<u64, u64>, Failure> {
+    /// Waits while the mirrors get closer to the source's ends. Returns the offsets that they reached, by partition id.
+    async fn catch_up(&self, logs: &[OffsetRanges]) -> Result<BTreeMap<u64, u64>, Failure> {
         let (mut ends, mut progressed) = (BTreeMap::new(), Instant::now());
         loop {
             let (state, report) = (
                 self.mirrors.node.controller(),
-                self.mirrors.gather(&own_call()).await,
+                self.mirrors.gather_reports(&node_context()).await,
             );
-            let mut awaited = super::checkpoint::Ends::new();
+            let mut awaited = super::checkpoint::EndOffsets::new();
             for (name, logs) in self.request.mirrors.iter().zip(logs) {
                 let follows = name.find(&state)?.follows();
                 awaited.insert(
@@ -363,7 +362,7 @@ impl Verifier<'_> {
             self.status.send_modify(|status| {
                 status.verification.waiting_for = behind.clone().unwrap_or_default()
             });
-            if behind.is_none() || progressed.elapsed() >= PATIENCE {
+            if behind.is_none() || progressed.elapsed() >= IDLE_TIMEOUT {
                 return Ok(ends);
             }
             sleep(PAUSE * 2).await;
@@ -376,8 +375,8 @@ impl Verifier<'_> {
         found: Found,
         log: std::ops::Range<u64>,
         goal: u64,
-    ) -> Result<Part<'a>, Failure> {
-        let (nodes, context) = (found.nodes(), own_call());
+    ) -> Result<PartitionPlan<'a>, Failure> {
+        let (nodes, context) = (found.nodes(), node_context());
         let own = self
             .mirrors
             .router
@@ -385,7 +384,7 @@ impl Verifier<'_> {
             .await?;
         let verified = mirror.partitions[found.index as usize]
             .verified
-            .saturating_sub(self.request.overlap);
+            .saturating_sub(self.request.rechecked_offsets);
         let unverified = verified.max(own.start.min(log.start));
         let tail = match self.request.last_bytes {
             0 => 0,
@@ -396,7 +395,7 @@ impl Verifier<'_> {
                 goal.saturating_sub(
                     u64::try_from(offsets)
                         .unwrap_or(u64::MAX)
-                        .max(self.request.overlap)
+                        .max(self.request.rechecked_offsets)
                         .max(1),
                 )
             }
@@ -405,16 +404,20 @@ impl Verifier<'_> {
         self.status.send_modify(|status| {
             status.verification.offsets_total += log.end.saturating_sub(from)
         });
-        Ok(Part {
+        Ok(PartitionPlan {
             name,
             found,
             from,
             goal,
-            continues: tail <= unverified,
+            extends_verified: tail <= unverified,
         })
     }
 
-    async fn compare(&self, part: &Part<'_>, mirror: &MirrorRecord) -> Result<Compared, Failure> {
+    async fn compare(
+        &self,
+        part: &PartitionPlan<'_>,
+        mirror: &MirrorRecord,
+    ) -> Result<PartitionOutcome, Failure> {
         let state = self.mirrors.node.controller();
         let spec = &state.sections.mirrors.link(&self.request.link)?.spec;
         let client = self
@@ -430,12 +433,12 @@ impl Verifier<'_> {
             comparison,
         );
         match self.walk(&mut walk, part, mirror).await {
-            Ok(()) => Ok(Compared {
-                settled: walk.comparison.settled(),
+            Ok(()) => Ok(PartitionOutcome {
+                verified_to: walk.comparison.settled(),
                 differs: false,
             }),
-            Err(Stop::Failed(failure)) => Err(failure),
-            Err(Stop::Differs(Difference { offset, problem })) => {
+            Err(WalkError::Failed(failure)) => Err(failure),
+            Err(WalkError::Differs(Difference { offset, problem })) => {
                 let (topic, partition) = (part.name.name.clone(), part.found.index);
                 let difference = v1::MirrorDifference {
                     topic,
@@ -447,8 +450,8 @@ impl Verifier<'_> {
                     status.verification.differences.push(difference);
                     status.verification.differences.truncate(MAX_DIFFERENCES);
                 });
-                Ok(Compared {
-                    settled: 0,
+                Ok(PartitionOutcome {
+                    verified_to: 0,
                     differs: true,
                 })
             }
@@ -458,9 +461,9 @@ impl Verifier<'_> {
     async fn walk(
         &self,
         walk: &mut Walk<'_>,
-        part: &Part<'_>,
+        part: &PartitionPlan<'_>,
         mirror: &MirrorRecord,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), WalkError> {
         let (mut end, mut catch_ups, mut counted) = (part.goal, 0, (part.from, 0, 0));
         let (mut progressed, mut saved) = (Instant::now(), Instant::now());
         loop {
@@ -472,7 +475,9 @@ impl Verifier<'_> {
                     .filter(|first| first.offset < part.goal)
                 {
                     _ if walk.comparison.settled() >= part.goal => return Ok(()),
-                    Some(first) if catch_ups == CATCH_UPS => return Err(Stop::Differs(first)),
+                    Some(first) if catch_ups == MAX_CATCH_UPS => {
+                        return Err(WalkError::Differs(first));
+                    }
                     Some(_) => (end, catch_ups) = (end.max(walk.source_stable), catch_ups + 1),
                     None if walk.rewinds() => (end, catch_ups) = (part.goal, 0),
                     None => return Ok(()),
@@ -480,7 +485,7 @@ impl Verifier<'_> {
                 continue;
             }
             let stalled = match walk.step(end).await {
-                Err(Stop::Failed(failure)) => Some(failure),
+                Err(WalkError::Failed(failure)) => Some(failure),
                 Err(differs) => return Err(differs),
                 Ok(()) if walk.comparison.next() == before => Some(unavailable(format!(
                     "offset {before} of {}/{} can't be read on both sides",
@@ -489,7 +494,7 @@ impl Verifier<'_> {
                 Ok(()) => None,
             };
             match stalled {
-                Some(failure) if progressed.elapsed() >= PATIENCE => return Err(failure.into()),
+                Some(failure) if progressed.elapsed() >= IDLE_TIMEOUT => return Err(failure.into()),
                 Some(_) => sleep(PAUSE.max(progressed.elapsed() / 8)).await,
                 None => progressed = Instant::now(),
             }
@@ -504,7 +509,7 @@ impl Verifier<'_> {
                 verification.expired_offsets += now.2 - counted.2;
             });
             counted = now;
-            if part.continues && saved.elapsed() >= SAVE_EVERY {
+            if part.extends_verified && saved.elapsed() >= SAVE_EVERY {
                 let verified = BTreeMap::from([(part.found.index, walk.comparison.settled())]);
                 let save = SaveVerified {
                     mirror: part.name.clone(),
@@ -513,7 +518,7 @@ impl Verifier<'_> {
                     is_whole: false,
                 };
                 // The last save reports a failure.
-                _ = self.mirrors.control.mutate(save, &own_call()).await;
+                _ = self.mirrors.control.mutate(save, &node_context()).await;
                 saved = Instant::now();
             }
         }

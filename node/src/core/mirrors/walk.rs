@@ -1,6 +1,6 @@
 //! Reads one partition on both sides and feeds a comparison.
 
-use super::{Mirrors, own_call, sources::unavailable};
+use super::{Mirrors, node_context, sources::unavailable};
 use crate::{
     controller::{
         mirrors::MirrorRecord,
@@ -17,18 +17,18 @@ use tokio::time::Instant;
 
 const POLL_BYTES: u32 = 2 << 20;
 
-pub(super) enum Stop {
+pub(super) enum WalkError {
     Differs(Difference),
     Failed(Failure),
 }
 
-impl From<Failure> for Stop {
+impl From<Failure> for WalkError {
     fn from(failure: Failure) -> Self {
         Self::Failed(failure)
     }
 }
 
-pub(super) const SHORTER: &str = "the source's log ends before the mirror's";
+pub(super) const SOURCE_IS_SHORTER: &str = "the source's log ends before the mirror's";
 
 /// The setting `compaction` also marks a topic that was compacted once.
 pub(super) fn rules(mirror: &MirrorRecord, settings: &Settings) -> Rules {
@@ -46,9 +46,9 @@ pub(super) struct Walk<'a> {
     source: Page,
     mirror: Page,
     pub comparison: Comparison,
-    /// Offsets that the source no longer has.
+    /// The number of offsets that the source deleted before they were compared.
     pub expired: u64,
-    /// Of the source's last reply.
+    /// The session of the source's last reply.
     pub session: Option<u64>,
     pub source_stable: u64,
 }
@@ -76,7 +76,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Compares some more of the offsets below `end`, unless a side has nothing new.
-    pub async fn step(&mut self, end: u64) -> Result<(), Stop> {
+    pub async fn step(&mut self, end: u64) -> Result<(), WalkError> {
         let at = self.comparison.next();
         if self.mirror.next <= at {
             self.read_mirror(at).await?;
@@ -91,9 +91,9 @@ impl<'a> Walk<'a> {
                     self.expired += self.comparison.expire(start.min(end))
                 }
                 Err(ReadError::Shorter) => {
-                    return Err(Stop::Differs(Difference {
+                    return Err(WalkError::Differs(Difference {
                         offset: at,
-                        problem: SHORTER,
+                        problem: SOURCE_IS_SHORTER,
                     }));
                 }
                 Err(ReadError::Unavailable(error)) => return Err(unavailable(error).into()),
@@ -101,7 +101,7 @@ impl<'a> Walk<'a> {
         }
         self.comparison
             .advance(&mut self.source, &mut self.mirror, end)
-            .map_err(Stop::Differs)
+            .map_err(WalkError::Differs)
     }
 
     /// As [`Comparison::rewinds`].
@@ -125,13 +125,13 @@ impl<'a> Walk<'a> {
             packed: true,
             ..Default::default()
         };
-        match Box::pin(self.mirrors.fetch.poll(request, &own_call())).await {
+        match Box::pin(self.mirrors.fetch.poll(request, &node_context())).await {
             Ok(reply) => {
                 self.mirror = self
                     .page(Fetched::of_poll(reply, Instant::now()), at)
                     .await?
             }
-            // The source's start must have passed there before, so its page is outdated.
+            // The mirror is never trimmed beyond the source's log start offset, so the source's page is outdated.
             Err(Failure {
                 reason: Reason::OffsetOutOfRange,
                 range: Some((start, _)),

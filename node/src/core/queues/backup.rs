@@ -3,7 +3,7 @@
 use super::{Queues, partition_of_queue};
 use crate::{
     controller::{ControllerState, TopicRecord, mirrors::topics::MirrorName},
-    core::mirrors::Mode,
+    core::mirrors::StoreMode,
     core::{all_partitions, coordinator::check_restored},
     failure::{Failure, Reason},
     queues::{PutQueue, Queue, QueueChange, QueueEdit, QueuesState},
@@ -66,11 +66,11 @@ impl Queues {
         group: &str,
         (mirror, ends): (&MirrorName, &[u64]),
         offsets: &[v1::BackupOffset],
-        Mode {
+        StoreMode {
             is_move,
             overwrites,
             ..
-        }: Mode,
+        }: StoreMode,
         context: &CallContext,
     ) -> Result<(), Failure> {
         let state = self.node.controller();

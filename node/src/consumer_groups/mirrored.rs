@@ -117,7 +117,7 @@ impl GroupsState {
 }
 
 impl Group {
-    /// The topics in which it has a copied offset.
+    /// The topics in which the group has a copied offset.
     pub(crate) fn mirrored_topics(&self) -> impl Iterator<Item = &str> {
         let has_copy = |id| {
             self.mirrored

@@ -43,7 +43,7 @@ struct AccessFile {
     users: Vec<User>,
 }
 
-/// As [`bindings::value`] writes it.
+/// An ACL binding, as [`bindings::value`] writes it.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Binding {
@@ -65,7 +65,7 @@ struct User {
     record: String,
 }
 
-/// As [`acl::value`] writes it.
+/// A user's right, as [`acl::value`] writes it.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Grant {

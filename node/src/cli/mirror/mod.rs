@@ -105,7 +105,7 @@ impl Selection {
         })
     }
 
-    /// A switch cannot be undone, so it is never about all mirrors by default.
+    /// A promotion or failover cannot be undone, so it never selects all mirrors by default.
     fn check_given(&self) -> Result<(), CliError> {
         match self.topics.is_empty() && self.link.is_none() {
             true => Err(CliError::Usage(
@@ -184,7 +184,7 @@ pub async fn run(context: &Context, command: MirrorCommand) -> Result<(), CliErr
                     skip,
                 })
                 .await?;
-            changed(
+            print_changed(
                 context,
                 "resumed",
                 &resumed.topics,
@@ -208,7 +208,7 @@ pub async fn run(context: &Context, command: MirrorCommand) -> Result<(), CliErr
                     mirrors: mirrors.to_wire(),
                 })
                 .await?;
-            changed(
+            print_changed(
                 context,
                 "accepted the settings of",
                 &accepted.topics,
@@ -227,7 +227,12 @@ pub async fn run(context: &Context, command: MirrorCommand) -> Result<(), CliErr
     }
 }
 
-fn changed(context: &Context, verb: &str, topics: &[String], none: &str) -> Result<(), CliError> {
+fn print_changed(
+    context: &Context,
+    verb: &str,
+    topics: &[String],
+    none: &str,
+) -> Result<(), CliError> {
     output::document(
         context.format,
         &json!({ "topics": topics }),
@@ -238,7 +243,7 @@ fn changed(context: &Context, verb: &str, topics: &[String], none: &str) -> Resu
     )
 }
 
-/// Each may hold a source's text, which must not begin a line of its own.
+/// Escapes and joins lines. They may hold a source's text, which must not begin a line of its own.
 fn lines(lines: impl IntoIterator<Item = String>) -> String {
     lines
         .into_iter()

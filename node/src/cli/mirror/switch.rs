@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
-/// What is awaited changes with every record, so a log gets a line only this often.
+/// The reason for waiting changes with every record, so it is printed only this often.
 const NOTE_EVERY: Duration = Duration::from_secs(5);
 
 pub fn size(text: &str) -> Result<u64, String> {
@@ -46,13 +46,13 @@ pub struct FailoverArgs {
 }
 
 /// Shows what a repeated call waits for, and ends it after `--timeout` if that is given.
-struct Waiting {
+struct WaitReporter {
     progress: Progress,
     noted: Option<Instant>,
     until: Option<Instant>,
 }
 
-impl Waiting {
+impl WaitReporter {
     fn new(context: &Context) -> Self {
         Self {
             progress: Progress::default(),
@@ -61,7 +61,7 @@ impl Waiting {
         }
     }
 
-    fn on(
+    fn report(
         &mut self,
         what: &str,
         verification: Option<&v1::MirrorVerification>,
@@ -142,12 +142,12 @@ pub async fn verify(
             mirrors: mirrors.to_wire(),
             last_bytes,
         },
-        Waiting::new(context),
+        WaitReporter::new(context),
     );
     let verification = loop {
         match context.client.mirrors().verify(request.clone()).await? {
             verification if verification.done => break verification,
-            verification => waiting.on(&verification.waiting_for, Some(&verification))?,
+            verification => waiting.report(&verification.waiting_for, Some(&verification))?,
         }
     };
     drop(waiting);
@@ -167,11 +167,11 @@ pub async fn verify(
 }
 
 pub async fn move_group(context: &Context, request: v1::MoveGroupRequest) -> Result<(), CliError> {
-    let mut waiting = Waiting::new(context);
+    let mut waiting = WaitReporter::new(context);
     let moved = loop {
         match context.client.mirrors().move_group(request.clone()).await? {
             moved if moved.done => break moved,
-            moved => waiting.on(&moved.waiting_for, None)?,
+            moved => waiting.report(&moved.waiting_for, None)?,
         }
     };
     let (group, partitions) = (&request.group, BTreeMap::from_iter(&moved.partitions));
@@ -196,11 +196,11 @@ pub async fn promote(context: &Context, args: PromoteArgs) -> Result<(), CliErro
         verify_last_bytes: args.verify_last.unwrap_or(0),
         abandon_groups: args.abandon_group,
     };
-    let mut waiting = Waiting::new(context);
+    let mut waiting = WaitReporter::new(context);
     let promoted = loop {
         match context.client.mirrors().promote(request.clone()).await? {
             promoted if promoted.done => break promoted,
-            promoted => waiting.on(&promoted.waiting_for, promoted.verification.as_ref())?,
+            promoted => waiting.report(&promoted.waiting_for, promoted.verification.as_ref())?,
         }
     };
     drop(waiting);

@@ -57,7 +57,7 @@ envelope! {
     pub(crate) struct CreateLink: version 0, compat 0 {
         name: String,
         spec: LinkSpec,
-        /// Random and large, so that later producer ids are none of the source's.
+        /// A large random count, so that later producer ids do not collide with the source's.
         skipped_producer_ids: u64,
     }
 }
@@ -171,13 +171,13 @@ impl Mutation for DeleteLink {
 }
 
 envelope! {
-    /// Follows the group offsets of a checkpoint.
+    /// Completes a checkpoint, after its group offsets are stored.
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct StoreCheckpoint: version 0, compat 0 {
         link: String,
-        /// When it was read.
+        /// When the checkpoint was read from the source.
         at_us: u64,
-        /// By topic id, covered mirrors with the source's log start offsets of the partitions where those have risen.
+        /// The covered mirrors by topic id, each with the partitions whose log start offset has risen at the source, and that offset.
         topics: BTreeMap<u64, Vec<(u32, u64)>>,
     }
 }

@@ -18,7 +18,7 @@ use std::{
     sync::Arc,
 };
 
-/// Beyond that, a deleted mirror's name may be forgotten, and the topic copied again.
+/// Limit per link. Beyond it, a deleted mirror's name may be forgotten, and the topic copied again.
 const MAX_DELETED_NAMES: usize = 10_000;
 
 envelope! {
@@ -28,15 +28,15 @@ envelope! {
         links: BTreeMap<String, LinkRecord>,
         /// By topic name. A record stays until its topic is deleted.
         topics: BTreeMap<String, MirrorRecord>,
-        /// The ids of the partitions of mirrors that are not promoted.
+        /// The partition ids of the mirrors that are not promoted, for callers that do not know the topic.
         read_only: BTreeSet<u64>,
-        /// The highest of any link so far. Nodes issue no lower id.
+        /// The highest `first_producer_id` of any link so far. Nodes issue no lower id.
         first_producer_id: u64,
     }
 }
 
 envelope! {
-    /// Exactly one of the three names is set.
+    /// Exactly one of `kafka`, `imprint` and `file` is set.
     #[derive(Debug, Clone, Default, PartialEq)]
     pub(crate) struct SourceRecord: version 0, compat 0 {
         kafka: String,
@@ -47,7 +47,7 @@ envelope! {
 }
 
 envelope! {
-    /// What the operator has asked for.
+    /// A link's configuration.
     #[derive(Debug, Clone, Default, PartialEq)]
     pub(crate) struct LinkSpec: version 0, compat 0 {
         source: SourceRecord,
@@ -64,7 +64,7 @@ envelope! {
     #[derive(Debug, Clone, Default, PartialEq)]
     pub(crate) struct LinkRecord: version 0, compat 0 {
         spec: LinkSpec,
-        /// The source may have issued any lower id. The one just below is that of the link's markers. No two links have the same.
+        /// The source may have issued any lower id. The link's markers use the id just below. Unique among links.
         first_producer_id: u64,
         /// Mirrors that were deleted here.
         deleted: BTreeSet<String>,
@@ -77,7 +77,7 @@ envelope! {
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct Halt: version 0, compat 0 {
         reason: String,
-        /// The source has another history, so the mirror cannot be resumed.
+        /// The source's log has diverged, so the mirror cannot be resumed.
         is_final: bool,
     }
 }
@@ -89,7 +89,7 @@ envelope! {
         floor: u64,
         /// The end of the last gap that the source's retention has left. The log is trimmed to here.
         skipped_to: u64,
-        /// The records below it have been compared.
+        /// The records below this offset equal the source's.
         verified: u64,
         /// The end of the log at the promotion.
         promoted_end: u64,
@@ -106,18 +106,18 @@ envelope! {
         /// As in the link's record.
         first_producer_id: u64,
         partitions: Vec<MirrorPartition>,
-        /// No checkpoint has covered it yet.
+        /// No checkpoint has covered the mirror yet.
         is_copying: bool,
-        /// Checkpoints have left it out since the last one that covered it, so offsets in other topics may be ahead of its records.
+        /// A checkpoint may have left the mirror out since it was last covered, so offsets in other topics may be ahead of its records.
         is_left_out: bool,
         halt: Option<Halt>,
-        /// The attempt to promote it that has stopped the copying.
+        /// The promotion attempt that has stopped the copying.
         sealed_by: Option<u64>,
         promoted_us: Option<u64>,
         is_suspect: bool,
-        /// Counts the events that void a verification.
+        /// Counts the events that invalidate a verification.
         doubts: u64,
-        /// It has all that the source had at this time.
+        /// The mirror has every record that the source had at this time.
         current_us: u64,
         /// The source's `delete.retention.ms`, if it compacts the topic or once did.
         tombstone_ms: Option<u64>,
@@ -126,7 +126,7 @@ envelope! {
         copied: Settings,
         /// The source's values that wait to be accepted; empty: the default.
         pending: Settings,
-        /// Of the source's settings that were synced last.
+        /// A digest of the source's settings at the last sync.
         settings_digest: u64,
     }
 }
@@ -186,7 +186,7 @@ impl MirrorRecord {
         self.promoted_us.is_some()
     }
 
-    /// Whether its leaders fetch.
+    /// Whether the mirror's leaders fetch from the source.
     pub fn follows(&self) -> bool {
         matches!(
             self.state(),
@@ -200,7 +200,7 @@ impl MirrorsRecord {
         self.links.get(name).ok_or_else(|| no_link(name))
     }
 
-    /// Promoted or not.
+    /// The topic's mirror record, even after its promotion.
     pub fn of(&self, topic: &TopicRecord) -> Option<&MirrorRecord> {
         self.topics
             .get(&topic.name)
@@ -251,7 +251,7 @@ impl MirrorsRecord {
             .is_some_and(|mirror| mirror.is_copying && !mirror.is_promoted())
     }
 
-    /// For a consumer or queue that has no position in a topic.
+    /// Refuses a consumer or queue without a position in a mirror whose group offsets are not copied yet.
     pub fn check_has_offsets(&self, topic: &str) -> Result<(), Failure> {
         match self.awaits_offsets(topic) {
             true => Err(Subreason::UnstableOffsets.failure(format!(
@@ -265,12 +265,12 @@ impl MirrorsRecord {
     pub fn reserves(&self, name: &str) -> bool {
         self.links
             .values()
-            .any(|link| link.why_not_new(name).is_none() && link.spec.matches(name))
+            .any(|link| link.why_excluded(name).is_none() && link.spec.matches(name))
     }
 }
 
 impl LinkRecord {
-    fn why_not_new(&self, name: &str) -> Option<&'static str> {
+    fn why_excluded(&self, name: &str) -> Option<&'static str> {
         if self.deleted.contains(name) {
             return Some(
                 "its mirror was deleted here; `imprint mirror add` with its name brings it back",
@@ -302,13 +302,13 @@ impl ControllerState {
                 Some("a topic of that name exists here".to_owned())
             }
             _ => match super::settings::check_name(topic) {
-                Ok(()) => link.why_not_new(topic).map(str::to_owned),
+                Ok(()) => link.why_excluded(topic).map(str::to_owned),
                 Err(refusal) => Some(refusal.problem),
             },
         }
     }
 
-    /// For a deleted topic.
+    /// Removes a deleted topic's mirror record, and keeps its link from copying the topic again.
     pub(super) fn forget_mirror(&mut self, topic: &TopicRecord) {
         if self.sections.mirrors.of(topic).is_none() {
             return;

@@ -96,7 +96,7 @@ fn apply(
 }
 
 impl ControllerState {
-    /// A setting that is set here waits no more.
+    /// The source's changes that wait to be accepted, except for settings that were overridden here.
     pub(crate) fn pending_settings(&self, topic: &str) -> Settings {
         let known = self
             .sections

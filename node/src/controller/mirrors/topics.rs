@@ -15,13 +15,13 @@ use bytes::Bytes;
 use imprint_proto::envelope;
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Of all mirrors that are not promoted, since a source can add topics.
+/// Limit across all mirrors that are not promoted, since a source can add topics.
 pub(crate) const MAX_MIRROR_PARTITIONS: usize = 20_000;
-/// Leaves a log the space to go on within Kafka's signed offsets.
+/// Lets a log keep growing within Kafka's signed offsets.
 const MAX_OFFSET: u64 = 1 << 62;
 
 envelope! {
-    /// A topic's name may have passed to another by the time a command is applied.
+    /// Identifies a mirror. The name alone may belong to another topic by the time a command is applied.
     #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
     pub(crate) struct MirrorName: version 0, compat 0 {
         name: String,
@@ -62,7 +62,7 @@ impl MirrorName {
 }
 
 impl MirrorRecord {
-    fn doubt(&mut self) {
+    fn invalidate_verification(&mut self) {
         self.doubts += 1;
         self.partitions
             .iter_mut()
@@ -70,7 +70,7 @@ impl MirrorRecord {
     }
 
     fn halt(&mut self, halt: Halt) {
-        self.doubt();
+        self.invalidate_verification();
         self.is_left_out = true;
         if self
             .halt
@@ -93,7 +93,7 @@ envelope! {
         starts: Vec<u64>,
         /// The source's highest leader epoch.
         epoch: u32,
-        /// All that a new topic would get, except `tiered`.
+        /// The settings that a new mirror would get, except `tiered`.
         settings: Settings,
         settings_digest: u64,
         tombstone_ms: Option<u64>,
@@ -223,7 +223,7 @@ impl Mutation for DoubtMirror {
             match self.halt {
                 Some(halt) => mirror.halt(halt),
                 None => {
-                    mirror.doubt();
+                    mirror.invalidate_verification();
                     mirror.is_suspect = true;
                 }
             }
@@ -315,12 +315,12 @@ impl Mutation for ResumeMirrors {
 }
 
 envelope! {
-    /// Void if there were further doubts since the verification began.
+    /// Saves a verification's progress. Ignored if the mirror's `doubts` has changed since the verification began.
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct SaveVerified: version 0, compat 0 {
         mirror: MirrorName,
         doubts: u64,
-        /// By partition.
+        /// By partition, the offset below which the records are equal.
         verified: BTreeMap<u32, u64>,
         /// Every partition equals the source's.
         is_whole: bool,
@@ -347,7 +347,7 @@ impl Mutation for SaveVerified {
 }
 
 envelope! {
-    /// Stops the copying for an attempt to promote, or without one lets it go on.
+    /// Stops the copying for a promotion attempt, or resumes it if `attempt` is `None`.
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct SealMirrors: version 0, compat 0 {
         mirrors: Vec<MirrorName>,
@@ -374,7 +374,7 @@ envelope! {
     /// Makes sealed mirrors writable, all or none.
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct PromoteMirrors: version 0, compat 0 {
-        /// With the end of each partition.
+        /// Each mirror with the end offsets of its partitions.
         mirrors: Vec<(MirrorName, Vec<u64>)>,
         attempt: u64,
         /// Refuse a mirror that is halted or suspect.

@@ -18,12 +18,12 @@ impl Coordinator {
         check::any_group(&command.group)?;
         let mut offsets = command.topics.iter().flat_map(|topic| &topic.offsets);
         offsets.try_for_each(|offset| check::metadata(&offset.metadata))?;
-        let place = self.group_place_or_make(&command.group, context).await?;
-        self.ask_group(&place, GroupCall::Mirror(command.encode()), context)
+        let partition = self.group_place_or_make(&command.group, context).await?;
+        self.ask_group(&partition, GroupCall::Mirror(command.encode()), context)
             .await
     }
 
-    /// A consumer that came before its copied offsets could start at the end, and skip messages.
+    /// A consumer that joins before its offsets are copied could start at the end, and skip messages.
     pub(super) async fn check_not_copying<'a>(
         &self,
         group: &str,
@@ -33,14 +33,14 @@ impl Coordinator {
         let mirrors = Arc::clone(&self.node.controller().sections.mirrors);
         let mut copying = BTreeSet::from_iter(topics.filter(|topic| mirrors.awaits_offsets(topic)));
         if !copying.is_empty()
-            && let Some(place) = self.group_place(group, context).await?
+            && let Some(partition) = self.group_place(group, context).await?
         {
             let all = GroupCall::Fetch(v1::FetchOffsetsRequest {
                 group: group.to_owned(),
                 partitions: Vec::new(),
             });
             let known: v1::FetchOffsetsResponse =
-                match Box::pin(self.ask_group(&place, all, context)).await {
+                match Box::pin(self.ask_group(&partition, all, context)).await {
                     Err(failure) if failure.reason == Reason::GroupNotFound => Default::default(),
                     known => known?,
                 };

@@ -1,15 +1,15 @@
-//! What is wrong with links and their mirrors, as far as this node knows.
+//! The problems of links and their mirrors that this node knows of.
 
 use super::Health;
 use imprint_proto::v1::MirrorState;
 
 /// A mirror that has caught up once is a problem from this lag on.
 const MAX_LAG_MS: u64 = 60_000;
-/// Outlasts an election at the source.
+/// How long fetches may fail before that is a problem. Outlasts an election at the source.
 const MAX_FAILING_MS: u64 = 30_000;
 
-/// Names the first of its kind, since one cause often affects every topic.
-fn first_of(mut problems: impl Iterator<Item = String>) -> Option<String> {
+/// Names the first problem and counts the rest, since one cause often affects every topic.
+fn summarize(mut problems: impl Iterator<Item = String>) -> Option<String> {
     let first = problems.next()?;
     Some(match problems.count() {
         0 => first,
@@ -76,7 +76,7 @@ impl Health {
                     )
                 });
         let links = report.links.iter().filter_map(|(name, notes)| {
-            first_of(
+            summarize(
                 notes
                     .problems
                     .iter()
@@ -84,10 +84,10 @@ impl Health {
             )
         });
         [
-            first_of(stopped),
-            first_of(suspect),
-            first_of(pending),
-            first_of(delayed),
+            summarize(stopped),
+            summarize(suspect),
+            summarize(pending),
+            summarize(delayed),
         ]
         .into_iter()
         .flatten()

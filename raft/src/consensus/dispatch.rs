@@ -210,7 +210,7 @@ impl RaftDispatcher {
             return reply.error(status::HANDLER_FAILED, &e.to_string());
         }
         let vote = message.vote.vote();
-        let Some(install) = group.snapshot_installs.try_begin() else {
+        let Some(install) = group.install_lock.try_begin() else {
             let reason = "this replica is still installing a snapshot";
             return reply.error(status::NOT_READY, reason);
         };

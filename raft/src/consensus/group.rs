@@ -33,7 +33,7 @@ use super::membership::assignments::ReplicaAssignments;
 use super::network::Followers;
 use super::snapshot::SnapshotFiles;
 use super::snapshot_task::SnapshotTaskHandle;
-use super::store::{DamagedReadPolicy, SnapshotInstalls};
+use super::store::{DamagedReadPolicy, SnapshotInstallLock};
 use super::types::{AppRecord, Applied, LogId, TypeConfig, log_pos};
 use crate::disk::offloaded;
 use crate::journal::{
@@ -125,7 +125,7 @@ pub struct Group {
     /// Bounds the heartbeats that were answered but that openraft has not finished.
     pub(super) heartbeat_permits: Arc<Semaphore>,
     pub(super) freshness_tracker: Freshness,
-    pub(super) snapshot_installs: SnapshotInstalls,
+    pub(super) install_lock: SnapshotInstallLock,
     /// True if the group has a state machine, so that snapshots compact its log instead of trims.
     pub(super) has_state_machine: bool,
     pub(super) snapshot_files: Arc<SnapshotFiles>,

@@ -60,7 +60,7 @@ pub(crate) struct LogStore {
     catch_up_limit: Arc<CatchUpLimit>,
     /// Set once Raft runs on this store.
     quorum_monitor: Arc<OnceLock<QuorumMonitor>>,
-    snapshot_installs: SnapshotInstalls,
+    install_lock: SnapshotInstallLock,
     /// While true, single-entry reads of batches return a [`LogStore::term_only_entry`]. Cleared once openraft has loaded the
     /// terms.
     is_starting: Arc<AtomicBool>,
@@ -72,14 +72,14 @@ impl LogStore {
         journal: Arc<Journal>,
         damaged_read_policy: watch::Receiver<DamagedReadPolicy>,
         catch_up_limit: Arc<CatchUpLimit>,
-        snapshot_installs: SnapshotInstalls,
+        install_lock: SnapshotInstallLock,
     ) -> Self {
         LogStore {
             journal,
             damaged_read_policy,
             catch_up_limit,
             quorum_monitor: Arc::default(),
-            snapshot_installs,
+            install_lock,
             is_starting: Arc::default(),
             latest_term: Arc::default(),
         }
@@ -265,37 +265,31 @@ pub(super) fn data_bytes(entry: &Entry) -> u64 {
     }
 }
 
-/// Counts a replica's snapshot installations in progress. Clones share the count.
-#[derive(Clone, Debug)]
-pub(crate) struct SnapshotInstalls(Arc<watch::Sender<usize>>);
+/// Held while a replica installs a snapshot. Clones share the lock.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SnapshotInstallLock(watch::Sender<bool>);
 
-impl SnapshotInstalls {
-    pub(crate) fn new() -> Self {
-        SnapshotInstalls(Arc::new(watch::Sender::new(0)))
-    }
-
-    /// Counts an installation until the guard is dropped. `None` while another is in progress: with a second snapshot in its
-    /// queue, openraft may apply entries that it has already forgotten, and panic.
+impl SnapshotInstallLock {
+    /// `None` while another installation is in progress: with a second snapshot in its queue, openraft may apply entries that
+    /// it has already forgotten, and panic.
     pub(crate) fn try_begin(&self) -> Option<SnapshotInstallGuard> {
-        let begin = |count: &mut usize| std::mem::replace(count, 1) == 0;
-        let was_idle = self.0.send_if_modified(begin);
-        was_idle.then(|| SnapshotInstallGuard(self.clone()))
+        let lock = |is_held: &mut bool| !std::mem::replace(is_held, true);
+        let was_idle = self.0.send_if_modified(lock);
+        was_idle.then(|| SnapshotInstallGuard(self.0.clone()))
     }
 
     async fn wait_until_idle(&self) {
         // Cannot fail: `self` owns the sender.
-        let _ = self.0.subscribe().wait_for(|count| *count == 0).await;
+        let _ = self.0.subscribe().wait_for(|is_held| !is_held).await;
     }
 }
 
-/// Counts as one snapshot installation in progress until dropped.
-pub(crate) struct SnapshotInstallGuard(SnapshotInstalls);
+/// Releases a [`SnapshotInstallLock`] when dropped.
+pub(crate) struct SnapshotInstallGuard(watch::Sender<bool>);
 
 impl Drop for SnapshotInstallGuard {
     fn drop(&mut self) {
-        self.0
-            .0
-            .send_modify(|count| *count = count.saturating_sub(1));
+        self.0.send_replace(false);
     }
 }
 
@@ -471,7 +465,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .first()
             .is_some_and(|first| first.pos().index != end)
         {
-            self.snapshot_installs.wait_until_idle().await;
+            self.install_lock.wait_until_idle().await;
         }
         self.journal
             .append(

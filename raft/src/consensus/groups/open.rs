@@ -27,7 +27,7 @@ use crate::consensus::outbound::Pacing;
 use crate::consensus::repair::{DamagedLog, DownGroup, OfflineReplica};
 use crate::consensus::snapshot::{SnapshotOwner, producer_tables};
 use crate::consensus::snapshot_task;
-use crate::consensus::store::{DamagedReadPolicy, LogStore, SnapshotInstalls};
+use crate::consensus::store::{DamagedReadPolicy, LogStore, SnapshotInstallLock};
 use crate::disk::offloaded;
 use crate::journal::{BadRange, Journal, JournalConfig, OpenError, Rescue};
 use crate::statelog::Record;
@@ -206,7 +206,7 @@ impl Groups {
             peers: Arc::clone(&self.peers),
         };
         let on_damage = watch::Sender::new(DamagedReadPolicy::Fail);
-        let installing = SnapshotInstalls::new();
+        let installing = SnapshotInstallLock::default();
         let limit = Arc::clone(&self.catch_up_limit);
         let mut store = LogStore::new(
             Arc::clone(&journal),
@@ -262,7 +262,7 @@ impl Groups {
             peers: Arc::clone(&self.peers),
             heartbeat_permits: Arc::new(Semaphore::new(MAX_PENDING_HEARTBEATS)),
             freshness_tracker: Freshness::default(),
-            snapshot_installs: installing,
+            install_lock: installing,
             has_state_machine: keeps_state,
             snapshot_files: files,
             assignments: Arc::clone(&self.assignments),

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use super::super::Machine;
 use super::super::catchup::CatchUpLimit;
 use super::super::machine::{GroupMachine, SnapshotThreshold};
-use super::super::store::{DamagedReadPolicy, LogStore, SnapshotInstalls};
+use super::super::store::{DamagedReadPolicy, LogStore, SnapshotInstallLock};
 use super::super::types::TypeConfig;
 use super::cluster::real_io;
 use crate::journal::{Journal, JournalConfig};
@@ -64,7 +64,7 @@ impl StoreBuilder<TypeConfig, LogStore, GroupMachine, TempDir> for RealFiles {
             journal,
             watch::channel(DamagedReadPolicy::Fail).1,
             CatchUpLimit::new(0),
-            SnapshotInstalls::new(),
+            SnapshotInstallLock::default(),
         );
         Ok((dir, store, machine))
     }

@@ -361,7 +361,7 @@ pub(crate) async fn watch_peer(
     config: Arc<RpcConfig>,
 ) {
     let mut watcher = Watcher {
-        silences_checked: peer.bulk_silences(),
+        suspicions_checked: peer.mtu_suspicions(),
         node,
         peer,
         board,
@@ -392,8 +392,8 @@ struct Watcher {
     config: Arc<RpcConfig>,
     /// None while the peer isn't alive.
     last_answer: Option<Instant>,
-    /// The count of silent bulk connections when the last answered ping was sent.
-    silences_checked: u64,
+    /// The count of MTU suspicions when the last answered ping was sent.
+    suspicions_checked: u64,
     /// The urgent connections in a row that a padded ping has blocked, while the bulk connection answered.
     lost_padded_pings: u32,
 }
@@ -414,7 +414,7 @@ impl Watcher {
                     tracing::info!(peer = %self.node, "only the bulk connection answers; reconnecting the urgent one");
                     self.peer.hang_up_urgent();
                     self.lost_padded_pings +=
-                        u32::from(self.peer.bulk_silences() != self.silences_checked);
+                        u32::from(self.peer.mtu_suspicions() != self.suspicions_checked);
                 }
                 answer = self.ping(1).await;
             }
@@ -434,14 +434,14 @@ impl Watcher {
             class: Class::Urgent,
             compress: false,
         };
-        let silences = self.peer.bulk_silences();
-        let is_padded = silences != self.silences_checked;
+        let suspicions = self.peer.mtu_suspicions();
+        let is_padded = suspicions != self.suspicions_checked;
         let payload = ping_payload(self.source.as_ref(), self.node, is_padded);
         let reply = self
             .peer
             .call(methods::PING, payload.into(), options)
             .await?;
-        self.silences_checked = silences;
+        self.suspicions_checked = suspicions;
         let Ok(answer) = envelope::decode::<PingMessage>(reply) else {
             // It answers, whatever it means by it.
             return Ok(());
@@ -454,7 +454,7 @@ impl Watcher {
         }
         if self.reports.read(self.node, &answer, &self.board) {
             // The node that it cannot reach may lose large packets, and this one would go on vouching for it.
-            self.peer.count_bulk_silence();
+            self.peer.suspect_mtu();
         }
         if let Some(hook) = self.source.hook() {
             hook.answered(self.node, answer.extra);
@@ -503,7 +503,7 @@ impl Watcher {
             self.peer.stats().deaths.one();
             tracing::warn!(peer = %self.node, %error, "peer is dead");
             self.peer.hang_up();
-        } else if self.peer.bulk_silences() != self.silences_checked {
+        } else if self.peer.mtu_suspicions() != self.suspicions_checked {
             // The connection is newer than the death, so its hello has passed.
             let loses = match error {
                 RpcError::Timeout { phase, .. } if *phase == Phase::Reply => true,

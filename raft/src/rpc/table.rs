@@ -107,7 +107,7 @@ impl PeerTable {
             check: parts.check,
             config: Arc::new(parts.config),
             stats: Arc::default(),
-            bulk_silences: Default::default(),
+            mtu_suspicions: Default::default(),
         };
         Arc::new(PeerTable {
             own: parts.node_id,

@@ -293,7 +293,7 @@ async fn is_silent(lane: &Arc<PeerChannel>, peer: &PeerShared) -> bool {
         } else if since.elapsed() >= limit && waited >= limit {
             return true;
         } else if lane.class == Class::Bulk && !Bug::SmallPingsProveLink.is_planted() {
-            peer.context.bulk_silences.fetch_add(1, Ordering::Relaxed);
+            peer.context.mtu_suspicions.fetch_add(1, Ordering::Relaxed);
         }
     }
 }

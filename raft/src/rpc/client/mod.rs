@@ -91,8 +91,8 @@ pub(crate) struct Context {
     pub(crate) pings: Arc<dyn PingSource>,
     pub(crate) config: Arc<RpcConfig>,
     pub(crate) stats: Arc<RpcStats>,
-    /// Rises whenever a bulk connection is silent. The cause may be this node's own MTU, so it concerns all peers.
-    pub(crate) bulk_silences: AtomicU64,
+    /// Each increase pads the next ping to every peer: if large packets are lost, the cause may be this node's own MTU.
+    pub(crate) mtu_suspicions: AtomicU64,
 }
 
 /// What a peer's two drivers share with its callers.
@@ -294,14 +294,14 @@ impl RpcPeer {
         *self.lane(class).last_reply.lock()
     }
 
-    /// How often a bulk connection of this node, to any peer, was silent.
-    pub(crate) fn bulk_silences(&self) -> u64 {
-        self.shared.context.bulk_silences.load(Relaxed)
+    /// How often this node has suspected that large packets to any peer are lost.
+    pub(crate) fn mtu_suspicions(&self) -> u64 {
+        self.shared.context.mtu_suspicions.load(Relaxed)
     }
 
-    /// Has the next ping to every peer padded.
-    pub(crate) fn count_bulk_silence(&self) {
-        self.shared.context.bulk_silences.fetch_add(1, Relaxed);
+    /// Pads the next ping to every peer.
+    pub(crate) fn suspect_mtu(&self) {
+        self.shared.context.mtu_suspicions.fetch_add(1, Relaxed);
     }
 
     /// Ends the urgent connection alone.

@@ -195,7 +195,6 @@ impl Queue {
         outcome
     }
 
-    /// The cap on offsets in flight is checked once, so a claim may pass it by a batch, or by a gap of any length.
     /// As [`Queue::apply`], on a copy and before the change is committed. It logs nothing.
     pub fn predict(&mut self, change: &QueueChange, rules: &QueueRules) -> EditOutcome {
         let rules = QueueRules {
@@ -205,6 +204,7 @@ impl Queue {
         self.apply(change, &rules, 0)
     }
 
+    /// The cap on offsets in flight is checked once, so a claim may pass it by a batch, or by a gap of any length.
     fn claim(&mut self, claim: &Claim, rules: &QueueRules, now_us: u64) -> Vec<((u64, u64), u16)> {
         let (has_room, mut acquired) = (self.room(rules) > 0, Vec::new());
         for run in &claim.runs {

@@ -77,17 +77,17 @@ impl Schema {
         }
     }
 
-    /// Equal for texts that differ only in layout. For Protobuf it is a `.proto` file without comments.
+    /// The canonical text, equal for schemas that differ only in layout. For Protobuf it is a `.proto` file without comments.
     pub fn canonical(&self) -> &str {
         &self.canonical
     }
 
-    /// Whether it was given as a Protobuf descriptor, so that people need [`Schema::canonical`] to read it.
+    /// Whether the schema was given as a Protobuf descriptor, so that people need [`Schema::canonical`] to read it.
     pub fn is_binary(&self) -> bool {
         matches!(&self.parsed, Parsed::Protobuf(file) if file.is_binary)
     }
 
-    /// Of a Protobuf schema, its file descriptor in base64.
+    /// A Protobuf schema's file descriptor in base64.
     pub fn descriptor(&self) -> Option<String> {
         match &self.parsed {
             Parsed::Protobuf(file) => Some(file.descriptor()),
@@ -123,8 +123,8 @@ impl Schema {
         decoded.map_err(|problem| Record(limits::shortened(problem)))
     }
 
-    /// The record for a JSON text, behind the schema's id. Unless it begins as an object or array, it is also tried as a string. `message` names
-    /// Protobuf's message type; the default is the first.
+    /// Encodes JSON as a record that begins with the schema's id. A text that does not begin as an object or array is also tried as a
+    /// string. `message` names Protobuf's message type; the default is the first.
     pub fn encode(&self, id: u32, message: Option<&str>, text: &str) -> Result<Vec<u8>, Error> {
         limits::check_record(text.len())?;
         let encode = |text: &str| {

@@ -6,19 +6,19 @@ use serde_json::ser::{CompactFormatter, Formatter};
 use std::io::{self, Write};
 
 pub const MAX_SCHEMA_BYTES: usize = 1 << 20;
-/// Of all that one schema refers to, directly or not.
+/// Limit on the total size of a schema's direct and indirect references.
 pub const MAX_CLOSURE_BYTES: usize = 4 << 20;
 pub const MAX_REFERENCES: usize = 200;
-/// Of a record to decode, and of JSON to encode.
+/// Limit on a record to decode, and on JSON to encode.
 pub const MAX_RECORD_BYTES: usize = 2 << 20;
 const MAX_OUTPUT_BYTES: usize = 16 << 20;
-/// Of a namespace, package or type name. Libraries copy it for each name within it.
+/// Limit on a namespace, package or type name, which libraries copy for each name within it.
 pub(crate) const MAX_NAME_BYTES: usize = 255;
-/// Of a record's nesting.
+/// Limit on a record's nesting.
 pub(crate) const MAX_DEPTH: usize = 100;
-/// Of the calls in a check. They fit a stack of 2 MiB without optimisation.
+/// Limit on a check's recursion, which then fits a stack of 2 MiB without optimisation.
 const MAX_CALL_DEPTH: u32 = 150;
-const STEPS: u64 = 5_000_000;
+const MAX_STEPS: u64 = 5_000_000;
 const MAX_PROBLEM_CHARS: usize = 600;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -61,7 +61,7 @@ pub(crate) fn check_record(bytes: usize) -> Result<(), Error> {
     }
 }
 
-/// Libraries quote their input in errors.
+/// Truncates an error message, since libraries quote their input.
 pub(crate) fn shortened(mut problem: String) -> String {
     if let Some((end, _)) = problem.char_indices().nth(MAX_PROBLEM_CHARS) {
         problem.replace_range(end.., "…");
@@ -79,7 +79,7 @@ pub struct Budget {
 impl Default for Budget {
     fn default() -> Self {
         Self {
-            steps: STEPS,
+            steps: MAX_STEPS,
             depth: 0,
         }
     }
@@ -91,7 +91,7 @@ impl Budget {
         match self.steps {
             0 => Err(Mismatch::undecided(
                 "TOO_COMPLEX",
-                format!("the check takes more than {STEPS} steps"),
+                format!("the check takes more than {MAX_STEPS} steps"),
             )),
             _ => Ok(()),
         }
@@ -117,12 +117,14 @@ impl Budget {
 
 /// Compact JSON, unless it is too deep or too long.
 pub(crate) fn to_json(
-    write: impl FnOnce(&mut serde_json::Serializer<&mut Output, Shallow>) -> serde_json::Result<()>,
+    write: impl FnOnce(
+        &mut serde_json::Serializer<&mut BoundedOutput, DepthLimiter>,
+    ) -> serde_json::Result<()>,
 ) -> Result<String, String> {
-    let mut output = Output(Vec::new());
+    let mut output = BoundedOutput(Vec::new());
     write(&mut serde_json::Serializer::with_formatter(
         &mut output,
-        Shallow(0),
+        DepthLimiter(0),
     ))
     .map_err(|error| error.to_string())?;
     String::from_utf8(output.0).map_err(|error| error.to_string())
@@ -141,9 +143,9 @@ pub(crate) fn excerpt(value: &impl Serialize) -> String {
     )
 }
 
-pub(crate) struct Output(Vec<u8>);
+pub(crate) struct BoundedOutput(Vec<u8>);
 
-impl Write for Output {
+impl Write for BoundedOutput {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self.0.len() + bytes.len() > MAX_OUTPUT_BYTES {
             true => Err(io::Error::other(format!(
@@ -159,9 +161,9 @@ impl Write for Output {
 }
 
 /// Counts open objects. Protobuf's `Any` is decoded while it is written, and can nest without limit.
-pub(crate) struct Shallow(usize);
+pub(crate) struct DepthLimiter(usize);
 
-impl Formatter for Shallow {
+impl Formatter for DepthLimiter {
     fn begin_object<W: ?Sized + Write>(&mut self, writer: &mut W) -> io::Result<()> {
         self.0 += 1;
         match self.0 > MAX_DEPTH {

@@ -52,7 +52,7 @@ impl fmt::Display for Mismatch {
     }
 }
 
-/// Separates a check's verdict from its giving up.
+/// Returns a check's verdict as the inner result, and fails if the check gave up.
 pub(crate) fn decided<T>(result: Result<T, Mismatch>) -> Result<Result<T, Mismatch>, Mismatch> {
     match result {
         Err(mismatch) if mismatch.is_undecided => Err(mismatch),
@@ -72,7 +72,7 @@ pub(crate) fn require(
     }
 }
 
-/// The pairs of recursive types that are taken as compatible: those that are proved, and those whose check is under way.
+/// The pairs of recursive types that count as compatible: those that are proved, and those that are being checked.
 pub(crate) struct Assumptions<K> {
     in_order: Vec<K>,
     all: HashSet<K>,
@@ -86,7 +86,7 @@ impl<K: Clone + Eq + Hash> Assumptions<K> {
         }
     }
 
-    /// `None` if it is assumed already. Otherwise the mark at which to withdraw it, should its check fail.
+    /// `None` if the pair is assumed already. Otherwise the savepoint to withdraw to, should its check fail.
     pub fn add(&mut self, pair: K) -> Option<usize> {
         self.all.insert(pair.clone()).then(|| {
             self.in_order.push(pair);
@@ -94,9 +94,9 @@ impl<K: Clone + Eq + Hash> Assumptions<K> {
         })
     }
 
-    /// Also withdraws what was proved since, which may rest on it.
-    pub fn withdraw(&mut self, mark: usize) {
-        for pair in self.in_order.drain(mark..) {
+    /// Withdraws a pair and all later ones, whose proofs may rest on it.
+    pub fn withdraw(&mut self, savepoint: usize) {
+        for pair in self.in_order.drain(savepoint..) {
             self.all.remove(&pair);
         }
     }

@@ -5,7 +5,7 @@ use prost::encoding::{decode_varint, encode_varint};
 
 pub const KEY_HEADER: &str = "__key_schema_id";
 pub const VALUE_HEADER: &str = "__value_schema_id";
-/// More than messages can nest.
+/// Limit on Protobuf's message indexes, above the depth to which messages can nest.
 const MAX_INDEXES: u64 = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,8 +19,8 @@ pub enum Tag {
 pub struct Framed<'a> {
     pub tag: Tag,
     after_tag: &'a [u8],
-    /// The data, if the tag is in a header.
-    apart: Option<&'a [u8]>,
+    /// The body, if the tag is in a header.
+    separate_body: Option<&'a [u8]>,
 }
 
 impl<'a> Framed<'a> {
@@ -43,7 +43,7 @@ impl<'a> Framed<'a> {
         Some(Self {
             tag,
             after_tag,
-            apart: header.map(|_| data),
+            separate_body: header.map(|_| data),
         })
     }
 
@@ -52,7 +52,7 @@ impl<'a> Framed<'a> {
     }
 
     pub(crate) fn body(self) -> &'a [u8] {
-        self.apart.unwrap_or(self.after_tag)
+        self.separate_body.unwrap_or(self.after_tag)
     }
 
     /// Protobuf's message indexes, and the data.
@@ -77,7 +77,7 @@ impl<'a> Framed<'a> {
                 ));
             }
         };
-        Ok((indexes, self.apart.unwrap_or(rest)))
+        Ok((indexes, self.separate_body.unwrap_or(rest)))
     }
 }
 

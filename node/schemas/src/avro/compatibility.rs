@@ -125,7 +125,7 @@ impl<'a> Check<'a> {
         writer: &'a RecordSchema,
     ) -> Result<(), Mismatch> {
         self.names(&reader.name, &reader.attributes, &writer.name)?;
-        let Some(mark) = self.assumed.add((&reader.name, &writer.name)) else {
+        let Some(savepoint) = self.assumed.add((&reader.name, &writer.name)) else {
             return Ok(());
         };
         let result = reader.fields.iter().try_for_each(|field| {
@@ -148,7 +148,7 @@ impl<'a> Check<'a> {
             };
             result.map_err(|mismatch| mismatch.at(&field.name))
         });
-        result.inspect_err(|_| self.assumed.withdraw(mark))
+        result.inspect_err(|_| self.assumed.withdraw(savepoint))
     }
 }
 

@@ -5,7 +5,7 @@ use crate::{Budget, Mismatch, limits::excerpt, mismatch::decided};
 use apache_avro::{Schema, schema::RecordSchema, types::Value};
 use serde_json::{Map, Value as Json};
 
-/// Of a `fixed` that is written. A decimal is padded to it.
+/// Limit on the size of a `fixed` to encode, since a decimal is padded to that size.
 const MAX_FIXED_BYTES: usize = 1 << 20;
 
 pub(super) struct Reader<'a> {
@@ -55,7 +55,7 @@ impl<'a> Reader<'a> {
                 });
                 entries.collect::<Result<_, _>>().map(Value::Map)
             }
-            _ => self.leaf(self.types.defined(schema), json),
+            _ => self.leaf(self.types.resolve(schema), json),
         };
         self.budget.leave();
         result

@@ -8,8 +8,8 @@ use num_bigint::BigInt;
 const MAX_DIGITS: usize = 1000;
 const DAY_SECONDS: i64 = 86_400;
 
-/// Other logical types are treated as their underlying type.
-pub(super) fn is_shown(logical: &str, underlying: &str) -> bool {
+/// Whether JSON has this logical type as text. Others are treated as their underlying type.
+pub(super) fn has_text_form(logical: &str, underlying: &str) -> bool {
     match underlying {
         "int" => logical == "date",
         "long" => logical.starts_with("timestamp-"),
@@ -79,7 +79,7 @@ pub(super) fn decimal_text(schema: &Schema, decimal: &Decimal) -> Result<String,
     ))
 }
 
-/// `None` if it has more digits than the type, before or after the point.
+/// `None` if the text has more digits than the type allows, before or after the point.
 pub(super) fn parse_decimal(schema: &DecimalSchema, text: &str) -> Option<Value> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let is_plain = |digits: &str| digits.bytes().all(|byte| byte.is_ascii_digit());

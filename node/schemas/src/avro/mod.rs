@@ -33,12 +33,12 @@ const ALIASES: &str = "imprint.aliases";
 const PRIMITIVES: [&str; 8] = [
     "null", "boolean", "int", "long", "float", "double", "bytes", "string",
 ];
-/// What the values of one record may take.
+/// Limit on the memory for the values of one record.
 const MAX_ALLOCATION_BYTES: usize = 16 << 20;
 
 /// The library takes tens of kilobytes of stack for each level of a schema or a value. Beyond this depth it gets a thread.
 const SHALLOW_DEPTH: usize = 12;
-/// Only what is used of it takes memory.
+/// Only the used part of the stack takes memory.
 const LARGE_STACK_BYTES: usize = 64 << 20;
 
 pub(crate) struct Avro {
@@ -48,7 +48,7 @@ pub(crate) struct Avro {
     is_deep: bool,
 }
 
-fn on_stack<T: Send>(
+fn on_large_stack_if<T: Send>(
     is_large: bool,
     work: impl FnOnce() -> Result<T, String> + Send,
 ) -> Result<T, String> {
@@ -92,7 +92,7 @@ enum Type<'a> {
 }
 
 impl<'a> Type<'a> {
-    /// As Avro's JSON encoding names a union's branch.
+    /// The type's name as a union branch in Avro's JSON encoding.
     fn name(self) -> &'a str {
         match self {
             Self::Null => "null",
@@ -135,7 +135,7 @@ impl Avro {
             }
         }
         let all = json!({ "type": "record", "name": "imprint_dependencies", "fields": fields });
-        let avro = on_stack(true, || {
+        let avro = on_large_stack_if(true, || {
             let all = Schema::parse(all).map_err(|error| error.to_string())?;
             let mut avro = Self { all, is_deep: true };
             avro.is_deep = avro.types()?.is_deep();
@@ -178,15 +178,15 @@ impl Avro {
     }
 
     pub fn decode(&self, body: &[u8]) -> Result<String, String> {
-        on_stack(self.is_deep, || self.read(body))
+        on_large_stack_if(self.is_deep, || self.read(body))
     }
 
     pub fn encode(&self, json: &Value, record: &mut Vec<u8>) -> Result<(), String> {
-        on_stack(self.is_deep, || self.write(json, record))
+        on_large_stack_if(self.is_deep, || self.write(json, record))
     }
 
     fn read(&self, mut body: &[u8]) -> Result<String, String> {
-        // The first call of each decides for the process.
+        // Both limits are process-wide, and only the first call sets them.
         max_allocation_bytes(MAX_ALLOCATION_BYTES);
         max_decode_recursion_depth(limits::MAX_DEPTH);
         let types = self.types()?;
@@ -199,7 +199,7 @@ impl Avro {
         if !body.is_empty() {
             return Err(format!("{} bytes follow the record's end", body.len()));
         }
-        limits::to_json(|out| to_json::Shown::new(&types, &value).serialize(out))
+        limits::to_json(|out| to_json::AsJson::new(&types, &value).serialize(out))
     }
 
     fn write(&self, json: &Value, record: &mut Vec<u8>) -> Result<(), String> {
@@ -239,7 +239,7 @@ impl<'a> Types<'a> {
     }
 
     /// Follows a reference to its definition.
-    fn defined(&self, schema: &'a Schema) -> &'a Schema {
+    fn resolve(&self, schema: &'a Schema) -> &'a Schema {
         let Schema::Ref { name } = schema else {
             return schema;
         };
@@ -252,7 +252,7 @@ impl<'a> Types<'a> {
     }
 
     fn type_of(&self, schema: &'a Schema) -> Type<'a> {
-        match self.defined(schema) {
+        match self.resolve(schema) {
             Schema::Null | Schema::Ref { .. } => Type::Null,
             Schema::Boolean => Type::Boolean,
             Schema::Int | Schema::Date | Schema::TimeMillis => Type::Int,
@@ -299,7 +299,7 @@ enum Form {
     ForLibrary,
 }
 
-/// A namespace is copied into each name within it.
+/// Limits the length of names, since a namespace is copied into each name within it.
 fn check_names(value: &Value) -> Result<(), String> {
     match value {
         Value::Array(items) => items.iter().try_for_each(check_names),
@@ -328,7 +328,7 @@ fn qualified(name: &str, namespace: &str) -> String {
     }
 }
 
-/// Spells out every name, and unwraps `{"type": T}`. What is malformed stays, for the library to refuse.
+/// Qualifies every name, and unwraps `{"type": T}`. Malformed parts stay, for the library to refuse.
 fn normalize(schema: &mut Value, namespace: &str, form: Form) {
     match schema {
         Value::String(name) if !PRIMITIVES.contains(&name.as_str()) => {
@@ -345,7 +345,7 @@ fn normalize(schema: &mut Value, namespace: &str, form: Form) {
                 .to_owned();
             if form == Form::ForLibrary {
                 let logical = object.get("logicalType").and_then(Value::as_str);
-                if !logical.is_some_and(|logical| logical::is_shown(logical, &kind)) {
+                if !logical.is_some_and(|logical| logical::has_text_form(logical, &kind)) {
                     object.remove("logicalType");
                 }
             }

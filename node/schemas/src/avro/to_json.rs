@@ -7,13 +7,13 @@ use serde::{Serialize, Serializer, ser::Error};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy)]
-pub(super) struct Shown<'a> {
+pub(super) struct AsJson<'a> {
     types: &'a Types<'a>,
     schema: &'a Schema,
     value: &'a Value,
 }
 
-impl<'a> Shown<'a> {
+impl<'a> AsJson<'a> {
     pub fn new(types: &'a Types<'a>, value: &'a Value) -> Self {
         Self {
             types,
@@ -23,10 +23,10 @@ impl<'a> Shown<'a> {
     }
 }
 
-impl Serialize for Shown<'_> {
+impl Serialize for AsJson<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         let types = self.types;
-        let shown = |schema, value| Shown {
+        let as_json = |schema, value| AsJson {
             types,
             schema,
             value,
@@ -39,16 +39,16 @@ impl Serialize for Shown<'_> {
             (Type::Record(record), Value::Record(values)) => {
                 let fields = record.fields.iter().zip(values);
                 out.collect_map(
-                    fields.map(|(field, (name, value))| (name, shown(&field.schema, value))),
+                    fields.map(|(field, (name, value))| (name, as_json(&field.schema, value))),
                 )
             }
             (Type::Array(schema), Value::Array(items)) => {
-                out.collect_seq(items.iter().map(|item| shown(schema, item)))
+                out.collect_seq(items.iter().map(|item| as_json(schema, item)))
             }
             (Type::Map(schema), Value::Map(entries)) => out.collect_map(BTreeMap::from_iter(
                 entries
                     .iter()
-                    .map(|(key, value)| (key, shown(schema, value))),
+                    .map(|(key, value)| (key, as_json(schema, value))),
             )),
             (Type::Union(branches), Value::Union(index, value)) => {
                 let branch = branches
@@ -60,8 +60,10 @@ impl Serialize for Shown<'_> {
                     .nth(1)
                     .is_some();
                 match has_choice && !matches!(branch, Schema::Null) {
-                    true => out.collect_map([(types.type_of(branch).name(), shown(branch, value))]),
-                    false => shown(branch, value).serialize(out),
+                    true => {
+                        out.collect_map([(types.type_of(branch).name(), as_json(branch, value))])
+                    }
+                    false => as_json(branch, value).serialize(out),
                 }
             }
             (_, Value::Null) => out.serialize_unit(),
@@ -83,7 +85,7 @@ impl Serialize for Shown<'_> {
                 out.serialize_str(&String::from_iter(bytes.iter().copied().map(char::from)))
             }
             (_, Value::Decimal(decimal)) => out.serialize_str(
-                &logical::decimal_text(types.defined(self.schema), decimal)
+                &logical::decimal_text(types.resolve(self.schema), decimal)
                     .map_err(S::Error::custom)?,
             ),
             (schema, _) => Err(S::Error::custom(format!("a value is no {}", schema.name()))),

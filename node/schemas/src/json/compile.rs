@@ -18,7 +18,7 @@ enum Draft {
     Of2020,
 }
 
-/// What `#` refers to.
+/// The schema that `#` refers to, with its draft.
 #[derive(Clone, Copy)]
 struct Scope<'a> {
     root: &'a Value,
@@ -66,11 +66,11 @@ impl<'a> Scope<'a> {
 
 #[derive(Default)]
 struct Compiler<'a> {
-    /// By reference name and `$id`.
+    /// Scopes by reference name and `$id`.
     resources: BTreeMap<&'a str, Scope<'a>>,
-    /// The same by their last path segment, for relative URLs; `None` if that is ambiguous.
+    /// Scopes by the last segment of their path, for relative URLs; `None` if that is ambiguous.
     files: BTreeMap<&'a str, Option<Scope<'a>>>,
-    /// By the address of their scope's root.
+    /// Anchored schemas, by the address of their scope's root and the anchor's name.
     anchors: HashMap<(*const Value, &'a str), &'a Value>,
     ids: HashMap<*const Value, Id>,
     nodes: Vec<Node>,
@@ -101,7 +101,7 @@ fn file_of(url: &str) -> &str {
     url.rsplit('/').next().unwrap_or(url)
 }
 
-/// Removes the nodes that apply no other to the same value, until none is left.
+/// Refuses a cycle among nodes that apply to the same value, by sorting them topologically.
 fn check_no_loop(nodes: &[Node]) -> Result<(), String> {
     let mut users = vec![0_usize; nodes.len()];
     nodes
@@ -238,12 +238,12 @@ impl<'a> Compiler<'a> {
         })
     }
 
-    fn made(&mut self, node: Node) -> Id {
+    fn push_node(&mut self, node: Node) -> Id {
         self.nodes.push(node);
         self.nodes.len() - 1
     }
 
-    fn follow(&mut self, reference: &str, scope: Scope<'a>) -> Result<Id, String> {
+    fn resolve_ref(&mut self, reference: &str, scope: Scope<'a>) -> Result<Id, String> {
         let (url, fragment) = reference.split_once('#').unwrap_or((reference, ""));
         let scope = match url {
             "" => Some(scope),
@@ -288,7 +288,7 @@ impl<'a> Compiler<'a> {
         };
         let mut node = Node::default();
         if let Some(reference) = keywords.read("$ref", "a string", Value::as_str)? {
-            node.all_of.push(self.follow(reference, scope)?);
+            node.all_of.push(self.resolve_ref(reference, scope)?);
             if scope.draft < Draft::Of2019 {
                 return Ok(node);
             }
@@ -302,7 +302,7 @@ impl<'a> Compiler<'a> {
         Ok(node)
     }
 
-    fn one(&mut self, keywords: Keywords<'a>, keyword: &str) -> Option<Id> {
+    fn subschema(&mut self, keywords: Keywords<'a>, keyword: &str) -> Option<Id> {
         keywords
             .get(keyword)
             .map(|schema| self.add(schema, keywords.scope))
@@ -335,13 +335,14 @@ impl<'a> Compiler<'a> {
             Some(Value::Array(_)) => ("items", "additionalItems"),
             _ => ("prefixItems", "items"),
         };
-        (node.prefix_items, node.items) = (self.list(keywords, prefix)?, self.one(keywords, rest));
+        (node.prefix_items, node.items) =
+            (self.list(keywords, prefix)?, self.subschema(keywords, rest));
         node.has_unique_items = keywords
             .read("uniqueItems", "a boolean", Value::as_bool)?
             .unwrap_or(false);
         node.properties = self.map(keywords, "properties")?;
         node.pattern_properties = self.map(keywords, "patternProperties")?;
-        node.additional_properties = self.one(keywords, "additionalProperties");
+        node.additional_properties = self.subschema(keywords, "additionalProperties");
         node.required = keywords
             .read("required", "an array of names", names_in)?
             .unwrap_or_default();
@@ -352,7 +353,7 @@ impl<'a> Compiler<'a> {
         ] {
             match keywords.get(keyword) {
                 Some(_) if rest.is_some() => {}
-                Some(_) if stands_alone => *rest = self.one(keywords, keyword),
+                Some(_) if stands_alone => *rest = self.subschema(keywords, keyword),
                 Some(_) => node.rules.push(Rule {
                     kind: RuleKind::Unsupported(keyword),
                     schemas: Vec::new(),
@@ -374,15 +375,15 @@ impl<'a> Compiler<'a> {
             RuleKind::Contains(matches.0, matches.1),
         ] {
             node.rules
-                .extend(self.one(keywords, kind.keyword()).map(|id| Rule {
+                .extend(self.subschema(keywords, kind.keyword()).map(|id| Rule {
                     kind,
                     schemas: vec![id],
                 }));
         }
         if keywords.get("if").is_some() {
             let schemas = ["if", "then", "else"].map(|keyword| {
-                self.one(keywords, keyword)
-                    .unwrap_or_else(|| self.made(Node::default()))
+                self.subschema(keywords, keyword)
+                    .unwrap_or_else(|| self.push_node(Node::default()))
             });
             node.rules.push(Rule {
                 kind: RuleKind::If,
@@ -392,7 +393,7 @@ impl<'a> Compiler<'a> {
         for keyword in ["dependencies", "dependentRequired", "dependentSchemas"] {
             for (name, value) in keywords.entries(keyword)? {
                 let id = match names_in(value) {
-                    Some(required) => self.made(Node {
+                    Some(required) => self.push_node(Node {
                         required,
                         ..Node::default()
                     }),

@@ -63,7 +63,7 @@ impl Type {
         ][self as usize]
     }
 
-    /// The keywords for its least and greatest size, with their place in [`Node::sizes`].
+    /// The type's index in [`Node::sizes`], and the keywords for its minimum and maximum size.
     fn size_keywords(self) -> Option<(usize, [&'static str; 2])> {
         match self {
             Self::String => Some((0, ["minLength", "maxLength"])),
@@ -94,25 +94,25 @@ impl Bound {
 /// One schema object. Its default accepts everything.
 #[derive(Default)]
 struct Node {
-    /// `None`: all. The schema `false` has none.
+    /// The allowed types; `None` allows all. The schema `false` has an empty set.
     types: Option<BTreeSet<Type>>,
-    /// From `enum` and `const`. A value must be in each.
+    /// The lists of `enum` and `const`. A value must be in each.
     values: Vec<Vec<Value>>,
     bounds: Vec<Bound>,
     multiple_of: Option<Number>,
-    /// The least and the greatest, of strings, arrays and objects.
+    /// The minimum and maximum size of strings, arrays and objects.
     sizes: [(u64, Option<u64>); 3],
     pattern: Option<String>,
     format: Option<String>,
     prefix_items: Vec<Id>,
-    /// For the items after the prefix.
+    /// The schema of the items after the prefix.
     items: Option<Id>,
     has_unique_items: bool,
     properties: BTreeMap<String, Id>,
     pattern_properties: BTreeMap<String, Id>,
     additional_properties: Option<Id>,
     required: BTreeSet<String>,
-    /// From `allOf` and `$ref`.
+    /// The schemas of `allOf` and `$ref`.
     all_of: Vec<Id>,
     any_of: Vec<Id>,
     one_of: Vec<Id>,
@@ -128,7 +128,7 @@ struct Rule {
 #[derive(PartialEq)]
 enum RuleKind {
     Not,
-    /// With the schemas of `if`, `then` and `else`.
+    /// The rule's schemas are those of `if`, `then` and `else`.
     If,
     /// The least and the greatest number of matching items.
     Contains(u64, u64),

@@ -18,11 +18,11 @@ pub(crate) fn reads(
     writer: &JsonSchema,
     budget: &mut Budget,
 ) -> Result<(), Mismatch> {
-    let mut proof = Proof {
+    let mut prover = Prover {
         validator: Validator::new(budget),
         assumed: Assumptions::new(),
     };
-    proof.covers(Sides { reader, writer }, 0, vec![0])
+    prover.covers(Sides { reader, writer }, 0, vec![0])
 }
 
 #[derive(Clone, Copy)]
@@ -48,12 +48,12 @@ struct Case<'a> {
     kind: Type,
 }
 
-struct Proof<'a> {
+struct Prover<'a> {
     validator: Validator<'a>,
     assumed: Assumptions<(*const JsonSchema, Id, Vec<Id>)>,
 }
 
-impl Proof<'_> {
+impl Prover<'_> {
     fn spend(&mut self, steps: usize) -> Result<(), Mismatch> {
         self.validator.budget.spend(steps)
     }
@@ -68,7 +68,7 @@ impl Proof<'_> {
         result
     }
 
-    /// Adds what these nodes apply through `allOf` and `$ref`.
+    /// These nodes, and all that they include through `allOf` and `$ref`.
     fn flattened(
         &mut self,
         schema: &JsonSchema,
@@ -85,11 +85,11 @@ impl Proof<'_> {
     }
 
     fn covers(&mut self, sides: Sides<'_>, reader: Id, writer: Vec<Id>) -> Result<(), Mismatch> {
-        let Some(mark) = self.assumed.add((sides.reader, reader, writer.clone())) else {
+        let Some(savepoint) = self.assumed.add((sides.reader, reader, writer.clone())) else {
             return Ok(());
         };
-        let result = self.nested(|proof| proof.branches(sides, reader, writer, &[]));
-        result.inspect_err(|_| self.assumed.withdraw(mark))
+        let result = self.nested(|prover| prover.branches(sides, reader, writer, &[]));
+        result.inspect_err(|_| self.assumed.withdraw(savepoint))
     }
 
     /// Splits the writer's unions, except for those in `split`.
@@ -119,7 +119,7 @@ impl Proof<'_> {
             let split = [split, &[union]].concat();
             let narrowed = |branch: &Id| writer.iter().chain([branch]).copied().collect();
             return union.iter().try_for_each(|branch| {
-                self.nested(|proof| proof.branches(sides, reader, narrowed(branch), &split))
+                self.nested(|prover| prover.branches(sides, reader, narrowed(branch), &split))
             });
         }
         let mut kinds = Type::ALL
@@ -256,7 +256,7 @@ impl Proof<'_> {
                 })?;
             }
         }
-        // What is left are the names that no node lists.
+        // Only the property names that no node lists remain.
         for (pattern, id) in &reader.pattern_properties {
             let written =
                 case.nodes
@@ -305,7 +305,7 @@ impl Proof<'_> {
     ) -> Result<usize, Mismatch> {
         let mut closest = None;
         for (index, branch) in branches.iter().enumerate() {
-            match decided(self.nested(|proof| proof.case(case, *branch)))? {
+            match decided(self.nested(|prover| prover.case(case, *branch)))? {
                 Ok(()) => return Ok(index),
                 Err(mismatch) if mismatch.is_nested() || mismatch.rule != "type" => {
                     closest = Some(mismatch)

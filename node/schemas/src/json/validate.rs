@@ -11,7 +11,7 @@ use serde_json::{Map, Number, Value};
 use std::collections::BTreeMap;
 
 const MAX_REGEX_BYTES: usize = 1 << 20;
-/// With the budget, it bounds the patterns of one check to 100.
+/// The cost of compiling a pattern. The budget thus allows 100 patterns per check.
 const REGEX_STEPS: usize = 50_000;
 
 pub(super) struct Validator<'a> {
@@ -80,7 +80,7 @@ impl<'a> Validator<'a> {
         Ok(all)
     }
 
-    /// As JSON Schema compares: 1 and 1.0 are equal.
+    /// Equality as JSON Schema defines it: 1 and 1.0 are equal.
     pub fn are_equal(&mut self, left: &Value, right: &Value) -> Result<bool, Mismatch> {
         self.budget
             .spend(1 + left.as_str().map_or(0, str::len) / 64)?;

@@ -24,14 +24,14 @@ use protox::{
 };
 use std::collections::BTreeMap;
 
-/// Of brackets in a text, and of messages in a descriptor.
+/// Limit on nested brackets in a text, and on nested messages in a descriptor.
 const MAX_NESTING: usize = 32;
-/// Of a message, with its package and the messages around it.
+/// Limit on a message's name, with its package and the enclosing messages.
 const MAX_FULL_NAME_BYTES: usize = 2 * MAX_NAME_BYTES;
-/// Of the paths along `import public`, from all files. The library may walk each of them.
+/// Limit on the paths along `import public`, from all files. The library may walk each of them.
 const MAX_PUBLIC_PATHS: usize = 1000;
 /// The file name of the schema itself.
-const OWN_NAME: &str = "schema-in-registry.proto";
+const ROOT_FILE_NAME: &str = "schema-in-registry.proto";
 
 pub(crate) struct Protobuf {
     file: FileDescriptor,
@@ -41,11 +41,11 @@ pub(crate) struct Protobuf {
 impl Protobuf {
     /// Also returns the canonical text.
     pub fn parse(text: &str, dependencies: &[Dependency<'_>]) -> Result<(Self, String), String> {
-        let is_binary = binary(text).is_some();
+        let is_binary = descriptor_bytes(text).is_some();
         let mut file = compile(text, dependencies)?;
         let canonical = print::file(&file)?;
         if is_binary {
-            // The text is what gets stored, so it must hold.
+            // The canonical text gets stored, so it must compile too.
             file = compile(&canonical, dependencies)?;
         }
         Ok((Self { file, is_binary }, canonical))
@@ -123,7 +123,7 @@ impl Protobuf {
     }
 }
 
-/// Outer ones first, and without the entries of maps.
+/// A file's messages, outer ones first and without the entries of maps.
 fn messages_of(file: &FileDescriptor) -> Vec<MessageDescriptor> {
     let (mut all, mut at) = (Vec::from_iter(file.messages()), 0);
     while let Some(parent) = all.get(at).cloned() {
@@ -162,7 +162,7 @@ fn check_required(message: &DynamicMessage) -> Result<(), String> {
 }
 
 /// A `.proto` file has a space or a semicolon, so it is never base64.
-fn binary(text: &str) -> Option<Vec<u8>> {
+fn descriptor_bytes(text: &str) -> Option<Vec<u8>> {
     STANDARD.decode(text.trim()).ok()
 }
 
@@ -185,7 +185,7 @@ impl FileResolver for Files {
 fn compile(text: &str, dependencies: &[Dependency<'_>]) -> Result<FileDescriptor, String> {
     let mut files = BTreeMap::new();
     for one in dependencies.iter().chain([&Dependency {
-        name: OWN_NAME,
+        name: ROOT_FILE_NAME,
         text,
     }]) {
         files.insert(one.name.to_owned(), read(one.name, one.text)?);
@@ -193,10 +193,10 @@ fn compile(text: &str, dependencies: &[Dependency<'_>]) -> Result<FileDescriptor
     check_public_imports(&files)?;
     let mut compiler = Compiler::with_file_resolver(Files(files));
     compiler
-        .open_file(OWN_NAME)
+        .open_file(ROOT_FILE_NAME)
         .map_err(|error| problem(&error))?;
     let pool: DescriptorPool = compiler.descriptor_pool();
-    pool.get_file_by_name(OWN_NAME)
+    pool.get_file_by_name(ROOT_FILE_NAME)
         .ok_or_else(|| "it defines no file".to_owned())
 }
 
@@ -217,7 +217,7 @@ fn check_public_imports(files: &BTreeMap<String, File>) -> Result<(), String> {
 
 /// Only the debug form has the line and column.
 fn problem(error: &protox::Error) -> String {
-    let text = format!("{error:?}").replace(&format!("{OWN_NAME}:"), "line ");
+    let text = format!("{error:?}").replace(&format!("{ROOT_FILE_NAME}:"), "line ");
     match error.is_file_not_found() {
         true => format!("{text}; name it in the references"),
         false => text,
@@ -225,7 +225,7 @@ fn problem(error: &protox::Error) -> String {
 }
 
 fn read(name: &str, text: &str) -> Result<File, String> {
-    let file = match binary(text) {
+    let file = match descriptor_bytes(text) {
         Some(mut bytes) => {
             // The last value of a field counts. Decoding and encoding it would lose custom options.
             FileDescriptorProto {

@@ -61,7 +61,7 @@ pub(super) fn type_name(kind: &Kind) -> String {
     }
 }
 
-/// What fields and extensions have in common.
+/// A field or an extension.
 struct Field<'a> {
     proto: &'a FieldDescriptorProto,
     kind: Kind,
@@ -187,7 +187,7 @@ impl Printer {
         };
         let mut options = Vec::from_iter(proto.default_value.iter().map(|default| match kind {
             Kind::String => format!("default = {}", quoted(default.as_bytes())),
-            // The descriptor has them escaped.
+            // The descriptor has the bytes escaped already.
             Kind::Bytes => format!("default = \"{default}\""),
             _ => format!("default = {default}"),
         }));
@@ -299,7 +299,7 @@ fn bracketed(options: &[String]) -> String {
     }
 }
 
-/// Each as `name = value`.
+/// Each option as `name = value`.
 fn options_in(options: &DynamicMessage) -> Vec<String> {
     let mut all = assignments(options, ["(", ")"], " = ");
     all.retain(|option| !option.starts_with("uninterpreted_option ="));
@@ -376,7 +376,7 @@ fn quoted(bytes: &[u8]) -> String {
     format!("\"{}\"", String::from_iter(escaped))
 }
 
-/// The one that a field has by default.
+/// A field's default JSON name.
 fn json_name(name: &str) -> String {
     let mut words = name.split('_');
     let first = words.next().unwrap_or_default().to_owned();

@@ -58,7 +58,7 @@ const FILES: &[(&str, &str, &str)] = &[
 ];
 
 pub(super) fn source(name: &str) -> Option<String> {
-    // Older Python clients have the decimal there.
+    // Older Python clients import the decimal from `confluent/types/`.
     let name = name
         .strip_suffix(".proto")?
         .replace("confluent/types/", "confluent/type/");

@@ -4,18 +4,18 @@ use super::{
     Code, Configure, Delete, Import, MAX_STATE_BYTES, READONLY, READWRITE, Refusal, Register,
     SchemaAnswer, SchemaCommand, SchemasState, Version,
     lookup::no_subject,
-    state::{named_bytes, schema_bytes},
+    state::{schema_bytes, subject_entry_bytes},
 };
 use imprint_raft::planted::Bug;
 
 /// Ids and versions are signed 32-bit numbers to clients.
-const MAX_NUMBER: u32 = i32::MAX as u32;
-/// More than another registry, or a lost part of the log, can have issued.
+const MAX_ID_OR_VERSION: u32 = i32::MAX as u32;
+/// More ids than another registry, or a lost part of the log, can have issued.
 const ID_GAP: u32 = 1_000_000;
-/// A gap is wider by a random part of this. Two clusters that go on from one state, such as a standby and the cluster that it
+/// Limit on the random addition to a gap. Two clusters that continue from one state, such as a standby and the cluster that it
 /// replaces, would otherwise give the same ids to different schemas.
-const ID_SPREAD: u32 = 4_000_000;
-/// For each forced recovery, if no id at all is known after it.
+const ID_GAP_JITTER: u32 = 4_000_000;
+/// The gap per forced recovery, if the registry has lost all its ids.
 const LOST_ID_GAP: u32 = 100_000_000;
 
 impl SchemasState {
@@ -30,7 +30,7 @@ impl SchemasState {
                 .map(|()| true),
             SchemaCommand::Configure(configure) => self.configure(configure),
             SchemaCommand::SkipIds(skip) => {
-                self.note_foreign(skip.next_id.saturating_sub(1));
+                self.note_foreign_id(skip.next_id.saturating_sub(1));
                 Ok(true)
             }
         };
@@ -42,23 +42,25 @@ impl SchemasState {
         }
     }
 
-    fn note_foreign(&mut self, id: u32) {
+    fn note_foreign_id(&mut self, id: u32) {
         self.ids.last = self.ids.last.max(id);
         self.ids.is_behind = true;
     }
 
-    /// The one that a new schema would get.
+    /// The id that a new schema would get.
     pub(super) fn next_id(&self, recoveries: u32, spread: u32) -> u32 {
         let gap = match (self.ids.last, recoveries > self.ids.recoveries) {
             (0, true) => LOST_ID_GAP * recoveries.min(20),
             (_, was_recovered) if was_recovered || self.ids.is_behind => ID_GAP,
             _ => return self.ids.last.saturating_add(1),
         };
-        self.ids.last.saturating_add(gap + spread % ID_SPREAD + 1)
+        self.ids
+            .last
+            .saturating_add(gap + spread % ID_GAP_JITTER + 1)
     }
 
-    fn check_room(&self, subject: &str, more: u64) -> Result<(), Refusal> {
-        match self.bytes() + 2 * named_bytes(subject) + more {
+    fn check_capacity(&self, subject: &str, more: u64) -> Result<(), Refusal> {
+        match self.bytes() + 2 * subject_entry_bytes(subject) + more {
             bytes if bytes > MAX_STATE_BYTES => Err(Code::NotPermitted.refusal(format!(
                 "the registry would hold {bytes} bytes; the limit is {MAX_STATE_BYTES}: delete unused subjects permanently"
             ))),
@@ -87,13 +89,13 @@ impl SchemasState {
         }
         let hashes = schema.hashes();
         let own = self.find(&subject, hashes, true).map(|version| version.id);
-        let known = own.or_else(|| self.ids_like(hashes).next());
+        let known = own.or_else(|| self.ids_with_hash(hashes).next());
         let (id, number) = (
             known.unwrap_or_else(|| self.next_id(recoveries, spread)),
             self.next_version(&subject),
         );
         check_numbers(id, number)?;
-        self.check_room(&subject, known.map_or(schema_bytes(&schema), |_| 0))?;
+        self.check_capacity(&subject, known.map_or(schema_bytes(&schema), |_| 0))?;
         if known.is_none() {
             (self.ids.last, self.ids.is_behind) = (id, false);
             self.ids.recoveries = self.ids.recoveries.max(recoveries);
@@ -111,7 +113,7 @@ impl SchemasState {
         Ok(true)
     }
 
-    /// The number of the version that an import would add or change; `None` if it is there.
+    /// The number of the version that an import would add or change; `None` if nothing would change.
     pub fn plan_import(&self, import: &Import) -> Result<Option<u32>, Refusal> {
         let Import {
             subject,
@@ -121,7 +123,7 @@ impl SchemasState {
         } = import;
         let conflict = |what: String| Err(Code::NotPermitted.refusal(what));
         let hashes = schema.hashes();
-        let is_equal = |id: u32| self.ids_like(hashes).any(|like| like == id);
+        let is_equal = |id: u32| self.ids_with_hash(hashes).any(|like| like == id);
         if (self.schemas.contains_key(id) && !is_equal(*id))
             || self
                 .retired
@@ -147,15 +149,15 @@ impl SchemasState {
         };
         check_numbers(*id, number)?;
         match self.version(subject, number, true) {
-            Ok(there) if there.id != *id => {
+            Ok(existing) if existing.id != *id => {
                 return conflict(format!(
                     "that version has id {} here, and not {id}",
-                    there.id
+                    existing.id
                 ));
             }
-            Ok(there) if there.deleted == import.deleted => return Ok(None),
+            Ok(existing) if existing.deleted == import.deleted => return Ok(None),
             Ok(_) => {}
-            Err(_) => self.check_room(
+            Err(_) => self.check_capacity(
                 subject,
                 if is_equal(*id) {
                     0
@@ -189,14 +191,14 @@ impl SchemasState {
             ..
         } = import;
         if !self.schemas.contains_key(&id) {
-            self.note_foreign(id);
+            self.note_foreign_id(id);
             self.add_schema(id, schema);
         }
-        let there = self
+        let existing = self
             .subjects
             .get(&subject)
             .and_then(|own| own.versions.get(&number));
-        let added = there.map_or(self.revision + 1, |version| version.added);
+        let added = existing.map_or(self.revision + 1, |version| version.added);
         self.add_version(&subject, number, Version { id, deleted, added });
         Ok(true)
     }
@@ -239,14 +241,15 @@ impl SchemasState {
                 .filter(|one| one.deleted == *permanent)
                 .map(|one| one.version),
         );
-        let goes = |name: &str, number| name == subject && numbers.binary_search(&number).is_ok();
+        let is_being_deleted =
+            |name: &str, number| name == subject && numbers.binary_search(&number).is_ok();
         for number in &numbers {
             let mut users = self
                 .referrers_of(subject, *number)
                 .flat_map(|id| self.uses(id));
-            if let Some(user) = users
-                .find(|user| (*permanent || !user.deleted) && !goes(&user.subject, user.version))
-            {
+            if let Some(user) = users.find(|user| {
+                (*permanent || !user.deleted) && !is_being_deleted(&user.subject, user.version)
+            }) {
                 return Err(Code::Referenced.refusal(format!(
                     "the schema with id {} refers to version {number} of subject {subject:?}",
                     user.id
@@ -299,7 +302,7 @@ impl SchemasState {
             self.check_writable(&subject)?;
         }
         if !subject.is_empty() && !self.subjects.contains_key(&subject) {
-            self.check_room(&subject, 0)?;
+            self.check_capacity(&subject, 0)?;
         }
         self.edit_subject(&subject, |own| (own.level, own.mode) = (level, mode));
         Ok(true)
@@ -309,10 +312,11 @@ impl SchemasState {
 fn check_numbers(id: u32, version: u32) -> Result<(), Refusal> {
     match [("id", id), ("version", version)]
         .into_iter()
-        .find(|(_, number)| !(1..=MAX_NUMBER).contains(number))
+        .find(|(_, number)| !(1..=MAX_ID_OR_VERSION).contains(number))
     {
-        Some((what, number)) => Err(Code::NotPermitted
-            .refusal(format!("the {what} {number} is not from 1 to {MAX_NUMBER}"))),
+        Some((what, number)) => Err(Code::NotPermitted.refusal(format!(
+            "the {what} {number} is not from 1 to {MAX_ID_OR_VERSION}"
+        ))),
         None => Ok(()),
     }
 }

@@ -33,7 +33,7 @@ envelope! {
 }
 
 impl StoredSchema {
-    /// Its hash, were this its text.
+    /// The schema's hash, with `text` in place of its own.
     pub fn hash_with(&self, text: &str) -> Hash {
         let mut references = Vec::from_iter(&self.references);
         references.sort();
@@ -54,7 +54,7 @@ impl StoredSchema {
         })
     }
 
-    /// Schemas that share one are equal.
+    /// The hashes of the given and the canonical text. Schemas that share either are equal.
     pub fn hashes(&self) -> [Hash; 2] {
         [self.hash_with(&self.text), self.canonical]
     }
@@ -98,7 +98,7 @@ envelope! {
     /// Adds a version that the leader has checked.
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct Register: version 0, compat 0 {
-        /// Of the state that it was checked against.
+        /// The revision of the state that the schema was checked against.
         revision: u64,
         subject: String,
         schema: StoredSchema,
@@ -114,7 +114,7 @@ envelope! {
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct Import: version 0, compat 0 {
         subject: String,
-        /// 0: the one with this id, or else the next.
+        /// 0 stands for the version with this id, or else the next version.
         version: u32,
         id: u32,
         deleted: bool,
@@ -126,7 +126,7 @@ envelope! {
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct Delete: version 0, compat 0 {
         subject: String,
-        /// `None`: all. 0: the latest.
+        /// `None` deletes all versions, and 0 the latest.
         version: Option<u32>,
         permanent: bool,
     }
@@ -158,7 +158,7 @@ envelope! {
         refusal: Option<Refusal>,
         /// False after a `Register` means that its revision was stale.
         changed: bool,
-        /// Those that were deleted.
+        /// The deleted versions.
         versions: Vec<u32>,
     }
 }
@@ -175,7 +175,7 @@ envelope! {
     pub(crate) struct Version: version 0, compat 0 {
         id: u32,
         deleted: bool,
-        /// The revision that added it. What it refers to was added earlier.
+        /// The revision that added the version. Its references were added earlier.
         added: u64,
     }
 }
@@ -192,17 +192,17 @@ envelope! {
 envelope! {
     #[derive(Debug, Clone, Default, PartialEq)]
     pub(crate) struct IdCounter: version 0, compat 0 {
-        /// The highest that was issued, imported or skipped.
+        /// The highest id that was issued, imported or skipped.
         last: u32,
-        /// Another registry may have issued higher ones, so the next id leaves a gap.
+        /// Another registry may have issued higher ids, so the next id leaves a gap.
         is_behind: bool,
-        /// As of the last id that was issued.
+        /// The count of forced recoveries when the last id was issued.
         recoveries: u32,
     }
 }
 
 envelope! {
-    /// A snapshot.
+    /// The registry's snapshot.
     #[derive(Debug, Clone, Default, PartialEq)]
     pub(crate) struct SchemasRecord: version 0, compat 0 {
         revision: u64,
@@ -210,7 +210,7 @@ envelope! {
         schemas: BTreeMap<u32, StoredSchema>,
         /// By the id of a permanently deleted schema, its canonical hash.
         retired: BTreeMap<u32, Hash>,
-        /// The one with an empty name has the defaults.
+        /// The subject with an empty name holds the defaults.
         subjects: BTreeMap<String, SubjectRecord>,
     }
 }

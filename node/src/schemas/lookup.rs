@@ -13,19 +13,19 @@ use std::{
     sync::Arc,
 };
 
-/// A page ends with the item that reaches it.
+/// A page ends with the item that reaches this size.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// A schema with all that it takes to parse it.
+/// A schema with the dependencies needed to parse it.
 #[derive(Debug, Clone)]
 pub(crate) struct Source {
     pub schema: Arc<StoredSchema>,
-    /// By name, each before those that refer to it.
+    /// Named dependencies, each before those that refer to it.
     pub dependencies: Vec<(String, Arc<StoredSchema>)>,
 }
 
 impl Source {
-    /// It can take a second.
+    /// Blocks for up to about a second.
     pub fn parse(&self) -> Result<Schema, Refusal> {
         let all = Vec::from_iter(self.dependencies.iter().map(|(name, schema)| Dependency {
             name,
@@ -61,7 +61,7 @@ fn wire_config(name: &str, subject: &SubjectRecord) -> v1::SchemaConfig {
 }
 
 impl SchemasState {
-    fn in_force<'a>(
+    fn effective<'a>(
         &'a self,
         subject: &str,
         of: impl Fn(&SubjectRecord) -> Option<&str>,
@@ -72,13 +72,13 @@ impl SchemasState {
     }
 
     pub fn level(&self, subject: &str) -> &str {
-        self.in_force(subject, |own| own.level.as_deref())
+        self.effective(subject, |own| own.level.as_deref())
             .unwrap_or(DEFAULT_LEVEL)
     }
 
     /// A subject's own mode cannot lift the default one, which keeps a standby from issuing ids.
     pub fn mode(&self, subject: &str) -> &str {
-        self.in_force(subject, |own| {
+        self.effective(subject, |own| {
             own.mode.as_deref().filter(|mode| *mode != READWRITE)
         })
         .unwrap_or(READWRITE)
@@ -105,7 +105,7 @@ impl SchemasState {
             .map(|(_, id)| *id)
     }
 
-    /// In order. The soft-deleted ones count only with `deleted`.
+    /// A subject's versions in ascending order. `deleted` includes the soft-deleted ones.
     pub fn versions<'a>(
         &'a self,
         subject: &'a str,
@@ -120,7 +120,7 @@ impl SchemasState {
             .map(|(number, version)| wire_version(subject, *number, version))
     }
 
-    /// 0 is the latest.
+    /// Version 0 stands for the latest.
     pub fn version(
         &self,
         subject: &str,
@@ -156,7 +156,7 @@ impl SchemasState {
     ) -> Option<v1::SchemaVersion> {
         let key = |id, number| (id, subject.to_owned(), number);
         let uses = self
-            .ids_like(hashes)
+            .ids_with_hash(hashes)
             .flat_map(|id| self.uses.range(key(id, 0)..=key(id, u32::MAX)));
         let versions = uses.filter_map(|(.., number)| self.version(subject, *number, deleted).ok());
         versions.max_by_key(|version| (!version.deleted, version.version))
@@ -201,7 +201,7 @@ impl SchemasState {
 
     pub fn source(&self, schema: Arc<StoredSchema>) -> Result<Source, Refusal> {
         let mut dependencies = Vec::new();
-        self.gather(&schema, &mut BTreeMap::new(), &mut dependencies)?;
+        self.gather_dependencies(&schema, &mut BTreeMap::new(), &mut dependencies)?;
         Ok(Source {
             schema,
             dependencies,
@@ -209,7 +209,7 @@ impl SchemasState {
     }
 
     /// Of several references with one name, that of the nearer schema counts. `named` has those that are yet to be gathered.
-    fn gather<'a>(
+    fn gather_dependencies<'a>(
         &'a self,
         schema: &'a StoredSchema,
         named: &mut BTreeMap<&'a str, Option<&'a Reference>>,
@@ -226,7 +226,7 @@ impl SchemasState {
         for Reference { name, .. } in &schema.references {
             if let Some(reference) = named.get_mut(name.as_str()).and_then(Option::take) {
                 let referred = self.referred(reference)?;
-                self.gather(referred, named, gathered)?;
+                self.gather_dependencies(referred, named, gathered)?;
                 gathered.push((name.clone(), Arc::clone(referred)));
             }
         }
@@ -287,7 +287,7 @@ impl SchemasState {
         page
     }
 
-    /// The versions that were added after this revision. In that order, a change between two pages leaves no reference open.
+    /// The versions added after this revision, oldest first, so that a change between two pages leaves no dangling reference.
     pub fn export(&self, after: u64, recoveries: u32) -> v1::ExportSchemasResponse {
         let all = self.subjects.iter().flat_map(|(name, subject)| {
             subject

@@ -13,12 +13,12 @@ use std::{collections::BTreeMap, time::Duration};
 impl StateMachine for SchemasState {
     const TOPIC: &'static str = SCHEMAS_TOPIC;
     const FEATURE: &'static str = SCHEMA_REGISTRY;
-    /// It has no driver.
+    /// The registry has no periodic work.
     const TICK: Duration = Duration::MAX;
     const BATCHES: bool = true;
 
     type Answer = SchemaAnswer;
-    /// The leader checks one new schema at a time, since each change voids the checks under way.
+    /// The leader checks one new schema at a time, since each change invalidates the checks in flight.
     type Local = tokio::sync::Mutex<()>;
 
     fn creation(settings: BTreeMap<String, String>) -> Creation {

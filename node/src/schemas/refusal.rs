@@ -4,9 +4,9 @@ use crate::failure::{Failure, Reason, Subreason};
 use imprint_proto::envelope;
 
 /// The fact of a [`Failure`] that holds the code.
-const FACT: &str = "registry-code";
+const CODE_FACT: &str = "registry-code";
 
-/// Its first three digits are the HTTP status.
+/// An error code of Confluent's API. The first three digits are the HTTP status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Code {
     Incompatible = 409,
@@ -42,12 +42,12 @@ impl Code {
         self.refusal(message).into()
     }
 
-    /// That of a failure, if the registry refused.
+    /// A failure's code, if the registry refused the call.
     pub fn of(failure: &Failure) -> Option<u32> {
         failure
             .facts
             .iter()
-            .find(|(name, _)| name == FACT)?
+            .find(|(name, _)| name == CODE_FACT)?
             .1
             .parse()
             .ok()
@@ -80,7 +80,7 @@ impl From<Refusal> for Failure {
         } else {
             Failure::new(Reason::InvalidArgument, message)
         };
-        failure.with_fact(FACT, code)
+        failure.with_fact(CODE_FACT, code)
     }
 }
 

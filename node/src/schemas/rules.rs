@@ -4,7 +4,7 @@ use super::{Code, Refusal};
 use imprint_proto::v1;
 use imprint_schemas::Format;
 
-/// A topic's name and a record's.
+/// Fits a topic name plus a record name.
 const MAX_SUBJECT_BYTES: usize = 512;
 
 pub(crate) const READWRITE: &str = "READWRITE";
@@ -24,11 +24,11 @@ const LEVELS: [&str; 7] = [
 /// What a compatibility level demands of a new schema.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Level {
-    /// It reads the old records.
+    /// The new schema must read the old records.
     pub backward: bool,
-    /// The old schemas read its records.
+    /// The old schemas must read the new records.
     pub forward: bool,
-    /// For all versions, and not just the latest.
+    /// All versions are compared, not just the latest.
     pub transitive: bool,
 }
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 pub(crate) const MAX_STATE_BYTES: u64 = 32 << 20;
-/// What an entry and its indexes count, besides their texts.
+/// The bytes counted for an entry and its indexes, besides their texts.
 pub(super) const ENTRY_BYTES: u64 = 128;
 const RETIRED_BYTES: u64 = 32;
 
@@ -36,8 +36,8 @@ pub(super) fn schema_bytes(schema: &StoredSchema) -> u64 {
     2 * ENTRY_BYTES + schema.text.len() as u64 + references.sum::<u64>()
 }
 
-/// Of a subject, and of each of its versions.
-pub(super) fn named_bytes(subject: &str) -> u64 {
+/// The bytes counted for a subject, and again for each of its versions.
+pub(super) fn subject_entry_bytes(subject: &str) -> u64 {
     ENTRY_BYTES + subject.len() as u64
 }
 
@@ -95,7 +95,7 @@ impl SchemasState {
     ) -> T {
         let size = |subject: &SubjectRecord| match *subject == SubjectRecord::default() {
             true => 0,
-            false => named_bytes(name) * (1 + subject.versions.len() as u64),
+            false => subject_entry_bytes(name) * (1 + subject.versions.len() as u64),
         };
         let mut subject = self.subjects.remove(name).unwrap_or_default();
         self.bytes -= size(&subject);
@@ -127,7 +127,7 @@ impl SchemasState {
         self.edit_subject(subject, |own| own.versions.insert(number, version));
     }
 
-    /// Its schema goes with its last use.
+    /// Also removes the version's schema, if no other version uses it.
     pub(super) fn remove_version(&mut self, subject: &str, number: u32) {
         let Some(Version { id, .. }) =
             self.edit_subject(subject, |own| own.versions.remove(&number))
@@ -167,7 +167,7 @@ impl SchemasState {
     }
 
     /// The ids of the schemas with one of these hashes.
-    pub(super) fn ids_like(&self, hashes: [Hash; 2]) -> impl Iterator<Item = u32> {
+    pub(super) fn ids_with_hash(&self, hashes: [Hash; 2]) -> impl Iterator<Item = u32> {
         hashes.into_iter().flat_map(|hash| {
             self.by_hash
                 .range((hash, 0)..=(hash, u32::MAX))

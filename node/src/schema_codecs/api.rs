@@ -41,7 +41,7 @@ fn positive(number: Option<i32>) -> u32 {
 }
 
 impl SchemaBody {
-    /// A dropped rule could turn off a client's encryption.
+    /// Refuses rules and metadata, since dropping a rule could turn off a client's encryption.
     pub fn check_no_rules(&self) -> Result<(), Failure> {
         Self::check_absent("metadata", &self.metadata)?;
         Self::check_absent("ruleSet", &self.rule_set)
@@ -61,12 +61,12 @@ impl SchemaBody {
         }
     }
 
-    /// 0 if it has none.
+    /// 0 if the body has no id.
     pub fn id(&self) -> u32 {
         positive(self.id)
     }
 
-    /// Its version and id are 0 if it has none.
+    /// A missing version or id becomes 0.
     pub fn into_entry(self, subject: &str) -> v1::SchemaEntry {
         let id = self.id();
         let references = self

@@ -1,4 +1,4 @@
-//! What the console and the command line share to turn records into JSON and back. Each fetches schemas in its own way, with its
+//! Turns records into JSON and back, for the console and the command line. Each fetches schemas in its own way, with its
 //! user's rights.
 
 mod api;
@@ -17,8 +17,8 @@ use imprint_schemas::{Dependency, Framed, KEY_HEADER, Schema, Tag, VALUE_HEADER}
 use std::{collections::BTreeMap, sync::Arc};
 use uuid::Uuid;
 
-const MAX_KNOWN: usize = 100;
-const MAX_KNOWN_BYTES: usize = 16 << 20;
+const MAX_CACHED_SCHEMAS: usize = 100;
+const MAX_CACHED_BYTES: usize = 16 << 20;
 
 /// The key or the value of a record.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -37,7 +37,7 @@ impl Part {
         }
     }
 
-    /// The header that may name its schema.
+    /// The header that may name this part's schema.
     pub fn header(self) -> &'static str {
         match self {
             Self::Key => KEY_HEADER,
@@ -45,7 +45,7 @@ impl Part {
         }
     }
 
-    /// Its bytes and that header's; `None` if it is null.
+    /// This part's bytes and its schema header; `None` if the part is null.
     pub fn bytes_in<'a>(self, record: &Record<'a>) -> Option<(&'a [u8], Option<&'a [u8]>)> {
         let data = match self {
             Self::Key => record.key()?,
@@ -54,14 +54,14 @@ impl Part {
         Some((data, record.header(self.header())))
     }
 
-    /// `None` if it names no schema.
+    /// `None` if this part names no schema.
     pub fn framed_in<'a>(self, record: &Record<'a>) -> Option<Framed<'a>> {
         self.bytes_in(record)
             .and_then(|(data, header)| Framed::of(data, header))
     }
 }
 
-/// The request for all that it takes to decode records with this tag.
+/// The request for a tag's schema and its dependencies.
 pub(crate) fn request_for(tag: Tag) -> v1::GetSchemaRequest {
     let (id, guid) = match tag {
         Tag::Id(id) => (id, String::new()),
@@ -75,7 +75,7 @@ pub(crate) fn request_for(tag: Tag) -> v1::GetSchemaRequest {
     }
 }
 
-/// The same to encode with a subject's latest version.
+/// The request for a subject's latest schema and its dependencies.
 pub(crate) fn request_for_latest(subject: &str) -> v1::GetSchemaRequest {
     v1::GetSchemaRequest {
         subject: subject.to_owned(),
@@ -89,12 +89,12 @@ pub(crate) struct Codec {
     pub id: u32,
     pub format: &'static str,
     schema: Schema,
-    /// Of its texts.
+    /// The size of the schema's text and its dependencies.
     bytes: usize,
 }
 
 impl Codec {
-    /// It can take a second.
+    /// Blocks for up to about a second.
     pub fn parse(response: &v1::GetSchemaResponse) -> Result<Self, Failure> {
         let given = response
             .schema
@@ -136,15 +136,15 @@ impl Codec {
 }
 
 pub(crate) struct Decoded {
-    /// On one line.
+    /// JSON on one line.
     pub json: String,
     pub codec: Arc<Codec>,
 }
 
-/// Of the key and the value. `None` if it names no schema, and an error if it stays as it is.
+/// The decoded key and value. A part is `None` if it names no schema, and an error if it can't be decoded.
 pub(crate) type Parts = [Option<Result<Decoded, String>>; 2];
 
-/// The schemas that one reader has asked for, or why it could not have them.
+/// The schemas that one reader has fetched, and the errors of the fetches that failed.
 #[derive(Default, Clone)]
 pub(crate) struct Known {
     by_tag: BTreeMap<Tag, Result<Arc<Codec>, String>>,
@@ -157,7 +157,7 @@ impl Known {
     }
 
     pub fn is_full(&self) -> bool {
-        self.by_tag.len() >= MAX_KNOWN || self.bytes >= MAX_KNOWN_BYTES
+        self.by_tag.len() >= MAX_CACHED_SCHEMAS || self.bytes >= MAX_CACHED_BYTES
     }
 
     pub fn forget_failures(&mut self) {
@@ -173,7 +173,7 @@ impl Known {
     pub fn decode(&self, framed: Framed<'_>) -> Result<Decoded, String> {
         let too_many = || {
             Err(format!(
-                "these records name more than {MAX_KNOWN} schemas, or more than {MAX_KNOWN_BYTES} bytes of them"
+                "these records name more than {MAX_CACHED_SCHEMAS} schemas, or more than {MAX_CACHED_BYTES} bytes of them"
             ))
         };
         let codec = self

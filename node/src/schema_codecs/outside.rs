@@ -26,17 +26,17 @@ pub(crate) struct OutsideRegistry {
 }
 
 #[derive(Deserialize)]
-struct Use {
+struct SubjectBody {
     subject: String,
 }
 
 #[derive(Deserialize)]
-struct Identified {
+struct IdBody {
     id: u32,
 }
 
 impl OutsideRegistry {
-    /// Takes the contents of the files. It may read the system's CAs, which blocks.
+    /// `ca` and `credentials` are file contents. May block to read the system's CAs.
     pub fn new(url: &str, ca: Option<&[u8]>, credentials: Option<&[u8]>) -> Result<Self, Failure> {
         let invalid = |problem: String| {
             Failure::new(
@@ -71,7 +71,7 @@ impl OutsideRegistry {
         if let Ok(mut segments) = url.path_segments_mut() {
             segments.pop_if_empty().extend(path);
         }
-        let place = without_credentials(url.as_str());
+        let shown_url = without_credentials(url.as_str());
         url.set_query(deleted.then_some("deleted=true"));
         let request = self.client.get(url).header(
             "accept",
@@ -87,10 +87,10 @@ impl OutsideRegistry {
             None => request,
         };
         let unavailable =
-            |why: String| Failure::new(Reason::NotReady, format!("{place:.600}: {why}"));
+            |why: String| Failure::new(Reason::NotReady, format!("{shown_url:.600}: {why}"));
         let response = request.send().await.map_err(problem).map_err(unavailable)?;
         let status = response.status();
-        let answered = format!("{place:.600} answered {status}");
+        let answered = format!("{shown_url:.600} answered {status}");
         match status {
             StatusCode::OK => {}
             StatusCode::NOT_FOUND => return Err(Subreason::SchemaNotFound.failure(answered)),
@@ -104,7 +104,7 @@ impl OutsideRegistry {
             .map_err(|error| unavailable(format!("unexpected answer: {:.200}", error.to_string())))
     }
 
-    /// 0 is the latest. Any other may be soft-deleted.
+    /// Version 0 stands for the latest. Any other version is returned even if it is soft-deleted.
     pub async fn version(&self, subject: &str, version: u32) -> Result<SchemaBody, Failure> {
         let number = if version == 0 {
             "latest".to_owned()
@@ -115,7 +115,7 @@ impl OutsideRegistry {
             .await
     }
 
-    /// As `GetSchema` with `dependencies`. Its `uses` have only their subjects.
+    /// Answers as `GetSchema` with `dependencies` does, except that `uses` has only subjects.
     pub async fn get(
         &self,
         request: &v1::GetSchemaRequest,
@@ -128,14 +128,14 @@ impl OutsideRegistry {
             ("", guid) => self.json(&["schemas", "guids", guid], false).await?,
             (subject, _) => {
                 let body = self.version(subject, request.version).await?;
-                // The caller is about to write records, and would not apply them.
+                // The caller is about to write records, and would not apply the rules.
                 body.check_no_rules().map(|()| body)?
             }
         };
         let mut schema = body.into_entry("").schema.unwrap_or_default();
         schema.id = schema.id.max(request.id);
         if schema.id == 0 && !request.guid.is_empty() {
-            let ids: Vec<Identified> = self
+            let ids: Vec<IdBody> = self
                 .json(&["schemas", "guids", &request.guid, "ids"], false)
                 .await?;
             schema.id = ids.first().map_or(0, |first| first.id);
@@ -145,7 +145,7 @@ impl OutsideRegistry {
             ..Default::default()
         };
         if request.uses {
-            let uses: Vec<Use> = self
+            let uses: Vec<SubjectBody> = self
                 .json(
                     &["schemas", "ids", &schema.id.to_string(), "versions"],
                     true,
@@ -153,7 +153,7 @@ impl OutsideRegistry {
                 .await?;
             response.uses = uses
                 .into_iter()
-                .map(|Use { subject }| v1::SchemaVersion {
+                .map(|SubjectBody { subject }| v1::SchemaVersion {
                     subject,
                     ..Default::default()
                 })
@@ -167,7 +167,7 @@ impl OutsideRegistry {
         &self,
         schema: &v1::Schema,
     ) -> Result<Vec<v1::SchemaDependency>, Failure> {
-        // A text is there once its own references have been put above it.
+        // Depth first: a stack entry has its text once its own references are pushed above it.
         let open = |schema: &v1::Schema| {
             Vec::from_iter(
                 schema

@@ -9,7 +9,7 @@ use imprint_client::{Client, Code, v1};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The default if the registry was never used.
+/// Returns an empty export if the registry was never used.
 pub async fn export(client: &Client) -> Result<v1::ExportSchemasResponse, CliError> {
     let (mut entries, mut ids, mut page_token) = (Vec::new(), BTreeSet::new(), 0);
     loop {
@@ -53,7 +53,7 @@ fn schemas_in(export: &v1::ExportSchemasResponse) -> BTreeMap<u32, &v1::Schema> 
 }
 
 impl Saved {
-    /// `None` if it has none.
+    /// `None` if the backup has no schemas.
     pub fn of(manifest: &Manifest) -> Result<Option<Self>, CliError> {
         let bytes = decode("schemas", &manifest.schemas_base64)?;
         let export = v1::ExportSchemasResponse::decode(&bytes[..]).map_err(|error| {
@@ -64,8 +64,8 @@ impl Saved {
 
     /// Refuses a cluster in which an id or a version means something else.
     pub async fn check_fits(&self, client: &Client) -> Result<(), CliError> {
-        let there = export(client).await?;
-        let (own, others) = (schemas_in(&self.0), schemas_in(&there));
+        let existing = export(client).await?;
+        let (own, others) = (schemas_in(&self.0), schemas_in(&existing));
         let ids = BTreeMap::from_iter(
             self.0
                 .entries
@@ -82,7 +82,7 @@ impl Saved {
                 .get(&(&one.subject, one.version))
                 .is_some_and(|id| *id != one.id)
         };
-        match there
+        match existing
             .entries
             .iter()
             .flat_map(|entry| &entry.version)
@@ -96,7 +96,7 @@ impl Saved {
         }
     }
 
-    /// It can be repeated.
+    /// Safe to repeat after an interruption.
     pub async fn restore(&self, client: &Client) -> Result<(), CliError> {
         let defaults = |mode: &str| v1::SchemaConfig {
             mode: Some(mode.to_owned()),
@@ -155,17 +155,17 @@ impl Saved {
             .into_iter()
             .filter(|(id, _)| ids.contains(id))
         {
-            let there = client
+            let existing = client
                 .schemas()
                 .get(v1::GetSchemaRequest {
                     id,
                     ..Default::default()
                 })
                 .await;
-            if there
+            if existing
                 .ok()
-                .and_then(|there| there.schema)
-                .is_none_or(|there| there.guid != saved.guid)
+                .and_then(|existing| existing.schema)
+                .is_none_or(|existing| existing.guid != saved.guid)
             {
                 return Some(format!(
                     "this cluster does not have the topic's schema {id} under that id, so its records will not decode as they did"

@@ -20,8 +20,10 @@ use serde_json::{Value, json};
 use std::{collections::BTreeSet, time::Duration};
 
 const SUBJECTS_AT_A_TIME: usize = 8;
-/// A request has at most this many entries, and ends with the one that reaches this size.
-const BATCH: (usize, usize) = (50, 512 << 10);
+/// Limit on the entries, or the configs, of one request.
+const BATCH_ITEMS: usize = 50;
+/// A request ends with the entry that reaches this size.
+const BATCH_BYTES: usize = 512 << 10;
 
 #[derive(Debug, Args)]
 pub struct ImportArgs {
@@ -37,20 +39,19 @@ pub struct ImportArgs {
     login: LoginArgs,
 }
 
-/// What earlier rounds have imported.
 #[derive(Default)]
-struct Seen {
+struct AlreadyImported {
     /// Subject, version, and whether it is soft-deleted.
     versions: BTreeSet<(String, u32, bool)>,
     next_id: u32,
 }
 
 #[derive(Default)]
-struct Found {
+struct SourceContents {
     entries: Vec<v1::SchemaEntry>,
     configs: Vec<v1::SchemaConfig>,
     problems: Vec<String>,
-    /// Also of the entries that are left out.
+    /// The highest id read, including those of the entries that are left out.
     last_id: u32,
 }
 
@@ -71,7 +72,7 @@ pub(super) async fn run(context: &Context, args: ImportArgs) -> Result<(), CliEr
             config: Some(config),
         })
         .await?;
-    let (mut seen, mut told) = (Seen::default(), Vec::new());
+    let (mut seen, mut reported) = (AlreadyImported::default(), Vec::new());
     loop {
         let round = match round(&source, client, &mut seen).await {
             Err(error) if args.follow && error.status() == ExitStatus::Unavailable => {
@@ -85,7 +86,7 @@ pub(super) async fn run(context: &Context, args: ImportArgs) -> Result<(), CliEr
         let v1::ImportSchemasResponse { changed, problems } = round;
         problems
             .iter()
-            .filter(|problem| !told.contains(*problem))
+            .filter(|problem| !reported.contains(*problem))
             .for_each(|problem| output::say(&format!("not imported: {problem}")));
         if changed > 0 || !args.follow {
             let value = json!({ "changed": changed, "problems": problems });
@@ -102,7 +103,7 @@ pub(super) async fn run(context: &Context, args: ImportArgs) -> Result<(), CliEr
                     "{count} item(s) were not imported"
                 )));
             }
-            (true, _) => told = problems,
+            (true, _) => reported = problems,
         }
         tokio::time::sleep(args.interval).await;
         if super::one_subject(client, "")
@@ -119,17 +120,17 @@ pub(super) async fn run(context: &Context, args: ImportArgs) -> Result<(), CliEr
 async fn round(
     source: &OutsideRegistry,
     client: &Client,
-    seen: &mut Seen,
+    seen: &mut AlreadyImported,
 ) -> Result<v1::ImportSchemasResponse, CliError> {
     let mut subjects: Vec<String> = source.json(&["subjects"], true).await.map_err(error_of)?;
     subjects.push(String::new());
     let reads = stream::iter(&subjects).map(|subject| read_subject(source, subject, seen));
-    let all: Vec<Found> = reads
+    let all: Vec<SourceContents> = reads
         .buffered(SUBJECTS_AT_A_TIME)
         .try_collect()
         .await
         .map_err(error_of)?;
-    let mut found = Found::default();
+    let mut found = SourceContents::default();
     for one in all {
         found.entries.extend(one.entries);
         found.configs.extend(one.configs);
@@ -161,7 +162,7 @@ async fn round(
     Ok(result)
 }
 
-async fn if_there<T>(read: impl Future<Output = Result<T, Failure>>) -> Result<Option<T>, Failure> {
+async fn if_found<T>(read: impl Future<Output = Result<T, Failure>>) -> Result<Option<T>, Failure> {
     match read.await {
         Err(failure) if failure.subreason() == Some(Subreason::SchemaNotFound) => Ok(None),
         result => result.map(Some),
@@ -173,7 +174,7 @@ async fn or_default<T: DeserializeOwned + Default>(
     path: &[&str],
     deleted: bool,
 ) -> Result<T, Failure> {
-    Ok(if_there(source.json(path, deleted))
+    Ok(if_found(source.json(path, deleted))
         .await?
         .unwrap_or_default())
 }
@@ -182,9 +183,9 @@ async fn or_default<T: DeserializeOwned + Default>(
 async fn read_subject(
     source: &OutsideRegistry,
     subject: &str,
-    seen: &Seen,
-) -> Result<Found, Failure> {
-    let mut found = Found::default();
+    seen: &AlreadyImported,
+) -> Result<SourceContents, Failure> {
+    let mut found = SourceContents::default();
     let config: Value = or_default(
         source,
         &["config", subject][..if subject.is_empty() { 1 } else { 2 }],
@@ -215,7 +216,7 @@ async fn read_subject(
         {
             continue;
         }
-        let body = match if_there(source.version(subject, number)).await? {
+        let body = match if_found(source.version(subject, number)).await? {
             Some(body) => {
                 found.last_id = found.last_id.max(body.id());
                 body.check_no_rules()
@@ -241,8 +242,7 @@ async fn read_subject(
     Ok(found)
 }
 
-/// Its subject and version.
-fn place_of(entry: &v1::SchemaEntry) -> (String, u32) {
+fn subject_and_version(entry: &v1::SchemaEntry) -> (String, u32) {
     entry
         .version
         .as_ref()
@@ -261,7 +261,7 @@ fn references_of(entry: &v1::SchemaEntry) -> Vec<(String, u32)> {
 fn references_first(mut waiting: Vec<v1::SchemaEntry>) -> Vec<v1::SchemaEntry> {
     let mut ordered = Vec::new();
     loop {
-        let open = BTreeSet::from_iter(waiting.iter().map(place_of));
+        let open = BTreeSet::from_iter(waiting.iter().map(subject_and_version));
         let is_ready = |entry: &mut v1::SchemaEntry| {
             references_of(entry).iter().all(|one| !open.contains(one))
         };
@@ -300,30 +300,31 @@ pub async fn send(
     let mut refused = BTreeSet::new();
     loop {
         let (mut bytes, mut alone) = (0, None);
-        while request.entries.len() < BATCH.0
-            && bytes < BATCH.1
+        while request.entries.len() < BATCH_ITEMS
+            && bytes < BATCH_BYTES
             && alone.is_none()
-            && let Some(entry) = entries
-                .next_if(|entry| request.entries.is_empty() || !referred.contains(&place_of(entry)))
+            && let Some(entry) = entries.next_if(|entry| {
+                request.entries.is_empty() || !referred.contains(&subject_and_version(entry))
+            })
         {
-            let place = place_of(&entry);
+            let key = subject_and_version(&entry);
             if references_of(&entry)
                 .iter()
                 .any(|one| refused.contains(one))
             {
                 total.problems.push(format!(
                     "version {} of subject {:?}: it refers to a version that was not imported",
-                    place.1, place.0
+                    key.1, key.0
                 ));
-                refused.insert(place);
+                refused.insert(key);
                 continue;
             }
-            alone = referred.contains(&place).then_some(place);
+            alone = referred.contains(&key).then_some(key);
             bytes += entry.encoded_len();
             request.entries.push(entry);
         }
         if request.entries.is_empty() {
-            request.configs.extend(configs.by_ref().take(BATCH.0));
+            request.configs.extend(configs.by_ref().take(BATCH_ITEMS));
         }
         if request == v1::ImportSchemasRequest::default() {
             return Ok(total);

@@ -89,7 +89,7 @@ pub struct NewSchema {
     reference: Vec<v1::SchemaReference>,
 }
 
-/// 0 for the latest.
+/// Returns 0 for the latest version.
 fn version(text: &str) -> Result<u32, String> {
     match text.parse() {
         Ok(number @ 1..) => Ok(number),
@@ -269,7 +269,7 @@ pub async fn run(context: &Context, command: SchemaCommand) -> Result<(), CliErr
     }
 }
 
-/// With the defaults.
+/// A subject and the default config.
 async fn one_subject(
     client: &Client,
     name: &str,
@@ -288,7 +288,7 @@ async fn one_subject(
 }
 
 /// The subject's own values, or else the defaults.
-fn in_force(subject: &v1::Subject, defaults: &v1::SchemaConfig) -> v1::SchemaConfig {
+fn effective_config(subject: &v1::Subject, defaults: &v1::SchemaConfig) -> v1::SchemaConfig {
     let own = subject.config.clone().unwrap_or_default();
     v1::SchemaConfig {
         compatibility: own.compatibility.or_else(|| defaults.compatibility.clone()),
@@ -311,7 +311,8 @@ async fn list(context: &Context, prefix: String, deleted: bool) -> Result<(), Cl
         for mut subject in page.subjects {
             subject.versions.retain(|one| deleted || !one.deleted);
             all.extend(
-                (!subject.versions.is_empty()).then(|| (in_force(&subject, &defaults), subject)),
+                (!subject.versions.is_empty())
+                    .then(|| (effective_config(&subject, &defaults), subject)),
             );
         }
         request.page_token = page.next_page_token;
@@ -418,7 +419,7 @@ async fn configure(context: &Context, config: v1::SchemaConfig) -> Result<(), Cl
             .await?;
     }
     let (subject, defaults) = one_subject(&context.client, &name).await?;
-    let now = in_force(&subject, &defaults);
+    let now = effective_config(&subject, &defaults);
     let value = json!({ "compatibility": now.compatibility, "mode": now.mode });
     output::document(context.format, &value, || {
         format!(

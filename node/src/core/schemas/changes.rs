@@ -2,7 +2,7 @@
 
 use super::{
     Schemas, busy,
-    check::{Comparison, parsed, unparsed},
+    check::{CompatibilityCheck, parsed, unparsed},
 };
 use crate::{
     core::{forwarded, replicated::Leader, routing::leader::Effect},
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use tokio::time::timeout_at;
 use uuid::Uuid;
 
-/// Of the entries, and of the configs, of one import. Each is committed on its own.
+/// Limit on the entries of one import, and on its configs. Each is committed on its own.
 const MAX_IMPORTED: usize = 100;
 
 async fn commit(
@@ -86,15 +86,15 @@ impl Schemas {
                 })
             })
         };
-        let mut turn = None;
+        let mut check_lock = None;
         loop {
             let revision = state.read(SchemasState::revision);
             let source = self.source_of(state, request.schema.as_ref(), context)?;
             if let Some(found) = find(source.schema.hashes(), false) {
                 return Ok(found);
             }
-            if turn.is_none() && !Bug::SchemaChecksRace.is_planted() {
-                turn = Some(
+            if check_lock.is_none() && !Bug::SchemaChecksRace.is_planted() {
+                check_lock = Some(
                     timeout_at(context.deadline, state.lock())
                         .await
                         .map_err(|_| busy())?,
@@ -109,7 +109,7 @@ impl Schemas {
             let comparison = state.read(|state| {
                 state
                     .check_writable(subject)
-                    .and_then(|()| Comparison::of(state, subject, None))
+                    .and_then(|()| CompatibilityCheck::of(state, subject, None))
             })?;
             let level = comparison.level.clone();
             let check = move || {
@@ -292,7 +292,7 @@ impl Schemas {
         if schema.references.iter().any(|one| one.version == 0) {
             return Err(Code::InvalidSchema.failure("an imported reference must name its version"));
         }
-        // What can't be parsed is imported all the same, since clients may be able to read it.
+        // A schema that can't be parsed is still imported, since clients may be able to read it.
         if let Ok(source) = leader
             .shard
             .read(|state| state.source(Arc::new(schema.clone())))

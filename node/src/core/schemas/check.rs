@@ -13,9 +13,8 @@ use imprint_proto::v1;
 use imprint_schemas::{Budget, MAX_REFERENCES, MAX_SCHEMA_BYTES, Schema};
 use std::sync::Arc;
 
-/// Of a reference's name.
-const MAX_NAME_BYTES: usize = 1024;
-/// Of the versions that one check parses, with their references.
+const MAX_REFERENCE_NAME_BYTES: usize = 1024;
+/// Limit on the versions that one check parses, with their references.
 const MAX_COMPARED_BYTES: usize = 64 << 20;
 
 fn check_size((size, limit, what): (usize, usize, &str)) -> Result<(), Refusal> {
@@ -39,7 +38,11 @@ pub(super) fn unparsed(schema: Option<&v1::Schema>) -> Result<StoredSchema, Refu
     let sizes = [
         (schema.text.len(), MAX_SCHEMA_BYTES, "bytes"),
         (schema.references.len(), MAX_REFERENCES, "references"),
-        (names, MAX_NAME_BYTES, "bytes in the name of a reference"),
+        (
+            names,
+            MAX_REFERENCE_NAME_BYTES,
+            "bytes in the name of a reference",
+        ),
     ];
     sizes.into_iter().try_for_each(check_size)?;
     schema
@@ -70,7 +73,7 @@ pub(super) fn unparsed(schema: Option<&v1::Schema>) -> Result<StoredSchema, Refu
     Ok(stored)
 }
 
-/// The schema as it is stored, and parsed. Its GUID is its canonical hash.
+/// Returns the schema's stored and parsed forms. Its GUID is its canonical hash.
 pub(super) fn parsed(source: &Source) -> Result<(StoredSchema, Schema), Refusal> {
     let (mut stored, schema) = (StoredSchema::clone(&source.schema), source.parse()?);
     if schema.is_binary() {
@@ -83,14 +86,14 @@ pub(super) fn parsed(source: &Source) -> Result<(StoredSchema, Schema), Refusal>
 }
 
 /// The versions that a new schema must be compatible with.
-pub(super) struct Comparison {
+pub(super) struct CompatibilityCheck {
     pub level: String,
     /// The newest first.
     versions: Vec<(u32, Result<Source, Refusal>)>,
 }
 
-impl Comparison {
-    /// With `only`, that version, in the directions of the subject's level.
+impl CompatibilityCheck {
+    /// With `only`, compares just that version, in the directions of the subject's level.
     pub fn of(state: &SchemasState, subject: &str, only: Option<u32>) -> Result<Self, Refusal> {
         let level = state.level(subject).to_owned();
         let live = state.versions(subject, false).rev();
@@ -114,7 +117,7 @@ impl Comparison {
         })
     }
 
-    /// Those of the newest version that has any.
+    /// The incompatibilities with the newest version that has any.
     pub fn problems(&self, new: &Schema) -> Vec<String> {
         let (level, mut budget, mut bytes) = (Level::of(&self.level), Budget::default(), 0);
         for (number, source) in self
@@ -167,7 +170,7 @@ impl Comparison {
 }
 
 impl Schemas {
-    /// A request's schema with what it refers to, if the caller may read that.
+    /// A request's schema with its dependencies. Fails unless the caller may read them.
     pub(super) fn source_of(
         &self,
         state: &State,

@@ -15,26 +15,26 @@ use prost::Message;
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
-const MAX_FETCHED_BYTES: usize = 16 << 20;
-const FETCHED_FOR: Duration = Duration::from_secs(60);
+const MAX_CACHE_BYTES: usize = 16 << 20;
+const CACHE_TTL: Duration = Duration::from_secs(60);
 
-/// What an outside registry has answered for ids, by request. It is emptied when it is full or old.
+/// An outside registry's responses to look-ups by id. The cache is emptied when it is full or has expired.
 #[derive(Default)]
-pub(super) struct Fetched(Mutex<Option<Answers>>);
+pub(super) struct ResponseCache(Mutex<Option<CachedResponses>>);
 
-struct Answers {
-    until: Instant,
+struct CachedResponses {
+    expires_at: Instant,
     bytes: usize,
     by_request: BTreeMap<Vec<u8>, v1::GetSchemaResponse>,
 }
 
-impl Fetched {
-    fn with<T>(&self, work: impl FnOnce(&mut Answers) -> T) -> T {
-        let mut answers = self.0.lock();
-        answers
-            .take_if(|answers| answers.bytes > MAX_FETCHED_BYTES || answers.until < Instant::now());
-        work(answers.get_or_insert_with(|| Answers {
-            until: Instant::now() + FETCHED_FOR,
+impl ResponseCache {
+    fn with<T>(&self, work: impl FnOnce(&mut CachedResponses) -> T) -> T {
+        let mut cached = self.0.lock();
+        cached
+            .take_if(|cached| cached.bytes > MAX_CACHE_BYTES || cached.expires_at < Instant::now());
+        work(cached.get_or_insert_with(|| CachedResponses {
+            expires_at: Instant::now() + CACHE_TTL,
             bytes: 0,
             by_request: BTreeMap::new(),
         }))
@@ -55,7 +55,7 @@ impl Schemas {
         self.parse(context, move || Codec::parse(&response)).await?
     }
 
-    /// The node logs in there as itself, so it applies its own rule to the subjects.
+    /// The node logs in to the outside registry as itself, so the caller's rights on the subjects are checked here.
     async fn get_outside(
         &self,
         url: &str,
@@ -77,15 +77,15 @@ impl Schemas {
             .may(context, Right::Admin, Resource::Everything);
         let key = request.encode_to_vec();
         let response = match self
-            .fetched
-            .with(|answers| answers.by_request.get(&key).cloned())
+            .outside_cache
+            .with(|cached| cached.by_request.get(&key).cloned())
         {
             Some(response) => response,
             None => {
                 let response = self.fetch(url, &request, context).await?;
-                self.fetched.with(|answers| {
-                    answers.bytes += 256 + response.encoded_len();
-                    answers.by_request.insert(key, response.clone());
+                self.outside_cache.with(|cached| {
+                    cached.bytes += 256 + response.encoded_len();
+                    cached.by_request.insert(key, response.clone());
                 });
                 response
             }

@@ -34,7 +34,7 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-/// Each may take a second and tens of megabytes.
+/// A parse may take a second and tens of megabytes.
 const PARSES_AT_A_TIME: usize = 2;
 const START_POLL: Duration = Duration::from_millis(20);
 
@@ -47,7 +47,7 @@ pub(crate) struct Schemas {
     host: Host,
     entropy: Arc<dyn Entropy>,
     parses: Arc<Semaphore>,
-    fetched: codecs::Fetched,
+    outside_cache: codecs::ResponseCache,
 }
 
 impl Schemas {
@@ -58,7 +58,7 @@ impl Schemas {
             host: Host::new(base),
             entropy: Arc::clone(&base.parts.entropy),
             parses: Arc::new(Semaphore::new(PARSES_AT_A_TIME)),
-            fetched: codecs::Fetched::default(),
+            outside_cache: codecs::ResponseCache::default(),
         }
     }
 
@@ -75,23 +75,29 @@ impl Schemas {
         }
     }
 
-    /// Runs `look` on the newest state. Before the first change, that is an empty one.
+    /// Runs `query` on the newest state, which is empty before the first change.
     async fn read<'a, T>(
         &self,
         call: Call<'_, impl Sync, T>,
         context: &CallContext,
-        look: &(dyn Fn(State) -> Reply<'a, T> + Sync),
+        query: &(dyn Fn(State) -> Reply<'a, T> + Sync),
     ) -> Result<T, Failure> {
         self.wait_started(context).await;
         self.node.check_formed()?;
         let Some(topic) = self.host.topic::<SchemasState>(context).await? else {
-            return look(State::default()).await;
+            return query(State::default()).await;
         };
-        let place = Found { topic, index: 0 };
-        let local =
-            |replica| async { look(self.confirmed(&place, replica, context).await?.shard).await };
+        let partition = Found { topic, index: 0 };
+        let local = |replica| async {
+            query(
+                self.confirmed_leader(&partition, replica, context)
+                    .await?
+                    .shard,
+            )
+            .await
+        };
         self.router
-            .leader(&place, Effect::Reads, context)
+            .leader(&partition, Effect::Reads, context)
             .call(call, local)
             .await
     }
@@ -106,13 +112,14 @@ impl Schemas {
     ) -> Result<T, Failure> {
         self.wait_started(context).await;
         let topic = Box::pin(self.host.topic_or_create::<SchemasState>(context)).await?;
-        let place = Found { topic, index: 0 };
-        let local =
-            |replica| async { change(self.confirmed(&place, replica, context).await?).await };
+        let partition = Found { topic, index: 0 };
+        let local = |replica| async {
+            change(self.confirmed_leader(&partition, replica, context).await?).await
+        };
         loop {
             let failure = match self
                 .router
-                .leader(&place, effect, context)
+                .leader(&partition, effect, context)
                 .call(call(), &local)
                 .await
             {
@@ -125,14 +132,14 @@ impl Schemas {
         }
     }
 
-    async fn confirmed(
+    async fn confirmed_leader(
         &self,
-        place: &Found,
+        partition: &Found,
         replica: Arc<dyn Replica>,
         context: &CallContext,
     ) -> Result<Leader<SchemasState>, Failure> {
         confirm_leader(replica.as_ref(), context.deadline).await?;
-        Ok(self.host.at(place.group(), replica))
+        Ok(self.host.at(partition.group(), replica))
     }
 
     /// Runs work that parses schemas, off the runtime's threads.

@@ -2,7 +2,7 @@
 
 use super::{
     Schemas, State,
-    check::{Comparison, parsed},
+    check::{CompatibilityCheck, parsed},
 };
 use crate::{
     controller::SCHEMAS_TOPIC,
@@ -22,13 +22,13 @@ impl Schemas {
         request: v1::ListSubjectsRequest,
         context: &CallContext,
     ) -> Result<v1::ListSubjectsResponse, Failure> {
-        let look = |state: State| {
+        let query = |state: State| {
             ready(Ok(
                 state.read(|state| state.list(&request, &self.may_read(context)))
             ))
             .boxed()
         };
-        self.read(forwarded::list_subjects(&request), context, &look)
+        self.read(forwarded::list_subjects(&request), context, &query)
             .await
     }
 
@@ -38,8 +38,8 @@ impl Schemas {
         context: &CallContext,
     ) -> Result<v1::ExportSchemasResponse, Failure> {
         let export = |state: &SchemasState| state.export(request.page_token, self.recoveries());
-        let look = |state: State| ready(Ok(state.read(export))).boxed();
-        self.read(forwarded::export_schemas(&request), context, &look)
+        let query = |state: State| ready(Ok(state.read(export))).boxed();
+        self.read(forwarded::export_schemas(&request), context, &query)
             .await
     }
 
@@ -55,12 +55,12 @@ impl Schemas {
         {
             return self.get_in(state, &request, context).await;
         }
-        let look = |state| self.get_in(state, &request, context).boxed();
-        self.read(forwarded::get_schema(&request), context, &look)
+        let query = |state| self.get_in(state, &request, context).boxed();
+        self.read(forwarded::get_schema(&request), context, &query)
             .await
     }
 
-    /// That of this node's replica, which may lag.
+    /// The state of this node's replica, which may lag.
     fn local_state(&self) -> Option<State> {
         let topic = Arc::clone(self.node.controller().topics.get(SCHEMAS_TOPIC)?);
         let log = Found { topic, index: 0 }.group();
@@ -182,8 +182,8 @@ impl Schemas {
         context: &CallContext,
     ) -> Result<v1::SchemaEntry, Failure> {
         check_subject(&request.subject)?;
-        let look = |state| self.find_in(state, &request, context).boxed();
-        self.read(forwarded::find_schema(&request), context, &look)
+        let query = |state| self.find_in(state, &request, context).boxed();
+        self.read(forwarded::find_schema(&request), context, &query)
             .await
     }
 
@@ -228,8 +228,8 @@ impl Schemas {
         context: &CallContext,
     ) -> Result<v1::CheckSchemaResponse, Failure> {
         check_subject(&request.subject)?;
-        let look = |state| self.check_in(state, &request, context).boxed();
-        self.read(forwarded::check_schema(&request), context, &look)
+        let query = |state| self.check_in(state, &request, context).boxed();
+        self.read(forwarded::check_schema(&request), context, &query)
             .await
     }
 
@@ -241,7 +241,7 @@ impl Schemas {
     ) -> Result<v1::CheckSchemaResponse, Failure> {
         let source = self.source_of(&state, request.schema.as_ref(), context)?;
         let comparison =
-            state.read(|state| Comparison::of(state, &request.subject, request.version))?;
+            state.read(|state| CompatibilityCheck::of(state, &request.subject, request.version))?;
         let check = move || {
             let schema = source.parse()?;
             schema.check_new().map_err(crate::schemas::Refusal::from)?;

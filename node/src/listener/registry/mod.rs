@@ -30,11 +30,11 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// A new one beyond these closes the oldest. They also count against `limits.max_connections`.
+/// One more connection closes the oldest. These connections also count against `limits.max_connections`.
 const MAX_CONNECTIONS: usize = 1024;
-/// Longer than an election.
-const TIMEOUT: Duration = Duration::from_secs(10);
-/// A schema of the largest size, with its quotes escaped.
+/// Outlasts an election.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Fits a schema of the largest size, with its quotes escaped.
 const MAX_BODY_BYTES: usize = 3 << 20;
 /// Larger bodies of requests and responses share [`BUDGET_BYTES`], so that slow clients cannot hold up the small ones.
 const SMALL_BODY_BYTES: usize = 32 << 10;
@@ -47,11 +47,11 @@ struct Server {
     budget: Arc<Semaphore>,
 }
 
-/// Serves until `stop` completes and the requests in flight have ended. `places` are the node's client connections.
+/// Serves until `stop` completes and the requests in flight have ended. The node's client ports share `connection_permits`.
 pub(crate) async fn serve(
     core: Arc<Core>,
     listener: Box<dyn Listener>,
-    places: Arc<Semaphore>,
+    connection_permits: Arc<Semaphore>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) {
     core.warn_if_exposed(listener.as_ref());
@@ -59,7 +59,7 @@ pub(crate) async fn serve(
     let accepted = accept::connections(
         listener,
         "registry",
-        places,
+        connection_permits,
         0,
         Arc::clone(core.metrics()),
         stopping.clone(),
@@ -88,7 +88,7 @@ pub(crate) async fn serve(
     .await;
 }
 
-/// A failure of the protocol itself.
+/// A failure at the HTTP level, whose error code is its status.
 fn refused(status: StatusCode, message: impl Into<String>) -> Failure {
     crate::schemas::Refusal {
         code: status.as_u16().into(),
@@ -122,7 +122,7 @@ impl Server {
     async fn call(&self, request: Request) -> Result<Bytes, Failure> {
         let (mut head, body) = request.into_parts();
         console::check_host(&self.core, &head.headers)?;
-        let context = &http::log_in(&self.core, &mut head, TIMEOUT).await?;
+        let context = &http::log_in(&self.core, &mut head, REQUEST_TIMEOUT).await?;
         let declared = http_body::Body::size_hint(&body)
             .upper()
             .map_or(MAX_BODY_BYTES, |bytes| bytes as usize);
@@ -136,7 +136,7 @@ impl Server {
         let text = routes::answer(&self.core, &head, &body, context).await?;
         drop((body, reserved));
         let permit = self.reserve(text.len(), context.deadline).await?;
-        Ok(Bytes::from_owner(Reserved {
+        Ok(Bytes::from_owner(BudgetedBody {
             text,
             _permit: permit,
         }))
@@ -144,12 +144,12 @@ impl Server {
 }
 
 /// A response that holds its part of the budget until it is sent.
-struct Reserved {
+struct BudgetedBody {
     text: String,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-impl AsRef<[u8]> for Reserved {
+impl AsRef<[u8]> for BudgetedBody {
     fn as_ref(&self) -> &[u8] {
         self.text.as_bytes()
     }
@@ -217,7 +217,7 @@ async fn respond(State(server): State<Server>, request: Request) -> Response {
     response
 }
 
-/// Without a leader it is 503: a 404 would tell a client that a schema does not exist.
+/// The HTTP status and the error code. A missing leader gives 503: a 404 would tell a client that a schema does not exist.
 fn status_of(failure: &Failure) -> (StatusCode, u32) {
     let code = Code::of(failure).unwrap_or(match failure.code() {
         tonic::Code::Unauthenticated => 40101,

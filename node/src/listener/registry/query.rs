@@ -46,7 +46,7 @@ pub(super) fn parse(uri: &Uri) -> Result<(Vec<String>, Query), Failure> {
     ))
 }
 
-/// 0 for the latest.
+/// Returns 0 for the latest version.
 pub(super) fn version(text: &str) -> Result<u32, Failure> {
     match text.parse::<i32>() {
         Ok(number @ 1..) => Ok(number.cast_unsigned()),
@@ -63,7 +63,7 @@ impl Query {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    /// Python writes `True`.
+    /// Ignores case, since Python clients write `True`.
     pub fn flag(&self, name: &str) -> bool {
         self.text(name).eq_ignore_ascii_case("true")
     }
@@ -76,7 +76,7 @@ impl Query {
         self.flag("deletedOnly") || self.flag("deleted_only")
     }
 
-    /// Whether a list has an item that is soft-deleted, or one that is not.
+    /// Whether a list includes an item with this soft-deletion state.
     pub fn shows(&self, deleted: bool) -> bool {
         if deleted {
             self.with_deleted()
@@ -85,7 +85,7 @@ impl Query {
         }
     }
 
-    /// A negative limit is none.
+    /// Applies `offset` and `limit`. A negative limit means no limit.
     pub fn page<T>(&self, all: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
         all.into_iter()
             .skip(self.text("offset").parse().unwrap_or(0))

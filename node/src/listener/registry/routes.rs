@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
-/// Of the texts in a list of schemas.
+/// Limit on the size of a list of schemas.
 const MAX_LISTED_BYTES: usize = 16 << 20;
 
 type Answer = Result<Value, Failure>;
@@ -62,7 +62,7 @@ pub(super) async fn answer(
         ("GET", ["subjects", subject, "versions"]) => api.versions(subject).await?,
         ("POST", ["subjects", subject, "versions"]) => api.register(subject).await?,
         ("GET", ["subjects", subject, "versions", version]) => {
-            described(api.get(by_version(subject, version)?, false).await?)
+            schema_json(api.get(by_version(subject, version)?, false).await?)
         }
         ("GET", ["subjects", subject, "versions", version, "schema"]) => {
             return api
@@ -91,7 +91,7 @@ pub(super) async fn answer(
         }
         ("GET", ["schemas"]) => api.schemas().await?,
         ("GET", ["schemas", "types"]) => json!(["JSON", "PROTOBUF", "AVRO"]),
-        ("GET", ["schemas", "ids", id]) => described(api.get(by_id(id)?, false).await?),
+        ("GET", ["schemas", "ids", id]) => schema_json(api.get(by_id(id)?, false).await?),
         ("GET", ["schemas", "ids", id, "schema"]) => {
             return api.get(by_id(id)?, false).await.map(text_of);
         }
@@ -106,9 +106,9 @@ pub(super) async fn answer(
             .page(api.uses(id).await?)
             .map(|one| json!({ "subject": one.subject, "version": one.version }))
             .collect(),
-        ("GET", ["schemas", "guids", guid]) => described(api.get(by_guid(guid), false).await?),
+        ("GET", ["schemas", "guids", guid]) => schema_json(api.get(by_guid(guid), false).await?),
         ("GET", ["schemas", "guids", guid, "ids"]) => {
-            json!([{ "context": ".", "id": described(api.get(by_guid(guid), false).await?)["id"] }])
+            json!([{ "context": ".", "id": schema_json(api.get(by_guid(guid), false).await?)["id"] }])
         }
         (method @ ("GET" | "PUT" | "DELETE"), [name @ ("config" | "mode"), subject @ ..])
             if subject.len() <= 1 =>
@@ -165,7 +165,7 @@ fn by_guid(guid: &str) -> v1::GetSchemaRequest {
     }
 }
 
-fn described(
+fn schema_json(
     v1::GetSchemaResponse {
         schema, version, ..
     }: v1::GetSchemaResponse,
@@ -230,7 +230,7 @@ impl Api<'_> {
         Ok(uses)
     }
 
-    /// Those with the prefix of the query.
+    /// The subjects that match the query's `subjectPrefix`.
     async fn all_subjects(&self) -> Result<Vec<v1::Subject>, Failure> {
         let given = self.query.text("subjectPrefix");
         let prefix = given
@@ -258,7 +258,7 @@ impl Api<'_> {
         }
     }
 
-    /// With an empty name, only the defaults.
+    /// A subject and the default config. An empty name gives only the defaults.
     async fn one_subject(&self, subject: &str) -> Result<(v1::Subject, v1::SchemaConfig), Failure> {
         let mut page = self
             .call(v1::ListSubjectsRequest {
@@ -327,7 +327,7 @@ impl Api<'_> {
             if bytes > MAX_LISTED_BYTES {
                 return Err(Code::TooLarge.failure(format!("the list has more than {MAX_LISTED_BYTES} bytes; use subjectPrefix, or offset and limit")));
             }
-            listed.push(described(v1::GetSchemaResponse {
+            listed.push(schema_json(v1::GetSchemaResponse {
                 version: Some(version),
                 ..response
             }));
@@ -360,7 +360,7 @@ impl Api<'_> {
                 .await?
             }
         };
-        Ok(described(v1::GetSchemaResponse {
+        Ok(schema_json(v1::GetSchemaResponse {
             version,
             ..response
         }))

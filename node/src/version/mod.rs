@@ -519,6 +519,12 @@ mod tests {
     }
 
     #[test]
+    fn a_released_version_gains_no_feature() {
+        let count = |version| FEATURES.iter().filter(|one| one.since == version).count();
+        assert_eq!([2, 3, 4, 5].map(count), [4, 8, 16, 8]);
+    }
+
+    #[test]
     fn a_peer_has_to_run_the_active_version() {
         let mark = Mark {
             active: 2,

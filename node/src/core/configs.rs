@@ -33,11 +33,11 @@ pub(crate) struct ShareConfigs {
     pub start: ShareStart,
     pub read_committed: bool,
     pub renew: bool,
-    /// It may not exist.
+    /// The topic may not exist.
     pub dead_letter_topic: Option<String>,
     /// False: a dead letter has only headers.
     pub dead_letter_copies: bool,
-    /// The only ones that it may read; empty: any.
+    /// The only topics that the group may read; empty: any.
     pub topics: Vec<String>,
 }
 
@@ -67,9 +67,6 @@ impl<'a> GroupConfigs<'a> {
     }
 
     pub fn default_of(node: &Settings, config: &Definition) -> String {
-        if config.name == SHARE_TOPICS.name {
-            return String::new();
-        }
         let number = || node_default(node, config).to_string();
         config.default.map_or_else(number, str::to_owned)
     }
@@ -112,7 +109,7 @@ impl<'a> GroupConfigs<'a> {
     }
 }
 
-/// The node setting behind a config that has no default of its own.
+/// The node setting for a config that has no default of its own.
 fn node_default(node: &Settings, config: &Definition) -> u64 {
     let key = match config.name {
         name if name == DELIVERY_LIMIT.name => return node.get(keys::QUEUES_DELIVERY_LIMIT),

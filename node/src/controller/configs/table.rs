@@ -197,7 +197,8 @@ pub(crate) const SHARE_TOPICS: Definition = config(
     "imprint.share.topics",
     Values::Topics,
     "The only topics that a share group may read. Empty: any.",
-);
+)
+.or("");
 
 pub(crate) const SHARE_START: Definition = config(
     "share.auto.offset.reset",

@@ -53,7 +53,8 @@ async fn served_and_stored(
     (audited, stored)
 }
 
-async fn served(cluster: &Cluster, topic: &v1::Topic, ledger: &Ledger) -> Audited {
+/// Audits what the nodes serve, without reading their files.
+pub async fn served(cluster: &Cluster, topic: &v1::Topic, ledger: &Ledger) -> Audited {
     let client = cluster.client();
     let nodes: Vec<u64> = cluster.nodes.iter().map(|node| node.id).collect();
     let mut audited = None;

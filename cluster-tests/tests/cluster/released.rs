@@ -4,22 +4,25 @@ mod forwarded;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
 use imprint_cluster_tests::fixture::{
-    self, Contents, clients, dead_letters, kafka_group, kafka_records, producers, queues, tiered,
-    transactions, users,
+    self, Contents, clients, dead_letters, kafka_group, kafka_records, producers, queues, schemas,
+    tiered, transactions, users,
 };
-use imprint_cluster_tests::hold::hold_audit;
-use imprint_cluster_tests::load::Load;
+use imprint_cluster_tests::hold::{hold_audit, served, verify_equal};
+use imprint_cluster_tests::load::{Load, Pace};
 use imprint_cluster_tests::tamper::files_below;
 use imprint_node::version::LATEST;
 
 use crate::kafka_clients::sizes::{assert_stored, cluster_with_limit, produce_similar_json};
+use crate::mirror::{QUICK, ok, wait_state};
 use crate::mixed_versions::{TOPIC, refused_envelopes, restart_with};
 
-/// The variables that name the binaries of the last release, and of the releases of logical versions 3 and 2.
+/// The variables that name the binaries of the last release, and of the releases of logical versions 4, 3 and 2.
 pub const LAST: &str = "CLUSTER_TESTS_RELEASED_BIN";
+pub const VERSION_4: &str = "CLUSTER_TESTS_VERSION_4_BIN";
 pub const VERSION_3: &str = "CLUSTER_TESTS_VERSION_3_BIN";
 pub const VERSION_2: &str = "CLUSTER_TESTS_VERSION_2_BIN";
 
@@ -57,20 +60,29 @@ async fn a_rolling_upgrade_from_version_3_keeps_kafka_groups_and_transactions() 
     transactions::check(&cluster).await;
 }
 
-/// The logical version is held until then, so every node can go back.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
+async fn a_rolling_upgrade_from_version_4_is_rolled_back_and_calls_are_forwarded_both_ways() {
+    upgrade_with_features(binary_in(VERSION_4), 4, Contents::Version4).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
 async fn a_rolling_upgrade_from_the_last_release_is_rolled_back_and_calls_are_forwarded_both_ways()
 {
-    let released = binary_in(LAST);
+    upgrade_with_features(binary_in(LAST), 5, Contents::Version5).await;
+}
+
+/// The logical version is held at the release's `version` until the last pass, so every node can go back.
+async fn upgrade_with_features(released: PathBuf, version: u32, contents: Contents) {
     let mut cluster = Cluster::prepare().await;
     (1..=3).for_each(|id| cluster.use_binary(id, released.clone()));
     cluster.set(&[producers::LIMIT]);
     cluster.enable_kafka();
     cluster.start_all().await;
-    cluster.wait_version(4).await;
-    fixture::write_features(&mut cluster, Contents::Version4).await;
-    cluster.set(&[("IMPRINT_CLUSTER_MAX_VERSION", "4")]);
+    cluster.wait_version(version).await;
+    fixture::write_features(&mut cluster, contents).await;
+    cluster.set(&[("IMPRINT_CLUSTER_MAX_VERSION", &version.to_string())]);
     let after_restart = async |cluster: &Cluster, pass, id| match (pass, id) {
         // Node 1 is the only one with its binary.
         (Pass::Upgrade | Pass::Rollback, 1) => {
@@ -87,14 +99,108 @@ async fn a_rolling_upgrade_from_the_last_release_is_rolled_back_and_calls_are_fo
         _ => {}
     };
     upgrade_under_load(&mut cluster, released, 3, after_restart).await;
-    fixture::check_features(&cluster, Contents::Version4).await;
+    fixture::check_features(&cluster, contents).await;
     users::check(&mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
+async fn mirroring_compression_and_schemas_go_on_during_an_upgrade_from_the_last_release() {
+    let (_pair, released) = (Cluster::lock_pair(), binary_in(LAST));
+    let mut source = Cluster::prepare_growing(1, 0).await;
+    source.use_binary(1, released.clone());
+    source.start_all().await;
+    let mut cluster = Cluster::prepare().await;
+    (1..=3).for_each(|id| cluster.use_binary(id, released.clone()));
+    cluster.set(&[QUICK, ("IMPRINT_CLUSTER_MAX_VERSION", "5")]);
+    cluster.start_all().await;
+    cluster.wait_version(5).await;
+    ok(&cluster, "leader balance off");
+    clients::write(&cluster).await;
+    schemas::write(&cluster);
+    tiered::write(&cluster).await;
+    ok(&source, "topic create far");
+    let address = &source.node(1).client;
+    ok(
+        &cluster,
+        &format!("mirror create main --imprint {address} --topics *"),
+    );
+    wait_state(&cluster, &["far"], "mirroring").await;
+    let settings = [("segment_bytes", "64KiB"), ("compress_history", "true")];
+    let compressed = cluster.create_topic("compressed", &settings).await;
+    let pace = Pace {
+        payload_bytes: 2000,
+        pause: Duration::from_millis(50),
+    };
+    let at_source = Load::start_paced(&source, "far", 1, pace);
+    let load = Load::start_paced(&cluster, "compressed", 1, pace);
+
+    let after_restart = async |cluster: &Cluster, pass, id| {
+        // Node 1 is the only one with its binary.
+        if let (Pass::Upgrade | Pass::Rollback, 1) = (pass, id) {
+            for (via, leader) in [(1, 3), (3, 1)] {
+                let name = format!("{pass:?}-{via}");
+                forwarded::exercise_version_5(cluster, &source, &name, via, leader).await;
+            }
+        }
+        for topic in ["far", "compressed"] {
+            ok(cluster, &format!("leader transfer {topic} --to {id}"));
+        }
+        let (admin, sent) = (cluster.client().admin(), at_source.acknowledged());
+        let mut saved_before = None;
+        eventually(
+            "the restarted node compresses a further segment",
+            async || {
+                let partitions = admin.describe_partitions("compressed").await.unwrap();
+                let histories = partitions[0].replicas.iter().flat_map(|one| &one.history);
+                let saved = histories
+                    .map(|one| one.plain_bytes.saturating_sub(one.bytes))
+                    .max();
+                saved > *saved_before.get_or_insert(saved)
+            },
+        )
+        .await;
+        eventually("the restarted node copies from the source", async || {
+            let offsets = cluster.client().offsets("far", &[], None).await;
+            offsets.is_ok_and(|offsets| offsets[0].end_offset > sent)
+        })
+        .await;
+    };
+    upgrade_under_load(&mut cluster, released, 3, after_restart).await;
+
+    let (sent, written) = (at_source.finish().await, load.finish().await);
+    served(&cluster, &compressed, &written).await;
+    verify_equal(&cluster, "compressed").await;
+    ok(&cluster, "mirror promote far");
+    let expected: String = sent
+        .by_offset()
+        .values()
+        .map(|text| text.clone() + "\n")
+        .collect();
+    for id in 1..=3 {
+        assert!(
+            ok(&cluster, &format!("consume far -e --at {id}")) == expected,
+            "node {id}"
+        );
+    }
+    // The fixture took four ids, and each of the four routes one.
+    assert_eq!(schemas::check(&cluster), 9);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
+async fn the_objects_of_version_4_are_read_and_expire() {
+    read_and_expire_objects(&binary_in(VERSION_4)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
 async fn the_objects_of_the_last_release_are_read_and_expire() {
-    let mut cluster = Cluster::start_all_with(&binary_in(LAST)).await;
+    read_and_expire_objects(&binary_in(LAST)).await;
+}
+
+async fn read_and_expire_objects(released: &Path) {
+    let mut cluster = Cluster::start_all_with(released).await;
     tiered::write(&cluster).await;
     cluster.kill_all();
     (1..=3).for_each(|id| cluster.use_binary(id, binary()));

@@ -9,7 +9,7 @@ use imprint_cluster_tests::cluster::{Cluster, PATIENCE, binary, eventually};
 use tokio::sync::oneshot;
 
 use super::support::{
-    Process, create_partitioned, installed, java, produce_numbers, start_last_release,
+    Process, create_partitioned, installed, java, produce_numbers, start_version_4,
 };
 
 const COPIERS: [&str; 2] = ["java", "franz-go"];
@@ -91,6 +91,6 @@ async fn each_number_is_copied_once_across_4_kills() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary and Kafka clients"]
-async fn long_each_number_is_copied_once_from_the_last_release_on() {
-    copy_across_kills(start_last_release().await, 9).await;
+async fn long_each_number_is_copied_once_from_version_4_on() {
+    copy_across_kills(start_version_4().await, 9).await;
 }

@@ -13,7 +13,7 @@ use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
-use crate::released::{LAST, binary_in};
+use crate::released::{VERSION_4, binary_in};
 
 pub const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -147,10 +147,10 @@ pub async fn cluster_with(topic: &str) -> Cluster {
     cluster
 }
 
-/// A cluster of the last release, with Kafka listeners.
-pub async fn start_last_release() -> Cluster {
+/// A cluster of 0.1.4, with Kafka listeners. Its upgrade turns on transaction version 2.
+pub async fn start_version_4() -> Cluster {
     let mut cluster = Cluster::prepare().await;
-    (1..=3).for_each(|id| cluster.use_binary(id, binary_in(LAST)));
+    (1..=3).for_each(|id| cluster.use_binary(id, binary_in(VERSION_4)));
     cluster.enable_kafka();
     cluster.start_all().await;
     cluster.wait_version(4).await;

@@ -9,10 +9,17 @@ use imprint_cluster_tests::fixture::{tiered, transactions};
 use imprint_cluster_tests::load::{batch_of, payloads_in};
 use imprint_cluster_tests::tamper::noise;
 
+use crate::mirror::{ok, wait_state};
+
 /// All that 0.1.4 knows but `join`, which only a new volume sends.
 const OPERATIONS: &str = "send poll control describe read_index digest trim group place contents offset_for_epoch \
     offset_for_time report transfer_leader activity describe_node move_progress transaction verify_transaction abort_producer \
     restore_batches pause_compaction compact history give_up_history probe_bucket purge_objects verify_objects queue";
+/// What 0.1.5 added, apart from [`BETWEEN_LEADERS`].
+const OF_VERSION_5: &str = "sample_compression mirror_report verify_mirrors promote_mirrors list_subjects get_schema find_schema \
+    register_schema check_schema delete_schema configure_schemas export_schemas import_schemas";
+/// The controller's leader or a coordinator sends these to a partition's leader.
+const BETWEEN_LEADERS: &str = "record_time sealed_end verify_copy";
 
 struct Route<'a> {
     cluster: &'a Cluster,
@@ -31,24 +38,104 @@ pub async fn exercise(cluster: &Cluster, name: &str, via: u64, leader: u64) {
         via,
         leader,
     };
-    let others = Vec::from_iter((1..=3).filter(|id| *id != leader));
-    for id in &others {
-        route.run(&format!("member drain {id} --force --wait"));
-    }
-    let before = route.counts();
+    route.drain_others();
+    let before = route.counts(via, OPERATIONS);
     route.messages().await;
     route.history().await;
     route.status().await;
-    for id in &others {
-        route.run(&format!("member undrain {id}"));
-    }
+    route.undrain_others();
     route.transactions().await;
-    let counts = OPERATIONS.split(' ').zip(route.counts()).zip(before);
-    let unused = counts.filter_map(|((operation, now), then)| (now == then).then_some(operation));
-    assert_eq!(Vec::from_iter(unused), [""; 0], "not forwarded");
+    route.assert_forwarded(via, OPERATIONS, before);
+}
+
+/// As [`exercise`], for the calls of logical version 5. Needs schemas, [`tiered::TOPIC`], and a link for all topics of `source`.
+pub async fn exercise_version_5(
+    cluster: &Cluster,
+    source: &Cluster,
+    name: &str,
+    via: u64,
+    leader: u64,
+) {
+    eprintln!("{name}: node {via} forwards to node {leader}");
+    let route = Route {
+        cluster,
+        name,
+        via,
+        leader,
+    };
+    ok(source, &format!("topic create {name}"));
+    let (client, batch) = (source.client(), batch_of(b"copied"));
+    client
+        .send(name, 0, &batch, SendOptions::default())
+        .await
+        .unwrap();
+    wait_state(cluster, &[name], "mirroring").await;
+
+    route.drain_others();
+    let at_via = route.counts(via, OF_VERSION_5);
+    let at_leader = route.counts(leader, BETWEEN_LEADERS);
+    route.schemas().await;
+    route.run(&format!("topic describe {name}"));
+    route.undrain_others();
+    for topic in [name, tiered::TOPIC] {
+        route.run(&format!("leader transfer {topic} --to {via}"));
+    }
+    assert!(route.run("mirror status").contains(name));
+    route.run(&format!("mirror verify {name}"));
+    route.run(&format!("mirror promote {name}"));
+    assert_eq!(route.run(&format!("consume {name} -e")), "copied\n");
+    // By its own timestamp, the record is from 1970.
+    route.run(&format!(
+        "group seek {name} {name} --to=-1h --time record --yes"
+    ));
+    assert_eq!(route.run(&format!("consume {name} -g {name} -e")), "");
+    tiered::fail_to_move(cluster);
+    route.assert_forwarded(via, OF_VERSION_5, at_via);
+    route.assert_forwarded(leader, BETWEEN_LEADERS, at_leader);
 }
 
 impl Route<'_> {
+    fn drain_others(&self) {
+        for id in (1..=3).filter(|id| *id != self.leader) {
+            self.run(&format!("member drain {id} --force --wait"));
+        }
+    }
+
+    fn undrain_others(&self) {
+        for id in (1..=3).filter(|id| *id != self.leader) {
+            self.run(&format!("member undrain {id}"));
+        }
+    }
+
+    /// Registers a new schema, and deletes its subject.
+    async fn schemas(&self) {
+        let (subject, file) = (self.name, self.cluster.dir().join("forwarded.avsc"));
+        let name = subject.replace('-', "_");
+        let text = format!(r#"{{"type":"fixed","name":"{name}","size":1}}"#);
+        std::fs::write(&file, &text).unwrap();
+        for command in ["register", "check"] {
+            self.run(&format!("schema {command} {subject} {}", file.display()));
+        }
+        self.run(&format!("schema configure {subject} --compatibility full"));
+        assert!(self.run("schema list").contains(subject));
+        assert!(self.run(&format!("schema show {subject}")).contains(&name));
+        let find = v1::FindSchemaRequest {
+            subject: subject.into(),
+            schema: Some(v1::Schema {
+                text,
+                ..Default::default()
+            }),
+            deleted: false,
+        };
+        let found = self.client().schemas().find(find).await.unwrap();
+        assert_eq!(found.version.unwrap().version, 1);
+        let exported = self.client().schemas().export(Default::default()).await;
+        assert!(!exported.unwrap().entries.is_empty());
+        let imported = self.client().schemas().import(Default::default()).await;
+        assert_eq!(imported.unwrap().changed, 0);
+        self.run(&format!("schema delete {subject} --yes"));
+    }
+
     /// A topic with one replica, so that reads are forwarded too.
     async fn messages(&self) {
         let (topic, leader) = (self.name, self.leader);
@@ -189,10 +276,21 @@ impl Route<'_> {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// The metric's line for each of [`OPERATIONS`].
-    fn counts(&self) -> Vec<Option<String>> {
-        let page = self.cluster.metrics(self.via);
-        Vec::from_iter(OPERATIONS.split(' ').map(|operation| {
+    #[track_caller]
+    fn assert_forwarded(&self, node: u64, operations: &str, before: Vec<Option<String>>) {
+        let counts = operations
+            .split(' ')
+            .zip(self.counts(node, operations))
+            .zip(before);
+        let unused =
+            counts.filter_map(|((operation, now), then)| (now == then).then_some(operation));
+        assert_eq!(Vec::from_iter(unused), [""; 0], "not forwarded");
+    }
+
+    /// The node's line of the metric for each operation.
+    fn counts(&self, node: u64, operations: &str) -> Vec<Option<String>> {
+        let page = self.cluster.metrics(node);
+        Vec::from_iter(operations.split(' ').map(|operation| {
             let series = format!("imprint_forwarded_calls_total{{operation=\"{operation}\"}}");
             let line = page.lines().find(|line| line.starts_with(&series));
             line.map(str::to_owned)

@@ -138,7 +138,7 @@ impl Contents {
             "data-v3" => Self::Version3,
             "data-v4" => Self::EarlyVersion4,
             "data-v4-0.1.4" => Self::Version4,
-            "data-v5" => Self::Version5,
+            "data-v5" | "data-v5-0.1.5" => Self::Version5,
             other => panic!("the contents of {other} are unknown"),
         }
     }
@@ -219,5 +219,6 @@ pub async fn check_features(cluster: &Cluster, contents: Contents) {
         assert_eq!(schemas::check(cluster), 5);
         compressed::check(cluster).await;
         tiered::check_failed_move(cluster).await;
+        tiered::check_claims(cluster).await;
     }
 }

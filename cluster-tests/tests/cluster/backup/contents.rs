@@ -7,7 +7,7 @@ use imprint_client::{BatchBuilder, BatchLimits, Message, SendOptions};
 use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::fixture::{
     bindings, compacted, configs, dead_letters, kafka_group, packed, queues, restored, rights,
-    transactions, users,
+    schemas, transactions, users,
 };
 use imprint_cluster_tests::tamper::{copy_dir, files_below};
 
@@ -50,6 +50,7 @@ async fn write(shell: &Shell, cluster: &mut Cluster) {
     configs::write(cluster).await;
     queues::write(cluster).await;
     dead_letters::write(cluster).await;
+    schemas::write(cluster);
     users::write(cluster).await;
     bindings::write(cluster).await;
     rights::write(cluster);
@@ -145,7 +146,18 @@ async fn a_backup_of_format_2_is_restored_and_survives_a_crash() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_release_0_1_4_is_restored_and_survives_a_crash() {
-    let mut cluster = restore_fixture("fixtures/backup-v2-0.1.4").await;
+    check_version_4(restore_fixture("fixtures/backup-v2-0.1.4").await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_release_0_1_5_is_restored_and_survives_a_crash() {
+    let cluster = restore_fixture("fixtures/backup-v3-0.1.5").await;
+    // A restore skips the ids that the old cluster may have issued since.
+    assert!(schemas::check(&cluster) >= 1_000_005);
+    check_version_4(cluster).await;
+}
+
+async fn check_version_4(mut cluster: Cluster) {
     packed::check(&cluster).await;
     compacted::check(&cluster);
     configs::check(&cluster).await;

@@ -3,6 +3,9 @@
 use super::args::Cli;
 use clap::{Arg, Command, CommandFactory};
 
+/// Each command that is on the page so far, with the rows of its table.
+type Described = Vec<(String, Vec<String>)>;
+
 fn page() -> String {
     let mut root = Cli::command().disable_help_subcommand(true);
     root.build();
@@ -11,36 +14,38 @@ fn page() -> String {
          Generated from the `--help` texts by `UPDATE_DOCS=1 cargo test -p imprint-node --lib reference_page`. Data goes to stdout and \
          diagnostics to stderr. [Configuration](configuration.md#sizes-and-durations) gives the syntax of sizes and durations.\n",
     );
-    section(&mut page, &mut root, "imprint");
+    section(&mut page, &mut Described::new(), &mut root, "imprint");
     page
 }
 
-fn section(page: &mut String, command: &mut Command, path: &str) {
+fn section(page: &mut String, described: &mut Described, command: &mut Command, path: &str) {
     let depth = path.split(' ').count();
     let heading = if depth > 2 { "###" } else { "##" };
     let usage = command.render_usage().to_string().replace("Usage: ", "");
     let about = command
         .get_about()
         .expect("every command has a description");
-    page.push_str(&format!(
-        "\n{heading} {path}\n\n{about}.\n\n```text\n{usage}\n```\n"
-    ));
-    let commands = command
+    page.push_str(&format!("\n{heading} {path}\n\n{about}.\n"));
+    // A usage line without arguments would only repeat the heading.
+    if !usage.trim_end_matches(" <COMMAND>").ends_with("[OPTIONS]") {
+        page.push_str(&format!("\n```text\n{usage}\n```\n"));
+    }
+    let commands: Vec<_> = command
         .get_subcommands()
         .filter(|sub| !sub.is_hide_set())
-        .map(|sub| {
-            let (name, about) = (sub.get_name(), sub.get_about().unwrap_or_default());
-            format!(
-                "| [`{name}`](#{}-{name}) | {about} |\n",
-                path.replace(' ', "-")
-            )
-        });
-    table(page, "command", commands.collect());
-    let arguments = command
+        .map(|sub| link(sub.get_name(), &format!("{path} {}", sub.get_name())))
+        .collect();
+    if !commands.is_empty() {
+        page.push_str(&format!("\nCommands: {}.\n", commands.join(", ")));
+    }
+    let arguments: Vec<_> = command
         .get_arguments()
         .filter(|arg| !matches!(arg.get_id().as_str(), "help" | "version"))
-        .filter(|arg| !arg.is_hide_set() && (depth == 1 || !arg.is_global_set()));
-    table(page, "argument", arguments.map(row).collect());
+        .filter(|arg| !arg.is_hide_set() && (depth == 1 || !arg.is_global_set()))
+        .filter(|arg| !explains_itself(arg))
+        .collect();
+    let rows = describe(page, described, &arguments);
+    described.push((path.to_owned(), rows));
     let notes = command.get_after_help().unwrap_or_default().to_string();
     for paragraph in notes.split_terminator("\n\n") {
         page.push_str(&match paragraph.strip_prefix("  ") {
@@ -53,14 +58,49 @@ fn section(page: &mut String, command: &mut Command, path: &str) {
         .filter(|sub| !sub.is_hide_set())
     {
         let path = format!("{path} {}", sub.get_name());
-        section(page, sub, &path);
+        section(page, described, sub, &path);
     }
 }
 
-fn table(page: &mut String, heading: &str, rows: String) {
-    if !rows.is_empty() {
-        page.push_str(&format!("\n| {heading} | description |\n|---|---|\n{rows}"));
+fn link(text: &str, path: &str) -> String {
+    format!("[`{text}`](#{})", path.replace(' ', "-"))
+}
+
+/// Whether the help of a positional argument adds nothing to the usage line, like "Topic" for `<TOPIC>`.
+fn explains_itself(arg: &Arg) -> bool {
+    let help = arg.get_help().unwrap_or_default().to_string();
+    let restates = arg.to_string() == format!("<{}>", help.to_uppercase());
+    arg.is_positional() && arg.get_possible_values().is_empty() && (restates || help == "Name")
+}
+
+/// Writes a table of the arguments, and returns its rows. Two or more that an earlier command has too become a link to that command.
+fn describe(page: &mut String, described: &Described, arguments: &[&Arg]) -> Vec<String> {
+    let mut rows: Vec<_> = arguments.iter().map(|arg| row(arg)).collect();
+    let common = |earlier: &[String]| rows.iter().filter(|row| earlier.contains(row)).count();
+    let closest = described
+        .iter()
+        .filter(|(_, earlier)| common(earlier) > 1)
+        .max_by_key(|(_, earlier)| common(earlier));
+    let mut reference = String::new();
+    if let Some((path, earlier)) = closest {
+        let names: Vec<_> = arguments
+            .iter()
+            .filter(|arg| earlier.contains(&row(arg)))
+            .map(|arg| match arg.get_long() {
+                Some(long) => format!("`--{long}`"),
+                None => format!("`{arg}`"),
+            })
+            .collect();
+        let command = link(path.trim_start_matches("imprint "), path);
+        reference = format!("\nAs in {command}: {}.\n", names.join(", "));
+        rows.retain(|row| !earlier.contains(row));
     }
+    if !rows.is_empty() {
+        page.push_str("\n| argument | description |\n|---|---|\n");
+        page.push_str(&rows.concat());
+    }
+    page.push_str(&reference);
+    rows
 }
 
 fn row(arg: &Arg) -> String {

@@ -2,7 +2,7 @@
 
 use super::KEYS;
 
-/// The reference page: every key with its variable, range, default and meaning.
+/// The reference page: every key with its range, default and meaning.
 pub fn reference() -> String {
     let mut page = String::from(
         "# Configuration\n\n\
@@ -24,17 +24,21 @@ pub fn reference() -> String {
          `IMPRINT_LISTENERS=NAME=LISTEN@ADVERTISE,...` or with `--listener`. \
          Leader hints use the advertised addresses of the listener that the client connected to.\n\n\
          ## Node settings\n\n\
-         | key | environment | allowed | default | meaning |\n|---|---|---|---|---|\n",
+         A key's environment variable is `IMPRINT_` and the key in capitals, with `_` for the dot: \
+         `IMPRINT_LISTEN_CLIENT` sets `listen.client`.\n\n\
+         | key | allowed | default | meaning |\n|---|---|---|---|\n",
     );
     for key in KEYS {
         let default = match key.default {
             "" => String::new(),
             default => format!("`{default}`"),
         };
+        // The units of the bounds show the type.
+        let range = key.range();
+        let bounds = range.rsplit(" from ").next().unwrap_or_default();
         let row = [
             format!("`{}`", key.path),
-            format!("`{}`", key.env()),
-            key.range(),
+            bounds.trim_start_matches("one of ").to_owned(),
             default,
             key.doc.to_string(),
         ];

@@ -14,6 +14,9 @@ pub struct Table {
 #[serde(deny_unknown_fields)]
 struct Difference {
     subject: String,
+    /// Whether someone who moves from Kafka may have to change a setting, a program or a procedure.
+    #[serde(default)]
+    act: bool,
     imprint: String,
     reason: String,
     #[serde(default)]
@@ -164,11 +167,14 @@ fn a_pattern_matches_whole_lines() {
 /// With UPDATE_DOCS set, the list is written instead of compared.
 #[test]
 fn the_manual_lists_the_table() {
-    let mut list =
-        "<!-- differences -->\n| subject | in Imprint | why |\n|---|---|---|\n".to_owned();
-    for row in Table::load().difference {
-        assert!(!row.reason.is_empty(), "{}", row.subject);
-        list += &format!("| {} | {} | {} |\n", row.subject, row.imprint, row.reason);
+    let rows = Table::load().difference;
+    let mut list = "<!-- differences -->\n".to_owned();
+    for (title, act) in [("Act on these", true), ("Protocol details", false)] {
+        list += &format!("\n### {title}\n\n| subject | in Imprint | why |\n|---|---|---|\n");
+        for row in rows.iter().filter(|row| row.act == act) {
+            assert!(!row.reason.is_empty(), "{}", row.subject);
+            list += &format!("| {} | {} | {} |\n", row.subject, row.imprint, row.reason);
+        }
     }
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/kafka.md");
     let mut page = std::fs::read_to_string(path).expect("the page");

@@ -78,6 +78,7 @@ fn the_tour_runs_as_it_stands() {
     let (stdout, _) = run(&script);
     assert!(stdout.contains("apple\nbanana\ncherry\n"), "{stdout}");
     assert!(stdout.contains("partition 0, offset 1: banana"), "{stdout}");
+    assert!(stdout.lines().any(|line| line == "BANANA"), "{stdout}");
 }
 
 #[test]

@@ -102,6 +102,11 @@ const HEADLINES: &[[&str; 3]] = &[
         "write: records/s",
     ],
     ["reading those: records/s", "large", "read: records/s"],
+    [
+        "reading one-record batches: records/s",
+        "closed-events",
+        "read: records/s",
+    ],
 ];
 
 /// Runs kload's workloads, and replaces the pages' tables with its results and with `native`.

@@ -11,9 +11,9 @@ mod admin;
 mod board;
 mod checkpoint;
 mod copier;
+mod link_task;
 mod sources;
 mod status;
-mod steward;
 mod switch;
 mod sync;
 mod translate;
@@ -218,7 +218,7 @@ impl Mirrors {
             .iter()
             .filter(|_| self.node.led_replica(CONTROLLER).is_some());
         let links = BTreeMap::from_iter(links.map(|(name, link)| (link.first_producer_id, name)));
-        link_tasks.retain(|id, steward| links.contains_key(id) && !steward.is_finished());
+        link_tasks.retain(|id, task| links.contains_key(id) && !task.is_finished());
         self.node
             .mirrors
             .notes
@@ -226,7 +226,7 @@ impl Mirrors {
             .retain(|name, _| links.values().any(|link| *link == name));
         for (id, name) in links {
             let spawn = || {
-                AbortOnDropHandle::new(tokio::spawn(steward::run(Arc::clone(self), name.clone())))
+                AbortOnDropHandle::new(tokio::spawn(link_task::run(Arc::clone(self), name.clone())))
             };
             link_tasks.entry(id).or_insert_with(spawn);
         }

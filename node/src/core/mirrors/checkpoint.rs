@@ -89,7 +89,7 @@ impl Mirrors {
                 by_topic.entry(&offset.topic).or_default().push(offset);
             }
         }
-        let (mut commands, mut topics, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut chunks = Vec::new();
         for (name, offsets) in by_topic {
             let (mirror, ends) = &ends[name];
             let (queues, offsets): (Vec<_>, Vec<_>) =
@@ -125,22 +125,14 @@ impl Mirrors {
                 topic_id: mirror.topic_id,
                 partitions: ends.len() as u32,
             };
-            for some in offsets.chunks(OFFSETS_PER_COMMAND) {
-                let size = some.iter().map(|one| OFFSET_BYTES + one.metadata.len());
-                let size = name.len() + size.sum::<usize>();
-                if bytes + size > MAX_COMMAND_BYTES {
-                    commands.push(std::mem::take(&mut topics));
-                    bytes = 0;
-                }
-                bytes += size;
-                topics.push(ClassicOffsets {
+            for chunk in offsets.chunks(OFFSETS_PER_COMMAND) {
+                chunks.push(ClassicOffsets {
                     topic: topic.clone(),
-                    offsets: some.iter().copied().map(capped).collect(),
+                    offsets: chunk.iter().copied().map(capped).collect(),
                 });
             }
         }
-        commands.push(topics);
-        for topics in commands.into_iter().filter(|topics| !topics.is_empty()) {
+        for topics in pack_commands(chunks) {
             let command = MirrorOffsets {
                 group: group.name.clone(),
                 order: mode.order,
@@ -152,4 +144,22 @@ impl Mirrors {
         }
         Ok(())
     }
+}
+
+/// Groups the chunks, in order, into commands of at most [`MAX_COMMAND_BYTES`]. A larger chunk gets a command of its own.
+fn pack_commands(chunks: Vec<ClassicOffsets>) -> Vec<Vec<ClassicOffsets>> {
+    let (mut commands, mut bytes) = (Vec::<Vec<_>>::new(), 0);
+    for chunk in chunks {
+        let metadata: usize = chunk.offsets.iter().map(|one| one.metadata.len()).sum();
+        let size = chunk.topic.name.len() + chunk.offsets.len() * OFFSET_BYTES + metadata;
+        bytes += size;
+        match commands.last_mut() {
+            Some(last) if bytes <= MAX_COMMAND_BYTES => last.push(chunk),
+            _ => {
+                commands.push(vec![chunk]);
+                bytes = size;
+            }
+        }
+    }
+    commands
 }

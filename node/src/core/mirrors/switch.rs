@@ -33,7 +33,11 @@ use crate::{
 use imprint_mirror::{GroupQuery, SourceGroup};
 use imprint_proto::{envelope, ids::GroupId, v1};
 use imprint_raft::planted::Bug;
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 /// How many verified offsets of each partition a promotion compares again.
 const RECHECKED_OFFSETS: u64 = 100;
@@ -156,24 +160,21 @@ impl Mirrors {
         );
         // An offset beyond the source's end is capped there.
         let mut ends = ends_of(&mirrors, &self.source_logs(&link, &mirrors, context).await?);
+        let mut offsets = BTreeMap::new();
+        for one in &group.offsets {
+            offsets.entry((&one.topic, one.partition)).or_insert(one);
+        }
         for (topic, (_, ends)) in &mut ends {
-            let offset_in = |index| {
-                group
-                    .offsets
-                    .iter()
-                    .find(|one| one.topic == *topic && one.partition == index)
-            };
             for (index, end) in (0..).zip(ends) {
-                // A queue's state reaches beyond its offset.
-                *end = offset_in(index).map_or(0, |one| {
-                    if one.queue.is_empty() {
-                        one.next_offset.min(*end)
-                    } else {
-                        *end
-                    }
-                });
+                let offset = offsets.get(&(topic, index));
+                *end = match offset {
+                    None => 0,
+                    Some(one) if one.queue.is_empty() => one.next_offset.min(*end),
+                    // A queue's state reaches beyond its offset.
+                    Some(_) => *end,
+                };
                 *response.partitions.entry(topic.clone()).or_default() +=
-                    u32::from(offset_in(index).is_some());
+                    u32::from(offset.is_some());
             }
         }
         if let Some(waiting_for) = first_behind(&state, &ends, &self.gather_reports(context).await)

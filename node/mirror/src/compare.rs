@@ -101,10 +101,6 @@ impl Page {
         Ok(page)
     }
 
-    pub fn has_records(&self) -> bool {
-        !self.items.is_empty()
-    }
-
     fn add_kafka(&mut self, batch: &FetchedBatch, limits: FetchedLimits) -> Result<u64, Fault> {
         let read = batch.for_each_record(limits, |record| {
             self.items.push_back(RecordDigest {

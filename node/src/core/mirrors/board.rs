@@ -109,6 +109,7 @@ impl LocalNode {
             let has_all = status
                 .source_end
                 .is_some_and(|source_end| source_end <= end);
+            let problem = status.problem.clone();
             let progress = Progress {
                 end,
                 source_end: status.source_end,
@@ -119,15 +120,8 @@ impl LocalNode {
                         millis_since(at)
                     }
                 }),
-                problem: status
-                    .problem
-                    .as_ref()
-                    .map(|(text, _)| text.clone())
-                    .unwrap_or_default(),
-                problem_ms: status
-                    .problem
-                    .as_ref()
-                    .map_or(0, |(_, since)| millis_since(*since)),
+                problem_ms: problem.as_ref().map_or(0, |(_, at)| millis_since(*at)),
+                problem: problem.map(|(text, _)| text).unwrap_or_default(),
             };
             Some((id, progress))
         };

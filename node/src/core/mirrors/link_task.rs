@@ -6,7 +6,7 @@
 use super::{
     LinkNotes, MirrorReport, Mirrors,
     checkpoint::{EndOffsets, StoreMode, first_behind},
-    micros, node_context,
+    contains_topic, micros, node_context,
     sources::SourceClient,
     sync::{logs_of, source_of, survey_link, with_deadline},
 };
@@ -414,11 +414,7 @@ async fn read_groups(
     client: &SourceClient,
     covered: &[MirrorName],
 ) -> Result<Vec<SourceGroup>, Failure> {
-    let topics = |topic: &str| {
-        covered
-            .binary_search_by(|one| one.name.as_str().cmp(topic))
-            .is_ok()
-    };
+    let topics = |topic: &str| contains_topic(covered, topic);
     let query = GroupQuery {
         only: None,
         topics: &topics,

@@ -253,31 +253,18 @@ impl Mirrors {
     ) -> Result<(), Failure> {
         reason.truncate(reason.floor_char_boundary(MAX_REASON_BYTES));
         tracing::warn!(topic = mirror.name, ?reason, "halting a mirror");
-        let halt = Some(Halt { reason, is_final });
-        self.control
-            .mutate(
-                DoubtMirror {
-                    mirror: mirror.clone(),
-                    halt,
-                },
-                &node_context(),
-            )
-            .await
-            .map(drop)
+        self.doubt(mirror, Some(Halt { reason, is_final })).await
     }
 
     async fn suspect(&self, mirror: &MirrorName, reason: &str) -> Result<(), Failure> {
         tracing::warn!(topic = mirror.name, reason, "a mirror is suspect");
-        self.control
-            .mutate(
-                DoubtMirror {
-                    mirror: mirror.clone(),
-                    halt: None,
-                },
-                &node_context(),
-            )
-            .await
-            .map(drop)
+        self.doubt(mirror, None).await
+    }
+
+    async fn doubt(&self, mirror: &MirrorName, halt: Option<Halt>) -> Result<(), Failure> {
+        let mirror = mirror.clone();
+        let doubt = DoubtMirror { mirror, halt };
+        self.control.mutate(doubt, &node_context()).await.map(drop)
     }
 }
 
@@ -337,4 +324,8 @@ fn select_of_one_link(
 
 fn names(mirrors: &[MirrorName]) -> Vec<String> {
     mirrors.iter().map(|one| one.name.clone()).collect()
+}
+
+fn contains_topic(sorted: &[MirrorName], topic: &str) -> bool {
+    sorted.binary_search_by_key(&topic, |one| &one.name).is_ok()
 }

@@ -1,7 +1,7 @@
 //! Surveys a link's source, and creates and updates its mirrors.
 
 use super::{
-    Mirrors, node_context,
+    Mirrors, contains_topic, node_context,
     sources::{SourceClient, unavailable},
     translate::{LocalLimits, Translated, translate},
 };
@@ -123,11 +123,7 @@ impl Mirrors {
             let state = self.node.controller();
             let spec = &state.sections.mirrors.link(link)?.spec;
             let client = self.client_of(link, &spec.source).await?;
-            let wanted = |topic: &str| {
-                mirrors
-                    .binary_search_by(|one| one.name.as_str().cmp(topic))
-                    .is_ok()
-            };
+            let wanted = |topic: &str| contains_topic(mirrors, topic);
             let logs = with_deadline(context, client.source.survey(&wanted))
                 .await
                 .and_then(|survey| {

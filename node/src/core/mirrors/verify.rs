@@ -226,7 +226,7 @@ struct PartitionPlan<'a> {
     extends_verified: bool,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct PartitionOutcome {
     verified_to: u64,
     differs: bool,
@@ -285,10 +285,7 @@ impl Verifier<'_> {
             for ((part, result), log) in results.by_ref().take(logs.len()).zip(logs) {
                 let compared = result
                     .inspect_err(|failure| failed = Err(failure.clone()))
-                    .unwrap_or(PartitionOutcome {
-                        verified_to: 0,
-                        differs: false,
-                    });
+                    .unwrap_or_default();
                 verified.extend(
                     part.extends_verified
                         .then_some((part.found.index, compared.verified_to)),

@@ -65,17 +65,11 @@ impl StoredSchema {
             format: self.format.clone(),
             text: self.text.clone(),
             references: references
-                .map(
-                    |Reference {
-                         name,
-                         subject,
-                         version,
-                     }| v1::SchemaReference {
-                        name,
-                        subject,
-                        version,
-                    },
-                )
+                .map(|one| v1::SchemaReference {
+                    name: one.name,
+                    subject: one.subject,
+                    version: one.version,
+                })
                 .collect(),
             id,
             guid: Uuid::from_bytes(self.guid).to_string(),

@@ -39,7 +39,7 @@ impl Source {
     }
 }
 
-pub(super) fn no_subject(name: &str) -> Refusal {
+pub(crate) fn no_subject(name: &str) -> Refusal {
     Code::SubjectNotFound.refusal(format!("there is no subject {name:?}"))
 }
 

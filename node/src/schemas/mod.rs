@@ -21,7 +21,7 @@ mod state;
 mod tests;
 
 pub(crate) use command::*;
-pub(crate) use lookup::Source;
+pub(crate) use lookup::{Source, no_subject};
 pub(crate) use refusal::{Code, Refusal};
 pub(crate) use rules::{
     Level, READONLY, READWRITE, check_config, check_subject, format_name, format_of,

@@ -54,17 +54,11 @@ pub(super) fn unparsed(schema: Option<&v1::Schema>) -> Result<StoredSchema, Refu
         format: format_name(format_of(&schema.format)?).to_owned(),
         text: schema.text.clone(),
         references: references
-            .map(
-                |v1::SchemaReference {
-                     name,
-                     subject,
-                     version,
-                 }| Reference {
-                    name,
-                    subject,
-                    version,
-                },
-            )
+            .map(|one| Reference {
+                name: one.name,
+                subject: one.subject,
+                version: one.version,
+            })
             .collect(),
         canonical: [0; 16],
         guid: [0; 16],

@@ -5,7 +5,7 @@ use crate::{
     core::Core,
     failure::Failure,
     request::context::CallContext,
-    schemas::{Code, check_subject},
+    schemas::{check_subject, no_subject},
 };
 use imprint_proto::v1;
 use serde::Deserialize;
@@ -71,8 +71,7 @@ pub(super) async fn describe(
         .subjects
         .first()
         .filter(|one| !one.versions.is_empty());
-    let subject = subject
-        .ok_or_else(|| Code::SubjectNotFound.failure(format!("there is no subject {name:?}")))?;
+    let subject = subject.ok_or_else(|| no_subject(&name))?;
     let mut value = summary(subject, &listed.defaults.unwrap_or_default());
     value["versions"] = subject.versions.iter().map(version).collect();
     Ok(value)

@@ -9,7 +9,7 @@ use crate::{
     failure::Failure,
     request::context::CallContext,
     schema_codecs::{SchemaBody, references_json},
-    schemas::{Code, check_subject},
+    schemas::{Code, check_subject, no_subject},
 };
 use axum::http::{StatusCode, request::Parts};
 use imprint_proto::v1;
@@ -91,9 +91,9 @@ pub(super) async fn answer(
         }
         ("GET", ["schemas"]) => api.schemas().await?,
         ("GET", ["schemas", "types"]) => json!(["JSON", "PROTOBUF", "AVRO"]),
-        ("GET", ["schemas", "ids", id]) => schema_json(api.get(by_id(id)?, false).await?),
+        ("GET", ["schemas", "ids", id]) => schema_json(api.get(by_id(parse_id(id)?), false).await?),
         ("GET", ["schemas", "ids", id, "schema"]) => {
-            return api.get(by_id(id)?, false).await.map(text_of);
+            return api.get(by_id(parse_id(id)?), false).await.map(text_of);
         }
         ("GET", ["schemas", "ids", id, "subjects"]) => api
             .query
@@ -148,14 +148,17 @@ fn by_version(subject: &str, version: &str) -> Result<v1::GetSchemaRequest, Fail
     })
 }
 
-fn by_id(id: &str) -> Result<v1::GetSchemaRequest, Failure> {
-    let id = id.parse().map_err(|_| {
+fn parse_id(id: &str) -> Result<u32, Failure> {
+    id.parse().map_err(|_| {
         Code::SchemaNotFound.failure(format!("there is no schema with id \"{id:.40}\""))
-    })?;
-    Ok(v1::GetSchemaRequest {
+    })
+}
+
+fn by_id(id: u32) -> v1::GetSchemaRequest {
+    v1::GetSchemaRequest {
         id,
         ..Default::default()
-    })
+    }
 }
 
 fn by_guid(guid: &str) -> v1::GetSchemaRequest {
@@ -225,7 +228,7 @@ impl Api<'_> {
     }
 
     async fn uses(&self, id: &str) -> Result<Vec<v1::SchemaVersion>, Failure> {
-        let mut uses = self.get(by_id(id)?, true).await?.uses;
+        let mut uses = self.get(by_id(parse_id(id)?), true).await?.uses;
         uses.retain(|one| self.query.shows(one.deleted));
         Ok(uses)
     }
@@ -288,7 +291,7 @@ impl Api<'_> {
             .iter()
             .all(|one| one.deleted && !self.query.with_deleted())
         {
-            return Err(Code::SubjectNotFound.failure(format!("there is no subject {subject:?}")));
+            return Err(no_subject(subject).into());
         }
         versions.retain(|one| self.query.shows(one.deleted));
         Ok(self.query.page(versions).map(|one| one.version).collect())
@@ -314,15 +317,7 @@ impl Api<'_> {
             }));
         }
         for version in self.query.page(wanted) {
-            let response = self
-                .get(
-                    v1::GetSchemaRequest {
-                        id: version.id,
-                        ..Default::default()
-                    },
-                    false,
-                )
-                .await?;
+            let response = self.get(by_id(version.id), false).await?;
             bytes += prost::Message::encoded_len(&response);
             if bytes > MAX_LISTED_BYTES {
                 return Err(Code::TooLarge.failure(format!("the list has more than {MAX_LISTED_BYTES} bytes; use subjectPrefix, or offset and limit")));
@@ -349,16 +344,7 @@ impl Api<'_> {
                 schema,
                 ..Default::default()
             },
-            (_, Some(version)) => {
-                self.get(
-                    v1::GetSchemaRequest {
-                        id: version.id,
-                        ..Default::default()
-                    },
-                    false,
-                )
-                .await?
-            }
+            (_, Some(version)) => self.get(by_id(version.id), false).await?,
         };
         Ok(schema_json(v1::GetSchemaResponse {
             version,

@@ -146,12 +146,12 @@ pub(crate) type Parts = [Option<Result<Decoded, String>>; 2];
 
 /// The schemas that one reader has fetched, and the errors of the fetches that failed.
 #[derive(Default, Clone)]
-pub(crate) struct Known {
+pub(crate) struct CodecCache {
     by_tag: BTreeMap<Tag, Result<Arc<Codec>, String>>,
     bytes: usize,
 }
 
-impl Known {
+impl CodecCache {
     pub fn has(&self, tag: Tag) -> bool {
         self.by_tag.contains_key(&tag)
     }

@@ -6,7 +6,7 @@ use crate::{
         output::say,
         schema::Registry,
     },
-    schema_codecs::{Known, Part, Parts, request_for},
+    schema_codecs::{CodecCache, Part, Parts, request_for},
 };
 use imprint_client::Record;
 use std::time::Duration;
@@ -19,7 +19,7 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) struct Decoder {
     registry: Registry,
-    known: Known,
+    known: CodecCache,
     failures_since: Instant,
     warnings: u32,
 }
@@ -28,7 +28,7 @@ impl Decoder {
     pub fn new(registry: Registry) -> Self {
         Self {
             registry,
-            known: Known::default(),
+            known: CodecCache::default(),
             failures_since: Instant::now(),
             warnings: 0,
         }
@@ -60,7 +60,7 @@ impl Decoder {
                     codec => codec.map_err(|error| error.to_string()),
                 };
                 if self.known.is_full() {
-                    self.known = Known::default();
+                    self.known = CodecCache::default();
                 }
                 self.known.insert(framed.tag, codec);
             }

@@ -5,7 +5,7 @@ use crate::{
     core::Core,
     failure::Failure,
     request::context::CallContext,
-    schema_codecs::{Decoded, Known, Part, request_for},
+    schema_codecs::{CodecCache, Decoded, Part, request_for},
 };
 use imprint_client::Record;
 use imprint_schemas::{Framed, MAX_RECORD_BYTES, Tag};
@@ -19,7 +19,7 @@ const DECODE_TIME: Duration = Duration::from_secs(2);
 
 pub(super) async fn load(
     core: &Core,
-    known: &mut Known,
+    known: &mut CodecCache,
     tags: impl IntoIterator<Item = Tag>,
     context: &CallContext,
 ) {
@@ -98,7 +98,10 @@ pub(super) async fn finish(
             .filter_map(Copied::framed)
             .map(|framed| framed.tag),
     );
-    let (mut known, bytes) = (Known::default(), if tags.is_empty() { 0 } else { u64::MAX });
+    let (mut known, bytes) = (
+        CodecCache::default(),
+        if tags.is_empty() { 0 } else { u64::MAX },
+    );
     load(core, &mut known, tags, context).await;
     let until = Instant::now() + DECODE_TIME;
     let decode = move |Undecoded {

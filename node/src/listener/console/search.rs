@@ -13,7 +13,7 @@ use crate::{
     core::Core,
     failure::Failure,
     request::context::CallContext,
-    schema_codecs::{Known, Part},
+    schema_codecs::{CodecCache, Part},
 };
 use futures_util::{StreamExt, stream};
 use imprint_client::records_of;
@@ -161,7 +161,7 @@ struct Progress {
     bytes: u64,
     messages: u64,
     matches: Vec<Value>,
-    known: Known,
+    known: CodecCache,
     /// The messages that name a schema and were searched as bytes, and the reason for the last.
     undecoded: u64,
     undecoded_why: String,

@@ -122,12 +122,8 @@ fn decompress(bytes: &[u8], codec: Compression) -> io::Result<Vec<u8>> {
     Ok(plain)
 }
 
-pub(crate) fn call<R: Request>(
-    cluster: &Cluster,
-    node: u64,
-    version: i16,
-    request: &R,
-) -> R::Response {
+/// Sends one request on a new connection.
+pub fn call<R: Request>(cluster: &Cluster, node: u64, version: i16, request: &R) -> R::Response {
     // The headers of a flexible version end with a count of tagged fields, which is 0.
     let tags = usize::from(R::header_version(version) > 1);
     let mut body = vec![0; tags];

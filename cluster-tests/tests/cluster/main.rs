@@ -19,6 +19,7 @@ mod group_members;
 mod groups;
 mod idempotence;
 mod kafka_clients;
+mod kafka_transactions;
 mod lost_volume;
 mod main_job;
 mod membership;

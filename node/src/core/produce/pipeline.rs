@@ -102,7 +102,7 @@ impl Pipeline {
         })
     }
 
-    /// Notes a batch whose partition could not be looked up, and which its producer will retry.
+    /// Notes a batch whose partition could not be looked up or added to its transaction, and which its producer will retry.
     pub fn refuse(
         &self,
         topic: &[u8],

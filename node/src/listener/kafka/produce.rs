@@ -8,7 +8,7 @@ use super::{
     errors,
     leaders::{Hints, endpoint},
     partitions::broker_id,
-    produce_transaction::{self, ADDS_PARTITIONS, NotAdded},
+    produce_transaction::{self, ADDS_PARTITIONS, Participants},
     throttle,
     topic_ids::TopicRef,
     transactions,
@@ -65,12 +65,12 @@ pub(super) async fn submit(
             .max(limits.default_deadline)
             .min(limits.max_deadline),
     );
-    let not_added = match &request.transactional_id {
+    let added = match &request.transactional_id {
         Some(id) if call.version >= ADDS_PARTITIONS => {
             let adding = produce_transaction::add_partitions(call, id, &request, &context);
-            Box::pin(adding).await
+            Some(Box::pin(adding).await)
         }
-        _ => NotAdded::new(),
+        _ => None,
     };
     let mut topics = Vec::with_capacity(request.topic_data.len());
     let mut reportable = MAX_REPORTED_RECORDS;
@@ -82,7 +82,8 @@ pub(super) async fn submit(
                 .with_index(data.index)
                 .with_base_offset(-1);
             let mut in_flight = if matches!(request.acks, -1..=1) {
-                let proposed = propose(call, pipeline, &named, data, &not_added, &context).await;
+                let proposed =
+                    propose(call, pipeline, &named, data, added.as_ref(), &context).await;
                 proposed
                     .inspect_err(|failure| fail(call, &named, &mut response, failure))
                     .ok()
@@ -118,28 +119,27 @@ async fn propose(
     pipeline: &mut Pipeline,
     topic: &TopicRef,
     data: PartitionProduceData,
-    not_added: &NotAdded,
+    added: Option<&Participants>,
     context: &CallContext,
 ) -> Result<InFlight, Failure> {
     let (index, records) = (data.index, data.records.unwrap_or_default());
     let found = topic.partition(call, Right::Write, index, context).await;
-    let found = found.and_then(|found| match not_added.get(&found.group()) {
-        Some(failure) => Err(failure.clone()),
-        None => Ok(found),
-    });
-    let (found, batch) = match found {
+    let checked = match (&found, added) {
+        (Ok(found), Some(added)) => added.check(found).map(|()| found),
+        (found, _) => found.as_ref().map_err(Failure::clone),
+    };
+    let batch = match checked {
         Ok(found) => {
-            let batch = pipeline
-                .submit(topic.as_bytes(), &found, &records, context)
-                .await?;
-            (Some(found), batch)
+            pipeline
+                .submit(topic.as_bytes(), found, &records, context)
+                .await?
         }
         Err(failure) if errors::error(&failure).is_retriable() => {
-            let batch = pipeline.refuse(topic.as_bytes(), index as u32, &records, failure);
-            (None, batch)
+            pipeline.refuse(topic.as_bytes(), index as u32, &records, failure)
         }
         Err(failure) => return Err(failure),
     };
+    let found = found.ok();
     Ok(InFlight { found, batch })
 }
 

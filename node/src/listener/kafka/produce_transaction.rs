@@ -4,7 +4,10 @@
 
 use super::Call;
 use crate::{
-    access::Right, core::Found, failure::Failure, request::context::CallContext,
+    access::Right,
+    core::Found,
+    failure::{Failure, Reason},
+    request::context::CallContext,
     transactions::ProducerEpoch,
 };
 use imprint_proto::{ids::GroupId, kafka::RecordBatch};
@@ -14,8 +17,19 @@ use std::collections::BTreeMap;
 /// The first version of Produce that adds partitions.
 pub(super) const ADDS_PARTITIONS: i16 = 12;
 
-/// The partitions that could not be added, and whose batches are therefore refused.
-pub(super) type NotAdded = BTreeMap<GroupId, Failure>;
+/// For each partition that this node led when the request arrived, whether its batch may be proposed.
+#[derive(Default)]
+pub(super) struct Participants(BTreeMap<GroupId, Result<(), Failure>>);
+
+impl Participants {
+    /// Any other partition was not added. If this node leads it by now, its batch would fail verification, which no client retries.
+    pub fn check(&self, found: &Found) -> Result<(), Failure> {
+        self.0.get(&found.group()).cloned().unwrap_or_else(|| {
+            let message = "this node did not lead the partition when the request arrived";
+            Err(Failure::new(Reason::NotLeader, message))
+        })
+    }
+}
 
 /// Adds, with one command, the partitions in which the transaction is not open yet.
 pub(super) async fn add_partitions(
@@ -23,10 +37,10 @@ pub(super) async fn add_partitions(
     id: &str,
     request: &ProduceRequest,
     context: &CallContext,
-) -> NotAdded {
-    let mut refused = NotAdded::new();
-    let Some((producer, new)) = new_partitions(call, request, context).await else {
-        return refused;
+) -> Participants {
+    let mut led = Participants::default();
+    let Some((producer, new)) = new_partitions(call, request, &mut led, context).await else {
+        return led;
     };
     let added = async {
         let transactions = call.transactions(Right::Write, id)?;
@@ -37,7 +51,7 @@ pub(super) async fn add_partitions(
         for (found, checked) in new.iter().zip(checked) {
             match checked {
                 Ok(_) => accepted.push(found.clone()),
-                Err(failure) => drop(refused.insert(found.group(), failure)),
+                Err(failure) => drop(led.0.insert(found.group(), Err(failure))),
             }
         }
         if accepted.is_empty() {
@@ -47,18 +61,18 @@ pub(super) async fn add_partitions(
             .add_for_write(id, producer, &accepted, context)
             .await
     };
-    if let Err(failure) = added.await {
-        for found in &new {
-            refused.entry(found.group()).or_insert(failure.clone());
-        }
+    let added = added.await;
+    for found in &new {
+        led.0.entry(found.group()).or_insert_with(|| added.clone());
     }
-    refused
+    led
 }
 
-/// Passes over the batches that will be refused anyway. A request has one producer.
+/// The partitions led here that must be added; the others led here go into `led`. A request has one producer.
 async fn new_partitions(
     call: &Call,
     request: &ProduceRequest,
+    led: &mut Participants,
     context: &CallContext,
 ) -> Option<(ProducerEpoch, Vec<Found>)> {
     let (mut producer, mut new) = (None, Vec::new());
@@ -66,20 +80,27 @@ async fn new_partitions(
         let named = super::produce::topic_of(call, topic);
         for data in &topic.partition_data {
             tokio::task::consume_budget().await;
+            let Ok(found) = named
+                .partition(call, Right::Write, data.index, context)
+                .await
+            else {
+                continue;
+            };
+            let replica = call.core.node.replica(found.group());
+            let Some(replica) = replica.filter(|replica| replica.is_leader()) else {
+                continue;
+            };
             let batch = data.records.as_ref().map(RecordBatch::parse);
             let batch = batch.and_then(Result::ok);
             let batch = batch.filter(RecordBatch::is_transactional);
             if let Some(stamp) = batch.and_then(|batch| batch.producer())
-                && let Ok(found) = named
-                    .partition(call, Right::Write, data.index, context)
-                    .await
-                && let Some(replica) = call.core.node.replica(found.group())
-                && replica.is_leader()
                 && !replica.has_open_transaction(stamp)
             {
                 let (id, epoch) = (stamp.producer_id, stamp.epoch);
                 producer.get_or_insert(ProducerEpoch { id, epoch });
                 new.push(found);
+            } else {
+                led.0.insert(found.group(), Ok(()));
             }
         }
     }

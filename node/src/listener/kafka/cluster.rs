@@ -34,6 +34,12 @@ pub(super) const PARTITIONS_AT_A_TIME: usize = 32;
 const PARTITIONS_PER_YIELD: u32 = 256;
 const BROKER_ENDPOINT: i8 = 1;
 const CONTROLLER_ENDPOINT: i8 = 2;
+/// Never auto-created: a tool would take an empty topic of such a name for the coordinators' state.
+const KAFKA_INTERNAL_TOPICS: [&str; 3] = [
+    "__consumer_offsets",
+    "__transaction_state",
+    "__share_group_state",
+];
 
 /// A topic, or the response that says why there is none.
 type Resolved = Result<Arc<TopicRecord>, MetadataResponseTopic>;
@@ -213,7 +219,9 @@ async fn named_topics(
                 Err(ResponseError::UnknownTopicOrPartition) if !is_current => {
                     Err(ResponseError::LeaderNotAvailable)
                 }
-                Err(ResponseError::UnknownTopicOrPartition) if auto_create => {
+                Err(ResponseError::UnknownTopicOrPartition)
+                    if auto_create && !KAFKA_INTERNAL_TOPICS.contains(&name.as_str()) =>
+                {
                     create(call, name, &context).await
                 }
                 found => found,

@@ -72,6 +72,21 @@ async fn topics_are_created_on_request_and_get_new_ids() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn kafkas_internal_topics_are_created_only_explicitly() {
+    let broker = Broker::start_with(1, &[("kafka.auto_create_topics", "true")]).await;
+    let mut wire = broker.connect().await;
+    for name in [
+        "__consumer_offsets",
+        "__transaction_state",
+        "__share_group_state",
+    ] {
+        assert_eq!(describe(&mut wire, name).await.error_code, 3);
+        broker.create_topic(name, 2).await;
+        assert_eq!(describe(&mut wire, name).await.partitions.len(), 2);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn clients_are_routed_by_listener_rack_and_epoch() {
     let mut broker = Broker::start_with(3, &[("balance.leaders", "false")]).await;
     broker.create_topic("t", 1).await;

@@ -284,12 +284,12 @@ async fn dev(
         Err(error) => return complain(&with_causes(error.as_ref())),
     };
     if let Some(Err(error)) = secured.map(|secured| secured.save_context(&cluster.servers())) {
-        cluster.shutdown().await;
+        RunningNode::shutdown_cluster(cluster.nodes).await;
         return complain(&format!("can't write the context: {error}"));
     }
     announce(&cluster, data, secured, started);
     stop.asked().await;
-    cluster.shutdown().await;
+    RunningNode::shutdown_cluster(cluster.nodes).await;
     ExitCode::SUCCESS
 }
 

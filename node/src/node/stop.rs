@@ -10,6 +10,7 @@
 //! Each step has a timeout. Unfinished work is then aborted as in a crash, which is always safe.
 
 use super::RunningNode;
+use futures_util::future::join_all;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -27,25 +28,51 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 impl RunningNode {
     /// Stops the node in good order.
     pub async fn shutdown(mut self) {
+        self.finish_appends().await;
+        self.hand_over(HAND_OVER_PATIENCE).await;
+        self.close_servers().await;
+        self.hand_over(PEER_PATIENCE).await;
+        self.close_replicas().await;
+        self.peers.close();
+        self.release().await;
+    }
+
+    /// Stops a whole cluster in lockstep, without leadership transfers. Every node answers pings until none sends any, so none
+    /// is declared dead.
+    pub(crate) async fn shutdown_cluster(mut nodes: Vec<Self>) {
+        join_all(nodes.iter().map(Self::finish_appends)).await;
+        join_all(nodes.iter_mut().map(Self::close_servers)).await;
+        join_all(nodes.iter_mut().map(Self::close_replicas)).await;
+        nodes.iter().for_each(|node| node.peers.close());
+        join_all(nodes.into_iter().map(Self::release)).await;
+    }
+
+    async fn finish_appends(&self) {
         tracing::info!("stopping");
         self.core.stop_taking_calls();
         self.decline_leadership();
         let appends_ended = || self.core.append_bytes_in_flight() == 0;
         wait_until(APPENDS_PATIENCE, appends_ended).await;
-        self.hand_over(HAND_OVER_PATIENCE).await;
+    }
+
+    async fn close_servers(&mut self) {
         self.close.send_replace(true);
         let servers = std::mem::take(&mut self.servers).join_all();
         let in_time = tokio::time::timeout(self.config.shutdown_grace, servers).await;
         if in_time.is_err() {
             tracing::warn!("requests in flight were aborted");
         }
-        self.hand_over(PEER_PATIENCE).await;
+    }
+
+    async fn close_replicas(&mut self) {
         self.drain_forwards().await;
         self.background.abort_all();
         // Nobody watches the disk any more: what waits for room gives up.
         self.io.space.close();
         self.groups.shutdown().await;
-        self.peers.close();
+    }
+
+    async fn release(self) {
         drop(self.rpc);
         self.storage.close().await;
         tracing::info!("stopped");
@@ -95,7 +122,7 @@ impl RunningNode {
         // Replicas may have opened since.
         self.decline_leadership();
         let led = self.core.node.led_replicas();
-        let asked = futures_util::future::join_all(led.iter().map(|replica| replica.step_down()));
+        let asked = join_all(led.iter().map(|replica| replica.step_down()));
         let asked: Vec<bool> = match tokio::time::timeout_at(deadline, asked).await {
             Ok(asked) => asked,
             Err(_) => return false,

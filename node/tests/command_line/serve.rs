@@ -192,6 +192,20 @@ fn dev_cleans_up_after_sighup() {
 }
 
 #[test]
+fn a_clean_stop_of_dev_reports_no_dead_peer() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let mut dev = imprint(&["dev", "--ephemeral", "--log-level", "info"]);
+    dev.stdout(Stdio::piped()).stderr(log.reopen().unwrap());
+    let mut child = dev.spawn().unwrap();
+    child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+    kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
+    assert_eq!(child.wait().unwrap().code(), Some(0));
+    let log = fs::read_to_string(log.path()).unwrap();
+    let (_, stop) = log.split_once("stopping").expect(&log);
+    assert!(!stop.contains("peer is dead"), "{stop}");
+}
+
+#[test]
 fn a_node_continues_after_sighup() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let node = Served::start(imprint(&["serve"]).stderr(log.reopen().unwrap()));

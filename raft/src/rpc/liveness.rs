@@ -501,7 +501,10 @@ impl Watcher {
         if self.board.down(self.node) {
             self.reports.clear(self.node, &self.board);
             self.peer.stats().deaths.one();
-            tracing::warn!(peer = %self.node, %error, "peer is dead");
+            // `Closed` is this node's own doing, and says nothing about the peer.
+            if !matches!(error, RpcError::Closed { .. }) {
+                tracing::warn!(peer = %self.node, %error, "peer is dead");
+            }
             self.peer.hang_up();
         } else if self.peer.mtu_suspicions() != self.suspicions_checked {
             // The connection is newer than the death, so its hello has passed.

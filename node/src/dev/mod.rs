@@ -6,7 +6,9 @@ mod network;
 mod secure;
 
 use crate::{
-    config::{ConfigErrors, HostPort, LogConfig, LogFormat, NodeConfig, Settings},
+    config::{
+        self, ConfigErrors, HostPort, LogConfig, LogFormat, NodeConfig, ServeArgs, Settings, keys,
+    },
     file_limit, logging,
     logging::ExitOnPanic,
     node::{Node, NodeError, RunningNode, Seams},
@@ -17,6 +19,7 @@ use imprint_raft::{causes::with_causes, disk::RealDisk};
 use network::NetworkArgs;
 use secure::Secured;
 use std::{
+    collections::BTreeMap,
     io::{self, Write},
     path::{Path, PathBuf},
     process::ExitCode,
@@ -51,6 +54,43 @@ pub(crate) struct DevCommand {
     secure: bool,
     #[command(flatten)]
     network: NetworkArgs,
+    /// A configuration key for every node, may be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = assignment)]
+    set: Vec<String>,
+}
+
+/// Refuses the keys that follow from other flags.
+fn assignment(text: &str) -> Result<String, String> {
+    let own = [
+        keys::NODE_ID.path,
+        keys::DATA_DIR.path,
+        keys::SEEDS.path,
+        keys::LISTEN_CLIENT.path,
+        keys::LISTEN_PEER.path,
+        keys::LISTEN_HTTP.path,
+        keys::ADVERTISE_CLIENT.path,
+        keys::ADVERTISE_PEER.path,
+        keys::LOG_FORMAT.path,
+        keys::LOG_LEVEL.path,
+    ];
+    match text.split_once('=') {
+        Some((key, _)) if own.contains(&key) => Err(format!(
+            "dev sets {key} itself: see its other flags, or use `imprint serve`"
+        )),
+        _ => Ok(text.to_owned()),
+    }
+}
+
+/// Names the variables that only `imprint serve` reads.
+fn warn_of_ignored_variables() {
+    let others = ["IMPRINT_CONFIG", "IMPRINT_LISTENERS"].map(String::from);
+    for name in keys::KEYS.iter().map(keys::Key::env).chain(others) {
+        if std::env::var_os(&name).is_some() {
+            say(format_args!(
+                "warning: {name} is ignored: dev reads only its flags, such as --set and --data"
+            ));
+        }
+    }
 }
 
 /// Ports of one node.
@@ -185,6 +225,7 @@ pub fn run(args: DevArgs) -> ExitCode {
         args,
         secure: false,
         network: NetworkArgs::default(),
+        set: Vec::new(),
     })
 }
 
@@ -193,12 +234,14 @@ pub(crate) fn run_command(
         args,
         secure,
         network,
+        set,
     }: DevCommand,
 ) -> ExitCode {
     if let Err(problem) = network.check(args.nodes) {
         say(format_args!("imprint dev: {problem}"));
         return ExitCode::from(EXIT_CONFIG);
     }
+    warn_of_ignored_variables();
     let log = LogConfig {
         format: LogFormat::Text,
         level: args.log_level.clone(),
@@ -208,7 +251,7 @@ pub(crate) fn run_command(
         Err(error) => return complain(&format!("can't start logging: {error}")),
     };
     if let Some(data) = &args.data {
-        crate::config::warn_if_unexpanded(data);
+        config::warn_if_unexpanded(data);
     }
     let data = match DataDir::make(args.data.clone()) {
         Ok(data) => data,
@@ -227,7 +270,7 @@ pub(crate) fn run_command(
     match runtime {
         Ok(runtime) => {
             let exit_on_panic = ExitOnPanic::install();
-            let code = runtime.block_on(dev(&args, &network, &data, secured.as_ref()));
+            let code = runtime.block_on(dev(&args, &network, &set, &data, secured.as_ref()));
             drop(exit_on_panic);
             if let Some(secured) = secured.filter(|_| data.temporary) {
                 secured.remove_context();
@@ -247,6 +290,7 @@ fn complain(what: &str) -> ExitCode {
 async fn dev(
     args: &DevArgs,
     network: &NetworkArgs,
+    set: &[String],
     data: &DataDir,
     secured: Option<&Secured>,
 ) -> ExitCode {
@@ -259,24 +303,35 @@ async fn dev(
         Ok(ports) => ports,
         Err(error) => return complain(&format!("no free ports: {error}")),
     };
-    let mut configs = configs(&data.path, &ports);
+    let mut nodes = Vec::new();
     // The nodes share one process.
     let open_files = file_limit::raise().map(|limit| limit / u64::from(args.nodes.max(1)));
-    for config in &mut configs {
-        network.apply(config);
+    for (index, base) in (0..).zip(configs(&data.path, &ports)) {
+        let (loaded, settings) = match load(args, network, set, index, secured) {
+            Ok(loaded) => loaded,
+            Err(errors) => {
+                say(format_args!("imprint dev: {errors}"));
+                return ExitCode::from(EXIT_CONFIG);
+            }
+        };
+        let mut config = NodeConfig {
+            node_id: base.node_id,
+            data_dir: base.data_dir,
+            seeds: base.seeds,
+            listeners: base.listeners,
+            peer: base.peer,
+            http: base.http,
+            ..loaded
+        };
+        config.storage.disk_reserve = config.storage.disk_reserve.or(base.storage.disk_reserve);
+        network.apply(&mut config);
         let replicas = file_limit::Need::of(&RealDisk, &config.data_dir, 0).replicas;
         config.limits.max_connections =
             file_limit::client_connections(open_files, replicas, config.limits.max_connections);
+        nodes.push((config, settings));
     }
-    let settings: Result<Vec<_>, _> = (0..args.nodes)
-        .map(|index| settings(args, network, index, secured))
-        .collect();
-    let starting = match settings {
-        Ok(settings) => DevCluster::start_with(configs.into_iter().zip(settings).collect()),
-        Err(errors) => return complain(&errors.to_string()),
-    };
     let cluster = tokio::select! {
-        cluster = starting => cluster,
+        cluster = DevCluster::start_with(nodes) => cluster,
         () = stop.asked() => return ExitCode::SUCCESS,
     };
     let cluster = match cluster {
@@ -293,12 +348,14 @@ async fn dev(
     ExitCode::SUCCESS
 }
 
-fn settings(
+/// The settings of the node at `index`. Those in `set` win.
+fn load(
     args: &DevArgs,
     network: &NetworkArgs,
+    set: &[String],
     index: u16,
     secured: Option<&Secured>,
-) -> Result<Settings, ConfigErrors> {
+) -> Result<(NodeConfig, Settings), ConfigErrors> {
     let (kafka, host) = (network.kafka_listener(index, args), network.host());
     let registry = network.registry_listener(index, args);
     let mut pairs = vec![
@@ -316,7 +373,13 @@ fn settings(
             .flatten()
             .map(|(key, value)| (*key, value.as_str())),
     );
-    Settings::from_pairs(&pairs)
+    let own = pairs.iter().map(|(key, value)| format!("{key}={value}"));
+    let flags = ServeArgs {
+        set: own.chain(set.iter().cloned()).collect(),
+        ..ServeArgs::default()
+    };
+    let (config, written) = config::load(&flags, &BTreeMap::new())?;
+    Ok((config, Settings::of(&written)))
 }
 
 fn announce(cluster: &DevCluster, data: &DataDir, secured: Option<&Secured>, started: Instant) {

@@ -148,6 +148,33 @@ fn a_node_that_was_first_started_without_its_seeds_says_so() {
 }
 
 #[test]
+fn dev_takes_settings_from_flags_and_names_ignored_variables() {
+    let data = TempDir::new().unwrap();
+    let with = |setting: &str| {
+        let mut dev = imprint(&["dev", "--ephemeral", "--nodes", "1", "--set", setting]);
+        dev.arg("--data").arg(data.path());
+        dev
+    };
+    assert_says(&with("colour=red").output().unwrap(), 2, "unknown key");
+    assert_says(&with("node_id=2").output().unwrap(), 2, "dev sets node_id");
+
+    let mut child = with("kafka.listeners=127.0.0.1:0@localhost:4660")
+        .env("IMPRINT_RACK", "east")
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let lines = BufReader::new(child.stderr.take().unwrap())
+        .lines()
+        .map_while(Result::ok);
+    let said = Vec::from_iter(lines.take_while(|line| !line.starts_with("try: "))).join("\n");
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert!(said.contains("IMPRINT_RACK is ignored"), "{said}");
+    assert!(said.contains("kafka: localhost:4660"), "{said}");
+}
+
+#[test]
 fn dev_listens_on_a_chosen_kafka_port_and_advertises_another_address() {
     const METADATA_V0: [u8; 18] = [0, 0, 0, 14, 0, 3, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     let port = dev::ports(1, true).unwrap()[0].client;

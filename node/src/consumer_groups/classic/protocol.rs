@@ -87,10 +87,7 @@ impl Membership for ClassicGroup {
 
     fn describe<'a>(&'a self, group: &'a Group) -> Vec<MemberView<'a>> {
         let has_owners = self.has_consumers() && self.phase() != Phase::Completing;
-        let if_stable = |bytes: Option<&Bytes>| {
-            let bytes = bytes.filter(|_| self.phase() == Phase::Stable);
-            bytes.cloned().unwrap_or_default()
-        };
+        let is_stable = self.phase() == Phase::Stable;
         let mut listed = BTreeSet::new();
         let members = self.members.iter().map(|(id, member)| {
             let owned = consumer_protocol::assignment(&member.assignment).filter(|_| has_owners);
@@ -98,9 +95,10 @@ impl Membership for ClassicGroup {
             let owned = owned.into_iter().flatten().filter(|&(topic, partition)| {
                 group.slot(topic, partition).is_some() && listed.insert((topic, partition))
             });
+            let metadata = member.metadata(&self.protocol).filter(|_| is_stable);
             MemberView {
-                metadata: if_stable(member.metadata(&self.protocol)),
-                assignment: if_stable(Some(&member.assignment)),
+                metadata: metadata.cloned().unwrap_or_default(),
+                assignment: member.assignment.clone(),
                 ..member.view(id, owned.collect())
             }
         });

@@ -301,6 +301,28 @@ async fn a_rebalance_selects_a_common_protocol_and_fences_the_old_generation() {
 }
 
 #[tokio::test]
+async fn a_rebalancing_group_is_described_with_its_last_assignments() {
+    let broker = broker().await;
+    let (mut first, mut second) = (Member::new(&broker).await, Member::new(&broker).await);
+    first.join_alone().await;
+    let check = async |member: &mut Member, state: &str| {
+        let group = member.describe().await;
+        assert_eq!((&*group.group_state, &*group.protocol_data), (state, ""));
+        let owner = group
+            .members
+            .iter()
+            .find(|one| one.member_assignment == ASSIGNMENT);
+        assert_eq!(owner.expect("an owner").member_id, member.join.member_id);
+    };
+    tokio::join!(second.join(), async {
+        first.heartbeat_until_error().await;
+        check(&mut first, "PreparingRebalance").await;
+        first.join().await;
+        check(&mut first, "CompletingRebalance").await;
+    });
+}
+
+#[tokio::test]
 async fn a_silent_member_expires_and_cannot_return_with_its_id() {
     let broker = broker().await;
     let (mut silent, mut other) = (Member::new(&broker).await, Member::new(&broker).await);

@@ -110,10 +110,11 @@ fn described(group: &Group) -> DescribedGroup {
                 .with_member_assignment(member.assignment)
         });
     let summary = group.membership().summary();
+    let protocol = (summary.state == "Stable").then(|| text(summary.assignor));
     DescribedGroup::default()
         .with_group_state(summary.state.into())
         .with_protocol_type(text(summary.protocol_type))
-        .with_protocol_data(text(summary.assignor))
+        .with_protocol_data(protocol.unwrap_or_default())
         .with_members(members.collect())
 }
 

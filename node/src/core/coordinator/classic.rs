@@ -70,6 +70,15 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<GroupCoordinator, Failure> {
         check::any_group(group)?;
+        self.local_coordinator_unchecked(group, context).await
+    }
+
+    /// The same for any name.
+    pub(super) async fn local_coordinator_unchecked(
+        &self,
+        group: &str,
+        context: &CallContext,
+    ) -> Result<GroupCoordinator, Failure> {
         let place = Box::pin(self.group_place(group, context)).await?;
         let coordinator = place.and_then(|place| {
             Some(

@@ -1,6 +1,6 @@
 //! Committed offsets by Kafka's rules, and reads of the state for Kafka's admin requests.
 
-use super::{Coordinator, members::facts};
+use super::{Coordinator, check, members::facts};
 use crate::{
     consumer_groups::{
         Group, GroupsState,
@@ -73,7 +73,11 @@ impl Coordinator {
         context: &CallContext,
         read: impl FnOnce(&GroupsState) -> T,
     ) -> Result<T, Failure> {
-        let coordinator = self.local_coordinator(group, context).await?;
+        // Older consumers without a group fetch the offsets of "", which has none.
+        if !group.is_empty() {
+            check::any_group(group)?;
+        }
+        let coordinator = self.local_coordinator_unchecked(group, context).await?;
         coordinator.confirm(context.deadline).await?;
         Ok(coordinator.shard.read(read))
     }

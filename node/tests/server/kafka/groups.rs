@@ -335,6 +335,20 @@ async fn a_silent_member_expires_and_cannot_return_with_its_id() {
 }
 
 #[tokio::test]
+async fn the_empty_group_id_has_no_offsets_and_takes_none() {
+    let broker = broker().await;
+    let mut member = Member::new(&broker).await;
+    member.join.group_id = GroupId::default();
+    let found = member
+        .wire
+        .call(2, &FindCoordinatorRequest::default())
+        .await;
+    assert_eq!(found.error_code, 0);
+    assert_eq!(member.commit(1).await, InvalidGroupId.code());
+    assert_eq!(member.committed().await, (-1, -1));
+}
+
+#[tokio::test]
 async fn a_member_that_does_not_rejoin_and_a_leader_that_does_not_assign_are_removed() {
     let broker = broker().await;
     let (mut first, mut second) = (Member::new(&broker).await, Member::new(&broker).await);

@@ -201,6 +201,7 @@ pub(super) async fn describe_each<T>(
     names.retain(|name| seen.insert(name.clone()));
     for name in names {
         let found = match call.group(Right::Describe, &name) {
+            Ok(_) if name.is_empty() => Err(Failure::invalid("group", "must not be empty")),
             Ok(coordinator) => {
                 let read = coordinator.read_state(&name, &context, |state| find(state, &name));
                 read.await.flatten()

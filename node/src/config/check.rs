@@ -283,13 +283,12 @@ impl Reader<'_> {
     }
 
     fn rack(&mut self) {
-        let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
         if let Some(rack) = self.get(keys::RACK)
-            && (rack.len() > 64 || !rack.bytes().all(plain))
+            && (rack.len() > 255 || rack.contains(char::is_control))
         {
             self.refuse(
                 keys::RACK.path,
-                "must be at most 64 letters, digits, '.', '_' or '-'",
+                "must be at most 255 bytes without control characters",
             );
         }
     }

@@ -282,3 +282,11 @@ fn a_bad_value_causes_no_second_problem() {
     let error = from_file("[limits]\nnode_bytes = \"much\"\n").expect_err("no size");
     assert_eq!(error.0.len(), 1, "{error}");
 }
+
+#[test]
+fn a_rack_is_any_short_printable_text() {
+    let is_valid = |rack: &str| Settings::from_pairs(&[("rack", rack)]).is_ok();
+    assert!(is_valid("/eu-west/room 1:a"));
+    assert!(!is_valid("a\nb"));
+    assert!(!is_valid(&"a".repeat(256)));
+}

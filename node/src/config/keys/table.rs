@@ -26,7 +26,7 @@ keys! {
     SEEDS: Vec<String> = "seeds", ADDRESSES, "",
         "Peer addresses of the nodes that form the cluster, the same list on each. For a node that joins after `imprint member add`: of any members. Default: this node's advertise.peer, which makes a cluster of one.";
     RACK: Option<String> = "rack", TEXT, "",
-        "Rack or availability zone of this node, at most 64 letters, digits, '.', '_' or '-'. The replicas of a partition are spread over racks.";
+        "Rack or availability zone of this node, at most 255 bytes without control characters. The replicas of a partition are spread over racks.";
     WORKER_THREADS: u64 = "worker_threads", integer(0, 1024), "0",
         "Threads of `imprint serve` for requests and replication; disk I/O has its own. 0: half of the available cores.";
     LOG_FORMAT: Option<String> = "log_format", choice(&["text", "json"]), "text",

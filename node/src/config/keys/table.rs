@@ -176,6 +176,8 @@ keys! {
         "Largest Kafka request; a larger one closes the connection. Raised to limits.max_batch_bytes or limits.max_topic_batch_bytes if one is set higher.";
     KAFKA_INITIAL_REBALANCE_DELAY: Duration = "kafka.initial_rebalance_delay", duration(0, 60 * SECOND), "0s",
         "How long an empty Kafka consumer group waits for more members before its first assignment; at most half the first member's session and rebalance timeouts.";
+    KAFKA_MAX_SESSION_TIMEOUT: Duration = "kafka.max_session_timeout", duration(SECOND, 24 * 24 * 3600 * SECOND), "1800s",
+        "Longest session.timeout.ms of a member of a classic Kafka group. Use the same on every node.";
     KAFKA_CONSUMER_SESSION_TIMEOUT: Duration = "kafka.consumer_session_timeout", duration(SECOND, 1800 * SECOND), "45s",
         "A member of a Kafka group with group.protocol=consumer is removed after this long without a heartbeat.";
     KAFKA_CONSUMER_HEARTBEAT_INTERVAL: Duration = "kafka.consumer_heartbeat_interval", duration(100 * MS, 60 * SECOND), "5s",

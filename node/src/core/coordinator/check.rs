@@ -6,7 +6,7 @@ use crate::{
     failure::Failure,
 };
 use imprint_proto::v1;
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 const MAX_ID_BYTES: usize = 100;
 const MAX_CLIENT_BYTES: usize = 256;
@@ -51,7 +51,7 @@ pub(crate) fn any_group(name: &str) -> Result<(), Failure> {
     within("group", name.len(), 1..=MAX_NAME_BYTES)
 }
 
-pub(super) fn classic_join(join: &ClassicJoin) -> Result<(), Failure> {
+pub(super) fn classic_join(join: &ClassicJoin, max_session: Duration) -> Result<(), Failure> {
     let member = &join.member;
     within("instance_id", member.instance_id.len(), 0..=MAX_NAME_BYTES)?;
     within("protocols", join.protocol_type.len(), 1..=MAX_NAME_BYTES)?;
@@ -59,7 +59,7 @@ pub(super) fn classic_join(join: &ClassicJoin) -> Result<(), Failure> {
     for (name, _) in &member.protocols {
         within("protocols", name.len(), 0..=MAX_NAME_BYTES)?;
     }
-    session(member.session_timeout_ms)
+    session(member.session_timeout_ms, max_session.as_millis() as u32)
 }
 
 pub(super) fn consumer_heartbeat(beat: &ConsumerHeartbeat) -> Result<(), Failure> {
@@ -87,7 +87,7 @@ pub(super) fn join(request: &v1::JoinGroupRequest) -> Result<(), Failure> {
     within("static_name", request.static_name.len(), 0..=MAX_ID_BYTES)?;
     within("client", request.client.len(), 0..=MAX_CLIENT_BYTES)?;
     count("topics", request.topics.len(), 1, MAX_TOPICS)?;
-    session(session_ms(request))
+    session(session_ms(request), *SESSION_MS.end())
 }
 
 /// Native workers may join a share group that Kafka clients have named.
@@ -102,9 +102,9 @@ pub(super) fn share_join(request: &v1::JoinGroupRequest) -> Result<(), Failure> 
     count("topics", request.topics.len(), 1, MAX_TOPICS)
 }
 
-fn session(session: u32) -> Result<(), Failure> {
-    if !SESSION_MS.contains(&session) {
-        let (least, most) = SESSION_MS.into_inner();
+fn session(session: u32, most: u32) -> Result<(), Failure> {
+    let least = *SESSION_MS.start();
+    if !(least..=most).contains(&session) {
         let problem =
             format!("{session} is out of range; allowed: {least} to {most}, or 0 for the default");
         return Err(Failure::invalid("session_timeout_ms", problem));

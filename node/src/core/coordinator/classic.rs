@@ -118,7 +118,8 @@ impl Coordinator {
         mut join: ClassicJoin,
         context: &CallContext,
     ) -> Result<Joined, Failure> {
-        check::classic_join(&join)?;
+        let max_session = self.node.settings.get(keys::KAFKA_MAX_SESSION_TIMEOUT);
+        check::classic_join(&join, max_session)?;
         let coordinator = self.local_coordinator(&join.group, context).await?;
         if let Some(sessions) = coordinator.shard.sessions.lock().as_mut() {
             join.is_new = sessions.redeem(&join.member_id);

@@ -363,6 +363,18 @@ async fn a_member_that_does_not_rejoin_and_a_leader_that_does_not_assign_are_rem
 }
 
 #[tokio::test]
+async fn the_longest_session_is_a_setting() {
+    let broker = Broker::start_with(1, &[("kafka.max_session_timeout", "3600s")]).await;
+    let mut member = Member::new(&broker).await;
+    let find = FindCoordinatorRequest::default().with_key("g".into());
+    assert_eq!(member.wire.call(0, &find).await.error_code, 0);
+    member.join.session_timeout_ms = 3_600_000;
+    assert_eq!(member.join().await.error_code, 0);
+    member.join.session_timeout_ms += 1;
+    assert_eq!(member.join().await.error_code, InvalidSessionTimeout.code());
+}
+
+#[tokio::test]
 async fn a_restarted_static_member_keeps_its_assignment_and_fences_its_predecessor() {
     let broker = broker().await;
     let mut old = Member::with_instance_id(&broker).await;

@@ -160,7 +160,7 @@ fn facts(core: &Core, replication: u32) -> Vec<Config> {
         fact("errors.deadletterqueue.auto.create.topics.enable", Boolean, &false, FIXED),
         fact("errors.deadletterqueue.topic.name.prefix", Type::String, &"", FIXED),
         fact("group.initial.rebalance.delay.ms", Int, &node.get(keys::KAFKA_INITIAL_REBALANCE_DELAY).as_millis(), "The node setting kafka.initial_rebalance_delay."),
-        fact("group.max.session.timeout.ms", Int, SESSION_MS.end(), FIXED),
+        fact("group.max.session.timeout.ms", Int, &node.get(keys::KAFKA_MAX_SESSION_TIMEOUT).as_millis(), "The node setting kafka.max_session_timeout."),
         fact("group.max.size", Int, &node.get(keys::GROUPS_MAX_MEMBERS), "The node setting groups.max_members."),
         fact("group.min.session.timeout.ms", Int, SESSION_MS.start(), FIXED),
         fact("group.share.max.size", Int, &node.get(keys::QUEUES_MAX_MEMBERS), "The node setting queues.max_members."),

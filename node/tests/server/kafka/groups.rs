@@ -265,6 +265,21 @@ async fn a_group_is_joined_inspected_and_deleted_in_every_version() {
 }
 
 #[tokio::test]
+async fn a_missing_group_is_reported_in_kafkas_words() {
+    let broker = broker().await;
+    let mut member = Member::new(&broker).await;
+    let classic = DescribeGroupsRequest::default().with_groups(vec![member.group()]);
+    let group = member.wire.call(6, &classic).await.groups.remove(0);
+    assert_eq!(group.error_message.as_deref(), Some("Group g not found."));
+    let consumer = ConsumerGroupDescribeRequest::default().with_group_ids(classic.groups);
+    for message in ["Group g not found.", "Group g is not a consumer group."] {
+        let group = member.wire.call(0, &consumer).await.groups.remove(0);
+        assert_eq!(group.error_message.as_deref(), Some(message));
+        member.join_alone().await;
+    }
+}
+
+#[tokio::test]
 async fn a_rebalance_selects_a_common_protocol_and_fences_the_old_generation() {
     let broker = broker().await;
     let (mut first, mut second) = (Member::new(&broker).await, Member::new(&broker).await);

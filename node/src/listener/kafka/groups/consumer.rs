@@ -170,7 +170,7 @@ pub(crate) async fn describe(
 ) -> ConsumerGroupDescribeResponse {
     let find = |state: &GroupsState, name: &str| {
         let group = state.consumer_group(name).ok_or_else(|| {
-            let message = format!("there is no group {name:?} that uses the consumer protocol");
+            let message = super::not_found_message(state, name, "consumer");
             Failure::new(Reason::GroupNotFound, message)
         })?;
         check_topics(call, group).map(|()| described(call, group))

@@ -1,6 +1,6 @@
 //! ListGroups, DescribeGroups and DeleteGroups. Native groups appear as classic groups of consumers.
 
-use super::{code_of, error_code, non_empty, text};
+use super::{code_of, error_code, non_empty, not_found_message, text};
 use crate::{
     access::{Resource, Right},
     consumer_groups::{Group, GroupsState, Protocol},
@@ -70,18 +70,20 @@ pub(crate) async fn describe(
                 let group = state
                     .group(&name)
                     .filter(|group| group.consumer.is_unused());
-                group.map(described)
+                group
+                    .map(described)
+                    .ok_or_else(|| not_found_message(state, &name, "classic"))
             };
             let coordinator = call.group(Right::Describe, &name)?;
             coordinator.read_state(&name, &context, read).await
         };
         let dead = DescribedGroup::default().with_group_state("Dead".into());
         let group = match found.await {
-            Ok(Some(group)) => group,
-            Ok(None) if call.version < 6 => dead,
-            Ok(None) => dead
+            Ok(Ok(group)) => group,
+            Ok(Err(_)) if call.version < 6 => dead,
+            Ok(Err(message)) => dead
                 .with_error_code(ResponseError::GroupIdNotFound.code())
-                .with_error_message(Some(format!("there is no classic group {name:?}").into())),
+                .with_error_message(Some(message.into())),
             Err(failure) => DescribedGroup::default().with_error_code(error_code(&failure)),
         };
         let asked = request.include_authorized_operations && group.error_code == 0;

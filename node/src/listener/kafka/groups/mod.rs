@@ -14,7 +14,11 @@ pub(super) use members::{heartbeat, join, leave, sync};
 pub(super) use offsets::{commit_offsets, delete_offsets, fetch_offsets};
 
 pub(super) use super::errors::group_code as error_code;
-use crate::{consumer_groups::classic::Identity, failure::Failure, listener::kafka::Call};
+use crate::{
+    consumer_groups::{GroupsState, classic::Identity},
+    failure::Failure,
+    listener::kafka::Call,
+};
 use kafka_protocol::protocol::StrBytes;
 
 /// How much of a client id is stored to describe a member.
@@ -37,6 +41,14 @@ pub(super) fn identity(member_id: &str, instance_id: Option<&str>, generation: i
         member_id: member_id.to_owned(),
         instance_id: instance_id.unwrap_or_default().to_owned(),
         generation,
+    }
+}
+
+/// Why there is no group of this `kind`, in Kafka's words, which tools match on.
+fn not_found_message(state: &GroupsState, name: &str, kind: &str) -> String {
+    match state.group(name) {
+        Some(_) => format!("Group {name} is not a {kind} group."),
+        None => format!("Group {name} not found."),
     }
 }
 

@@ -550,14 +550,13 @@ mod tests {
         let mut page = std::fs::read_to_string(path).expect("the page");
         let start = page.find("<!-- features -->").expect("a start");
         let end = page.find("<!-- /features -->").expect("an end");
-        let mut table = String::from(
-            "<!-- features -->\n| version | feature | purpose | enables |\n|---:|---|---|---|\n",
-        );
+        let mut table =
+            String::from("<!-- features -->\n| version | feature | enables |\n|---:|---|---|\n");
         for feature in FEATURES {
             let name = format!("| `{}` |", feature.name);
             let row = page[start..end].lines().find(|row| row.contains(&name));
             let enables = row.and_then(|row| row.rsplit('|').nth(1)).unwrap_or(" ");
-            table += &format!("| {} {name} {} |{enables}|\n", feature.since, feature.about);
+            table += &format!("| {} {name}{enables}|\n", feature.since);
         }
         if std::env::var_os("UPDATE_DOCS").is_some() {
             page.replace_range(start..end, &table);

@@ -9,7 +9,7 @@
 //!   a snapshot's last entry right after an install.
 //! * openraft may submit an append that follows a snapshot whose installation is still in progress.
 //!   That append waits here.
-//! * Opening reads no sealed segment: terms come from the state log and the segments' names.
+//! * Opening reads no closed segment: terms come from the state log and the segments' names.
 //! * What is reported as committed is never ahead of the journal: the journal clamps it at open.
 
 use std::fmt::Debug;

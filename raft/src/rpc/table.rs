@@ -340,7 +340,7 @@ impl PeerTable {
     }
 
     /// The answer to a ping. What rides on the pings is for nodes in the table alone: whoever keeps what he hears from each
-    /// node must not keep it from as many as a stranger makes up.
+    /// node must not keep it from as many as an unknown node makes up.
     pub(crate) fn answer_ping(&self, from: NodeId, ping: PingMessage) -> Bytes {
         let known = self.entries.lock().nodes.contains_key(&from);
         let hook = self.pings.hook().filter(|_| known);

@@ -29,7 +29,6 @@ pub struct Client {
     shared: Arc<Shared>,
     /// Unspecified until it is chosen.
     pub(crate) isolation: v1::Isolation,
-    /// Its polls are part of a backup.
     pub(crate) is_backup: bool,
 }
 

@@ -121,7 +121,6 @@ impl ClientError {
         }))
     }
 
-    /// Creates an error that originates in the client.
     pub(crate) fn local(
         code: Code,
         reason: &str,

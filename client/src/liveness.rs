@@ -19,7 +19,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
-/// Silence after which a server is probed.
 const PROBE_AFTER: Duration = Duration::from_millis(600);
 /// Time for the probe's reply before other servers are asked. Nodes need about a second to miss a peer.
 const ASK_AFTER: Duration = Duration::from_millis(400);

@@ -15,7 +15,6 @@ pub(crate) enum Repeat {
     Writes(RetryUnknown),
 }
 
-/// What comes next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Next {
     /// The error is the caller's.

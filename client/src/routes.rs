@@ -25,11 +25,9 @@ pub(crate) use crate::partition::TopicPartition as PartitionKey;
 /// What a call would like to reach.
 #[derive(Debug, Clone)]
 pub(crate) enum Want {
-    /// The partition's leader.
     Leader(PartitionKey),
     /// Any replica of the partition.
     Replica(PartitionKey),
-    /// One node.
     Node(u64),
     /// Whoever answers.
     Any,

@@ -66,7 +66,6 @@ impl Policy {
     }
 }
 
-/// A decoded response, without its type.
 type AnyResponse = Box<dyn Any + Send>;
 
 impl Client {

@@ -3,11 +3,8 @@
 //! A limit is inclusive: the value itself is accepted, one more is refused. A configurable limit has a default and a ceiling; the
 //! others are fixed. `GetLimits` reports them to clients.
 
-/// Bytes of the batch header.
 pub(crate) const HEADER_LEN: usize = 256;
-/// Bytes of a frame header.
 pub(crate) const FRAME_HEADER_LEN: usize = 48;
-/// Bytes of the header of a Kafka record batch.
 pub(crate) const KAFKA_HEADER_LEN: usize = 61;
 
 const KIB: u64 = 1024;

@@ -278,7 +278,6 @@ fn vote() -> Vote {
     wire.vote()
 }
 
-/// One entry of each kind.
 fn entries() -> Vec<Entry> {
     let normal = |record| Some(EntryPayload::Normal(record));
     let payloads = [

@@ -31,7 +31,6 @@ pub struct Fetched {
     pub epochs: Vec<v1::EpochRange>,
     /// Offsets skipped just before these records, because they were trimmed.
     pub skipped: u64,
-    /// The requested offset range.
     pub(super) requested_range: Range<u64>,
     /// The last stable offset for a committed read, else the high watermark.
     pub(super) visible_end: u64,
@@ -159,7 +158,6 @@ pub fn records_of(batch: &StampedBatch) -> impl Iterator<Item = Record<'_>> {
 pub(super) struct ReplyContext<'a> {
     pub partition: u32,
     pub partition_id: u64,
-    /// The requested offset.
     pub requested_offset: u64,
     pub server: &'a str,
 }

@@ -110,7 +110,6 @@ struct OpenSubscription {
     /// Equals `node` if that is only a preference; `None` if the caller required it.
     preferred_node: Option<u64>,
     max_bytes: u32,
-    /// Whether the subscription has delivered any batch.
     has_delivered: bool,
     _slot: OwnedSemaphorePermit,
 }
@@ -127,7 +126,6 @@ pub(super) struct PartitionFetcher {
     poll_fallback_until: Option<Instant>,
     /// Whether the last reply came from a replica that has lost contact with its leader.
     replica_lost_leader: bool,
-    /// The client's connection count when the last call began.
     connection_count_at_last_call: u64,
     reconnected: bool,
     form: BatchForm,
@@ -400,7 +398,6 @@ async fn within_turn<F: Future + Unpin>(
     call.await
 }
 
-/// Whether to resubscribe after a subscription ended with `error`.
 fn should_resubscribe(error: &ClientError) -> bool {
     // `Aborted` means that the server dropped this reader for being slow.
     error.code() == Code::Aborted || retry::next(error, Repeat::Harmless) == Next::TryAgain

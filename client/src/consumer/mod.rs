@@ -110,7 +110,6 @@ impl Default for ConsumerOptions {
     }
 }
 
-/// One partition of a consumer.
 #[derive(Debug)]
 struct PartitionState {
     partition_id: u64,

@@ -37,7 +37,6 @@ pub(crate) struct Assignment {
     pub on_trimmed: OnTrimmed,
 }
 
-/// An event from a reader task.
 #[derive(Debug)]
 pub(crate) enum ReaderEvent {
     Reply(Result<Fetched, ConsumeError>, FetchPermit),

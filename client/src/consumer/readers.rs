@@ -67,12 +67,10 @@ impl Readers {
         self.shared.set_reader_count(self.running.len());
     }
 
-    /// Whether a partition is being read.
     pub fn is_reading(&self, partition: &TopicPartition) -> bool {
         self.running.contains_key(partition)
     }
 
-    /// Whether no reader is running.
     pub fn is_empty(&self) -> bool {
         self.running.is_empty()
     }

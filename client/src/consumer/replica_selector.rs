@@ -38,7 +38,6 @@ pub(super) struct ReplicaChoice {
     pub is_preference: bool,
 }
 
-/// How long partition leaders are cached.
 const LEADER_CACHE_TTL: Duration = Duration::from_secs(1);
 /// How long replica lists and round-trip times are cached.
 const REPLICA_CACHE_TTL: Duration = Duration::from_secs(60);

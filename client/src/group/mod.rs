@@ -97,7 +97,6 @@ pub struct GroupConsumer {
     stop_offsets: Option<BTreeMap<TopicPartition, u64>>,
     /// The replies that are being delivered.
     delivery_queue: DeliveryQueue,
-    /// The partition of the last delivered message.
     last_delivered_partition: Option<TopicPartition>,
     join_count: u64,
     /// Forces `reconcile` to apply the assignment again, even if it has not changed.
@@ -510,7 +509,6 @@ impl GroupConsumer {
     }
 }
 
-/// Marks a partition's delivered messages as finished.
 fn finish_delivered(
     commits: &OffsetCommitter,
     partition: &TopicPartition,

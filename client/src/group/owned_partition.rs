@@ -4,7 +4,6 @@ use super::delivery_count::{CommitMetadata, DeliveryCounter};
 use crate::client::Position;
 use tokio::time::Instant;
 
-/// Whether a partition is being read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadState {
     Reading,
@@ -13,7 +12,6 @@ pub(super) enum ReadState {
     Paused,
 }
 
-/// A partition that a member owns.
 #[derive(Debug)]
 pub(super) struct OwnedPartition {
     /// Changes when the topic is re-created under the same name.

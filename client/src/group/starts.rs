@@ -22,7 +22,6 @@ use tokio::time::{Instant, timeout_at};
 
 /// Time limit for resolving all start positions, so that a leaderless partition does not delay the others.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum concurrent lookups.
 const MAX_CONCURRENT_CALLS: usize = 16;
 
 /// The start position of a partition without a committed offset.

@@ -22,7 +22,6 @@ use tracing::{Span, field};
 /// this bounds how early the last one can time out.
 const DELIVERY_TIMEOUT_TO_OPEN_TIME_RATIO: u128 = 10;
 
-/// The producer's bookkeeping for one batch.
 #[derive(Debug)]
 pub(super) struct BatchContext {
     pub ack: Arc<Ack>,
@@ -52,7 +51,6 @@ impl BatchContext {
 pub(super) struct PendingBatch {
     pub builder: BatchBuilder,
     pub context: BatchContext,
-    /// When the linger ends.
     linger_until: Instant,
     /// Wall-clock time at which the first message was accepted.
     first_message_us: u64,
@@ -88,7 +86,6 @@ struct State {
     pending_acks: VecDeque<Arc<Ack>>,
     /// Bytes and messages of the previous batch, used to preallocate the next.
     previous_batch_size: (u64, u32),
-    /// The low 64 bits of the next message id.
     next_id_low: u64,
     clock: TimestampSource,
     closed: bool,
@@ -107,7 +104,6 @@ pub(super) struct Accumulator {
     /// The high 64 bits of message ids. Drawn once, so that no random number is needed per message.
     id_high: u64,
     state: Mutex<State>,
-    /// Wakes the partition's sender task.
     pub wake_sender: Arc<Notify>,
 }
 

@@ -10,7 +10,6 @@ const MAX_BUFFERS: usize = 8;
 /// Smaller buffers are cheap to allocate and are not pooled.
 const MIN_BUFFER_BYTES: usize = 64 << 10;
 
-/// A producer's pool of batch buffers.
 #[derive(Debug, Default)]
 pub(super) struct BufferPool(Mutex<Vec<Vec<u8>>>);
 

@@ -10,11 +10,9 @@ use crate::ambient::Ambient;
 const EXACT_TIMESTAMPS_PER_TICK: u32 = 64;
 const MESSAGES_PER_CLOCK_READ: u32 = 16;
 
-/// One partition's source of message timestamps.
 #[derive(Debug, Default)]
 pub(super) struct TimestampSource {
     tick: u64,
-    /// Messages timestamped during `tick`.
     messages_this_tick: u32,
     time_us: u64,
 }

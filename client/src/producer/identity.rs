@@ -18,7 +18,6 @@ use tonic::Code;
 /// The error reason of a named producer that stopped after a failed batch.
 pub const PRODUCER_ENDED: &str = "PRODUCER_ENDED";
 
-/// A producer id and epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ProducerIdentity {
     pub producer_id: u64,

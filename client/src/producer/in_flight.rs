@@ -126,11 +126,8 @@ pub(super) struct InFlightBatches<T> {
     /// How many batches at the front of `batches` were sent on the current stream.
     batches_on_stream: usize,
     bytes_on_stream: u64,
-    /// Maximum number of batches in flight.
     max_in_flight: usize,
-    /// Whether a batch that may already be stored can be retried.
     retries_possibly_stored: bool,
-    /// Whether the current stream has acknowledged a batch.
     stream_acknowledged: bool,
 }
 

@@ -22,7 +22,6 @@ const MIN_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a producer checks for added partitions.
 const METADATA_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How a message's partition is chosen.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum PartitionChoice<'a> {
     Partition(u32),

@@ -477,7 +477,6 @@ impl PartitionSender {
         }
     }
 
-    /// Fails the oldest queued batch.
     fn fail_oldest_unsent(&self, error: &ClientError) {
         if let Some(batch) = self.accumulator.take_oldest() {
             let error = error.clone().about(error.attempts(), Outcome::NotSent);

@@ -183,7 +183,6 @@ fn stream_broken_error(message: &str, server: &str) -> ClientError {
     ClientError::local(code, CONNECTION_LOST, message, Outcome::Unknown, server)
 }
 
-/// The call plan that routes to a partition's leader.
 pub(super) fn leader_call_plan(key: &PartitionKey) -> Plan {
     Plan::idempotent(Want::Leader(key.clone()))
 }

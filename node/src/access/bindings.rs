@@ -199,7 +199,6 @@ fn is_subject(name: &str) -> bool {
     name.contains('=')
 }
 
-/// Whether a binding's pattern matches a resource's name.
 pub(crate) fn pattern_covers(pattern: &str, prefix: bool, name: &str) -> bool {
     match prefix {
         true => name.starts_with(pattern),

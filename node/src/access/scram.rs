@@ -4,7 +4,6 @@ use super::password::{Hash, PasswordRecord};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use subtle::ConstantTimeEq;
 
-/// The client's first message.
 pub(crate) struct ClientFirst<'a> {
     /// Not unescaped, since user names have neither `,` nor `=`.
     pub user: &'a str,

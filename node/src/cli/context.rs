@@ -10,7 +10,6 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Made once from the global flags.
 #[derive(Debug, Clone)]
 pub struct Context {
-    /// The cluster.
     pub client: Client,
     /// What `client` was made with, for commands that need another client.
     pub security: Security,

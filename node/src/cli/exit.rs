@@ -14,7 +14,6 @@ use thiserror::Error;
 /// What the process says to its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExitStatus {
-    /// Something failed.
     Failed = 1,
     /// The command was given wrongly.
     Usage = 2,
@@ -39,7 +38,6 @@ impl From<ExitStatus> for ExitCode {
 /// Why a command did not do all it was asked to.
 #[derive(Debug, Error)]
 pub enum CliError {
-    /// A call failed.
     #[error(transparent)]
     Call(#[from] ClientError),
     /// A message could not be produced.
@@ -48,7 +46,6 @@ pub enum CliError {
     /// Reading failed.
     #[error(transparent)]
     Consume(#[from] ConsumeError),
-    /// Reading in a group failed.
     #[error(transparent)]
     Group(#[from] GroupError),
     /// The servers' addresses are wrong.
@@ -60,20 +57,15 @@ pub enum CliError {
     /// A file, stdin or stdout.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// One file in particular.
     #[error("{path}: {error}")]
     File {
-        /// Its path.
         path: String,
         /// What the system said.
         error: io::Error,
     },
     /// A file or directory that was named.
     #[error("{path}: no such file or directory")]
-    NoSuchFile {
-        /// Its path.
-        path: String,
-    },
+    NoSuchFile { path: String },
     #[error("no context named {0:?}; `imprint context list` shows them")]
     NoSuchContext(String),
     /// Reading was to start above the end.
@@ -81,7 +73,6 @@ pub enum CliError {
         "offset {offset} of partition {partition} is above the end; the log holds offsets {start}..{end}"
     )]
     AboveEnd {
-        /// The partition.
         partition: u32,
         /// What was asked for.
         offset: u64,
@@ -98,12 +89,7 @@ pub enum CliError {
     Unhealthy(usize),
     /// A server ended a stream.
     #[error("{message}")]
-    Stream {
-        /// What it said.
-        message: String,
-        /// The status to exit with.
-        status: ExitStatus,
-    },
+    Stream { message: String, status: ExitStatus },
     /// A backup's store, or the target of a restore, cannot be used.
     #[error("{0}")]
     Unusable(String),
@@ -129,11 +115,9 @@ pub enum CliError {
     /// Some of several items failed, each reported by itself; the status is the first one's.
     #[error("{failed} of {all} failed")]
     Several {
-        /// How many failed.
         failed: usize,
         /// Out of how many.
         all: usize,
-        /// The status to exit with.
         status: ExitStatus,
     },
     /// The one at the keyboard said no.
@@ -156,13 +140,11 @@ impl CliError {
         }
     }
 
-    /// An I/O error on the file at `path`.
     pub(super) fn file(path: &Path, error: io::Error) -> CliError {
         let path = path.display().to_string();
         CliError::File { path, error }
     }
 
-    /// The exit status.
     pub fn status(&self) -> ExitStatus {
         if let Some(error) = self.call() {
             return status_of(error.code());
@@ -336,7 +318,6 @@ fn call_hints(error: &ClientError) -> Vec<String> {
         .collect()
 }
 
-/// What to do about a reason.
 pub fn reason_hint(reason: &str, server: &str) -> Option<String> {
     let hint = match reason {
         imprint_client::UNREACHABLE => &format!(
@@ -397,13 +378,11 @@ fn screaming(camel: &str) -> String {
     out
 }
 
-/// The exit status that stands for a reason, by its code.
 fn status_of_reason(reason: &str) -> ExitStatus {
     let known = crate::failure::catalog().find(|(name, ..)| *name == reason);
     known.map_or(ExitStatus::Failed, |(_, code, ..)| status_of(code))
 }
 
-/// The exit status that stands for a gRPC code.
 pub fn status_of(code: Code) -> ExitStatus {
     match code {
         Code::NotFound => ExitStatus::NotFound,

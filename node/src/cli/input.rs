@@ -10,7 +10,6 @@ use super::output::say;
 /// JSON takes up to six characters per payload byte, and more for the field names of short headers.
 const JSON_EXPANSION: usize = 16;
 
-/// One decoded line.
 pub enum Line<'a> {
     Blank,
     Plain {

@@ -69,7 +69,6 @@ pub enum Timestamps {
     Ignore,
 }
 
-/// A message parsed from one line.
 #[derive(Debug)]
 pub struct JsonMessage {
     pub key: Option<Vec<u8>>,

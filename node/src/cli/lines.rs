@@ -5,7 +5,6 @@
 use memchr::memmem::Finder;
 use thiserror::Error;
 
-/// A message longer than allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error(
     "message {number} is longer than {limit} bytes and cannot fit in a batch (see max_batch_bytes)"
@@ -13,7 +12,6 @@ use thiserror::Error;
 pub struct TooLong {
     /// Number of the message in the input, from 1.
     pub number: u64,
-    /// The limit.
     pub limit: usize,
 }
 

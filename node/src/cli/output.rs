@@ -100,7 +100,6 @@ pub fn version(format: Format) -> Result<(), CliError> {
     })
 }
 
-/// The items with a separator between them.
 pub fn joined(items: impl IntoIterator<Item: ToString>, separator: &str) -> String {
     Vec::from_iter(items.into_iter().map(|item| item.to_string())).join(separator)
 }
@@ -112,7 +111,6 @@ pub struct Table {
 }
 
 impl Table {
-    /// A table with these headings.
     pub fn new(headings: &[&str]) -> Table {
         Table {
             rows: vec![

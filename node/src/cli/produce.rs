@@ -28,7 +28,6 @@ use tokio::sync::mpsc;
 
 /// Bytes per read.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Chunks read ahead.
 const CHUNKS_AHEAD: usize = 2;
 /// A signal to a whole pipeline also ends the input. This is the time for it to be noticed before the commit.
 const SIGNAL_LAG: Duration = Duration::from_millis(50);

@@ -26,7 +26,6 @@ enum Piece {
     Headers,
 }
 
-/// A parsed template.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Template(Vec<Piece>);
 

@@ -20,7 +20,6 @@ pub enum StartAt {
     Start,
     /// What comes after now.
     End,
-    /// An offset.
     Offset(u64),
     /// The last so many messages.
     Last(u64),
@@ -82,7 +81,6 @@ impl StartAt {
         }
     }
 
-    /// The position to ask a server for.
     pub fn position(&self, now_micros: u64) -> Position {
         match self {
             StartAt::Start => Position::First,
@@ -116,7 +114,6 @@ impl TrimBefore {
         Ok(TrimBefore { written, at })
     }
 
-    /// The position to ask a server for.
     pub fn position(&self, now_micros: u64) -> Position {
         self.at.position(now_micros)
     }

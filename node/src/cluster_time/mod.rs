@@ -36,7 +36,6 @@ pub(crate) struct Reading {
     pub median_us: Option<u64>,
 }
 
-/// A [`Clock`] that shows cluster time.
 #[derive(Debug)]
 pub(crate) struct ClusterClock {
     node: NodeId,
@@ -84,7 +83,6 @@ impl ClusterClock {
         }
     }
 
-    /// Records what a peer sent.
     pub fn record(&self, from: NodeId, reading: Reading) {
         self.peers.write().insert(from, (reading, Instant::now()));
     }

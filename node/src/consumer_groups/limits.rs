@@ -11,7 +11,6 @@ use crate::{
 use bytes::Bytes;
 use imprint_proto::{envelope, limits::DEFAULT_MAX_FRAME_BYTES};
 
-/// The kind of the command.
 pub(super) const KIND: u32 = 30;
 
 /// Existing groups may grow the state to this size, whatever the limit for new ones.

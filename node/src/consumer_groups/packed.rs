@@ -13,7 +13,6 @@ static BLANK: Slot = Slot {
     committed: None,
 };
 
-/// A topic of a packed group.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct PackedTopic {
     pub topic_id: u64,
@@ -59,7 +58,6 @@ impl Group {
         }
     }
 
-    /// How many partitions one of this group's topics has.
     pub(crate) fn partitions_of(&self, topic: &Topic) -> usize {
         let packed = self.packed_topic(topic);
         packed.map_or(topic.slots.len(), |packed| packed.partitions as usize)

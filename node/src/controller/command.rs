@@ -114,7 +114,6 @@ envelope! {
 }
 
 envelope! {
-    /// Kind and body of a command.
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct CommandRecord: version 0, compat 0 {
         kind: u32,

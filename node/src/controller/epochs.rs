@@ -65,7 +65,6 @@ impl ControllerState {
         self.change_epoch_bases(|bases| _ = bases.topics.insert(topic.topic_id, base));
     }
 
-    /// The highest base among a topic's partitions.
     pub(crate) fn highest_epoch_base(&self, topic: &TopicRecord) -> u32 {
         let indexes = (0..).take(topic.partitions.len());
         indexes.fold(0, |base, index| {

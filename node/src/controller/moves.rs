@@ -98,7 +98,6 @@ impl Mutation for SetThrottle {
     }
 }
 
-/// The partition's replicas on `nodes`, in their order.
 pub(crate) fn replicas_on(partition: &PartitionRecord, nodes: &[u64]) -> Vec<ReplicaRecord> {
     nodes
         .iter()

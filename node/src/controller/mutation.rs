@@ -59,7 +59,6 @@ fn decode_and_apply<M: Mutation>(
     }
 }
 
-/// A stored command that is a mutation.
 pub(crate) struct StoredMutation {
     handler: &'static Handler,
     body: Bytes,

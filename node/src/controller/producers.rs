@@ -27,7 +27,6 @@ pub struct Producers {
     epochs: Arc<BTreeMap<u64, u16>>,
 }
 
-/// What stands behind a name.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Named {
     producer_id: u64,

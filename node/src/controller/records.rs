@@ -106,7 +106,6 @@ envelope! {
 }
 
 envelope! {
-    /// The logical version.
     #[derive(Debug, Clone, PartialEq)]
     pub struct VersionsRecord: version 0, compat 0 {
         active: u32,
@@ -125,7 +124,6 @@ envelope! {
 }
 
 envelope! {
-    /// The producer behind a name.
     #[derive(Debug, Clone, PartialEq)]
     pub struct NamedProducerRecord: version 0, compat 0 {
         name: String,

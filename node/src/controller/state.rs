@@ -287,7 +287,6 @@ impl ControllerState {
             .flat_map(|topic| topic.partitions.iter().map(move |p| (topic, p)))
     }
 
-    /// Every partition, with its topic and its index in the topic.
     pub(crate) fn indexed_partitions(
         &self,
     ) -> impl Iterator<Item = (&TopicRecord, u32, &PartitionRecord)> {
@@ -297,7 +296,6 @@ impl ControllerState {
         })
     }
 
-    /// The peer address that a node registered.
     pub(crate) fn peer_address(&self, node: NodeId) -> Option<String> {
         Some(self.nodes.get(&node)?.peer_address.clone())
     }

@@ -42,7 +42,6 @@ impl SizeLimit {
     }
 }
 
-/// A node's limits on the size of batches.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BatchSizes {
     /// For topics that set none.

@@ -267,7 +267,6 @@ fn shown_source(source: Option<&v1::LinkSource>) -> Option<v1::LinkSource> {
         .cloned()
 }
 
-/// The request of a unary call.
 #[diagnostic::on_unimplemented(note = "add a row to the table in core/calls.rs")]
 pub(crate) trait Unary: Rule + Method {
     /// How long the call may take beyond the default deadline.

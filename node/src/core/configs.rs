@@ -21,7 +21,6 @@ use crate::{
 use imprint_proto::v1::AclResource;
 use std::{collections::BTreeMap, time::Duration};
 
-/// The configs that are in force for a share group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ShareConfigs {
     pub session_timeout: Duration,

@@ -157,7 +157,6 @@ impl DiskGuard {
         (!trouble.is_empty()).then(|| trouble.join("; "))
     }
 
-    /// A node's disk, for the status.
     pub(super) fn disk_status(&self, node: NodeId) -> v1::DiskStatus {
         let room = self.room.of(self.node.node_id(), node);
         v1::DiskStatus {

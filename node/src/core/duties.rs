@@ -4,7 +4,6 @@ use imprint_proto::ids::GroupId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// A kind of background work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Work {
     Claim,
@@ -90,7 +89,6 @@ impl Board {
         Some((*group, why.clone()))
     }
 
-    /// For how many Raft groups the work fails.
     pub fn failing(&self, work: Work) -> usize {
         self.failures
             .lock()

@@ -102,7 +102,6 @@ impl Core {
         })
     }
 
-    /// The controller's leader, as far as this node knows.
     pub(crate) fn known_controller_leader(&self) -> Option<NodeId> {
         self.node.replica(CONTROLLER)?.leader()
     }

@@ -189,7 +189,6 @@ impl LocalNode {
         self.replicas.get(group)
     }
 
-    /// This node's replica of `group`, if it leads.
     pub(crate) fn led_replica(&self, group: GroupId) -> Option<Arc<dyn Replica>> {
         self.replica(group).filter(|replica| replica.is_leader())
     }

@@ -44,7 +44,6 @@ envelope! {
 envelope! {
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct Verified: version 0, compat 0 {
-        /// The transaction's number.
         number: u64,
     }
 }

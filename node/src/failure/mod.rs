@@ -60,7 +60,6 @@ impl Failure {
         failure
     }
 
-    /// An invalid value of one field of the request.
     pub(crate) fn invalid(field: &str, problem: impl Into<String>) -> Self {
         Self::field(Reason::InvalidArgument, field, problem)
     }

@@ -25,7 +25,6 @@ envelope! {
     pub struct GroupCallRecord: version 0, compat 0 {
         /// The partition of `@groups` that stores the consumer group.
         partition: u32,
-        /// The method's number.
         method: u32,
         /// The method's request, a protobuf message of the public API.
         request: Bytes,

@@ -48,7 +48,6 @@ envelope! {
 }
 
 envelope! {
-    /// A [`Failure`].
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct FailureRecord: version 0, compat 0 {
         reason: u32,

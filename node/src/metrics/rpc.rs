@@ -46,7 +46,6 @@ fn in_seconds(rows: Rows<u64>) -> impl Iterator<Item = (Labels, f64)> {
         .map(|(labels, micros)| (labels, seconds(micros)))
 }
 
-/// Counters of one peer.
 const PEER: [Read<PeerStats>; 8] = [
     (
         "rpc_connects",
@@ -90,7 +89,6 @@ const PEER: [Read<PeerStats>; 8] = [
     ),
 ];
 
-/// Counters of one method to one peer.
 const CALLS: [Read<MethodStats>; 5] = [
     ("rpc_calls", "Calls begun", |m| m.calls.get()),
     ("rpc_call_errors", "Failed requests", |m| m.errors.get()),
@@ -217,7 +215,6 @@ const SERVER_NOW: [Read<ServerStats>; 4] = [
     ),
 ];
 
-/// Counters of one method as it is served.
 const SERVED: [Read<ServedStats>; 2] = [
     ("rpc_served", "Requests served, by method", |m| {
         m.requests.get()

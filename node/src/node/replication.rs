@@ -31,7 +31,6 @@ use imprint_raft::{
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
-/// A group's replica on this node.
 struct RaftReplica {
     group: Arc<Group>,
     io: Arc<Io>,

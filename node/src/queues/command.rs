@@ -201,7 +201,6 @@ envelope! {
 }
 
 envelope! {
-    /// The result of one edit.
     #[derive(Debug, Clone, Default, PartialEq)]
     pub(crate) struct EditOutcome: version 0, compat 0 {
         /// With this, nothing was changed.

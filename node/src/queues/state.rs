@@ -60,7 +60,6 @@ impl LastExchange {
     }
 }
 
-/// The replicated state of one partition of `@queues`.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct QueuesState {
     record: QueuesRecord,
@@ -126,7 +125,6 @@ impl QueuesState {
         self.queue_bytes.max(self.flight_bytes)
     }
 
-    /// Returns an outcome for each edit.
     pub fn apply(&mut self, command: &QueueCommand) -> Vec<EditOutcome> {
         if let Some(outcomes) = self.replay(command) {
             return outcomes;

@@ -18,7 +18,6 @@ use tokio::{sync::oneshot, time::Instant};
 const MAX_QUEUED_BYTES: usize = 16 << 20;
 /// Bytes of commands in one batch, unless one alone is larger.
 const BATCH_BYTES: usize = 1 << 20;
-/// Commands in one batch.
 const BATCH_COMMANDS: usize = 1000;
 /// A batch that isn't committed by then has an unknown outcome.
 const COMMIT_WITHIN: Duration = Duration::from_secs(10);

@@ -67,7 +67,6 @@ impl<S: StateMachine> Shard<S> {
     }
 }
 
-/// A shard of any state machine.
 trait AnyShard: Any + Debug + Send + Sync {
     fn close(&self);
 }

@@ -158,7 +158,6 @@ impl SchemasState {
             .map(|(_, subject, version)| (subject.as_str(), *version))
     }
 
-    /// The ids of the schemas that refer to a version.
     pub fn referrers_of(&self, subject: &str, version: u32) -> impl Iterator<Item = u32> + use<'_> {
         let key = |id| (subject.to_owned(), version, id);
         self.referrers

@@ -56,7 +56,6 @@ impl DutyError {
     }
 }
 
-/// The visits of one round.
 pub(super) type Visits<'a> = BTreeMap<GroupId, Visit<'a>>;
 
 /// One run of a duty on one partition.

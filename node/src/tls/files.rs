@@ -21,7 +21,6 @@ pub(crate) struct LoadError {
     problem: String,
 }
 
-/// A setting that names a file.
 #[derive(Clone)]
 pub(crate) struct FileSetting {
     pub key: &'static str,
@@ -70,7 +69,6 @@ pub(super) struct Side {
     pub crl: Option<FileSetting>,
 }
 
-/// One thing for each side.
 pub(super) struct Sides<T> {
     pub clients: T,
     pub peers: T,

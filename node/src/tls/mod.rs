@@ -49,7 +49,6 @@ use tokio::sync::watch;
 
 const RELOAD_EVERY: Duration = Duration::from_secs(1);
 
-/// A kind of port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Port {
     Client,

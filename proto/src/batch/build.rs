@@ -140,7 +140,6 @@ pub struct BatchBuilder {
     producer_flags: u8,
 }
 
-/// Whether space for the producer header is reserved yet.
 #[derive(Clone, Copy, Debug)]
 enum ProducerHeaderSlot {
     /// Not yet: the first push adds it to the first frame.

@@ -159,13 +159,11 @@ impl ChecksumInput {
         Self(input)
     }
 
-    /// Adds the next frame's checksum.
     #[inline]
     pub(super) fn push(&mut self, frame_checksum: u64) {
         self.0.extend_from_slice(&frame_checksum.to_le_bytes());
     }
 
-    /// Computes the batch checksum with the fields of `header`.
     pub(super) fn checksum(&mut self, header: &BatchHeader) -> u64 {
         self.0[..CHECKSUMMED_FIELDS_LEN].copy_from_slice(&header.checksummed_fields());
         xxh3_64(&self.0)

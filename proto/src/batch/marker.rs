@@ -11,7 +11,6 @@ use crate::v1::AbortedTransaction;
 use bytes::Bytes;
 
 crate::envelope! {
-    /// A marker's payload.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub(crate) struct MarkerRecord: version 0, compat 0 {
         committed: bool,

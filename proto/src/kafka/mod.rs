@@ -39,7 +39,6 @@ pub use verbatim::{Verbatim, max_timestamp, record_times, verbatim};
 
 use crate::batch::ProducerHeaderError;
 
-/// The header that holds a record's key.
 pub(crate) const KEY_HEADER: &str = "imprint.key";
 
 /// The most invalid records that one error lists.

@@ -20,7 +20,6 @@ pub(crate) struct StoredRecords {
     first_offset: u64,
     /// The offsets that the remaining records may have.
     unread: std::ops::Range<u64>,
-    /// The index of the next record.
     pub(super) index: u32,
 }
 

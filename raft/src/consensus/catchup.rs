@@ -46,7 +46,6 @@ impl CatchUpLimit {
         })
     }
 
-    /// Waits until the rate allows another read.
     pub(crate) async fn wait_until_allowed(&self) {
         loop {
             let paid_at = *self.next_read_at.lock();
@@ -152,7 +151,6 @@ impl QuorumMonitor {
         membership.non_write_voter_ids().any(needs) && !membership.voter_ids().any(needs)
     }
 
-    /// Completes when the quorum needs a lagging replica.
     pub(crate) async fn wait_until_lagging_replica_needed(&self, journal: &Journal) {
         loop {
             let metrics = self.metrics.borrow_watched().clone();

@@ -87,7 +87,6 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// The answer to RequestVote.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct VoteReply: version 0, compat 0 {
         vote: VoteWire,

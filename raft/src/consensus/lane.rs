@@ -55,8 +55,9 @@ enum LeaderStatus {
     Leader,
     /// It leads, but must renew its lease before proposing: the group was quiesced, or a voter was slow.
     NeedsLeaseRenewal,
-    /// It no longer leads in that term.
-    NoLongerLeader { leader: Option<NodeId> },
+    NoLongerLeader {
+        leader: Option<NodeId>,
+    },
 }
 
 impl Group {

@@ -113,7 +113,6 @@ struct MachineCore {
     state: Mutex<MachineState>,
     high_watermark: watch::Sender<u64>,
     snapshot_files: Arc<SnapshotFiles>,
-    /// The last entry that the newest snapshot covers.
     newest_snapshot: watch::Sender<Option<LogPos>>,
     /// Wakes the snapshot task.
     snapshot_due: Notify,
@@ -128,7 +127,6 @@ struct MachineState {
     next_offset: u64,
     last_timestamp_us: u64,
     since_snapshot: LogGrowth,
-    /// A roll entry was applied after the last batch.
     roll_applied_since_last_batch: bool,
 }
 
@@ -447,12 +445,10 @@ impl GroupMachine {
         self.create_snapshot().await
     }
 
-    /// Waits until the snapshot task is woken.
     pub(super) async fn wait_for_snapshot_wake(&self) {
         self.0.snapshot_due.notified().await;
     }
 
-    /// Wakes the snapshot task.
     pub(super) fn wake_snapshot_task(&self) {
         self.0.snapshot_due.notify_one();
     }
@@ -478,7 +474,6 @@ impl GroupMachine {
         }
     }
 
-    /// Subscribes to the position of the newest snapshot file.
     pub(super) fn watch_newest_snapshot(&self) -> watch::Receiver<Option<LogPos>> {
         self.0.newest_snapshot.subscribe()
     }

@@ -8,7 +8,6 @@ use imprint_proto::ids::NodeId;
 use super::codec::{GroupStateMessage, GroupStateReply};
 use crate::rpc::{CallOptions, Class, PeerTable, methods};
 
-/// The most Raft groups in one request.
 const GROUPS_PER_REQUEST: usize = 512;
 
 /// Asks `node` for the state of its replicas of `groups`. `None` if the node is unknown or the call fails.

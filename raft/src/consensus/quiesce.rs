@@ -140,7 +140,6 @@ impl Groups {
         }
     }
 
-    /// Resumes replication to `node` at once in the groups that this node leads.
     pub(super) fn resume_replication_to(&self, node: NodeId) {
         for group in self.all() {
             let there = group.members().into_iter().find(|(_, at, _)| *at == node);

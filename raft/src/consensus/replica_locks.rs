@@ -28,7 +28,6 @@ impl Default for ReplicaLocks {
 }
 
 impl ReplicaLocks {
-    /// Locks the replica of `group`.
     pub async fn lock_replica(&self, group: u64) -> ReplicaGuard<'_> {
         let all = self.global.read().await;
         // The remainder is below `LOCK_STRIPES`, so the cast is lossless.

@@ -358,7 +358,6 @@ pub(crate) struct FoundSnapshots {
     pub(crate) damaged: Vec<DamagedSnapshot>,
 }
 
-/// The file name of a replica's newest snapshot.
 pub(crate) const NEWEST_FILE_NAME: &str = "snapshot";
 const PREVIOUS_FILE_NAME: &str = "snapshot.before";
 
@@ -371,7 +370,6 @@ pub(crate) struct SnapshotFiles {
     valid: Mutex<ValidSnapshots>,
 }
 
-/// The positions of the snapshot files that are known to be valid.
 #[derive(Debug, Default)]
 struct ValidSnapshots {
     newest: Option<SnapshotPosition>,

@@ -40,16 +40,13 @@ pub(crate) const APPEND_ENTRIES_MAX_BYTES: u64 = 1 << 20;
 pub(crate) enum DamagedReadPolicy {
     /// Fail. Used during start-up, so that the replica is repaired before it opens.
     Fail,
-    /// Waits for the repair.
     WaitForRepair,
-    /// Fail, because the replica is stopping.
     ReplicaStopping,
 }
 
 /// The most bytes read at once for applying, unless a single batch is larger.
 const APPLY_READ_MAX_BYTES: u64 = 1 << 20;
 
-/// The most trimmed entries that one read skips.
 const MAX_TRIMMED_SKIPPED_PER_READ: u64 = 1024;
 
 /// Log storage and log reader of one group; clones share the journal.

@@ -238,7 +238,6 @@ pub(crate) fn decode_membership(bytes: Bytes) -> Result<GroupMembership, Members
 #[error("entry {0} came without its batch, which is damaged at the leader")]
 pub(crate) struct PlaceholderAppendError(LogPos);
 
-/// Converts an openraft entry to the journal's form for appending.
 pub(crate) fn to_journal(entry: Entry) -> Result<NewEntry, PlaceholderAppendError> {
     let pos = log_pos(&entry.log_id());
     Ok(match entry.payload {
@@ -274,7 +273,6 @@ fn control_entry(pos: LogPos, kind: ControlKind) -> NewEntry {
     NewEntry::Control { pos, kind }
 }
 
-/// Converts a stored entry to openraft's form.
 pub(crate) fn from_journal(stored: StoredEntry) -> Result<Entry, MembershipError> {
     let (pos, payload) = match stored {
         StoredEntry::Data { pos, batch } => (pos, EntryPayload::Normal(AppRecord::Stamped(batch))),

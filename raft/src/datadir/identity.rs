@@ -31,7 +31,6 @@ imprint_proto::envelope! {
     pub struct Identity: version 2, compat 0 {
         /// The cluster it belongs to; none before it has joined one.
         cluster_id: Option<[u8; 16]>,
-        /// The node.
         node_id: NodeId,
         /// Made up when the directory was first used; goes with the data.
         storage_id: StorageId,

@@ -208,7 +208,6 @@ pub struct Io {
     pub on_fatal: FatalHook,
     /// The cache of open segments; one for all logs of a node.
     pub warm: Arc<WarmFiles>,
-    /// The memory budget of all tail caches.
     pub(crate) tail_cache_budget: Arc<TailBudget>,
     /// Disk counters and the operations in flight.
     pub watch: Arc<DiskWatch>,
@@ -408,7 +407,6 @@ pub fn read_exact_at(file: &dyn DiskFile, buf: &mut [u8], pos: u64) -> io::Resul
     Err(io::Error::new(io::ErrorKind::UnexpectedEof, what))
 }
 
-/// Bytes that [`read_in_chunks`] reads at a time.
 const READ_CHUNK_BYTES: usize = 1 << 20;
 
 /// Reads `range` in chunks and calls `each` with every chunk and its position. Stops at the first error from either.

@@ -9,7 +9,6 @@ pub(crate) const SCAN_CHUNK_BYTES: usize = 256 << 10;
 /// The unit in which unreadable parts of a file are skipped, in bytes.
 const SKIP_BLOCK_BYTES: usize = 4096;
 
-/// A read-ahead buffer for scanning a file.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAheadBuffer<'a> {
     /// `None` if `buf` is the whole content.
@@ -18,7 +17,6 @@ pub(crate) struct ReadAheadBuffer<'a> {
     buf_start: u64,
     /// If set, unreadable blocks read as zeros instead of failing.
     pub skips_unreadable: bool,
-    /// The first error that was skipped.
     pub first_skipped_error: Option<String>,
 }
 
@@ -110,7 +108,6 @@ impl<'a> ReadAheadBuffer<'a> {
         }
     }
 
-    /// Whether `at..end` holds only zeros.
     pub fn is_zero(&mut self, mut at: u64, end: u64) -> io::Result<bool> {
         while let bytes @ [_, ..] = self.next_chunk(at, end)? {
             if bytes.iter().any(|byte| *byte != 0) {

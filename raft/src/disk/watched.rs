@@ -193,7 +193,6 @@ pub struct WatchedDisk {
     data_dir: Arc<OnceLock<DataDirIdentity>>,
 }
 
-/// The data directory.
 #[derive(Debug)]
 pub(super) struct DataDirIdentity {
     pub path: PathBuf,

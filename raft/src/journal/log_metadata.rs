@@ -39,7 +39,6 @@ pub struct LogMetadata {
     pub segments: VecDeque<Arc<Segment>>,
     /// Where the log starts and ends, and how much of it is synced and committed.
     pub pointers: LogPointers,
-    /// Timestamp of the last batch, in microseconds.
     pub last_timestamp_us: u64,
     /// Timestamp of a committed batch that is no longer stored. No truncation lowers `last_timestamp_us` below it.
     pub purged_timestamp_us: u64,
@@ -105,7 +104,6 @@ impl LogMetadata {
         self.pointers.last().map_or(0, |pos| pos.index + 1)
     }
 
-    /// Term of the log's end.
     pub fn last_term(&self) -> u64 {
         let begun = self.terms.last().map_or(0, |start| start.term);
         begun.max(self.pointers.last().map_or(0, |pos| pos.term))

@@ -38,12 +38,10 @@ pub struct GroupDigest {
     pub segment_bytes: Vec<u64>,
 }
 
-/// A batch found in a file.
 pub(super) struct LocatedBatch {
     /// Byte position in the segment file.
     pub pos: u64,
     pub header: BatchHeader,
-    /// The offset after the batch.
     pub next_offset: u64,
 }
 
@@ -328,7 +326,6 @@ impl Journal {
         self.scan_headers_until(segment, spot, &mut enough)
     }
 
-    /// The batch that holds an offset.
     pub(super) fn locate_offset(
         &self,
         segment: &Arc<Segment>,
@@ -431,7 +428,6 @@ pub(super) fn corruption_error(
     })
 }
 
-/// Bytes read ahead when headers are walked.
 const HEADER_READ_AHEAD_BYTES: usize = 16 << 10;
 
 pub(super) fn header_at(

@@ -66,7 +66,6 @@ impl LogPointers {
         self.last
     }
 
-    /// The log start offset.
     pub fn start_offset(&self) -> Offset {
         self.start_offset
     }
@@ -76,7 +75,6 @@ impl LogPointers {
         self.synced_offset
     }
 
-    /// The log end offset.
     pub fn next_offset(&self) -> Offset {
         self.next_offset
     }

@@ -49,7 +49,6 @@ pub struct ReadBatches {
     pub epochs: Vec<(u64, u64)>,
 }
 
-/// Batches to read from one segment.
 pub(super) struct SegmentRead {
     pub segment: Arc<Segment>,
     /// Batches that begin at or after this offset are not read.

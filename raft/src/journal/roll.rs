@@ -16,7 +16,6 @@ use super::{ControlKind, Journal, LogPos, RollSettings};
 use crate::statelog::{PendingCut, Record};
 
 impl RollSettings {
-    /// Whether an entry with these settings is a roll entry.
     pub(crate) fn is_roll_entry(self) -> bool {
         self.segment_span_us == Some(0)
     }
@@ -29,7 +28,6 @@ impl ControlKind {
 }
 
 impl LogMetadata {
-    /// Whether appending this batch opens a segment.
     pub(super) fn starts_new_segment(&self, batch: &StampedBatch) -> bool {
         let Some(active) = self.segments.back() else {
             return true;

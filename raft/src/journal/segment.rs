@@ -95,7 +95,6 @@ pub struct Segment {
     pub(super) time_index_rebuild: Mutex<()>,
 }
 
-/// A segment's mutable state.
 #[derive(Debug, Clone, Default)]
 pub struct SegmentState {
     /// Total size of the batches, including those still queued for writing.
@@ -205,7 +204,6 @@ pub enum Seek {
 pub struct NotLoaded;
 
 impl SegmentState {
-    /// Bytes of the index in memory.
     pub fn index_bytes(&self) -> u64 {
         let spots = self.index.as_ref().map_or(0, Vec::capacity);
         spots as u64 * size_of::<IndexEntry>() as u64

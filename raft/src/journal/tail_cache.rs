@@ -77,7 +77,6 @@ impl TailCache {
         }
     }
 
-    /// Index of the oldest cached entry.
     pub fn first_index(&self) -> Option<u64> {
         self.entries.front().map(|kept| kept.entry.pos().index)
     }
@@ -162,7 +161,6 @@ impl TailCache {
             .is_some_and(|(first, _)| index >= *first)
     }
 
-    /// Drops everything from an index on.
     pub fn truncate(&mut self, from_index: u64) {
         let kept = self
             .position_samples

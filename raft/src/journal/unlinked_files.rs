@@ -16,7 +16,6 @@ use crate::disk::{DiskFile, OpenMode, is_no_space};
 /// Bytes copied between syncs. A single sync of a large file could be mistaken for a hung disk.
 const COPY_CHUNK_BYTES: usize = 8 << 20;
 
-/// The active segment, and its open file.
 type ActiveFile = (Arc<Segment>, Arc<dyn DiskFile>);
 
 impl Journal {

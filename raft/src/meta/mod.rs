@@ -17,7 +17,6 @@ use parking_lot::Mutex;
 pub use sled_store::{SledMeta, opens};
 
 imprint_proto::envelope! {
-    /// A value as it is stored.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct MetaValue: version 1, compat 0 {
         data: Bytes,
@@ -83,7 +82,6 @@ fn unwrap_value(key: &[u8], stored: &[u8]) -> Result<Bytes, MetaError> {
     Ok(value.map_err(damaged)?.data)
 }
 
-/// Where a scan begins.
 fn scan_start<'a>(prefix: &'a [u8], after: Option<&'a [u8]>) -> Bound<&'a [u8]> {
     match after.filter(|after| *after >= prefix) {
         Some(after) => Bound::Excluded(after),

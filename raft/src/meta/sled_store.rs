@@ -37,7 +37,6 @@ use crate::disk::RealDisk;
 use crate::panics;
 use crate::seams::{Clock, SystemClock};
 
-/// How much sled may cache, in bytes.
 const CACHE_BYTES: u64 = 16 << 20;
 
 /// The name of a half-written snapshot ends so.

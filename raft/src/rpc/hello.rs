@@ -23,7 +23,6 @@ imprint_proto::envelope! {
         incarnation: u64,
         /// Oldest logical version that this binary can run in.
         earliest_version: u32,
-        /// Newest one.
         latest_version: u32,
         /// Where other nodes reach it.
         peer_address: String,
@@ -144,7 +143,6 @@ pub(crate) fn check_dialled(expected: Option<NodeId>, theirs: &Hello) -> Result<
     }
 }
 
-/// An error reply's payload.
 pub(crate) fn error_payload(reason: &str) -> bytes::Bytes {
     const MAX_REASON_BYTES: usize = 4096;
     let end = reason.floor_char_boundary(MAX_REASON_BYTES);

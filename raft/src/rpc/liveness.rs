@@ -319,7 +319,6 @@ pub(crate) trait PingSource: Send + Sync {
     fn hook(&self) -> Option<Arc<dyn PingHook>>;
 }
 
-/// A ping of this node to `to`.
 pub(crate) fn ping_payload(source: &dyn PingSource, to: NodeId, is_padded: bool) -> Bytes {
     let extra = source.hook().map(|hook| hook.ping(to)).unwrap_or_default();
     envelope::encode(&message(source.incarnation(), extra, is_padded))

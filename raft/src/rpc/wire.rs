@@ -98,7 +98,6 @@ impl Body {
     }
 }
 
-/// Reads frames from one connection.
 #[derive(Debug)]
 pub(crate) struct FrameReader<R> {
     stream: BufReader<Counted<R>>,

@@ -122,11 +122,8 @@ struct Completion {
     group_commit: Mutex<Option<GroupCommit>>,
 }
 
-/// How one copy's write ended.
 enum CopyOutcome {
-    /// The other copy's write is still in flight.
     OtherCopyPending,
-    /// Both copies' writes have finished.
     BothCopiesDone,
     /// The disk is full. The write will be retried when there may be space.
     WaitingForSpace,

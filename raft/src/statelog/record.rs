@@ -162,7 +162,6 @@ pub(super) fn peers_in_flush(payload: Bytes) -> Option<PeerStarts> {
     peers::decode(values.get(1..)?)
 }
 
-/// Appends a mark of history for each of the Raft groups.
 pub(super) fn encode_history_marks(groups: &HistoryMarks, out: &mut BytesMut) {
     for &group in groups {
         let (kind, body) = (

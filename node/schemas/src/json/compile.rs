@@ -52,7 +52,6 @@ impl<'a> Scope<'a> {
             .filter(|id| !id.is_empty())
     }
 
-    /// The scope inside a schema.
     fn within(self, schema: &'a Value) -> Self {
         match self.id_of(schema) {
             Some(id) if !id.starts_with('#') => Self {

@@ -70,7 +70,6 @@ impl<'a> Validator<'a> {
         Ok(self.patterns[pattern].is_match(text))
     }
 
-    /// The schemas that a node has for a property.
     pub fn schemas_for(&mut self, node: &Node, name: &str) -> Result<Vec<Id>, Mismatch> {
         let mut all = Vec::from_iter(node.properties.get(name).copied());
         for (pattern, id) in &node.pattern_properties {

@@ -30,7 +30,6 @@ const MAX_NESTING: usize = 32;
 const MAX_FULL_NAME_BYTES: usize = 2 * MAX_NAME_BYTES;
 /// Limit on the paths along `import public`, from all files. The library may walk each of them.
 const MAX_PUBLIC_PATHS: usize = 1000;
-/// The file name of the schema itself.
 const ROOT_FILE_NAME: &str = "schema-in-registry.proto";
 
 pub(crate) struct Protobuf {

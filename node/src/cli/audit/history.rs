@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, Read};
 
-/// The version of the format.
 pub const FORMAT: u32 = 1;
 /// A run ends when its file has this size: verification holds the history in memory.
 pub const MAX_RUN_BYTES: u64 = 128 << 20;

@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
-/// What was read.
 #[derive(Debug)]
 struct Read {
     messages: u64,

@@ -13,7 +13,6 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Topics that are described concurrently.
 const TOPICS_AT_ONCE: usize = 8;
 /// A follower always trails under load, so it counts as lagging only if it needs longer than this to reach a committed offset.
 const MAX_LAG: Duration = Duration::from_secs(1);

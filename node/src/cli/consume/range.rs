@@ -12,7 +12,6 @@ use tokio::time::Instant;
 
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
-/// The node that `--at` names.
 pub(super) fn named_node(args: &ConsumeArgs) -> Option<u64> {
     match args.at {
         ReadFrom::Node(node) => Some(node),
@@ -31,7 +30,6 @@ pub(super) struct Found {
     pub unconfirmed_at: Option<u64>,
 }
 
-/// Finds both.
 pub(super) async fn find(
     context: &Context,
     args: &ConsumeArgs,

@@ -9,7 +9,6 @@ use crate::retention::format;
 use imprint_client::v1;
 use serde_json::{Value, json};
 
-/// Describes one group.
 pub(super) async fn run(context: &Context, group: &str) -> Result<(), CliError> {
     let found = context.client.groups().describe(group).await?;
     if found.queue {

@@ -58,7 +58,6 @@ impl Out {
     }
 }
 
-/// Decoded fields as JSON.
 pub fn value_of(fields: &Fields) -> Map<String, Value> {
     let values = fields.iter();
     values
@@ -87,7 +86,6 @@ pub fn inline(fields: &Fields) -> String {
     output::joined(words, ", ")
 }
 
-/// Decoded fields as a line each.
 pub fn lines(fields: &Fields) -> String {
     let mut text = String::new();
     for (name, field) in fields {

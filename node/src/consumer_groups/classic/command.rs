@@ -86,7 +86,6 @@ envelope! {
 }
 
 envelope! {
-    /// The offsets to commit in one topic.
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct ClassicOffsets: version 0, compat 0 {
         topic: TopicFacts,

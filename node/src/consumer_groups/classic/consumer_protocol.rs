@@ -22,7 +22,6 @@ pub(crate) fn owned(mut bytes: &[u8]) -> Option<BTreeSet<(&str, u32)>> {
     partitions(&mut bytes)
 }
 
-/// The partitions in a member's assignment.
 pub(crate) fn assignment(bytes: &[u8]) -> Option<BTreeSet<(&str, u32)>> {
     partitions(&mut bytes.get(VERSION_BYTES..)?)
 }

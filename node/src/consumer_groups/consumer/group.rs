@@ -108,7 +108,6 @@ impl ConsumerGroup {
         member_of(&self.members, id, instance_id)
     }
 
-    /// The members that subscribe to this pattern, by id.
     pub fn with_pattern(&self, pattern: &str) -> impl Iterator<Item = (&String, &ConsumerMember)> {
         let members = self.members.iter();
         members.filter(move |(_, member)| member.subscription.pattern == pattern)
@@ -293,7 +292,6 @@ impl Group {
         found
     }
 
-    /// The names of the group's topics, by id.
     pub(crate) fn topic_names(&self) -> BTreeMap<u64, &str> {
         let topics = self.topics.iter();
         topics

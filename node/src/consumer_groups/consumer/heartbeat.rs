@@ -70,7 +70,6 @@ impl GroupsState {
             })
     }
 
-    /// Whether applying the heartbeat would change anything.
     pub(crate) fn is_changed_by(&self, beat: &ConsumerHeartbeat) -> Result<bool, Refusal> {
         let mut member = self.accept(beat)?.member;
         let Some(group) = self.group(&beat.group).filter(|_| !beat.leaves()) else {

@@ -47,7 +47,6 @@ envelope! {
 }
 
 envelope! {
-    /// A link's configuration.
     #[derive(Debug, Clone, Default, PartialEq)]
     pub(crate) struct LinkSpec: version 0, compat 0 {
         source: SourceRecord,

@@ -107,7 +107,6 @@ impl Control {
         others.all(Blocker::passes_by_itself)
     }
 
-    /// The refusal of what needs a feature.
     pub(super) fn feature_inactive(&self, name: &str) -> Failure {
         let status = self.features_status();
         if feature(name).is_some_and(|found| !found.always && found.since <= status.active_version)

@@ -200,7 +200,6 @@ impl Control {
     }
 }
 
-/// The failure that a refusal is to the caller.
 pub(super) fn refusal(answer: Answer) -> Failure {
     let reason = match answer.verdict {
         Verdict::AlreadyExists => Reason::TopicExists,

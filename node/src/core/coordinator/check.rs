@@ -112,7 +112,6 @@ fn session(session: u32, most: u32) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The session that a member asks for.
 pub(super) fn session_ms(request: &v1::JoinGroupRequest) -> u32 {
     match request.session_timeout_ms {
         0 => DEFAULT_SESSION_MS,

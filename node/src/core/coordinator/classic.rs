@@ -34,7 +34,6 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How much of a client id or instance id goes into a member id.
 const ID_PREFIX_BYTES: usize = 200;
 
-/// The outcome of a join.
 pub(crate) struct Joined {
     pub generation: i32,
     pub protocol: String,
@@ -45,7 +44,6 @@ pub(crate) struct Joined {
     pub assigned: bool,
 }
 
-/// The outcome of a sync.
 pub(crate) struct Synced {
     pub protocol_type: String,
     pub protocol: String,

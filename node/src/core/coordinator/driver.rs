@@ -22,7 +22,6 @@ use tokio::time::Instant;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Between searches for idle groups.
 const FORGET_EVERY: Duration = Duration::from_secs(60);
-/// Topics in one command.
 const TOPICS_PER_COMMAND: usize = 1000;
 
 /// Runs until the node stops. `forget_after` is how long an idle group is kept.

@@ -23,7 +23,6 @@ fn lag(next_offset: Option<u64>, start: u64, commit: u64) -> u64 {
     commit.saturating_sub(next_offset.unwrap_or(start).max(start))
 }
 
-/// Age of a message with that stamp.
 fn age_ms(stamp_us: Option<u64>, now_us: u64) -> u64 {
     stamp_us.map_or(0, |stamp| now_us.saturating_sub(stamp) / 1000)
 }

@@ -180,7 +180,6 @@ impl Coordinator {
         }
     }
 
-    /// Commits a consumer group's offsets.
     pub async fn commit_offsets(
         &self,
         request: v1::CommitOffsetsRequest,
@@ -213,7 +212,6 @@ impl Coordinator {
             .await
     }
 
-    /// Everything about a group.
     pub async fn describe_group(
         &self,
         request: v1::DescribeGroupRequest,

@@ -27,7 +27,6 @@ const MAX_REPLY_BYTES: usize = (GRPC_DEFAULT_MESSAGE_BYTES - GRPC_WRAPPER_BYTES)
 const RECORD_OVERHEAD_BYTES: usize = 5;
 
 impl Fetch {
-    /// Reads messages as text.
     pub async fn poll_text(
         &self,
         request: v1::PollTextRequest,

@@ -168,7 +168,6 @@ impl Health {
         (!names.is_empty()).then(|| format!("; the queues that are idle longest: {names:?}"))
     }
 
-    /// The partitions of a topic that have a replica here.
     pub(crate) fn local_partitions(&self, topic: &str) -> Vec<GroupId> {
         let places = partitions_of(&self.node.controller(), topic);
         let logs = places.into_iter().map(|place| place.group());

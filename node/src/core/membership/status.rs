@@ -14,7 +14,6 @@ use std::{collections::BTreeMap, time::Duration};
 /// A list is returned without the input of a node that takes longer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The moves of the partitions in `targets`.
 pub(super) fn planned(state: &ControllerState, targets: &Targets) -> v1::MovesStatus {
     moves_where(state, &|id| targets.contains_key(&id))
 }

@@ -35,7 +35,6 @@ const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
 const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Checkpoints leave out a copying mirror with this much lag, since it would delay them.
 const MAX_CHECKPOINT_LAG_MS: u64 = 60_000;
-/// A checkpoint that is stalled for this long is reported as a problem.
 const REPORT_STALL_AFTER: Duration = Duration::from_secs(30);
 /// Unchanged offsets are stored again after so many checkpoints, which keeps their groups from expiring.
 const STORE_ALL_EVERY: u32 = 30;

@@ -89,7 +89,6 @@ pub(crate) struct Mirrors {
     verifications: verify::Jobs,
 }
 
-/// The services that links use.
 pub(super) struct Services<'a> {
     pub produce: &'a Arc<Produce>,
     pub fetch: &'a Arc<Fetch>,

@@ -64,7 +64,6 @@ fn ends_of(mirrors: &[MirrorName], logs: &[OffsetRanges]) -> EndOffsets {
     mirrors.iter().zip(logs).map(ends).collect()
 }
 
-/// The first partition whose ends differ.
 fn first_difference(before: &EndOffsets, after: &EndOffsets) -> Option<(String, usize)> {
     before
         .iter()

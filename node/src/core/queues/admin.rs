@@ -26,7 +26,6 @@ use std::time::Duration;
 
 /// A partition's leader has this long to tell its offsets.
 const ASK_WITHIN: Duration = Duration::from_secs(2);
-/// The most edits in one command.
 const MAX_EDITS: usize = 1000;
 
 /// One group's progress in one partition.

@@ -54,7 +54,6 @@ use std::{
     sync::{Arc, OnceLock, atomic::AtomicU64},
 };
 
-/// Serves the queue calls.
 pub(crate) struct Queues {
     node: Arc<LocalNode>,
     router: Arc<Router>,

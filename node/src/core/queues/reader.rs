@@ -140,7 +140,6 @@ impl Queues {
         }
     }
 
-    /// The start offset of a new queue.
     pub(super) async fn start_offset(
         &self,
         group: &str,

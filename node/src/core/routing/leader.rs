@@ -202,7 +202,6 @@ impl Router {
         }
     }
 
-    /// Stores a Raft group's leader hint.
     pub(super) fn remember_leader(&self, group: GroupId, leader: NodeId) {
         self.hints.lock().insert(group, leader);
     }

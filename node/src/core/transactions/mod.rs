@@ -44,7 +44,6 @@ use imprint_proto::{envelope, ids::GroupId};
 use imprint_raft::seams::Clock;
 use std::{sync::Arc, time::Duration};
 
-/// Serves transaction requests.
 pub(crate) struct Transactions {
     node: Arc<LocalNode>,
     router: Arc<Router>,

@@ -80,7 +80,6 @@ pub(super) struct Reset {
     /// Null for all.
     partition: Option<u32>,
     to: Target,
-    /// Whether the group is a queue.
     #[serde(default)]
     queue: bool,
     #[serde(default)]

@@ -240,7 +240,6 @@ struct After {
     after: String,
 }
 
-/// A JSON body.
 async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Failure> {
     let bytes = tokio::time::timeout(TIMEOUT, axum::body::to_bytes(body, MAX_BODY_BYTES)).await;
     let Ok(Ok(bytes)) = bytes else {

@@ -34,7 +34,6 @@ impl<S> Layer<S> for Authenticate {
     }
 }
 
-/// A service with [`Authenticate`] around it.
 #[derive(Clone)]
 pub(super) struct Authenticated<S> {
     inner: S,

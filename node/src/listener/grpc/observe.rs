@@ -59,7 +59,6 @@ impl<S> Layer<S> for Observe {
     }
 }
 
-/// A service with [`Observe`] around it.
 #[derive(Debug, Clone)]
 pub(super) struct Observed<S> {
     inner: S,

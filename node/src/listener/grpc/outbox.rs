@@ -73,7 +73,6 @@ pub(super) struct Patience {
 }
 
 impl Outbox {
-    /// An answer of one message.
     pub fn of_one(message: Message, patience: Patience) -> Self {
         let is_small = message.pieces.iter().map(Bytes::len).sum::<usize>() <= FRAME_BYTES;
         let shared = Shared::new(message, None, &patience);
@@ -87,7 +86,6 @@ impl Outbox {
         }
     }
 
-    /// An answer of many.
     pub fn of_many(messages: Messages, patience: Patience) -> Self {
         let shared = Shared::new(Message::default(), Some(messages), &patience);
         Self::watched(shared, patience)

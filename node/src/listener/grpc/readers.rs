@@ -42,7 +42,6 @@ const SUBSCRIBE: &str = "/imprint.v1.LogService/Subscribe";
 pub(super) struct Readers<S> {
     pub inner: S,
     pub core: Arc<Core>,
-    /// The largest request that is read.
     pub max_request: usize,
 }
 
@@ -108,7 +107,6 @@ where
     )
 }
 
-/// The only message of a request.
 async fn single<T>(request: Request<Streaming<T>>) -> Result<Request<T>, Status> {
     let (metadata, extensions, mut messages) = request.into_parts();
     let message = messages.message().await?;

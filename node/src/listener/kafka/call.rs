@@ -22,7 +22,6 @@ use std::{
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
-/// A client's connection.
 pub(crate) struct Connection {
     /// Higher for a later connection to this node.
     pub id: u64,
@@ -60,7 +59,6 @@ impl Connection {
     }
 }
 
-/// One request.
 #[derive(Clone)]
 pub(crate) struct Call {
     pub core: Arc<Core>,

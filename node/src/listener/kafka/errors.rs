@@ -58,7 +58,6 @@ pub(super) fn admin_code(failure: &Failure) -> i16 {
     error.code()
 }
 
-/// The code for a consumer group request.
 pub(super) fn group_code(failure: &Failure) -> i16 {
     let error = match (failure.cause(), failure.invalid_argument()) {
         (Cause::Reason(_), Some(Argument::Group)) => Kafka::InvalidGroupId,

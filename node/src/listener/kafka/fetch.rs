@@ -42,7 +42,6 @@ const LEADER_HINTS: i16 = 16;
 /// For followers to say how far they are.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// One partition of the request.
 struct Partition {
     cursor: Cursor<Records>,
     /// The follower that the client should read from instead.
@@ -70,7 +69,6 @@ impl Slot {
     }
 }
 
-/// A partition's record batches.
 pub(super) struct Records {
     epochs: Epochs,
     fetch_version: i16,

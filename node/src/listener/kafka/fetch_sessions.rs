@@ -67,7 +67,6 @@ struct Session {
     room_bytes: u64,
 }
 
-/// The sessions of a node.
 pub(super) struct Sessions {
     cache: Mutex<Cache>,
     budget: Arc<Budget>,

@@ -113,7 +113,6 @@ impl TopicRef {
         }
     }
 
-    /// Whether the failure is UNKNOWN_TOPIC_ID.
     pub fn is_unknown_id(&self, failure: &Failure) -> bool {
         matches!(self, Self::Id(_)) && failure.reason == Reason::TopicNotFound
     }

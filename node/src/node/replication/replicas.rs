@@ -21,7 +21,6 @@ use imprint_raft::{
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-/// The Raft groups of this node.
 pub(in crate::node) struct RaftReplicas {
     pub groups: Arc<Groups>,
     pub state: Arc<StateLog>,

@@ -274,7 +274,6 @@ pub(crate) struct Wrapper<'a> {
 }
 
 impl Wrapper<'_> {
-    /// Bytes of the batch with a payload of `payload` bytes.
     pub fn batch_length(&self, payload: usize) -> u64 {
         let producer = self
             .producer

@@ -27,7 +27,6 @@ pub(super) const MAX_READ_BYTES: u64 = 1 << 20;
 const BULK_TIMEOUT_MS: u32 = 10_000;
 
 imprint_proto::envelope! {
-    /// Asks for the state of a replica's history.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct HistoryStateMessage: version 0, compat 0 {
         group: u64,
@@ -247,7 +246,6 @@ fn refuse_unknown(group: u64, reply: Replier) {
     reply.error(status::NOT_READY, &reason);
 }
 
-/// Answers [`methods::HISTORY_STATE`].
 pub(in crate::consensus) fn serve_history_state(groups: &Groups, payload: Bytes, reply: Replier) {
     let message: HistoryStateMessage = match envelope::decode(payload) {
         Ok(message) => message,

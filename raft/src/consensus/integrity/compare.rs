@@ -211,7 +211,6 @@ fn tally_hashes(own: u64, others: &[u64]) -> (usize, usize) {
     )
 }
 
-/// The verdict on a segment that has a saved digest.
 fn verdict_with_digest(own: u64, others: &PeerHashes, replicas: usize) -> DigestVerdict {
     let (same, differ) = tally_hashes(own, &others.verified);
     if differ == 0 || same + 1 > replicas / 2 {

@@ -20,7 +20,6 @@ use crate::journal::history::Row;
 use crate::journal::{SegmentDigest, SegmentInfo};
 use crate::meta::MetaStore;
 
-/// The meta store key of the scrub's [`ScrubCursor`].
 const CURSOR_KEY: &[u8] = b"scrub/cursor";
 /// The pause when no segment is left to scrub in this round, and between rounds.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);

@@ -31,7 +31,6 @@ impl LatestTerm {
         self.note(Leadership { term, leader: None });
     }
 
-    /// Notes the vote in a leader's request.
     pub(crate) fn note_leader(&self, vote: &Vote) {
         let (term, leader) = (vote.leader_id.term, Some(vote.leader_id.voted_for));
         if vote.committed {

@@ -54,7 +54,6 @@ impl ReplicaAssignments {
             .copied()
     }
 
-    /// The nodes of the other replicas.
     pub(crate) fn other_nodes(&self, group: u64) -> Vec<NodeId> {
         let groups = self.0.read();
         let Some(Assignment {

@@ -129,7 +129,6 @@ impl Groups {
         Ok(last)
     }
 
-    /// Reads the local batch that contains `offset`.
     async fn read_local_batch(&self, group: &Group, offset: u64) -> Result<RepairBatch, String> {
         let journal = Arc::clone(&group.journal);
         let read = offloaded(self.io(), move || journal.read_for_repair(offset, 1)).await;

@@ -53,7 +53,6 @@ use crate::journal::{Mend, MendError};
 use fetch::{FetchOutcome, fetch_damaged_range};
 use sources::RepairReadMode;
 
-/// How often to check for replicas that need repair.
 const REPAIR_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The most concurrent repairs on a node. Each holds about 1 MiB of batches and writes a segment.
 const MAX_CONCURRENT_REPAIRS: usize = 2;
@@ -344,12 +343,10 @@ impl Groups {
     }
 }
 
-/// Formats an error with its chain of causes.
 fn format_error_chain(error: impl std::error::Error) -> String {
     with_causes(&error)
 }
 
-/// Why a segment was not repaired.
 #[derive(Debug, thiserror::Error)]
 enum SegmentRepairError {
     /// The rebuilt segment has this hash, which differs from the saved digest.
@@ -374,7 +371,6 @@ impl From<String> for SegmentRepairError {
     }
 }
 
-/// One repair task.
 enum RepairTask {
     OfflineReplica(Arc<OfflineReplica>),
     DamagedSegments(Arc<Group>),

@@ -48,7 +48,6 @@ impl DamagedLog {
         }
     }
 
-    /// The log's start offset and end offset.
     pub(crate) fn start_and_end_offset(&self) -> (u64, u64) {
         match self {
             Self::Unopened(rescue) => (rescue.start_offset(), rescue.end_offset()),

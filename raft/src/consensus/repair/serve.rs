@@ -52,7 +52,6 @@ pub(crate) async fn acquire_permit(
 
 type RepairPermit<'a> = SemaphorePermit<'a>;
 
-/// Answers [`crate::rpc::methods::READ_LOG`].
 pub(crate) async fn serve_read_log(groups: Arc<Groups>, payload: Bytes, reply: Replier) {
     let message: ReadLogMessage = match envelope::decode(payload) {
         Ok(message) => message,
@@ -105,7 +104,6 @@ async fn read_log_reply(groups: &Groups, message: ReadLogMessage) -> Result<Vec<
     ))
 }
 
-/// Answers [`crate::rpc::methods::SEGMENT_DIGESTS`].
 pub(crate) async fn serve_segment_digests(groups: Arc<Groups>, payload: Bytes, reply: Replier) {
     let message: DigestsMessage = match envelope::decode(payload) {
         Ok(message) => message,

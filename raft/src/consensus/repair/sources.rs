@@ -34,7 +34,6 @@ pub(crate) enum RepairRequestError {
     Envelope(#[from] envelope::EnvelopeError),
 }
 
-/// The mode of a repair read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RepairReadMode {
     /// Only batches from verified segments.
@@ -54,14 +53,12 @@ pub(crate) struct RepairSources {
 }
 
 impl RepairSources {
-    /// The nodes, live ones first.
     pub(crate) fn nodes_live_first(&self) -> Vec<NodeId> {
         let mut nodes = self.nodes.clone();
         nodes.sort_by_key(|node| !self.peers.is_alive(*node));
         nodes
     }
 
-    /// A copy that asks only `node`.
     pub(crate) fn only_from(&self, node: NodeId) -> Self {
         Self {
             nodes: vec![node],

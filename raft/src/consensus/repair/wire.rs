@@ -92,7 +92,6 @@ imprint_proto::envelope! {
 /// A [`ReadLogMessage`] from this offset gets no batches, but tells where the log starts: its offsets and its manifest.
 pub(crate) const START_ONLY: u64 = u64::MAX;
 
-/// The most digests in one reply.
 pub(crate) const MAX_DIGESTS: usize = 1024;
 
 /// A decoded [`ReadLogReply`] with its validated batches.

@@ -131,7 +131,6 @@ impl Catalog {
             .into()
     }
 
-    /// The inverse of [`Catalog::encode`].
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, ManifestError> {
         if bytes.is_empty() {
             return Ok(Self::default());

@@ -22,7 +22,6 @@ use crate::journal::time_index::{Block, TimeBlock};
 use crate::journal::{AbortedRange, Journal};
 
 imprint_proto::envelope! {
-    /// The content of a history file's index.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct FileIndex: version 0, compat 0 {
         /// The hash of the file of batches.
@@ -34,7 +33,6 @@ imprint_proto::envelope! {
 }
 
 impl FileIndex {
-    /// Verifies and decodes the index of `row`.
     pub fn decode(row: &Row, bytes: Bytes) -> io::Result<Self> {
         if FileRef::of(&bytes) != row.index {
             return Err(invalid("the index does not have the hash in its name"));
@@ -66,7 +64,6 @@ impl FileIndex {
         Ok(None)
     }
 
-    /// The blocks from the one at `first` on.
     pub fn blocks_from(&self, row: &Row, first: usize) -> impl Iterator<Item = Block> {
         Block::all(&self.blocks[first..], row.to, row.segment.bytes)
     }

@@ -20,7 +20,6 @@ imprint_proto::envelope! {
     }
 }
 
-/// The directory of a Raft group's objects.
 pub(crate) fn object_dir(prefix: &str, group: u64) -> String {
     format!("{prefix}/{group}")
 }

@@ -312,7 +312,6 @@ impl<'a> RowFile<'a> {
         Ok(self.log.journal.cache_index(row, index.await?))
     }
 
-    /// The batch that holds `offset`.
     async fn batch_at(&self, offset: u64) -> Result<FoundBatch, ReadError> {
         let index = self.index().await?;
         let block = index.last_block(&self.row, |block| block.offset <= offset);

@@ -191,7 +191,6 @@ pub(crate) async fn store_for_next_start(
     state_log.mark_history(group).await
 }
 
-/// A journal's manifest.
 pub(crate) struct ManifestStore {
     /// The durable manifest.
     current: watch::Sender<Arc<Manifest>>,

@@ -103,7 +103,6 @@ impl BadRange {
 }
 
 imprint_proto::envelope! {
-    /// One damaged range in a `.damaged` file.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct RangeRecord: version 1, compat 0 {
         from_byte: u64,
@@ -146,9 +145,7 @@ impl fmt::Display for DamageKind {
 pub(crate) enum Sidecar {
     /// The sealed segment's length and hash.
     Digest,
-    /// The segment's damaged ranges.
     DamagedRanges,
-    /// The segment's index of aborted transactions.
     AbortedIndex,
     /// The sealed segment's index of record times.
     TimeIndex,
@@ -178,7 +175,6 @@ impl Sidecar {
         Some((segment, if unfinished { Self::Temporary } else { kind }))
     }
 
-    /// The path of this sidecar for the segment at `segment`.
     pub fn path(self, segment: &Path) -> PathBuf {
         let suffix = match self {
             Self::Digest => ".digest",
@@ -257,7 +253,6 @@ impl DamageMap {
             .unwrap_or_default()
     }
 
-    /// The range that holds an offset.
     pub fn range_at(&self, offset: u64) -> Option<BadRange> {
         if !self.has_damage.load(Ordering::Acquire) {
             return None;

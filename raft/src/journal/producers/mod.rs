@@ -94,12 +94,10 @@ pub struct ProducerTable {
 #[derive(Debug)]
 struct UncommittedProducer {
     producer: Producer,
-    /// The number of the producer's uncommitted batches.
     uncommitted_batch_count: usize,
 }
 
 impl ProducerTable {
-    /// Whether no producer is known.
     pub fn is_empty(&self) -> bool {
         self.committed.is_empty() && self.uncommitted_batches.is_empty()
     }

@@ -166,7 +166,6 @@ impl Journal {
             .has_producers_record(&inner.producers, self.group)
     }
 
-    /// Queues a write of the producer table's file.
     pub(in crate::journal) fn queue_producer_save(self: &Arc<Self>) {
         self.enqueue(vec![Work::FileOp(Box::new(Self::write_producer_table))]);
     }

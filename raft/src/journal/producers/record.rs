@@ -45,7 +45,6 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// One producer.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct ProducerRow: version 0, compat 0 {
         producer_id: u64,
@@ -81,7 +80,6 @@ pub enum TableError {
     /// The table is another Raft group's.
     #[error("the producer table belongs to Raft group {0}")]
     Foreign(u64),
-    /// The table is another cluster's.
     #[error("the producer table belongs to another cluster")]
     OtherCluster,
 }

@@ -95,7 +95,6 @@ pub(super) struct ProducedBatch {
     pub role: TransactionRole,
 }
 
-/// A batch's part in a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TransactionRole {
     NonTransactional,
@@ -270,7 +269,6 @@ pub(super) struct CommittedProducers {
 }
 
 impl CommittedProducers {
-    /// An empty table that covers the log up to `upto`.
     pub fn empty_at(upto: LogPos) -> Self {
         Self {
             last_applied: Some(upto),

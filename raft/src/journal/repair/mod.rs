@@ -125,7 +125,6 @@ pub(crate) struct RepairPlan {
     pub validator: RepairValidator,
     /// Whether the first segment may begin below `validator.start_offset`. True only for segments missing at the start of the log.
     pub may_start_before_range: bool,
-    /// Whether valid batches of the old file may be reused.
     pub reuses_old_batches: bool,
 }
 
@@ -160,7 +159,6 @@ pub struct Mend {
     old_file: Option<Arc<dyn DiskFile>>,
     /// Valid runs of the old file that are not copied yet.
     valid_ranges_to_copy: VecDeque<GoodRun>,
-    /// The old file's damaged ranges.
     damaged_ranges: Vec<BadRange>,
     outputs: Vec<OutputSegment>,
     /// Temporary files, deleted on drop unless the repair finished.

@@ -16,13 +16,11 @@ use crate::journal::position_resolver::PositionResolver;
 #[derive(Clone)]
 pub(crate) struct RepairValidator {
     pub group: u64,
-    /// The range's first offset.
     pub start_offset: u64,
     /// The repair is complete at this offset.
     pub end_offset: u64,
     pub range_end: RangeEnd,
     position_resolver: Arc<PositionResolver>,
-    /// The next batch's offset.
     pub next_offset: u64,
     /// The lowest Raft index that the next batch may have; `None` if the local log can't tell.
     next_index: Option<u64>,

@@ -67,7 +67,6 @@ pub enum Start {
 struct ExpectedBatch {
     group: Option<u64>,
     offset: Option<u64>,
-    /// The earliest timestamp.
     min_timestamp_us: u64,
     /// No batch reaches past this offset.
     end_offset: u64,

@@ -34,7 +34,6 @@ pub struct ValidPrefix {
     pub last: Option<IndexEntry>,
     /// The sparse index of the valid batches.
     pub index: Vec<IndexEntry>,
-    /// Timestamp of the first batch.
     pub first_timestamp_us: Option<u64>,
     /// Why the bytes after the valid prefix are invalid; `None` if there are none, or only zeros.
     pub invalid_reason: Option<String>,
@@ -44,7 +43,6 @@ pub struct ValidPrefix {
     pub has_idempotent_batch: bool,
     /// Whether a different batch is in the place of the last synced one. Set only by [`walk_log`].
     pub foreign: bool,
-    /// How many valid batches there are.
     pub batches: u64,
     /// XXH3-64 of the valid batches. Computed only by [`ScanDepth::Full`].
     pub xxh3: u64,

@@ -117,7 +117,6 @@ impl CallShared {
         })
     }
 
-    /// Notes that a phase is over.
     pub(crate) fn end(&self, phase: Phase) {
         let nanos = u64::try_from(self.enqueued.elapsed().as_nanos()).unwrap_or(u64::MAX - 1);
         self.ended[phase as usize].store(nanos + 1, Relaxed);
@@ -139,7 +138,6 @@ impl CallShared {
         Some(self.enqueued.elapsed().saturating_sub(nanos))
     }
 
-    /// The phase the call is in.
     pub(crate) fn phase(&self) -> Phase {
         let open = Phase::ALL
             .into_iter()

@@ -36,7 +36,6 @@ const LONGEST_PING: Duration = Duration::from_secs(3600);
 
 type Reader = FrameReader<ReadHalf<BoxStream>>;
 
-/// Why a connection ended.
 enum End {
     /// Nobody used it.
     Idle,

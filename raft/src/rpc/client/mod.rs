@@ -278,7 +278,6 @@ impl RpcPeer {
         self.bulk.heard();
     }
 
-    /// It called us.
     pub(crate) fn called(&self) {
         self.urgent.not_held_back();
         self.bulk.not_held_back();

@@ -16,7 +16,6 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Slot(u64);
 
-/// Bounds of a queue.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct QueueLimits {
     /// Bytes of ready calls and of those being written.

@@ -58,7 +58,6 @@ pub trait Dispatcher: Send + Sync + 'static {
     fn dispatch(&self, conn: ConnInfo, method: u32, payload: Bytes, reply: Replier);
 }
 
-/// What all connections share.
 pub(crate) struct ServerShared {
     peers: Arc<PeerTable>,
     dispatcher: Arc<dyn Dispatcher>,

@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 
 use super::reply::Reply;
 
-/// What the writer is at.
 #[derive(Debug, Default)]
 enum Writer {
     /// Writing; it looks again when it is done.

@@ -87,7 +87,6 @@ struct Open {
     queue: Arc<Outbox>,
 }
 
-/// Which request is answered.
 #[derive(Debug)]
 pub(crate) struct Answering {
     pub(crate) method: u32,

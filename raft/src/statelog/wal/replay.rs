@@ -9,7 +9,6 @@ use bytes::Bytes;
 use super::{FILE_NAMES, file};
 use crate::disk::{self, Disk, Io, OpenMode};
 
-/// The position and bytes of each write, by segment path.
 type WritesBySegment = BTreeMap<PathBuf, Vec<(u64, Bytes)>>;
 
 /// The writes to files that still exist. `dir` is the state log's directory.

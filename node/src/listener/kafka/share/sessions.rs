@@ -53,7 +53,6 @@ struct Partition {
     served: Option<(Found, u64)>,
 }
 
-/// The sessions of a node.
 pub(crate) struct Sessions {
     table: Mutex<Table>,
     budget: Arc<Budget>,

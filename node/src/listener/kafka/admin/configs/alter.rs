@@ -67,7 +67,6 @@ pub(crate) async fn incremental_alter_configs(
     IncrementalAlterConfigsResponse::default().with_responses(results)
 }
 
-/// What a request asks for one resource.
 #[derive(Clone, Copy)]
 enum Asked<'a> {
     /// Sets these configs, and resets the others.

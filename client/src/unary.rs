@@ -30,8 +30,16 @@ pub(crate) struct Policy {
 impl Policy {
     /// Any node answers, and the call may be repeated.
     pub fn idempotent() -> Self {
+        Self::idempotent_at(0)
+    }
+
+    /// As [`Policy::idempotent`], but the call goes to `node`, unless that is 0.
+    pub fn idempotent_at(node: u64) -> Self {
         Self {
-            want: Want::Any,
+            want: match node {
+                0 => Want::Any,
+                node => Want::Node(node),
+            },
             repeat: Repeat::Harmless,
             wait: Duration::ZERO,
             // gRPC's default.

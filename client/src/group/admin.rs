@@ -6,7 +6,6 @@ use crate::client::{Client, Position};
 use crate::error::{ClientError, Outcome};
 use crate::options::ClientOptions;
 use crate::partition::TopicPartition;
-use crate::routes::Want;
 use crate::unary::Policy;
 use imprint_proto::{paging::all_pages, v1};
 use std::sync::Arc;
@@ -222,13 +221,6 @@ impl Groups {
 
     fn policy(&self) -> Policy {
         // Any node would do, but going straight to the coordinator saves a hop.
-        let want = match self.coordinator.load(Ordering::Relaxed) {
-            0 => Want::Any,
-            node => Want::Node(node),
-        };
-        Policy {
-            want,
-            ..Policy::idempotent().large_replies(&self.client)
-        }
+        Policy::idempotent_at(self.coordinator.load(Ordering::Relaxed)).large_replies(&self.client)
     }
 }

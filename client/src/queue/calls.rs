@@ -5,7 +5,6 @@ use crate::error::{ClientError, Outcome};
 use crate::group::SeekGroup;
 use crate::options::{ClientOptions, RetryUnknown};
 use crate::retry::{self, Repeat};
-use crate::routes::Want;
 use crate::unary::Policy;
 use imprint_proto::v1;
 use std::sync::Arc;
@@ -246,13 +245,6 @@ impl Queues {
     }
 
     fn policy(&self) -> Policy {
-        let want = match self.leader.load(Ordering::Relaxed) {
-            0 => Want::Any,
-            node => Want::Node(node),
-        };
-        Policy {
-            want,
-            ..Policy::idempotent().large_replies(&self.client)
-        }
+        Policy::idempotent_at(self.leader.load(Ordering::Relaxed)).large_replies(&self.client)
     }
 }

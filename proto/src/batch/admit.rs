@@ -177,18 +177,11 @@ impl AdmittedBatch {
         allowed: u8,
     ) -> Result<Self, (AdmissionError, Bytes)> {
         match validate_batch(&bytes, limits, allowed) {
-            Ok((mut header, checksum_input, producer)) => {
-                header.partition_id = partition_id;
+            Ok((header, checksum_input, producer)) => {
+                let blob = bytes.slice(HEADER_LEN..);
                 Ok(Self {
-                    header,
-                    blob: bytes.slice(HEADER_LEN..),
-                    checksum_input,
                     producer,
-                    plain: None,
-                    ticket: None,
-                    dedups_by_sequence_only: false,
-                    allows_any_first_sequence: false,
-                    must_match_contents: false,
+                    ..Self::rebound(header, blob, checksum_input, partition_id)
                 })
             }
             Err(error) => Err((error, bytes)),
@@ -253,15 +246,9 @@ impl AdmittedBatch {
         let frames = FrameIter::new(&blob, header.message_count);
         let producer = ProducerStamp::from_frames(frames, TRANSACTIONAL_FLAG)?;
         Ok(Self {
-            header,
-            blob,
-            checksum_input,
             producer,
-            plain: None,
-            ticket: None,
             dedups_by_sequence_only: true,
-            allows_any_first_sequence: false,
-            must_match_contents: false,
+            ..Self::rebound(header, blob, checksum_input, header.partition_id)
         })
     }
 

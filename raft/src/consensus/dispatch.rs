@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use imprint_proto::envelope;
+use imprint_proto::envelope::{self, Envelope};
 use openraft::EntryPayload;
 use openraft::raft::{TransferLeaderRequest, VoteResponse};
 use openraft::storage::{Snapshot, SnapshotMeta};
@@ -45,6 +45,7 @@ impl RaftDispatcher {
         payload: Bytes,
         reply: Replier,
     ) -> Result<(), (Bytes, Replier)> {
+        let groups = || Arc::clone(&self.groups);
         match method {
             methods::APPEND_ENTRIES => self.handle_append(conn, payload, reply),
             methods::VOTE => self.handle_vote(payload, reply, false),
@@ -55,55 +56,48 @@ impl RaftDispatcher {
             methods::HEARTBEATS => self.handle_groups(payload, reply, Groups::on_heartbeats),
             methods::GROUP_STATE => self.handle_group_state(payload, reply),
             methods::READ_LOG => {
-                tokio::spawn(repair::serve_read_log(
-                    Arc::clone(&self.groups),
-                    payload,
-                    reply,
-                ));
+                tokio::spawn(repair::serve_read_log(groups(), payload, reply));
             }
             methods::SEGMENT_DIGESTS => {
-                tokio::spawn(repair::serve_segment_digests(
-                    Arc::clone(&self.groups),
-                    payload,
-                    reply,
-                ));
+                tokio::spawn(repair::serve_segment_digests(groups(), payload, reply));
             }
             methods::READ_CUT => {
-                tokio::spawn(repair::serve_snapshot_point(
-                    Arc::clone(&self.groups),
-                    payload,
-                    reply,
-                ));
+                tokio::spawn(repair::serve_snapshot_point(groups(), payload, reply));
             }
             methods::HISTORY_STATE => history::serve_history_state(&self.groups, payload, reply),
             methods::READ_FILE => {
-                let groups = Arc::clone(&self.groups);
-                tokio::spawn(history::serve_read_file(groups, payload, reply));
+                tokio::spawn(history::serve_read_file(groups(), payload, reply));
             }
             _ => return Err((payload, reply)),
         }
         Ok(())
     }
 
-    fn find_replica(&self, group: u64, replica: u64) -> Result<Arc<Group>, String> {
-        match self.groups.get(group) {
-            Some(found) if found.replica_id() == replica => Ok(found),
-            Some(found) => Err(format!(
+    /// Decodes a message and finds the replica that it is sent `to`. `None` if the request was refused.
+    fn route<M: Envelope>(
+        &self,
+        payload: Bytes,
+        reply: Replier,
+        to: fn(&M) -> (u64, u64),
+    ) -> Option<(M, Arc<Group>, Replier)> {
+        let (message, reply) = reply.decode(payload)?;
+        let (group, replica) = to(&message);
+        let reason = match self.groups.get(group) {
+            Some(found) if found.replica_id() == replica => return Some((message, found, reply)),
+            Some(found) => format!(
                 "group {group} has replica {} here, not {replica}",
                 found.replica_id()
-            )),
-            None => Err(format!("group {group} has no replica here")),
-        }
+            ),
+            None => format!("group {group} has no replica here"),
+        };
+        reply.error(status::NOT_READY, &reason);
+        None
     }
 
     fn handle_append(&self, conn: &ConnInfo, payload: Bytes, reply: Replier) {
-        let message: AppendMessage = match envelope::decode(payload) {
-            Ok(message) => message,
-            Err(e) => return reply.unreadable(&e),
-        };
-        let group = match self.find_replica(message.group, message.replica) {
-            Ok(group) => group,
-            Err(reason) => return reply.error(status::NOT_READY, &reason),
+        let to = |message: &AppendMessage| (message.group, message.replica);
+        let Some((message, group, reply)) = self.route(payload, reply, to) else {
+            return;
         };
         let request = match append_request_from_wire(message) {
             Ok(request) => request,
@@ -142,13 +136,9 @@ impl RaftDispatcher {
     }
 
     fn handle_vote(&self, payload: Bytes, reply: Replier, pre_vote: bool) {
-        let message: VoteMessage = match envelope::decode(payload) {
-            Ok(message) => message,
-            Err(e) => return reply.unreadable(&e),
-        };
-        let group = match self.find_replica(message.group, message.replica) {
-            Ok(group) => group,
-            Err(reason) => return reply.error(status::NOT_READY, &reason),
+        let to = |message: &VoteMessage| (message.group, message.replica);
+        let Some((message, group, reply)) = self.route(payload, reply, to) else {
+            return;
         };
         if group.must_refuse_votes() {
             let reason = "this replica may have lost acknowledged entries and does not vote";
@@ -182,13 +172,9 @@ impl RaftDispatcher {
     }
 
     fn handle_snapshot(&self, conn: &ConnInfo, payload: Bytes, reply: Replier) {
-        let message: SnapshotMessage = match envelope::decode(payload) {
-            Ok(message) => message,
-            Err(e) => return reply.unreadable(&e),
-        };
-        let group = match self.find_replica(message.group, message.replica) {
-            Ok(group) => group,
-            Err(reason) => return reply.error(status::NOT_READY, &reason),
+        let to = |message: &SnapshotMessage| (message.group, message.replica);
+        let Some((message, group, reply)) = self.route(payload, reply, to) else {
+            return;
         };
         let membership = match decode_membership(message.membership) {
             Ok(membership) => membership,
@@ -236,13 +222,9 @@ impl RaftDispatcher {
     }
 
     fn handle_transfer(&self, payload: Bytes, reply: Replier) {
-        let message: TransferMessage = match envelope::decode(payload) {
-            Ok(message) => message,
-            Err(e) => return reply.unreadable(&e),
-        };
-        let group = match self.find_replica(message.group, message.replica) {
-            Ok(group) => group,
-            Err(reason) => return reply.error(status::NOT_READY, &reason),
+        let to = |message: &TransferMessage| (message.group, message.replica);
+        let Some((message, group, reply)) = self.route(payload, reply, to) else {
+            return;
         };
         group.wake();
         if message.to == message.replica && !group.accepts_started_transfer() {
@@ -266,41 +248,35 @@ impl RaftDispatcher {
         reply: Replier,
         handle: fn(&Groups, QuiesceMessage) -> QuiesceReply,
     ) {
-        match envelope::decode::<QuiesceMessage>(payload) {
-            Ok(message) => {
-                let answer = handle(&self.groups, message);
-                reply.ok(vec![envelope::encode(&answer)]);
-            }
-            Err(e) => reply.unreadable(&e),
+        if let Some((message, reply)) = reply.decode::<QuiesceMessage>(payload) {
+            let answer = handle(&self.groups, message);
+            reply.ok(vec![envelope::encode(&answer)]);
         }
     }
 
     fn handle_group_state(&self, payload: Bytes, reply: Replier) {
-        match envelope::decode::<GroupStateMessage>(payload) {
-            Ok(message) => {
-                let (groups, ids) = (&self.groups, message.groups.iter());
-                // The sender may be looking for a quiesced leader, so wake the groups that this node leads.
-                let asked = ids.clone().filter_map(|id| groups.get(*id));
-                asked.for_each(|group| group.wake_if_leader());
-                let answer = GroupStateReply {
-                    open: ids.clone().map(|id| groups.get(*id).is_some()).collect(),
-                    suspect: ids
-                        .clone()
-                        .map(|id| groups.suspect_replicas.is_suspect(*id))
-                        .collect(),
-                    voted_terms: ids.clone().map(|id| groups.voted_term(*id)).collect(),
-                    unfit: ids
-                        .copied()
-                        .filter(|id| {
-                            groups
-                                .get(*id)
-                                .is_none_or(|group| !group.is_good_transfer_target())
-                        })
-                        .collect(),
-                };
-                reply.ok(vec![envelope::encode(&answer)]);
-            }
-            Err(e) => reply.unreadable(&e),
+        if let Some((message, reply)) = reply.decode::<GroupStateMessage>(payload) {
+            let (groups, ids) = (&self.groups, message.groups.iter());
+            // The sender may be looking for a quiesced leader, so wake the groups that this node leads.
+            let asked = ids.clone().filter_map(|id| groups.get(*id));
+            asked.for_each(|group| group.wake_if_leader());
+            let answer = GroupStateReply {
+                open: ids.clone().map(|id| groups.get(*id).is_some()).collect(),
+                suspect: ids
+                    .clone()
+                    .map(|id| groups.suspect_replicas.is_suspect(*id))
+                    .collect(),
+                voted_terms: ids.clone().map(|id| groups.voted_term(*id)).collect(),
+                unfit: ids
+                    .copied()
+                    .filter(|id| {
+                        groups
+                            .get(*id)
+                            .is_none_or(|group| !group.is_good_transfer_target())
+                    })
+                    .collect(),
+            };
+            reply.ok(vec![envelope::encode(&answer)]);
         }
     }
 }

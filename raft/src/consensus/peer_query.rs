@@ -17,11 +17,7 @@ pub(super) async fn ask_group_state(
     groups: Vec<u64>,
 ) -> Option<GroupStateReply> {
     let peer = peers.get(node)?;
-    let options = CallOptions {
-        timeout: peers.config().liveness_timeout,
-        class: Class::Urgent,
-        compress: false,
-    };
+    let options = CallOptions::plain(Class::Urgent, peers.config().liveness_timeout);
     let parts = vec![envelope::encode(&GroupStateMessage { groups })];
     let reply = peer.call(methods::GROUP_STATE, parts.into(), options).await;
     envelope::decode(reply.ok()?).ok()

@@ -258,11 +258,7 @@ pub(super) async fn ask_about_groups(
 ) -> Result<Option<Vec<bool>>, RpcError> {
     let count = groups.len();
     let message = envelope::encode(&QuiesceMessage { groups });
-    let options = CallOptions {
-        timeout: peers.config().liveness_timeout,
-        class: Class::Urgent,
-        compress: false,
-    };
+    let options = CallOptions::plain(Class::Urgent, peers.config().liveness_timeout);
     let reply = peer.call(method, vec![message].into(), options).await?;
     let answers = envelope::decode(reply).map(|reply: QuiesceReply| reply.asleep);
     Ok(answers.ok().filter(|answers| answers.len() == count))

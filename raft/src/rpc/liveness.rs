@@ -428,11 +428,7 @@ impl Watcher {
     /// Waits for the answer for one `part`th of the time that is left.
     async fn ping(&mut self, part: u32) -> Result<(), RpcError> {
         let begun = Instant::now();
-        let options = CallOptions {
-            timeout: self.time_left(begun) / part,
-            class: Class::Urgent,
-            compress: false,
-        };
+        let options = CallOptions::plain(Class::Urgent, self.time_left(begun) / part);
         let suspicions = self.peer.mtu_suspicions();
         let is_padded = suspicions != self.suspicions_checked;
         let payload = ping_payload(self.source.as_ref(), self.node, is_padded);

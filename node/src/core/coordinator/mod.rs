@@ -460,8 +460,8 @@ impl Coordinator {
     }
 }
 
-/// The partition of `@groups` that holds a consumer group.
-fn place_in(topic: Arc<TopicRecord>, group: &str) -> Found {
+/// The partition of `@groups` or `@queues` that holds a group.
+pub(super) fn place_in(topic: Arc<TopicRecord>, group: &str) -> Found {
     let index = partition_of(group, topic.partitions.len()) as u32;
     Found { topic, index }
 }

@@ -5,10 +5,10 @@ use super::{
     calls::{CoordinatorReply, CoordinatorRequest, InspectQueues, QueueCall, WatchQueues},
 };
 use crate::{
-    consumer_groups::partition_of,
-    controller::TopicRecord,
     core::{
-        Found, forwarded,
+        Found,
+        coordinator::place_in,
+        forwarded,
         routing::{
             leader::{Effect, confirm_leader, pause_to_repeat},
             query::questions,
@@ -22,18 +22,13 @@ use imprint_proto::{
     envelope,
     ids::{GroupId, NodeId},
 };
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// A command is repeated if its coordinator has not answered by then. A leader that is cut off would keep it until the deadline.
 const ATTEMPT: Duration = Duration::from_secs(3);
 const WATCH_WAIT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(100);
-
-pub(super) fn place_in(topic: Arc<TopicRecord>, group: &str) -> Found {
-    let index = partition_of(group, topic.partitions.len()) as u32;
-    Found { topic, index }
-}
 
 impl Queues {
     /// The partition of `@queues` that holds a group; `None` before the cluster's first queue.

@@ -140,11 +140,7 @@ impl History<'_> {
         });
         let options = match with_manifest {
             true => bulk_options(),
-            false => CallOptions {
-                timeout: self.peers.config().liveness_timeout,
-                class: Class::Urgent,
-                compress: false,
-            },
+            false => CallOptions::plain(Class::Urgent, self.peers.config().liveness_timeout),
         };
         let peer = self.peers.get(node).ok_or("its address is not known")?;
         let reply = peer.call(methods::HISTORY_STATE, vec![message].into(), options);
@@ -234,11 +230,7 @@ impl History<'_> {
 }
 
 fn bulk_options() -> CallOptions {
-    CallOptions {
-        timeout: Duration::from_millis(BULK_TIMEOUT_MS.into()),
-        class: Class::Bulk,
-        compress: false,
-    }
+    CallOptions::plain(Class::Bulk, Duration::from_millis(BULK_TIMEOUT_MS.into()))
 }
 
 fn refuse_unknown(group: u64, reply: Replier) {
@@ -247,9 +239,8 @@ fn refuse_unknown(group: u64, reply: Replier) {
 }
 
 pub(in crate::consensus) fn serve_history_state(groups: &Groups, payload: Bytes, reply: Replier) {
-    let message: HistoryStateMessage = match envelope::decode(payload) {
-        Ok(message) => message,
-        Err(e) => return reply.unreadable(&e),
+    let Some((message, reply)) = reply.decode::<HistoryStateMessage>(payload) else {
+        return;
     };
     let Some(group) = groups.get(message.group) else {
         return refuse_unknown(message.group, reply);
@@ -265,9 +256,8 @@ pub(in crate::consensus) async fn serve_read_file(
     payload: Bytes,
     reply: Replier,
 ) {
-    let message: ReadFileMessage = match envelope::decode(payload) {
-        Ok(message) => message,
-        Err(e) => return reply.unreadable(&e),
+    let Some((message, reply)) = reply.decode::<ReadFileMessage>(payload) else {
+        return;
     };
     let Some(group) = groups.get(message.group) else {
         return refuse_unknown(message.group, reply);

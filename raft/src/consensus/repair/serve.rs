@@ -53,9 +53,8 @@ pub(crate) async fn acquire_permit(
 type RepairPermit<'a> = SemaphorePermit<'a>;
 
 pub(crate) async fn serve_read_log(groups: Arc<Groups>, payload: Bytes, reply: Replier) {
-    let message: ReadLogMessage = match envelope::decode(payload) {
-        Ok(message) => message,
-        Err(e) => return reply.unreadable(&e),
+    let Some((message, reply)) = reply.decode::<ReadLogMessage>(payload) else {
+        return;
     };
     let Some((_turn, reply)) = acquire_permit(&groups, message.timeout_ms, reply).await else {
         return;
@@ -105,9 +104,8 @@ async fn read_log_reply(groups: &Groups, message: ReadLogMessage) -> Result<Vec<
 }
 
 pub(crate) async fn serve_segment_digests(groups: Arc<Groups>, payload: Bytes, reply: Replier) {
-    let message: DigestsMessage = match envelope::decode(payload) {
-        Ok(message) => message,
-        Err(e) => return reply.unreadable(&e),
+    let Some((message, reply)) = reply.decode::<DigestsMessage>(payload) else {
+        return;
     };
     let Some((_turn, reply)) = acquire_permit(&groups, message.timeout_ms, reply).await else {
         return;
@@ -133,9 +131,8 @@ pub(crate) async fn serve_segment_digests(groups: Arc<Groups>, payload: Bytes, r
 
 /// Answers [`crate::rpc::methods::READ_CUT`] with the leader's snapshot. For a data partition, that is where its log starts.
 pub(crate) async fn serve_snapshot_point(groups: Arc<Groups>, payload: Bytes, reply: Replier) {
-    let message: DigestsMessage = match envelope::decode(payload) {
-        Ok(message) => message,
-        Err(e) => return reply.unreadable(&e),
+    let Some((message, reply)) = reply.decode::<DigestsMessage>(payload) else {
+        return;
     };
     let Some((_turn, reply)) = acquire_permit(&groups, message.timeout_ms, reply).await else {
         return;

@@ -146,11 +146,10 @@ impl RepairSources {
             .peers
             .get(node)
             .ok_or(RepairRequestError::UnknownNode)?;
-        let options = CallOptions {
-            timeout: Duration::from_millis(REQUEST_TIMEOUT_MS.into()),
-            class: Class::Bulk,
-            compress: false,
-        };
+        let options = CallOptions::plain(
+            Class::Bulk,
+            Duration::from_millis(REQUEST_TIMEOUT_MS.into()),
+        );
         Ok(peer.call(method, vec![message].into(), options).await?)
     }
 }

@@ -58,6 +58,17 @@ pub struct CallOptions {
     pub compress: bool,
 }
 
+impl CallOptions {
+    /// Without compression.
+    pub(crate) fn plain(class: Class, timeout: Duration) -> Self {
+        Self {
+            timeout,
+            class,
+            compress: false,
+        }
+    }
+}
+
 /// A request's bytes in parts, which are written as they are and never joined.
 #[derive(Debug, Clone, Default)]
 pub struct Payload(Vec<Bytes>);

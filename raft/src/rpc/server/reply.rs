@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use imprint_proto::envelope::EnvelopeError;
+use imprint_proto::envelope::{self, Envelope, EnvelopeError};
 use imprint_proto::frame::FRAME_HEADER_LEN;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
@@ -137,6 +137,17 @@ impl Replier {
                 self.error(status::VERSION, &reason);
             }
             _ => self.distrust(&reason),
+        }
+    }
+
+    /// Decodes the request, or answers that it is unreadable.
+    pub(crate) fn decode<M: Envelope>(self, payload: Bytes) -> Option<(M, Self)> {
+        match envelope::decode(payload) {
+            Ok(message) => Some((message, self)),
+            Err(error) => {
+                self.unreadable(&error);
+                None
+            }
         }
     }
 

@@ -199,9 +199,7 @@ impl History<'_> {
         };
         self.set_fault(object, Some(fault));
     }
-}
 
-impl History<'_> {
     /// Reads the objects of `row` whole, and describes each that is missing or altered. Fails if the bucket does not answer.
     pub async fn verify_objects(&self, row: &Row) -> Result<Vec<String>, TierError> {
         let mut bad = Vec::new();

@@ -79,7 +79,7 @@ pub struct MethodStats {
 }
 
 /// Everything about one peer.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct PeerStats {
     label: String,
     methods: [MethodStats; methods::ALL.len()],
@@ -110,7 +110,18 @@ impl PeerStats {
     fn new(label: String) -> Self {
         PeerStats {
             label,
-            ..Self::default()
+            methods: Default::default(),
+            other: MethodStats::default(),
+            connects: Counter::default(),
+            connect_failures: Counter::default(),
+            disconnects: Counter::default(),
+            overloaded: Counter::default(),
+            unknown_replies: Counter::default(),
+            dropped_replies: Counter::default(),
+            silent: Counter::default(),
+            deaths: Counter::default(),
+            ping_us: Gauge::default(),
+            in_flight: Gauge::default(),
         }
     }
 

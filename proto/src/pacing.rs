@@ -25,10 +25,15 @@ impl Backoff {
         self.delay.saturating_mul(factor).min(self.max)
     }
 
+    /// The delay that follows `last`, for a caller that keeps only its last delay.
+    pub fn doubled(self, last: Duration) -> Duration {
+        last.saturating_mul(2).min(self.max)
+    }
+
     /// Returns the delay, and doubles it for the next call.
     pub fn advance(&mut self) -> Duration {
-        let doubled = self.after(1);
-        std::mem::replace(&mut self.delay, doubled)
+        let next = self.doubled(self.delay);
+        std::mem::replace(&mut self.delay, next)
     }
 }
 

@@ -30,9 +30,7 @@ impl Latency {
         if is_late {
             self.quiet = match self.last_late.replace(now).map(|last| now - last) {
                 Some(pause) if pause < SLOW_FOR => self.quiet,
-                Some(pause) if pause < QUIET.max * 2 => {
-                    Backoff::new(self.quiet, QUIET.max).after(1)
-                }
+                Some(pause) if pause < QUIET.max * 2 => QUIET.doubled(self.quiet),
                 _ => QUIET.delay,
             };
         }

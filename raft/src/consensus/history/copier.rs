@@ -112,7 +112,7 @@ pub(super) async fn run(replica: Weak<Group>) {
             biased;
             Ok(()) = manifests.changed() => RETRY.delay,
             () = wait => match next {
-                Next::RetryCorrupt | Next::Retry => Backoff::new(pause, CORRUPT_RETRY.max).after(1),
+                Next::RetryCorrupt | Next::Retry => CORRUPT_RETRY.doubled(pause),
                 _ => RETRY.delay,
             },
         };

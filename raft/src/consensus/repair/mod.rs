@@ -58,8 +58,8 @@ const REPAIR_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_CONCURRENT_REPAIRS: usize = 2;
 /// The wait after a failed repair.
 const RETRY: Backoff = Backoff::from_millis(1_000, 30_000);
-/// The longest back-off when freeing disk space. It is short because the leader may trim at any moment.
-const FREE_SPACE_RETRY_MAX: Duration = Duration::from_secs(4);
+/// The back-off when freeing disk space. It is short because the leader may trim at any moment.
+const FREE_SPACE_RETRY: Backoff = Backoff::from_millis(1_000, 4_000);
 /// How often a leader with a damaged log tries to transfer leadership.
 pub(super) const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// A replica with a damaged log campaigns anyway after this long without a leader: time for a few elections.
@@ -78,7 +78,7 @@ struct DamagedReplica {
 impl Groups {
     /// Repairs damaged groups until the node stops; spawn it once.
     pub async fn repair(self: Arc<Self>) {
-        let mut running: JoinSet<(u64, bool, Duration)> = JoinSet::new();
+        let mut running: JoinSet<(u64, bool, Backoff)> = JoinSet::new();
         let mut busy: BTreeMap<u64, Instant> = BTreeMap::new();
         // When each Raft group's repair last failed, and the pause after that.
         let mut retries: BTreeMap<u64, (Instant, Duration)> = BTreeMap::new();
@@ -86,13 +86,12 @@ impl Groups {
         loop {
             while let Some(done) = running.try_join_next() {
                 // A cancelled task reports no group, so its entry in `busy` stays until the node stops.
-                if let Ok((group, repaired, max_pause)) = done {
+                if let Ok((group, repaired, backoff)) = done {
                     busy.remove(&group);
                     let last = retries.remove(&group);
                     if !repaired {
-                        let doubled =
-                            last.map(|(_, pause)| Backoff::new(pause, max_pause).after(1));
-                        retries.insert(group, (Instant::now(), doubled.unwrap_or(RETRY.delay)));
+                        let pause = last.map_or(backoff.delay, |(_, pause)| backoff.doubled(pause));
+                        retries.insert(group, (Instant::now(), pause));
                     }
                 }
             }
@@ -106,8 +105,8 @@ impl Groups {
                     continue;
                 }
                 busy.insert(id, Instant::now());
-                let (groups, max_pause) = (Arc::clone(&self), work.max_backoff());
-                running.spawn(async move { (id, groups.run_repair_task(work).await, max_pause) });
+                let (groups, backoff) = (Arc::clone(&self), work.backoff());
+                running.spawn(async move { (id, groups.run_repair_task(work).await, backoff) });
             }
             let is_idle = running.is_empty() && holed.is_empty();
             let factor = if is_idle { self.pause_factor() } else { 1 };
@@ -390,10 +389,10 @@ impl RepairTask {
         }
     }
 
-    fn max_backoff(&self) -> Duration {
+    fn backoff(&self) -> Backoff {
         match self {
-            Self::FreeDiskSpace(_) => FREE_SPACE_RETRY_MAX,
-            _ => RETRY.max,
+            Self::FreeDiskSpace(_) => FREE_SPACE_RETRY,
+            _ => RETRY,
         }
     }
 }

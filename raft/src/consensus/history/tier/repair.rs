@@ -10,6 +10,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use imprint_proto::pacing::Backoff;
@@ -46,7 +47,7 @@ pub(super) enum Fault {
 struct Recheck {
     files: BTreeSet<FileHash>,
     at: Instant,
-    backoff: Backoff,
+    pause: Duration,
 }
 
 impl Recheck {
@@ -55,13 +56,13 @@ impl Recheck {
         if files.is_empty() {
             return None;
         }
-        let mut backoff = match last.filter(|last| files.is_subset(&last.files)) {
-            None => RECHECK,
-            Some(last) if was_due => last.backoff,
+        let pause = match last.filter(|last| files.is_subset(&last.files)) {
+            None => RECHECK.delay,
+            Some(last) if was_due => RECHECK.doubled(last.pause),
             Some(last) => return Some(Self { files, ..last }),
         };
-        let at = Instant::now() + backoff.advance();
-        Some(Self { files, at, backoff })
+        let at = Instant::now() + pause;
+        Some(Self { files, at, pause })
     }
 }
 

@@ -9,7 +9,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use imprint_proto::ids::GroupId;
+use imprint_proto::{ids::GroupId, pacing::Backoff};
 use imprint_raft::consensus::history::{StepError, TierError};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -231,7 +231,8 @@ async fn carry_out<D: Duty>(visit: Visit<'_>, mut memory: Memory<D>) -> (Visit<'
         // Early enough for the round at that time.
         Ok(pause) => Some(started + pause.saturating_sub(VISIT_EVERY / 2)),
         Err(error) => {
-            let pause = before.map_or(VISIT_EVERY, |pause| (pause * 2).min(D::RETRY_AFTER_MAX));
+            let retry = Backoff::new(VISIT_EVERY, D::RETRY_AFTER_MAX);
+            let pause = before.map_or(retry.delay, |last| retry.doubled(last));
             D::report(&visit, error, pause);
             memory.backoff = Some(pause);
             Some(Instant::now() + pause)

@@ -15,6 +15,7 @@ use super::{
 use crate::{failure::Subreason, support::text_file};
 use clap::{ArgGroup, Args, Subcommand};
 use imprint_client::{Client, v1};
+use imprint_proto::paging::all_pages;
 use imprint_schemas::MAX_SCHEMA_BYTES;
 use serde_json::{Value, json};
 use std::{fs::File, io, path::PathBuf};
@@ -298,28 +299,22 @@ fn effective_config(subject: &v1::Subject, defaults: &v1::SchemaConfig) -> v1::S
 }
 
 async fn list(context: &Context, prefix: String, deleted: bool) -> Result<(), CliError> {
-    let (mut all, mut request) = (
-        Vec::new(),
-        v1::ListSubjectsRequest {
-            prefix,
-            ..Default::default()
-        },
-    );
-    loop {
-        let page = context.client.schemas().list(request.clone()).await?;
+    let prefix = &prefix;
+    let page = |page_token| async move {
+        let request = v1::ListSubjectsRequest {
+            prefix: prefix.clone(),
+            subject: None,
+            page_token,
+        };
+        let page = context.client.schemas().list(request).await?;
         let defaults = page.defaults.unwrap_or_default();
-        for mut subject in page.subjects {
+        let listed = page.subjects.into_iter().filter_map(|mut subject| {
             subject.versions.retain(|one| deleted || !one.deleted);
-            all.extend(
-                (!subject.versions.is_empty())
-                    .then(|| (effective_config(&subject, &defaults), subject)),
-            );
-        }
-        request.page_token = page.next_page_token;
-        if request.page_token.is_empty() {
-            break;
-        }
-    }
+            (!subject.versions.is_empty()).then(|| (in_force(&subject, &defaults), subject))
+        });
+        Ok::<_, CliError>((Vec::from_iter(listed), page.next_page_token))
+    };
+    let all = all_pages(page).await?;
     let values = all.iter().map(|(config, subject)| {
         let versions = subject.versions.iter().map(|one| json!({ "version": one.version, "id": one.id, "deleted": one.deleted }));
         json!({ "subject": config.subject, "type": subject.format, "compatibility": config.compatibility, "mode": config.mode, "versions": Value::from_iter(versions) })

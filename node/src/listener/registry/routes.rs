@@ -12,7 +12,7 @@ use crate::{
     schemas::{Code, check_subject, no_subject},
 };
 use axum::http::{StatusCode, request::Parts};
-use imprint_proto::v1;
+use imprint_proto::{paging::all_pages, v1};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
@@ -240,25 +240,17 @@ impl Api<'_> {
             .strip_prefix(":.:")
             .or(given.strip_prefix(":*:"))
             .unwrap_or(given);
-        let (mut all, mut request) = (
-            Vec::new(),
-            v1::ListSubjectsRequest {
+        all_pages(|page_token| async move {
+            let request = v1::ListSubjectsRequest {
                 prefix: prefix.to_owned(),
-                ..Default::default()
-            },
-        );
-        loop {
-            let page = self.call(request.clone()).await?;
-            all.extend(
-                page.subjects
-                    .into_iter()
-                    .filter(|subject| !subject.versions.is_empty()),
-            );
-            request.page_token = page.next_page_token;
-            if request.page_token.is_empty() {
-                return Ok(all);
-            }
-        }
+                subject: None,
+                page_token,
+            };
+            let mut page = self.call(request).await?;
+            page.subjects.retain(|subject| !subject.versions.is_empty());
+            Ok((page.subjects, page.next_page_token))
+        })
+        .await
     }
 
     /// A subject and the default config. An empty name gives only the defaults.

@@ -10,7 +10,7 @@ use crate::{
     core::Core,
 };
 use futures_util::future::join;
-use imprint_proto::ids::GroupId;
+use imprint_proto::{ids::GroupId, pacing::transfer_time};
 use imprint_raft::{
     consensus::history::{FileWriter, Scratch, StepError},
     disk::{SpaceLevel, offloaded},
@@ -222,11 +222,8 @@ impl Pass<'_> {
                     progress.done = progress.total.min(progress.done + bytes);
                 }
             });
-            if rate > 0 {
-                tokio::time::sleep_until(
-                    started + Duration::from_secs_f64(bytes as f64 / rate as f64),
-                )
-                .await;
+            if let Some(pause) = transfer_time(bytes, rate) {
+                tokio::time::sleep_until(started + pause).await;
             }
         }
         Ok(job)

@@ -22,6 +22,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, future::try_join_all, stream};
+use imprint_proto::paging::all_pages;
 use imprint_raft::{
     bucket::{Bucket, BucketError},
     planted::Bug,
@@ -258,12 +259,8 @@ impl Round<'_> {
     /// The claims in the bucket with their numbers, if all are this cluster's.
     async fn own_claims(&self) -> Result<Vec<(u64, Mark)>, Refusal> {
         let (core, prefix) = (self.core, &self.place.prefix);
-        let (dir, mut names, mut next) = (ownership::directory(prefix), Vec::new(), Some(None));
-        while let Some(token) = next {
-            let page = self.reply(self.bucket.list_page(&dir, token)).await?;
-            names.extend(page.0);
-            next = page.1.map(Some);
-        }
+        let dir = ownership::directory(prefix);
+        let names = all_pages(|token| self.reply(self.bucket.list_page(&dir, token))).await?;
         let judged = || {
             let custody = Arc::clone(&core.controller().sections.custody);
             let marks = names.iter().filter_map(|name| Mark::parse(name));

@@ -310,7 +310,7 @@ async fn list(context: &Context, prefix: String, deleted: bool) -> Result<(), Cl
         let defaults = page.defaults.unwrap_or_default();
         let listed = page.subjects.into_iter().filter_map(|mut subject| {
             subject.versions.retain(|one| deleted || !one.deleted);
-            (!subject.versions.is_empty()).then(|| (in_force(&subject, &defaults), subject))
+            (!subject.versions.is_empty()).then(|| (effective_config(&subject, &defaults), subject))
         });
         Ok::<_, CliError>((Vec::from_iter(listed), page.next_page_token))
     };

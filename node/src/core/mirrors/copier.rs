@@ -30,13 +30,13 @@ use imprint_proto::{
     batch::{AdmittedBatch, StampedBatch, batches_in},
     compaction::empty_batches,
     kafka::FetchedLimits,
+    pacing::Backoff,
 };
 use imprint_raft::planted::Bug;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+const RETRY: Backoff = Backoff::from_millis(50, 2_000);
 /// A proposal must not outlive its wait, or it could be appended after the mirror was sealed. The end of the term ends both.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(86_400);
 /// A reply that waits for the budget holds up the other partitions of its broker.
@@ -65,7 +65,7 @@ pub(super) async fn run(mirrors: Arc<Mirrors>, found: Found, slot: Arc<Slot>) {
     };
     if let Err(failure) = Box::pin(copier.copy()).await {
         copier.note_problem(Some(failure));
-        sleep(FIRST_PAUSE).await;
+        sleep(RETRY.delay).await;
     }
 }
 
@@ -156,7 +156,7 @@ impl Copier<'_> {
             corrupt_fetches: 0,
             suspected_at: None,
         };
-        let (mut pending, mut goal, mut pause) = (PendingAppend::default(), None, FIRST_PAUSE);
+        let (mut pending, mut goal, mut pause) = (PendingAppend::default(), None, RETRY.delay);
         let mut state = self.mirrors.node.controller.clone();
         let mut records = self.link_and_mirror();
         while pipeline.is_open() && !self.mirrors.node.is_stopping() {
@@ -181,11 +181,11 @@ impl Copier<'_> {
             };
             self.note_problem(result.as_ref().err().cloned());
             (pending, pause) = match result {
-                Ok(pending) => (pending, FIRST_PAUSE),
+                Ok(pending) => (pending, RETRY.delay),
                 Err(_) => {
                     (fetcher.verified_session, fetcher.pace) = (None, Pace::Backlog);
                     sleep(pause).await;
-                    (PendingAppend::default(), LONGEST_PAUSE.min(pause * 2))
+                    (PendingAppend::default(), RETRY.doubled(pause))
                 }
             };
         }
@@ -321,7 +321,7 @@ impl Copier<'_> {
         let (_, reader) = fetcher.client.get_or_insert_with(new);
         self.mirrors.disks.check_room(self.replica)?;
         if let Some(delay) = client.throttle(link, 0) {
-            sleep(delay.min(LONGEST_PAUSE)).await;
+            sleep(delay.min(RETRY.max)).await;
             return Ok(PendingAppend::default());
         }
         let fetched =

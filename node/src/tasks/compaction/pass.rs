@@ -20,7 +20,6 @@ use imprint_raft::{
 use std::{
     ops::Range,
     sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
 };
 use tokio::time::Instant;
 

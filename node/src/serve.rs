@@ -19,6 +19,7 @@ use crate::{
     formation::FormationError,
     logging::{self, ExitOnPanic},
     node::{Node, NodeError, RunningNode, Seams, StorageError},
+    support::btree,
     tasks::disk_monitor::StuckWatch,
     tls::LoadError,
 };
@@ -29,7 +30,6 @@ use imprint_raft::{
     seams::{SystemClock, SystemEntropy, TcpNet},
 };
 use std::{
-    collections::BTreeMap,
     fmt,
     io::{self, Write},
     process::ExitCode,
@@ -52,9 +52,10 @@ pub(crate) const LAST_WAIT: Duration = Duration::from_secs(2);
 /// Runs a node until it is asked to stop. Blocking; builds its own runtime, so it must be called
 /// outside of one.
 pub fn run(args: ServeArgs) -> ExitCode {
-    let env: BTreeMap<String, String> = std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect();
+    let env =
+        btree::map(std::env::vars_os().filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.into_string().ok()?))
+        }));
     let memory_bytes = config::cgroup_limit("/".as_ref());
     let (config, written) = match config::load_within(&args, &env, memory_bytes) {
         Ok(loaded) => loaded,

@@ -8,6 +8,7 @@
 
 mod ledger;
 
+use crate::support::btree;
 use std::collections::{BTreeMap, BTreeSet};
 
 use imprint_client::{Client, ClientError, Code, PollOptions, Position};
@@ -250,7 +251,7 @@ fn check_acknowledged(node: u64, log: &NodeLog, ledger: &Ledger) -> Result<(), A
 
 fn check_stored(node: u64, log: &NodeLog, ledger: &Ledger) -> Result<(), AuditError> {
     let sent = ledger.by_producer().values().flatten();
-    let all_sent: BTreeSet<&str> = sent.map(String::as_str).collect();
+    let all_sent = btree::set(sent.map(String::as_str));
     let mut seen = BTreeSet::new();
     for (n, (offset, text)) in (log.start..).zip(&log.payloads) {
         let problem = if *offset != n {

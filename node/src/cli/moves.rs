@@ -7,10 +7,10 @@ use super::output::{self, or_dash, table};
 use super::progress::Progress;
 use super::units;
 use crate::retention::format;
+use crate::support::btree;
 use clap::{Args, Subcommand};
 use imprint_client::{ClientError, v1};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
@@ -272,11 +272,7 @@ impl<'a> Waiter<'a> {
             let Some(listed) = self.tolerate(reply).await? else {
                 continue;
             };
-            let mut listed: BTreeMap<_, _> = listed
-                .moves
-                .into_iter()
-                .map(|one| (key(&one), one))
-                .collect();
+            let mut listed = btree::map(listed.moves.into_iter().map(|one| (key(&one), one)));
             let (mut left, mut blocker) = (0, None);
             for one in &mut status.moves {
                 let Some(now) = listed.remove(&key(one)) else {

@@ -8,6 +8,7 @@ use super::{
     packed::PackedTopic,
 };
 use crate::failure::Reason;
+use crate::support::btree;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a partition takes in memory without its metadata; generous, so that a snapshot is never larger.
@@ -172,7 +173,7 @@ impl Group {
         for name in unused.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.topics.remove(&name);
         }
-        let kept: BTreeSet<u64> = self.topics.values().map(|topic| topic.topic_id).collect();
+        let kept = btree::set(self.topics.values().map(|topic| topic.topic_id));
         self.leader_epochs
             .retain(|(topic_id, _), _| kept.contains(topic_id));
         self.mirrored

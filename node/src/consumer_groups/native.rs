@@ -13,6 +13,7 @@ use super::{
     unknown_member,
 };
 use crate::failure::Reason;
+use crate::support::btree;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
@@ -92,7 +93,7 @@ impl Group {
         let mut touched = self.note_topics(&join.topics);
         let number = self.place_of(join);
         let reads = join.topics.iter().map(|facts| facts.name.clone());
-        let reads: BTreeSet<String> = reads.collect();
+        let reads = btree::set(reads);
         let (generation, fenced) = match self.members.get_mut(&number) {
             Some(known) => (known.generation, std::mem::take(&mut known.fenced)),
             None => {

@@ -10,6 +10,7 @@ use super::{
     records::{self, GroupsRecord},
 };
 use crate::failure::Reason;
+use crate::support::btree;
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -419,7 +420,7 @@ impl GroupsState {
     pub(crate) fn from_record(record: GroupsRecord) -> Self {
         let groups = record.groups.into_iter();
         let groups = groups.map(|group| (group.name.clone(), records::from_record(group)));
-        let groups: BTreeMap<String, Group> = groups.collect();
+        let groups = btree::map(groups);
         let occupied = groups.iter().filter(|(_, group)| group.member_count() > 0);
         let mut state = Self {
             forgotten_generation: record.forgotten_generation,

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     failure::{Failure, Reason, Subreason},
+    support::btree,
     version::MEMBERSHIP,
 };
 use bytes::Bytes;
@@ -184,9 +185,7 @@ impl ControllerState {
     /// The peer address of every member, registered or not.
     pub(crate) fn member_addresses(&self) -> BTreeMap<u64, String> {
         let added = self.sections.roster.added.iter();
-        let mut members: BTreeMap<u64, String> = added
-            .map(|(id, member)| (*id, member.peer_address.clone()))
-            .collect();
+        let mut members = btree::map(added.map(|(id, member)| (*id, member.peer_address.clone())));
         members.extend(
             self.nodes
                 .values()

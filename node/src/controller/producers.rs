@@ -11,6 +11,7 @@ use super::{
     records::{NamedProducerRecord, ProducersRecord},
     settings::Refusal,
 };
+use crate::support::btree;
 use imprint_proto::{
     batch::MAX_PRODUCER_EPOCH,
     limits::{MAX_PRODUCER_NAMES, PRODUCER_EXPIRY_US},
@@ -71,7 +72,7 @@ impl Producers {
             };
             (named.name, kept)
         });
-        let names: BTreeMap<String, Named> = names.collect();
+        let names = btree::map(names);
         let epochs = names.values().map(|named| (named.producer_id, named.epoch));
         Self {
             next_id: record.next_id,

@@ -10,14 +10,12 @@ use super::{
     versions::Versions,
     volumes::Volumes,
 };
+use crate::support::btree;
 use imprint_proto::{
     envelope::EnvelopeError,
     ids::{GroupId, NodeId},
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Replica ids below this are the controller group's own, one a node.
 pub const FIRST_REPLICA_ID: u64 = 1024;
@@ -276,7 +274,7 @@ impl ControllerState {
     /// [`Self::was_deleted`] for many groups, with one pass over the partitions.
     pub(crate) fn deleted_groups(&self) -> impl Fn(GroupId) -> bool + Send + Sync + use<> {
         let given_out = FIRST_PARTITION_ID..self.next_partition_id;
-        let live: BTreeSet<u64> = self.partitions().map(|(_, p)| p.partition_id).collect();
+        let live = btree::set(self.partitions().map(|(_, p)| p.partition_id));
         move |group| given_out.contains(&group.0) && !live.contains(&group.0)
     }
 

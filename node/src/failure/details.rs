@@ -2,6 +2,7 @@
 //! the essentials again as text metadata for clients that don't decode details.
 
 use super::{DOMAIN, Failure};
+use crate::support::btree;
 use imprint_proto::ids::NodeId;
 use prost::Message;
 use prost_types::Any;
@@ -47,7 +48,7 @@ fn error_info(reason: &str, facts: BTreeMap<String, String>) -> Any {
 /// Facts by name, as they stand in ErrorInfo and, prefixed, in the metadata.
 fn facts(failure: &Failure, leader_address: Option<&str>) -> BTreeMap<String, String> {
     let short = |(name, value): &(String, String)| (name.clone(), shortened(value, MAX_FACT_BYTES));
-    let mut facts: BTreeMap<String, String> = failure.facts.iter().map(short).collect();
+    let mut facts = btree::map(failure.facts.iter().map(short));
     facts.remove(super::subreason::FACT);
     if let Some(leader) = failure.leader {
         facts.insert("leader-node".into(), leader.0.to_string());

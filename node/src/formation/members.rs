@@ -11,6 +11,7 @@ use super::{
     volumes::Standing,
 };
 use crate::controller::ControllerState;
+use crate::support::btree;
 use imprint_proto::ids::NodeId;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::sync::watch;
@@ -188,12 +189,7 @@ impl Formation {
                     .filter_map(|node| Some(peers.get(node)?.address())),
             ),
         }
-        let all: BTreeSet<String> = members
-            .iter()
-            .chain(seeds)
-            .cloned()
-            .chain(unknown)
-            .collect();
+        let all = btree::set(members.iter().chain(seeds).cloned().chain(unknown));
         let mut answers = self.ask_all(Vec::from_iter(all)).await;
         let records = answers
             .values()

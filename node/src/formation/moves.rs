@@ -4,8 +4,9 @@
 //! controller. It is used only once the member has answered there, so a wrong address never replaces a good one.
 
 use super::Formation;
+use crate::support::btree;
 use imprint_proto::ids::NodeId;
-use std::{collections::BTreeSet, convert::Infallible, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -23,8 +24,7 @@ impl Formation {
                     continue;
                 };
                 let advertised = peer.hello().map(|hello| hello.peer_address);
-                let mut others: BTreeSet<_> =
-                    advertised.into_iter().chain(registered(node)).collect();
+                let mut others = btree::set(advertised.into_iter().chain(registered(node)));
                 others.remove(&peer.address());
                 for address in others {
                     if let Ok(reply) = self.ask(&address).await

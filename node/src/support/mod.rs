@@ -1,5 +1,6 @@
 //! Small helpers that several layers share. They use no other module of this crate.
 
+pub(crate) mod btree;
 pub(crate) mod contexts;
 pub(crate) mod escape;
 pub(crate) mod http_client;

@@ -14,6 +14,7 @@ use crate::{
     failure::Failure,
     formation::Formation,
     request::context::CallContext,
+    support::btree,
     version::MEMBERSHIP,
 };
 use futures_util::future::join_all;
@@ -129,7 +130,7 @@ impl Driver<'_> {
         chosen.truncate(MOVES_AT_A_TIME);
         chosen.append(&mut again);
         let steps: Vec<_> = chosen.iter_mut().map(|one| self.advance(one)).collect();
-        let reached: BTreeMap<u64, u64> = join_all(steps).await.into_iter().flatten().collect();
+        let reached = btree::map(join_all(steps).await.into_iter().flatten());
         for one in chosen {
             if !one.report.blocked_by.is_empty() {
                 stalled.insert(one.key(), (Instant::now(), one.report.blocked_by.clone()));
@@ -150,9 +151,7 @@ impl Driver<'_> {
         let known = self.core.controller();
         self.groups.set_move_throttle(known.move_throttle());
         let moving = known.sections.moves.active.keys();
-        let mut led: BTreeMap<_, _> = moving
-            .filter_map(|id| Some((*id, self.led(*id)?)))
-            .collect();
+        let mut led = btree::map(moving.filter_map(|id| Some((*id, self.led(*id)?))));
         let mut moves = Vec::new();
         if led.is_empty() {
             return Ok(moves);

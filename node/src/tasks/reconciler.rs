@@ -15,18 +15,14 @@ use crate::{
     controller::{ControllerState, PartitionRecord, TopicRecord},
     core::{CONTROLLER, Core, LocalNode, replicated::InternalTopic},
     request::context::CallContext,
-    support::runtime::release_free_memory,
+    support::{btree, runtime::release_free_memory},
     version::{MEMBERSHIP, REPLICATION_COMPRESSION, feature},
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::ids::{GroupId, NodeId, ReplicaId};
 use imprint_proto::pacing::Backoff;
 use imprint_raft::consensus::{Machine, NoMachine};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// Replicas that are opened at a time: each reads the tail of its log.
@@ -84,8 +80,8 @@ pub fn plan(state: &ControllerState, present: &Present<'_>) -> Plan {
         segment_bytes,
         is_alive,
     } = *present;
-    let is_open: BTreeSet<GroupId> = open.iter().copied().collect();
-    let held: BTreeSet<GroupId> = open.iter().chain(stored).copied().collect();
+    let is_open = btree::set(open.iter().copied());
+    let held = btree::set(open.iter().chain(stored).copied());
     let mut to_open = Vec::new();
     for (topic, partition) in state.partitions() {
         let group = GroupId(partition.partition_id);
@@ -194,10 +190,11 @@ async fn apply(core: &Core, state: &ControllerState, segment_bytes: u64, may_cre
     let compress = state.versions.is_on(REPLICATION_COMPRESSION);
     core.parts.peers.compress_replication(compress);
     let replicas = &core.parts.replicas;
-    let partitions: BTreeMap<u64, (&TopicRecord, &PartitionRecord)> = state
-        .partitions()
-        .map(|(topic, partition)| (partition.partition_id, (&**topic, partition)))
-        .collect();
+    let partitions = btree::map(
+        state
+            .partitions()
+            .map(|(topic, partition)| (partition.partition_id, (&**topic, partition))),
+    );
     let mut clean = true;
     // Groups whose stored replica is not the one in this state, which is older or could not remove it.
     let mut occupied = BTreeSet::new();
@@ -228,7 +225,7 @@ async fn apply(core: &Core, state: &ControllerState, segment_bytes: u64, may_cre
         .retain(|replica| !occupied.contains(&replica.group));
     let wanted = plan.open.len();
     if !may_create {
-        let stored = BTreeSet::from_iter(present.stored);
+        let stored = btree::set(present.stored);
         plan.open.retain(|replica| stored.contains(&replica.group));
     }
     let is_deferred = plan.open.len() < wanted;

@@ -15,12 +15,10 @@ use crate::cli::{
     exit::{CliError, ExitStatus},
     output,
 };
+use crate::support::btree;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_client::{Client, v1};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -44,14 +42,14 @@ pub async fn take(client: &Client, lacks: &mut Lacks) -> Result<(Manifest, u64),
     )?;
     let mut queues = lacks.or_default("the state of queues", backups.export_queues().await)?;
     // Delivery state can outlive its share group, and a consumer group may have the name by now.
-    let names = BTreeSet::from_iter(groups.iter().map(|group| &group.name));
+    let names = btree::set(groups.iter().map(|group| &group.name));
     queues.retain(|queue| !names.contains(&queue.name));
     groups.extend(queues);
     wait_for_markers(lacks).await?;
     let mut checkpoint = backups.partial_checkpoint().await?;
     note_failures(&checkpoint, lacks)?;
     let partitions = checkpoint.topics.iter().flat_map(|topic| &topic.partitions);
-    let decided = BTreeMap::from_iter(partitions.map(|one| (one.partition_id, one.commit_offset)));
+    let decided = btree::map(partitions.map(|one| (one.partition_id, one.commit_offset)));
     if wait_for_markers(lacks).await? {
         checkpoint = backups.partial_checkpoint().await?;
         note_failures(&checkpoint, lacks)?;
@@ -62,7 +60,7 @@ pub async fn take(client: &Client, lacks: &mut Lacks) -> Result<(Manifest, u64),
         ));
     }
     let topics = checkpoint.topics.into_iter();
-    let mut topics = BTreeMap::from_iter(topics.map(|one| (one.topic_id, topic(one, &decided))));
+    let mut topics = btree::map(topics.map(|one| (one.topic_id, topic(one, &decided))));
     for group in groups {
         for committed in group
             .topics

@@ -20,6 +20,7 @@ mod verify;
 
 use super::{context::Context, exit::CliError, output, units};
 use crate::retention::format::size;
+use crate::support::btree;
 use clap::Args;
 use copy::PartitionCopy;
 use format::{BackupId, Chunk, Manifest, Partition, Topic};
@@ -295,7 +296,7 @@ async fn prune(store: &Store, mut chunks: BTreeSet<Chunk>, keep: usize) -> Resul
         };
         (kept, oldest_kept) = (kept + 1, Some(id));
         let partitions = manifest.partitions().map(|(.., p)| (p.partition_id, p));
-        let partitions = BTreeMap::from_iter(partitions);
+        let partitions = btree::map(partitions);
         chunks.retain(|chunk| match partitions.get(&chunk.partition_id) {
             Some(partition) => partition.has_outlived(chunk),
             None => chunk.partition_id < manifest.next_partition_id,
@@ -321,7 +322,7 @@ async fn prune(store: &Store, mut chunks: BTreeSet<Chunk>, keep: usize) -> Resul
 /// What every command says about a backup, as JSON and as text.
 fn summary(id: BackupId, manifest: &Manifest) -> (Value, String) {
     let groups = manifest.topics.iter().flat_map(|topic| topic.groups.keys());
-    let groups = BTreeSet::from_iter(groups).len();
+    let groups = btree::set(groups).len();
     let (topics, partitions) = (manifest.topics.len(), manifest.partitions().count());
     let value = json!({
         "backup": id.to_string(),

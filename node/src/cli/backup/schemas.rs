@@ -4,6 +4,7 @@ use super::{format::Manifest, restore::decode};
 use crate::{
     cli::{exit::CliError, schema::import_entries},
     schemas::READONLY,
+    support::btree,
 };
 use imprint_client::{Client, Code, v1};
 use prost::Message;
@@ -66,7 +67,7 @@ impl Saved {
     pub async fn check_fits(&self, client: &Client) -> Result<(), CliError> {
         let existing = export(client).await?;
         let (own, others) = (schemas_in(&self.0), schemas_in(&existing));
-        let ids = BTreeMap::from_iter(
+        let ids = btree::map(
             self.0
                 .entries
                 .iter()
@@ -146,7 +147,7 @@ impl Saved {
     /// The restore of one topic brings no schemas. A warning if its subjects had ids that this cluster lacks, or gives to others.
     pub async fn warning_for(&self, client: &Client, topic: &str) -> Option<String> {
         let versions = self.0.entries.iter().flat_map(|entry| &entry.version);
-        let ids = BTreeSet::from_iter(
+        let ids = btree::set(
             versions
                 .filter(|one| crate::access::rights::topic_of(&one.subject) == topic)
                 .map(|one| one.id),

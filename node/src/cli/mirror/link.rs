@@ -9,6 +9,7 @@ use crate::{
         units,
     },
     retention::format::size,
+    support::btree,
 };
 use clap::Args;
 use imprint_client::v1::{self, link_source::Kind};
@@ -142,7 +143,7 @@ pub async fn create(context: &Context, args: CreateArgs) -> Result<(), CliError>
     };
     let looks_like_regex = request.topics.iter().any(|pattern| pattern.contains(".*"));
     let plan = context.client.mirrors().create_link(request).await?;
-    let skipped = BTreeMap::from_iter(&plan.skipped);
+    let skipped = btree::map(&plan.skipped);
     let topics = plan.topics.iter().map(|topic| {
         json!({ "name": topic.name, "partitions": topic.partitions, "offsets": topic.offsets, "bytes": topic.bytes, "notes": topic.notes })
     });

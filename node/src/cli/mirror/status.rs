@@ -8,11 +8,10 @@ use crate::{
         output::{self, or_dash, table},
     },
     retention::format,
-    support::link_view,
+    support::{btree, link_view},
 };
 use imprint_client::v1;
 use serde_json::Value;
-use std::collections::BTreeMap;
 
 pub async fn show(context: &Context, name: String) -> Result<(), CliError> {
     let links = context
@@ -39,7 +38,7 @@ fn age(ms: u64) -> String {
 }
 
 pub fn pending(mirror: &v1::Mirror) -> Option<String> {
-    let settings = BTreeMap::from_iter(&mirror.pending_settings).into_iter();
+    let settings = btree::map(&mirror.pending_settings).into_iter();
     let settings = settings.map(|(name, value)| {
         format!(
             "{name}={}",
@@ -95,7 +94,7 @@ pub fn describe(link: &v1::Link) -> String {
             pending(mirror).map(|line| format!("{line}; see `imprint mirror accept`")),
         ]
     });
-    let skipped = BTreeMap::from_iter(&link.skipped)
+    let skipped = btree::map(&link.skipped)
         .into_iter()
         .filter(|(topic, _)| !topic.starts_with("__"));
     let skipped = skipped.map(|(topic, why)| format!("{topic} is skipped: {why}"));

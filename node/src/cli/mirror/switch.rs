@@ -3,12 +3,12 @@
 use super::{Selection, lines, status};
 use crate::{
     cli::{confirm::confirm, context::Context, exit::CliError, output, progress::Progress, units},
-    support::link_view,
+    support::{btree, link_view},
 };
 use clap::Args;
 use imprint_client::v1;
 use serde_json::{Value, json};
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// The reason for waiting changes with every record, so it is printed only this often.
@@ -174,7 +174,7 @@ pub async fn move_group(context: &Context, request: v1::MoveGroupRequest) -> Res
             moved => waiting.report(&moved.waiting_for, None)?,
         }
     };
-    let (group, partitions) = (&request.group, BTreeMap::from_iter(&moved.partitions));
+    let (group, partitions) = (&request.group, btree::map(&moved.partitions));
     let value =
         json!({ "group": group, "partitions": partitions, "ignored_topics": moved.ignored_topics });
     output::document(context.format, &value, || {
@@ -206,7 +206,7 @@ pub async fn promote(context: &Context, args: PromoteArgs) -> Result<(), CliErro
     drop(waiting);
     let (verification, kept) = (
         promoted.verification.unwrap_or_default(),
-        BTreeMap::from_iter(&promoted.kept_offsets),
+        btree::map(&promoted.kept_offsets),
     );
     let value = json!({ "promoted": promoted.topics, "verification": value(&verification), "kept_offsets": kept });
     output::document(context.format, &value, || match &promoted.topics[..] {

@@ -10,6 +10,7 @@ use crate::{
     failure::{Failure, Subreason},
     schema_codecs::OutsideRegistry,
     schemas::READONLY,
+    support::btree,
 };
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -261,7 +262,7 @@ fn references_of(entry: &v1::SchemaEntry) -> Vec<(String, u32)> {
 fn references_first(mut waiting: Vec<v1::SchemaEntry>) -> Vec<v1::SchemaEntry> {
     let mut ordered = Vec::new();
     loop {
-        let open = BTreeSet::from_iter(waiting.iter().map(subject_and_version));
+        let open = btree::set(waiting.iter().map(subject_and_version));
         let is_ready = |entry: &mut v1::SchemaEntry| {
             references_of(entry).iter().all(|one| !open.contains(one))
         };
@@ -283,7 +284,7 @@ pub async fn send(
     configs: Vec<v1::SchemaConfig>,
     next_id: u32,
 ) -> Result<v1::ImportSchemasResponse, CliError> {
-    let referred = BTreeSet::from_iter(
+    let referred = btree::set(
         entries
             .clone()
             .into_iter()

@@ -6,9 +6,9 @@ use crate::cli::output::{self, Table, table};
 use crate::controller::settings::{
     self, CLEANUP_POLICY, Kind, ROWS, Row, SETTINGS, TopicSettings, Unit,
 };
+use crate::support::btree;
 use imprint_client::v1;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 
 /// Prints every setting that a topic may have.
 pub(super) fn run(context: &Context) -> Result<(), CliError> {
@@ -51,7 +51,7 @@ fn unit(unit: Unit) -> &'static str {
 pub(super) fn in_force(topic: &v1::Topic) -> Table {
     let mut table = Table::new(&["SETTING", "VALUE"]);
     let known = SETTINGS.iter().map(|setting| (setting.name, None));
-    let mut rows: BTreeMap<&str, Option<&str>> = known.collect();
+    let mut rows = btree::map(known);
     for (name, value) in &topic.settings {
         rows.insert(name, Some(value));
     }

@@ -5,6 +5,7 @@ use crate::consumer_groups::{
     Group, Refusal, TopicFacts,
     classic::{ClassicMember, member_of},
 };
+use crate::support::btree;
 use imprint_proto::envelope;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -230,7 +231,7 @@ impl Group {
                     .subscription
                     .names()
                     .filter_map(|name| self.topics.get(name));
-                let ids: BTreeSet<u64> = topics.map(|topic| topic.topic_id).collect();
+                let ids = btree::set(topics.map(|topic| topic.topic_id));
                 let dropped = member
                     .assigned
                     .extract_if(.., |(id, _), _| !ids.contains(id));

@@ -13,6 +13,7 @@ use crate::{
         unknown_member,
     },
     failure::Reason,
+    support::btree,
 };
 use std::{borrow::Cow, collections::BTreeSet};
 
@@ -218,7 +219,7 @@ impl GroupsState {
         if after > before && others + after > most {
             return Err(too_many(SUBSCRIPTIONS, most));
         }
-        let covered: BTreeSet<u64> = group.topics.iter().map(|(id, _)| *id).collect();
+        let covered = btree::set(group.topics.iter().map(|(id, _)| *id));
         let new = facts.iter().filter(|one| !covered.contains(&one.topic_id));
         let partitions: u64 = new.map(|one| u64::from(one.partitions)).sum();
         self.check_growth(name, facts, added + partitions * PARTITION_BYTES)

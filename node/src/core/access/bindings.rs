@@ -11,6 +11,7 @@ use crate::{
     controller::{kafka_access::ChangeBindings, mutation::Mutation},
     failure::Failure,
     request::context::CallContext,
+    support::btree,
 };
 use imprint_proto::v1;
 use std::{collections::BTreeSet, sync::Arc};
@@ -71,7 +72,7 @@ impl UserAdmin {
         let existing = bindings
             .into_iter()
             .filter(|one| users.bindings.contains(one));
-        let existing = BTreeSet::from_iter(existing);
+        let existing = btree::set(existing);
         if !existing.is_empty() {
             let (add, remove) = (Vec::new(), existing.clone());
             self.change(ChangeBindings { add, remove }, context).await?;

@@ -11,6 +11,7 @@ use crate::{
     },
     failure::Failure,
     request::context::CallContext,
+    support::btree,
     tiering::{may_have_objects, wants_uploads},
 };
 use imprint_proto::{
@@ -19,7 +20,6 @@ use imprint_proto::{
     v1,
 };
 use imprint_raft::journal::history::Row;
-use std::collections::BTreeSet;
 use xxhash_rust::xxh3::xxh3_64;
 
 const MAX_MISSING_NAMES: usize = 16;
@@ -72,7 +72,7 @@ impl Admin {
             return v1::ReplicaHistory::default();
         }
         let (term, index) = manifest.last.map_or((0, 0), |last| (last.term, last.index));
-        let (rows, missing) = (&manifest.rows, BTreeSet::from_iter(&status.missing));
+        let (rows, missing) = (&manifest.rows, btree::set(&status.missing));
         let files = rows.iter().flat_map(Row::files);
         let names = files.filter_map(|(name, file)| missing.contains(&file.hash).then_some(name));
         v1::ReplicaHistory {

@@ -7,6 +7,7 @@ use crate::{
     core::routing::leader::{Effect, confirm_leader},
     failure::{Failure, Reason, Subreason},
     request::context::CallContext,
+    support::btree,
     tiering::{self, may_have_objects, ownership},
 };
 use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
@@ -174,7 +175,7 @@ impl Admin {
         let mut sum = v1::PurgeTieringResponse::default();
         for prefix in &state.sections.tiering.old_prefixes {
             let names = reply(prefix, context, bucket.list(prefix)).await?;
-            let ids = BTreeSet::from_iter(names.iter().filter_map(|name| name.parse::<u64>().ok()));
+            let ids = btree::set(names.iter().filter_map(|name| name.parse::<u64>().ok()));
             let purges = ids.into_iter().map(|partition_id| {
                 let purge = PurgePartition {
                     prefix: prefix.clone(),

@@ -8,13 +8,11 @@ use crate::{
     },
     failure::{Failure, Reason},
     request::context::CallContext,
+    support::btree,
     version::{FEATURES, LATEST, feature},
 };
 use imprint_proto::{ids::NodeId, v1};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
 /// Between two looks at whether a feature is still on its way.
@@ -168,10 +166,7 @@ impl Control {
     pub fn members(&self) -> BTreeMap<NodeId, MemberVersions> {
         let state = self.node.controller();
         let founders = self.node.cluster.controller_nodes();
-        let nodes: BTreeSet<NodeId> = founders
-            .into_iter()
-            .chain(state.nodes.keys().copied())
-            .collect();
+        let nodes = btree::set(founders.into_iter().chain(state.nodes.keys().copied()));
         let board = &self.versions;
         let member = |node: NodeId| {
             let alive = self.node.is_alive(node);

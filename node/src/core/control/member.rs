@@ -11,11 +11,11 @@ use crate::{
     },
     failure::{Failure, Reason},
     request::context::CallContext,
+    support::btree,
     version::VOLUME_REPLACEMENT,
 };
 use bytes::Bytes;
 use imprint_proto::{ids::NodeId, v1};
-use std::collections::BTreeSet;
 
 impl Control {
     /// Retires the volume of a node that is down, or says what would come of it.
@@ -146,7 +146,7 @@ impl Control {
         let partitions = state.partitions().map(|(_, partition)| partition);
         let shared = partitions.filter(|partition| partition.replica_on(node.0).is_some());
         let voters = shared.flat_map(|partition| &partition.replicas);
-        let mut voters: BTreeSet<NodeId> = voters.map(|voter| NodeId(voter.node_id)).collect();
+        let mut voters = btree::set(voters.map(|voter| NodeId(voter.node_id)));
         voters.extend(self.node.cluster.controller_nodes());
         let others = voters.into_iter().filter(|voter| *voter != node);
         let down =

@@ -20,13 +20,11 @@ use crate::{
     },
     failure::{Failure, Reason},
     request::context::CallContext,
+    support::btree,
 };
 use bytes::Bytes;
 use imprint_proto::ids::NodeId;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
 /// A waiting request fails if the coordinator's leadership cannot be confirmed within this time.
@@ -212,7 +210,7 @@ impl Coordinator {
             let topics = self.node.controller();
             let readable = assignments.values().filter(|_| has_consumers);
             let partitions = readable.filter_map(|bytes| consumer_protocol::assignment(bytes));
-            let names: BTreeSet<&str> = partitions.flatten().map(|(topic, _)| topic).collect();
+            let names = btree::set(partitions.flatten().map(|(topic, _)| topic));
             let known = names.into_iter().filter_map(|name| topics.topics.get(name));
             let sync = ClassicCommand::Sync(ClassicSync {
                 group: name.to_owned(),

@@ -17,7 +17,7 @@ use crate::{
     core::configs::GroupConfigs,
     failure::{Failure, Reason},
     request::context::CallContext,
-    support::pattern::Pattern,
+    support::{btree, pattern::Pattern},
     version::{CONSUMER_PROTOCOL, SHARE_GROUPS},
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -136,7 +136,7 @@ impl Coordinator {
             && beat.topics.as_ref().is_some_and(|named| !named.is_empty())
             && beat.matched.take_if(|found| !found.is_empty()).is_some();
         let names = beat.topics.iter().chain(&beat.matched).flatten();
-        let known = BTreeSet::from_iter(names).into_iter();
+        let known = btree::set(names).into_iter();
         let known = known.filter_map(|name| topics.topics.get(name));
         let known = known.filter(|topic| !topic.is_internal());
         beat.facts = known.map(|topic| facts(topic)).collect();

@@ -13,12 +13,10 @@ use crate::{
     core::routing::query::questions,
     failure::{Failure, Reason},
     request::context::CallContext,
+    support::btree,
 };
 use imprint_proto::v1;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
 /// Kept from the deadline, so that an answer without news arrives before it.
@@ -122,9 +120,7 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<(), Failure> {
         let owned = request.owned.iter();
-        let owned: BTreeSet<_> = owned
-            .map(|owned| (owned.topic.as_str(), owned.partition))
-            .collect();
+        let owned = btree::set(owned.map(|owned| (owned.topic.as_str(), owned.partition)));
         let (name, member) = (&request.group, &request.member_id);
         let partitions = coordinator.shard.read(|state| {
             let group = state.group(name).ok_or_else(|| unknown_member(member))?;

@@ -5,9 +5,10 @@ use crate::{
     consumer_groups::mirrored::MirrorOffsets,
     failure::{Failure, Reason},
     request::context::CallContext,
+    support::btree,
 };
 use imprint_proto::v1;
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 impl Coordinator {
     pub(crate) async fn mirror_offsets(
@@ -31,7 +32,7 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<(), Failure> {
         let mirrors = Arc::clone(&self.node.controller().sections.mirrors);
-        let mut copying = BTreeSet::from_iter(topics.filter(|topic| mirrors.awaits_offsets(topic)));
+        let mut copying = btree::set(topics.filter(|topic| mirrors.awaits_offsets(topic)));
         if !copying.is_empty()
             && let Some(partition) = self.group_place(group, context).await?
         {

@@ -6,6 +6,7 @@ use crate::{
     core::routing::lookup::Found,
     failure::{Failure, Subreason},
     request::context::CallContext,
+    support::btree,
 };
 use imprint_proto::v1;
 use std::{
@@ -76,11 +77,12 @@ impl GroupCoordinator {
         request: &v1::FetchOffsetsRequest,
         context: &CallContext,
     ) -> Result<(), Failure> {
-        let asked: BTreeSet<_> = request
-            .partitions
-            .iter()
-            .map(|one| (one.topic.as_str(), one.partition))
-            .collect();
+        let asked = btree::set(
+            request
+                .partitions
+                .iter()
+                .map(|one| (one.topic.as_str(), one.partition)),
+        );
         let transactions: BTreeSet<(u64, u64)> = self.shard.read(|state| {
             let mut pending = state.pending.of_group(&request.group);
             pending.retain(|(_, topic, partition)| {

@@ -24,6 +24,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     request::context::CallContext,
+    support::btree,
     version::MEMBERSHIP,
 };
 use bytes::Bytes;
@@ -268,7 +269,7 @@ impl Membership {
                 .router
                 .chosen_partitions(&request.topic, &request.partitions, context)
                 .await?;
-            let ids: BTreeSet<u64> = chosen.iter().map(|found| found.group().0).collect();
+            let ids = btree::set(chosen.iter().map(|found| found.group().0));
             change.targets = self
                 .planner(&state)
                 .reversal(&|partition| ids.contains(&partition.partition_id));

@@ -6,10 +6,11 @@ use crate::{
     core::forwarded,
     failure::Failure,
     request::context::CallContext,
+    support::btree,
 };
 use futures_util::future::join_all;
 use imprint_proto::{ids::NodeId, v1};
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 /// A list is returned without the input of a node that takes longer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -126,7 +127,7 @@ impl Membership {
             .collect();
         let key = |one: &v1::ReplicaMove| (one.topic.clone(), one.partition, one.to_nodes.clone());
         let reports = join_all(asks).await.into_iter().flatten();
-        let mut reports: BTreeMap<_, _> = reports.map(|report| (key(&report), report)).collect();
+        let mut reports = btree::map(reports.map(|report| (key(&report), report)));
         for one in &mut status.moves {
             if let Some(report) = reports.remove(&key(one)) {
                 *one = report;

@@ -50,6 +50,7 @@ use crate::{
     failure::Failure,
     permits::Budget,
     request::context::CallContext,
+    support::btree,
     version::MIRRORING,
 };
 use imprint_mirror::Seams;
@@ -216,7 +217,7 @@ impl Mirrors {
             .links
             .iter()
             .filter(|_| self.node.led_replica(CONTROLLER).is_some());
-        let links = BTreeMap::from_iter(links.map(|(name, link)| (link.first_producer_id, name)));
+        let links = btree::map(links.map(|(name, link)| (link.first_producer_id, name)));
         link_tasks.retain(|id, task| links.contains_key(id) && !task.is_finished());
         self.node
             .mirrors

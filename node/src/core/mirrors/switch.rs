@@ -29,15 +29,12 @@ use crate::{
     },
     failure::{Failure, Reason},
     request::context::CallContext,
+    support::btree,
 };
 use imprint_mirror::{GroupQuery, SourceGroup};
 use imprint_proto::{envelope, ids::GroupId, v1};
 use imprint_raft::planted::Bug;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// How many verified offsets of each partition a promotion compares again.
 const RECHECKED_OFFSETS: u64 = 100;
@@ -82,10 +79,11 @@ fn consumed_topic<'a>(group: &SourceGroup, topics: &'a [MirrorName]) -> Option<&
         .iter()
         .filter_map(|bytes| consumer_protocol::assignment(bytes))
         .flatten();
-    let assigned: BTreeSet<&str> = assigned
-        .map(|(topic, _)| topic)
-        .chain(group.assigned.iter().map(String::as_str))
-        .collect();
+    let assigned = btree::set(
+        assigned
+            .map(|(topic, _)| topic)
+            .chain(group.assigned.iter().map(String::as_str)),
+    );
     topics
         .iter()
         .map(|one| one.name.as_str())
@@ -148,7 +146,7 @@ impl Mirrors {
                 "the offsets of group {name:?} are not final at the source: {problem}"
             )));
         }
-        let topics: BTreeSet<&String> = group.offsets.iter().map(|one| &one.topic).collect();
+        let topics = btree::set(group.offsets.iter().map(|one| &one.topic));
         mirrors.retain(|one| topics.contains(&one.name));
         let mut response = v1::MoveGroupResponse::default();
         response.ignored_topics.extend(

@@ -11,6 +11,7 @@ use crate::{
     controller::TopicRecord,
     core::{Core, forwarded},
     request::context::CallContext,
+    support::btree,
 };
 use futures_util::future::join_all;
 use imprint_proto::{
@@ -143,7 +144,7 @@ impl Core {
         let state = self.controller();
         let alive = state.nodes.keys().filter(|node| self.node.is_alive(**node));
         let asked: Vec<_> = alive.map(|node| self.activity_of(*node, context)).collect();
-        let mut nodes: BTreeMap<_, _> = join_all(asked).await.into_iter().flatten().collect();
+        let mut nodes = btree::map(join_all(asked).await.into_iter().flatten());
         let visible = |resource: Resource<'_>| self.may(context, Right::Describe, resource);
 
         let mut lags = BTreeMap::new();

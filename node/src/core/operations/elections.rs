@@ -9,6 +9,7 @@ use crate::{
     failure::{Failure, Reason, Subreason},
     forward::{calls::Op, ops::ReplicaState},
     request::context::CallContext,
+    support::btree,
 };
 use imprint_proto::ids::NodeId;
 use std::{collections::BTreeMap, time::Duration};
@@ -104,7 +105,7 @@ impl Operations {
             .router
             .describe_at_leader(CONTROLLER, &voters, context, Op::ReadIndex)
             .await?;
-        let mut ends: BTreeMap<_, _> = nodes.into_iter().zip(ends).collect();
+        let mut ends = btree::map(nodes.into_iter().zip(ends));
         ends.insert(NodeId(leader.leader), Some(leader.end));
         Ok(Quorum {
             leader,

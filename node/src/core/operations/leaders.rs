@@ -13,6 +13,7 @@ use crate::{
     },
     failure::{Failure, Reason, Subreason},
     request::context::CallContext,
+    support::btree,
 };
 use futures_util::future::join_all;
 use imprint_proto::{
@@ -92,7 +93,7 @@ impl Operations {
         context: &CallContext,
     ) -> BTreeSet<u64> {
         let survey = self.survey(context).await;
-        let mut fit: BTreeSet<u64> = survey.reports.keys().copied().collect();
+        let mut fit = btree::set(survey.reports.keys().copied());
         fit.retain(|node| {
             let report = &survey.reports[node];
             report.balances && !report.is_recovering && survey.unfit(*node).is_none()

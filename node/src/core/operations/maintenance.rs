@@ -9,6 +9,7 @@ use crate::{
     core::CONTROLLER,
     failure::{Failure, Subreason},
     request::context::CallContext,
+    support::btree,
     tls::unusable_files,
     version::PLACEMENT,
 };
@@ -31,7 +32,7 @@ impl Operations {
             return Err(Failure::invalid("node_ids", "at least one node is needed"));
         }
         self.check_members(&request.node_ids, context).await?;
-        let nodes = BTreeSet::from_iter(request.node_ids);
+        let nodes = btree::set(request.node_ids);
         let blockers = self.stop_blockers(&nodes, context).await;
         Ok(v1::CanStopResponse {
             can_stop: blockers.is_empty(),

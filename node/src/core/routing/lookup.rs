@@ -7,10 +7,10 @@ use crate::{
     failure::{Failure, Reason},
     forward::calls::Op,
     request::context::CallContext,
+    support::btree,
 };
 use imprint_proto::ids::{GroupId, NodeId};
 use std::{
-    collections::BTreeSet,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -225,10 +225,7 @@ impl Router {
             topic: Arc::clone(&topic),
             index: *index,
         };
-        Ok(BTreeSet::from_iter(partitions)
-            .into_iter()
-            .map(found)
-            .collect())
+        Ok(btree::set(partitions).into_iter().map(found).collect())
     }
 }
 

@@ -7,11 +7,12 @@ use crate::{
     failure::Failure,
     request::context::CallContext,
     retention::{Retention, format::size},
+    support::btree,
 };
 use imprint_proto::v1::{self, AclResource, AclRight, BindingOperation, BindingResource};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 #[derive(Deserialize)]
 pub(super) struct TopicChange {
@@ -104,7 +105,7 @@ async fn older_than(
             context,
         )
         .await?;
-    let starts = BTreeMap::from_iter(
+    let starts = btree::map(
         logs.partitions
             .iter()
             .map(|log| (log.partition, log.start_offset)),

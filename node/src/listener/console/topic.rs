@@ -7,10 +7,11 @@ use crate::{
     core::{Core, operations::activity::Leaders},
     failure::{Failure, Reason},
     request::context::CallContext,
+    support::btree,
 };
 use imprint_proto::v1;
 use serde_json::{Value, json};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
 
 const MOVES_TIMEOUT: Duration = Duration::from_secs(2);
@@ -62,7 +63,7 @@ pub(super) async fn describe(
 
 /// Every setting with the value in force, then the Kafka configs that are only stored.
 fn effective(core: &Core, topic: &v1::Topic) -> Value {
-    let mut stored = BTreeMap::from_iter(&topic.settings);
+    let mut stored = btree::map(&topic.settings);
     let node_limit = core.parts.limits.max_batch_bytes.to_string();
     let mut all = Vec::from_iter(ROWS.iter().map(|row| {
         let set = stored.remove(&row.name.to_owned());

@@ -11,6 +11,7 @@ use crate::{
     },
     failure::Failure,
     request::context::CallContext,
+    support::btree,
     version::KAFKA_ACCESS,
 };
 use imprint_proto::v1::{self, BindingOperation, BindingResource};
@@ -197,7 +198,7 @@ async fn delete_matching(
 
 async fn list(call: &Call, right: Right, context: &CallContext) -> Result<Vec<Listed>, Failure> {
     let users = call.core.users.read_users(right, context).await?;
-    let mut all = BTreeMap::from_iter(
+    let mut all = btree::map(
         users
             .bindings
             .sorted

@@ -10,7 +10,7 @@ use crate::{
     controller::is_internal,
     core::{coordinator::MAX_METADATA_BYTES, transactions::Transactions},
     failure::{Failure, Reason, Subreason},
-    support::pattern::Pattern,
+    support::{btree, pattern::Pattern},
     transactions::{Action, End, Init, ProducerEpoch},
 };
 use imprint_proto::v1::{self, TransactionState};
@@ -341,12 +341,8 @@ pub(super) async fn list(
     let Ok(all) = call.core.transactions.list_local(&context).await else {
         return response.with_error_code(Kafka::CoordinatorLoadInProgress.code());
     };
-    let states: BTreeSet<&str> = request
-        .state_filters
-        .iter()
-        .map(|state| state.as_str())
-        .collect();
-    let producers: BTreeSet<i64> = request.producer_id_filters.iter().map(|id| id.0).collect();
+    let states = btree::set(request.state_filters.iter().map(|state| state.as_str()));
+    let producers = btree::set(request.producer_id_filters.iter().map(|id| id.0));
     let now_us = call.core.parts.clock.now_micros();
     let is_old_enough = |one: &v1::TransactionDescription| match (
         u64::try_from(request.duration_filter),
@@ -388,7 +384,7 @@ pub(super) async fn describe(
     request: DescribeTransactionsRequest,
 ) -> DescribeTransactionsResponse {
     let (context, mut response) = (call.context(), DescribeTransactionsResponse::default());
-    for id in BTreeSet::from_iter(request.transactional_ids) {
+    for id in btree::set(request.transactional_ids) {
         let request = v1::DescribeTransactionRequest {
             transactional_id: id.to_string(),
         };

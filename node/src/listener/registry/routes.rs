@@ -10,12 +10,12 @@ use crate::{
     request::context::CallContext,
     schema_codecs::{SchemaBody, references_json},
     schemas::{Code, check_subject, no_subject},
+    support::btree,
 };
 use axum::http::{StatusCode, request::Parts};
 use imprint_proto::{paging::all_pages, v1};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-use std::collections::BTreeSet;
 
 /// Limit on the size of a list of schemas.
 const MAX_LISTED_BYTES: usize = 16 << 20;
@@ -97,7 +97,7 @@ pub(super) async fn answer(
         }
         ("GET", ["schemas", "ids", id, "subjects"]) => api
             .query
-            .page(BTreeSet::from_iter(
+            .page(btree::set(
                 api.uses(id).await?.into_iter().map(|one| one.subject),
             ))
             .collect(),

@@ -2,6 +2,7 @@
 
 use super::RaftReplica;
 use crate::backend::{History, IsWanted};
+use crate::support::btree;
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use imprint_raft::bucket::Bucket;
@@ -10,7 +11,7 @@ use imprint_raft::consensus::history::{
 };
 use imprint_raft::journal::history::{Manifest, Row, Sample, Step};
 use imprint_raft::journal::{Journal, LogPos};
-use std::{collections::BTreeSet, io, ops::Range, sync::Arc, time::Duration};
+use std::{io, ops::Range, sync::Arc, time::Duration};
 
 #[async_trait]
 impl History for RaftReplica {
@@ -26,7 +27,7 @@ impl History for RaftReplica {
         self.journal().repair_manifest_copies().await?;
         // Read first: a file that a later step names may not be here yet.
         let (manifest, before) = (self.journal().manifest(), self.group.history_status());
-        let mut bad = BTreeSet::from_iter(self.group.check_history_files().await);
+        let mut bad = btree::set(self.group.check_history_files().await);
         if self.group.has_stopped() && !bad.is_empty() {
             return Err(io::Error::other("the replica has stopped"));
         }

@@ -6,6 +6,7 @@ use crate::{
     core::{ask_each, coordinator::Seek, queues::QueueStatus},
     failure::{Failure, Reason},
     request::context::CallContext,
+    support::btree,
 };
 use imprint_proto::v1;
 use std::collections::BTreeMap;
@@ -63,7 +64,7 @@ impl Queues {
         let places = ask_each(places).await;
         let before = self.describe_queues(group, context).await?.into_iter();
         let before = before.filter(|one| one.topic == *topic);
-        let before = BTreeMap::from_iter(before.map(|one| (one.partition, one.start_offset)));
+        let before = btree::map(before.map(|one| (one.partition, one.start_offset)));
         let (mut results, mut offsets) = (Vec::new(), Vec::new());
         for (found, place) in partitions.into_iter().zip(places) {
             let mut result = v1::SeekResult {

@@ -6,6 +6,7 @@ use crate::{
     core::{all_partitions, ask_each},
     listener::kafka::{Call, cluster, topic_ids},
     request::context::CallContext,
+    support::btree,
 };
 use kafka_protocol::{
     ResponseError,
@@ -17,7 +18,7 @@ use kafka_protocol::{
         },
     },
 };
-use std::{collections::BTreeSet, ops::Range, sync::Arc};
+use std::{ops::Range, sync::Arc};
 
 /// The most partitions on a page: Kafka's default for `max.request.partition.size.limit`.
 const MAX_PARTITIONS: i32 = 2000;
@@ -26,7 +27,7 @@ pub(crate) async fn describe_topic_partitions(
     call: &Call,
     request: DescribeTopicPartitionsRequest,
 ) -> DescribeTopicPartitionsResponse {
-    let mut names: BTreeSet<TopicName> = request.topics.into_iter().map(|one| one.name).collect();
+    let mut names = btree::set(request.topics.into_iter().map(|one| one.name));
     let (from, first) = match request.cursor {
         None => (TopicName::default(), 0),
         Some(at) => match usize::try_from(at.partition_index) {

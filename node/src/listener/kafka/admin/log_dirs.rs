@@ -5,6 +5,7 @@ use crate::{
     access::{Resource, Right},
     core::all_partitions,
     listener::kafka::{Call, errors},
+    support::btree,
 };
 use kafka_protocol::{
     ResponseError,
@@ -19,7 +20,6 @@ use kafka_protocol::{
         },
     },
 };
-use std::collections::BTreeSet;
 
 pub(crate) async fn describe(
     call: &Call,
@@ -33,7 +33,7 @@ pub(crate) async fn describe(
             let indexes = topic.partitions.iter();
             indexes.map(|index| (topic.topic.as_str(), *index))
         });
-        BTreeSet::from_iter(named)
+        btree::set(named)
     });
     let (core, mut topics) = (&call.core, Vec::new());
     for topic in core.controller().topics.values() {

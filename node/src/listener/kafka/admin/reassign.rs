@@ -7,6 +7,7 @@ use crate::{
     core::{Found, all_partitions, membership::reassign::Reassignment},
     failure::{Failure, Reason, Subreason},
     listener::kafka::{Call, errors, partitions::broker_id},
+    support::btree,
 };
 use imprint_proto::{ids::NodeId, v1};
 use kafka_protocol::{
@@ -24,7 +25,6 @@ use kafka_protocol::{
         },
     },
 };
-use std::collections::BTreeSet;
 
 pub(crate) async fn alter(
     call: &Call,
@@ -150,7 +150,7 @@ pub(crate) async fn list(
             let indexes = topic.partition_indexes.iter();
             indexes.map(|index| (topic.name.as_str(), index.cast_unsigned()))
         });
-        BTreeSet::from_iter(named)
+        btree::set(named)
     });
     let is_wanted = |found: &Found| {
         let name = (found.topic.name.as_str(), found.index);

@@ -9,6 +9,7 @@ use crate::{
     },
     failure::{Argument, Failure, Reason},
     listener::kafka::{Call, errors, topic_ids},
+    support::btree,
 };
 use kafka_protocol::{
     ResponseError,
@@ -217,7 +218,7 @@ pub(super) async fn describe_each<T>(
 pub(super) fn check_topics(call: &Call, group: &Group) -> Result<(), Failure> {
     let members = group.consumer.members.values();
     let partitions = members.flat_map(|member| member.owned().chain(&member.target));
-    let ids = BTreeSet::from_iter(partitions.map(|(topic_id, _)| *topic_id));
+    let ids = btree::set(partitions.map(|(topic_id, _)| *topic_id));
     let names = group.topic_names();
     let mut read = ids.iter().filter_map(|id| names.get(id));
     read.try_for_each(|topic| call.require(Right::Describe, Resource::Topic(topic)))

@@ -12,6 +12,7 @@ use crate::{
     failure::{Failure, Reason},
     listener::kafka::Call,
     request::context::CallContext,
+    support::btree,
 };
 use imprint_proto::limits::MAX_TOPIC_NAME_BYTES;
 use kafka_protocol::{
@@ -176,10 +177,11 @@ async fn fetch_group(
         } else {
             Vec::new()
         };
-        let pending: BTreeSet<_> = pending
-            .into_iter()
-            .map(|(_, topic, index)| (topic, index.cast_signed()))
-            .collect();
+        let pending = btree::set(
+            pending
+                .into_iter()
+                .map(|(_, topic, index)| (topic, index.cast_signed())),
+        );
         if wants_all {
             wanted = all_committed(state, group);
             wanted.retain(|topic, _| call.sees(Resource::Topic(topic)));

@@ -12,6 +12,7 @@ use crate::{
         topic_ids,
     },
     request::context::CallContext,
+    support::btree,
 };
 use imprint_proto::kafka::share_offsets::WithLags;
 use kafka_protocol::messages::{
@@ -69,7 +70,7 @@ async fn describe_group(
     let queues = Box::pin(call.core.queues.describe_queues(&request.group_id, context)).await?;
     let queues = queues.iter();
     let queues = queues.map(|one| ((one.topic.as_str(), one.partition.cast_signed()), one));
-    let queues = BTreeMap::from_iter(queues);
+    let queues = btree::map(queues);
     let mut wanted = BTreeMap::<&str, BTreeSet<i32>>::new();
     for topic in request.topics.iter().flatten() {
         let partitions = wanted.entry(topic.topic_name.as_str()).or_default();
@@ -183,7 +184,7 @@ async fn try_delete(
     coordinator.check_idle_share_group(group, &context).await?;
     call.core.refresh_topics(&context).await?;
     let mut topics = Vec::new();
-    for name in BTreeSet::from_iter(request.topics.iter().map(|one| &one.topic_name)) {
+    for name in btree::set(request.topics.iter().map(|one| &one.topic_name)) {
         let deleted = async {
             let topic = readable(call, name)?;
             let names = std::slice::from_ref(&topic.name);

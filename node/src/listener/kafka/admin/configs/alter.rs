@@ -18,6 +18,7 @@ use crate::{
         },
     },
     request::context::CallContext,
+    support::btree,
 };
 use imprint_proto::v1;
 use kafka_protocol::messages::{
@@ -152,10 +153,10 @@ fn increment(
 fn combine(list: &str, operation: i8, operand: &str) -> String {
     let mut items = Vec::from_iter(configs::items(list));
     if operation == APPEND {
-        let mut seen = BTreeSet::from_iter(items.iter().copied());
+        let mut seen = btree::set(items.iter().copied());
         items.extend(configs::items(operand).filter(|item| seen.insert(*item)));
     } else {
-        let removed = BTreeSet::from_iter(configs::items(operand));
+        let removed = btree::set(configs::items(operand));
         items.retain(|item| !removed.contains(item));
     }
     items.join(",")

@@ -34,6 +34,7 @@ mod processes;
 mod record;
 mod volumes;
 
+use crate::support::fan_out::join_all;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -297,10 +298,7 @@ impl Formation {
             }
             (seed.clone(), answer)
         });
-        futures_util::future::join_all(asks)
-            .await
-            .into_iter()
-            .collect()
+        join_all(asks).await.into_iter().collect()
     }
 
     async fn ask(&self, seed: &str) -> Answer {

@@ -10,7 +10,7 @@
 //! Each step has a timeout. Unfinished work is then aborted as in a crash, which is always safe.
 
 use super::RunningNode;
-use futures_util::future::join_all;
+use crate::support::fan_out::join_all;
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -3,6 +3,7 @@
 pub(crate) mod btree;
 pub(crate) mod contexts;
 pub(crate) mod escape;
+pub(crate) mod fan_out;
 pub(crate) mod http_client;
 pub(crate) mod link_view;
 pub(crate) mod pattern;

@@ -15,6 +15,7 @@ use crate::{
         Floors, RoomBoard, Verdict,
         latency::{Latency, Speed},
     },
+    support::fan_out::join_all,
 };
 use imprint_proto::ids::NodeId;
 use imprint_raft::disk::{Io, OpenMode, SpaceLevel, offloaded};
@@ -153,8 +154,7 @@ impl Monitor {
             self.core.disks.judge_room(&replica.voter_nodes()) == Verdict::HandOver
         });
         // Concurrently: each transfer takes a round trip, and may wait for its target to catch up.
-        futures_util::future::join_all(led.iter().map(|replica| self.hand_over(replica.as_ref())))
-            .await;
+        join_all(led.iter().map(|replica| self.hand_over(replica.as_ref()))).await;
     }
 
     /// Asks a living replica with room and a quick disk to take over.

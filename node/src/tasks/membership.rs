@@ -14,10 +14,9 @@ use crate::{
     failure::Failure,
     formation::Formation,
     request::context::CallContext,
-    support::btree,
+    support::{btree, fan_out::join_all},
     version::MEMBERSHIP,
 };
-use futures_util::future::join_all;
 use imprint_proto::{ids::NodeId, v1};
 use imprint_raft::{
     consensus::{Goal, Group, Groups, Reconfigured, ReplicaNode},

@@ -23,9 +23,9 @@ use crate::{
     },
     failure::{Failure, Subreason},
     request::context::CallContext,
+    support::fan_out::join_all,
     version::{BACKUP_RIGHT, KAFKA_ACCESS},
 };
-use futures_util::future::join_all;
 use imprint_proto::{ids::NodeId, v1};
 use imprint_raft::seams::Entropy;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

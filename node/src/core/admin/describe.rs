@@ -14,6 +14,7 @@ use crate::{
     },
     request::context::CallContext,
     retention::{NextDeletion, Retention},
+    support::fan_out::join_all,
 };
 use imprint_proto::{
     ids::{GroupId, NodeId},
@@ -48,7 +49,7 @@ impl Admin {
         let asks = nodes
             .iter()
             .map(|node| self.details_at(found, *node, context));
-        let states = futures_util::future::join_all(asks).await;
+        let states = join_all(asks).await;
         // The newest epoch knows best who leads.
         let best = states
             .iter()
@@ -84,7 +85,7 @@ impl Admin {
         if may_have_history(found) {
             let replicas = description.replicas.iter_mut().filter(|one| one.reachable);
             let asks = Vec::from_iter(replicas.map(|one| self.add_history(found, one, context)));
-            futures_util::future::join_all(asks).await;
+            join_all(asks).await;
             let leader = description
                 .replicas
                 .iter()

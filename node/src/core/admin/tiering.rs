@@ -10,13 +10,13 @@ use crate::{
     failure::{Failure, Reason},
     object_stores::{Location, Provider},
     request::context::CallContext,
+    support::fan_out::join_all,
     tiering::{
         self, NO_BUCKET,
         probe::{BucketProbe, Prober},
     },
     version::{BUCKET_CUSTODY, TIERING},
 };
-use futures_util::future::join_all;
 use imprint_proto::{ids::NodeId, v1};
 
 impl Admin {

@@ -22,6 +22,7 @@ use crate::{
     failure::{Failure, Reason},
     forward::ops::ContentsQuery,
     request::context::CallContext,
+    support::fan_out::join_all,
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::{ids::NodeId, v1};
@@ -100,7 +101,7 @@ impl Admin {
         let asks = nodes
             .iter()
             .map(|node| self.router.state_at(found, *node, context));
-        let states = futures_util::future::join_all(asks).await;
+        let states = join_all(asks).await;
         let start = states.iter().flatten().map(|state| state.start).max();
         let from = start.filter(|_| found.topic.is_internal());
         let upto = states
@@ -115,7 +116,7 @@ impl Admin {
                 Err(failure) => Err(failure.clone()),
             }
         });
-        let mut digests = futures_util::future::join_all(asks).await;
+        let mut digests = join_all(asks).await;
         if may_have_history(found) {
             Box::pin(self.add_histories(found, &mut digests, context)).await;
         }
@@ -148,7 +149,7 @@ impl Admin {
             for digest in &mut *digests {
                 asks.push(self.add_history_to_digest(found, digest, context));
             }
-            futures_util::future::join_all(asks).await;
+            join_all(asks).await;
             if different_steps(digests).is_none() || Instant::now() >= until {
                 return;
             }

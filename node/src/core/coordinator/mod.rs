@@ -57,6 +57,7 @@ use crate::{
     forward::ops::GroupCallRecord,
     request::context::CallContext,
     retention::RetentionState,
+    support::fan_out::join_all,
     version::{CONSUMER_GROUPS, KAFKA},
 };
 use bytes::Bytes;
@@ -274,7 +275,7 @@ impl Coordinator {
             self.ask_group::<v1::ListGroupsResponse>(place, call, context)
         });
         let mut groups = Vec::new();
-        for answer in futures_util::future::join_all(asks).await {
+        for answer in join_all(asks).await {
             groups.extend(answer?.groups);
         }
         // Whoever reviews the queues must see where dead letters will go, before the first worker starts.

@@ -6,9 +6,8 @@ use crate::{
     core::forwarded,
     failure::Failure,
     request::context::CallContext,
-    support::btree,
+    support::{btree, fan_out::join_all},
 };
-use futures_util::future::join_all;
 use imprint_proto::{ids::NodeId, v1};
 use std::time::Duration;
 

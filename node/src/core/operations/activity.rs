@@ -11,9 +11,8 @@ use crate::{
     controller::TopicRecord,
     core::{Core, forwarded},
     request::context::CallContext,
-    support::btree,
+    support::{btree, fan_out::join_all},
 };
-use futures_util::future::join_all;
 use imprint_proto::{
     envelope,
     ids::{GroupId, NodeId},

@@ -13,9 +13,8 @@ use crate::{
     },
     failure::{Failure, Reason, Subreason},
     request::context::CallContext,
-    support::btree,
+    support::{btree, fan_out::join_all},
 };
-use futures_util::future::join_all;
 use imprint_proto::{
     envelope,
     ids::{GroupId, NodeId},

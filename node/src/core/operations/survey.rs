@@ -8,9 +8,9 @@ use crate::{
     core::forwarded,
     failure::Failure,
     request::context::CallContext,
+    support::fan_out::join_all,
     tls::{NodeTls, expired_certificate},
 };
-use futures_util::future::join_all;
 use imprint_proto::{envelope, ids::NodeId, v1};
 use imprint_raft::disk::SpaceLevel;
 use std::{

@@ -16,6 +16,7 @@ use crate::{
         ops::{DamageWire, PlaceQuery, PlaceState, ReplicaQuery, ReplicaState},
     },
     request::context::{CallContext, MAX_HOPS},
+    support::fan_out::join_all,
 };
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use imprint_proto::{
@@ -206,7 +207,7 @@ impl Router {
         // Each wait polls until its replica is open.
         for some in partitions.chunks(AWAITED_AT_A_TIME) {
             let waits = some.iter().map(|found| self.wait_led(found, context));
-            let led = futures_util::future::join_all(waits).await;
+            let led = join_all(waits).await;
             if let Some((found, _)) = some.iter().zip(led).find(|(_, led)| !led) {
                 return Err(not_yet(format!("partition {} has no leader", found.index)));
             }

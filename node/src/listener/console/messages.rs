@@ -12,9 +12,9 @@ use crate::{
     core::{Core, Polled, access::Direction},
     failure::{Failure, Reason, Subreason},
     request::context::CallContext,
+    support::fan_out::join_all,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
-use futures_util::future::join_all;
 use imprint_client::{KEY_HEADER, NewMessage, Record, records_of};
 use imprint_proto::{
     batch::{StampedBatch, TransactionFilter, batches_in},

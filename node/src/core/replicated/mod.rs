@@ -24,9 +24,9 @@ use crate::{
     forward::calls::Op,
     replicated::{Creation, Log, NotProposed, Shard, StateMachine},
     request::context::CallContext,
-    support::fan_out::join_all,
 };
 use bytes::Bytes;
+use futures_util::future::join_all;
 use imprint_proto::ids::{GroupId, NodeId};
 use imprint_raft::seams::Clock;
 use std::{collections::BTreeMap, sync::Arc};

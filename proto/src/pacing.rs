@@ -37,9 +37,10 @@ impl Backoff {
     }
 }
 
-/// How long `bytes` take at `rate` bytes per second. `None` if the rate is 0, which means no limit.
+/// How long `bytes` take at `rate` bytes per second, in whole microseconds. `None` if the rate is 0, which means no limit.
 pub fn transfer_time(bytes: u64, rate: u64) -> Option<Duration> {
-    (rate > 0).then(|| Duration::from_secs_f64(bytes as f64 / rate as f64))
+    let micros = bytes.saturating_mul(1_000_000).checked_div(rate);
+    micros.map(Duration::from_micros)
 }
 
 #[cfg(test)]

@@ -68,17 +68,14 @@ impl CatchUpLimit {
     /// Charges a completed read against the limit, which delays the next read.
     pub(crate) fn charge(&self, bytes: u64) {
         let rate = self.bytes_per_second.load(Ordering::Relaxed);
-        if rate == 0 {
+        let Some(cost) = imprint_proto::pacing::transfer_time(bytes, rate) else {
             return;
-        }
-        let micros = bytes.saturating_mul(1_000_000) / rate;
+        };
         let mut paid_at = self.next_read_at.lock();
         let now = Instant::now();
         let from = paid_at.map_or(now, |at| at.max(now));
         // Overflows only with an absurdly low rate. The charge is then dropped.
-        *paid_at = from
-            .checked_add(Duration::from_micros(micros))
-            .or(Some(from));
+        *paid_at = from.checked_add(cost).or(Some(from));
     }
 }
 

@@ -99,7 +99,7 @@ fn scrub_bytes_per_second(total: u64, config: &ScrubConfig) -> u64 {
 }
 
 fn time_at_rate(bytes: u64, rate: u64) -> Duration {
-    Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1))
+    imprint_proto::pacing::transfer_time(bytes, rate.max(1)).unwrap_or_default()
 }
 
 /// A flag that turns false on drop, which cancels a blocking job when its task is dropped.

@@ -208,6 +208,7 @@ async fn read_assignments(
         }
         return Ok(());
     }
+    let mut is_stable = true;
     if is_classic && listed.protocol_type.as_str() == "consumer" {
         for described in pool
             .call(|_| DescribeGroupsRequest::default().with_groups(name()))
@@ -215,6 +216,7 @@ async fn read_assignments(
             .groups
         {
             check(described.error_code, None)?;
+            is_stable &= described.group_state.as_str() == "Stable";
             let assignments = described
                 .members
                 .into_iter()
@@ -224,8 +226,8 @@ async fn read_assignments(
                 .extend(assignments.filter(|assignment| !assignment.is_empty()));
         }
     }
-    // During a rebalance, and in other protocols, only the offsets tell what the members read.
-    if group.assignments.is_empty() {
+    // In a rebalance the assignments are outdated, and other protocols have none, so the offsets tell what the members read.
+    if !is_stable || group.assignments.is_empty() {
         group.assigned = group.offsets.iter().map(|one| one.topic.clone()).collect();
     }
     Ok(())

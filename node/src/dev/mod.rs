@@ -54,7 +54,7 @@ pub(crate) struct DevCommand {
     secure: bool,
     #[command(flatten)]
     network: NetworkArgs,
-    /// A configuration key for every node, may be repeated
+    /// A configuration key for every node, may be repeated; one that names a port needs `--nodes 1`
     #[arg(long, value_name = "KEY=VALUE", value_parser = assignment)]
     set: Vec<String>,
 }

@@ -10,6 +10,7 @@ use imprint_cluster_tests::fixture::{
     schemas, transactions, users,
 };
 use imprint_cluster_tests::tamper::{copy_dir, files_below};
+use imprint_proto::batch::split_batches;
 
 use super::{Shell, chunks, start, stored};
 
@@ -50,7 +51,6 @@ async fn write(shell: &Shell, cluster: &mut Cluster) {
     configs::write(cluster).await;
     queues::write(cluster).await;
     dead_letters::write(cluster).await;
-    schemas::write(cluster);
     users::write(cluster).await;
     bindings::write(cluster).await;
     rights::write(cluster);
@@ -100,7 +100,10 @@ async fn one_node_gets_the_same_bytes_settings_offsets_and_users_as_three_had() 
     write(&shell, &mut cluster).await;
     shell.run(&cluster, "backup deep/vault");
     if let Some(fixture) = std::env::var_os("WRITE_BACKUP_FIXTURE") {
-        copy_dir(&shell.path("deep/vault"), Path::new(&fixture));
+        // Only the fixture has schemas, since they change the partition ids of a restore.
+        schemas::write(&cluster);
+        shell.run(&cluster, "backup fixture");
+        copy_dir(&shell.path("fixture"), Path::new(&fixture));
     }
     for path in files_below(&shell.path("deep"))
         .into_iter()
@@ -213,9 +216,23 @@ async fn restore_fixture(path: &str) -> Cluster {
     cluster.start_all().await;
     shell.run(&cluster, "cluster wait-ready");
     let chunk = std::fs::read(&chunks(&shell.path("vault/data/1"))[0]).unwrap();
-    assert_eq!(stored(&cluster, "kept", 0).await.1, chunk);
+    let (_, batches) = stored(&cluster, "kept", 0).await;
+    if path.contains("backup-v3") {
+        // The registry is restored first, and takes partition id 1.
+        assert_eq!(
+            without_ids_and_checksums(batches),
+            without_ids_and_checksums(chunk)
+        );
+    } else {
+        assert_eq!(batches, chunk);
+    }
     check(&shell, &cluster).await;
     cluster
+}
+
+fn without_ids_and_checksums(batches: Vec<u8>) -> Vec<Vec<u8>> {
+    let batches = split_batches(batches.into()).map(Result::unwrap);
+    Vec::from_iter(batches.map(|batch| [&batch[8..40], &batch[48..]].concat()))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

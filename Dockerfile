@@ -20,10 +20,20 @@ ARG BUILD_PROFILE=release
 WORKDIR /src
 COPY --from=skeleton /skeleton/src .
 RUN cargo build --profile "$BUILD_PROFILE" --locked -p imprint-node --bin imprint
-COPY . .
-# Cargo compares modification times, and the sources may be older than the empty files that they replace.
-RUN find . -path ./target -prune -o -name '*.rs' -exec touch {} + \
- && cargo build --profile "$BUILD_PROFILE" --locked -p imprint-node --bin imprint \
+# The libraries are built in a step before `node`: at the same time, `raft` and `node` would need 5 GiB. Cargo compares modification
+# times, and the sources may be older than the empty files that they replace.
+COPY proto proto
+COPY raft raft
+COPY client client
+COPY node/mirror node/mirror
+COPY node/schemas node/schemas
+RUN find proto raft client node -name '*.rs' -exec touch {} + \
+ && cargo build --profile "$BUILD_PROFILE" --locked -p imprint-node --bin imprint
+COPY node/console node/console
+COPY node/src node/src
+# MALLOC_CONF makes the compiler return freed memory at once.
+RUN touch node/src/*.rs \
+ && MALLOC_CONF=dirty_decay_ms:0 cargo build --profile "$BUILD_PROFILE" --locked -p imprint-node --bin imprint \
  && mv "target/$BUILD_PROFILE/imprint" /imprint \
  && rm -r target
 

@@ -132,6 +132,8 @@ pub(crate) const MIRRORING: &str = "mirroring";
 pub(crate) const SCHEMA_REGISTRY: &str = "schema-registry";
 /// Topics may have the setting `compress_history`, and history files may be compressed.
 pub(crate) const COMPRESSED_HISTORY: &str = "compressed-history";
+/// Coordinators keep empty groups and negative offsets, and apply commands by Kafka's rules where earlier versions differ.
+pub(crate) const KAFKA_PARITY: &str = "kafka-parity";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -350,6 +352,12 @@ pub const FEATURES: &[Feature] = &[
         since: 5,
         always: true,
         about: "closed segments may be stored in compressed blocks",
+    },
+    Feature {
+        name: KAFKA_PARITY,
+        since: 6,
+        always: true,
+        about: "empty groups, negative offsets and the details of groups and transactions are as in Kafka",
     },
 ];
 

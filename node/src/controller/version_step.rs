@@ -2,7 +2,7 @@
 
 use crate::controller::{Command, ControllerState, MoveVersion};
 use crate::version::{
-    COMPACTION, EARLIEST, FEATURES, Feature, LATEST, NodeVersions, STRICT_KAFKA_CONFIGS,
+    COMPACTION, EARLIEST, FEATURES, FIRST, Feature, LATEST, NodeVersions, STRICT_KAFKA_CONFIGS,
 };
 use imprint_proto::ids::NodeId;
 use std::collections::BTreeMap;
@@ -91,11 +91,30 @@ pub fn blockers(version: u32, members: &BTreeMap<NodeId, MemberVersions>) -> Vec
     each.collect()
 }
 
-/// The version that every member is to note on its disk, if the next one could come.
+/// The newest version that no member is known to lack.
+fn common_version(members: &BTreeMap<NodeId, MemberVersions>) -> u32 {
+    let counted = members.values().filter(|member| !member.given_up);
+    let said = counted.filter_map(|member| member.said);
+    said.map(|said| said.latest).fold(LATEST, u32::min)
+}
+
+/// The version that a new cluster has yet to reach. `None` once the cluster has had a topic, or rests at a version above the
+/// first: a member that is down may block an upgrade for long, and the others must serve meanwhile.
+pub(crate) fn pending_initial(
+    state: &ControllerState,
+    members: &BTreeMap<NodeId, MemberVersions>,
+) -> Option<u32> {
+    let (active, target) = (state.versions.active(), common_version(members));
+    let is_rising = active < target && (active == FIRST || preparing(state, members).is_some());
+    (is_rising && !state.has_had_user_topics()).then_some(target)
+}
+
+/// The version that every member is to note on its disk, if the next one could come. It is the newest that all support, so
+/// the steps up to it need no further pings.
 pub fn wanted(state: &ControllerState, members: &BTreeMap<NodeId, MemberVersions>) -> Option<u32> {
     let next = state.versions.active().checked_add(1)?;
     let free = !members.is_empty() && next <= LATEST && blockers(next, members).is_empty();
-    free.then_some(next)
+    free.then(|| common_version(members))
 }
 
 /// The command that puts the next version in force, once every member has noted it.
@@ -103,7 +122,9 @@ pub fn next(
     state: &ControllerState,
     members: &BTreeMap<NodeId, MemberVersions>,
 ) -> Option<Command> {
-    let (from, to) = (state.versions.active(), wanted(state, members)?);
+    wanted(state, members)?;
+    let from = state.versions.active();
+    let to = from + 1;
     let noted = |member: &MemberVersions| {
         member.given_up || member.said.is_some_and(|said| said.noted >= to)
     };
@@ -160,7 +181,7 @@ pub fn state_of(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::version::{FIRST, REPLICATION_COMPRESSION, VOLUME_REPLACEMENT, feature};
+    use crate::version::{REPLICATION_COMPRESSION, VOLUME_REPLACEMENT, feature};
 
     fn member(latest: u32, noted: u32) -> MemberVersions {
         MemberVersions {
@@ -202,6 +223,40 @@ mod tests {
             assert_eq!(stand(COMPACTION, &state, &ready), expected);
             assert_eq!(stand(STRICT_KAFKA_CONFIGS, &state, &ready), expected);
         }
+    }
+
+    #[cfg(not(feature = "previous-version"))]
+    #[test]
+    fn only_a_new_cluster_waits_for_its_version() {
+        let unheard = MemberVersions {
+            alive: false,
+            said: None,
+            ..member(LATEST, FIRST)
+        };
+        let one_down = |noted| members([member(LATEST, noted), member(LATEST, noted), unheard]);
+        let held = |noted| {
+            members([
+                member(LATEST, noted),
+                member(LATEST, noted),
+                member(4, noted),
+            ])
+        };
+        let used = ControllerState {
+            next_topic_id: 2,
+            ..Default::default()
+        };
+        assert_eq!(pending_initial(&used, &one_down(FIRST)), None);
+
+        let mut state = ControllerState::default();
+        assert_eq!(pending_initial(&state, &one_down(FIRST)), Some(LATEST));
+        assert_eq!(wanted(&state, &held(FIRST)), Some(4));
+        while let Some(command) = next(&state, &held(4)) {
+            assert_eq!(pending_initial(&state, &held(4)), Some(4));
+            state.apply(command);
+        }
+        assert_eq!(state.versions.active(), 4);
+        assert_eq!(pending_initial(&state, &held(4)), None);
+        assert_eq!(pending_initial(&state, &one_down(4)), None);
     }
 
     #[test]

@@ -6,7 +6,7 @@ mod tiering;
 
 pub(super) use tiering::upload_problem;
 
-use super::{CONTROLLER, CoreParts, disk_guard::DiskGuard, local::LocalNode};
+use super::{CONTROLLER, CoreParts, control::Control, disk_guard::DiskGuard, local::LocalNode};
 use crate::{
     backend::{DamagedRange, Replica},
     cluster_time::ClusterClock,
@@ -60,6 +60,7 @@ pub(super) fn history_problem(status: &HistoryStatus) -> Option<String> {
 /// Reports readiness and status.
 pub(crate) struct Health {
     node: Arc<LocalNode>,
+    control: Arc<Control>,
     disks: Arc<DiskGuard>,
     compaction: Arc<crate::compaction::Board>,
     clock: Option<Arc<ClusterClock>>,
@@ -76,11 +77,13 @@ impl Health {
     pub(super) fn new(
         parts: &CoreParts,
         node: &Arc<LocalNode>,
+        control: &Arc<Control>,
         disks: &Arc<DiskGuard>,
         compaction: &Arc<crate::compaction::Board>,
     ) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(node),
+            control: Arc::clone(control),
             disks: Arc::clone(disks),
             compaction: Arc::clone(compaction),
             clock: parts.room.clock().cloned(),
@@ -366,6 +369,12 @@ impl Health {
                 cause if cause.is_empty() => format!("{known} of {all} nodes have registered"),
                 cause => cause,
             });
+        }
+        if let Some(version) = self.control.pending_initial_version() {
+            let active = state.versions.active();
+            return Err(format!(
+                "the new cluster is at logical version {active} of {version}: see `imprint cluster features`"
+            ));
         }
         // This runs many times a second, so the search ends at the first partition that has a leader.
         let own = state.partitions().map(|(_, partition)| partition);

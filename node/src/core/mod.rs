@@ -173,7 +173,7 @@ impl Core {
         let produce = Produce::new(&parts, &node, &router, &control, &disks);
         let retention = Arc::new(RetentionState::default());
         let compaction = Arc::new(Board::default());
-        let health = Health::new(&parts, &node, &disks, &compaction);
+        let health = Health::new(&parts, &node, &control, &disks, &compaction);
         let fetch = Fetch::new(&parts, &node, &router);
         let base = Base {
             parts: &parts,

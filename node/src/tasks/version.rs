@@ -15,6 +15,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// Between two looks; the state's changes, and what other nodes say anew, are looked at at once.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// The same while a new cluster is not ready: a change of liveness or of the leader wakes nobody.
+const LOOK_EVERY_AT_FIRST: Duration = Duration::from_millis(50);
 /// One try to give a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -25,12 +27,16 @@ pub async fn run(core: Arc<Core>) {
     loop {
         states.borrow_and_update();
         look(&core).await;
+        let pause = match core.control.pending_initial_version() {
+            Some(_) => LOOK_EVERY_AT_FIRST,
+            None => LOOK_EVERY,
+        };
         tokio::select! {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => return,
             changed = states.changed() => if changed.is_err() { return },
             () = core.parts.versions.news.notified() => {}
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(pause) => {}
         }
     }
 }

@@ -8,10 +8,12 @@
 //! An upgrade is decided by [`crate::controller::version_step`] and driven by [`crate::tasks::version`]:
 //!
 //! 1. Every member is registered, alive, and reports in its pings that it supports the next version. The controller's
-//!    leader then requests that version in its own pings.
+//!    leader then requests, in its own pings, the newest version that all support.
 //! 2. Every node persists it ([`mark`]) before any data of that version can arrive, and reports that. From then on an
 //!    older binary refuses to start there.
-//! 3. When all have, one replicated command activates the version and its features.
+//! 3. When all have, one replicated command for each version up to that one activates it and its features.
+//!
+//! A new cluster takes the same steps from [`FIRST`], and its nodes are ready only after the last.
 //!
 //! A node that joins with an empty directory persists the active version before it receives any log entry.
 //!
@@ -411,7 +413,7 @@ pub struct VersionBoard {
     given_up: Mutex<BTreeSet<NodeId>>,
     /// One write of the mark at a time.
     pub(crate) noting: tokio::sync::Mutex<()>,
-    /// Somebody says something else than before.
+    /// This node has noted a version, or another reports a change.
     pub(crate) news: Notify,
 }
 
@@ -445,6 +447,7 @@ impl VersionBoard {
     pub(crate) fn noted(&self, mark: Mark) {
         self.own.lock().noted = mark.noted;
         self.active.store(mark.active, Ordering::Release);
+        self.news.notify_one();
     }
 
     /// What this node wants the others to note, as the controller's leader.

@@ -17,6 +17,8 @@ use tokio::time::{Instant, timeout_at};
 
 /// Between two looks at whether a feature is still on its way.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// A new cluster that nothing blocks reaches its logical version well within this time.
+const INITIAL_VERSION_WITHIN: Duration = Duration::from_secs(3);
 
 impl Control {
     /// The version and every feature, as this node sees them.
@@ -84,6 +86,25 @@ impl Control {
             let _ = timeout_at(look, states.changed()).await;
         }
         Ok(())
+    }
+
+    /// The logical version that a new cluster has yet to reach.
+    pub(crate) fn pending_initial_version(&self) -> Option<u32> {
+        let state = self.node.controller();
+        if state.versions.active() >= LATEST {
+            return None;
+        }
+        version_step::pending_initial(&state, &self.members())
+    }
+
+    /// Holds back a client that came before a new cluster is ready, so that it meets no intermediate version.
+    pub(crate) async fn wait_initial_version(&self, context: &CallContext) {
+        let deadline = Instant::now() + INITIAL_VERSION_WITHIN.min(context.left() / 2);
+        let mut states = self.node.controller.clone();
+        while self.pending_initial_version().is_some()
+            && version_step::wanted(&self.node.controller(), &self.members()).is_some()
+            && matches!(timeout_at(deadline, states.changed()).await, Ok(Ok(())))
+        {}
     }
 
     pub(crate) fn is_or_becomes_active(&self, name: &str) -> bool {

@@ -56,7 +56,10 @@ impl Control {
             Ok(Ok(_))
         );
         match registered {
-            true => self.prepare_placement(context).await,
+            true => {
+                self.wait_initial_version(context).await;
+                self.prepare_placement(context).await
+            }
             false => Err(Failure::new(
                 Reason::NotReady,
                 format!("fewer than {founders} nodes have registered with the controller"),

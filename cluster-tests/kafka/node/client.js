@@ -1,4 +1,4 @@
-// Produces or consumes with KafkaJS.
+// Produces, consumes or rewinds a group with KafkaJS.
 
 import { readFileSync } from "node:fs";
 import kafkajs from "kafkajs";
@@ -47,4 +47,19 @@ async function consume() {
   await consumer.disconnect();
 }
 
-await (command === "produce" ? produce() : consume());
+/**
+ * The reset commits -2, and the fetch resolves and commits it.
+ * @returns {Promise<void>}
+ */
+async function rewind() {
+  const admin = kafka.admin();
+  await admin.connect();
+  await admin.resetOffsets({ groupId, topic, earliest: true });
+  for (const resolveOffsets of [false, true]) {
+    const [{ partitions }] = await admin.fetchOffsets({ groupId, topics: [topic], resolveOffsets });
+    console.log(partitions.map(({ offset }) => offset).join(" "));
+  }
+  await admin.disconnect();
+}
+
+await { produce, consume, rewind }[command]();

@@ -3,6 +3,7 @@
 use crate::{
     fetched::Fetched,
     seams::CountingDial,
+    signed_offset,
     source::{
         Access, Configs, GroupOffset, GroupQuery, Pace, ReadError, Reader, Source, SourceError,
         SourceGroup, SourcePartition, SourceTopic, Survey, Wanted,
@@ -11,7 +12,11 @@ use crate::{
 use async_trait::async_trait;
 use imprint_client::{Client, ClientError, Isolation, PollOptions, Position, TopicPartition};
 use imprint_proto::{batch::BatchHeader, v1};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::{sync::Semaphore, time::Instant};
 
 const BACKLOG_BYTES: u32 = 2 << 20;
@@ -75,14 +80,27 @@ impl ImprintSource {
             .groups()
             .committed(&group.name, &partitions)
             .await?;
-        let offset = |one: v1::CommittedOffset| GroupOffset {
-            topic: one.topic,
-            partition: one.partition,
-            next_offset: one.next_offset,
-            metadata: one.metadata,
-            queue: Default::default(),
-        };
-        group.offsets = committed.into_iter().map(offset).collect();
+        // That call leaves out negative offsets.
+        let read = BTreeSet::from_iter(
+            committed
+                .iter()
+                .map(|one| (one.topic.as_str(), one.partition)),
+        );
+        group.offsets.retain(|one| {
+            signed_offset::is_encoded(one.next_offset, &one.metadata)
+                && !read.contains(&(one.topic.as_str(), one.partition))
+        });
+        for one in &committed {
+            let offset = i64::try_from(one.next_offset).unwrap_or(i64::MAX);
+            let (next_offset, metadata) = signed_offset::encode(offset, &one.metadata);
+            group.offsets.push(GroupOffset {
+                topic: one.topic.clone(),
+                partition: one.partition,
+                next_offset,
+                metadata,
+                queue: Default::default(),
+            });
+        }
         Ok(())
     }
 }

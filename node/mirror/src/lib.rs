@@ -15,6 +15,7 @@ mod fetched;
 mod imprint;
 mod kafka;
 mod seams;
+pub mod signed_offset;
 mod source;
 
 pub use compare::{Comparison, Difference, Page, Rules};

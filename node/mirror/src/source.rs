@@ -143,6 +143,7 @@ pub struct SourceGroup {
 pub struct GroupOffset {
     pub topic: String,
     pub partition: u32,
+    /// With `metadata`, as [`crate::signed_offset`] encodes them.
     pub next_offset: u64,
     pub metadata: String,
     /// As in [`v1::BackupOffset`].

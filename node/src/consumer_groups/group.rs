@@ -2,7 +2,7 @@
 //! to its members.
 
 use super::{
-    classic::ClassicGroup,
+    classic::{ClassicGroup, ClassicOffset},
     command::{Refusal, TopicFacts},
     consumer::ConsumerGroup,
     packed::PackedTopic,
@@ -93,6 +93,8 @@ pub struct Group {
     pub(super) leader_epochs: BTreeMap<(u64, u32), i32>,
     /// By topic id and partition, the order of the offsets that a link has copied. A commit removes its entry.
     pub(super) mirrored: BTreeMap<(u64, u32), u64>,
+    /// The negative offsets that Kafka clients committed, by topic id and partition. Their slots have no offset.
+    pub(super) negative: BTreeMap<(u64, u32), ClassicOffset>,
     /// Sorted by topic id. Empty unless the group is packed.
     pub(super) packed: Vec<PackedTopic>,
 }
@@ -168,6 +170,11 @@ impl Group {
         let unused = self.topics.iter().filter(|(name, topic)| {
             !subscribed.contains(name.as_str())
                 && !topic.slots.iter().any(Slot::is_in_use)
+                && self
+                    .negative
+                    .range((topic.topic_id, 0)..=(topic.topic_id, u32::MAX))
+                    .next()
+                    .is_none()
                 && !self.consumer.reads(topic.topic_id)
         });
         for name in unused.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
@@ -176,12 +183,14 @@ impl Group {
         let kept = btree::set(self.topics.values().map(|topic| topic.topic_id));
         self.leader_epochs
             .retain(|(topic_id, _), _| kept.contains(topic_id));
+        self.negative
+            .retain(|(topic_id, _), _| kept.contains(topic_id));
         self.mirrored
             .retain(|(topic_id, _), _| kept.contains(topic_id));
     }
 
-    /// True when there is nothing worth keeping.
-    pub(super) fn is_empty(&self) -> bool {
+    /// Whether this is a consumer group with neither members nor offsets.
+    pub(crate) fn is_empty(&self) -> bool {
         self.member_count() == 0 && self.topics.is_empty() && !self.is_share()
     }
 
@@ -197,7 +206,10 @@ impl Group {
             let committed = slot.committed.as_ref();
             SLOT_BYTES + committed.map_or(0, |committed| committed.metadata.len() as u64)
         });
-        ENTRY_BYTES + topics.chain(slots).sum::<u64>() + self.membership().member_bytes()
+        let negative = self.negative.values().map(ClassicOffset::bytes);
+        ENTRY_BYTES
+            + topics.chain(slots).chain(negative).sum::<u64>()
+            + self.membership().member_bytes()
     }
 }
 

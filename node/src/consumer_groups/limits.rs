@@ -1,9 +1,9 @@
-//! The configurable limits of a partition of `@groups`.
+//! The configurable limits of a partition of `@groups`, and the rules by which it applies commands.
 //!
 //! Commands are refused by them, so they change only through a command: the coordinator proposes its node's settings, from
 //! logical version 4. Until the first such command [`BOUNDS`] applies, and every partition of a group's topics is charged.
 
-use super::{BOUNDS, Bounds};
+use super::{BOUNDS, Bounds, consumer::MigrationPolicy};
 use crate::{
     config::{Settings, keys},
     controller::command::encode_command,
@@ -22,12 +22,18 @@ const _: () =
 envelope! {
     /// Both the command and its record in a snapshot.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(crate) struct GroupLimits: version 0, compat 0 {
+    pub(crate) struct GroupLimits: version 1, compat 0 {
         /// New groups are refused above this size of the state.
         state_bytes: u64,
         /// Of one group.
         members: u64,
         partitions: u64,
+        /// Later commands apply by the rules of the feature `kafka-parity`. False until that is active, and never unset.
+        #[since(1)]
+        kafka_parity: bool = false,
+        /// The default until that feature is active.
+        #[since(1)]
+        migration: MigrationPolicy = MigrationPolicy::Bidirectional,
     }
 }
 
@@ -37,6 +43,8 @@ impl GroupLimits {
             state_bytes: settings.get(keys::GROUPS_MAX_STATE_BYTES),
             members: settings.get(keys::GROUPS_MAX_MEMBERS),
             partitions: settings.get(keys::GROUPS_MAX_PARTITIONS),
+            kafka_parity: false,
+            migration: MigrationPolicy::Bidirectional,
         }
     }
 

@@ -92,6 +92,11 @@ impl Group {
         self.consumer.is_share
     }
 
+    /// An empty group keeps a share group from taking its name only if its last members were Kafka clients.
+    pub(super) fn holds_its_name(&self) -> bool {
+        !self.is_empty() || self.membership().protocol() != Protocol::Native
+    }
+
     /// Forgets what other protocols left, before a native member joins.
     pub(super) fn become_native(&mut self) {
         self.classic = Default::default();

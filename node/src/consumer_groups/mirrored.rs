@@ -44,7 +44,7 @@ impl MirrorOffsets {
                 .is_some_and(|known| known.topic_id == topic.topic_id);
             offsets.retain(|offset| {
                 let Some(committed) = group
-                    .committed(&topic.name, offset.partition)
+                    .kafka_offset(&topic.name, offset.partition)
                     .filter(|_| is_known)
                 else {
                     return true;
@@ -55,11 +55,11 @@ impl MirrorOffsets {
                         true
                     }
                     None => {
-                        if Some(committed.next_offset) != offset.next_offset {
+                        if Some(committed.offset) != offset.signed() {
                             conflict.get_or_insert_with(|| {
                                 format!(
                                     "offset {} in {}/{}",
-                                    committed.next_offset, topic.name, offset.partition
+                                    committed.offset, topic.name, offset.partition
                                 )
                             });
                         }

@@ -38,6 +38,7 @@ mod assign;
 pub(crate) mod classic;
 mod command;
 pub(crate) mod consumer;
+mod empty;
 mod group;
 mod limits;
 mod machine;
@@ -61,6 +62,7 @@ pub use command::{
     Refusal, ReleasePartitions, TopicFacts, TopicOffsets, TopicSlots,
 };
 pub(crate) use command::{AnswersRecord, GroupAnswerRecord, RefusalRecord};
+pub(crate) use empty::KEEP_EMPTY_FOR;
 pub use group::{Committed, Group, Member, Slot, Topic, unknown_member};
 pub(crate) use limits::GroupLimits;
 pub use machine::{GroupsMachine, Lag, Proposals, Shard, Shards};

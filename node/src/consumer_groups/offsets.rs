@@ -2,11 +2,14 @@
 //!
 //! [`Group::store`] stores every commit: native, Kafka's and a transaction's. An offset is kept in its public [`Slot`], which
 //! cannot gain a field, so its leader epoch is kept beside it.
+//!
+//! So is a negative offset, which some Kafka clients commit to mean the earliest (-2) or the latest (-1). Only
+//! [`Group::kafka_offset`] returns one. For native readers and for lag, the partition then has no committed offset.
 
 use super::{
     Committed, Group, GroupsState, NewOffset, Refusal, Slot, TopicFacts, TopicSlots,
     classic::{ClassicOffset, ClassicOffsets},
-    group::full,
+    group::{SLOT_BYTES, full},
     membership::Committer,
     native::not_owner,
 };
@@ -29,8 +32,38 @@ impl From<NewOffset> for ClassicOffset {
             next_offset: Some(offset.next_offset),
             leader_epoch: -1,
             metadata: offset.metadata,
+            negative: None,
         }
     }
+}
+
+impl ClassicOffset {
+    pub fn new(partition: u32, offset: i64, leader_epoch: i32, metadata: &str) -> Self {
+        Self {
+            partition,
+            next_offset: u64::try_from(offset).ok(),
+            leader_epoch,
+            metadata: metadata.to_owned(),
+            negative: (offset < 0).then_some(offset),
+        }
+    }
+
+    pub(super) fn signed(&self) -> Option<i64> {
+        self.next_offset.map(u64::cast_signed).or(self.negative)
+    }
+
+    /// What the stored offset takes besides its slot.
+    pub(super) fn bytes(&self) -> u64 {
+        self.negative.map_or(0, |_| SLOT_BYTES) + self.metadata.len() as u64
+    }
+}
+
+/// A committed offset as Kafka clients see it.
+pub(crate) struct KafkaOffset<'a> {
+    pub offset: i64,
+    /// -1: none was committed.
+    pub leader_epoch: i32,
+    pub metadata: &'a str,
 }
 
 impl Group {
@@ -38,9 +71,23 @@ impl Group {
         self.slot(topic, partition)?.committed.as_ref()
     }
 
-    /// The leader epoch that a Kafka client committed with the offset.
-    pub(crate) fn leader_epoch(&self, topic_id: u64, partition: u32) -> Option<i32> {
-        self.leader_epochs.get(&(topic_id, partition)).copied()
+    pub(crate) fn kafka_offset(&self, topic: &str, partition: u32) -> Option<KafkaOffset<'_>> {
+        let key = (self.topics.get(topic)?.topic_id, partition);
+        Some(match self.negative.get(&key) {
+            Some(stored) => KafkaOffset {
+                offset: stored.negative?,
+                leader_epoch: stored.leader_epoch.max(-1),
+                metadata: &stored.metadata,
+            },
+            None => {
+                let committed = self.committed(topic, partition)?;
+                KafkaOffset {
+                    offset: committed.next_offset.cast_signed(),
+                    leader_epoch: self.leader_epochs.get(&key).copied().unwrap_or(-1),
+                    metadata: &committed.metadata,
+                }
+            }
+        })
     }
 
     /// Whether the members allow a seek in this partition.
@@ -105,6 +152,10 @@ impl Group {
             ..0 => self.leader_epochs.remove(&key),
             epoch => self.leader_epochs.insert(key, epoch),
         };
+        match offset.negative {
+            Some(_) => self.negative.insert(key, offset.clone()),
+            None => self.negative.remove(&key),
+        };
         slot.committed = offset.next_offset.map(|next_offset| Committed {
             next_offset,
             metadata: offset.metadata,
@@ -112,11 +163,22 @@ impl Group {
         });
     }
 
-    /// Deletes the offsets of the topics that no member subscribes to, with one result per topic.
-    pub(super) fn delete_offsets(&mut self, topics: &[TopicSlots]) -> Vec<Result<(), Refusal>> {
-        let subscribed = self.membership().subscribed_topics();
+    /// Deletes the offsets of the topics that no member subscribes to, with one result per topic. Before `kafka_parity`, those
+    /// of classic members are the assigned topics.
+    pub(super) fn delete_offsets(
+        &mut self,
+        topics: &[TopicSlots],
+        kafka_parity: bool,
+    ) -> Vec<Result<(), Refusal>> {
+        let subscribed = match kafka_parity && !self.classic.members.is_empty() {
+            true => self.classic.subscriptions(),
+            false => Some(self.membership().subscribed_topics()),
+        };
         let check = |TopicSlots { topic, .. }: &TopicSlots| {
-            if subscribed.contains(topic.as_str()) {
+            if subscribed
+                .as_ref()
+                .is_none_or(|known| known.contains(topic.as_str()))
+            {
                 let text = format!("the consumer group is subscribed to topic {topic:?}");
                 return Err(Refusal::new(Reason::PartitionOwned, text));
             }
@@ -129,9 +191,10 @@ impl Group {
             .filter(|(_, result)| result.is_ok())
         {
             for partition in &deleted.partitions {
-                let topic = self.topics.get_mut(&deleted.topic);
-                if let Some(slot) = topic.and_then(|topic| topic.slots.get_mut(*partition as usize))
+                if let Some(topic) = self.topics.get_mut(&deleted.topic)
+                    && let Some(slot) = topic.slots.get_mut(*partition as usize)
                 {
+                    self.negative.remove(&(topic.topic_id, *partition));
                     slot.committed = None;
                 }
             }
@@ -145,6 +208,17 @@ impl GroupsState {
     /// Whether the group's members allow a commit. A group that does not exist has none.
     pub(super) fn fence(&self, group: &str, committer: Committer<'_>) -> Result<(), Refusal> {
         self.check_not_share(group, Reason::GroupNotFound)?;
+        if let Committer::Kafka(commit) | Committer::KafkaTransaction(commit) = committer
+            && self.has_kafka_parity()
+            && commit.member.generation >= 0
+            && self.group(group).is_none()
+        {
+            let text = format!(
+                "there is no consumer group {group:?} in generation {}",
+                commit.member.generation
+            );
+            return Err(Refusal::new(Reason::StaleGeneration, text));
+        }
         let none = Group::default();
         self.group(group)
             .unwrap_or(&none)
@@ -165,12 +239,11 @@ impl GroupsState {
             for offset in offsets {
                 let old = known.and_then(|group| group.committed(&topic.name, offset.partition));
                 added += offset
-                    .metadata
-                    .len()
-                    .saturating_sub(old.map_or(0, |old| old.metadata.len()));
+                    .bytes()
+                    .saturating_sub(old.map_or(0, |old| old.metadata.len() as u64));
             }
         }
-        self.check_growth(group, &facts, added as u64)
+        self.check_growth(group, &facts, added)
     }
 
     /// Stores offsets without any check. Those of a topic that has since been re-created are dropped.

@@ -3,6 +3,8 @@
 //! Offsets that arrived after their marker would stay pending forever. So the proposer reads the count of markers, its ticket,
 //! before the transaction coordinator confirms that the transaction is open. The command is refused if the producer has had a
 //! marker since.
+//!
+//! Among Kafka's commits to a partition, the last to arrive wins, whichever transaction ends last.
 
 use super::{
     CommitOffsets, GroupsState, Refusal, TopicFacts,
@@ -13,10 +15,11 @@ use super::{
 use crate::{
     controller::command::{CommandError, CommandRecord, encode_command},
     failure::Reason,
+    support::btree,
 };
 use bytes::Bytes;
 use imprint_proto::{envelope, envelope_union};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const STAGE: u32 = 20;
 pub(super) const MARKER: u32 = 21;
@@ -57,11 +60,17 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct PendingCommit: version 0, compat 0 {
+    pub(crate) struct PendingCommit: version 1, compat 0 {
         group: String,
         /// Kafka's commits may, native ones may not.
         may_rewind: bool,
         topics: Vec<ClassicOffsets>,
+        /// Higher for a pending commit that arrived later. `None` for native ones, and until the feature `kafka-parity` is active.
+        #[since(1)]
+        order: Option<u64> = None,
+        /// The topic ids and partitions in which a later commit has been stored. Empty without an `order`.
+        #[since(1)]
+        superseded: BTreeSet<(u64, u32)> = BTreeSet::new(),
     }
 }
 
@@ -105,6 +114,14 @@ impl PendingCommit {
     }
 }
 
+fn partitions(topics: &[ClassicOffsets]) -> impl Iterator<Item = (u64, u32)> {
+    topics.iter().flat_map(|one| {
+        one.offsets
+            .iter()
+            .map(|offset| (one.topic.topic_id, offset.partition))
+    })
+}
+
 impl PendingOffsets {
     /// Each pending offset of a group: its transaction, topic and partition.
     pub fn of_group<'a>(&'a self, group: &str) -> Vec<((u64, u64), &'a str, u32)> {
@@ -122,6 +139,24 @@ impl PendingOffsets {
         found
     }
 
+    /// Keeps the commits that arrived before `order` from replacing the `stored` offsets.
+    pub(super) fn supersede(&mut self, group: &str, stored: &[ClassicOffsets], order: u64) {
+        let mut keys = None;
+        for commit in self.commits.values_mut().flatten() {
+            if commit.order.is_some_and(|own| own < order) && commit.group == group {
+                let keys = keys.get_or_insert_with(|| btree::set(partitions(stored)));
+                commit
+                    .superseded
+                    .extend(partitions(&commit.topics).filter(|key| keys.contains(key)));
+            }
+        }
+    }
+
+    fn next_order(&self) -> u64 {
+        let orders = self.commits.values().flatten().filter_map(|one| one.order);
+        orders.max().map_or(0, |last| last.saturating_add(1))
+    }
+
     fn is_cancelled(&self, stage: &StageOffsets) -> bool {
         self.markers.saturating_sub(stage.ticket) > self.recent.len() as u64
             || self.recent.contains(&stage.transaction)
@@ -135,13 +170,13 @@ impl GroupsState {
         stamp_us: u64,
     ) -> Result<Result<(), Refusal>, CommandError> {
         if record.kind == STAGE {
-            return Ok(self.stage(envelope::decode(record.body)?));
+            return Ok(self.stage(envelope::decode(record.body)?, stamp_us));
         }
         self.end_pending(&envelope::decode(record.body)?, stamp_us);
         Ok(Ok(()))
     }
 
-    fn stage(&mut self, stage: StageOffsets) -> Result<(), Refusal> {
+    fn stage(&mut self, stage: StageOffsets, stamp_us: u64) -> Result<(), Refusal> {
         if self.pending.is_cancelled(&stage) {
             return Err(Refusal::new(
                 Reason::NotReady,
@@ -159,6 +194,10 @@ impl GroupsState {
                 "{bytes} bytes of offsets in open transactions; allowed: {MAX_PENDING_BYTES} per partition of @groups"
             );
             return Err(Refusal::new(Reason::GroupLimit, text));
+        }
+        // As in Kafka, the group exists from now on, even if the transaction aborts.
+        if commit.order.is_some() && self.group(&commit.group).is_none() {
+            self.store_offsets(&commit.group, &[], stamp_us);
         }
         self.pending.bytes = bytes;
         self.pending
@@ -192,6 +231,8 @@ impl GroupsState {
         Ok(PendingCommit {
             group: commit.group,
             may_rewind: false,
+            order: None,
+            superseded: BTreeSet::new(),
             topics,
         })
     }
@@ -202,6 +243,8 @@ impl GroupsState {
         Ok(PendingCommit {
             group,
             may_rewind: true,
+            order: self.has_kafka_parity().then(|| self.pending.next_order()),
+            superseded: BTreeSet::new(),
             topics,
         })
     }
@@ -222,11 +265,18 @@ impl GroupsState {
             .saturating_sub(commits.iter().map(PendingCommit::bytes).sum());
         for mut commit in commits.into_iter().filter(|_| marker.committed) {
             for ClassicOffsets { topic, offsets } in &mut commit.topics {
-                offsets.retain(|offset| {
-                    commit.may_rewind
-                        || offset.next_offset
+                offsets.retain(|offset| match commit.may_rewind {
+                    true => !commit
+                        .superseded
+                        .contains(&(topic.topic_id, offset.partition)),
+                    false => {
+                        offset.next_offset
                             >= self.next_offset(&commit.group, topic, offset.partition)
+                    }
                 });
+            }
+            if let Some(order) = commit.order {
+                self.pending.supersede(&commit.group, &commit.topics, order);
             }
             self.store_offsets(&commit.group, &commit.topics, stamp_us);
         }
@@ -243,7 +293,10 @@ impl GroupsState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consumer_groups::{NewOffset, TopicOffsets};
+    use crate::consumer_groups::{
+        NewOffset, TopicOffsets,
+        classic::{ClassicCommand, ClassicOffset, Identity},
+    };
 
     fn topic() -> TopicFacts {
         TopicFacts {
@@ -287,13 +340,61 @@ mod tests {
         );
     }
 
+    fn kafka_commit(offset: i64) -> ClassicCommit {
+        ClassicCommit {
+            group: "g".into(),
+            member: Identity::ANONYMOUS,
+            topics: vec![ClassicOffsets {
+                topic: topic(),
+                offsets: vec![ClassicOffset::new(0, offset, -1, "")],
+            }],
+        }
+    }
+
+    /// Producers 0 to 3 stage 10, 11, -2 and 13, and end in another order. Returns the offset after each end.
+    fn overlap(mut state: GroupsState) -> [i64; 4] {
+        for (producer, offset) in (0..).zip([10, 11, -2, 13]) {
+            let stage = StageOffsets {
+                transaction: (producer, 1),
+                ticket: 0,
+                commit: AnyCommit::Classic(kafka_commit(offset)),
+            };
+            state.stage(stage, 1).unwrap();
+        }
+        [0, 2, 1, 3].map(|producer| {
+            if producer == 3 {
+                state.apply_classic(&ClassicCommand::Commit(kafka_commit(5)), 1);
+            }
+            state = GroupsState::from_record(
+                envelope::decode(envelope::encode(&state.to_record())).unwrap(),
+            );
+            commit(&mut state, (producer, 1));
+            state
+                .group("g")
+                .unwrap()
+                .kafka_offset("in", 0)
+                .unwrap()
+                .offset
+        })
+    }
+
+    #[test]
+    fn the_kafka_commit_that_arrived_last_wins() {
+        assert_eq!(overlap(GroupsState::with_kafka_parity()), [10, -2, -2, 5]);
+        assert_eq!(
+            overlap(GroupsState::default()),
+            [10, -2, 11, 13],
+            "the old rule"
+        );
+    }
+
     #[test]
     fn late_offsets_and_markers_change_nothing() {
         let mut state = GroupsState::default();
         commit(&mut state, (9, 1));
-        assert!(state.stage(offset((9, 1), 0, 3)).is_err());
-        state.stage(offset((9, 2), 1, 7)).unwrap();
-        state.stage(offset((9, 2), 1, 5)).unwrap();
+        assert!(state.stage(offset((9, 1), 0, 3), 1).is_err());
+        state.stage(offset((9, 2), 1, 7), 1).unwrap();
+        state.stage(offset((9, 2), 1, 5), 1).unwrap();
         commit(&mut state, (9, 1));
         assert_eq!(state.next_offset("g", &topic(), 0), None);
 
@@ -304,6 +405,6 @@ mod tests {
             (Some(7), 0)
         );
         (0..RECENT_MARKERS as u64).for_each(|number| commit(&mut state, (8, number)));
-        assert!(state.stage(offset((9, 2), 2, 8)).is_err());
+        assert!(state.stage(offset((9, 2), 2, 8), 1).is_err());
     }
 }

@@ -3,7 +3,7 @@
 use super::pending::PendingOffsets;
 use super::{
     GroupLimits,
-    classic::ClassicGroup,
+    classic::{ClassicGroup, ClassicOffset},
     consumer::ConsumerGroup,
     group::{Committed, Group, Member, Slot, Topic},
     packed::PackedTopic,
@@ -29,7 +29,7 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct GroupRecord: version 4, compat 0 {
+    pub(crate) struct GroupRecord: version 5, compat 0 {
         name: String,
         generation: u64,
         active_us: u64,
@@ -51,6 +51,9 @@ envelope! {
         /// Empty until the feature `mirroring` is active.
         #[since(4)]
         mirrored: BTreeMap<(u64, u32), u64> = BTreeMap::new(),
+        /// Empty until the feature `kafka-parity` is active.
+        #[since(5)]
+        negative: BTreeMap<(u64, u32), ClassicOffset> = BTreeMap::new(),
     }
 }
 
@@ -146,6 +149,7 @@ pub(super) fn to_record(name: &str, group: &Group) -> GroupRecord {
         consumer: group.consumer.clone(),
         leader_epochs: group.leader_epochs.clone(),
         mirrored: group.mirrored.clone(),
+        negative: group.negative.clone(),
         packed: packed.collect(),
     }
 }
@@ -187,6 +191,7 @@ pub(super) fn from_record(record: GroupRecord) -> Group {
         consumer: record.consumer,
         leader_epochs: record.leader_epochs,
         mirrored: record.mirrored,
+        negative: record.negative,
         ..Group::default()
     };
     let is_member = |number: &u64| group.members.contains_key(number);

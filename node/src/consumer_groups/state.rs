@@ -3,6 +3,7 @@
 use super::{
     BOUNDS, Bounds, GroupLimits, Silences,
     command::{Answer, Command, CommitOffsets, DeleteGroup, JoinGroup, Refusal},
+    empty::EmptyGroups,
     group::{ENTRY_BYTES, Group, SLOT_BYTES, full, unknown_member},
     membership::Protocol,
     offsets::By,
@@ -24,8 +25,9 @@ pub struct GroupsState {
     occupied: BTreeSet<String>,
     /// A group that comes anew counts its generations from here, so that nothing said to its predecessor's members fits it.
     forgotten_generation: u64,
-    /// What the groups take, about.
+    /// What the groups take, about, without the empty ones.
     bytes: u64,
+    empty: EmptyGroups,
     pub(super) bounds: Bounds,
     /// Once they are set, `bounds` follows from them, and groups without members are packed.
     limits: Option<GroupLimits>,
@@ -48,6 +50,7 @@ impl GroupsState {
             limits: None,
             forgotten_generation: 0,
             bytes: 0,
+            empty: EmptyGroups::default(),
             bounds,
             pending: PendingOffsets::default(),
             silences: Silences::default(),
@@ -97,7 +100,7 @@ impl GroupsState {
         &self.groups
     }
 
-    /// What all groups take, about.
+    /// What the groups with members or offsets take, about.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -131,18 +134,67 @@ impl GroupsState {
         limit.min(self.bounds.bytes)
     }
 
-    pub(super) fn set_limits(&mut self, limits: GroupLimits) {
+    /// Whether commands apply by the rules of logical version 6. Earlier ones must replay as they were applied.
+    pub(crate) fn has_kafka_parity(&self) -> bool {
+        self.limits.is_some_and(|limits| limits.kafka_parity)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn with_kafka_parity() -> Self {
+        let mut state = Self::default();
+        state.set_limits(GroupLimits {
+            kafka_parity: true,
+            ..GroupLimits::of(&Default::default())
+        });
+        state
+    }
+
+    pub(super) fn set_limits(&mut self, mut limits: GroupLimits) {
+        limits.kafka_parity |= self.has_kafka_parity();
         self.bounds = limits.bounds();
         if self.limits.replace(limits).is_none() {
             self.groups.values_mut().for_each(Group::pack);
-            self.bytes = self.total_bytes();
+            self.recount();
+        }
+        self.evict_empty();
+    }
+
+    fn recount(&mut self) {
+        (self.bytes, self.empty) = Default::default();
+        for name in Vec::from_iter(self.groups.keys().cloned()) {
+            self.charge(&name);
         }
     }
 
-    fn total_bytes(&self) -> u64 {
-        let each = self.groups.iter();
-        each.map(|(name, group)| self.name_bytes(name) + group.bytes())
-            .sum()
+    fn charge(&mut self, name: &str) {
+        if let Some(group) = self.groups.get(name) {
+            let bytes = self.name_bytes(name) + group.bytes();
+            match group.is_empty() {
+                true => self.empty.insert(name, group.active_us, bytes),
+                false => self.bytes = self.bytes.saturating_add(bytes),
+            }
+        }
+    }
+
+    /// Undoes [`Self::charge`], before the group changes.
+    fn refund(&mut self, name: &str) {
+        if let Some(group) = self.groups.get(name) {
+            let bytes = self.name_bytes(name) + group.bytes();
+            match group.is_empty() {
+                true => self.empty.remove(name, group.active_us, bytes),
+                false => self.bytes = self.bytes.saturating_sub(bytes),
+            }
+        }
+    }
+
+    fn evict_empty(&mut self) {
+        let free_bytes = match self.has_kafka_parity() {
+            true => self.new_group_limit().saturating_sub(self.bytes),
+            false => 0,
+        };
+        while let Some(name) = self.empty.next_to_evict(free_bytes) {
+            self.forget(&name);
+        }
     }
 
     /// Names are charged only once limits are set, since earlier commands must replay as they were applied.
@@ -152,21 +204,22 @@ impl GroupsState {
 
     /// The bytes by which a group may grow.
     fn room(&self, group: &str) -> u64 {
-        let limit = match self.groups.contains_key(group) {
+        let limit = match self.group(group).is_some_and(|group| !group.is_empty()) {
             true => self.bounds.bytes,
             false => self.new_group_limit(),
         };
         limit.saturating_sub(self.bytes)
     }
 
-    /// Changes a group that is there, and forgets it if nothing is left of it.
+    /// Changes a group if it exists. Any empty group may be gone afterwards.
     pub(super) fn change<T>(
         &mut self,
         name: &str,
         change: impl FnOnce(&mut Group) -> T,
     ) -> Option<T> {
+        self.refund(name);
         let group = self.groups.get_mut(name)?;
-        let (before, had_members) = (group.bytes(), group.member_count() > 0);
+        let had_members = group.member_count() > 0;
         group.unpack();
         let result = change(group);
         if self.limits.is_some() {
@@ -177,11 +230,8 @@ impl GroupsState {
             (true, false) => _ = self.occupied.remove(name),
             _ => {}
         }
-        let (after, empty) = (group.bytes(), group.is_empty());
-        self.bytes = self.bytes.saturating_sub(before).saturating_add(after);
-        if empty {
-            self.forget(name);
-        }
+        self.charge(name);
+        self.evict_empty();
         Some(result)
     }
 
@@ -196,20 +246,16 @@ impl GroupsState {
                 generation: self.forgotten_generation,
                 ..Group::default()
             };
-            self.bytes = self
-                .bytes
-                .saturating_add(self.name_bytes(name) + group.bytes());
             self.groups.insert(name.to_owned(), group);
+            self.charge(name);
         }
         self.change(name, change)
     }
 
     fn forget(&mut self, name: &str) {
+        self.refund(name);
         if let Some(group) = self.groups.remove(name) {
             self.forgotten_generation = self.forgotten_generation.max(group.generation);
-            self.bytes = self
-                .bytes
-                .saturating_sub(self.name_bytes(name) + group.bytes());
         }
     }
 
@@ -425,6 +471,7 @@ impl GroupsState {
         let mut state = Self {
             forgotten_generation: record.forgotten_generation,
             bytes: 0,
+            empty: EmptyGroups::default(),
             occupied: occupied.map(|(name, _)| name.clone()).collect(),
             groups,
             bounds: record.limits.map_or(BOUNDS, GroupLimits::bounds),
@@ -432,7 +479,7 @@ impl GroupsState {
             pending: record.pending,
             silences: Silences::default(),
         };
-        state.bytes = state.total_bytes();
+        state.recount();
         state
     }
 }

@@ -189,6 +189,21 @@ async fn kafkajs_shares_records_and_offsets_with_native_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Node.js"]
+async fn kafkajs_resets_a_group_to_the_earliest_offsets() {
+    let (cluster, _tap) = Tap::start().await;
+    create_partitioned(&cluster, TOPIC).await;
+    produce_natively(&cluster, 0..6).await;
+    let consume = || consume_natively(&cluster, &["--group", GROUP]);
+    assert_eq!(consume(), records(0..6));
+    let mut rewind = Command::new("node");
+    rewind.arg(installed("node").join("client.js"));
+    rewind.args(["rewind", &cluster.kafka_bootstrap(), TOPIC, GROUP]);
+    assert_eq!(run(&mut rewind, "").await.trim(), "-2 -2 -2\n0 0 0");
+    assert_eq!(consume(), records(0..6));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs kcat"]
 async fn kcat_shares_records_and_offsets_with_native_clients() {
     let (cluster, tap) = Tap::start().await;

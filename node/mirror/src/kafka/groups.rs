@@ -1,6 +1,7 @@
 //! Reads a Kafka cluster's consumer groups. Each broker lists those that it coordinates.
 
 use super::{KafkaSource, Pool, check, failed, survey::missing_cluster_right};
+use crate::signed_offset;
 use crate::source::{GroupOffset, GroupQuery, SourceError, SourceGroup};
 use futures_util::future::try_join_all;
 use kafka_protocol::{
@@ -133,12 +134,14 @@ fn add_offsets(
             };
             match (check(code, None), offset) {
                 (Err(error), _) => group.problem = Some(error.0),
-                (Ok(()), Some((topic, partition @ 0.., next_offset @ 0.., metadata))) => {
+                (Ok(()), Some((topic, partition @ 0.., offset, metadata))) => {
+                    let (next_offset, metadata) =
+                        signed_offset::encode(offset, metadata.as_deref().unwrap_or_default());
                     group.offsets.push(GroupOffset {
                         topic: topic.to_owned(),
                         partition: partition.cast_unsigned(),
-                        next_offset: next_offset.cast_unsigned(),
-                        metadata: metadata.as_deref().unwrap_or_default().to_owned(),
+                        next_offset,
+                        metadata,
                         queue: Default::default(),
                     })
                 }

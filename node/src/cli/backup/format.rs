@@ -4,6 +4,7 @@
 //! cannot overwrite each other's work.
 
 use bytes::Bytes;
+use imprint_mirror::signed_offset;
 use imprint_proto::batch::{StampedBatch, split_batches};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,8 @@ pub const PLAIN_FORMAT: u32 = 1;
 const PACKED_FORMAT: u32 = 2;
 /// Adds the schema registry.
 const SCHEMAS_FORMAT: u32 = 3;
+/// Adds negative offsets and the empty group id.
+const KAFKA_OFFSETS_FORMAT: u32 = 4;
 pub const DATA: &str = "data";
 pub const MANIFESTS: &str = "manifests";
 /// Has the manifests of backups that lack something. Older releases do not look there.
@@ -37,7 +40,7 @@ pub enum Damage {
     #[error("the file's content does not match its name")]
     Name,
     #[error(
-        "the backup has format {0}, and this release reads formats {PLAIN_FORMAT} to {SCHEMAS_FORMAT}"
+        "the backup has format {0}, and this release reads formats {PLAIN_FORMAT} to {KAFKA_OFFSETS_FORMAT}"
     )]
     Format(u32),
     #[error("the chunks of partition id {0} do not cover its offsets")]
@@ -205,7 +208,13 @@ impl Manifest {
             .flat_map(|topic| topic.groups.values().flatten());
         let needs_format_2 = self.chunks().any(|c| c.packed || c.generation > 0)
             || offsets.any(|one| !one.queue_base64.is_empty());
+        let mut groups = self.topics.iter().flat_map(|topic| &topic.groups);
+        let is_signed =
+            |one: &GroupOffset| signed_offset::is_encoded(one.next_offset, &one.metadata);
+        let needs_format_4 =
+            groups.any(|(name, offsets)| name.is_empty() || offsets.iter().any(is_signed));
         self.format = match needs_format_2 {
+            _ if needs_format_4 => KAFKA_OFFSETS_FORMAT,
             _ if !self.schemas_base64.is_empty() => SCHEMAS_FORMAT,
             true => PACKED_FORMAT,
             false => PLAIN_FORMAT,
@@ -230,7 +239,7 @@ impl Manifest {
         }
         check_digest(bytes, id.digest)?;
         let AnyFormat { format } = serde_json::from_slice(bytes)?;
-        if !(PLAIN_FORMAT..=SCHEMAS_FORMAT).contains(&format) {
+        if !(PLAIN_FORMAT..=KAFKA_OFFSETS_FORMAT).contains(&format) {
             return Err(Damage::Format(format));
         }
         let manifest: Self = serde_json::from_slice(bytes)?;
@@ -377,7 +386,7 @@ mod tests {
 
     #[test]
     fn a_later_format_is_named_whatever_its_fields() {
-        let bytes = br#"{"format": 4}"#;
+        let bytes = br#"{"format": 5}"#;
         let id = BackupId {
             time: Timestamp::UNIX_EPOCH,
             digest: xxh3_64(bytes),
@@ -386,7 +395,7 @@ mod tests {
         assert_eq!(BackupId::from_path(&id.path()), Some(id));
         assert!(matches!(
             Manifest::decode(id, bytes),
-            Err(Damage::Format(4))
+            Err(Damage::Format(5))
         ));
         assert!(matches!(
             Manifest::decode(id, b"{}"),

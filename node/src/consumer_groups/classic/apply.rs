@@ -54,10 +54,11 @@ impl GroupsState {
         Ok(&group.classic)
     }
 
-    fn classic_join(&mut self, join: &ClassicJoin, stamp_us: u64) -> Result<(), Refusal> {
+    /// Whether the group would accept a join. In a mixed group only the protocols are checked.
+    pub(crate) fn check_classic_join(&self, join: &ClassicJoin) -> Result<(), Refusal> {
         self.check_not_share(&join.group, Reason::GroupHasMembers)?;
-        if self.mixed_group(&join.group).is_some() {
-            return self.mixed_join(join, stamp_us);
+        if let Some(group) = self.mixed_group(&join.group) {
+            return self.check_mixed_join(group, join);
         }
         let none = Group::default();
         let group = self.group(&join.group).unwrap_or(&none);
@@ -77,7 +78,14 @@ impl GroupsState {
             .member
             .bytes()
             .saturating_sub(previous.map_or(0, freed));
-        self.check_growth(&join.group, &[], added)?;
+        self.check_growth(&join.group, &[], added)
+    }
+
+    fn classic_join(&mut self, join: &ClassicJoin, stamp_us: u64) -> Result<(), Refusal> {
+        if self.mixed_group(&join.group).is_some() {
+            return self.mixed_join(join, stamp_us);
+        }
+        self.check_classic_join(join)?;
         self.change_or_make(&join.group, |group| {
             group.consumer = Default::default();
             group.classic.join(join);
@@ -113,9 +121,10 @@ impl GroupsState {
 
     fn classic_leave(&mut self, leave: &ClassicLeave, stamp_us: u64) -> Answer {
         let members = || leave.members.iter();
+        let policy = self.migration_policy();
         let results = self.change(&leave.group, |group| {
             if !group.consumer.members.is_empty() {
-                return group.mixed_leave(leave, stamp_us);
+                return group.mixed_leave(leave, policy, stamp_us);
             }
             let results: Vec<_> = members()
                 .map(|member| group.classic.remove(member))
@@ -140,6 +149,7 @@ impl GroupsState {
             self.fence(group, Committer::Kafka(commit))?;
         }
         self.check_space(group, topics)?;
+        self.pending.supersede(group, topics, u64::MAX);
         self.store_offsets(group, topics, stamp_us);
         Ok(())
     }
@@ -148,12 +158,13 @@ impl GroupsState {
         if let Err(refusal) = self.check_not_share(&delete.group, Reason::GroupNotFound) {
             return Answer::new(Err(refusal));
         }
+        let kafka_parity = self.has_kafka_parity();
         let answer = self.change(&delete.group, |group| {
             if !group.classic.members.is_empty() && !group.classic.has_consumers() {
                 let text = "the group has members whose subscriptions are unknown";
                 return Answer::new(Err(Refusal::new(Reason::GroupHasMembers, text)));
             }
-            let offsets = group.delete_offsets(&delete.topics);
+            let offsets = group.delete_offsets(&delete.topics, kafka_parity);
             Answer {
                 done: Ok(()),
                 offsets,

@@ -75,13 +75,16 @@ envelope! {
 envelope! {
     /// An offset to commit. It may be below the last one, or past the end of the log.
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct ClassicOffset: version 0, compat 0 {
+    pub(crate) struct ClassicOffset: version 1, compat 0 {
         partition: u32,
         /// `None` deletes the committed offset.
         next_offset: Option<u64>,
         /// Of the last record that was read; negative: unknown.
         leader_epoch: i32,
         metadata: String,
+        /// Takes the place of the deleted offset for Kafka clients. `None` until the feature `kafka-parity` is active.
+        #[since(1)]
+        negative: Option<i64> = None,
     }
 }
 
@@ -132,6 +135,12 @@ mod kind {
 }
 
 impl Identity {
+    pub const ANONYMOUS: Self = Self {
+        member_id: String::new(),
+        instance_id: String::new(),
+        generation: -1,
+    };
+
     /// Older Kafka producers name no member; their transactional id alone fences them.
     pub fn is_anonymous(&self) -> bool {
         self.generation < 0 && self.member_id.is_empty()

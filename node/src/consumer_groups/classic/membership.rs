@@ -135,6 +135,19 @@ impl ClassicGroup {
         self.protocol_type == consumer_protocol::PROTOCOL_TYPE
     }
 
+    /// The topics in the members' metadata. `None` if any of it is unreadable.
+    pub fn subscriptions(&self) -> Option<BTreeSet<&str>> {
+        let mut topics = BTreeSet::new();
+        for member in self.members.values() {
+            // A member that has just joined may lack the last generation's protocol.
+            let (_, preferred) = member.protocols.first()?;
+            topics.extend(consumer_protocol::subscription(
+                member.metadata(&self.protocol).unwrap_or(preferred),
+            )?);
+        }
+        Some(topics)
+    }
+
     /// The member with that id, unless another has taken over its instance id.
     pub fn member(&self, id: &str, instance_id: &str) -> Result<&ClassicMember, Refusal> {
         member_of(&self.members, id, instance_id)
@@ -155,16 +168,17 @@ impl ClassicGroup {
     }
 
     pub(super) fn check_join(&self, join: &ClassicJoin) -> Result<(), Refusal> {
-        if !join.is_new {
-            self.member(&join.member_id, &join.member.instance_id)?;
-        }
         let own = self.predecessor(join);
         let others = self.members.iter().filter(|(id, _)| *id != own);
         let protocol_type = match self.members.is_empty() {
             true => &join.protocol_type,
             false => &self.protocol_type,
         };
-        check_protocols(join, protocol_type, others.map(|(_, other)| other))
+        check_protocols(join, protocol_type, others.map(|(_, other)| other))?;
+        if !join.is_new {
+            self.member(&join.member_id, &join.member.instance_id)?;
+        }
+        Ok(())
     }
 
     /// Applies a join that passed [`Self::check_join`].

@@ -75,9 +75,11 @@ fn random_command(random: &mut StdRng, known: &ClassicGroup, step: u64) -> Class
             preparing: random.random(),
         }),
         7 => {
+            let is_negative = random.random_bool(0.3);
             let offsets = vec![ClassicOffset {
                 partition: random.random_range(0..2),
-                next_offset: Some(step),
+                next_offset: (!is_negative).then_some(step),
+                negative: is_negative.then_some(-2),
                 leader_epoch: random.random_range(-1..3),
                 metadata: step.to_string(),
             }];
@@ -121,8 +123,12 @@ fn native_command(random: &mut StdRng) -> Command {
 
 #[test]
 fn invariants_hold_and_snapshots_are_exact_under_random_commands() {
+    run_random_commands(GroupsState::default());
+    run_random_commands(GroupsState::with_kafka_parity());
+}
+
+fn run_random_commands(mut state: GroupsState) {
     let mut random = StdRng::seed_from_u64(1);
-    let mut state = GroupsState::default();
     let mut phases = std::collections::BTreeSet::new();
     for step in 0..5000 {
         state.apply(&native_command(&mut random), step);

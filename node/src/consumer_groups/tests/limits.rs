@@ -62,6 +62,41 @@ fn a_state_that_was_full_takes_its_share_of_100_000_groups_once_limits_are_set()
     assert!(GroupsState::from_record(envelope::decode(snapshot).unwrap()) == state);
 }
 
+fn join_and_leave(state: &mut GroupsState, group: &str, stamp_us: u64) {
+    assert_eq!(state.apply(&join(group, 1), stamp_us).done, Ok(()));
+    let (group, member_ids) = (group.into(), vec!["a".into()]);
+    state.apply(&Command::Leave(LeaveGroup { group, member_ids }), stamp_us);
+}
+
+#[test]
+fn empty_groups_stay_in_free_space_and_give_it_up_oldest_first() {
+    let mut state = limited();
+    join_and_leave(&mut state, "g", 1);
+    assert!(state.groups().is_empty(), "the old rule");
+
+    let limits = GroupLimits {
+        state_bytes: 50_000,
+        kafka_parity: true,
+        ..state.limits().unwrap()
+    };
+    state.set_limits(limits);
+    let capacity = fill(&mut state.clone(), 0..1000);
+    let total = |state: &GroupsState| state.groups().values().map(Group::bytes).sum::<u64>();
+    for number in 0..1000 {
+        join_and_leave(&mut state, &number.to_string(), number);
+        assert!(total(&state) <= limits.state_bytes);
+    }
+    assert!(state.group("900").is_some() && state.group("99").is_none());
+    assert_eq!(GroupsState::from_record(state.to_record()), state);
+    assert_eq!(fill(&mut state, 0..1000), capacity);
+    assert!(total(&state) <= limits.state_bytes);
+    assert!(state.group("999").is_some());
+    assert!(
+        state.apply(&commit("999", 100, 7, 1), 1).done.is_err(),
+        "an empty group grows like a new one"
+    );
+}
+
 #[test]
 fn packing_changes_no_answer_and_no_offset() {
     let mut random = StdRng::seed_from_u64(1);

@@ -13,12 +13,14 @@ use super::{
 use crate::{
     consumer_groups::{
         Command, CommitOffsets, GROUPS_TOPIC, Group, GroupsState, NewOffset, Topic, TopicOffsets,
+        classic::{ClassicCommand, ClassicCommit, ClassicOffset, ClassicOffsets, Identity},
     },
     controller::ControllerState,
     core::routing::query::questions,
     failure::{Failure, Reason},
     request::context::CallContext,
 };
+use imprint_mirror::signed_offset;
 use imprint_proto::v1;
 
 impl Coordinator {
@@ -51,7 +53,10 @@ impl Coordinator {
     ) -> Result<v1::ExportOffsetsResponse, Failure> {
         coordinator.confirm(context.deadline).await?;
         let groups = coordinator.shard.read(|state| {
-            let groups = state.groups().iter().filter(|(_, group)| !group.is_share());
+            let groups = state
+                .groups()
+                .iter()
+                .filter(|(_, group)| !group.is_share() && !group.is_empty());
             let groups = groups.map(|(name, group)| v1::BackupGroup {
                 name: name.clone(),
                 topics: group
@@ -74,7 +79,7 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<v1::RestoreOffsetsResponse, Failure> {
         // An invalid request must not create the offsets topic.
-        self.restore_command(request.clone(), context).await?;
+        self.restore_commands(request.clone(), context).await?;
         let topic = Box::pin(self.host.topic_or_create::<GroupsState>(context)).await?;
         let place = place_in(topic, &request.group);
         self.ask_group(&place, GroupCall::Restore(request), context)
@@ -87,23 +92,31 @@ impl Coordinator {
         request: v1::RestoreOffsetsRequest,
         context: &CallContext,
     ) -> Result<v1::RestoreOffsetsResponse, Failure> {
-        let command = Box::pin(self.restore_command(request, &questions(context))).await?;
-        for result in coordinator
-            .propose(&command, context.deadline)
-            .await?
-            .offsets
-        {
+        let (seek, negative) =
+            Box::pin(self.restore_commands(request, &questions(context))).await?;
+        for result in coordinator.propose(&seek, context.deadline).await?.offsets {
             result.map_err(refused)?;
+        }
+        // A group whose members read other topics refuses this, and keeps offset 0.
+        if let Some(commit) = negative
+            && let Err(failure) = coordinator
+                .propose_encoded(commit.encode(), context.deadline)
+                .await
+            && failure.reason != Reason::UnknownMember
+        {
+            return Err(failure);
         }
         Ok(v1::RestoreOffsetsResponse {})
     }
 
-    async fn restore_command(
+    /// A seek to all offsets, and a commit of the negative ones, which the seek sets to 0.
+    async fn restore_commands(
         &self,
         request: v1::RestoreOffsetsRequest,
         context: &CallContext,
-    ) -> Result<Command, Failure> {
+    ) -> Result<(Command, Option<ClassicCommand>), Failure> {
         let v1::BackupOffsets { topic, offsets, .. } = request.topic.unwrap_or_default();
+        self.check_may_store(&request.group)?;
         check::restored(&request.group, &offsets)?;
         let last = offsets.iter().map(|one| one.partition).max().unwrap_or(0);
         let restore = (request.backup_id.as_str(), request.topic_id);
@@ -111,33 +124,57 @@ impl Coordinator {
         let topic = self.router.look_up(context, look).await?;
         let state = self.node.controller();
         let end_of = |index| state.sections.restore.end_of(&topic, index);
-        let offsets = offsets.into_iter().map(|one| NewOffset {
-            partition: one.partition,
-            next_offset: one
-                .next_offset
-                .min(end_of(one.partition).unwrap_or(u64::MAX)),
-            metadata: one.metadata,
+        let (mut sought, mut negative) = (Vec::new(), Vec::new());
+        for one in &offsets {
+            let (offset, metadata) = signed_offset::decode(one.next_offset, &one.metadata);
+            sought.push(NewOffset {
+                partition: one.partition,
+                next_offset: one
+                    .next_offset
+                    .min(end_of(one.partition).unwrap_or(u64::MAX)),
+                metadata: metadata.to_owned(),
+            });
+            if offset < 0 {
+                negative.push(self.storable(ClassicOffset::new(
+                    one.partition,
+                    offset,
+                    -1,
+                    metadata,
+                )));
+            }
+        }
+        let negative = (!negative.is_empty()).then(|| {
+            ClassicCommand::Commit(ClassicCommit {
+                group: request.group.clone(),
+                member: Identity::ANONYMOUS,
+                topics: vec![ClassicOffsets {
+                    topic: facts(&topic),
+                    offsets: negative,
+                }],
+            })
         });
-        Ok(Command::Commit(CommitOffsets {
+        let seek = Command::Commit(CommitOffsets {
             group: request.group,
             member_id: String::new(),
             generation: 0,
             seek: true,
             topics: vec![TopicOffsets {
                 topic: facts(&topic),
-                offsets: offsets.collect(),
+                offsets: sought,
             }],
-        }))
+        });
+        Ok((seek, negative))
     }
 }
 
 fn exported(group: &Group, name: &str, topic: &Topic) -> v1::BackupOffsets {
-    let offsets = group.slots_of(topic).filter_map(|(partition, slot)| {
-        let committed = slot.committed.as_ref()?;
+    let offsets = group.slots_of(topic).filter_map(|(partition, _)| {
+        let committed = group.kafka_offset(name, partition)?;
+        let (next_offset, metadata) = signed_offset::encode(committed.offset, committed.metadata);
         Some(v1::BackupOffset {
             partition,
-            next_offset: committed.next_offset,
-            metadata: committed.metadata.clone(),
+            next_offset,
+            metadata,
             ..Default::default()
         })
     });

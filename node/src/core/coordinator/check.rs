@@ -5,6 +5,7 @@ use crate::{
     controller::settings,
     failure::Failure,
 };
+use imprint_mirror::signed_offset;
 use imprint_proto::v1;
 use std::{collections::BTreeSet, time::Duration};
 
@@ -51,7 +52,22 @@ pub(crate) fn any_group(name: &str) -> Result<(), Failure> {
     within("group", name.len(), 1..=MAX_NAME_BYTES)
 }
 
+/// The name of a group that may have offsets. Older Kafka consumers without a group commit to "".
+pub(super) fn offsets_group(name: &str) -> Result<(), Failure> {
+    within("group", name.len(), 0..=MAX_NAME_BYTES)
+}
+
+/// The checks of a join that Kafka makes before it looks for the group.
+pub(super) fn classic_session(join: &ClassicJoin, max_session: Duration) -> Result<(), Failure> {
+    any_group(&join.group)?;
+    session(
+        join.member.session_timeout_ms,
+        max_session.as_millis() as u32,
+    )
+}
+
 pub(super) fn classic_join(join: &ClassicJoin, max_session: Duration) -> Result<(), Failure> {
+    classic_session(join, max_session)?;
     let member = &join.member;
     within("instance_id", member.instance_id.len(), 0..=MAX_NAME_BYTES)?;
     within("protocols", join.protocol_type.len(), 1..=MAX_NAME_BYTES)?;
@@ -59,7 +75,7 @@ pub(super) fn classic_join(join: &ClassicJoin, max_session: Duration) -> Result<
     for (name, _) in &member.protocols {
         within("protocols", name.len(), 0..=MAX_NAME_BYTES)?;
     }
-    session(member.session_timeout_ms, max_session.as_millis() as u32)
+    Ok(())
 }
 
 pub(super) fn consumer_heartbeat(beat: &ConsumerHeartbeat) -> Result<(), Failure> {
@@ -147,14 +163,16 @@ pub(super) fn commit(request: &v1::CommitOffsetsRequest) -> Result<(), Failure> 
 }
 
 pub(crate) fn restored(group: &str, offsets: &[v1::BackupOffset]) -> Result<(), Failure> {
-    any_group(group)?;
+    offsets_group(group)?;
     count(
         "offsets",
         offsets.len(),
         1,
         super::offsets::OFFSETS_PER_COMMAND,
     )?;
-    offsets.iter().try_for_each(|one| metadata(&one.metadata))
+    offsets
+        .iter()
+        .try_for_each(|one| metadata(signed_offset::decode(one.next_offset, &one.metadata).1))
 }
 
 pub(super) fn metadata(text: &str) -> Result<(), Failure> {
@@ -162,7 +180,7 @@ pub(super) fn metadata(text: &str) -> Result<(), Failure> {
 }
 
 pub(super) fn fetch(request: &v1::FetchOffsetsRequest) -> Result<(), Failure> {
-    any_group(&request.group)?;
+    offsets_group(&request.group)?;
     count("partitions", request.partitions.len(), 0, MAX_PARTITIONS)
 }
 

@@ -13,8 +13,8 @@ use crate::{
     consumer_groups::{
         CONFIRM_EVERY, Group, GroupsState, Refusal,
         classic::{
-            ClassicCommand, ClassicGroup, ClassicJoin, ClassicMember, ClassicSync, Identity, Phase,
-            consumer_protocol, rebalancing,
+            ClassicCommand, ClassicCommit, ClassicGroup, ClassicJoin, ClassicMember, ClassicSync,
+            Identity, Phase, consumer_protocol, rebalancing,
         },
         consumer::ConsumerMember,
     },
@@ -36,6 +36,8 @@ pub(crate) struct Joined {
     pub generation: i32,
     pub protocol: String,
     pub leader: String,
+    /// The id under which this static member led before it restarted.
+    pub replaced_leader: Option<String>,
     /// Empty except for the leader.
     pub members: BTreeMap<String, ClassicMember>,
     /// The generation already has its assignment.
@@ -87,7 +89,49 @@ impl Coordinator {
             Failure::new(Reason::NotLeader, message)
         })?;
         coordinator.take(context.deadline).await?;
+        // The first request can come before the driver's first tick.
+        if !coordinator.shard.read(GroupsState::has_kafka_parity)
+            && let Some(limits) = self.changed_limits(&coordinator)
+        {
+            Box::pin(coordinator.propose_encoded(limits, context.deadline)).await?;
+        }
         Ok(coordinator)
+    }
+
+    /// Checks a join without a member id, before one is issued.
+    pub async fn check_classic_join(
+        &self,
+        join: &ClassicJoin,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let max_session = self.node.settings.get(keys::KAFKA_MAX_SESSION_TIMEOUT);
+        check::classic_session(join, max_session)?;
+        let coordinator = self.local_coordinator(&join.group, context).await?;
+        if let Err(failure) = check::classic_join(join, max_session) {
+            // Kafka has created the group by now. So does a commit of no offsets.
+            if coordinator
+                .shard
+                .read(|state| state.group(&join.group).is_none())
+            {
+                let create = ClassicCommand::Commit(ClassicCommit {
+                    group: join.group.clone(),
+                    member: Identity::ANONYMOUS,
+                    topics: Vec::new(),
+                });
+                coordinator
+                    .propose_encoded(create.encode(), context.deadline)
+                    .await?;
+            }
+            return Err(failure);
+        }
+        // A static member joins in this same request, and may replace another.
+        if !join.member.instance_id.is_empty() {
+            return Ok(());
+        }
+        coordinator
+            .shard
+            .read(|state| state.check_classic_join(join))
+            .map_err(refused)
     }
 
     /// Issues the id with which a new member may join. Assignors sort by it, so it starts with a stable name.
@@ -123,13 +167,19 @@ impl Coordinator {
         let (name, id) = (join.group.clone(), join.member_id.clone());
         let instance_id = join.member.instance_id.clone();
         let mut deadline = context.deadline;
-        let mut delay = self.initial_delay(&coordinator, &join);
+        let (mut is_first, replaced_leader) = coordinator.shard.read(|state| {
+            let group = state.group(&name);
+            let leader = state.classic_group(&name, &id).map(|group| &group.leader);
+            (
+                group.is_none_or(|group| group.member_count() == 0),
+                leader.ok().filter(|leader| **leader != id).cloned(),
+            )
+        });
         loop {
             let command = ClassicCommand::Join(join.clone()).encode();
             coordinator.propose_encoded(command, deadline).await?;
-            if let Some(delay) = delay.take() {
-                coordinator.hear(&name, &id, self.shards.clock.now_ms());
-                tokio::time::sleep(delay).await;
+            if std::mem::take(&mut is_first) {
+                self.initial_delay(&coordinator, &join).await;
             }
             let completed = self.wait_for(&coordinator, &name, &id, |state| {
                 if let Some(group) = state.mixed_group(&name) {
@@ -144,7 +194,12 @@ impl Coordinator {
                 })
             });
             if let Some(joined) = completed.await? {
-                return Ok(joined);
+                let replaced_leader =
+                    replaced_leader.filter(|_| joined.assigned && joined.leader == id);
+                return Ok(Joined {
+                    replaced_leader,
+                    ..joined
+                });
             }
             // The next rebalance has already begun. After an error, an older client would return as a second member.
             join.is_new = false;
@@ -152,24 +207,20 @@ impl Coordinator {
         }
     }
 
-    /// How long an empty group's first member waits for its response. Members that join meanwhile start the next
-    /// rebalance, which it then rejoins, so the first assignment covers them all.
-    fn initial_delay(
-        &self,
-        coordinator: &GroupCoordinator,
-        join: &ClassicJoin,
-    ) -> Option<Duration> {
+    /// Holds back the response to an empty group's first member, until a whole delay has brought no other. Those that join
+    /// meanwhile start the next rebalance, which it then rejoins, so the first assignment covers them all.
+    async fn initial_delay(&self, coordinator: &GroupCoordinator, join: &ClassicJoin) {
+        let half = |timeout_ms: u32| Duration::from_millis(u64::from(timeout_ms / 2));
         let delay = self.node.settings.get(keys::KAFKA_INITIAL_REBALANCE_DELAY);
-        let is_first = coordinator.shard.read(|state| {
-            let group = state.group(&join.group);
-            group.is_none_or(|group| group.member_count() == 0)
-        });
-        let timeout_ms = join
-            .member
-            .session_timeout_ms
-            .min(join.member.rebalance_timeout_ms);
-        let limit = Duration::from_millis(u64::from(timeout_ms / 2));
-        (is_first && !delay.is_zero()).then_some(delay.min(limit))
+        let delay = delay.min(half(join.member.session_timeout_ms));
+        let end = Instant::now() + half(join.member.rebalance_timeout_ms);
+        let count = |state: &GroupsState| state.group(&join.group).map_or(0, Group::member_count);
+        let (mut before, mut members) = (0, 1);
+        while !delay.is_zero() && members > before && Instant::now() < end {
+            coordinator.hear(&join.group, &join.member_id, self.shards.clock.now_ms());
+            tokio::time::sleep_until(end.min(Instant::now() + delay)).await;
+            (before, members) = (members, coordinator.shard.read(count));
+        }
     }
 
     /// Stores the assignments if the member is the group leader, and waits for the member's own.
@@ -183,7 +234,7 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<Synced, Failure> {
         let coordinator = self.local_coordinator(name, context).await?;
-        let checked = coordinator.shard.read(|state| {
+        let checked = coordinator.check(context.deadline, |state| {
             if state.mixed_group(name).is_some() {
                 return Ok((false, true));
             }
@@ -205,7 +256,7 @@ impl Coordinator {
                 )),
             }
         });
-        let (assigns, has_consumers) = checked.map_err(refused)?;
+        let (assigns, has_consumers) = checked.await?;
         if assigns {
             let topics = self.node.controller();
             let readable = assignments.values().filter(|_| has_consumers);
@@ -252,13 +303,12 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<(), Failure> {
         let coordinator = self.local_coordinator(group, context).await?;
-        let must_rejoin = coordinator
-            .shard
-            .read(|state| match state.mixed_group(group) {
+        let must_rejoin =
+            coordinator.check(context.deadline, |state| match state.mixed_group(group) {
                 Some(group) => group.consumer.must_rejoin(member),
                 None => Ok(state.classic_member(group, member)?.phase() == Phase::Preparing),
             });
-        let must_rejoin = must_rejoin.map_err(refused)?;
+        let must_rejoin = must_rejoin.await?;
         coordinator.hear(group, &member.member_id, self.shards.clock.now_ms());
         match must_rejoin {
             true => Err(refused(rebalancing())),
@@ -310,6 +360,7 @@ fn joined(group: &ClassicGroup, member: &str) -> Joined {
         generation: group.generation,
         protocol: group.protocol.clone(),
         leader: group.leader.clone(),
+        replaced_leader: None,
         members: match group.leader == member {
             true => group.members.clone(),
             false => BTreeMap::new(),
@@ -324,6 +375,7 @@ fn reconciled(member: &ConsumerMember) -> Joined {
         generation: member.epoch,
         protocol: preferred(&member.client).to_owned(),
         leader: String::new(),
+        replaced_leader: None,
         members: BTreeMap::new(),
         assigned: true,
     }

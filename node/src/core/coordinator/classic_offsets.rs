@@ -1,29 +1,60 @@
 //! Committed offsets by Kafka's rules, and reads of the state for Kafka's admin requests.
 
-use super::{Coordinator, check, members::facts};
+use super::{Coordinator, check, members::facts, no_group};
 use crate::{
     consumer_groups::{
         Group, GroupsState,
         classic::{ClassicCommand, ClassicCommit, ClassicOffset, ClassicOffsets, Identity},
     },
     core::routing::lookup::all_partitions,
-    failure::Failure,
+    failure::{Failure, Reason},
     request::context::CallContext,
+    version::KAFKA_PARITY,
 };
 use std::collections::BTreeMap;
 
+/// One for each offset of a commit. [`Reason::InvalidArgument`] means that its metadata is too long.
+pub(crate) type OffsetResults = Vec<Result<(), Failure>>;
+
+/// Gives a commit's failure to all its offsets, except those of unknown partitions.
+pub(crate) fn fail_together(results: &mut OffsetResults, failure: &Failure) {
+    for result in results {
+        if result
+            .as_ref()
+            .err()
+            .is_none_or(|own| own.reason == Reason::InvalidArgument)
+        {
+            *result = Err(failure.clone());
+        }
+    }
+}
+
 impl Coordinator {
-    /// Commits offsets, given with their topics. Those of unknown partitions fail alone, and the rest together.
+    /// Commits offsets, given with their topics. `knows_epochs`: the request's version supports the consumer protocol.
     pub async fn classic_commit(
         &self,
         group: &str,
         member: &Identity,
+        knows_epochs: bool,
         offsets: Vec<(&str, ClassicOffset)>,
         context: &CallContext,
-    ) -> Result<Vec<Result<(), Failure>>, Failure> {
-        let coordinator = self.local_coordinator(group, context).await?;
-        let (topics, results) = self.resolve_offsets(offsets, context).await?;
-        if !topics.is_empty() {
+    ) -> Result<OffsetResults, Failure> {
+        self.check_may_store(group)?;
+        let coordinator = self.local_coordinator_unchecked(group, context).await?;
+        let (topics, mut results) = self.resolve_offsets(offsets, context).await?;
+        if topics.is_empty() {
+            return Ok(results);
+        }
+        let needs_epochs = |state: &GroupsState| {
+            state.consumer_group(group).is_some()
+                && state
+                    .consumer_member(group, &member.member_id)
+                    .is_ok_and(|known| !known.is_classic())
+        };
+        let committed = if !knows_epochs && coordinator.shard.read(needs_epochs) {
+            let message = "a member of the consumer protocol needs OffsetCommit 9 or later";
+            Err(Failure::new(Reason::Unsupported, message))
+        } else {
             let commit = ClassicCommand::Commit(ClassicCommit {
                 group: group.to_owned(),
                 member: member.clone(),
@@ -31,20 +62,48 @@ impl Coordinator {
             });
             coordinator
                 .propose_encoded(commit.encode(), context.deadline)
-                .await?;
-            if member.generation >= 0 {
-                coordinator.hear(group, &member.member_id, self.shards.clock.now_ms());
+                .await
+        };
+        let is_missing = || coordinator.shard.read(|state| state.group(group).is_none());
+        match committed {
+            Ok(_) if member.generation < 0 => {}
+            Ok(_) => coordinator.hear(group, &member.member_id, self.shards.clock.now_ms()),
+            Err(failure)
+                if knows_epochs && failure.reason == Reason::StaleGeneration && is_missing() =>
+            {
+                fail_together(&mut results, &no_group(group))
             }
+            Err(failure) => fail_together(&mut results, &failure),
         }
         Ok(results)
     }
 
-    /// The offsets of existing partitions by topic, and for each given offset whether it is among them.
+    /// Whether a group of this name may get offsets. Older nodes could neither delete nor restore the group "".
+    pub(super) fn check_may_store(&self, group: &str) -> Result<(), Failure> {
+        if group.is_empty() && !self.node.controller().versions.is_on(KAFKA_PARITY) {
+            return Err(Failure::invalid(
+                "group",
+                "the empty id needs logical version 6",
+            ));
+        }
+        check::offsets_group(group)
+    }
+
+    /// While older nodes may run, a negative offset only deletes the committed one.
+    pub(crate) fn storable(&self, mut offset: ClassicOffset) -> ClassicOffset {
+        offset
+            .negative
+            .take_if(|_| !self.node.controller().versions.is_on(KAFKA_PARITY));
+        offset
+    }
+
+    /// The valid offsets by topic, and for each given offset whether it is among them. A topic whose metadata is all too long
+    /// is there without offsets, so that the group still checks the member.
     pub async fn resolve_offsets(
         &self,
         offsets: Vec<(&str, ClassicOffset)>,
         context: &CallContext,
-    ) -> Result<(Vec<ClassicOffsets>, Vec<Result<(), Failure>>), Failure> {
+    ) -> Result<(Vec<ClassicOffsets>, OffsetResults), Failure> {
         let names: Vec<_> = offsets
             .iter()
             .map(|(topic, offset)| (*topic, offset.partition))
@@ -59,7 +118,8 @@ impl Coordinator {
                     topic: facts(&topic),
                     offsets: Vec::new(),
                 });
-            entry.offsets.push(offset);
+            check::metadata(&offset.metadata)?;
+            entry.offsets.push(self.storable(offset));
             Ok(())
         });
         let results = results.collect();
@@ -73,10 +133,7 @@ impl Coordinator {
         context: &CallContext,
         read: impl FnOnce(&GroupsState) -> T,
     ) -> Result<T, Failure> {
-        // Older consumers without a group fetch the offsets of "", which has none.
-        if !group.is_empty() {
-            check::any_group(group)?;
-        }
+        check::offsets_group(group)?;
         let coordinator = self.local_coordinator_unchecked(group, context).await?;
         coordinator.confirm(context.deadline).await?;
         Ok(coordinator.shard.read(read))

@@ -6,12 +6,12 @@
 use super::{Coordinator, lags, leader::GroupCoordinator, members::facts};
 use crate::{
     consumer_groups::{
-        Command, DeleteGroup, FollowTopics, Group, GroupLimits, GroupsState, Protocol, TICK,
-        TopicFacts,
+        Command, DeleteGroup, FollowTopics, Group, GroupLimits, GroupsState, KEEP_EMPTY_FOR,
+        Protocol, TICK, TopicFacts, consumer::MigrationPolicy,
     },
     controller::ControllerState,
     retention::is_expired,
-    version::{CAPACITY, SESSION_HANDOVER},
+    version::{CAPACITY, KAFKA_PARITY, SESSION_HANDOVER},
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -65,14 +65,14 @@ async fn lead(
         topics: None,
         forgot: started,
     };
-    let limits = GroupLimits::of(&service.node.settings);
     while let Some(coordinator) = service.host.renew(&first) {
         if coordinator.is_warm() || coordinator.take(Instant::now() + TIMEOUT).await.is_ok() {
             let tick = Tick {
                 service,
                 coordinator,
             };
-            tick.set_limits(limits).await;
+            tick.propose_encoded(Vec::from_iter(service.changed_limits(&tick.coordinator)))
+                .await;
             tick.expire().await;
             tick.follow(&mut done).await;
             if done.forgot.elapsed() >= FORGET_EVERY.min(forget_after / 10) {
@@ -83,6 +83,22 @@ async fn lead(
             }
         }
         tokio::time::sleep(TICK).await;
+    }
+}
+
+impl Coordinator {
+    /// The command that sets this node's limits and the active version's rules, if others apply in the log.
+    pub(super) fn changed_limits(&self, coordinator: &GroupCoordinator) -> Option<Bytes> {
+        let controller = self.node.controller();
+        coordinator.shard.read(|state| {
+            let mut limits = GroupLimits::of(&self.node.settings);
+            if state.has_kafka_parity() || controller.versions.is_on(KAFKA_PARITY) {
+                limits.kafka_parity = true;
+                limits.migration = MigrationPolicy::of(&self.node.settings);
+            }
+            (controller.versions.is_on(CAPACITY) && state.limits() != Some(limits))
+                .then(|| limits.encode())
+        })
     }
 }
 
@@ -111,18 +127,6 @@ impl Tick<'_> {
                 false
             }
         })
-    }
-
-    /// Writes this node's limits to the log, if others apply there.
-    async fn set_limits(&self, limits: GroupLimits) {
-        if self.service.node.controller().versions.is_on(CAPACITY)
-            && self
-                .coordinator
-                .shard
-                .read(|state| state.limits() != Some(limits))
-        {
-            self.propose_encoded(vec![limits.encode()]).await;
-        }
     }
 
     /// Takes out members that were silent for too long.
@@ -187,6 +191,10 @@ impl Tick<'_> {
         let dead = self.coordinator.shard.read(|state| {
             let groups = state.groups().iter();
             let dead = groups.filter(|(_, group)| {
+                let after_us = match group.is_empty() {
+                    true => after_us.min(KEEP_EMPTY_FOR.as_micros() as u64),
+                    false => after_us,
+                };
                 !group.is_share()
                     && group.member_count() == 0
                     && is_expired(group.active_us, after_us, now)
@@ -200,7 +208,9 @@ impl Tick<'_> {
                         })
             });
             let delete = dead.map(|(name, group)| {
-                tracing::info!(group = name, "deleting an expired consumer group");
+                if !group.is_empty() {
+                    tracing::info!(group = name, "deleting an expired consumer group");
+                }
                 Command::Delete(DeleteGroup {
                     group: name.clone(),
                     idle_since_us: Some(group.active_us),

@@ -18,6 +18,14 @@ pub(super) const PAGE_SIZE: usize = 1000;
 /// The staleness allowed to a local replica that measures lag in place of the leader.
 const MAX_STALENESS: Duration = Duration::from_secs(1);
 
+/// The page token after a group. An empty token ends the list, so that of the group "" is too long to be a name.
+pub(super) fn token_after(group: &str) -> String {
+    match group {
+        "" => "\0".repeat(256),
+        name => name.to_owned(),
+    }
+}
+
 /// The offsets between a consumer group's committed offset and the high watermark.
 fn lag(next_offset: Option<u64>, start: u64, commit: u64) -> u64 {
     commit.saturating_sub(next_offset.unwrap_or(start).max(start))
@@ -65,6 +73,7 @@ impl Coordinator {
     ) -> Result<v1::ListGroupsResponse, Failure> {
         let after = match request.page_token.as_str() {
             "" => Bound::Unbounded,
+            token if token == token_after("") => Bound::Excluded(""),
             token => Bound::Excluded(token),
         };
         let groups = coordinator.shard.read(|state| {
@@ -306,7 +315,7 @@ impl Coordinator {
             }
             // The token must not name a hidden group.
             if let Some(last) = page.groups.last() {
-                page.next_page_token = last.group.clone();
+                page.next_page_token = token_after(&last.group);
                 return Ok(page);
             }
             request.page_token = page.next_page_token;

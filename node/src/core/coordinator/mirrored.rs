@@ -16,7 +16,7 @@ impl Coordinator {
         command: &MirrorOffsets,
         context: &CallContext,
     ) -> Result<(), Failure> {
-        check::any_group(&command.group)?;
+        self.check_may_store(&command.group)?;
         let mut offsets = command.topics.iter().flat_map(|topic| &topic.offsets);
         offsets.try_for_each(|offset| check::metadata(&offset.metadata))?;
         let partition = self.group_place_or_make(&command.group, context).await?;

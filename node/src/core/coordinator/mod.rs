@@ -30,6 +30,7 @@ mod share;
 mod tests;
 
 pub(crate) use check::{MAX_METADATA_BYTES, SESSION_MS, any_group, restored as check_restored};
+pub(crate) use classic_offsets::{OffsetResults, fail_together};
 pub(crate) use consumer::Reconciled;
 pub(crate) use seek::Seek;
 pub(crate) use share::ShareWorker;
@@ -218,7 +219,7 @@ impl Coordinator {
         request: v1::DescribeGroupRequest,
         context: &CallContext,
     ) -> Result<v1::GroupDescription, Failure> {
-        check::any_group(&request.group)?;
+        check::offsets_group(&request.group)?;
         let place = self.known_group_place(&request.group, context).await?;
         self.ask_group(&place, GroupCall::Describe(request), context)
             .await
@@ -250,7 +251,7 @@ impl Coordinator {
         request: v1::DeleteGroupRequest,
         context: &CallContext,
     ) -> Result<v1::DeleteGroupResponse, Failure> {
-        check::any_group(&request.group)?;
+        check::offsets_group(&request.group)?;
         let place = self.known_group_place(&request.group, context).await?;
         self.ask_group(&place, GroupCall::Delete(request), context)
             .await
@@ -294,7 +295,9 @@ impl Coordinator {
         groups.truncate(size);
         let last = groups.last().filter(|_| more);
         Ok(v1::ListGroupsResponse {
-            next_page_token: last.map(|last| last.group.clone()).unwrap_or_default(),
+            next_page_token: last
+                .map(|last| inspect::token_after(&last.group))
+                .unwrap_or_default(),
             groups,
         })
     }

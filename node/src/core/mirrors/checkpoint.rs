@@ -2,12 +2,16 @@
 
 use super::{MirrorReport, Mirrors, node_context};
 use crate::{
-    consumer_groups::{NewOffset, TopicFacts, classic::ClassicOffsets, mirrored::MirrorOffsets},
+    consumer_groups::{
+        TopicFacts,
+        classic::{ClassicOffset, ClassicOffsets},
+        mirrored::MirrorOffsets,
+    },
     controller::{ControllerState, mirrors::topics::MirrorName},
     core::{CONTROLLER, coordinator::OFFSETS_PER_COMMAND},
     failure::Failure,
 };
-use imprint_mirror::{GroupOffset, SourceGroup};
+use imprint_mirror::{GroupOffset, SourceGroup, signed_offset};
 use imprint_proto::v1;
 use std::collections::BTreeMap;
 
@@ -112,13 +116,14 @@ impl Mirrors {
                 .await?;
             }
             let capped = |one: &GroupOffset| {
-                let next_offset = one.next_offset.min(ends[one.partition as usize]);
-                NewOffset {
-                    partition: one.partition,
-                    next_offset,
-                    metadata: one.metadata.clone(),
-                }
-                .into()
+                let (offset, metadata) = signed_offset::decode(one.next_offset, &one.metadata);
+                let end = i64::try_from(ends[one.partition as usize]).unwrap_or(i64::MAX);
+                self.coordinator.storable(ClassicOffset::new(
+                    one.partition,
+                    offset.min(end),
+                    -1,
+                    metadata,
+                ))
             };
             let topic = TopicFacts {
                 name: name.to_owned(),

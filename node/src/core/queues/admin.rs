@@ -35,6 +35,8 @@ pub(crate) struct QueueStatus {
     pub partition: u32,
     /// The first offset that is neither finished nor trimmed.
     pub start_offset: u64,
+    /// The partition's Raft term when the queue last grew; 0 if that is not known.
+    pub term: u64,
     /// The high watermark; `None` if the partition's leader did not answer.
     pub end_offset: Option<u64>,
     /// Kafka's lag: the unfinished offsets below `end_offset`, those in flight included.
@@ -68,6 +70,7 @@ impl QueueStatus {
             topic: queue.topic.clone(),
             partition: queue.partition,
             start_offset,
+            term: queue.epoch,
             end_offset: log.map(|(_, end)| end),
             backlog: log.map(|(_, end)| backlog(end)),
             in_flight: queue.count(0..u64::MAX, |span| span.phase == Phase::Held),
@@ -233,6 +236,23 @@ impl Queues {
         self.put(group, &edits, context).await
     }
 
+    /// Forgets start offsets, so that the group's configs decide them again.
+    pub(crate) async fn unset_queue_offsets(
+        &self,
+        group: &str,
+        partitions: &[Found],
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        self.check_queue_group(Right::Read, group, context)?;
+        for found in partitions {
+            self.check_queue_topic(found, context)?;
+        }
+        let change = QueueChange::Delete(DeleteQueue::ANY);
+        self.change_each(group, Some(partitions), change, context)
+            .await
+            .map(drop)
+    }
+
     /// Drops a group's state in these topics, or with `None` in all. Returns whether there was any.
     pub(crate) async fn delete_queues(
         &self,
@@ -295,7 +315,7 @@ impl Queues {
         request: v1::DeleteGroupRequest,
         context: &CallContext,
     ) -> Result<v1::DeleteGroupResponse, Failure> {
-        if !self.node.controller().versions.is_on(SHARE_GROUPS) {
+        if request.group.is_empty() || !self.node.controller().versions.is_on(SHARE_GROUPS) {
             return self.groups.delete_group(request, context).await;
         }
         let group = request.group.clone();

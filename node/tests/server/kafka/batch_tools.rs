@@ -35,7 +35,7 @@ fn run(broker: &Broker, dir: &Path, line: &str) -> Output {
         .unwrap()
 }
 
-fn stdout(broker: &Broker, dir: &Path, line: &str) -> String {
+pub(super) fn stdout(broker: &Broker, dir: &Path, line: &str) -> String {
     let output = run(broker, dir, line);
     assert!(output.status.success(), "{line}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
@@ -80,7 +80,7 @@ async fn fill(broker: &Broker, dir: &Path) -> Vec<Bytes> {
     batches
 }
 
-fn manifest_format(vault: &Path) -> Value {
+pub(super) fn manifest_format(vault: &Path) -> Value {
     let manifests = std::fs::read_dir(vault.join("manifests")).unwrap();
     let newest = manifests.map(|entry| entry.unwrap().path()).max().unwrap();
     let manifest: Value = serde_json::from_slice(&std::fs::read(newest).unwrap()).unwrap();

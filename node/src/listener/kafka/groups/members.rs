@@ -24,43 +24,62 @@ fn rebalance_error(failure: &Failure) -> i16 {
     }
 }
 
+fn refused_join(call: &Call, code: i16) -> JoinGroupResponse {
+    JoinGroupResponse::default()
+        .with_error_code(code)
+        .with_protocol_name((call.version < 7).then(Default::default))
+}
+
 pub(crate) async fn join(call: &Call, request: JoinGroupRequest) -> JoinGroupResponse {
-    try_join(call, &request).await.unwrap_or_else(|failure| {
-        JoinGroupResponse::default()
-            .with_error_code(rebalance_error(&failure))
-            .with_member_id(request.member_id)
-    })
+    let failure = match try_join(call, &request).await {
+        Ok(response) => return response,
+        Err(failure) => failure,
+    };
+    let response = refused_join(call, rebalance_error(&failure));
+    // As in Kafka, a group of the consumer protocol rejects a member's protocols without repeating its id.
+    if failure.reason == Reason::GroupHasMembers
+        && is_mixed(call, &request.group_id).await == Ok(true)
+    {
+        return response;
+    }
+    response.with_member_id(request.member_id)
+}
+
+async fn is_mixed(call: &Call, group: &str) -> Result<bool, Failure> {
+    let (coordinator, context) = (call.group(Right::Read, group)?, call.context());
+    coordinator
+        .read_state(group, &context, |state| state.mixed_group(group).is_some())
+        .await
 }
 
 async fn try_join(call: &Call, request: &JoinGroupRequest) -> Result<JoinGroupResponse, Failure> {
     let (context, group) = (call.context(), request.group_id.as_str());
     let coordinator = call.group(Right::Read, group)?;
     let instance_id = request.group_instance_id.as_deref();
-    let member_id = match request.member_id.as_str() {
-        "" => {
-            let name = instance_id.unwrap_or(call.client_id.as_str());
-            coordinator.issue_member_id(group, name, &context).await?
-        }
-        known => known.to_owned(),
-    };
-    let response = JoinGroupResponse::default().with_member_id(member_id.clone().into());
-    // The client learns its id before it waits, so that a retry adds no second member.
-    if request.member_id.is_empty() && instance_id.is_none() && call.version >= 4 {
-        return Ok(response.with_error_code(ResponseError::MemberIdRequired.code()));
-    }
-    let join = ClassicJoin {
+    let mut join = ClassicJoin {
         group: group.to_owned(),
-        member_id,
-        is_new: false,
+        member_id: request.member_id.to_string(),
+        is_new: request.member_id.is_empty(),
         protocol_type: request.protocol_type.to_string(),
         member: member(call, request),
     };
+    if join.is_new {
+        coordinator.check_classic_join(&join, &context).await?;
+        let name = instance_id.unwrap_or(call.client_id.as_str());
+        join.member_id = coordinator.issue_member_id(group, name, &context).await?;
+        // The client learns its id before it waits, so that a retry adds no second member.
+        if instance_id.is_none() && call.version >= 4 {
+            return Ok(refused_join(call, ResponseError::MemberIdRequired.code())
+                .with_member_id(join.member_id.into()));
+        }
+    }
+    let response = JoinGroupResponse::default().with_member_id(join.member_id.clone().into());
     let mut joined = coordinator.classic_join(join, &context).await?;
     // A static leader that has restarted must not assign again. Older clients can only be told that they don't lead.
     let skips_assignment = joined.assigned && !joined.members.is_empty();
-    if skips_assignment && call.version < 9 {
+    if let Some(previous) = joined.replaced_leader.filter(|_| call.version < 9) {
         joined.members.clear();
-        joined.leader.push_str("-previous");
+        joined.leader = previous;
     }
     let members = joined.members.into_iter().map(|(id, member)| {
         JoinGroupResponseMember::default()

@@ -11,7 +11,7 @@ pub(super) mod share_offsets;
 pub(super) use find::find_coordinator;
 pub(super) use inspect::{delete, describe, list};
 pub(super) use members::{heartbeat, join, leave, sync};
-pub(super) use offsets::{commit_offsets, delete_offsets, fetch_offsets};
+pub(super) use offsets::{commit_code, commit_offsets, delete_offsets, fetch_offsets};
 
 pub(super) use super::errors::group_code as error_code;
 use crate::{

@@ -8,7 +8,7 @@ use crate::{
         classic::{ClassicCommand, ClassicOffset, DeleteOffsets},
     },
     controller::ControllerState,
-    core::coordinator::MAX_METADATA_BYTES,
+    core::coordinator::OffsetResults,
     failure::{Failure, Reason},
     listener::kafka::Call,
     request::context::CallContext,
@@ -49,26 +49,46 @@ fn offsets_error(failure: &Failure) -> i16 {
     }
 }
 
+/// The code for the offset at `index` of a commit. `code` translates what is not about a size.
+pub(crate) fn commit_code(
+    results: &Result<OffsetResults, Failure>,
+    index: usize,
+    code: impl Fn(&Failure) -> i16,
+) -> i16 {
+    match results.as_ref().map(|results| &results[index]) {
+        Ok(Ok(())) => 0,
+        Ok(Err(failure))
+            if failure.reason == Reason::InvalidArgument && failure.subreason().is_none() =>
+        {
+            ResponseError::OffsetMetadataTooLarge.code()
+        }
+        Ok(Err(failure)) | Err(failure) => match failure.reason {
+            Reason::GroupLimit => ResponseError::InvalidCommitOffsetSize.code(),
+            _ => code(failure),
+        },
+    }
+}
+
 pub(crate) async fn commit_offsets(
     call: &Call,
     request: OffsetCommitRequest,
 ) -> OffsetCommitResponse {
+    let (context, group) = (call.context(), request.group_id.as_str());
+    let coordinator = call.group(Right::Read, group);
     let (mut topics, mut offsets) = (Vec::new(), Vec::new());
     for topic in &request.topics {
-        let refused = topic_code(call, Right::Read, &topic.name);
+        let code = match code_of(&coordinator) {
+            0 => topic_code(call, Right::Read, &topic.name),
+            denied => denied,
+        };
         let partitions = topic.partitions.iter().map(|partition| {
-            let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
-            let code = match metadata.len() > MAX_METADATA_BYTES {
-                true => ResponseError::OffsetMetadataTooLarge.code(),
-                false => refused,
-            };
             if code == 0 {
-                let offset = ClassicOffset {
-                    partition: partition.partition_index.cast_unsigned(),
-                    next_offset: u64::try_from(partition.committed_offset).ok(),
-                    leader_epoch: partition.committed_leader_epoch,
-                    metadata: metadata.to_owned(),
-                };
+                let offset = ClassicOffset::new(
+                    partition.partition_index.cast_unsigned(),
+                    partition.committed_offset,
+                    partition.committed_leader_epoch,
+                    partition.committed_metadata.as_deref().unwrap_or_default(),
+                );
                 offsets.push((topic.name.as_str(), offset));
             }
             OffsetCommitResponsePartition::default()
@@ -81,27 +101,21 @@ pub(crate) async fn commit_offsets(
                 .with_partitions(partitions.collect()),
         );
     }
-    let (context, group) = (call.context(), request.group_id.as_str());
     let member = identity(
         &request.member_id,
         request.group_instance_id.as_deref(),
         request.generation_id_or_member_epoch,
     );
     let results = async {
-        call.group(Right::Read, group)?
-            .classic_commit(group, &member, offsets, &context)
+        let knows_epochs = call.version >= 9;
+        coordinator?
+            .classic_commit(group, &member, knows_epochs, offsets, &context)
             .await
     };
     let results = results.await;
     let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
     for (at, partition) in partitions.filter(|one| one.error_code == 0).enumerate() {
-        partition.error_code = match &results {
-            Ok(results) => code_of(&results[at]),
-            Err(failure) if failure.reason == Reason::GroupLimit => {
-                ResponseError::InvalidCommitOffsetSize.code()
-            }
-            Err(failure) => offsets_error(failure),
-        };
+        partition.error_code = commit_code(&results, at, offsets_error);
     }
     OffsetCommitResponse::default().with_topics(topics)
 }
@@ -213,7 +227,10 @@ async fn fetch_group(
         code => code,
     };
     // Version 1 has no error code for the group.
-    let topics = topics.unwrap_or_else(|_| by_topic(&wanted, |_, _| no_offset(code)));
+    let topics = topics.unwrap_or_else(|_| match call.version {
+        ..2 => by_topic(&wanted, |_, _| no_offset(code)),
+        _ => Vec::new(),
+    });
     OffsetFetchResponseGroup::default()
         .with_group_id(request.group_id)
         .with_error_code(code)
@@ -222,11 +239,13 @@ async fn fetch_group(
 
 fn all_committed(state: &GroupsState, group: &str) -> Partitions {
     let mut all = Partitions::new();
-    let slots = state
-        .group(group)
-        .into_iter()
-        .flat_map(|group| group.slots());
-    for (topic, _, index, _) in slots.filter(|(.., slot)| slot.committed.is_some()) {
+    let Some(group) = state.group(group) else {
+        return all;
+    };
+    let slots = group.slots();
+    for (topic, _, index, _) in
+        slots.filter(|&(topic, _, index, _)| group.kafka_offset(topic, index).is_some())
+    {
         all.entry(TopicName(text(topic)))
             .or_default()
             .insert(index.cast_signed());
@@ -264,7 +283,7 @@ fn committed(
 ) -> Option<OffsetFetchResponsePartitions> {
     let group = state.group(group)?;
     let (committed, topic_id) = (
-        group.committed(topic, index)?,
+        group.kafka_offset(topic, index)?,
         group.topics.get(topic)?.topic_id,
     );
     // The group learns only shortly afterwards that a topic was re-created.
@@ -275,11 +294,10 @@ fn committed(
     {
         return None;
     }
-    let epoch = group.leader_epoch(topic_id, index);
     let offset = OffsetFetchResponsePartitions::default()
-        .with_committed_offset(committed.next_offset.cast_signed())
-        .with_committed_leader_epoch(epoch.unwrap_or(-1))
-        .with_metadata(Some(text(&committed.metadata)));
+        .with_committed_offset(committed.offset)
+        .with_committed_leader_epoch(committed.leader_epoch)
+        .with_metadata(Some(text(committed.metadata)));
     Some(offset)
 }
 

@@ -382,7 +382,7 @@ impl Group {
             &self.name,
             &topic,
             side.pick(&[0, 0, 0, 1, 2]),
-            side.within(0..100),
+            side.within(-10..100),
         )
         .with_member_id(text(id))
         .with_group_instance_id(instance.map(text))
@@ -484,7 +484,7 @@ pub async fn commit_in_transaction(
     side.ask(3, &requests::add_offsets(&name, producer, 0, group))
         .await;
     let request =
-        requests::commit_in_transaction(&name, producer, 0, group, topic, 0, side.within(0..100))
+        requests::commit_in_transaction(&name, producer, 0, group, topic, 0, side.within(-10..100))
             .with_member_id(text(id))
             .with_group_instance_id(instance.map(text))
             .with_generation_id(generation);

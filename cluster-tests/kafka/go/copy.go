@@ -28,8 +28,12 @@ func copyTopic(seeds kgo.Opt, from, to, name string) error {
 		fetches.EachRecord(func(record *kgo.Record) {
 			session.Produce(ctx, &kgo.Record{Topic: to, Key: record.Value, Value: record.Value}, first.Promise())
 		})
-		if _, err := session.End(ctx, first.Err() == nil); err != nil {
+		committed, err := session.End(ctx, first.Err() == nil)
+		if err != nil {
 			return err
+		}
+		if !committed {
+			log.Print("aborted a transaction; the first error of its writes: ", first.Err())
 		}
 	}
 }

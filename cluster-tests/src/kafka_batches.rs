@@ -67,11 +67,15 @@ pub fn encode(records: &[Record], compression: Compression) -> Bytes {
     batch.freeze()
 }
 
-/// Each batch's bytes and records.
+/// Each batch's bytes and records. Skips a last one that a fetch's limit has cut off.
 pub fn decode(mut batches: Bytes) -> Result<Vec<(Bytes, RecordSet)>, String> {
     let decompressor = |bytes: &mut Bytes, codec| Ok(Bytes::from(decompress(bytes, codec)?));
     let mut decoded = Vec::new();
     while batches.has_remaining() {
+        let length = batches.get(8..12).map(|mut length| length.get_u32());
+        if !decoded.is_empty() && length.is_none_or(|length| 12 + length as usize > batches.len()) {
+            break;
+        }
         let from = batches.clone();
         let set =
             RecordBatchDecoder::decode_with_custom_compression(&mut batches, Some(decompressor));

@@ -85,6 +85,19 @@ impl Core {
         Ok(Hosted { found, replica })
     }
 
+    /// As [`super::fetch::Fetch::batch_timestamp`].
+    pub(crate) async fn batch_timestamp(
+        &self,
+        hosted: &Hosted,
+        offset: u64,
+        allowance: &mut u64,
+        context: &CallContext,
+    ) -> Option<i64> {
+        self.fetch
+            .batch_timestamp(hosted, offset, allowance, context)
+            .await
+    }
+
     /// Whether this node has caught up with the controller since it started.
     pub(crate) fn knows_topics(&self) -> bool {
         self.router.knows_topics.load(Ordering::Acquire)
@@ -165,7 +178,7 @@ impl Core {
         self.fetch.read_many(limits, context).await
     }
 
-    /// Finds an offset that is visible at this isolation level. The caller has confirmed the replica's leadership.
+    /// Finds an offset that is visible at this isolation level. It is current if the caller has confirmed the replica's leadership.
     pub(crate) async fn locate(
         &self,
         hosted: &Hosted,

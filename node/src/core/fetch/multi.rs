@@ -35,6 +35,8 @@ const MAX_AUTHORIZED_WAIT: Duration = Duration::from_secs(3);
 const SEARCH_BYTES: u64 = 256 << 10;
 /// Fewer bytes are cheaper to copy than to lend.
 const MIN_LOAN_BYTES: u64 = 4096;
+/// After batches up to this size, the next is read even if it is unlikely to fit.
+const SMALL_BATCH_BYTES: usize = 4096;
 
 type Loads = FuturesUnordered<BoxFuture<'static, ()>>;
 
@@ -46,7 +48,7 @@ pub(crate) trait Sink {
     /// Announces plain batches of this stored size.
     fn reserve(&mut self, stored_bytes: usize);
     /// Adds a batch, unless the sink would then exceed `max_bytes`. `epochs` are those of the poll that read it. With a `loan`, the sink
-    /// may refer to the batch's read buffer instead of copying.
+    /// may refer to the batch's read buffer instead of copying. Nothing may be added after a refusal.
     fn push(
         &mut self,
         batch: &StampedBatch,
@@ -84,6 +86,8 @@ pub(crate) struct Cursor<S> {
     max_bytes: usize,
     /// More is committed than fits.
     is_full: bool,
+    /// Set if the last read left both batches and space, as stored batches are larger than sent ones: the stored bytes to read next.
+    top_up_bytes: Option<usize>,
 }
 
 /// One response in the making.
@@ -117,11 +121,18 @@ impl MultiRead<'_> {
         }
         self.loads.clear();
         for cursor in cursors.iter_mut() {
-            if cursor.should_read()
+            cursor.top_up_bytes = None;
+            while cursor.should_read()
                 && !cursor.waits_for_bucket(&mut self.loads, context.reader())
-                && !self.read(cursor, &mut context).await
             {
-                return true;
+                if !self.read(cursor, &mut context).await {
+                    return true;
+                }
+                if cursor.top_up_bytes.is_none() {
+                    break;
+                }
+                // Reads from memory never wait.
+                tokio::task::yield_now().await;
             }
         }
         let available: usize = cursors.iter().map(|cursor| cursor.available()).sum();
@@ -166,8 +177,10 @@ impl MultiRead<'_> {
             .max_bytes
             .saturating_sub(cursor.sink.bytes())
             .min(left);
+        let top_up = cursor.top_up_bytes.take();
+        let wanted = top_up.map_or(space, |bytes| bytes.min(self.max_bytes)) as u64;
         // Never wait for the budget while holding a part of it. The ceiling saves parsing the topic's settings.
-        let may_wait = |batch: u64| budget.used() + batch.max(space as u64) > budget.limit();
+        let may_wait = |batch: u64| budget.used() + batch.max(wanted) > budget.limit();
         let topic = &cursor.hosted.found.topic.settings;
         if total > 0 && may_wait(sizes.ceiling.bytes) && may_wait(sizes.stored(topic).bytes) {
             return false;
@@ -183,13 +196,14 @@ impl MultiRead<'_> {
         }
         // An expansion needs more than was checked above.
         context.patience = (total > 0 && is_in_range).then(Instant::now);
-        let cached = match is_in_range {
-            true => cursor.read_cached(fetch, space as u64, context).await,
+        // A cursor with records of an earlier round may have waited long, and its replica may be closed.
+        let cached = match is_in_range && (top_up.is_some() || !cursor.has_result()) {
+            true => cursor.read_cached(fetch, wanted, context).await,
             false => None,
         };
         let read = match cached {
             Some(read) => Ok(read),
-            None => cursor.poll(fetch, space as u64, context).await,
+            None => cursor.poll(fetch, wanted, context).await,
         };
         if cursor.may_have_lost_marker() {
             cursor.is_full = true;
@@ -202,8 +216,9 @@ impl MultiRead<'_> {
             Err(failure) if failure.reason == Reason::OverloadedBytes => return false,
             // The next read reports it, and what was read before is not lost.
             Err(failure)
-                if failure.subreason() == Some(Subreason::BucketUnavailable)
-                    && cursor.sink.bytes() > 0 =>
+                if top_up.is_some()
+                    || failure.subreason() == Some(Subreason::BucketUnavailable)
+                        && cursor.sink.bytes() > 0 =>
             {
                 cursor.is_full = true
             }
@@ -282,6 +297,7 @@ impl<S: Sink> Cursor<S> {
             offset,
             max_bytes,
             is_full: false,
+            top_up_bytes: None,
         };
         cursor.see_end();
         cursor
@@ -337,10 +353,8 @@ impl<S: Sink> Cursor<S> {
         let (found, replica) = (&self.hosted.found, self.hosted.replica.as_ref());
         let (offset, end, form) = (self.offset, self.seen_end, self.sink.form());
         let is_committed = self.isolation != Isolation::Uncommitted;
-        // A cursor with records may have waited long, and its replica may be closed.
         if offset >= end
             || end == u64::MAX
-            || self.has_result()
             || (is_committed && replica.has_transactions())
             || fetch.router.read_target(found, 0) != Some(fetch.node.node_id())
         {
@@ -434,7 +448,12 @@ impl<S: Sink> Cursor<S> {
         let is_worth_lending = plain_bytes + MIN_LOAN_BYTES <= polled.bytes();
         let loan = is_worth_lending.then(|| lent_budget.take(polled.bytes()));
         let loan = loan.flatten().map(Arc::new);
+        let (count, mut taken) = (batches.len(), 0);
         for batch in batches {
+            // A compaction since the last read may have merged it with one in the sink.
+            if start > 0 && batch.base_offset() < self.offset {
+                break;
+            }
             let max_bytes = match response_bytes + self.sink.bytes() {
                 0 => usize::MAX,
                 _ => start + space,
@@ -446,6 +465,7 @@ impl<S: Sink> Cursor<S> {
                 break;
             }
             self.offset = batch.next_offset();
+            taken += 1;
         }
         let from = match Bug::FetchOmitsEarlierAborts.is_planted() {
             true => head.position_offset,
@@ -457,7 +477,18 @@ impl<S: Sink> Cursor<S> {
             }
         }
         self.read_bounds = (head.commit_offset, head.stable_offset.unwrap_or(0));
-        self.is_full = !polled.batches.is_empty() && self.offset < self.seen_end;
-        Ok(self.sink.bytes() - start)
+        let added = self.sink.bytes() - start;
+        self.is_full = taken < count;
+        if !self.is_full && added > 0 && self.offset < self.seen_end {
+            let (left, batch_bytes) = (space.saturating_sub(added), added.div_ceil(count));
+            let further = match batch_bytes <= SMALL_BATCH_BYTES {
+                true => left.div_ceil(batch_bytes),
+                false => left / batch_bytes,
+            };
+            let stored = further * (polled.bytes() as usize).div_ceil(count);
+            self.is_full = further == 0;
+            self.top_up_bytes = (further > 0).then_some(stored.min(self.max_bytes));
+        }
+        Ok(added)
     }
 }

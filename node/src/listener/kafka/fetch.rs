@@ -41,6 +41,8 @@ const FOLLOWER_FETCH: i16 = 11;
 const LEADER_HINTS: i16 = 16;
 /// For followers to say how far they are.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
+/// Kafka fills a partition's limit with the start of the next batch. Clients discard that, so a longer one is not sent.
+const MAX_PARTIAL_BATCH_BYTES: usize = 4096;
 
 struct Partition {
     cursor: Cursor<Records>,
@@ -115,17 +117,23 @@ impl Sink for Records {
             self.epochs.at(epochs, batch.next_offset() - 1),
             &mut self.out,
         );
+        let partial_bytes = match max_bytes.saturating_sub(out.bytes()) {
+            left @ ..=MAX_PARTIAL_BATCH_BYTES if out.bytes() > 0 => left,
+            _ => 0,
+        };
         let Some(sent) = verbatim(batch, epoch, self.fetch_version).map_err(Failure::internal)?
         else {
             let before = out.tail.len();
             render(batch, epoch, &mut out.tail);
             let fits = out.bytes() <= max_bytes;
             if !fits {
-                out.tail.truncate(before);
+                out.tail.truncate(before + partial_bytes);
             }
             return Ok(fits);
         };
         if out.bytes() + sent.header.len() + sent.records.len() > max_bytes {
+            let whole = sent.header.iter().chain(&sent.records);
+            out.tail.extend(whole.take(partial_bytes));
             return Ok(false);
         }
         out.tail.extend_from_slice(&sent.header);

@@ -1,4 +1,4 @@
-//! ListOffsets and OffsetForLeaderEpoch. Only a confirmed leader answers, so that the end of a log never moves back.
+//! ListOffsets and OffsetForLeaderEpoch. Only a confirmed leader answers consumers, so that the end of a log never moves back.
 
 use super::{
     Call, errors,
@@ -32,13 +32,16 @@ const MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 
+/// The replica id with which a tool asks any replica for its own offsets.
+const DEBUGGING_REPLICA: i32 = -2;
+
 const PARTITIONS_AT_A_TIME: usize = 32;
 
-pub(super) async fn list(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
+pub(super) async fn list(call: &Call, mut request: ListOffsetsRequest) -> ListOffsetsResponse {
     let (context, mut response) = (call.context(), ListOffsetsResponse::default());
-    for topic in request.topics {
+    for topic in std::mem::take(&mut request.topics) {
         let partitions = stream::iter(topic.partitions)
-            .map(|wanted| list_one(call, &topic.name, wanted, request.isolation_level, &context));
+            .map(|wanted| list_one(call, &topic.name, wanted, &request, &context));
         let partitions = partitions.buffered(PARTITIONS_AT_A_TIME).collect().await;
         response.topics.push(
             ListOffsetsTopicResponse::default()
@@ -53,12 +56,12 @@ async fn list_one(
     call: &Call,
     topic: &str,
     wanted: ListOffsetsPartition,
-    isolation_level: i8,
+    request: &ListOffsetsRequest,
     context: &CallContext,
 ) -> ListOffsetsPartitionResponse {
     let response =
         ListOffsetsPartitionResponse::default().with_partition_index(wanted.partition_index);
-    match locate(call, topic, &wanted, isolation_level, context).await {
+    match locate(call, topic, &wanted, request, context).await {
         Ok(Some((found, epochs))) => {
             let term = found.term.filter(|_| call.version >= 4);
             response
@@ -78,18 +81,22 @@ async fn locate(
     call: &Call,
     topic: &str,
     wanted: &ListOffsetsPartition,
-    isolation_level: i8,
+    request: &ListOffsetsRequest,
     context: &CallContext,
 ) -> Result<Option<(Located, Epochs)>, ResponseError> {
     let named = Named {
         topic,
         index: wanted.partition_index,
     };
-    let hosted = confirmed_leader(call, named, wanted.current_leader_epoch, context).await?;
+    let epoch = wanted.current_leader_epoch;
+    let hosted = match request.replica_id.0 {
+        DEBUGGING_REPLICA => named.replica(call, Right::Describe, epoch, context).await?,
+        _ => confirmed_leader(call, named, epoch, context).await?,
+    };
     let lookup = match wanted.timestamp {
         LATEST => Lookup::End,
         EARLIEST => Lookup::Start,
-        MAX_TIMESTAMP => Lookup::Newest,
+        MAX_TIMESTAMP if call.version >= 7 => Lookup::Newest,
         EARLIEST_LOCAL if call.version >= 8 => Lookup::LocalStart,
         LATEST_TIERED if call.version >= 9 => Lookup::LastUploaded,
         time @ 0.. => Lookup::AtOrAfter(time),
@@ -97,7 +104,7 @@ async fn locate(
     };
     let found = call
         .core
-        .locate(&hosted, lookup, isolation(isolation_level), context)
+        .locate(&hosted, lookup, isolation(request.isolation_level), context)
         .await
         .map_err(|failure| lookup_error(&failure))?;
     Ok(found.map(|found| (found, Epochs::of(&call.core, &hosted.found))))

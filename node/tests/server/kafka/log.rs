@@ -264,6 +264,55 @@ async fn a_fetch_waits_for_min_bytes_and_exceeds_its_limit_only_to_advance() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_fetch_fills_its_limit_with_the_bytes_that_are_sent() {
+    let (_broker, mut wire) = with_topic(3).await;
+    for (index, codec) in [(0, Compression::None), (1, Compression::Gzip)] {
+        let one = codecs::compressed(&batch(&[record(0, b"v")]), codec);
+        for offset in 0..40 {
+            assert_eq!(wire.produce("t", index, one.clone()).await, (0, offset));
+        }
+        let mut request = fetch_request("t", &[index], 0);
+        let all = wire.fetch(12, &request).await.records.expect("not null");
+        assert_eq!(all.len(), 40 * one.len());
+        for limit in [1, one.len() + 1, 3 * one.len(), 2000, all.len() + 1] {
+            request.topics[0].partitions[0].partition_max_bytes = limit as i32;
+            let expected = all.slice(..limit.clamp(one.len(), all.len()));
+            assert_eq!(wire.fetch(12, &request).await.records, Some(expected));
+        }
+    }
+    let small = batch(&[record(0, b"v")]);
+    for one in [small.clone(), batch(&[record(0, &vec![7; 2 << 20])])] {
+        assert_eq!(wire.produce("t", 2, one).await.0, 0);
+    }
+    let fetched = wire.fetch(12, &fetch_request("t", &[2], 0)).await;
+    assert_eq!(fetched.records.expect("not null").len(), small.len());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn list_offsets_checks_its_version_and_lets_tools_ask_followers() {
+    let broker = Broker::start_with(2, &[]).await;
+    broker.create_topic("t", 1).await;
+    for (version, replica, expected) in [(7, -1, [0, 6]), (7, -2, [0, 0]), (6, -2, [35, 35])] {
+        let topic = ListOffsetsTopic::default()
+            .with_name(topic_name("t"))
+            .with_partitions(vec![ListOffsetsPartition::default().with_timestamp(-3)]);
+        let request = ListOffsetsRequest::default()
+            .with_replica_id(replica.into())
+            .with_topics(vec![topic]);
+        eventually("both replicas answer", async || {
+            let mut codes = Vec::new();
+            for node in [1, 2] {
+                let response = broker.connect_to(node).await.call(version, &request).await;
+                codes.push(response.topics[0].partitions[0].error_code);
+            }
+            codes.sort_unstable();
+            (codes == expected).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_batch_over_its_partitions_limit_does_not_starve_later_partitions() {
     let (_broker, mut wire) = with_topic(4).await;
     for (index, bytes) in [(0, 2_000_000), (1, 2_000_000), (2, 2_000_000), (3, 10)] {

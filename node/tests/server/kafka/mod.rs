@@ -12,6 +12,7 @@ pub mod fetch_sessions;
 mod gaps;
 mod groups;
 mod log;
+mod new_cluster;
 mod operating;
 mod oracle;
 mod packed;
@@ -319,11 +320,13 @@ pub fn batch(records: &[Record]) -> Bytes {
 pub fn records_in(partition: &PartitionData) -> Vec<Record> {
     assert_eq!(partition.error_code, 0);
     let (mut bytes, mut records) = (partition.records.clone().expect("not null"), Vec::new());
-    while !bytes.is_empty() {
-        records.extend(records_of(
-            &codecs::take_batch(&mut bytes).expect("a whole batch"),
-        ));
+    while let Some(batch) = codecs::take_batch(&mut bytes) {
+        records.extend(records_of(&batch));
     }
+    assert!(
+        bytes.is_empty() || !records.is_empty(),
+        "only a part of a batch"
+    );
     records
 }
 

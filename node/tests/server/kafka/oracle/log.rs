@@ -37,7 +37,6 @@ pub struct Log {
     partitions: Vec<Partition>,
     is_replicated: bool,
     has_create_times: bool,
-    is_compacted: bool,
 }
 
 #[derive(Clone, Default)]
@@ -69,7 +68,6 @@ pub async fn run(side: &mut Side<'_>, replicas: i16) {
         partitions: vec![Partition::default(); count as usize],
         is_replicated: replicas > 1,
         has_create_times: configs[2].1 == "CreateTime",
-        is_compacted: configs[1].1 != "delete",
     };
     let mut producer = Producer::new(side, 0).await;
     for _ in 0..STEPS {
@@ -93,7 +91,7 @@ pub async fn run(side: &mut Side<'_>, replicas: i16) {
     }
     for (partition, index) in log.partitions.iter().zip(0..) {
         let request = fetch_request(&log.topic, &[index], partition.start);
-        requests::fetch(side, &log.fetch_case("all"), 12, request).await;
+        requests::fetch(side, "all", 12, request).await;
         side.system.note_stored_forms(&log.topic, index).await;
     }
     // Last, since only Imprint stores it.
@@ -180,15 +178,6 @@ impl Log {
         indexes
     }
 
-    /// A trim closes the segment, which a compacted topic then turns into a history file at a time of its own choosing.
-    fn fetch_case(&self, case: &str) -> String {
-        let is_trimmed = self.partitions.iter().any(|known| known.start > 0);
-        match self.is_compacted && is_trimmed {
-            true => format!("{case}-with-history"),
-            false => case.into(),
-        }
-    }
-
     async fn fetch(&self, side: &mut Side<'_>) {
         let (version, mut indexes) = (side.within(4..=18), self.all_indexes(side));
         indexes.extend(side.one_in(8).then_some(9));
@@ -202,7 +191,7 @@ impl Log {
                 wanted.current_leader_epoch = Self::known_epoch(side);
             }
         }
-        requests::fetch(side, &self.fetch_case("anywhere"), version, request).await;
+        requests::fetch(side, "anywhere", version, request).await;
     }
 
     /// Kafka counts a batch that it cuts off against the response's limit. So that limit is tested where no batch follows.

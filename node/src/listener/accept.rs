@@ -32,16 +32,19 @@ use tonic::transport::server::Connected;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// A full node says so in its log this often.
 const SAY_FULL_EVERY: Duration = Duration::from_secs(60);
-/// A connection that sends nothing for this long after it was accepted is closed.
+/// A connection that sends nothing for this long after it was accepted is closed, unless it gets a waiting place.
 const SILENT_AT_FIRST: Duration = Duration::from_secs(10);
 const SILENT_WHEN_STOPPING: Duration = Duration::from_millis(100);
 
 type Silence = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
 /// Completes when a connection that has sent nothing yet must be closed. It must not hold up a shutdown.
-fn silence(stopping: CancellationToken) -> Silence {
+fn silence(stopping: CancellationToken, waiting_places: Option<Arc<Semaphore>>) -> Silence {
     Box::pin(async move {
         let _ = tokio::time::timeout(SILENT_AT_FIRST, stopping.cancelled()).await;
+        if let Some(Ok(_place)) = waiting_places.map(Semaphore::try_acquire_owned) {
+            stopping.cancelled().await;
+        }
         // A probe that has only just connected still gets its reply.
         tokio::time::sleep(SILENT_WHEN_STOPPING).await;
     })
@@ -75,6 +78,11 @@ impl<I> ClientStream<I> {
     /// The connection's TLS session, which is final once the first byte has been read.
     pub fn session(&self) -> Session {
         self.session.clone()
+    }
+
+    /// Lets a new connection stay silent while it holds one of `places`. The caller needs an idle timeout of its own.
+    pub(super) fn allow_silence(&mut self, places: &Arc<Semaphore>, stopping: &CancellationToken) {
+        self.silence = Some(silence(stopping.clone(), Some(Arc::clone(places))));
     }
 }
 
@@ -171,7 +179,7 @@ pub(super) fn connections(
                 from,
                 session,
                 metrics,
-                silence: Some(silence(stopping)),
+                silence: Some(silence(stopping, None)),
                 _place: place,
             };
             Some((Ok(stream), (listener, said_full)))
@@ -223,7 +231,7 @@ mod tests {
             from: ([127, 0, 0, 1], 1).into(),
             session: Session::default(),
             metrics: Metrics::new("test"),
-            silence: Some(silence(CancellationToken::new())),
+            silence: Some(silence(CancellationToken::new(), None)),
             _place: places.try_acquire_owned().expect("there is one"),
         }
     }
@@ -233,6 +241,24 @@ mod tests {
         let (_silent, stream) = tokio::io::duplex(64);
         let read = accepted(Box::new(stream)).read_u8().await;
         assert_eq!(read.expect_err("ended").kind(), io::ErrorKind::TimedOut);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_connection_with_a_waiting_place_may_stay_silent() {
+        let places = Arc::new(Semaphore::new(1));
+        let [(mut client, mut first), (_silent, mut second)] = [(); 2].map(|()| {
+            let (client, stream) = tokio::io::duplex(64);
+            let mut stream = accepted(Box::new(stream));
+            stream.allow_silence(&places, &CancellationToken::new());
+            (client, stream)
+        });
+        let waited = tokio::time::timeout(SILENT_AT_FIRST * 9, first.read_u8()).await;
+        waited.expect_err("still open");
+        let read = second.read_u8().await;
+        assert_eq!(read.expect_err("ended").kind(), io::ErrorKind::TimedOut);
+        client.write_u8(1).await.expect("room");
+        assert_eq!(first.read_u8().await.expect("a byte"), 1);
+        assert_eq!(places.available_permits(), 1);
     }
 
     #[tokio::test(start_paused = true)]

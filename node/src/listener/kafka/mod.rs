@@ -72,6 +72,8 @@ pub(crate) struct Server {
     core: Arc<Core>,
     /// Shared with gRPC.
     connections: Arc<Semaphore>,
+    /// A tenth as many, for connections that are opened long before their first request.
+    waiting_places: Arc<Semaphore>,
     /// The absolute path of the data directory.
     log_dir: String,
     next_connection: AtomicU64,
@@ -88,6 +90,7 @@ impl Server {
         let log_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
         Arc::new(Self {
             core: Arc::clone(core),
+            waiting_places: Arc::new(Semaphore::new(connections.available_permits() / 10)),
             connections,
             log_dir: log_dir.display().to_string(),
             next_connection: AtomicU64::new(1),
@@ -142,7 +145,8 @@ impl Server {
                     cut.set(cut_off::next(&self.core));
                 }
                 _ = sweeps.tick() => self.fetch_sessions.sweep(),
-                Some(Ok(stream)) = accepted.next() => {
+                Some(Ok(mut stream)) = accepted.next() => {
+                    stream.allow_silence(&self.waiting_places, &stopping);
                     let connection = Connection::new(&self, &stream, &advertised, &stopping);
                     open.spawn(panics::contain(connection::serve(connection, stream)));
                 }

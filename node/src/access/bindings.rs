@@ -219,6 +219,10 @@ impl Binding {
             + self.host.len()
     }
 
+    pub fn allows_topic_writes(&self) -> bool {
+        !self.deny && self.resource == BindingResource::Topic as i32 && self.concerns(Right::Write)
+    }
+
     fn covers(&self, name: &str) -> bool {
         pattern_covers(&self.name, self.prefix, name)
     }

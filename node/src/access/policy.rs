@@ -66,6 +66,25 @@ impl<'a> Policy<'a> {
         }
     }
 
+    /// Whether there can be a topic that the client may write.
+    pub fn may_write_some_topic(self) -> bool {
+        let user = self.users.by_name.get(self.who.user);
+        let acls = user.into_iter().flat_map(|user| &user.acls);
+        let granted = acls.map(|acl| (&*acl.name, acl.prefix));
+        let bound = self
+            .users
+            .bindings
+            .of(self.who)
+            .filter(|one| one.allows_topic_writes());
+        let bound = bound.map(|one| (&*one.name, one.prefix));
+        let mut patterns = [("", true)].into_iter().chain(granted).chain(bound);
+        patterns.any(|(name, is_prefix)| {
+            // No topic has this character, so only a denial of the whole prefix covers the name.
+            let name = format!("{name}{}", if is_prefix { "\0" } else { "" });
+            self.verdict(Right::Write, Resource::Topic(&name)) == Verdict::Allowed
+        })
+    }
+
     fn usual_verdict(self, right: Right, resource: Resource<'_>) -> Verdict {
         let bound = |resource| self.users.bindings.verdict(self.who, right, resource);
         let on_cluster = match resource {

@@ -172,20 +172,34 @@ keys! {
         "Whether a Kafka client creates a topic by asking for its metadata.";
     KAFKA_DEFAULT_PARTITIONS: u64 = "kafka.default_partitions", integer(1, imprint_proto::limits::MAX_PARTITIONS_PER_TOPIC as u64), "1",
         "Partitions of a topic that a Kafka client creates without giving a count.";
+    KAFKA_DEFAULT_REPLICATION: u64 = "kafka.default_replication", integer(0, i16::MAX as u64), "0",
+        "Replicas of a topic that a Kafka client creates without giving a factor; 0 is three, or one per node.";
     KAFKA_MAX_REQUEST_BYTES: u64 = "kafka.max_request_bytes", size(MIB, 256 * MIB), "16MiB",
         "Largest Kafka request; a larger one closes the connection. Raised to limits.max_batch_bytes or limits.max_topic_batch_bytes if one is set higher.";
+    KAFKA_MAX_DECOMPRESSED_RECORD_BYTES: u64 = "kafka.max_decompressed_record_bytes", integer(1, 2_147_483_639), "2147483639",
+        "The default of the Kafka config max.decompressed.message.bytes.";
     KAFKA_INITIAL_REBALANCE_DELAY: Duration = "kafka.initial_rebalance_delay", duration(0, 60 * SECOND), "0s",
-        "How long an empty Kafka consumer group waits for more members before its first assignment; at most half the first member's session and rebalance timeouts.";
+        "How long an empty Kafka consumer group waits for more members before its first assignment, and again if any joined; at most half the first member's rebalance timeout in all.";
     KAFKA_MAX_SESSION_TIMEOUT: Duration = "kafka.max_session_timeout", duration(SECOND, 24 * 24 * 3600 * SECOND), "1800s",
         "Longest session.timeout.ms of a member of a classic Kafka group. Use the same on every node.";
+    KAFKA_CONSUMER_PROTOCOL: bool = "kafka.consumer_protocol", BOOLEAN, "true",
+        "Whether Kafka clients may use group.protocol=consumer.";
+    KAFKA_CONSUMER_MIGRATION_POLICY: Option<String> = "kafka.consumer_migration_policy", choice(&["bidirectional", "upgrade", "downgrade", "disabled"]), "bidirectional",
+        "Whether a group with members may upgrade to that protocol, and downgrade to the classic one. Use the same on every node.";
     KAFKA_CONSUMER_SESSION_TIMEOUT: Duration = "kafka.consumer_session_timeout", duration(SECOND, 1800 * SECOND), "45s",
         "A member of a Kafka group with group.protocol=consumer is removed after this long without a heartbeat.";
+    KAFKA_CONSUMER_MIN_SESSION_TIMEOUT: Duration = "kafka.consumer_min_session_timeout", duration(SECOND, 1800 * SECOND), "1s",
+        "Lowest consumer.session.timeout.ms that can be set on a group.";
+    KAFKA_CONSUMER_MAX_SESSION_TIMEOUT: Duration = "kafka.consumer_max_session_timeout", duration(SECOND, 1800 * SECOND), "1800s",
+        "Highest consumer.session.timeout.ms that can be set on a group.";
     KAFKA_CONSUMER_HEARTBEAT_INTERVAL: Duration = "kafka.consumer_heartbeat_interval", duration(100 * MS, 60 * SECOND), "5s",
         "How often such a member sends a heartbeat; at most half its session timeout. A partition changes hands within about two intervals.";
     KAFKA_FETCH_SESSION_BYTES: u64 = "kafka.fetch_session_bytes", size(0, 4096 * MIB), "64MiB",
         "Memory for fetch sessions, at about 660 bytes per partition of each consumer. A consumer that finds no room sends full fetch requests; 0 turns sessions off.";
     KAFKA_SHARE_SESSION_BYTES: u64 = "kafka.share_session_bytes", size(0, 4096 * MIB), "64MiB",
         "Memory for share sessions, at 1 KiB for each share consumer and 128 bytes for each of its partitions. New sessions are refused above three quarters of it.";
+    KAFKA_MAX_SHARE_SESSIONS: u64 = "kafka.max_share_sessions", integer(0, 10_000_000), "0",
+        "Share sessions of one node; with 0, only their memory is limited.";
     KAFKA_IDLE_TIMEOUT: Duration = "kafka.idle_timeout", duration(100 * MS, 24 * 3600 * SECOND), "600s",
         "A Kafka connection without a request for this long is closed.";
 

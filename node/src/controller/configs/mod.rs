@@ -101,6 +101,13 @@ impl ControllerState {
         name.is_empty() || self.nodes.keys().any(|NodeId(id)| id.to_string() == name)
     }
 
+    /// The values that are set for a node, and for all brokers.
+    pub(crate) fn broker_config(&self, node: NodeId, name: &str) -> [Option<&String>; 2] {
+        let brokers = &self.sections.configs.brokers;
+        let own = brokers.iter().find(|(id, _)| id.parse() == Ok(node.0));
+        [own.map(|(_, set)| set), brokers.get("")].map(|set| set?.get(name))
+    }
+
     /// The lowest rate to which Kafka's tools have throttled replication on any broker.
     pub(crate) fn kafka_throttle(&self) -> Option<u64> {
         let brokers = self.sections.configs.brokers.iter();
@@ -108,6 +115,12 @@ impl ControllerState {
         let rates =
             brokers.flat_map(|(_, own)| [own.get(LEADER_RATE.name), own.get(FOLLOWER_RATE.name)]);
         rates.filter_map(|rate| rate?.parse().ok()).min()
+    }
+
+    /// A broker's own throttled rate, or that of all brokers. Kafka's 0 is the lowest rate, not "no limit".
+    pub(super) fn kafka_rate(&self, node: NodeId, rate: &Definition) -> Option<u64> {
+        let [own, all] = self.broker_config(node, rate.name);
+        Some(own.or(all)?.parse::<u64>().ok()?.max(1))
     }
 
     pub(super) fn clear_kafka_throttle(&mut self) {

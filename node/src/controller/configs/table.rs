@@ -33,7 +33,7 @@ const THROTTLED: &str =
     "No effect in Imprint: the throttled rate applies to every replica that is being moved.";
 const THREADS: &str = "No effect in Imprint: see the node setting worker_threads.";
 const KERBEROS: &str = "No effect in Imprint: it does not use Kerberos.";
-const RATE: &str = "Bytes per second for moving replicas. The lowest leader or follower rate of any broker replaces the cluster's move throttle.";
+const RATE: &str = "Bytes per second for moving replicas. The leader rate replaces the move throttle of this broker, and the follower rate limits what each leader sends to it.";
 
 pub(crate) const MAX_RECORD_BYTES: Definition = config(
     "max.decompressed.message.bytes",
@@ -142,9 +142,9 @@ pub(crate) const TOPIC: &[Definition] = &[
     UNCLEAN_ELECTION,
 ];
 
-pub(super) const FOLLOWER_RATE: Definition =
+pub(crate) const FOLLOWER_RATE: Definition =
     config("follower.replication.throttled.rate", Long(0), RATE);
-pub(super) const LEADER_RATE: Definition =
+pub(crate) const LEADER_RATE: Definition =
     config("leader.replication.throttled.rate", Long(0), RATE);
 
 /// The throttles, and those of Kafka's dynamic configs that promise clients nothing.
@@ -154,6 +154,7 @@ pub(crate) const BROKER: &[Definition] = &[
     FOLLOWER_RATE,
     LEADER_RATE,
     config("log.cleaner.threads", int(0), "No effect in Imprint: a node runs one compaction pass at a time."),
+    MAX_RECORD_BYTES,
     config("num.io.threads", int(1), THREADS),
     config("num.network.threads", int(1), THREADS),
     config("num.recovery.threads.per.data.dir", int(1), THREADS),

@@ -261,6 +261,19 @@ impl Core {
         self.node.access.may(context, right, resource)
     }
 
+    /// Kafka's rule for an idempotent producer's id: the right to write some topic, or IDEMPOTENT_WRITE.
+    pub(crate) fn authorize_idempotence(&self, context: &CallContext) -> Result<(), Failure> {
+        let access = &self.node.access;
+        let users = access.users();
+        let policy = context
+            .principal()
+            .and_then(|client| access.policy(client, &users));
+        match policy.is_none_or(Policy::may_write_some_topic) {
+            true => Ok(()),
+            false => self.authorize(context, Right::IdempotentWrite, Resource::Cluster),
+        }
+    }
+
     /// The status as this caller may see it. Every user gets what a client needs to find the nodes.
     pub(crate) fn status_for(&self, context: &CallContext) -> v1::GetStatusResponse {
         let status = self.status(&context.listener);

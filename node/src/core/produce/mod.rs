@@ -50,6 +50,8 @@ pub(crate) struct Produce {
     producer_ids: producers::ProducerIds,
     /// The setting `limits.max_producers`.
     max_producers: NonZeroU32,
+    /// The setting `kafka.max_decompressed_record_bytes`.
+    max_record_bytes: usize,
     /// Starts as [`CoreParts::ids_may_repeat`], and is cleared once those ids were skipped.
     pub(super) ids_may_repeat: AtomicBool,
 }
@@ -79,6 +81,7 @@ impl Produce {
                 .ok()
                 .and_then(NonZeroU32::new)
                 .unwrap_or(NonZeroU32::MAX),
+            max_record_bytes: node.settings.get(keys::KAFKA_MAX_DECOMPRESSED_RECORD_BYTES) as usize,
             ids_may_repeat: parts.ids_may_repeat.load(Ordering::Acquire).into(),
         })
     }

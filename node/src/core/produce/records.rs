@@ -11,7 +11,7 @@
 use super::Produce;
 use crate::{
     controller::{
-        configs::RecordLimits,
+        configs::{MAX_RECORD_BYTES, RecordLimits},
         settings::{Compression, TimestampType, TopicSettings},
     },
     core::{access::Direction, batch_size::SizeLimit, routing::lookup::Found},
@@ -44,7 +44,7 @@ impl From<RecordError> for Refused {
     /// Clients retry a checksum error, so that is only for what the network may have damaged.
     fn from(error: RecordError) -> Self {
         let reason = match error {
-            RecordError::Truncated | RecordError::Crc { .. } => Reason::BatchChecksum,
+            RecordError::Crc { .. } => Reason::BatchChecksum,
             RecordError::TooLarge { .. } | RecordError::TooManyRecords { .. } => {
                 Reason::BatchTooLarge
             }
@@ -90,6 +90,20 @@ impl Produce {
         options
     }
 
+    /// This broker's `max.decompressed.message.bytes`, unless no batch may inflate to that much.
+    fn default_record_limit(&self) -> Option<usize> {
+        let state = self.node.controller.borrow();
+        let [own, of_all] = state.broker_config(self.node.node_id(), MAX_RECORD_BYTES.name);
+        let dynamic = own.or(of_all).and_then(|value| value.parse().ok());
+        let limit = dynamic.unwrap_or(self.max_record_bytes);
+        ((limit as u64)
+            < self
+                .inflate_budget
+                .limit()
+                .max(self.node.batch_sizes.ceiling.bytes))
+        .then_some(limit)
+    }
+
     /// Converts the records to a batch, within the byte budgets, and charges its stored size to the user's quota.
     pub(super) async fn admit_records(
         &self,
@@ -103,6 +117,9 @@ impl Produce {
         sizes
             .of_kafka_topic(topic)
             .check("batch", records.sent_bytes())?;
+        if records.is_compressed() && options.max_decompressed_record_bytes.is_none() {
+            options.max_decompressed_record_bytes = self.default_record_limit();
+        }
         let (stored, compression) = (sizes.stored(topic), self.compression(found));
         // A compressed batch reserves its limit. The ceiling would fill a partition's budget, so only batches that need it get it.
         let mut limit = match records.is_compressed() && records.sent_bytes() < sizes.default.bytes

@@ -36,6 +36,11 @@ const LEADER_HINTS: i16 = 10;
 const ABORTABLE: i16 = 11;
 const TOPIC_IDS: i16 = 13;
 
+/// Kafka's words. The errors of the records have the limits.
+const INVALID_TIMESTAMPS: &str = "One or more records have been rejected due to invalid timestamp";
+/// Where a record batch states its highest timestamp.
+const MAX_TIMESTAMP_AT: usize = 35;
+
 /// A request whose batches are proposed or refused. It holds no slice of the request's buffer.
 pub(super) struct Submitted {
     acks: i16,
@@ -51,6 +56,8 @@ struct InFlight {
     /// `None` if the lookup failed.
     found: Option<Found>,
     batch: Submission,
+    /// Kafka reports it as the append time of a retry.
+    max_timestamp_ms: i64,
 }
 
 /// Waits only for the byte budgets, and the socket is not read meanwhile: a refusal would disturb the producer's sequence.
@@ -139,8 +146,14 @@ async fn propose(
         }
         Err(failure) => return Err(failure),
     };
-    let found = found.ok();
-    Ok(InFlight { found, batch })
+    let stated = records
+        .get(MAX_TIMESTAMP_AT..)
+        .and_then(<[u8]>::first_chunk);
+    Ok(InFlight {
+        found: found.ok(),
+        batch,
+        max_timestamp_ms: stated.copied().map_or(-1, i64::from_be_bytes),
+    })
 }
 
 fn fail(call: &Call, topic: &TopicRef, response: &mut PartitionProduceResponse, failure: &Failure) {
@@ -186,7 +199,12 @@ impl Partition {
         hints: &mut Hints,
     ) -> PartitionProduceResponse {
         let mut response = self.response;
-        let Some(InFlight { found, batch }) = self.in_flight else {
+        let Some(InFlight {
+            found,
+            batch,
+            max_timestamp_ms,
+        }) = self.in_flight
+        else {
             return response;
         };
         match batch.outcome.await {
@@ -194,6 +212,8 @@ impl Partition {
                 response.base_offset = stored.base_offset as i64;
                 if batch.log_append_time {
                     response.log_append_time_ms = (stored.timestamp_us / 1000) as i64;
+                } else if stored.duplicate {
+                    response.log_append_time_ms = max_timestamp_ms;
                 }
             }
             Err(failure) => fail(call, topic, &mut response, &failure),
@@ -203,6 +223,11 @@ impl Partition {
                 .with_batch_index(index as i32)
                 .with_batch_index_error_message(response.error_message.clone());
             response.record_errors.push(record);
+        }
+        if !response.record_errors.is_empty()
+            && response.error_code == ResponseError::InvalidTimestamp.code()
+        {
+            response.error_message = Some(INVALID_TIMESTAMPS.into());
         }
         if call.version >= LEADER_HINTS
             && let Some(error) = ResponseError::try_from_code(response.error_code)
@@ -226,11 +251,13 @@ pub(super) async fn init_producer_id(
     if let Some(id) = &request.transactional_id {
         return super::transactions::init(call, id, &request).await;
     }
-    match call
-        .core
-        .call(v1::InitProducerRequest::default(), &call.context())
-        .await
-    {
+    let (core, context) = (&call.core, call.context());
+    let granted = async {
+        core.authorize_idempotence(&context)?;
+        core.call(v1::InitProducerRequest::default(), &context)
+            .await
+    };
+    match granted.await {
         Ok(granted) => response
             .with_producer_id(ProducerId(granted.producer_id as i64))
             .with_producer_epoch(granted.epoch as i16),

@@ -223,7 +223,6 @@ fn cases(key: ApiKey, version: i16, id: uuid::Uuid) -> Vec<Case> {
         ApiKey::AlterClientQuotas => case!(AlterClientQuotasRequest, [(Admin, Cluster)], |r| _ = one(&mut r.entries)),
 
         ApiKey::InitProducerId => [
-            case!(InitProducerIdRequest, [], |r| r.transactional_id = None),
             case!(InitProducerIdRequest, [(Write, TransactionalId)], |r| (r.transactional_id, r.transaction_timeout_ms) = (Some(x()), 60_000)),
         ].concat(),
         ApiKey::AddPartitionsToTxn => case!(AddPartitionsToTxnRequest, [(Write, TransactionalId), (Write, Topic)], |r| {

@@ -1,7 +1,47 @@
-//! SASL's state machine. SCRAM is tested with real clients.
+//! SASL's state machine, and who gets a producer id. SCRAM is tested with real clients.
 
-use super::{PASSWORD, Secured, sasl_plain};
-use kafka_protocol::messages::{MetadataRequest, SaslHandshakeRequest};
+use super::{PASSWORD, Secured, acl, binding, sasl_plain};
+use imprint_proto::v1::{self, AclResource, AclRight, BindingOperation, BindingResource};
+use kafka_protocol::messages::{InitProducerIdRequest, MetadataRequest, SaslHandshakeRequest};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_producer_id_needs_a_writable_topic_or_idempotent_write() {
+    let mut secured = Secured::start(1).await;
+    let grant = |right| vec![acl("", (right, AclResource::Topic), "ab")];
+    let write = |name, prefix, deny| v1::Binding {
+        prefix,
+        deny,
+        ..binding("", BindingOperation::Write, BindingResource::Topic, name)
+    };
+    let idempotent = binding(
+        "",
+        BindingOperation::IdempotentWrite,
+        BindingResource::Cluster,
+        "kafka-cluster",
+    );
+    let request = InitProducerIdRequest::default().with_transactional_id(None);
+    for (acls, bindings, code) in [
+        (grant(AclRight::Read), vec![], 31),
+        (grant(AclRight::Write), vec![], 0),
+        (grant(AclRight::Write), vec![write("a", true, true)], 31),
+        (
+            vec![],
+            vec![write("a", true, false), write("a", false, true)],
+            0,
+        ),
+        (
+            vec![],
+            vec![write("a", true, false), write("*", false, true)],
+            31,
+        ),
+        (vec![], vec![idempotent], 0),
+    ] {
+        let case = format!("{acls:?} {bindings:?}");
+        let user = secured.bound_user(acls, bindings).await;
+        let response = secured.kafka(1, &user).await.call(4, &request).await;
+        assert_eq!(response.error_code, code, "{case}");
+    }
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_closes_unless_its_sasl_exchange_succeeds() {

@@ -40,7 +40,7 @@ async fn bad_requests_get_an_error_or_a_closed_connection_and_store_nothing() {
     let expanding = codecs::compressed(&batch(&[record(0, &vec![0; 5 << 20])]), Compression::Lz4);
     for (bytes, code) in [
         (flipped.into(), 2),
-        (good.slice(..65), 2),
+        (good.slice(..65), 87),
         (good.repeat(2).into(), 87),
         (control, 87),
         (expanding, 10),

@@ -56,6 +56,26 @@ async fn a_restarted_sequence_is_refused_unless_it_is_among_the_last_five_batche
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_truncated_batch_is_invalid_and_a_retry_is_told_its_timestamp() {
+    let (_broker, mut wire) = with_topic(1).await;
+    let whole = batch(&[Record {
+        producer_id: Producer::new(&mut wire).await.0,
+        producer_epoch: 0,
+        sequence: 0,
+        ..record(1234, b"v")
+    }]);
+    assert_eq!(
+        wire.produce("t", 0, whole.slice(..whole.len() - 1)).await,
+        (87, -1)
+    );
+    for time in [-1, 1234] {
+        let response = wire.call(9, &produce_request("t", 0, whole.clone())).await;
+        let told = &response.responses[0].partition_responses[0];
+        assert_eq!((told.base_offset, told.log_append_time_ms), (0, time));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_producer_that_never_resets_its_sequence_goes_on_after_a_refusal_or_a_new_topic() {
     let (broker, mut wire) = with_topic(1).await;
     let producer = Producer::new(&mut wire).await;

@@ -129,8 +129,10 @@ impl Rights {
             .binding(resource, pattern, &resource_name, operation)
             .with_permission_type(if denies { DENY } else { ALLOW })
             .with_host(host.into());
+        // The right to write any topic would give the users of other seeds their producer ids.
+        let writes = resource == TOPIC && [ALL.1, WRITE.1].contains(&operation);
         // Only on this seed's names, since other seeds run meanwhile. A denial for everybody would bind Imprint's root too.
-        if case == "prefix" && !denies && side.one_in(4) {
+        if case == "prefix" && !denies && side.one_in(4) && !writes {
             binding.principal = "User:*".into();
         }
         side.step(

@@ -1,6 +1,10 @@
 //! The stored state of membership changes and replica moves.
 
-use super::{ControllerState, PartitionRecord};
+use super::{
+    ControllerState, PartitionRecord,
+    configs::{FOLLOWER_RATE, LEADER_RATE},
+};
+use crate::support::btree;
 use imprint_proto::{envelope, ids::NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -80,12 +84,30 @@ impl ControllerState {
         self.sections.moves.active.get(&partition_id)
     }
 
-    /// A throttle that Kafka's tools have set counts until they clear it, or a native call sets another.
+    /// The throttle to show: the lowest of Kafka's tools, until they clear it or a native call sets another.
     pub(crate) fn move_throttle(&self) -> u64 {
-        let kafka = self.kafka_throttle().map(|rate| rate.max(MIN_THROTTLE));
+        self.or_native_throttle(self.kafka_throttle().map(|rate| rate.max(1)))
+    }
+
+    /// The limit on all that `sender` reads from its disk for learners. [`Self::learner_throttles`] enforces a lower rate.
+    pub(crate) fn move_throttle_of(&self, sender: NodeId) -> u64 {
+        let kafka = self.kafka_rate(sender, &LEADER_RATE);
+        self.or_native_throttle(kafka.map(|rate| rate.max(MIN_THROTTLE)))
+    }
+
+    fn or_native_throttle(&self, kafka: Option<u64>) -> u64 {
         kafka
             .or(self.sections.moves.throttle)
             .unwrap_or(DEFAULT_THROTTLE)
+    }
+
+    /// The limits that Kafka's tools have set on what `sender` sends to the learners on each node.
+    pub(crate) fn learner_throttles(&self, sender: NodeId) -> BTreeMap<NodeId, u64> {
+        let leader = self.kafka_rate(sender, &LEADER_RATE);
+        btree::map(self.nodes.keys().filter_map(|node| {
+            let follower = self.kafka_rate(*node, &FOLLOWER_RATE);
+            Some((*node, leader.into_iter().chain(follower).min()?))
+        }))
     }
 
     /// The partition's nodes once its move, if any, is complete.

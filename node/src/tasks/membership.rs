@@ -148,7 +148,10 @@ impl Driver<'_> {
     /// Oldest first. The terms are read before the targets, as [`Group::reconfigure`] requires.
     async fn led_moves(&self) -> Result<Vec<LedMove>, Failure> {
         let known = self.core.controller();
-        self.groups.set_move_throttle(known.move_throttle());
+        let own = self.core.node_id();
+        self.groups.set_move_throttle(known.move_throttle_of(own));
+        self.groups
+            .set_learner_throttles(&known.learner_throttles(own));
         let moving = known.sections.moves.active.keys();
         let mut led = btree::map(moving.filter_map(|id| Some((*id, self.led(*id)?))));
         let mut moves = Vec::new();

@@ -25,7 +25,9 @@ use crate::journal::Journal;
 use crate::rpc::PeerTable;
 
 /// How often a throttled read checks whether the quorum needs it.
-const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How far a sender that pays ahead may run before its rate, so that the time between its requests is not lost.
+const BURST: Duration = Duration::from_millis(100);
 /// An entry that stays uncommitted for this long shows that the in-sync replicas are not enough.
 const COMMIT_STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -36,6 +38,8 @@ pub(crate) struct CatchUpLimit {
     bytes_per_second: AtomicU64,
     /// When the bytes charged so far will have been worked off at the configured rate.
     next_read_at: Mutex<Option<Instant>>,
+    /// Orders those who pay ahead, so that small requests cannot starve a large one.
+    queue: tokio::sync::Mutex<()>,
 }
 
 impl CatchUpLimit {
@@ -43,7 +47,25 @@ impl CatchUpLimit {
         Arc::new(CatchUpLimit {
             bytes_per_second: bytes_per_second.into(),
             next_read_at: Mutex::new(None),
+            queue: tokio::sync::Mutex::new(()),
         })
+    }
+
+    pub(super) fn rate(&self) -> u64 {
+        self.bytes_per_second.load(Ordering::Relaxed)
+    }
+
+    /// Waits for the time that `bytes` take at the rate. A cancelled call costs nothing.
+    pub(super) async fn pay_ahead(&self, bytes: u64) {
+        let _first = self.queue.lock().await;
+        let cost = imprint_proto::pacing::transfer_time(bytes, self.rate()).unwrap_or_default();
+        let now = Instant::now();
+        let paid_at = self.next_read_at.lock().map_or(now, |at| at.max(now)) + cost;
+        if paid_at > now + BURST {
+            tokio::time::sleep_until(paid_at - BURST).await;
+        }
+        let mut next = self.next_read_at.lock();
+        *next = Option::max(*next, Some(paid_at));
     }
 
     pub(crate) async fn wait_until_allowed(&self) {
@@ -59,7 +81,7 @@ impl CatchUpLimit {
     /// How much of `max_bytes` to read at once: about 8 ms of the rate, and at least 32 KiB. Other groups' appends queue after a
     /// request on the link and the disk, so small ones delay them less.
     pub(crate) fn read_chunk_bytes(&self, max_bytes: u64) -> u64 {
-        match self.bytes_per_second.load(Ordering::Relaxed) {
+        match self.rate() {
             0 => max_bytes,
             rate => (rate / 128).max(32 << 10).min(max_bytes),
         }
@@ -67,8 +89,7 @@ impl CatchUpLimit {
 
     /// Charges a completed read against the limit, which delays the next read.
     pub(crate) fn charge(&self, bytes: u64) {
-        let rate = self.bytes_per_second.load(Ordering::Relaxed);
-        let Some(cost) = imprint_proto::pacing::transfer_time(bytes, rate) else {
+        let Some(cost) = imprint_proto::pacing::transfer_time(bytes, self.rate()) else {
             return;
         };
         let mut paid_at = self.next_read_at.lock();
@@ -244,6 +265,16 @@ mod tests {
         let begin = Instant::now();
         tokio::join!(time_of(&limit, 5, 1 << 20), time_of(&limit, 5, 1 << 20));
         assert!(begin.elapsed() >= Duration::from_secs(10));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn paying_ahead_delays_the_first_request_and_a_cancelled_one_is_free() {
+        let (limit, second) = (CatchUpLimit::new(100), Duration::from_secs(1));
+        let cancelled = tokio::time::timeout(second, limit.pay_ahead(1000)).await;
+        assert!(cancelled.is_err());
+        let begin = Instant::now();
+        tokio::join!(limit.pay_ahead(100), limit.pay_ahead(200));
+        assert_eq!((begin.elapsed() + BURST).as_secs(), 3);
     }
 
     #[tokio::test(start_paused = true)]

@@ -28,6 +28,7 @@ mod inbound;
 mod integrity;
 mod lane;
 mod leadership;
+mod learner_throttle;
 mod machine;
 mod membership;
 mod network;

@@ -11,7 +11,7 @@
 //! thousands of partitions that retry would take much of a core.
 
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -35,6 +35,7 @@ use super::codec::{
     encode_append, optional_log_id_to_wire,
 };
 use super::leadership::{AssumedReplies, Confirmations};
+use super::learner_throttle::LearnerThrottle;
 use super::outbound::{CoalescingStream, FollowerFeedback, Pacing};
 use super::types::{ReplicaNode, TypeConfig, Vote, encode_membership};
 use crate::rpc::{CallOptions, Class, PeerTable, RpcError, methods};
@@ -61,6 +62,8 @@ pub(crate) struct Followers {
     /// The node heartbeats that followers accepted. They answer from their metrics, so no linearizable read rests on these.
     pub(super) node_heartbeats: Confirmations,
     pub(super) assumed_replies: AssumedReplies,
+    /// Never set for the controller, whose learners serve requests.
+    pub(super) learner_throttle: OnceLock<LearnerThrottle>,
 }
 
 impl Followers {
@@ -70,6 +73,7 @@ impl Followers {
             confirmations: Confirmations::default(),
             node_heartbeats: Confirmations::default(),
             assumed_replies: AssumedReplies::default(),
+            learner_throttle: OnceLock::new(),
         })
     }
 }
@@ -175,14 +179,23 @@ impl ReplicaNetwork {
         request: AppendEntriesRequest<TypeConfig>,
         feedback: FollowerFeedback,
     ) -> impl Future<Output = AppendResult> + Send + 'static + use<> {
+        let admitted = match self.followers.learner_throttle.get() {
+            Some(throttle) => {
+                throttle
+                    .admit(self.replica, self.node, &request.entries)
+                    .await
+            }
+            None => Ok(()),
+        };
         let begun = Instant::now();
-        let call = match encode_append(self.group, self.replica, &request) {
-            Ok(parts) => Ok(self.send_bulk_request(methods::APPEND_ENTRIES, parts).await),
-            Err(error) => Err(error),
+        let call = match admitted.map(|()| encode_append(self.group, self.replica, &request)) {
+            Ok(Ok(parts)) => Ok(self.send_bulk_request(methods::APPEND_ENTRIES, parts).await),
+            Ok(Err(error)) => Err(codec_error(error)),
+            Err(interrupted) => Err(unreachable_error(interrupted.to_string())),
         };
         let sent = Instant::now();
         async move {
-            let reply = call.map_err(codec_error)?.await?;
+            let reply = call?.await?;
             let (result, has_no_readers) = decode_append_reply(reply).map_err(codec_error)?;
             feedback.record_reply(sent.elapsed(), has_no_readers);
             if !matches!(result, Err(AppendError::HigherVote(_))) {

@@ -108,7 +108,7 @@ async fn kafkas_tools_place_replicas_elect_leaders_and_describe_the_cluster() {
     let load =
         "ProducerPerformance --topic t --num-records 60 --record-size 200000 --throughput -1";
     tools.expect(load, "60 records sent");
-    // The throttle does not apply to what is in the tail cache.
+    // After a restart, the move reads from disk.
     cluster.stop(2);
     cluster.start_node(2);
     tools.until(describe, "Leader: 2").await;

@@ -163,7 +163,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    pub(super) fn check_move(
+    fn check_move(
         &self,
         name: &str,
         partition: &PartitionRecord,

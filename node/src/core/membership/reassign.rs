@@ -1,6 +1,6 @@
 //! Kafka's reassignments: moves that succeed or fail one by one, and may change a partition's number of replicas.
 
-use super::Membership;
+use super::{Membership, preview};
 use crate::{
     controller::{
         ControllerState,
@@ -73,7 +73,9 @@ impl Membership {
             return state.check_assignment(&origin).map(|()| origin);
         };
         state.check_assignment(nodes)?;
-        self.planner(state).check_move(&name, partition, nodes)?;
+        // A new node that is down only blocks the move. Without a leader it could not even be cancelled.
+        self.planner(state)
+            .check_quorum(&format!("{name} has"), &state.origin_nodes(partition))?;
         Ok(nodes.clone())
     }
 
@@ -86,9 +88,16 @@ impl Membership {
         if targets.is_empty() {
             return Ok(());
         }
-        self.start(state, &|_| Ok(targets.clone()), false, context)
-            .await?;
-        let partitions = targets.into_keys().collect();
+        let partitions = targets.keys().copied().collect();
+        let start = StartMoves {
+            targets,
+            at_revision: None,
+        };
+        let after = preview(state, &start)?;
+        if let Some((_, refusal)) = Box::pin(self.short_node(state, &after, context)).await {
+            return Err(refusal);
+        }
+        self.control.mutate(start, context).await?;
         self.control.pin_leaders(partitions, true, context).await
     }
 

@@ -51,7 +51,7 @@ impl Membership {
     }
 
     /// A node that gains a replica between the two states and lacks the space.
-    async fn short_node(
+    pub(super) async fn short_node(
         &self,
         before: &ControllerState,
         after: &ControllerState,

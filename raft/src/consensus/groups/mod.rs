@@ -25,6 +25,7 @@ use super::history::NodeHistory;
 use super::integrity::reopen::ReopenRetries;
 use super::integrity::suspect::SuspectReplicas;
 use super::leadership::{Crowd, MAX_PRE_VOTES_IN_FLIGHT};
+use super::learner_throttle::LearnerLimits;
 use super::membership::assignments::ReplicaAssignments;
 use super::membership::bootstrap::BootstrapLimit;
 use super::membership::volume_replacement::VolumeReplacement;
@@ -74,6 +75,7 @@ pub struct Groups {
     bootstrap_limit: BootstrapLimit,
     pre_vote_permits: Arc<Semaphore>,
     pub(super) move_throttle: Arc<CatchUpLimit>,
+    pub(super) learner_limits: Arc<LearnerLimits>,
     pub(super) assignments: Arc<ReplicaAssignments>,
     pub(super) open_replicas: RwLock<BTreeMap<u64, Arc<Group>>>,
     /// Replicas that are too damaged to open and await repair.
@@ -129,6 +131,7 @@ impl Groups {
             bootstrap_limit: BootstrapLimit::new(),
             pre_vote_permits: Arc::new(Semaphore::new(MAX_PRE_VOTES_IN_FLIGHT)),
             move_throttle: CatchUpLimit::new(0),
+            learner_limits: Arc::default(),
             assignments: Arc::default(),
             node_id,
             config,

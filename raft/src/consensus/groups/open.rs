@@ -20,6 +20,7 @@ use crate::consensus::history::ReplicaHistory;
 use crate::consensus::inbound::MAX_PENDING_HEARTBEATS;
 use crate::consensus::integrity::eligibility::LeaderEligibility;
 use crate::consensus::leadership::Quiescence;
+use crate::consensus::learner_throttle::LearnerThrottle;
 use crate::consensus::machine::{GroupMachine, Machine, ResumeError, SnapshotThreshold};
 use crate::consensus::membership::bootstrap::Bootstrap;
 use crate::consensus::network::{Followers, GroupNetwork};
@@ -243,6 +244,12 @@ impl Groups {
         };
         store.finish_startup();
         store.set_quorum_monitor(QuorumMonitor::new(raft.metrics(), self, id));
+        if id != 0 {
+            followers.learner_throttle.get_or_init(|| LearnerThrottle {
+                limits: Arc::clone(&self.learner_limits),
+                metrics: raft.metrics(),
+            });
+        }
         on_damage.send_replace(DamagedReadPolicy::WaitForRepair);
         // Until the core first publishes its metrics the membership looks empty, so a caller that queries all members would
         // query none. A core that has already stopped also ends this wait.

@@ -65,6 +65,17 @@ impl Proposer<'_> {
         })
     }
 
+    /// The node of this replica, if it is a learner.
+    pub fn learner_node(self, replica: u64) -> Option<NodeId> {
+        let node = self.0.with_metrics(|m| {
+            let membership = m.membership_config.membership();
+            membership
+                .get_node(&replica)
+                .map(|node| NodeId(node.node_id))
+        });
+        node.filter(|_| !self.is_voter(replica))
+    }
+
     /// The replica id and node of each voter.
     pub fn voters(self) -> impl Iterator<Item = (u64, NodeId)> {
         let members = self.0.members().into_iter();

@@ -286,18 +286,25 @@ pub(in crate::consensus) async fn serve_read_file(
     if len == 0 {
         return reply.error(status::NOT_READY, "the range is outside of the file");
     }
-    let limit = groups
-        .copy_limit(history, &message)
-        .filter(|_| !is(Purpose::Client));
-    if let Some(limit) = limit {
+    if !is(Purpose::Client) {
+        let learner = history.raft.learner_node(message.reader);
+        let learner = learner.and_then(|node| groups.learner_limits.of(node));
+        let limits = [learner.as_deref(), groups.copy_limit(history, &message)];
+        let limits: Vec<&CatchUpLimit> = limits.into_iter().flatten().collect();
         let max_wait =
             Duration::from_millis(u64::from(message.timeout_ms.min(BULK_TIMEOUT_MS) / 2));
-        let allowed = tokio::time::timeout(max_wait, limit.wait_until_allowed());
+        let allowed = tokio::time::timeout(max_wait, async {
+            for limit in &limits {
+                limit.wait_until_allowed().await;
+            }
+        });
         if allowed.await.is_err() {
             return reply.error(status::TIMED_OUT, "the rate limit is used up");
         }
-        len = limit.read_chunk_bytes(len);
-        limit.charge(len);
+        len = limits
+            .iter()
+            .fold(len, |len, limit| limit.read_chunk_bytes(len));
+        limits.iter().for_each(|limit| limit.charge(len));
     }
     let Some((_permit, reply)) = acquire_permit(&groups, message.timeout_ms, reply).await else {
         return;

@@ -94,6 +94,7 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<consumer_groups::CommittedRecord>(),
         Kind::of::<operations::survey::NodeReport>(),
         Kind::of::<operations::survey::LedGroup>(),
+        Kind::of::<operations::tracker::SyncReport>(),
         Kind::of::<operations::activity::NodeActivity>(),
         Kind::of::<operations::activity::TopicActivity>(),
         Kind::of::<operations::LeaderTransfer>(),

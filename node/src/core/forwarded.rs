@@ -4,7 +4,7 @@ use super::{
     Core, PurgePartition, VerifyCopy,
     fetch::locate::RecordTimeQuery,
     mirrors::{MirrorReport, SealedEnd},
-    operations::{LeaderTransfer, activity::NodeActivity, survey::NodeReport},
+    operations::{LeaderTransfer, activity::NodeActivity, survey::NodeReport, tracker::SyncReport},
     queues::calls::{CoordinatorReply, QueueCall},
     transactions::{AbortProducer, AbortProducerReply, calls::TransactionCall},
     verifier::{Verified, VerifyTransaction},

@@ -28,6 +28,7 @@
 //! nothing else of the controller's state.
 
 mod answers;
+pub(crate) mod cluster_id;
 mod members;
 mod moves;
 mod processes;
@@ -201,6 +202,7 @@ impl Formation {
             seeds: self.parts.seeds.clone(),
             record: self.record(),
             active_version: self.parts.versions.active(),
+            latest_version: self.parts.versions.own().latest,
         })
     }
 
@@ -493,8 +495,8 @@ impl Formation {
     }
 
     fn found(&self, by_node: &BTreeMap<u64, (&String, &WhoIsReply)>) -> FormationRecord {
-        let mut cluster_id = [0; 16];
-        self.parts.entropy.fill(&mut cluster_id);
+        let versions = by_node.values().map(|(_, answer)| answer.latest_version);
+        let cluster_id = cluster_id::generate(&*self.parts.entropy, versions.min().unwrap_or(0));
         let members = (1..)
             .zip(by_node.values())
             .map(|(replica_id, (_, answer))| FoundingMember {

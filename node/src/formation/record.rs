@@ -42,7 +42,7 @@ imprint_proto::envelope! {
 imprint_proto::envelope! {
     /// What a node says of itself when a seed asks.
     #[derive(Clone, Debug, PartialEq)]
-    pub(crate) struct WhoIsReply: version 1, compat 0 {
+    pub(crate) struct WhoIsReply: version 2, compat 0 {
         node_id: u64,
         storage_id: [u8; 16],
         address: String,
@@ -52,6 +52,9 @@ imprint_proto::envelope! {
         /// where it is another.
         #[since(1)]
         active_version: u32 = crate::version::FIRST,
+        /// The newest logical version that the node may run. A cluster that is founded by or with an old node spells its id in hex.
+        #[since(2)]
+        latest_version: u32 = crate::version::FIRST,
     }
 }
 

@@ -61,6 +61,8 @@ macro_rules! with_forwarded_calls {
                 Activity = 32, activity(empty () => envelope NodeActivity) { core.activity(), rights none }
                 DescribeNode = 33, describe_node(proto v1::DescribeNodeRequest => proto v1::NodeDescription)
                     { core.describe_self(&r, context)?, rights request }
+                SyncReport = 34, sync_report(empty () => envelope SyncReport)
+                    { Arc::unwrap_or_clone(core.operations.tracker.sync_report()), rights none }
                 /// Registers the caller's `NodeRecord` through any node. The reply is the controller's `Answer`.
                 Join = 40, join(raw Bytes => raw Bytes) { Box::pin(core.membership.register_for(r, context)).await?, rights none }
                 MoveProgress = 41, move_progress(empty () => proto v1::MovesStatus) { core.membership.led_moves(), rights none }
@@ -214,6 +216,7 @@ mod tests {
             (31, "transfer_leader", "none"),
             (32, "activity", "none"),
             (33, "describe_node", "request"),
+            (34, "sync_report", "none"),
             (40, "join", "none"),
             (41, "move_progress", "none"),
             (50, "transaction", "none"),

@@ -16,7 +16,7 @@ use crate::{
         members::RecoverFrom, mutation::Mutation,
     },
     core::CONTROLLER,
-    formation::{FormationRecord, FoundingMember},
+    formation::{FormationRecord, FoundingMember, cluster_id},
     version::{FEATURES, LATEST, mark},
 };
 use bytes::Bytes;
@@ -188,9 +188,7 @@ impl Recovery {
     pub(crate) async fn apply(&self, entropy: &dyn Entropy) -> io::Result<[u8; 16]> {
         let (disk, dir) = (self.io.disk.as_ref(), &self.dir);
         let write = |name: &str, bytes: &[u8]| replace_file(disk, &dir.join(name), &[bytes]);
-        // The first half marks the sidecar files, which stay valid.
-        let mut cluster_id = self.identity.cluster_id.unwrap_or_default();
-        entropy.fill(&mut cluster_id[8..]);
+        let cluster_id = cluster_id::renew(entropy, self.identity.cluster_id.unwrap_or_default());
         write(
             version_mark::FILE_NAME,
             &version_mark::encode(Mark {

@@ -7,6 +7,7 @@ pub(crate) mod activity;
 mod describe_node;
 pub(crate) mod elections;
 mod even;
+mod in_sync;
 mod leaders;
 mod maintenance;
 mod rebalance;
@@ -29,6 +30,7 @@ pub(crate) struct Operations {
     pub(super) stalls: parking_lot::Mutex<Vec<String>>,
     disks: Arc<RoomBoard>,
     pub(crate) tracker: tracker::Tracker,
+    sync_reports: in_sync::SyncReports,
     /// The node's effective settings, from its start.
     pub(crate) settings: OnceLock<Vec<v1::NodeSetting>>,
 }
@@ -43,6 +45,7 @@ impl Operations {
             stalls: parking_lot::Mutex::default(),
             disks: Arc::clone(&base.parts.room),
             tracker: tracker::Tracker::new(base.node),
+            sync_reports: in_sync::SyncReports::default(),
             settings: OnceLock::new(),
         }
     }

@@ -5,13 +5,17 @@
 
 use super::survey::LedGroup;
 use crate::{
-    backend::Replica,
+    backend::{Replica, ReplicationProgress},
     core::{CONTROLLER, local::LocalNode},
+    support::btree,
 };
-use imprint_proto::ids::{GroupId, NodeId};
+use imprint_proto::{
+    envelope,
+    ids::{GroupId, NodeId},
+};
 use parking_lot::Mutex;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -30,10 +34,29 @@ struct Sample {
     committed_before: u64,
 }
 
+envelope! {
+    /// The Raft groups that a node leads and that have a learner or a lagging voter.
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub(crate) struct SyncReport: version 0, compat 0 {
+        /// By Raft group, the nodes of the followers and learners that keep up.
+        in_sync: BTreeMap<u64, BTreeSet<u64>>,
+    }
+}
+
+/// The nodes that have `target` entries, unless those are just the other voters.
+fn unusual_followers(progress: &ReplicationProgress, target: u64) -> Option<BTreeSet<u64>> {
+    let is_voter = |node| progress.voter_sets.iter().any(|set| set.contains(node));
+    let all = || progress.matched.iter();
+    let is_usual = all().all(|(node, matched)| *matched >= target && is_voter(node));
+    let in_sync = all().filter(|(_, matched)| **matched >= target);
+    (!is_usual).then(|| btree::set(in_sync.map(|(node, _)| node.0)))
+}
+
 /// Samples the local replicas.
 pub(crate) struct Tracker {
     node: Arc<LocalNode>,
     samples: Mutex<BTreeMap<GroupId, Sample>>,
+    sync_report: Mutex<Arc<SyncReport>>,
     elections: AtomicU64,
 }
 
@@ -42,6 +65,7 @@ impl Tracker {
         Self {
             node: Arc::clone(node),
             samples: Mutex::default(),
+            sync_report: Mutex::default(),
             elections: AtomicU64::new(0),
         }
     }
@@ -53,22 +77,30 @@ impl Tracker {
         self.samples
             .lock()
             .retain(|group, _| groups.binary_search(group).is_ok());
+        let mut report = SyncReport::default();
         for (index, some) in groups.chunks(SAMPLES_AT_A_TIME).enumerate() {
             if index > 0 {
                 tokio::task::yield_now().await;
             }
-            self.sample_each(some);
+            self.sample_each(some, &mut report);
         }
+        *self.sync_report.lock() = Arc::new(report);
     }
 
-    fn sample_each(&self, groups: &[GroupId]) {
+    /// As of the last sample.
+    pub(crate) fn sync_report(&self) -> Arc<SyncReport> {
+        Arc::clone(&self.sync_report.lock())
+    }
+
+    fn sample_each(&self, groups: &[GroupId], report: &mut SyncReport) {
         let mut samples = self.samples.lock();
         for &group in groups {
             let Some(replica) = self.node.replica(group) else {
                 samples.remove(&group);
                 continue;
             };
-            let (epoch, committed) = (replica.epoch(), replica.replication_progress().committed);
+            let progress = replica.replication_progress();
+            let (epoch, committed) = (replica.epoch(), progress.committed);
             let mut sample = Sample {
                 epoch,
                 committed,
@@ -77,6 +109,12 @@ impl Tracker {
             // A replica that has just opened learns of earlier terms and entries, which are no news.
             if let Some(last) = samples.get(&group).filter(|last| last.committed > 0) {
                 sample.committed_before = last.committed;
+                // A new leader has yet to hear from its followers.
+                if epoch == last.epoch
+                    && let Some(nodes) = unusual_followers(&progress, last.committed)
+                {
+                    report.in_sync.insert(group.0, nodes);
+                }
                 self.elections
                     .fetch_add(epoch.saturating_sub(last.epoch), Ordering::Relaxed);
             }

@@ -7,6 +7,7 @@ use crate::{
     controller::{TopicRecord, settings},
     core::{Core, Found, all_partitions},
     failure::Reason,
+    formation,
     request::context::CallContext,
 };
 use futures_util::{StreamExt, stream};
@@ -121,7 +122,7 @@ pub(super) async fn describe(
 }
 
 fn cluster_id(core: &Core) -> StrBytes {
-    hex::encode(core.parts.cluster.cluster_id().unwrap_or_default()).into()
+    formation::cluster_id::for_kafka(core.parts.cluster.cluster_id().unwrap_or_default()).into()
 }
 
 /// The live nodes that have the client's listener. A node in a minority lists all: the others may be the ones that work.
@@ -262,7 +263,7 @@ async fn create(
         name: name.to_owned(),
         partitions: core.node.settings.get(keys::KAFKA_DEFAULT_PARTITIONS) as u32,
         settings: super::admin::initial_settings().into_iter().collect(),
-        ..Default::default()
+        replication: core.node.settings.get(keys::KAFKA_DEFAULT_REPLICATION) as u32,
     };
     if let Err(failure) = Box::pin(core.call(request, context)).await {
         let error = errors::error(&failure);
@@ -301,22 +302,10 @@ pub(super) async fn describe_partition(
     let mut partition = MetadataResponsePartition::default()
         .with_partition_index(found.index as i32)
         .with_leader_epoch(leader.map_or(-1, |leader| leader.epoch));
-    // Only the leader knows which followers lag.
-    let replica = call.core.node.replica(found.group());
-    let led = replica.and_then(|replica| {
-        call.core
-            .operations
-            .tracker
-            .led(found.group(), replica.as_ref())
-    });
     for node in found.nodes() {
         partition.replica_nodes.push(broker_id(node));
-        match call.core.node.is_alive(node) {
-            true if led
-                .as_ref()
-                .is_some_and(|led| !led.in_sync.contains(&node.0)) => {}
-            true => partition.isr_nodes.push(broker_id(node)),
-            false => partition.offline_replicas.push(broker_id(node)),
+        if !call.core.node.is_alive(node) {
+            partition.offline_replicas.push(broker_id(node));
         }
     }
     let node = &call.core.node;
@@ -324,7 +313,10 @@ pub(super) async fn describe_partition(
         node.is_alive(leader.node)
             && node.reaches_majority_of(&node.controller(), found.partition())
     });
-    match leader.and_then(|leader| listed(brokers, leader.node)) {
+    let leader = leader.map(|leader| leader.node);
+    let in_sync = call.core.operations.in_sync_nodes(&found, leader).await;
+    partition.isr_nodes = in_sync.into_iter().map(broker_id).collect();
+    match leader.and_then(|leader| listed(brokers, leader)) {
         Some(leader) => partition.with_leader_id(leader),
         None => partition
             .with_leader_id(BrokerId(-1))

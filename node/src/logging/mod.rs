@@ -1,5 +1,6 @@
 //! Log lines on standard error, as text or as JSON. Logging never blocks and never fails: see [`queue`].
 
+pub(crate) mod levels;
 mod panic_exit;
 mod queue;
 
@@ -12,9 +13,9 @@ use std::fmt;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 use tracing::field::Field;
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
+use tracing_subscriber::{layer::SubscriberExt, util::SubscriberInitExt};
 
 /// How long an exit waits for standard error to take the queued lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -65,23 +66,23 @@ fn with_audit(level: String) -> String {
 /// Starts logging for this process. A second call in one process changes nothing.
 pub(crate) fn start(config: &LogConfig) -> io::Result<FlushOnDrop> {
     let level = LogLevel::parse(&config.level);
-    // The level was checked with the configuration; should it not parse here, "info" is better
-    // than silence.
-    let filter = EnvFilter::try_new(with_audit(quiet(&level.directives)))
-        .unwrap_or_else(|_| EnvFilter::new("info"));
-    let lines = tracing_subscriber::fmt()
-        .with_env_filter(filter)
+    let (levels, filter) = levels::Levels::new(with_audit(quiet(&level.directives)));
+    let filtered = tracing_subscriber::registry().with(filter);
+    let lines = tracing_subscriber::fmt::layer()
         .log_internal_errors(false)
         .with_writer(&QUEUE);
     let started = match config.format {
-        LogFormat::Json => lines.json().flatten_event(true).try_init(),
-        LogFormat::Text => lines
-            .with_ansi(io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
-            .fmt_fields(debug_fn(write_field).delimited(" "))
-            .try_init(),
+        LogFormat::Json => filtered.with(lines.json().flatten_event(true)).try_init(),
+        LogFormat::Text => {
+            let lines = lines
+                .with_ansi(io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
+                .fmt_fields(debug_fn(write_field).delimited(" "));
+            filtered.with(lines).try_init()
+        }
     };
     // It fails only if the process has a subscriber already, as in tests.
     if started.is_ok() {
+        levels::LEVELS.get_or_init(|| levels);
         let thread = std::thread::Builder::new().name("log".into());
         thread.spawn::<_, ()>(|| QUEUE.write_to(io::stderr()))?;
     }

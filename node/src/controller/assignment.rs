@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{failure::Failure, version::KAFKA_ADMIN};
 use bytes::Bytes;
-use imprint_proto::envelope;
+use imprint_proto::{envelope, ids::NodeId};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// The nodes of each new partition, the preferred leader first.
@@ -41,8 +41,21 @@ envelope! {
     }
 }
 
+/// Only Kafka clients give assignments, so the messages are in Kafka's words.
 pub(crate) fn invalid(problem: impl Into<String>) -> Failure {
-    Failure::invalid("assignments", problem)
+    Failure::invalid_verbatim("assignments", problem)
+}
+
+pub(crate) fn unknown_broker(id: impl std::fmt::Display) -> Failure {
+    invalid(format!(
+        "The manual partition assignment includes broker {id}, but no such broker is registered."
+    ))
+}
+
+pub(crate) fn wrong_count(added: usize, given: usize) -> Failure {
+    invalid(format!(
+        "Attempted to add {added} additional partition(s), but only {given} assignment(s) were specified."
+    ))
 }
 
 impl Mutation for CreateAssignedTopic {
@@ -83,9 +96,7 @@ impl Mutation for AddAssignedPartitions {
         let is_retry = added == 0 && last.eq(self.assignments.iter().cloned());
         if !is_retry {
             if given != added {
-                return Err(invalid(format!(
-                    "{given} given for {added} new partition(s)"
-                )));
+                return Err(wrong_count(added, given));
             }
             state.check_assignments(&self.assignments, topic.replication as usize)?;
             state.assign(&mut topic, &self.assignments);
@@ -125,6 +136,20 @@ impl ControllerState {
 
     /// Refuses nodes that cannot be a partition's replicas.
     pub(crate) fn check_assignment(&self, nodes: &[u64]) -> Result<(), Failure> {
+        if nodes.is_empty() {
+            return Err(invalid(
+                "The manual partition assignment includes an empty replica list.",
+            ));
+        }
+        for (at, node) in nodes.iter().enumerate() {
+            self.check_registered(NodeId(*node))
+                .map_err(|_| unknown_broker(node))?;
+            if nodes[..at].contains(node) {
+                return Err(invalid(format!(
+                    "The manual partition assignment includes the broker {node} more than once."
+                )));
+            }
+        }
         self.check_target(nodes)
             .map_err(|failure| invalid(failure.message))
     }
@@ -134,7 +159,7 @@ impl ControllerState {
             self.check_assignment(nodes)?;
             if nodes.len() != size {
                 return Err(invalid(format!(
-                    "a partition has {} replica(s), and the others have {size}",
+                    "The manual partition assignment includes a partition with {} replica(s), but this is not consistent with previous partitions, which have {size} replica(s).",
                     nodes.len()
                 )));
             }

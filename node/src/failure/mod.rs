@@ -64,6 +64,17 @@ impl Failure {
         Self::field(Reason::InvalidArgument, field, problem)
     }
 
+    /// As [`Self::invalid`], for a message that clients match as a whole: the field's name is not put before it.
+    pub(crate) fn invalid_verbatim(field: &str, message: impl Into<String>) -> Self {
+        let message: String = message.into();
+        Self::invalid(field, message.clone()).with_message(message)
+    }
+
+    pub(crate) fn with_message(mut self, message: String) -> Self {
+        self.message = message;
+        self
+    }
+
     pub fn with_leader(mut self, leader: Option<NodeId>) -> Self {
         self.leader = leader;
         self

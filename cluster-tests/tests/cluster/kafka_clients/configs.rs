@@ -27,6 +27,7 @@ async fn kafka_configs_alters_and_describes_topics_brokers_and_groups() {
             "leader.replication.throttled.rate=1000000",
             "broker.rack=null",
         ),
+        ("--broker-logger 2", "imprint_mirror=DEBUG", "root="),
         (
             "--group g",
             "consumer.session.timeout.ms=50000",

@@ -91,7 +91,9 @@ pub(super) async fn describe(call: &Call, request: DescribeAclsRequest) -> Descr
 
 pub(super) async fn create(call: &Call, request: CreateAclsRequest) -> CreateAclsResponse {
     let context = call.context_for(call.core.limits().max_deadline);
-    let allowed = call.require(Right::Alter, Resource::Cluster);
+    let allowed = call
+        .require(Right::Alter, Resource::Cluster)
+        .and_then(|()| request.creations.iter().try_for_each(check_not_filter));
     let is_on = call.core.controller().versions.is_on(KAFKA_ACCESS);
     let mut response = CreateAclsResponse::default();
     for creations in request
@@ -121,6 +123,23 @@ pub(super) async fn create(call: &Call, request: CreateAclsRequest) -> CreateAcl
     response
 }
 
+/// Kafka fails the whole request for such an ACL, with UNKNOWN_SERVER_ERROR.
+fn check_not_filter(acl: &AclCreation) -> Result<(), Failure> {
+    let pattern = acl.resource_pattern_type;
+    let codes = [
+        acl.resource_type,
+        pattern,
+        acl.operation,
+        acl.permission_type,
+    ];
+    match codes.contains(&ANY) || pattern == MATCH {
+        true => Err(Failure::internal(
+            "an ACL has ANY or MATCH, which only a filter may have",
+        )),
+        false => Ok(()),
+    }
+}
+
 async fn store(call: &Call, bindings: &[&Binding], context: &CallContext) -> Result<(), Failure> {
     let bindings = bindings.iter().map(|one| one.to_wire()).collect();
     let request = v1::CreateBindingsRequest { bindings };
@@ -135,7 +154,7 @@ async fn store_as_grant(
 ) -> Result<(), Failure> {
     let mut nearest = binding.clone();
     match binding.to_wire().operation() {
-        // Every user has it.
+        // The right to write any topic includes it.
         BindingOperation::IdempotentWrite if !binding.deny => return Ok(()),
         BindingOperation::DescribeConfigs => nearest.operation = BindingOperation::Describe.into(),
         _ => {}

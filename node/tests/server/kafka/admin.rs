@@ -103,7 +103,8 @@ async fn a_topic_is_created_grown_and_deleted_in_every_version() {
         for (validate_only, code) in [(true, 0), (false, 0), (false, InvalidPartitions.code())] {
             let grow = CreatePartitionsTopic::default()
                 .with_name(name())
-                .with_count(2);
+                .with_count(2)
+                .with_assignments(None);
             let request = CreatePartitionsRequest::default()
                 .with_topics(vec![grow])
                 .with_validate_only(validate_only);
@@ -146,12 +147,12 @@ async fn an_invalid_topic_gets_kafkas_code_and_a_message_with_the_value() {
         (
             topic(&[]).with_replication_factor(9),
             InvalidReplicationFactor,
-            "9",
+            "Unable to replicate the partition 9 time(s)",
         ),
         (
             topic(&[]).with_assignments(vec![Default::default()]),
             InvalidReplicaAssignment,
-            "at least one",
+            "empty replica list",
         ),
         (topic(&[("colour", "red")]), InvalidConfig, "colour"),
         (topic(&[("retention.ms", "soon")]), InvalidConfig, "soon"),

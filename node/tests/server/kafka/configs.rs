@@ -23,7 +23,7 @@ const GROUP: Resource = (32, "g");
 const NEVER: &str = "9223372036854775807";
 
 /// Sets configs, or deletes those without a value. Returns the code and the message.
-async fn alter(
+pub(super) async fn alter(
     wire: &mut Wire,
     resource: Resource<'_>,
     configs: &[(&str, Option<&str>)],
@@ -155,13 +155,17 @@ async fn a_refusal_has_kafkas_name_and_changes_nothing() {
     set(&mut wire, T, "max.compaction.lag.ms", "10").await;
     let list = "leader.replication.throttled.replicas";
     for (name, value, text) in [
-        ("retention.ms", "soon", "\"soon\""),
-        ("segment.bytes", "100", "1048576 to"),
-        ("min.insync.replicas", "0", "1 to"),
+        (
+            "retention.ms",
+            "soon",
+            "Invalid value soon for configuration",
+        ),
+        ("segment.bytes", "100", "Value must be at least 1048576"),
+        ("min.insync.replicas", "0", "Value must be at least 1"),
         ("min.compaction.lag.ms", "11", "above max.compaction.lag.ms"),
         ("remote.storage.enable", "TRUE", "tiered storage"),
         (list, "0-1", "PARTITION:BROKER"),
-        ("colour", "red", "not a topic config"),
+        ("colour", "red", "Unknown topic config name"),
     ] {
         let configs = [("flush.ms", Some("1")), (name, Some(value))];
         let (code, message) = alter(&mut wire, T, &configs).await;
@@ -237,6 +241,8 @@ async fn timestamps_and_decompressed_records_are_held_to_the_topics_limits() {
         let response = wire.call(9, &produce_request("t", 0, records)).await;
         let refused = &response.responses[0].partition_responses[0];
         assert_eq!(refused.error_code, InvalidTimestamp.code());
+        let message = refused.error_message.as_deref().expect("a message");
+        assert!(message.ends_with("due to invalid timestamp"), "{message}");
         assert!(
             refused
                 .record_errors
@@ -264,6 +270,30 @@ async fn timestamps_and_decompressed_records_are_held_to_the_topics_limits() {
         );
         assert_eq!(wire.produce("t", 0, one.clone()).await.0, 0);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_limit_on_decompressed_records_is_the_topics_or_the_brokers_or_the_nodes() {
+    let broker = Broker::start_with(1, &[("kafka.max_decompressed_record_bytes", "100")]).await;
+    broker.create_topic("t", 1).await;
+    let (mut wire, name) = (broker.connect().await, "max.decompressed.message.bytes");
+    let one = compressed(&batch(&[record(0, &[7; 1000])]), Compression::Gzip);
+    let refused = InvalidRecord.code();
+    assert_eq!(wire.produce("t", 0, one.clone()).await.0, refused);
+    for (resource, limit, code) in [
+        (ALL_BROKERS, "2000", 0),
+        (BROKER, "200", refused),
+        (T, "3000", 0),
+    ] {
+        set(&mut wire, resource, name, limit).await;
+        assert_eq!(wire.produce("t", 0, one.clone()).await.0, code, "{limit}");
+    }
+    let defaults = format!("2:{name}=200 3:{name}=2000 5:{name}=100");
+    assert_eq!(synonyms(&mut wire, BROKER, name).await, defaults);
+    assert_eq!(
+        synonyms(&mut wire, T, name).await,
+        format!("1:{name}=3000 {defaults}")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -304,7 +334,8 @@ async fn brokers_and_groups_keep_their_configs_across_a_restart() {
     );
     let shown = synonyms(&mut wire, GROUP, session).await;
     assert_eq!(shown, format!("8:{session}=50000 5:group.{session}=45000"));
-    for (version, kinds, expected) in [(1, vec![], "t 1 g"), (1, vec![32], "g"), (0, vec![], "")] {
+    for (version, kinds, expected) in [(1, vec![], "t 1 1 g"), (1, vec![32], "g"), (0, vec![], "")]
+    {
         let request = ListConfigResourcesRequest::default().with_resource_types(kinds);
         let listed = wire.call(version, &request).await.config_resources;
         let names = Vec::from_iter(listed.iter().map(|one| one.resource_name.as_str()));
@@ -373,6 +404,27 @@ async fn a_forgotten_throttle_yields_to_a_native_one_and_is_not_backed_up() {
     let mut kept = Vec::from_iter(topic.settings.into_keys());
     kept.retain(|name| name.starts_with("kafka."));
     assert_eq!(kept, ["kafka.flush.ms"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_settings_bound_a_groups_session_timeout() {
+    let broker = Broker::start_with(
+        1,
+        &[
+            ("kafka.consumer_min_session_timeout", "45s"),
+            ("kafka.consumer_max_session_timeout", "60s"),
+        ],
+    )
+    .await;
+    let (wire, name) = (&mut broker.connect().await, "consumer.session.timeout.ms");
+    set(wire, GROUP, name, "60000").await;
+    for value in ["44999", "60001"] {
+        let message = format!("{name} must be in the range 45000 to 60000 inclusive.");
+        assert_eq!(
+            alter(wire, GROUP, &[(name, Some(value))]).await,
+            (InvalidConfig.code(), message)
+        );
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -195,6 +195,102 @@ async fn assigned_partitions_are_placed_as_given_and_balance_keeps_their_leaders
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_throttle_holds_back_only_its_broker_and_every_node_lists_that_as_out_of_sync() {
+    let broker = Broker::start_with(3, &[("balance.leaders", "false")]).await;
+    let mut wire = broker.connect().await;
+    wire.call(7, &create_assigned("t", &[&[1]])).await;
+    assert_eq!(
+        wire.produce("t", 0, batch(&[record(1, &[7; 1000])])).await,
+        (0, 0)
+    );
+    let rate = "follower.replication.throttled.rate";
+    for (value, in_sync) in [(Some("1"), &[1, 2][..]), (None, &[1, 2, 3])] {
+        assert_eq!(
+            super::configs::alter(&mut wire, (4, "3"), &[(rate, value)])
+                .await
+                .0,
+            0
+        );
+        wire.call(1, &reassign("t", &[(0, Some(&[1, 2, 3]))])).await;
+        for node in 1..=3 {
+            let mut wire = broker.connect_to(node).await;
+            eventually(&format!("node {node} lists {in_sync:?}"), async || {
+                let topic = wire.call(0, &describe(&["t"])).await.topics.remove(0);
+                (topic.partitions[0].isr_nodes == brokers(in_sync)).then_some(())
+            })
+            .await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reassignment_to_a_stopped_node_waits_and_can_be_cancelled() {
+    let mut broker = Broker::start_with(3, &[]).await;
+    let mut wire = broker.connect().await;
+    wire.call(7, &create_assigned("t", &[&[1]])).await;
+    broker.cluster.nodes.remove(2).shutdown().await;
+    eventually("node 3 is down", async || {
+        let cluster = wire.call(0, &DescribeClusterRequest::default()).await;
+        (cluster.brokers.len() == 2).then_some(())
+    })
+    .await;
+    for (target, replicas) in [(Some(&[3][..]), &[1, 3][..]), (None, &[1])] {
+        let response = wire.call(1, &reassign("t", &[(0, target)])).await;
+        assert_eq!(
+            response.responses[0].partitions[0].error_code, 0,
+            "{response:?}"
+        );
+        await_layout(&mut wire, &[replicas]).await;
+        assert_eq!(wire.produce("t", 0, batch(&[record(1, b"v")])).await.0, 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn creations_follow_the_default_factor_and_are_refused_in_kafkas_order_and_words() {
+    let broker = Broker::start_with(3, &[("kafka.default_replication", "1")]).await;
+    let mut wire = broker.connect().await;
+    let create = create_assigned("t", &[]);
+    assert_eq!(wire.call(7, &create).await.topics[0].replication_factor, 1);
+    let again = wire.call(7, &create).await.topics.remove(0).error_message;
+    assert_eq!(again.as_deref(), Some("Topic 't' already exists."));
+    for (request, error, start) in [
+        (
+            add_assigned("none", 0, &[&[-1]]),
+            UnknownTopicOrPartition,
+            "This server does not host",
+        ),
+        (
+            add_assigned("t", 1, &[]),
+            InvalidPartitions,
+            "Topic already has 1 ",
+        ),
+        (
+            add_assigned("t", -2, &[]),
+            InvalidPartitions,
+            "The topic t currently has 1 partition(s); -2 ",
+        ),
+        (
+            add_assigned("t", 3, &[]),
+            InvalidReplicaAssignment,
+            "Attempted to add 2 ",
+        ),
+        (
+            add_assigned("t", 2, &[&[9]]),
+            InvalidReplicaAssignment,
+            "The manual partition assignment includes broker 9",
+        ),
+    ] {
+        let result = wire.call(3, &request).await.results.remove(0);
+        let message = result.error_message.unwrap_or_default();
+        assert!(
+            result.error_code == error.code() && message.starts_with(start),
+            "{message:?}"
+        );
+    }
+    assert_eq!(layout(&mut wire).await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn each_reassignment_of_a_request_succeeds_or_fails_by_itself() {
     let broker = Broker::start_with(3, &[("balance.leaders", "false")]).await;
     let mut wire = broker.connect().await;

@@ -1,6 +1,6 @@
 //! CreateTopics and CreatePartitions. A request's topics are committed concurrently, and then wait for their leaders together.
 
-use super::{context_for, node_ids, outcome, settings};
+use super::{context_for, node_ids, outcome, settings, wording};
 use crate::{
     access::{Resource, Right},
     config::keys,
@@ -45,7 +45,11 @@ pub(crate) async fn create_topics(
         once.clone()?;
         let assignments = first_assignments(topic)?;
         let new = new_topic(call, topic)?;
-        Box::pin(call.core.commit_topic(new, assignments, dry_run, context)).await
+        let replication = new.replication;
+        let created = Box::pin(call.core.commit_topic(new, assignments, dry_run, context)).await;
+        created.map_err(|failure| {
+            wording::of_creation(failure, &call.core.controller(), &topic.name, replication)
+        })
     });
     let committed = ask_each(commits).await;
     if !dry_run {
@@ -74,13 +78,10 @@ pub(crate) async fn create_partitions(
     let topics = once_each(&request.topics, |topic| &topic.name);
     let commits = topics.iter().map(|(topic, once)| async move {
         once.clone()?;
-        let add = v1::AddPartitionsRequest {
-            topic: topic.name.to_string(),
-            total: positive("partitions", topic.count)?,
-            dry_run,
-        };
-        let assignments = added_assignments(topic)?;
-        Box::pin(call.core.commit_partitions(add, assignments, context)).await
+        let grown = grow(call, topic, dry_run, context).await;
+        grown.map_err(|failure| {
+            wording::of_growth(failure, &call.core.controller(), &topic.name, topic.count)
+        })
     });
     let committed = ask_each(commits).await;
     if !dry_run {
@@ -107,7 +108,7 @@ fn once_each<T>(entries: &[T], name: fn(&T) -> &TopicName) -> Vec<(&T, Result<()
             1 => (entry, Ok(())),
             _ => (
                 entry,
-                Err(Failure::invalid("topics", "the topic is named twice")),
+                Err(Failure::invalid_verbatim("topics", "Duplicate topic name.")),
             ),
         })
     });
@@ -119,10 +120,15 @@ async fn await_leaders(call: &Call, committed: &[Committed], context: &CallConte
     Box::pin(call.core.await_leaders(&topics, context)).await;
 }
 
-fn positive(field: &str, number: i32) -> Result<u32, Failure> {
+fn positive(field: &str, subject: &str, number: i32) -> Result<u32, Failure> {
     match number {
         1.. => Ok(number.unsigned_abs()),
-        _ => Err(Failure::invalid(field, format!("{number} is below 1"))),
+        _ => Err(Failure::invalid_verbatim(
+            field,
+            format!(
+                "{subject} must be larger than 0, or -1 to use the default value. It is {number}."
+            ),
+        )),
     }
 }
 
@@ -145,7 +151,32 @@ fn first_assignments(topic: &CreatableTopic) -> Result<Assignments, Failure> {
     checked.collect()
 }
 
-fn added_assignments(topic: &CreatePartitionsTopic) -> Result<Assignments, Failure> {
+async fn grow(
+    call: &Call,
+    topic: &CreatePartitionsTopic,
+    dry_run: bool,
+    context: &CallContext,
+) -> Committed {
+    let assignments = added_assignments(call, topic);
+    let add = v1::AddPartitionsRequest {
+        topic: topic.name.to_string(),
+        total: topic.count.try_into().unwrap_or(0),
+        // The right, the topic and the count are checked before the assignments.
+        dry_run: dry_run || assignments.is_err(),
+    };
+    let valid = assignments.clone().unwrap_or_default();
+    let grown = Box::pin(call.core.commit_partitions(add, valid, context)).await?;
+    assignments.map(|_| grown)
+}
+
+fn added_assignments(call: &Call, topic: &CreatePartitionsTopic) -> Result<Assignments, Failure> {
+    if topic.assignments.as_ref().is_some_and(Vec::is_empty) {
+        let state = call.core.controller();
+        let known = state.topics.get(topic.name.as_str());
+        let count = known.map_or(0, |known| known.partitions.len());
+        let total = usize::try_from(topic.count).unwrap_or(0);
+        return Err(assignment::wrong_count(total.saturating_sub(count), 0));
+    }
     let given = topic.assignments.iter().flatten();
     given.map(|one| node_ids(&one.broker_ids)).collect()
 }
@@ -157,11 +188,14 @@ fn new_topic(call: &Call, topic: &CreatableTopic) -> Result<v1::CreateTopicReque
         partitions: match (topic.num_partitions, topic.assignments.len()) {
             (-1, 0) => call.core.node.settings.get(keys::KAFKA_DEFAULT_PARTITIONS) as u32,
             (-1, assigned) => u32::try_from(assigned).unwrap_or(u32::MAX),
-            (given, _) => positive("partitions", given)?,
+            (given, _) => positive("partitions", "Number of partitions", given)?,
         },
         replication: match topic.replication_factor {
+            -1 if topic.assignments.is_empty() => {
+                call.core.node.settings.get(keys::KAFKA_DEFAULT_REPLICATION) as u32
+            }
             -1 => 0,
-            given => positive("replication", given.into())?,
+            given => positive("replication", "Replication factor", given.into())?,
         },
         settings: settings.into_iter().collect(),
     })

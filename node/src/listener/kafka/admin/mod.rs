@@ -13,6 +13,7 @@ mod quorum;
 pub(super) mod reassign;
 mod settings;
 mod topics;
+mod wording;
 
 pub(super) use abort::write_txn_markers;
 pub(super) use configs::{
@@ -45,14 +46,17 @@ fn outcome<T>(result: &Result<T, Failure>) -> errors::Outcome {
     match result {
         // The change is committed. Kafka does not wait for leaders either.
         Err(failure) if failure.reason == Reason::NotUsableYet => (0, None),
+        Err(failure) if failure.reason == Reason::TopicNotFound => (
+            errors::admin_code(failure),
+            Some(wording::UNKNOWN_TOPIC.into()),
+        ),
         _ => errors::outcome(result, errors::admin_code),
     }
 }
 
 fn node_ids(brokers: &[BrokerId]) -> Result<Vec<u64>, Failure> {
-    let unknown = |id| assignment::invalid(format!("node {id} is not registered"));
     let ids = brokers.iter().map(|broker| broker.0);
-    ids.map(|id| u64::try_from(id).map_err(|_| unknown(id)))
+    ids.map(|id| u64::try_from(id).map_err(|_| assignment::unknown_broker(id)))
         .collect()
 }
 

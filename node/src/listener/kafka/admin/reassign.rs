@@ -116,8 +116,8 @@ fn entry(
     if let Some(nodes) = nodes.as_ref().filter(|_| !resizes) {
         let (given, has) = (nodes.len(), state.target_nodes(found.partition()).len());
         if given != has {
-            let problem = format!("the request may not change it from {has} to {given}");
-            return Err(Failure::invalid("replication", problem));
+            let problem = format!("The replication factor is changed from {has} to {given}");
+            return Err(Failure::invalid_verbatim("replication", problem));
         }
     }
     Ok((found, nodes))

@@ -3,8 +3,10 @@
 use super::{
     configs::{Config, Edits, Source},
     leniency::excuse,
+    wording,
 };
 use crate::{
+    config::keys,
     controller::{
         TopicRecord,
         configs::{self, Definition, MAX_RECORD_BYTES, MIN_INSYNC_REPLICAS, PREFIX, TOPIC},
@@ -36,7 +38,10 @@ pub(super) fn of_new_topic(
     for config in configs {
         let name = config.name.as_str();
         let Some(value) = &config.value else {
-            let failure = Failure::invalid("configs", format!("{name} has no value"));
+            let failure = Failure::invalid_verbatim(
+                "configs",
+                format!("Null value not supported for topic configs: {name}"),
+            );
             excuse(core, name, failure)?;
             continue;
         };
@@ -60,7 +65,8 @@ pub(super) fn of_created(core: &Core, topic: &TopicRecord) -> Vec<CreatableTopic
 }
 
 pub(super) fn known(name: &str) -> Result<&'static Definition, Failure> {
-    let unknown = || Failure::invalid("configs", format!("{name:?} is not a topic config"));
+    let unknown =
+        || Failure::invalid_verbatim("configs", format!("Unknown topic config name: {name}"));
     Definition::find(TOPIC, name).ok_or_else(unknown)
 }
 
@@ -93,7 +99,7 @@ impl<'a> Translation<'a> {
             match (value, config.row) {
                 (Some(value), _) => self
                     .set(&mut change.set, config, value)
-                    .map_err(|problem| Failure::invalid(&format!("configs.{name}"), problem))
+                    .map_err(|problem| wording::invalid_value(config, value, problem))
                     .or_else(|failure| excuse(self.core, name, failure))?,
                 (None, None) => change.unset.push(config.key()),
                 // MirrorMaker deletes what reads as a default, which must stop neither compaction nor uploads.
@@ -212,6 +218,13 @@ impl<'a> Translation<'a> {
             None if config.name == MIN_INSYNC_REPLICAS.name => {
                 Some((replication / 2 + 1).to_string())
             }
+            None if config.name == MAX_RECORD_BYTES.name => {
+                let node = &self.core.node.settings;
+                Some(
+                    node.get(keys::KAFKA_MAX_DECOMPRESSED_RECORD_BYTES)
+                        .to_string(),
+                )
+            }
             None => config.default.map(str::to_owned),
         }
     }
@@ -270,6 +283,16 @@ impl<'a> Translation<'a> {
         }
         if let Some((value, source)) = own {
             described.add(config.name, Some(value), source);
+        }
+        let state = self.core.controller();
+        let of_brokers = state.broker_config(self.core.node_id(), config.name);
+        for (value, source) in of_brokers
+            .into_iter()
+            .zip([Source::Broker, Source::AllBrokers])
+        {
+            if value.is_some() {
+                described.add(config.name, value.cloned(), source);
+            }
         }
         if let Some(default) = self.default_of(config, replication) {
             described.add(

@@ -1,6 +1,6 @@
 //! AlterConfigs and IncrementalAlterConfigs.
 
-use super::{Edits, Target, broker, find_topic};
+use super::{Edits, Target, broker, find_topic, group, logger};
 use crate::{
     access::{Resource, Right},
     controller::{
@@ -15,10 +15,12 @@ use crate::{
         admin::{
             leniency, outcome,
             settings::{self, Translation},
+            wording,
         },
     },
     request::context::CallContext,
     support::btree,
+    version::KAFKA_PARITY,
 };
 use imprint_proto::v1;
 use kafka_protocol::messages::{
@@ -29,8 +31,8 @@ use kafka_protocol::messages::{
 use std::collections::BTreeSet;
 
 // Operations of IncrementalAlterConfigs.
-const SET: i8 = 0;
-const DELETE: i8 = 1;
+pub(super) const SET: i8 = 0;
+pub(super) const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
@@ -122,14 +124,14 @@ fn increment(
     let (mut edits, mut seen) = (Edits::new(), BTreeSet::new());
     for config in configs {
         let (name, operation) = (config.name.as_str(), config.config_operation);
-        let malformed = |problem: String| Err(Failure::invalid("resources", problem));
+        let malformed = |problem: String| Err(Failure::invalid_verbatim("resources", problem));
         let edit = match config.value.as_deref() {
-            _ if !seen.insert(name) => malformed(format!("{name:?} is listed twice")),
+            _ if !seen.insert(name) => malformed("Error due to duplicate config keys".to_owned()),
             // MirrorMaker deletes every name that its source does not override, including those of later Kafka releases.
             _ if operation == DELETE => {
                 Ok(Definition::find(table.all, name).map(|known| (known.name, None)))
             }
-            None => malformed(format!("{name:?} has no value")),
+            None => malformed(format!("Null value not supported for : {name}")),
             Some(value) => (table.known)(name).and_then(|known| match operation {
                 SET => Ok(Some((known.name, Some(value.to_owned())))),
                 APPEND | SUBTRACT if known.values.is_list() => {
@@ -137,7 +139,14 @@ fn increment(
                     Ok(Some((known.name, Some(combined))))
                 }
                 APPEND | SUBTRACT => {
-                    Err(Failure::invalid("configs", format!("{name} is not a list")))
+                    let verb = if operation == APPEND {
+                        "APPEND"
+                    } else {
+                        "SUBTRACT"
+                    };
+                    let message =
+                        format!("Can't {verb} to key {name} because its type is not LIST.");
+                    Err(Failure::invalid_verbatim("configs", message))
                 }
                 _ => malformed(format!("operation {operation} is unknown")),
             }),
@@ -188,13 +197,36 @@ impl<'a> Alter<'a> {
         let (core, mut command) = (&self.call.core, ChangeConfigs::default());
         match Target::authorized(self.call, Right::AlterConfigs, kind, name)? {
             Target::Topic(name) => return Box::pin(self.alter_topic(name, asked)).await,
+            Target::Logger(name) => {
+                let Asked::Increment(configs) = asked else {
+                    return Err(Failure::invalid(
+                        "resource_type",
+                        "log levels need IncrementalAlterConfigs",
+                    ));
+                };
+                return logger::alter(self.call, name, configs, self.validate_only);
+            }
             Target::Broker(name) => {
                 broker::check_name(name)?;
-                command.brokers = checked(name, asked, configs::BROKER, broker::known)?;
+                command.brokers =
+                    checked(name, asked, configs::BROKER, broker::known, |_, _| Ok(()))?;
                 broker::check(core, &command.brokers)?;
+                let limit = command.brokers[name].get(configs::MAX_RECORD_BYTES.name);
+                // Older nodes would not enforce it.
+                if limit.is_some_and(Option::is_some) {
+                    core.control
+                        .need_feature(KAFKA_PARITY, &self.context)
+                        .await?;
+                }
             }
             Target::Group(name) => {
-                command.groups = checked(name, asked, configs::GROUP, GroupConfigs::known)?;
+                command.groups = checked(
+                    name,
+                    asked,
+                    configs::GROUP,
+                    GroupConfigs::known,
+                    |config, value| group::check_range(core, config, value),
+                )?;
                 for topic in command.dead_letter_topics() {
                     self.call.require(Right::Write, Resource::Topic(topic))?;
                 }
@@ -265,6 +297,7 @@ fn checked(
     asked: Asked<'_>,
     all: &'static [Definition],
     known: fn(&str) -> Result<&'static Definition, Failure>,
+    check_range: impl Fn(&Definition, &str) -> Result<(), Failure>,
 ) -> Result<Changes, Failure> {
     let edits = asked.edits(
         &Table { all, known },
@@ -272,8 +305,13 @@ fn checked(
         |_, failure| Err(failure),
     )?;
     let changes = edits.into_iter().map(|(name, value)| {
-        let value = known(name)?.check_edit(value.as_deref())?;
-        Ok((name.to_owned(), value))
+        let config = known(name)?;
+        let value = value.map(|value| {
+            check_range(config, &value)?;
+            let checked = config.check(&value);
+            checked.map_err(|problem| wording::invalid_value(config, &value, problem))
+        });
+        Ok((name.to_owned(), value.transpose()?))
     });
     let changes = changes.collect::<Result<_, Failure>>()?;
     Ok(Changes::from([(resource.to_owned(), changes)]))

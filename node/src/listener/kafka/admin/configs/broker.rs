@@ -18,9 +18,9 @@ use crate::{
 pub(super) fn known(name: &str) -> Result<&'static Definition, Failure> {
     Definition::find(BROKER, name).ok_or_else(|| {
         let allowed = Vec::from_iter(BROKER.iter().map(|config| config.name)).join(", ");
-        Failure::invalid(
+        Failure::invalid_verbatim(
             "resources",
-            format!("{name:?} cannot be set on a broker; allowed: {allowed}"),
+            format!("Cannot update these configs dynamically: [{name}]; allowed: {allowed}"),
         )
     })
 }
@@ -48,15 +48,20 @@ pub(super) fn check(core: &Core, changes: &Changes) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) fn describe(core: &Core, name: &str) -> Result<Vec<Config>, Failure> {
+pub(super) fn check_own(core: &Core, name: &str) -> Result<(), Failure> {
     let own = core.node_id().0.to_string();
+    if name != own {
+        let problem = format!("Unexpected broker id, expected {own} but received {name}");
+        return Err(Failure::invalid_verbatim("resource_name", problem));
+    }
+    Ok(())
+}
+
+pub(super) fn describe(core: &Core, name: &str) -> Result<Vec<Config>, Failure> {
     if name.is_empty() {
         return Ok(dynamic(core, &[("", Source::AllBrokers)]));
     }
-    if name != own {
-        let problem = format!("this is broker {own}, not {name:?}");
-        return Err(Failure::invalid("resource_name", problem));
-    }
+    check_own(core, name)?;
     let mut all = dynamic(core, &[(name, Source::Broker), ("", Source::AllBrokers)]);
     let replication = core.controller().nodes.len().min(3) as u32;
     let translation = Translation::new(core);
@@ -70,6 +75,13 @@ pub(super) fn describe(core: &Core, name: &str) -> Result<Vec<Config>, Failure> 
     all.extend(identity(core));
     all.extend(facts(core, replication));
     all.sort_by_key(|config| config.name);
+    all.dedup_by(|default, set| {
+        let is_same = default.name == set.name;
+        if is_same {
+            set.synonyms.append(&mut default.synonyms);
+        }
+        is_same
+    });
     Ok(all)
 }
 
@@ -94,7 +106,7 @@ fn defaults(table: &[Definition], value: impl Fn(&Definition) -> Option<String>)
     let described = table.iter().filter_map(|definition| {
         let mut config = Config {
             name: definition.synonym?,
-            read_only: true,
+            read_only: Definition::find(BROKER, definition.synonym?).is_none(),
             ..Config::of(definition)
         };
         config.add(config.name, value(definition), Source::Default);
@@ -152,13 +164,16 @@ fn facts(core: &Core, replication: u32) -> Vec<Config> {
         config
     };
     let node = &core.node.settings;
+    let default_replication = Some(node.get(keys::KAFKA_DEFAULT_REPLICATION)).filter(|factor| *factor > 0);
     vec![
         fact("auto.create.topics.enable", Boolean, &node.get(keys::KAFKA_AUTO_CREATE_TOPICS), "The node setting kafka.auto_create_topics."),
         fact("connections.max.idle.ms", Long, &node.get(keys::KAFKA_IDLE_TIMEOUT).as_millis(), "The node setting kafka.idle_timeout."),
-        fact("default.replication.factor", Int, &replication, REPLICAS),
+        fact("default.replication.factor", Int, &default_replication.unwrap_or(replication.into()), "The node setting kafka.default_replication."),
         fact("delete.topic.enable", Boolean, &true, FIXED),
         fact("errors.deadletterqueue.auto.create.topics.enable", Boolean, &false, FIXED),
         fact("errors.deadletterqueue.topic.name.prefix", Type::String, &"", FIXED),
+        fact("group.consumer.max.session.timeout.ms", Int, &node.get(keys::KAFKA_CONSUMER_MAX_SESSION_TIMEOUT).as_millis(), "The node setting kafka.consumer_max_session_timeout."),
+        fact("group.consumer.min.session.timeout.ms", Int, &node.get(keys::KAFKA_CONSUMER_MIN_SESSION_TIMEOUT).as_millis(), "The node setting kafka.consumer_min_session_timeout."),
         fact("group.initial.rebalance.delay.ms", Int, &node.get(keys::KAFKA_INITIAL_REBALANCE_DELAY).as_millis(), "The node setting kafka.initial_rebalance_delay."),
         fact("group.max.session.timeout.ms", Int, &node.get(keys::KAFKA_MAX_SESSION_TIMEOUT).as_millis(), "The node setting kafka.max_session_timeout."),
         fact("group.max.size", Int, &node.get(keys::GROUPS_MAX_MEMBERS), "The node setting groups.max_members."),

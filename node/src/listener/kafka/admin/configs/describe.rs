@@ -1,9 +1,11 @@
 //! DescribeConfigs and ListConfigResources.
 
-use super::{BROKER, Config, GROUP, TOPIC, Target, broker, find_topic, group};
+use super::{
+    BROKER, BROKER_LOGGER, Config, GROUP, TOPIC, Target, broker, find_topic, group, logger,
+};
 use crate::{
     access::{Resource, Right},
-    controller::is_internal,
+    controller::{is_internal, settings},
     failure::Failure,
     listener::kafka::{
         Call,
@@ -22,8 +24,7 @@ use kafka_protocol::{
 };
 use std::collections::BTreeSet;
 
-/// Resource types of which there are none.
-const BROKER_LOGGER: i8 = 8;
+/// A resource type of which there are none.
 const CLIENT_METRICS: i8 = 16;
 
 pub(crate) async fn describe_configs(
@@ -71,10 +72,13 @@ fn configs_of(
     let (kind, name) = (resource.resource_type, &resource.resource_name);
     match Target::authorized(call, Right::DescribeConfigs, kind, name)? {
         Target::Topic(name) => {
+            settings::check_name(name)
+                .map_err(|refusal| Failure::invalid("name", refusal.problem))?;
             let topic = find_topic(call, name, refreshed)?;
             Ok(Translation::new(&call.core).describe(&topic.settings, topic.replication))
         }
         Target::Broker(name) => broker::describe(&call.core, name),
+        Target::Logger(name) => logger::describe(&call.core, name),
         Target::Group(name) => Ok(group::describe(&call.core, name)),
     }
 }
@@ -100,8 +104,15 @@ pub(crate) async fn list_config_resources(
     let topics = topics.filter(|name| !is_internal(name) && is_visible(Resource::Topic(name)));
     let groups = state.sections.configs.groups.keys();
     let groups = groups.filter(|name| is_visible(Resource::Group(name)));
+    let nodes = |kind| {
+        state
+            .nodes
+            .keys()
+            .map(move |node| (kind, node.0.to_string()))
+    };
     let all = (topics.map(|name| (TOPIC, name.clone())))
-        .chain(state.nodes.keys().map(|node| (BROKER, node.0.to_string())))
+        .chain(nodes(BROKER))
+        .chain(nodes(BROKER_LOGGER))
         .chain(groups.map(|name| (GROUP, name.clone())));
     let is_asked = |kind: &i8| call.version > 0 && (asked.is_empty() || asked.contains(kind));
     let kinds = Vec::from_iter(known.into_iter().filter(is_asked));

@@ -2,11 +2,36 @@
 
 use super::{Config, Source};
 use crate::{
-    controller::configs::{Definition, GROUP, SHARE_TOPICS},
+    config::keys,
+    controller::configs::{Definition, GROUP, SESSION_TIMEOUT, SHARE_TOPICS, Values},
     core::{Core, configs::GroupConfigs},
+    failure::Failure,
 };
+use std::time::Duration;
 
 pub(super) use crate::core::coordinator::any_group as check_name;
+
+/// Refuses a number outside the range that this node allows for the config.
+pub(super) fn check_range(core: &Core, config: &Definition, value: &str) -> Result<(), Failure> {
+    let (name, ms) = (config.name, |key| {
+        Duration::as_millis(&core.node.settings.get(key)) as i32
+    });
+    let (min, max) = match config.values {
+        _ if name == SESSION_TIMEOUT.name => (
+            ms(keys::KAFKA_CONSUMER_MIN_SESSION_TIMEOUT),
+            ms(keys::KAFKA_CONSUMER_MAX_SESSION_TIMEOUT),
+        ),
+        Values::Int(min, max) => (min, max),
+        _ => return Ok(()),
+    };
+    match value.trim().parse::<i32>() {
+        Ok(number) if !(min..=max).contains(&number) => {
+            let message = format!("{name} must be in the range {min} to {max} inclusive.");
+            Err(Failure::invalid_verbatim("configs", message))
+        }
+        _ => Ok(()),
+    }
+}
 
 pub(super) fn describe(core: &Core, name: &str) -> Vec<Config> {
     let (state, node) = (core.controller(), &core.node.settings);

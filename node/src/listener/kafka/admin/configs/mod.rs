@@ -4,6 +4,7 @@ mod alter;
 mod broker;
 mod describe;
 mod group;
+mod logger;
 
 pub(crate) use alter::{alter_configs, incremental_alter_configs};
 pub(crate) use describe::{describe_configs, list_config_resources};
@@ -27,6 +28,7 @@ use std::{collections::BTreeMap, sync::Arc};
 // Resource types.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
+const BROKER_LOGGER: i8 = 8;
 const GROUP: i8 = 32;
 
 /// By config, the value to set, which is not checked yet, or `None` to delete it.
@@ -38,6 +40,7 @@ enum Target<'a> {
     Topic(&'a str),
     /// The empty name stands for the defaults of all brokers.
     Broker(&'a str),
+    Logger(&'a str),
     Group(&'a str),
 }
 
@@ -46,10 +49,11 @@ impl<'a> Target<'a> {
         let (target, resource) = match kind {
             TOPIC => (Self::Topic(name), Resource::Topic(name)),
             BROKER => (Self::Broker(name), Resource::Cluster),
+            BROKER_LOGGER => (Self::Logger(name), Resource::Cluster),
             GROUP => (Self::Group(name), Resource::Group(name)),
             _ => {
                 let problem = format!(
-                    "{kind} is not supported; allowed: topic ({TOPIC}), broker ({BROKER}) or group ({GROUP})"
+                    "{kind} is not supported; allowed: topic ({TOPIC}), broker ({BROKER}), broker logger ({BROKER_LOGGER}) or group ({GROUP})"
                 );
                 return Err(Failure::invalid("resource_type", problem));
             }
@@ -83,6 +87,7 @@ pub(super) enum Source {
     AllBrokers = 3,
     Static = 4,
     Default = 5,
+    Logger = 6,
     Group = 8,
 }
 

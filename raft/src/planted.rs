@@ -117,6 +117,10 @@ pub enum Bug {
     SchemaChecksRace,
     /// A compressed history file's index lacks the aborted transactions whose markers are in later files.
     CompressionDropsAborted,
+    /// A node that becomes a partition's leader during a Produce request proposes its batch without adding it to the transaction.
+    NewLeaderSkipsAdd,
+    /// A deposed group coordinator tells the members that it does not know them.
+    DeposedCoordinatorDropsMembers,
 }
 
 #[cfg(debug_assertions)]

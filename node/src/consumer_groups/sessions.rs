@@ -90,6 +90,8 @@ struct Heard {
     answered: Option<Weak<ControllerState>>,
     /// In the consumer protocol: the connection of its last heartbeat.
     connection: Option<u64>,
+    /// In the consumer protocol: its epoch, and the number of its partitions in the first response with that epoch.
+    announced: Option<(i32, u32)>,
 }
 
 impl Heard {
@@ -199,6 +201,7 @@ impl Sessions {
             inherited_steps: 0,
             answered: None,
             connection: None,
+            announced: None,
         };
         if !self.heard.contains_key(group) {
             self.heard.insert(group.to_owned(), HashMap::new());
@@ -232,6 +235,17 @@ impl Sessions {
             heard.answered.take_if(|_| is_new);
             is_new
         })
+    }
+
+    /// Notes the first response with a member's new epoch, with this many partitions.
+    pub(crate) fn announce(&mut self, group: &str, member: &str, epoch: i32, partitions: u32) {
+        if let Some(heard) = self.heard_mut(group, member) {
+            heard.announced = Some((epoch, partitions));
+        }
+    }
+
+    pub(crate) fn announced(&self, group: &str, member: &str) -> Option<(i32, u32)> {
+        self.heard.get(group)?.get(member)?.announced
     }
 
     fn heard_mut(&mut self, group: &str, member: &str) -> Option<&mut Heard> {
@@ -301,6 +315,7 @@ fn silent(
         inherited_steps: inherited(id).min(max_steps(session_timeout_ms) - 1),
         answered: None,
         connection: None,
+        announced: None,
     };
     let is_native = group.membership().protocol() == Protocol::Native;
     let silent = sessions.into_iter().filter(|&(id, session_timeout_ms)| {

@@ -9,6 +9,8 @@ use std::collections::BTreeSet;
 
 pub(crate) const PROTOCOL_TYPE: &str = "consumer";
 const VERSION_BYTES: usize = 2;
+/// Up to this version, assignments have the same fields.
+const MAX_VERSION: i16 = 3;
 
 /// The topics in a member's metadata.
 pub(crate) fn subscription(mut bytes: &[u8]) -> Option<BTreeSet<&str>> {
@@ -65,13 +67,25 @@ pub(crate) fn encode_subscription(topics: &BTreeSet<String>) -> Bytes {
 
 /// Version 0 of a member's assignment.
 pub(crate) fn encode_assignment(topics: &[TopicSlots]) -> Bytes {
-    encode(topics.len(), |out| {
-        for TopicSlots { topic, partitions } in topics {
-            put_string(out, topic);
-            out.put_u32(partitions.len() as u32);
-            partitions.iter().for_each(|index| out.put_u32(*index));
-        }
-    })
+    encode(topics.len(), |out| put_partitions(out, topics))
+}
+
+/// An assignment as Kafka's coordinator writes it: in the version of the member's metadata, and with null user data.
+pub(crate) fn encode_assignment_for(mut metadata: &[u8], topics: &[TopicSlots]) -> Bytes {
+    let mut out = Vec::new();
+    out.put_i16(metadata.try_get_i16().unwrap_or(0).clamp(0, MAX_VERSION));
+    out.put_u32(topics.len() as u32);
+    put_partitions(&mut out, topics);
+    out.put_i32(-1);
+    out.into()
+}
+
+fn put_partitions(out: &mut Vec<u8>, topics: &[TopicSlots]) {
+    for TopicSlots { topic, partitions } in topics {
+        put_string(out, topic);
+        out.put_u32(partitions.len() as u32);
+        partitions.iter().for_each(|index| out.put_u32(*index));
+    }
 }
 
 /// The version, an array of topics, and empty user data.

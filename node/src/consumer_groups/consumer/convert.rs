@@ -1,6 +1,9 @@
 //! Converts a live group from the classic protocol and back. Every member keeps its partitions.
 
-use super::{ConsumerGroup, ConsumerMember, Partition, Subscription, heartbeat::SUBSCRIPTIONS};
+use super::{
+    ConsumerGroup, ConsumerMember, MigrationPolicy, Partition, Subscription,
+    heartbeat::SUBSCRIPTIONS,
+};
 use crate::{
     consumer_groups::{
         Group, Refusal, TopicSlots,
@@ -27,14 +30,25 @@ impl Subscription {
 }
 
 impl Group {
-    /// The classic members, each with its latest assignment as its target.
-    pub(super) fn upgraded(&self, most_subscriptions: usize) -> Result<ConsumerGroup, Refusal> {
+    /// The classic members, each with its latest assignment as its target. Refusals are in Kafka's words.
+    pub(super) fn upgraded(
+        &self,
+        name: &str,
+        policy: MigrationPolicy,
+        most_subscriptions: usize,
+    ) -> Result<ConsumerGroup, Refusal> {
         let refuse = |why: &str| {
-            let text = format!("the classic group cannot change to the consumer protocol: {why}");
+            let text =
+                format!("Cannot upgrade classic group {name} to consumer group because {why}.");
             Refusal::new(Reason::GroupNotFound, text)
         };
+        if !policy.allows_upgrade() {
+            return Err(refuse("online upgrade is disabled"));
+        }
         if !self.classic.has_consumers() {
-            return Err(refuse("its members are not consumers"));
+            return Err(refuse(
+                "the group does not use the consumer embedded protocol",
+            ));
         }
         let epoch = self.classic.generation;
         let mut taken = BTreeSet::new();
@@ -46,10 +60,14 @@ impl Group {
         let (mut members, mut subscriptions) = (BTreeMap::new(), 0);
         for (id, client) in &self.classic.members {
             if !is_standard && consumer_protocol::has_user_data(&client.assignment) {
-                return Err(refuse("its assignor sends data of its own"));
+                return Err(refuse(
+                    "an unsupported custom assignor is in use. Please refer to the documentation or switch to a default \
+                     assignor before re-attempting the upgrade",
+                ));
             }
             let subscription = Subscription::of_classic(client);
-            let subscription = subscription.ok_or_else(|| refuse("a subscription is malformed"))?;
+            let subscription = subscription
+                .ok_or_else(|| refuse("the embedded consumer protocol is malformed"))?;
             subscriptions += subscription.topics.len();
             if subscriptions > most_subscriptions {
                 return Err(too_many(SUBSCRIPTIONS, most_subscriptions));
@@ -82,10 +100,13 @@ impl Group {
 
     /// Turns classic if all members are, and starts a rebalance. That waits until all have the group's epoch, which becomes the
     /// generation: any other member could not commit before it rejoins.
-    pub(super) fn downgrade(&mut self) -> bool {
+    pub(super) fn downgrade(&mut self, policy: MigrationPolicy) -> bool {
         let group = &self.consumer;
         let is_ready = |member: &ConsumerMember| member.is_classic() && group.is_current(member);
-        if group.members.is_empty() || !group.members.values().all(is_ready) {
+        if !policy.allows_downgrade()
+            || group.members.is_empty()
+            || !group.members.values().all(is_ready)
+        {
             return false;
         }
         let (names, mut topics) = (self.topic_names(), BTreeSet::new());
@@ -93,7 +114,7 @@ impl Group {
             topics.extend(member.subscription.topics.iter().cloned());
             let member = ClassicMember {
                 waiting: false,
-                assignment: member.encode_assignment(&names),
+                assignment: consumer_protocol::encode_assignment(&member.assigned_by_name(&names)),
                 ..member.client.clone()
             };
             (id.clone(), member)
@@ -121,8 +142,7 @@ impl Group {
 }
 
 impl ConsumerMember {
-    /// Its assignment as classic members get it.
-    pub(super) fn encode_assignment(&self, names: &BTreeMap<u64, &str>) -> Bytes {
+    pub(super) fn assigned_by_name(&self, names: &BTreeMap<u64, &str>) -> Vec<TopicSlots> {
         let assigned: Vec<_> = self.assigned.keys().collect();
         let topics = assigned.chunk_by(|a, b| a.0 == b.0).filter_map(|of_topic| {
             Some(TopicSlots {
@@ -130,6 +150,6 @@ impl ConsumerMember {
                 partitions: of_topic.iter().map(|(_, index)| *index).collect(),
             })
         });
-        consumer_protocol::encode_assignment(&topics.collect::<Vec<_>>())
+        topics.collect()
     }
 }

@@ -1,6 +1,6 @@
 //! The members of a group in the consumer protocol, and how each reaches its target. These types are also the snapshot format.
 
-use super::{DEFAULT_ASSIGNOR, STATIC_LEAVE, assignors};
+use super::{DEFAULT_ASSIGNOR, MigrationPolicy, STATIC_LEAVE, assignors};
 use crate::consumer_groups::{
     Group, Refusal, TopicFacts,
     classic::{ClassicMember, member_of},
@@ -8,6 +8,9 @@ use crate::consumer_groups::{
 use crate::support::btree;
 use imprint_proto::envelope;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// As in Kafka, the epoch of a group that has had no topics to assign.
+pub(super) const FIRST_EPOCH: i32 = 1;
 
 /// A topic id and a partition's index.
 pub(crate) type Partition = (u64, u32);
@@ -46,7 +49,7 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub(crate) struct ConsumerGroup: version 1, compat 0 {
+    pub(crate) struct ConsumerGroup: version 2, compat 0 {
         /// 0 unless the group's latest members used this protocol.
         epoch: i32,
         /// By member id.
@@ -56,12 +59,24 @@ envelope! {
         /// False until the feature `share-groups` is active.
         #[since(1)]
         is_share: bool = false,
+        /// Set by the first heartbeat that is written under the feature `kafka-parity`, whose rules then apply.
+        #[since(2)]
+        kafka_parity: bool = false,
+        /// The epoch of the targets, if members have left since. The next heartbeat or join computes new ones. Needs `kafka_parity`.
+        #[since(2)]
+        stale_epoch: Option<i32> = None,
     }
 }
 
 impl Subscription {
     pub fn names(&self) -> impl Iterator<Item = &String> {
         self.topics.union(&self.matched)
+    }
+
+    /// Another pattern counts if it matches anything, since the other members with that pattern may gain those topics.
+    fn has_same_topics(&self, other: &Self) -> bool {
+        (&self.topics, &self.matched) == (&other.topics, &other.matched)
+            && (self.pattern == other.pattern || self.matched.is_empty())
     }
 }
 
@@ -102,6 +117,10 @@ pub(super) fn name_bytes(names: &BTreeSet<String>) -> u64 {
 impl ConsumerGroup {
     pub fn is_unused(&self) -> bool {
         self.epoch == 0
+    }
+
+    pub fn assignment_epoch(&self) -> i32 {
+        self.stale_epoch.unwrap_or(self.epoch)
     }
 
     /// The member with that id, unless another has taken over its instance id.
@@ -159,6 +178,10 @@ impl ConsumerGroup {
         self.is_current(member) && member.assigned.len() == member.target.len()
     }
 
+    pub(super) fn is_stable(&self) -> bool {
+        self.members.values().all(|one| self.is_reconciled(one))
+    }
+
     /// The partitions of a member's target that it lacks and no other member owns.
     pub(super) fn free_for(&self, id: &str, member: &ConsumerMember) -> BTreeSet<Partition> {
         let mut free = member.target.clone();
@@ -212,15 +235,28 @@ impl Group {
         (id, member): (&str, ConsumerMember),
         facts: &[TopicFacts],
         owned: Option<&BTreeSet<Partition>>,
+        policy: MigrationPolicy,
     ) {
+        let (epoch, assignor) = (
+            self.consumer.assignment_epoch(),
+            self.consumer.assignor().to_owned(),
+        );
         let previous = self.consumer.members.remove(previous_id);
-        let is_same = previous.is_some_and(|old| old.subscription == member.subscription);
+        let was_consumer = previous.as_ref().is_some_and(|old| !old.is_classic());
+        let old = previous.map(|old| old.subscription);
+        let is_same = old.as_ref() == Some(&member.subscription);
+        let has_same_topics = old
+            .unwrap_or_default()
+            .has_same_topics(&member.subscription);
         self.consumer.members.insert(id.to_owned(), member);
-        if is_same {
-            // A group that was just converted has no targets of its own yet.
-            self.retarget_if_topics_changed();
-        } else {
+        if !is_same {
             self.note_topics(facts);
+        }
+        if is_same
+            || self.consumer.kafka_parity && has_same_topics && self.consumer.assignor() == assignor
+        {
+            self.refresh_targets();
+        } else {
             self.retarget();
         }
         if let Some(mut member) = self.consumer.members.remove(id) {
@@ -239,14 +275,24 @@ impl Group {
             }
             self.consumer.members.insert(id.to_owned(), member);
         }
-        self.downgrade();
+        let group = &self.consumer;
+        let is_handover =
+            group.kafka_parity && was_consumer && group.epoch == epoch && group.is_stable();
+        if self.downgrade(policy) && is_handover {
+            // A static member has only changed its protocol. It leads, since no other member would learn that it does.
+            (self.classic.preparing, self.classic.leader) = (false, id.to_owned());
+        }
         self.prune();
     }
 
     /// Follows the removal of members.
-    pub(super) fn members_left(&mut self, stamp_us: u64) {
-        if !self.downgrade() {
-            self.retarget();
+    pub(super) fn members_left(&mut self, policy: MigrationPolicy, stamp_us: u64) {
+        if !self.downgrade(policy) {
+            self.next_epoch();
+            let group = &self.consumer;
+            if !group.kafka_parity || group.is_share || group.members.is_empty() {
+                self.compute_targets();
+            }
         }
         if self.consumer.members.is_empty() {
             // An emptied map keeps its root node.
@@ -265,15 +311,33 @@ impl Group {
         }
     }
 
-    /// Starts the next epoch.
+    /// Brings the targets up to date, in the same epoch unless the topics have changed or the group was just converted.
+    fn refresh_targets(&mut self) {
+        self.retarget_if_topics_changed();
+        if self.consumer.stale_epoch.is_some() {
+            self.compute_targets();
+        }
+        if self.consumer.kafka_parity {
+            self.consumer.epoch = self.consumer.epoch.max(FIRST_EPOCH);
+        }
+    }
+
     fn retarget(&mut self) {
-        let topics = self.subscribed();
-        let targets = assignors::assign(&self.consumer, &topics);
-        self.consumer.topics = topics.into_values().collect();
-        // As in Kafka, the first targets have epoch 2.
-        self.consumer.epoch = self.consumer.epoch.max(1).saturating_add(1);
+        self.next_epoch();
+        self.compute_targets();
+    }
+
+    fn next_epoch(&mut self) {
+        self.consumer.topics = self.subscribed().into_values().collect();
+        self.consumer.stale_epoch = Some(self.consumer.assignment_epoch());
+        self.consumer.epoch = self.consumer.epoch.max(FIRST_EPOCH).saturating_add(1);
+    }
+
+    fn compute_targets(&mut self) {
+        let targets = assignors::assign(&self.consumer, &self.subscribed());
+        self.consumer.stale_epoch = None;
         for (member, target) in self.consumer.members.values_mut().zip(targets) {
-            if member.epoch == STATIC_LEAVE {
+            if member.epoch == STATIC_LEAVE && !self.consumer.kafka_parity {
                 // It reads nothing, so nobody needs to wait for it.
                 member.assigned.retain(|one, _| target.contains(one));
             }

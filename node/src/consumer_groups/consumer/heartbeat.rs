@@ -59,15 +59,22 @@ impl GroupsState {
     }
 
     /// Whether the heartbeat cannot be answered without the sender's partitions, if the sender has missed a response. It would
-    /// be fenced, or be asked to revoke what it never got, which no client acknowledges.
-    pub(crate) fn needs_owned(&self, beat: &ConsumerHeartbeat) -> bool {
+    /// be fenced, or be asked to revoke what it never got, which no client acknowledges. `announced` is the member's
+    /// [step](ConsumerMember::step) in the response that first carried its epoch: a sender that has the epoch has those partitions.
+    pub(crate) fn needs_owned(
+        &self,
+        beat: &ConsumerHeartbeat,
+        announced: Option<(i32, u32)>,
+    ) -> bool {
         let group = self
             .consumer_group(&beat.group)
             .map(|group| &group.consumer);
         let member = group.and_then(|group| Some((group, group.members.get(&beat.member_id)?)));
         beat.owned.is_none()
             && member.is_some_and(|(group, member)| {
-                beat.epoch != member.epoch || !group.is_current(member)
+                beat.epoch != member.epoch
+                    || !member.revoking.is_empty()
+                    || !group.is_current(member) && announced != Some(member.step())
             })
     }
 
@@ -78,7 +85,7 @@ impl GroupsState {
         };
         let (group, id) = (&group.consumer, &beat.member_id);
         group.reconcile(id, &mut member, beat.owned.as_ref());
-        Ok(group.members.get(id) != Some(&member))
+        Ok(group.stale_epoch.is_some() || group.members.get(id) != Some(&member))
     }
 
     pub(super) fn consumer_heartbeat(
@@ -92,22 +99,26 @@ impl GroupsState {
             mut member,
             discovered,
         } = self.accept(beat)?;
+        let (kafka_parity, policy) = (self.has_kafka_parity(), self.migration_policy());
         self.change_or_make(&beat.group, |group| {
             group.classic = Default::default();
             if let Some(upgraded) = upgraded {
                 group.consumer = upgraded;
             }
             group.consumer.is_share = beat.is_share();
+            group.consumer.kafka_parity = kafka_parity;
             group.active_us = stamp_us;
             match beat.epoch {
                 LEAVE => {
                     group.consumer.members.remove(&previous_id);
-                    group.members_left(stamp_us);
+                    group.members_left(policy, stamp_us);
                 }
                 STATIC_LEAVE => {
                     member.epoch = STATIC_LEAVE;
                     member.revoking.clear();
-                    member.assigned.retain(|one, _| member.target.contains(one));
+                    if !kafka_parity {
+                        member.assigned.retain(|one, _| member.target.contains(one));
+                    }
                     member.assigned.values_mut().for_each(|since| *since = JOIN);
                     group.consumer.members.insert(previous_id, member);
                 }
@@ -119,7 +130,13 @@ impl GroupsState {
                         }
                     }
                     let member = (beat.member_id.as_str(), member);
-                    group.admit(&previous_id, member, &beat.facts, beat.owned.as_ref());
+                    group.admit(
+                        &previous_id,
+                        member,
+                        &beat.facts,
+                        beat.owned.as_ref(),
+                        policy,
+                    );
                 }
             }
         });
@@ -127,12 +144,13 @@ impl GroupsState {
     }
 
     pub(super) fn time_out_revocation(&mut self, timeout: &RevocationTimeout, stamp_us: u64) {
+        let policy = self.migration_policy();
         self.change(&timeout.group, |group| {
             let (members, id) = (&group.consumer, &timeout.member_id);
             let member = members.members.get(id);
             if member.is_some_and(|one| one.step() == timeout.step && members.waits_for(id, one)) {
                 group.consumer.members.remove(id);
-                group.members_left(stamp_us);
+                group.members_left(policy, stamp_us);
             }
         });
     }
@@ -140,6 +158,14 @@ impl GroupsState {
     fn accept(&self, beat: &ConsumerHeartbeat) -> Result<Accepted, Refusal> {
         match beat.max_share_members {
             Some(most) => self.check_share_heartbeat(beat, most as usize)?,
+            // Before `kafka-parity` a group vanished with its last member, which must then be told to rejoin.
+            None if beat.epoch != JOIN
+                && self.has_kafka_parity()
+                && self.consumer_group(&beat.group).is_none() =>
+            {
+                let text = format!("Consumer group {} not found.", beat.group);
+                return Err(Refusal::new(Reason::GroupNotFound, text));
+            }
             None => self.check_not_share(&beat.group, Reason::GroupNotFound)?,
         }
         let none = Group::default();
@@ -149,7 +175,11 @@ impl GroupsState {
                 Cow::Borrowed(&group.consumer)
             }
             Protocol::Classic => {
-                let upgraded = group.upgraded(self.most_subscriptions())?;
+                let upgraded = group.upgraded(
+                    &beat.group,
+                    self.migration_policy(),
+                    self.most_subscriptions(),
+                )?;
                 let added = upgraded
                     .member_bytes()
                     .saturating_sub(group.classic.member_bytes());

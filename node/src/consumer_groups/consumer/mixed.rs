@@ -3,7 +3,7 @@
 //! Each has a generation of its own, its member epoch. A heartbeat tells it to rejoin, a join reconciles it at once, and a sync
 //! returns what it is assigned. None of them leads.
 
-use super::{ConsumerGroup, ConsumerMember, Subscription};
+use super::{ConsumerGroup, ConsumerMember, MigrationPolicy, Subscription};
 use crate::{
     consumer_groups::{
         Group, GroupsState, Refusal,
@@ -24,6 +24,25 @@ impl GroupsState {
         group.filter(|group| !group.consumer.members.is_empty())
     }
 
+    /// Fails unless the group takes classic members with the protocols of this one.
+    pub(in crate::consumer_groups) fn check_mixed_join(
+        &self,
+        group: &Group,
+        join: &ClassicJoin,
+    ) -> Result<(), Refusal> {
+        if self.migration_policy() == MigrationPolicy::Disabled {
+            let text = "the group uses the consumer protocol, and kafka.consumer_migration_policy is disabled";
+            return Err(Refusal::new(Reason::GroupHasMembers, text));
+        }
+        let members = &group.consumer.members;
+        let own = static_member(members, &join.member.instance_id).unwrap_or(&join.member_id);
+        let others = members
+            .iter()
+            .filter(|(id, other)| *id != own && other.is_classic());
+        let others = others.map(|(_, other)| &other.client);
+        check_protocols(join, consumer_protocol::PROTOCOL_TYPE, others)
+    }
+
     /// The coordinator's periodic work adds any topics that the group does not know yet.
     pub(in crate::consumer_groups) fn mixed_join(
         &mut self,
@@ -33,14 +52,11 @@ impl GroupsState {
         let (id, instance_id) = (&join.member_id, &join.member.instance_id);
         let group = self.group(&join.group).ok_or_else(|| unknown_member(id))?;
         let members = &group.consumer.members;
+        self.check_mixed_join(group, join)?;
         if !join.is_new {
             group.consumer.classic_member(id, instance_id)?;
         }
         let previous_id = static_member(members, instance_id).unwrap_or(id).clone();
-        let others = members.iter();
-        let others = others.filter(|(id, other)| **id != previous_id && other.is_classic());
-        let others = others.map(|(_, other)| &other.client);
-        check_protocols(join, consumer_protocol::PROTOCOL_TYPE, others)?;
         let subscription = Subscription::of_classic(&join.member).ok_or_else(|| {
             let text = "the member's subscription is malformed";
             Refusal::new(Reason::GroupHasMembers, text)
@@ -54,8 +70,9 @@ impl GroupsState {
         let new = (&member, &Default::default());
         self.check_room(&join.group, &group.consumer, previous, new, &[])?;
         let owned = group.reported_by(&join.member);
+        let policy = self.migration_policy();
         self.change(&join.group, |group| {
-            group.admit(&previous_id, (id, member), &[], Some(&owned));
+            group.admit(&previous_id, (id, member), &[], Some(&owned), policy);
             group.active_us = stamp_us;
         });
         Ok(())
@@ -67,6 +84,7 @@ impl Group {
     pub(in crate::consumer_groups) fn mixed_leave(
         &mut self,
         leave: &ClassicLeave,
+        policy: MigrationPolicy,
         stamp_us: u64,
     ) -> Vec<Result<(), Refusal>> {
         let (is_share, members) = (self.is_share(), &mut self.consumer.members);
@@ -80,7 +98,7 @@ impl Group {
         });
         let results: Vec<_> = results.collect();
         if results.iter().any(Result::is_ok) {
-            self.members_left(stamp_us);
+            self.members_left(policy, stamp_us);
         }
         results
     }
@@ -88,10 +106,12 @@ impl Group {
     /// A classic member with its assignment, unless it must rejoin first.
     pub(crate) fn mixed_sync(&self, sender: &Identity) -> Result<(&ClassicMember, Bytes), Refusal> {
         let member = self.consumer.in_generation(sender)?;
-        if member.epoch < self.consumer.epoch && member.revoking.is_empty() {
+        if member.epoch < self.consumer.assignment_epoch() && member.revoking.is_empty() {
             return Err(rebalancing());
         }
-        let assignment = member.encode_assignment(&self.topic_names());
+        let (_, metadata) = &member.client.protocols[0];
+        let topics = member.assigned_by_name(&self.topic_names());
+        let assignment = consumer_protocol::encode_assignment_for(metadata, &topics);
         Ok((&member.client, assignment))
     }
 }

@@ -9,13 +9,13 @@
 //! has every epoch and assignment, and starts only the timers anew.
 //!
 //! The first such member converts a classic group of consumers (`convert`). Its classic members stay, and catch up by
-//! rejoining (`mixed`). The group turns classic again when only they are left.
+//! rejoining (`mixed`). The group turns classic again when only they are left. A `policy` can forbid either change.
 //!
 //! Share groups (`share`) have the same members, epochs and heartbeats.
 //!
 //! Invariants:
 //! * A partition is assigned to, or being revoked from, one member at most, except in a share group.
-//! * The targets are those of the group epoch. No member's epoch is above it.
+//! * The targets are those of the group epoch, except from a departure to the next heartbeat. No member's epoch is above theirs.
 //! * A member at the group epoch is assigned only partitions of its target.
 
 mod assignors;
@@ -24,6 +24,7 @@ mod convert;
 mod group;
 mod heartbeat;
 mod mixed;
+mod policy;
 mod protocol;
 mod share;
 #[cfg(test)]
@@ -32,4 +33,5 @@ mod tests;
 pub(crate) use assignors::{ASSIGNORS, DEFAULT_ASSIGNOR};
 pub(crate) use command::{ConsumerHeartbeat, JOIN, KINDS, LEAVE, RevocationTimeout, STATIC_LEAVE};
 pub(crate) use group::{ConsumerGroup, ConsumerMember, Partition, Subscription};
+pub(crate) use policy::MigrationPolicy;
 pub(crate) use share::MakeShareGroup;

@@ -93,10 +93,11 @@ impl Membership for ConsumerGroup {
     }
 
     fn summary(&self) -> Summary<'_> {
-        let is_stable = self.is_share || self.members.values().all(|one| self.is_reconciled(one));
+        let is_stable = self.is_share || self.is_stable();
         Summary {
             state: match (self.members.is_empty(), is_stable) {
                 (true, _) => "Empty",
+                _ if self.stale_epoch.is_some() => "Assigning",
                 (false, true) => "Stable",
                 (false, false) => "Reconciling",
             },
@@ -121,7 +122,8 @@ impl Membership for ConsumerGroup {
 }
 
 impl ConsumerMember {
-    pub(super) fn step(&self) -> (i32, u32) {
+    /// Its epoch, and how many partitions it is assigned.
+    pub fn step(&self) -> (i32, u32) {
         (self.epoch, self.assigned.len() as u32)
     }
 

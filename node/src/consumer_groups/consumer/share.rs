@@ -5,7 +5,7 @@
 //!
 //! Share groups and consumer groups have one name space, and neither kind turns into the other.
 
-use super::{ConsumerHeartbeat, JOIN, command::MAKE_SHARE_GROUP};
+use super::{ConsumerHeartbeat, JOIN, command::MAKE_SHARE_GROUP, group::FIRST_EPOCH};
 use crate::{
     consumer_groups::{Group, GroupsState, Refusal, state::too_many},
     controller::command::encode_command,
@@ -84,7 +84,7 @@ impl GroupsState {
         }
         self.change_or_make(name, |group| {
             group.consumer.is_share = true;
-            group.consumer.epoch = group.consumer.epoch.max(1);
+            group.consumer.epoch = group.consumer.epoch.max(FIRST_EPOCH);
             group.active_us = stamp_us;
         });
         Ok(())
@@ -92,7 +92,7 @@ impl GroupsState {
 
     /// Offsets in an open transaction use the name too: its commit makes a consumer group.
     fn share_group_or_unused(&self, name: &str) -> Result<Option<&Group>, Refusal> {
-        match self.group(name) {
+        match self.group(name).filter(|group| group.holds_its_name()) {
             Some(group) if group.is_share() => Ok(Some(group)),
             None if self.pending.of_group(name).is_empty() => Ok(None),
             _ => {

@@ -72,7 +72,14 @@ impl Coordinator {
         // After a heartbeat has timed out, librdkafka reconnects and goes on as if it had changed nothing. This error makes
         // every client send all fields.
         let reconnects = coordinator.with_sessions(|all| all.reconnects(&group, &id, connection));
-        if reconnects == Some(true) && coordinator.shard.read(|state| state.needs_owned(&beat)) {
+        let announced = coordinator
+            .with_sessions(|all| all.announced(&group, &id))
+            .flatten();
+        if reconnects == Some(true)
+            && coordinator
+                .shard
+                .read(|state| state.needs_owned(&beat, announced))
+        {
             let message = "the member may have missed a response; it must report its partitions";
             return Err(Failure::new(Reason::NotReady, message));
         }
@@ -98,6 +105,9 @@ impl Coordinator {
             // The client may have given up on this connection meanwhile.
             sessions.reconnects(&group, &id, connection);
             sessions.answer(&group, &id, seen);
+            if !before.as_ref().is_ok_and(|(old, _)| *old == epoch) {
+                sessions.announce(&group, &id, epoch, assigned.len() as u32);
+            }
         });
         let is_known = before.is_ok_and(|(_, before)| before == assigned);
         Ok(Reconciled {
@@ -184,14 +194,8 @@ async fn write_if_changed(
     beat: &ConsumerHeartbeat,
     context: &CallContext,
 ) -> Result<(), Failure> {
-    let check = || coordinator.shard.read(|state| state.is_changed_by(beat));
-    let mut changes = check();
-    if changes.is_err() {
-        // A refusal costs the member its partitions, so it must not come from a deposed coordinator.
-        coordinator.confirm(context.deadline).await?;
-        changes = check();
-    }
-    if changes.map_err(refused)? {
+    let changes = coordinator.check(context.deadline, |state| state.is_changed_by(beat));
+    if changes.await? {
         coordinator.with_sessions(|sessions| sessions.answer(&beat.group, &beat.member_id, None));
         let proposed = coordinator.propose_encoded(beat.encode(), context.deadline);
         proposed.await?;

@@ -6,6 +6,7 @@ use crate::{
     failure::{Failure, Reason},
 };
 use bytes::Bytes;
+use imprint_raft::planted::Bug;
 use tokio::time::Instant;
 
 /// A command must fit in one batch.
@@ -55,6 +56,9 @@ impl GroupCoordinator {
                 "node {} is not the coordinator of this consumer group",
                 self.node
             );
+            if Bug::DeposedCoordinatorDropsMembers.is_planted() {
+                return Err(Failure::new(Reason::UnknownMember, message));
+            }
             return Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()));
         }
         let (asked, epoch) = (Instant::now(), replica.epoch());
@@ -69,6 +73,20 @@ impl GroupCoordinator {
             None => *sessions = Some(Sessions::new(epoch, asked)),
         }
         Ok(())
+    }
+
+    /// Checks a member's request against the state. A refusal costs the member its partitions, so it never comes from a deposed
+    /// coordinator.
+    pub async fn check<T>(
+        &self,
+        deadline: Instant,
+        check: impl Fn(&GroupsState) -> Result<T, Refusal>,
+    ) -> Result<T, Failure> {
+        if let Ok(checked) = self.shard.read(&check) {
+            return Ok(checked);
+        }
+        self.confirm(deadline).await?;
+        self.shard.read(check).map_err(refused)
     }
 
     /// Notes a sign of life.

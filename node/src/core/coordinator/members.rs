@@ -122,12 +122,12 @@ impl Coordinator {
         let owned = request.owned.iter();
         let owned = btree::set(owned.map(|owned| (owned.topic.as_str(), owned.partition)));
         let (name, member) = (&request.group, &request.member_id);
-        let partitions = coordinator.shard.read(|state| {
+        let partitions = coordinator.check(context.deadline, |state| {
             let group = state.group(name).ok_or_else(|| unknown_member(member))?;
             let (number, _) = group.member(member)?;
             Ok(group.let_go(number, request.generation, &owned))
         });
-        let partitions = partitions.map_err(refused)?;
+        let partitions = partitions.await?;
         coordinator.hear(name, member, self.shards.clock.now_ms());
         if partitions.is_empty() {
             return Ok(());

@@ -6,7 +6,7 @@ use super::super::{
     tests::{batch, create, send},
 };
 use crate::{
-    consumer_groups::{GROUPS_TOPIC, partition_of},
+    consumer_groups::{GROUPS_TOPIC, classic::Identity, partition_of},
     controller::{Command, MoveVersion, batch_for},
     core::coordinator::driver,
     failure::{Failure, Reason},
@@ -135,6 +135,33 @@ fn log_of_g(cluster: &FakeCluster) -> Arc<super::super::fake::FakeGroup> {
     let topic = &state.topics[GROUPS_TOPIC];
     let at = partition_of("g", topic.partitions.len());
     cluster.group(topic.partitions[at].partition_id)
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_confirmed_coordinator_calls_a_member_unknown() {
+    let cluster = cluster(1).await;
+    let joined = join(&cluster.core(1), "a").await;
+    let log = log_of_g(&cluster);
+    let node = log.leader().expect("a leader");
+    let core = cluster.core(node);
+    let member = Identity {
+        member_id: "b".into(),
+        instance_id: String::new(),
+        generation: 1,
+    };
+    let refusals = async || {
+        let classic = core
+            .coordinator
+            .classic_heartbeat("g", &member, &context())
+            .await;
+        let native = beat(&core, "b", &joined).await.map(drop);
+        [classic, native].map(|result| result.expect_err("no member").reason)
+    };
+    // Its last confirmation is recent, but `b` may have joined at a successor since.
+    log.state.lock().lagging.insert(node);
+    assert_eq!(refusals().await, [Reason::NotConfirmed; 2]);
+    log.heal();
+    assert_eq!(refusals().await, [Reason::UnknownMember; 2]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -135,6 +135,7 @@ impl Reader {
             .context(core.limits().default_deadline);
         let active = timeout(context.left(), core.control.need_feature(KAFKA, &context)).await?;
         active.map_err(Closed::Unavailable)?;
+        core.control.wait_initial_version(&context).await;
         while let Ok(slot) = replies.reserve().await {
             self.wait_for_request().await?;
             slot.send(self.start_request().await?);

@@ -72,12 +72,7 @@ fn commit(
     topic: &TopicFacts,
     partition: u32,
 ) -> Result<(), Reason> {
-    let offsets = vec![ClassicOffset {
-        partition,
-        next_offset: Some(1),
-        leader_epoch: -1,
-        metadata: String::new(),
-    }];
+    let offsets = vec![ClassicOffset::new(partition, 1, -1, "")];
     let topic = topic.clone();
     let commit = ClassicCommand::Commit(ClassicCommit {
         group: GROUP.to_owned(),
@@ -145,6 +140,25 @@ fn a_commit_with_an_earlier_epoch_counts_only_for_partitions_owned_since_then() 
     assert_eq!(at(first, 0), Ok(()));
     assert_eq!(at(first, 1), Err(Reason::NotOwner));
     assert_eq!(at(first + 9, 0), Err(Reason::NotOwner));
+}
+
+#[test]
+fn only_under_the_old_rules_does_a_stopped_static_member_lose_partitions() {
+    for (mut state, kept) in [
+        (GroupsState::default(), 1),
+        (GroupsState::with_kafka_parity(), 2),
+    ] {
+        let topics = [topic("x", 1, 2)];
+        let mut first = join("a", &topics);
+        first.instance_id = "instance".into();
+        for beat in [first, beat("a", STATIC_LEAVE), join("b", &topics)] {
+            apply(&mut state, beat.encode()).unwrap();
+        }
+        assert_eq!(
+            ["a", "b"].map(|id| member(&state, id).assigned.len()),
+            [kept, 2 - kept]
+        );
+    }
 }
 
 #[test]

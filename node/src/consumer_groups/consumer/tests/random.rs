@@ -59,7 +59,10 @@ impl World {
         let topics = (1..).zip(NAMES);
         Self {
             draw: StdRng::seed_from_u64(seed),
-            state: GroupsState::default(),
+            state: match seed % 4 {
+                0 => GroupsState::default(),
+                _ => GroupsState::with_kafka_parity(),
+            },
             topics: topics
                 .map(|(id, name)| (name.to_owned(), topic(name, id, 3)))
                 .collect(),

@@ -3,6 +3,7 @@
 use super::{client_host, client_id, error_code, non_empty, text};
 use crate::{
     access::{Resource, Right},
+    config::keys,
     consumer_groups::{
         Group, GroupsState,
         consumer::{ASSIGNORS, ConsumerHeartbeat, JOIN, Partition, STATIC_LEAVE},
@@ -30,12 +31,20 @@ pub(crate) async fn heartbeat(
     call: &Call,
     request: ConsumerGroupHeartbeatRequest,
 ) -> ConsumerGroupHeartbeatResponse {
+    if !is_enabled(call) {
+        return ConsumerGroupHeartbeatResponse::default()
+            .with_error_code(ResponseError::UnsupportedVersion.code());
+    }
     let response = Box::pin(try_heartbeat(call, request)).await;
     response.unwrap_or_else(|failure| {
         ConsumerGroupHeartbeatResponse::default()
             .with_error_code(heartbeat_error(&failure))
             .with_error_message(errors::message(&failure))
     })
+}
+
+fn is_enabled(call: &Call) -> bool {
+    call.core.node.settings.get(keys::KAFKA_CONSUMER_PROTOCOL)
 }
 
 pub(super) fn heartbeat_error(failure: &Failure) -> i16 {
@@ -92,37 +101,47 @@ async fn try_heartbeat(
         .with_assignment(assignment))
 }
 
-/// Which fields a heartbeat with its epoch must have. The coordinator checks their sizes.
+/// Which fields a heartbeat with its epoch must have, in Kafka's words. The coordinator checks their sizes.
 fn check(request: &ConsumerGroupHeartbeatRequest) -> Result<(), Failure> {
     let (epoch, joins) = (request.member_epoch, request.member_epoch == JOIN);
     let owned = request.topic_partitions.as_ref();
     let subscribes =
         request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some();
-    let (field, problem) = match () {
-        () if is_blank(Some(&request.member_id)) => ("member_id", "must not be empty"),
-        () if is_blank(Some(&request.group_id)) => ("group_id", "must not be empty"),
-        () if is_blank(request.instance_id.as_ref()) => ("instance_id", "must not be empty"),
-        () if is_blank(request.rack_id.as_ref()) => ("rack_id", "must not be empty"),
-        () if epoch < STATIC_LEAVE => ("member_epoch", "must be at least -2"),
-        () if epoch == STATIC_LEAVE && request.instance_id.is_none() => {
-            ("instance_id", "is required with member epoch -2")
-        }
+    let problem = match () {
+        () if is_blank(Some(&request.member_id)) => "MemberId can't be empty.",
+        () if is_blank(Some(&request.group_id)) => "GroupId can't be empty.",
+        () if is_blank(request.instance_id.as_ref()) => "InstanceId can't be empty.",
+        () if is_blank(request.rack_id.as_ref()) => "RackId can't be empty.",
+        () if epoch < STATIC_LEAVE => "MemberEpoch is invalid.",
+        () if epoch == STATIC_LEAVE && request.instance_id.is_none() => "InstanceId can't be null.",
         () if joins && request.rebalance_timeout_ms < 0 => {
-            ("rebalance_timeout_ms", "is required to join")
+            "RebalanceTimeoutMs must be provided in first request."
         }
         () if joins && owned.is_none_or(|owned| !owned.is_empty()) => {
-            ("topic_partitions", "must be an empty list to join")
+            "TopicPartitions must be empty when (re-)joining."
         }
-        () if joins && !subscribes => ("subscribed_topic_names", "or a regex is required to join"),
-        () => match request.server_assignor.as_deref() {
-            Some(name) if !ASSIGNORS.contains(&name) => {
-                let problem = format!("{name:?} is unknown; allowed: {}", ASSIGNORS.join(", "));
-                return Err(Failure::invalid("server_assignor", problem));
-            }
-            _ => return Ok(()),
-        },
+        () if joins && !subscribes => {
+            "Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining."
+        }
+        () => {
+            return request
+                .server_assignor
+                .as_deref()
+                .map_or(Ok(()), check_assignor);
+        }
     };
-    Err(Failure::invalid(field, problem))
+    Err(Failure::new(Reason::InvalidArgument, problem))
+}
+
+fn check_assignor(name: &str) -> Result<(), Failure> {
+    if ASSIGNORS.contains(&name) {
+        return Ok(());
+    }
+    let known = ASSIGNORS.join(", ");
+    Err(Failure {
+        message: format!("ServerAssignor {name} is not supported. Supported assignors: {known}."),
+        ..Failure::invalid("server_assignor", "is unknown")
+    })
 }
 
 pub(super) fn is_blank(text: Option<&StrBytes>) -> bool {
@@ -169,6 +188,15 @@ pub(crate) async fn describe(
     call: &Call,
     request: ConsumerGroupDescribeRequest,
 ) -> ConsumerGroupDescribeResponse {
+    if !is_enabled(call) {
+        let refused =
+            DescribedGroup::default().with_error_code(ResponseError::UnsupportedVersion.code());
+        let groups = request
+            .group_ids
+            .into_iter()
+            .map(|name| refused.clone().with_group_id(name));
+        return ConsumerGroupDescribeResponse::default().with_groups(groups.collect());
+    }
     let find = |state: &GroupsState, name: &str| {
         let group = state.consumer_group(name).ok_or_else(|| {
             let message = super::not_found_message(state, name, "consumer");
@@ -253,7 +281,7 @@ fn described(call: &Call, group: &Group) -> DescribedGroup {
     DescribedGroup::default()
         .with_group_state(summary.state.into())
         .with_group_epoch(group.consumer.epoch)
-        .with_assignment_epoch(group.consumer.epoch)
+        .with_assignment_epoch(group.consumer.assignment_epoch())
         .with_assignor_name(text(summary.assignor))
         .with_members(members.collect())
 }

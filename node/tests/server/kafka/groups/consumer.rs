@@ -18,6 +18,14 @@ fn group() -> GroupId {
     GroupId("g".into())
 }
 
+async fn broker_with(setting: &'static str, value: &'static str) -> Broker {
+    let broker = Broker::start_with(1, &[(setting, value)]).await;
+    broker.create_topic("t", 2).await;
+    let find = FindCoordinatorRequest::default().with_key("g".into());
+    assert_eq!(broker.connect().await.call(0, &find).await.error_code, 0);
+    broker
+}
+
 /// A client that sends only what has changed, as real ones do.
 struct Consumer {
     wire: Wire,
@@ -153,6 +161,11 @@ async fn a_partition_moves_only_after_its_owner_has_acknowledged_the_revocation(
     assert_eq!(a.send(None).await, FencedMemberEpoch.code());
     a.leave(-1).await;
     assert_eq!(a.commit(b.epoch, 0).await, UnknownMemberId.code());
+    let left = b.describe().await;
+    assert_eq!(
+        (&*left.group_state, left.group_epoch, left.assignment_epoch),
+        ("Assigning", b.epoch + 1, b.epoch)
+    );
     assert_eq!(b.heartbeat().await, [0, 1]);
 }
 
@@ -197,6 +210,26 @@ async fn a_member_recovers_from_a_lost_response() {
 }
 
 #[tokio::test]
+async fn a_new_connection_must_report_partitions_only_if_the_epoch_does_not_imply_them() {
+    let broker = broker().await;
+    let (mut a, mut b) = (
+        Consumer::new(&broker, "a").await,
+        Consumer::new(&broker, "b").await,
+    );
+    a.heartbeat().await;
+    b.heartbeat().await;
+    a.wire = broker.connect().await;
+    assert_eq!((a.send(None).await, a.partitions()), (0, vec![0]));
+    a.heartbeat().await;
+
+    // This partition comes without a new epoch.
+    assert_eq!(b.heartbeat().await, [1]);
+    a.leave(-1).await;
+    b.wire = broker.connect().await;
+    assert_eq!(b.send(None).await, CoordinatorNotAvailable.code());
+}
+
+#[tokio::test]
 async fn a_stable_group_writes_nothing_and_survives_a_restart() {
     let broker = broker().await;
     let mut a = Consumer::new(&broker, "a").await;
@@ -231,10 +264,7 @@ async fn a_stable_group_writes_nothing_and_survives_a_restart() {
 
 #[tokio::test]
 async fn a_silent_member_and_one_that_never_revokes_are_removed() {
-    let broker = Broker::start_with(1, &[("kafka.consumer_session_timeout", "3s")]).await;
-    broker.create_topic("t", 2).await;
-    let find = FindCoordinatorRequest::default().with_key("g".into());
-    assert_eq!(broker.connect().await.call(0, &find).await.error_code, 0);
+    let broker = broker_with("kafka.consumer_session_timeout", "3s").await;
     let (mut a, mut b) = (
         Consumer::new(&broker, "a").await,
         Consumer::new(&broker, "b").await,
@@ -304,7 +334,7 @@ async fn the_members_of_a_pattern_share_a_new_topic_from_the_start() {
     for consumer in [&mut a, &mut b] {
         consumer.join.subscribed_topic_names = None;
         consumer.join.subscribed_topic_regex = Some("new.*".into());
-        assert!(consumer.heartbeat().await.is_empty());
+        assert_eq!((consumer.heartbeat().await, consumer.epoch), (vec![], 1));
     }
     broker.create_topic("new", 2).await;
     assert_eq!(a.heartbeat().await, [0]);
@@ -333,7 +363,8 @@ async fn a_live_classic_group_changes_protocol_and_back() {
         (joined.generation_id, joined.leader.as_str()),
         (new.epoch, "")
     );
-    assert_eq!(classic.sync(&joined).await, (0, ASSIGNMENT));
+    let null_user_data = [&ASSIGNMENT[..ASSIGNMENT.len() - 4], &[0xff; 4][..]].concat();
+    assert_eq!(classic.sync(&joined).await, (0, null_user_data.into()));
     assert_eq!(classic.heartbeat().await, 0);
 
     new.leave(-1).await;
@@ -342,6 +373,62 @@ async fn a_live_classic_group_changes_protocol_and_back() {
     classic.join_alone().await;
     assert_eq!(classic.describe().await.group_state.as_str(), "Stable");
     assert_eq!(classic.committed().await.0, 6);
+}
+
+#[tokio::test]
+async fn a_static_member_that_returns_as_a_classic_one_causes_no_rebalance() {
+    let broker = broker().await;
+    let (mut classic, mut old) = (
+        Member::new(&broker).await,
+        Consumer::new(&broker, "old").await,
+    );
+    old.join.instance_id = Some("instance".into());
+    classic.join.group_instance_id = Some("instance".into());
+    old.heartbeat().await;
+    let joined = classic.join().await;
+    assert_eq!(
+        (joined.generation_id, joined.skip_assignment),
+        (old.epoch, true)
+    );
+    assert_eq!(classic.describe().await.group_state.as_str(), "Stable");
+    assert_eq!(old.send(None).await, GroupIdNotFound.code());
+}
+
+#[tokio::test]
+async fn the_migration_policy_binds_only_groups_with_members() {
+    for (policy, upgrade, classic_join, state) in [
+        ("upgrade", 0, 0, "Assigning"),
+        ("downgrade", GroupIdNotFound.code(), 0, ""),
+        (
+            "disabled",
+            GroupIdNotFound.code(),
+            InconsistentGroupProtocol.code(),
+            "Empty",
+        ),
+    ] {
+        let broker = broker_with("kafka.consumer_migration_policy", policy).await;
+        let (mut classic, mut new) = (
+            Member::new(&broker).await,
+            Consumer::new(&broker, "new").await,
+        );
+        classic.join_alone().await;
+        assert_eq!(new.send(None).await, upgrade, "{policy}");
+        assert_eq!(classic.leave().await, 0);
+        assert_eq!(new.heartbeat().await, [0, 1], "{policy}");
+        let joined = Member::new(&broker).await.join().await;
+        assert_eq!(joined.error_code, classic_join, "{policy}");
+        new.leave(-1).await;
+        assert_eq!(new.describe().await.group_state.as_str(), state, "{policy}");
+    }
+}
+
+#[tokio::test]
+async fn the_protocol_can_be_turned_off() {
+    let broker = broker_with("kafka.consumer_protocol", "false").await;
+    let mut a = Consumer::new(&broker, "a").await;
+    assert_eq!(a.send(None).await, UnsupportedVersion.code());
+    assert_eq!(a.describe().await.error_code, UnsupportedVersion.code());
+    Member::new(&broker).await.join_alone().await;
 }
 
 #[tokio::test]

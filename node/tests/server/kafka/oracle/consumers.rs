@@ -163,8 +163,11 @@ impl Group {
         self.send(side, "leave", at, request.clone()).await;
         side.step("left", 0..=1, &request).await;
         self.members.remove(at);
+        if !self.members.is_empty() {
+            self.inspect(side, "assigning").await;
+        }
         match self.members.first() {
-            // Only now does Kafka compute the new targets.
+            // Kafka would not tell a classic member to rejoin before this.
             Some(other) => self.send(side, "after-leave", 0, self.request(other)).await,
             None => self.inspect(side, "emptied").await,
         }
@@ -176,6 +179,10 @@ impl Group {
         self.join(side, "unreleased", at).await;
         let request = self.request(&old).with_member_epoch(-2);
         self.send(side, "static-leave", at, request).await;
+        if self.members.len() < 4 && side.one_in(2) {
+            self.add(side).await;
+        }
+        self.inspect(side, "stopped").await;
         self.join(side, "static-restart", at).await;
         side.step("replaced", 0..=1, &self.request(&old)).await;
     }
@@ -370,9 +377,8 @@ impl Group {
             .with_protocol_name(Some("range".into()))
             .with_assignments(vec![assignment]);
         let mut synced = side.ask(5, &request).await;
-        // The partitions are in no order, and the user data is null or empty.
-        let end = synced.assignment.len().saturating_sub(4);
-        let mut sorted = synced.assignment[..end].to_vec();
+        // The partitions are in no order.
+        let mut sorted = synced.assignment.to_vec();
         sorted.sort_unstable();
         synced.assignment = sorted.into();
         side.record(case, 5, &request, &synced);

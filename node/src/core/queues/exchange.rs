@@ -36,6 +36,8 @@ pub(crate) struct QueueFetch {
     pub partitions: Vec<Found>,
     /// The limit for all partitions together.
     pub max_records: u32,
+    /// Until `max_wait` has passed, nothing is acquired unless batches of this size are ready, or the read-ahead is full.
+    pub min_bytes: usize,
     /// The first batch always fits.
     pub max_bytes: usize,
     /// Passes `max_records` to reach the end of a batch.
@@ -171,6 +173,7 @@ impl Queues {
             .min(limits.max_wait)
             .min(context.left() * 9 / 10);
         fetch.max_bytes = limits.max_poll_bytes.min(fetch.max_bytes as u64) as usize;
+        fetch.min_bytes = fetch.min_bytes.min(fetch.max_bytes);
         fetch.partitions.sort_by_key(Found::group);
         fetch.partitions.dedup_by_key(|found| found.group());
     }

@@ -147,6 +147,24 @@ impl Slot {
         matches!(&self.view, View::Present(queue) if queue.next_offset() < queue.end() || queue.room(rules) > 0)
     }
 
+    /// Whether the read-ahead from `next` is at its limit, with reads of `max_bytes`.
+    fn is_full(&self, next: u64, rules: &QueueRules, max_bytes: u32) -> bool {
+        self.log.offsets.end - next >= u64::from(rules.max_in_flight)
+            || self.log.bytes_from(next) > 2 * u64::from(max_bytes)
+    }
+
+    /// The size of the batches from the next offset to deliver. `None` if no more are read before a claim.
+    pub fn ready_bytes(&self, rules: &QueueRules, max_bytes: u32) -> Option<u64> {
+        match &self.view {
+            View::Present(queue) if self.has_next() && self.is_claimable(rules) => {
+                let next = queue.next_offset();
+                let may_grow = !self.is_deferred && !self.is_full(next, rules, max_bytes);
+                may_grow.then(|| self.log.bytes_from(next))
+            }
+            _ => Some(0),
+        }
+    }
+
     /// Fits the batches to the view, and says what to read next. `wanted` is the mode of the first waiting fetch,
     /// and `log_start` the start of the local replica.
     pub fn next_read(
@@ -181,9 +199,7 @@ impl Slot {
         let is_large = self.log.bytes_from(start) > 4 * u64::from(max_bytes);
         self.log.drop_below(if is_large { next } else { start });
         let is_awaited = wanted.is_some() && self.is_claimable(rules);
-        let has_enough = self.log.offsets.end - next >= u64::from(rules.max_in_flight)
-            || self.log.bytes_from(next) > 2 * u64::from(max_bytes);
-        if self.job.is_some() || has_enough {
+        if self.job.is_some() || self.is_full(next, rules, max_bytes) {
             return None;
         }
         if !is_awaited && !is_busy {

@@ -119,9 +119,15 @@ impl Hints {
         {
             return None;
         }
-        self.0.insert(node, cluster::broker(call, node)?);
         let epoch = Epochs::of(core, found).of_term(term);
-        Some(Leader { node, epoch })
+        self.add_known(call, Leader { node, epoch })
+    }
+
+    /// `None` if the client has no address for that leader.
+    pub fn add_known(&mut self, call: &Call, leader: Leader) -> Option<Leader> {
+        self.0
+            .insert(leader.node, cluster::broker(call, leader.node)?);
+        Some(leader)
     }
 
     pub fn brokers(self) -> impl Iterator<Item = MetadataResponseBroker> {

@@ -265,6 +265,31 @@ async fn a_waiting_fetch_gets_new_records_and_those_of_ended_sessions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_fetch_awaits_its_minimum_and_cuts_ranges_at_its_batch_size() {
+    let broker = Broker::start().await;
+    let mut wire = prepare(&broker, 1, &[]).await;
+    let mut worker = Worker::new(&broker, 1, "a").await;
+    let mut fetch = async |max_wait_ms| {
+        let mut request = worker.session.fetch(100, &[]);
+        (request.v1.min_bytes, request.v1.batch_size) = (6000, 3);
+        request.v1.max_wait_ms = max_wait_ms;
+        let ranges = worker.exchange(&request).await.remove(0).acquired_records;
+        Vec::from_iter(ranges.iter().map(|one| (one.first_offset, one.last_offset)))
+    };
+    let produce = async {
+        for _ in 0..3 {
+            assert_eq!(wire.produce("t", 0, filled(2)).await.0, 0);
+        }
+    };
+    assert_eq!(tokio::join!(fetch(20_000), produce).0, [(0, 3), (4, 5)]);
+
+    assert_eq!(wire.produce("t", 0, filled(2)).await.0, 0);
+    let began = tokio::time::Instant::now();
+    assert_eq!(fetch(1000).await, [(6, 7)]);
+    assert!(began.elapsed().as_millis() >= 1000);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_session_remembers_its_partitions_and_a_new_one_keeps_the_locks() {
     let broker = Broker::start().await;
     let mut wire = prepare(&broker, 3, &[]).await;
@@ -318,7 +343,12 @@ async fn a_session_remembers_its_partitions_and_a_new_one_keeps_the_locks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_node_refuses_new_sessions_and_lets_old_ones_grow() {
-    let broker = Broker::start_with(1, &[("kafka.share_session_bytes", "8KiB")]).await;
+    fill_with_sessions(("kafka.share_session_bytes", "8KiB"), 5).await;
+    fill_with_sessions(("kafka.max_share_sessions", "2"), 2).await;
+}
+
+async fn fill_with_sessions(limit: (&'static str, &'static str), sessions: usize) {
+    let broker = Broker::start_with(1, &[limit]).await;
     prepare(&broker, 8, &[]).await;
     let mut workers = Vec::new();
     let mut refused = loop {
@@ -331,6 +361,7 @@ async fn a_full_node_refuses_new_sessions_and_lets_old_ones_grow() {
         }
         assert!(workers.len() < 8);
     };
+    assert_eq!(workers.len(), sessions);
     let mut request = workers[0].session.fetch(1, &[]);
     let named = |index| fetch::FetchPartition::default().with_partition_index(index);
     request.v1.topics[0].partitions = (0..8).map(named).collect();
@@ -380,6 +411,34 @@ async fn every_stored_form_is_delivered_and_nothing_aborted() {
         values.extend(records.map(|(one, _)| one.value.expect("a value")));
     }
     assert_eq!(values, expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_a_replica_names_the_leader() {
+    let broker = Broker::start_with(2, &[]).await;
+    let topic = NewTopic {
+        name: "t".into(),
+        partitions: 1,
+        replication: 1,
+        ..NewTopic::default()
+    };
+    broker.client.admin().create_topic(topic).await.unwrap();
+    let (mut wire, all) = (
+        broker.connect().await,
+        MetadataRequest::default().with_topics(None),
+    );
+    let leader = eventually("the partition has a leader", async || {
+        let topics = wire.call(12, &all).await.topics;
+        Some(topics.first()?.partitions[0].leader_id.0).filter(|id| *id > 0)
+    })
+    .await;
+    let mut worker = Worker::new(&broker, 3 - leader, "a").await;
+    eventually("the other node names it", async || {
+        let request = worker.session.fetch(1, &[]);
+        let answer = worker.exchange(&request).await.remove(0);
+        ((answer.error_code, answer.current_leader.leader_id) == (6, leader)).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

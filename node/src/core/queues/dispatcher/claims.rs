@@ -79,6 +79,10 @@ impl Dispatcher {
         }
         let has_messages = self.slots.values().any(Slot::has_next);
         for mut waiter in std::mem::take(&mut self.waiters) {
+            if has_messages && self.awaits_min_bytes(&waiter, rules) {
+                self.waiters.push_back(waiter);
+                continue;
+            }
             waiter.was_planned = !(has_messages && self.add_claims(&mut draft, &waiter, rules));
             match waiter.was_planned {
                 true => self.waiters.push_back(waiter),
@@ -104,6 +108,18 @@ impl Dispatcher {
                 },
             )
         });
+    }
+
+    fn awaits_min_bytes(&self, waiter: &Waiter, rules: &QueueRules) -> bool {
+        let ([wait_ends, _], min_bytes) = (waiter.deadlines(), waiter.fetch.min_bytes as u64);
+        if min_bytes <= 1 || !waiter.fetched.is_empty() || Instant::now() >= wait_ends {
+            return false;
+        }
+        let slots = waiter.partition_ids().filter_map(|id| self.slots.get(&id));
+        let ready = slots.map(|slot| slot.ready_bytes(rules, self.read_bytes()));
+        ready
+            .sum::<Option<u64>>()
+            .is_some_and(|ready| ready < min_bytes)
     }
 
     /// Returns whether the planted bug has confirmed one.

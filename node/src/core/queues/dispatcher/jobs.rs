@@ -17,7 +17,7 @@ const READ_BYTES: std::ops::RangeInclusive<usize> = 64 << 10..=1 << 20;
 
 impl Dispatcher {
     /// Reads are small while over half of the read budget is in use.
-    fn read_bytes(&self) -> u32 {
+    pub(super) fn read_bytes(&self) -> u32 {
         let (budget, (least, most)) = (&self.queues.fetch.read_budget, READ_BYTES.into_inner());
         match budget.used() > budget.limit() / 2 {
             true => least as u32,

@@ -102,7 +102,13 @@ impl Waiter {
 
     /// When its wait ends, and when it ends even if a partition was not looked at.
     fn deadlines(&self) -> [Instant; 2] {
-        [self.fetch.max_wait, self.fetch.max_wait.max(FIRST_LOOK)].map(|wait| self.since + wait)
+        let wait = self.fetch.max_wait;
+        let look = match self.fetch.min_bytes {
+            0 | 1 => wait.max(FIRST_LOOK),
+            // Its claims may be planned only when the wait ends.
+            _ => wait + FIRST_LOOK,
+        };
+        [self.since + wait, self.since + look]
     }
 
     fn fail(&mut self, found: &Found, failure: &Failure) {

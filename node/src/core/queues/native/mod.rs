@@ -51,6 +51,7 @@ impl Queues {
             partitions,
             max_records: request.max_messages.clamp(1, MAX_MESSAGES),
             max_bytes: max_bytes as usize,
+            min_bytes: 0,
             whole_batches: false,
             max_wait: Duration::from_millis(request.max_wait_ms.into()),
             native_defaults: true,

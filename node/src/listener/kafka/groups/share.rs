@@ -3,7 +3,7 @@
 use super::{
     client_host, client_id,
     consumer::{by_topic, check_topics, describe_each, heartbeat_error, is_blank},
-    error_code, non_empty, text,
+    error_code, non_empty, not_found_message, text,
 };
 use crate::{
     access::{Resource, Right},
@@ -11,7 +11,7 @@ use crate::{
         Group, GroupsState,
         consumer::{ConsumerHeartbeat, JOIN, LEAVE},
     },
-    failure::Failure,
+    failure::{Failure, Reason},
     listener::kafka::{Call, errors, topic_ids},
 };
 use kafka_protocol::messages::{
@@ -75,17 +75,17 @@ async fn try_heartbeat(
 
 fn check(request: &ShareGroupHeartbeatRequest) -> Result<(), Failure> {
     let (epoch, topics) = (request.member_epoch, &request.subscribed_topic_names);
-    let (field, problem) = match () {
-        () if is_blank(Some(&request.member_id)) => ("member_id", "must not be empty"),
-        () if is_blank(Some(&request.group_id)) => ("group_id", "must not be empty"),
-        () if is_blank(request.rack_id.as_ref()) => ("rack_id", "must not be empty"),
-        () if epoch < LEAVE => ("member_epoch", "must be at least -1"),
+    let problem = match () {
+        () if is_blank(Some(&request.member_id)) => "MemberId can't be empty.",
+        () if is_blank(Some(&request.group_id)) => "GroupId can't be empty.",
+        () if is_blank(request.rack_id.as_ref()) => "RackId can't be empty.",
+        () if epoch < LEAVE => "MemberEpoch is invalid.",
         () if epoch == JOIN && topics.as_ref().is_none_or(Vec::is_empty) => {
-            ("subscribed_topic_names", "is required to join")
+            "SubscribedTopicNames must be set in first request."
         }
         () => return Ok(()),
     };
-    Err(Failure::invalid(field, problem))
+    Err(Failure::new(Reason::InvalidArgument, problem))
 }
 
 pub(crate) async fn describe(
@@ -94,7 +94,9 @@ pub(crate) async fn describe(
 ) -> ShareGroupDescribeResponse {
     let find = |state: &GroupsState, name: &str| {
         let group = state.share_group(name);
-        let group = group.map_err(|refusal| Failure::new(refusal.reason, refusal.text))?;
+        let group = group.map_err(|refusal| {
+            Failure::new(refusal.reason, not_found_message(state, name, "share"))
+        })?;
         check_topics(call, group)?;
         let operations =
             call.operations(request.include_authorized_operations, Resource::Group(name));

@@ -2,13 +2,15 @@
 
 use super::{error_code, text};
 use crate::{
-    access::Right,
+    access::{Resource, Right},
+    consumer_groups::GroupsState,
     controller::TopicRecord,
     core::Found,
     failure::{Failure, Reason},
     listener::kafka::{
         Call,
         errors::{message, outcome},
+        partitions::Epochs,
         topic_ids,
     },
     request::context::CallContext,
@@ -37,7 +39,7 @@ use std::{
 };
 use uuid::Uuid;
 
-/// An offset, a lag or a leader epoch that is not known.
+/// An offset or a lag that is not known.
 const NONE: i8 = -1;
 
 pub(crate) async fn describe(
@@ -71,7 +73,14 @@ async fn describe_group(
     let queues = queues.iter();
     let queues = queues.map(|one| ((one.topic.as_str(), one.partition.cast_signed()), one));
     let queues = btree::map(queues);
+    let assigned = match request.topics {
+        None => Box::pin(assigned_topics(call, &request.group_id, context)).await?,
+        Some(_) => Vec::new(),
+    };
     let mut wanted = BTreeMap::<&str, BTreeSet<i32>>::new();
+    for (name, partitions) in &assigned {
+        wanted.insert(name, btree::set(0..partitions.cast_signed()));
+    }
     for topic in request.topics.iter().flatten() {
         let partitions = wanted.entry(topic.topic_name.as_str()).or_default();
         partitions.extend(&topic.partitions);
@@ -86,10 +95,17 @@ async fn describe_group(
             let queue = queues.get(&(name, index)).filter(|_| topic.is_ok());
             let signed = |number: Option<u64>| number.map_or(NONE.into(), u64::cast_signed);
             lags.push(signed(queue.and_then(|queue| queue.backlog)));
+            let claimed = queue
+                .filter(|queue| queue.term > 0)
+                .zip(topic.clone().ok().flatten());
+            let epoch = claimed.map_or(0, |(queue, topic)| {
+                let index = queue.partition;
+                Epochs::of(&call.core, &Found { topic, index }).of_term(queue.term)
+            });
             DescribedPartition::default()
                 .with_partition_index(index)
                 .with_start_offset(signed(queue.map(|queue| queue.start_offset)))
-                .with_leader_epoch(NONE.into())
+                .with_leader_epoch(epoch)
                 .with_error_code(code)
                 .with_error_message(message.clone())
         });
@@ -99,6 +115,33 @@ async fn describe_group(
             .with_topic_id(id_of(call, topic.ok().flatten().as_ref()))
     });
     Ok(topics.collect())
+}
+
+/// The topics that the members are assigned and the user may describe, with their partition counts. Only the coordinator, which
+/// Kafka's clients ask, knows any.
+async fn assigned_topics(
+    call: &Call,
+    group: &str,
+    context: &CallContext,
+) -> Result<Vec<(String, u32)>, Failure> {
+    let read = |state: &GroupsState| {
+        let Ok(group) = state.share_group(group) else {
+            return Vec::new();
+        };
+        let (names, topics) = (group.topic_names(), group.consumer.topics.iter());
+        let topics = topics.filter_map(|(id, count)| Some(((*names.get(id)?).to_owned(), *count)));
+        topics
+            .filter(|(name, _)| call.sees(Resource::Topic(name)))
+            .collect()
+    };
+    match call
+        .group(Right::Describe, group)?
+        .read_state(group, context, read)
+        .await
+    {
+        Err(failure) if failure.reason == Reason::NotLeader => Ok(Vec::new()),
+        topics => topics,
+    }
 }
 
 pub(crate) async fn alter(
@@ -128,7 +171,7 @@ async fn try_alter(
         let partitions = wanted.partitions.iter().map(|partition| {
             let index = partition.partition_index;
             let checked = topic.clone().and_then(|topic| {
-                let (found, offset) = start_offset(topic, index, partition.start_offset)?;
+                let (found, offset) = (partition_of(topic, index)?, partition.start_offset);
                 offsets.insert((found.topic.topic_id, index), (found, offset));
                 Ok(())
             });
@@ -142,24 +185,28 @@ async fn try_alter(
             .with_topic_id(id_of(call, topic.as_ref().ok()))
     });
     let topics = topics.collect();
-    let offsets = Vec::from_iter(offsets.into_values());
-    if !offsets.is_empty() {
-        call.core
-            .queues
-            .set_queue_offsets(group, &offsets, &context)
-            .await?;
+    let (queues, mut set, mut unset) = (&call.core.queues, Vec::new(), Vec::new());
+    for (found, offset) in offsets.into_values() {
+        match offset == i64::from(NONE) {
+            true => unset.push(found),
+            // An offset before the log's start means that start.
+            false => set.push((found, offset.try_into().unwrap_or(0))),
+        }
     }
+    if !set.is_empty() {
+        queues.set_queue_offsets(group, &set, &context).await?;
+    }
+    queues.unset_queue_offsets(group, &unset, &context).await?;
     Ok(topics)
 }
 
-fn start_offset(topic: Arc<TopicRecord>, index: i32, offset: i64) -> Result<(Found, u64), Failure> {
+fn partition_of(topic: Arc<TopicRecord>, index: i32) -> Result<Found, Failure> {
     if index.cast_unsigned() as usize >= topic.partitions.len() {
         let message = format!("topic {:?} has no partition {index}", topic.name);
         return Err(Failure::new(Reason::PartitionNotFound, message));
     }
-    let negative = |_| Failure::invalid("start_offset", format!("{offset} is negative"));
     let index = index.cast_unsigned();
-    Ok((Found { topic, index }, offset.try_into().map_err(negative)?))
+    Ok(Found { topic, index })
 }
 
 pub(crate) async fn delete(

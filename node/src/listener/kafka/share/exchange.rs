@@ -17,6 +17,7 @@ use crate::{
         api::Frame,
         errors,
         fetch::{Records, read_error, sibling_of},
+        leaders::Leader,
         topic_ids::{self, TopicRef},
     },
     queues::Ack,
@@ -28,14 +29,19 @@ use std::{collections::BTreeMap, time::Duration};
 const FETCH_VERSION: i16 = i16::MAX;
 /// Clients repeat a failed fetch at once, so the node waits this long for them.
 const BACKOFF: Duration = Duration::from_millis(100);
+/// For finding all the leaders that a response names. Without one, the client asks for metadata.
+const FIND_LEADERS_WITHIN: Duration = Duration::from_millis(500);
 
 /// The limits of a fetch.
 #[derive(Clone, Copy)]
 pub(super) struct Wanted {
     pub max_records: u32,
+    pub min_bytes: usize,
     pub max_bytes: usize,
     pub max_wait: Duration,
     pub whole_batches: bool,
+    /// The preferred number of offsets in a range of acquired records.
+    pub batch_size: Option<u64>,
 }
 
 /// The partitions that a response names.
@@ -49,6 +55,8 @@ pub(super) struct Answers {
 pub(super) struct Answer {
     /// `None` if the lookup failed.
     pub found: Option<Found>,
+    /// Of a partition that has no replica on this node.
+    pub remote_leader: Option<Leader>,
     pub ack_error: Option<Refusal>,
     pub fetch_error: Option<Refusal>,
     pub acquired: Vec<AcquiredRecords>,
@@ -82,6 +90,7 @@ pub(super) async fn exchange(
     let acks = exchange.check_acks(acks).await;
     let in_session = if wanted.is_some() { in_session } else { &[] };
     let led = exchange.check_fetch(in_session).await;
+    Box::pin(exchange.find_remote_leaders()).await;
     let lock = exchange.run(acks, wanted, led).await?;
     let mut partitions = exchange.answers;
     let all = || partitions.values();
@@ -167,6 +176,21 @@ impl Exchange<'_> {
         led
     }
 
+    async fn find_remote_leaders(&mut self) {
+        let (call, core) = (self.call, &self.call.core);
+        let context = call.context_for(FIND_LEADERS_WITHIN);
+        for answer in self.answers.values_mut() {
+            if let (Some(found), Some(_)) = (&answer.found, &answer.fetch_error)
+                && core.node.replica(found.group()).is_none()
+                && !context.left().is_zero()
+            {
+                let leader = call.server().leaders.of(core, found, &context).await;
+                answer.remote_leader =
+                    leader.filter(|one| one.node != core.node_id() && core.node.is_alive(one.node));
+            }
+        }
+    }
+
     /// Calls the core. Returns the duration of a lock.
     async fn run(
         &mut self,
@@ -179,6 +203,7 @@ impl Exchange<'_> {
         let fetch = wanted.filter(|_| !led.is_empty()).map(|wanted| QueueFetch {
             partitions: led.clone(),
             max_records: wanted.max_records,
+            min_bytes: wanted.min_bytes,
             max_bytes: wanted.max_bytes,
             whole_batches: wanted.whole_batches,
             max_wait: match self.has_moved_partition() {
@@ -213,10 +238,13 @@ impl Exchange<'_> {
         for (id, result) in acknowledged.into_iter().zip(acks) {
             self.answer(id).ack_error = result.err().map(|failure| ack_refusal(id, &failure));
         }
+        let batch_size = wanted.and_then(|wanted| wanted.batch_size);
         for (found, delivery) in fetched {
             let id = self.id_of(&found);
             let answer = self.answer(id);
-            if let Err(failure) = delivery.and_then(|one| answer.deliver(call, &found, one)) {
+            if let Err(failure) =
+                delivery.and_then(|one| answer.deliver(call, &found, one, batch_size))
+            {
                 answer.fetch_error = Some(fetch_refusal(id, &failure));
             }
         }
@@ -231,21 +259,48 @@ impl Exchange<'_> {
 }
 
 impl Answer {
-    fn deliver(&mut self, call: &Call, found: &Found, delivery: Delivery) -> Result<(), Failure> {
+    fn deliver(
+        &mut self,
+        call: &Call,
+        found: &Found,
+        delivery: Delivery,
+        batch_size: Option<u64>,
+    ) -> Result<(), Failure> {
         let mut records = Records::new(call, found, FETCH_VERSION);
         for batch in &delivery.batches {
             records.push(batch, &delivery.epochs, usize::MAX, Some(&delivery.held))?;
         }
         self.records = records.finish();
-        let acquired = delivery.acquired.iter().map(|one| {
-            AcquiredRecords::default()
-                .with_first_offset(one.offsets.start as i64)
-                .with_last_offset(one.offsets.end as i64 - 1)
-                .with_delivery_count(one.deliveries as i16)
-        });
-        self.acquired = acquired.collect();
+        self.acquired = acquired_ranges(&delivery, batch_size.unwrap_or(u64::MAX));
         Ok(())
     }
+}
+
+/// A range ends before the first stored batch that begins at least `batch_size` offsets into it.
+fn acquired_ranges(delivery: &Delivery, batch_size: u64) -> Vec<AcquiredRecords> {
+    let mut bases = delivery
+        .batches
+        .iter()
+        .map(|batch| batch.base_offset())
+        .peekable();
+    let mut ranges = Vec::new();
+    for one in &delivery.acquired {
+        let range = |start: u64, end: u64| {
+            AcquiredRecords::default()
+                .with_first_offset(start as i64)
+                .with_last_offset(end as i64 - 1)
+                .with_delivery_count(one.deliveries as i16)
+        };
+        let mut start = one.offsets.start;
+        while let Some(base) = bases.next_if(|base| *base < one.offsets.end) {
+            if base.saturating_sub(start) >= batch_size.max(1) {
+                ranges.push(range(start, base));
+                start = base;
+            }
+        }
+        ranges.push(range(start, one.offsets.end));
+    }
+    ranges
 }
 
 fn fetch_refusal((topic, _): PartitionId, failure: &Failure) -> Refusal {

@@ -177,9 +177,11 @@ fn wanted(request: &V2<ShareFetchRequest>) -> Result<Option<Wanted>, Refusal> {
     };
     Ok((v1.max_records > 0 && v1.max_bytes > 0).then(|| Wanted {
         max_records: v1.max_records as u32,
+        min_bytes: v1.min_bytes.try_into().unwrap_or(0),
         max_bytes: v1.max_bytes as usize,
         max_wait: millis(v1.max_wait_ms),
         whole_batches,
+        batch_size: v1.batch_size.try_into().ok().filter(|_| whole_batches),
     }))
 }
 
@@ -274,5 +276,6 @@ fn hint(call: &Call, answer: &Answer, hints: &mut Hints) -> (i32, i32) {
     }
     let found = answer.found.as_ref();
     let leader = found.and_then(|found| hints.add(call, found, moved));
+    let leader = leader.or_else(|| hints.add_known(call, answer.remote_leader?));
     leader.map_or((-1, -1), |one| (broker_id(one.node).0, one.epoch))
 }

@@ -56,6 +56,8 @@ struct Partition {
 pub(crate) struct Sessions {
     table: Mutex<Table>,
     budget: Arc<Budget>,
+    /// 0: no limit.
+    max_sessions: usize,
 }
 
 #[derive(Default)]
@@ -69,6 +71,7 @@ impl Sessions {
         Self {
             table: Mutex::default(),
             budget: Budget::new(core.node.settings.get(keys::KAFKA_SHARE_SESSION_BYTES)),
+            max_sessions: core.node.settings.get(keys::KAFKA_MAX_SHARE_SESSIONS) as usize,
         }
     }
 
@@ -83,6 +86,7 @@ impl Sessions {
     ) -> Result<Vec<PartitionId>, ResponseError> {
         let mut table = self.table.lock();
         let is_new = epoch == OPEN && !table.sessions.contains_key(member);
+        let is_surplus = is_new && (1..=table.sessions.len()).contains(&self.max_sessions);
         if epoch == OPEN {
             table.open(member, call.connection.id, &self.budget);
         }
@@ -102,14 +106,14 @@ impl Sessions {
         session.room.settle(bytes as u64);
         // The last quarter is for the growth of existing sessions.
         let limit = self.budget.limit() / 4 * if is_new { 3 } else { 4 };
-        if partitions.len() <= MAX_ELEMENTS && self.budget.used() <= limit {
+        if !is_surplus && partitions.len() <= MAX_ELEMENTS && self.budget.used() <= limit {
             let wanted = partitions.iter().filter(|(_, one)| one.is_wanted);
             return Ok(wanted.map(|(id, _)| *id).collect());
         }
         table.remove(member);
         call.core.metrics().refused("share_sessions");
         if call.server().may_warn() {
-            tracing::warn!(peer = %call.connection.peer, bytes, "no room for a share session: see kafka.share_session_bytes");
+            tracing::warn!(peer = %call.connection.peer, bytes, "no room for a share session: see kafka.share_session_bytes and kafka.max_share_sessions");
         }
         Err(ResponseError::ShareSessionLimitReached)
     }

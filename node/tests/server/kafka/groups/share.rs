@@ -112,7 +112,7 @@ async fn delete_offsets(wire: &mut Wire) -> i16 {
     topic.map_or(response.error_code, |topic| topic.error_code)
 }
 
-/// The start offset and the lag of each partition that has any.
+/// The start offset and the lag of each listed partition.
 async fn offsets(wire: &mut Wire) -> Vec<(i64, i64)> {
     let all = DescribeShareGroupOffsetsRequestGroup::default().with_group_id(group());
     let request =
@@ -238,7 +238,7 @@ async fn members_and_offsets_survive_a_restart() {
     .await;
     assert_eq!((a.request.member_epoch, a.assigned), (epoch, vec![0, 1]));
     eventually("the partition's leader serves", async || {
-        (offsets(&mut a.wire).await == [(0, 0)]).then_some(())
+        (offsets(&mut a.wire).await == [(-1, -1), (0, 0)]).then_some(())
     })
     .await;
 }
@@ -252,13 +252,7 @@ async fn offsets_change_only_without_members_and_go_with_their_group() {
     assert_eq!(delete_offsets(wire).await, GroupIdNotFound.code());
     assert_eq!(
         alter_offsets(wire, &[(0, 3), (1, 0), (2, 0), (1, -5)]).await,
-        [
-            0,
-            0,
-            0,
-            UnknownTopicOrPartition.code(),
-            InvalidRequest.code()
-        ]
+        [0, 0, 0, UnknownTopicOrPartition.code(), 0]
     );
     assert_eq!(describe(wire).await.group_state.as_str(), "Empty");
 
@@ -269,6 +263,8 @@ async fn offsets_change_only_without_members_and_go_with_their_group() {
     assert_eq!(offsets(wire).await, [(3, 7), (0, 0)]);
 
     a.leave().await;
+    assert_eq!(alter_offsets(wire, &[(1, -1)]).await, [0, 0]);
+    assert_eq!(offsets(wire).await, [(3, 7)]);
     assert_eq!(delete_offsets(wire).await, 0);
     assert_eq!(offsets(wire).await, []);
     assert_eq!(delete_offsets(wire).await, UnknownTopicOrPartition.code());
@@ -276,7 +272,11 @@ async fn offsets_change_only_without_members_and_go_with_their_group() {
     assert_eq!(offsets(wire).await, [(9, 1)]);
     assert_eq!(delete(wire).await, 0);
     assert_eq!(offsets(wire).await, []);
-    assert_eq!(describe(wire).await.error_code, GroupIdNotFound.code());
+    let missing = describe(wire).await;
+    assert_eq!(
+        (missing.error_code, missing.error_message.as_deref()),
+        (GroupIdNotFound.code(), Some("Group g not found."))
+    );
     assert_eq!(delete(wire).await, GroupIdNotFound.code());
 }
 

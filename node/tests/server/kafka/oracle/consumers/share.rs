@@ -34,6 +34,8 @@ struct Group {
 
 pub async fn run(side: &mut Side<'_>) {
     let topic = side.create_topic("jobs", 1, 1, &[]).await;
+    // Before the first fetch, offsets have a leader epoch of 0.
+    side.aliases.leader_epochs.clear();
     let records = batch(&some_records(side, RECORDS));
     side.ask(9, &produce_request(&topic, 0, records)).await;
     let mut group = Group {

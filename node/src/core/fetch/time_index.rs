@@ -26,6 +26,8 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use tokio::sync::Mutex;
 
 const READ_BYTES: u64 = 1 << 20;
+/// What a read costs beyond the size of its batch.
+const READ_OVERHEAD_BYTES: u64 = 4096;
 /// Reserved for a block of the index on disk. One that ends in a larger batch takes a second step.
 const USUAL_BLOCK_BYTES: u64 = 256 << 10;
 /// Spans per partition, 32 KiB in all. A longer log has longer spans.
@@ -67,6 +69,35 @@ impl TimeIndexes {
 }
 
 impl Fetch {
+    /// The highest timestamp in the batch at `offset`, if this replica's disk has that. Subtracts the bytes read from `allowance`,
+    /// and reads nothing once that is used up.
+    pub(crate) async fn batch_timestamp(
+        &self,
+        hosted: &Hosted,
+        offset: u64,
+        allowance: &mut u64,
+        context: &CallContext,
+    ) -> Option<i64> {
+        if *allowance == 0 || offset < hosted.replica.local_start() {
+            return None;
+        }
+        *allowance = allowance.saturating_sub(READ_OVERHEAD_BYTES);
+        let read = self.read_hosted(
+            Form::Stored,
+            hosted,
+            offset,
+            1,
+            Isolation::Uncommitted,
+            context,
+        );
+        let polled = Box::pin(read).await.ok()?;
+        let batch = batches_in(&polled.batches).ok()?.into_iter().next()?;
+        *allowance = allowance.saturating_sub(batch.header().batch_length);
+        // Compaction removes the producer from a batch that it rewrites.
+        batch.producer()?;
+        max_timestamp(&batch).ok()
+    }
+
     pub(super) async fn search_by_time(
         &self,
         hosted: &Hosted,

@@ -163,18 +163,6 @@ impl Transactions {
         envelope::decode(reply).map_err(Failure::outcome_unknown)
     }
 
-    /// The same without forwarding, for Kafka clients, which find the coordinator themselves.
-    pub async fn act_locally(
-        &self,
-        id: &str,
-        action: Action,
-        context: &CallContext,
-    ) -> Result<ProducerEpoch, Failure> {
-        let log = self.place(id, context).await?.group();
-        let act = Act::new(id.to_owned(), action);
-        Box::pin(self.act_here(log, &act, context)).await
-    }
-
     pub(super) async fn act_here(
         &self,
         log: GroupId,
@@ -196,6 +184,9 @@ impl Transactions {
             },
             marked: match act.action {
                 Action::Add(_) => wait_marked(shard, id, context).await.unwrap_or(None),
+                Action::Init(_) => shard
+                    .read(|state| state.get(id).and_then(Transaction::unmarked))
+                    .filter(|transaction| shard.marked.lock().contains(transaction)),
                 _ => None,
             },
             max_state_bytes: self
@@ -249,7 +240,7 @@ fn participant_in(state: &ControllerState, topic: &str, partition: u32) -> Resul
 }
 
 /// Waits until an id has no markers left to write. Returns its transaction if the state does not record that yet.
-async fn wait_marked(
+pub(super) async fn wait_marked(
     shard: &Shard,
     id: &str,
     context: &CallContext,

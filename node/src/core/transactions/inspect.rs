@@ -5,6 +5,7 @@ use super::{
     calls::{InspectTransactions, TransactionRequest},
 };
 use crate::{
+    access::{Resource, Right},
     controller::TRANSACTIONS_TOPIC,
     core::routing::{
         leader::confirm_leader,
@@ -13,6 +14,7 @@ use crate::{
     failure::Failure,
     request::context::CallContext,
     transactions::{Phase, Transaction, TransactionsState, not_found},
+    version::KAFKA_PARITY,
 };
 use bytes::Bytes;
 use imprint_proto::{
@@ -25,16 +27,19 @@ use std::{ops::Bound, time::Duration};
 type Descriptions = Vec<v1::TransactionDescription>;
 
 impl Transactions {
+    /// Has only the partitions whose topics the caller may describe.
     pub async fn describe(
         &self,
         id: &str,
         context: &CallContext,
     ) -> Result<v1::TransactionDescription, Failure> {
         let place = self.place(id, context).await?;
-        self.inspect(&place, id, None, context)
-            .await?
-            .pop()
-            .ok_or_else(|| not_found(id))
+        let found = self.inspect(&place, id, None, context).await?.pop();
+        let (mut described, access) = (found.ok_or_else(|| not_found(id))?, &self.node.access);
+        described
+            .partitions
+            .retain(|one| access.may(context, Right::Describe, Resource::Topic(&one.topic)));
+        Ok(described)
     }
 
     /// The first `count` ids after `after`, from all coordinators.
@@ -148,6 +153,10 @@ impl Transactions {
             (Phase::Complete, true) => TransactionState::Committed,
             (Phase::Complete, false) => TransactionState::Aborted,
         };
+        // A node of version 5 would pass a finished transaction's start time on to native clients.
+        let has_start = latest.is_unfinished()
+            || latest.phase == Phase::Complete
+                && self.node.controller().versions.is_on(KAFKA_PARITY);
         v1::TransactionDescription {
             transactional_id: id.to_owned(),
             producer_id: latest.producer.id,
@@ -155,7 +164,7 @@ impl Transactions {
             state: state.into(),
             number: latest.number,
             timeout_ms: latest.timeout_ms,
-            opened_at_us: latest.is_unfinished().then_some(latest.opened_us),
+            opened_at_us: has_start.then_some(latest.opened_us),
             partitions: Vec::new(),
             coordinator_node: self.node.node_id().0,
         }

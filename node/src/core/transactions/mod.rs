@@ -1,7 +1,7 @@
 //! Transaction requests, from any node to the coordinator, and from there to the participants.
 //!
-//! `native` validates gRPC requests, `coordinator` proposes commands, `participant` appends markers and offsets, `driver`
-//! completes and times out transactions, `inspect` describes them, and `hanging` aborts one in a partition.
+//! `native` validates gRPC requests, `kafka` adds Kafka's steps, `coordinator` proposes commands, `participant` appends markers and
+//! offsets, `driver` completes and times out transactions, `inspect` describes them, and `hanging` aborts one in a partition.
 //! The rules are in [`crate::transactions`].
 
 pub(crate) mod calls;
@@ -9,6 +9,7 @@ mod coordinator;
 pub(crate) mod driver;
 mod hanging;
 mod inspect;
+mod kafka;
 mod native;
 mod participant;
 

@@ -36,6 +36,16 @@ fn transactional_producer(
     }
 }
 
+/// Native clients tell an unfinished transaction by its start time.
+fn clear_finished_start(described: &mut v1::TransactionDescription) {
+    if matches!(
+        described.state(),
+        v1::TransactionState::Committed | v1::TransactionState::Aborted
+    ) {
+        described.opened_at_us = None;
+    }
+}
+
 impl Transactions {
     async fn act_on_transaction(
         &self,
@@ -158,10 +168,7 @@ impl Transactions {
         context: &CallContext,
     ) -> Result<v1::DescribeTransactionResponse, Failure> {
         let mut described = self.describe(&request.transactional_id, context).await?;
-        let access = &self.node.access;
-        described
-            .partitions
-            .retain(|one| access.may(context, Right::Describe, Resource::Topic(&one.topic)));
+        clear_finished_start(&mut described);
         Ok(v1::DescribeTransactionResponse {
             transaction: Some(described),
         })
@@ -196,6 +203,7 @@ impl Transactions {
             false => String::new(),
         };
         transactions.truncate(size);
+        transactions.iter_mut().for_each(clear_finished_start);
         Ok(v1::ListTransactionsResponse {
             transactions,
             next_page_token,

@@ -11,6 +11,7 @@ use crate::{
     transactions::ProducerEpoch,
 };
 use imprint_proto::{ids::GroupId, kafka::RecordBatch};
+use imprint_raft::planted::Bug;
 use kafka_protocol::messages::ProduceRequest;
 use std::collections::BTreeMap;
 
@@ -25,6 +26,9 @@ impl Participants {
     /// Any other partition was not added. If this node leads it by now, its batch would fail verification, which no client retries.
     pub fn check(&self, found: &Found) -> Result<(), Failure> {
         self.0.get(&found.group()).cloned().unwrap_or_else(|| {
+            if Bug::NewLeaderSkipsAdd.is_planted() {
+                return Ok(());
+            }
             let message = "this node did not lead the partition when the request arrived";
             Err(Failure::new(Reason::NotLeader, message))
         })

@@ -8,8 +8,13 @@ use crate::{
         pending::AnyCommit,
     },
     controller::is_internal,
-    core::{coordinator::MAX_METADATA_BYTES, transactions::Transactions},
+    core::{
+        Hosted,
+        coordinator::{OffsetResults, fail_together},
+        transactions::Transactions,
+    },
     failure::{Failure, Reason, Subreason},
+    request::context::CallContext,
     support::{btree, pattern::Pattern},
     transactions::{Action, End, Init, ProducerEpoch},
 };
@@ -39,6 +44,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The first version of EndTxn and TxnOffsetCommit that means transaction version 2.
 const TRANSACTION_VERSION_2: i16 = 5;
+
+/// The most that one DescribeProducers reads to find timestamps.
+const TIMESTAMP_READ_BYTES: u64 = 16 << 20;
 
 const STATES: [(TransactionState, &str); 6] = [
     (TransactionState::Empty, "Empty"),
@@ -87,7 +95,7 @@ fn producer(id: ProducerId, epoch: i16) -> ProducerEpoch {
 
 async fn act(call: &Call, id: &str, action: Action) -> Result<ProducerEpoch, Failure> {
     let transactions = call.transactions(Right::Write, id)?;
-    transactions.act_locally(id, action, &call.context()).await
+    Box::pin(transactions.act_locally(id, action, &call.context())).await
 }
 
 /// InitProducerId with a transactional id.
@@ -247,23 +255,26 @@ pub(super) async fn commit_offsets(
     request: TxnOffsetCommitRequest,
 ) -> TxnOffsetCommitResponse {
     let (mut topics, mut offsets) = (Vec::new(), Vec::new());
+    let may_write = call.transactions(Right::Write, &request.transactional_id);
+    let may_commit = may_write
+        .and_then(|_| call.group(Right::Read, &request.group_id))
+        .map(drop);
     for topic in &request.topics {
-        let allowed = call.topic(Right::Read, &topic.name).map(drop);
+        let allowed = may_commit
+            .clone()
+            .and_then(|()| call.topic(Right::Read, &topic.name).map(drop));
         let mut result = TxnOffsetCommitResponseTopic::default().with_name(topic.name.clone());
         for partition in &topic.partitions {
             let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
             let code = match &allowed {
                 Err(failure) => errors::code(failure),
-                Ok(()) if metadata.len() > MAX_METADATA_BYTES => {
-                    Kafka::OffsetMetadataTooLarge.code()
-                }
                 Ok(()) => {
-                    let offset = ClassicOffset {
-                        partition: partition.partition_index.cast_unsigned(),
-                        next_offset: u64::try_from(partition.committed_offset).ok(),
-                        leader_epoch: partition.committed_leader_epoch,
-                        metadata: metadata.to_owned(),
-                    };
+                    let offset = ClassicOffset::new(
+                        partition.partition_index.cast_unsigned(),
+                        partition.committed_offset,
+                        partition.committed_leader_epoch,
+                        metadata,
+                    );
                     offsets.push((bounded(&topic.name), offset));
                     0
                 }
@@ -279,13 +290,9 @@ pub(super) async fn commit_offsets(
     let results = stage(call, &request, offsets).await;
     let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
     for (at, partition) in partitions.filter(|one| one.error_code == 0).enumerate() {
-        partition.error_code = match results.as_ref().and_then(|results| results[at].as_ref()) {
-            Ok(()) => 0,
-            Err(failure) if failure.reason == Reason::GroupLimit => {
-                Kafka::InvalidCommitOffsetSize.code()
-            }
-            Err(failure) => abortable(groups::error_code(failure), call, 4),
-        };
+        partition.error_code = groups::commit_code(&results, at, |failure| {
+            abortable(groups::error_code(failure), call, 4)
+        });
     }
     TxnOffsetCommitResponse::default().with_topics(topics)
 }
@@ -295,12 +302,12 @@ async fn stage(
     call: &Call,
     request: &TxnOffsetCommitRequest,
     offsets: Vec<(&str, ClassicOffset)>,
-) -> Result<Vec<Result<(), Failure>>, Failure> {
+) -> Result<OffsetResults, Failure> {
     let (context, group) = (call.context(), request.group_id.as_str());
     let transactions = call.transactions(Right::Write, &request.transactional_id)?;
     let coordinator = call.group(Right::Read, group)?;
     let partition = coordinator.offsets_partition(group, &context).await?;
-    let (topics, results) = coordinator.resolve_offsets(offsets, &context).await?;
+    let (topics, mut results) = coordinator.resolve_offsets(offsets, &context).await?;
     if !topics.is_empty() {
         let member = groups::identity(
             &request.member_id,
@@ -319,9 +326,10 @@ async fn stage(
                 .add_for_write(id, producer, partitions, &context)
                 .await?;
         }
-        transactions
-            .stage_offsets(&partition, producer, commit, &context)
-            .await?;
+        let staged = transactions.stage_offsets(&partition, producer, commit, &context);
+        if let Err(failure) = staged.await {
+            fail_together(&mut results, &failure);
+        }
     }
     Ok(results)
 }
@@ -385,11 +393,13 @@ pub(super) async fn describe(
 ) -> DescribeTransactionsResponse {
     let (context, mut response) = (call.context(), DescribeTransactionsResponse::default());
     for id in btree::set(request.transactional_ids) {
-        let request = v1::DescribeTransactionRequest {
-            transactional_id: id.to_string(),
+        let found = async {
+            call.transactions(Right::Describe, &id)?
+                .describe(&id, &context)
+                .await
         };
-        let state = match call.core.call(request, &context).await {
-            Ok(reply) => described(reply.transaction.unwrap_or_default()),
+        let state = match found.await {
+            Ok(found) => described(found),
             Err(failure) => describe_transactions_response::TransactionState::default()
                 .with_error_code(match failure.subreason() {
                     Some(Subreason::TransactionalIdNotFound) => {
@@ -444,6 +454,7 @@ pub(super) async fn describe_producers(
             .extend(topic.partition_indexes);
     }
     let (context, mut response) = (call.context(), DescribeProducersResponse::default());
+    let mut allowance = TIMESTAMP_READ_BYTES;
     for (name, indexes) in wanted {
         let mut partitions = Vec::new();
         for index in indexes {
@@ -454,12 +465,7 @@ pub(super) async fn describe_producers(
             };
             partitions.push(match named.replica(call, Right::Read, -1, &context).await {
                 Ok(hosted) => partition.with_active_producers(
-                    hosted
-                        .replica
-                        .producer_states()
-                        .iter()
-                        .map(producer_state)
-                        .collect(),
+                    producers(call, &hosted, &mut allowance, &context).await,
                 ),
                 Err(error) => partition.with_error_code(error.code()),
             });
@@ -473,12 +479,29 @@ pub(super) async fn describe_producers(
     response
 }
 
+/// The producer table has only the time of the append, so a producer's last timestamp is read from its batch where possible.
+async fn producers(
+    call: &Call,
+    hosted: &Hosted,
+    allowance: &mut u64,
+    context: &CallContext,
+) -> Vec<ProducerState> {
+    let (core, mut producers) = (&call.core, Vec::new());
+    for state in hosted.replica.producer_states() {
+        let read = core.batch_timestamp(hosted, state.last_batch_offset, allowance, context);
+        let timestamp = read
+            .await
+            .unwrap_or((state.last_stamp_us / 1000).cast_signed());
+        producers.push(producer_state(&state).with_last_timestamp(timestamp));
+    }
+    producers
+}
+
 fn producer_state(state: &imprint_raft::journal::ProducerState) -> ProducerState {
     ProducerState::default()
         .with_producer_id(ProducerId(state.producer_id.cast_signed()))
         .with_producer_epoch(state.epoch.into())
         .with_last_sequence(state.last_sequence.map_or(-1, u32::cast_signed))
-        .with_last_timestamp((state.last_stamp_us / 1000).cast_signed())
         .with_coordinator_epoch(state.coordinator_term.map_or(-1, super::partitions::epoch))
         .with_current_txn_start_offset(state.transaction_start.map_or(-1, u64::cast_signed))
 }

@@ -42,9 +42,11 @@ impl Producer {
                 .error_code,
             50
         );
-        let granted = wire
-            .call(version, &init.with_transaction_timeout_ms(60_000))
-            .await;
+        let init = init.with_transaction_timeout_ms(60_000);
+        let granted = eventually("the last transaction completes", async || {
+            Some(wire.call(version, &init).await).filter(|granted| granted.error_code != CONCURRENT)
+        })
+        .await;
         assert_eq!(granted.error_code, 0);
         Self {
             wire,
@@ -131,6 +133,16 @@ impl Producer {
         self.wire.call(self.version, &request).await.error_code
     }
 
+    async fn finished_state(&mut self) -> String {
+        let request = DescribeTransactionsRequest::default().with_transactional_ids(vec![id()]);
+        eventually("the markers are written", async || {
+            let states = self.wire.call(0, &request).await.transaction_states;
+            Some(states[0].transaction_state.to_string())
+                .filter(|state| !state.starts_with("Prepare"))
+        })
+        .await
+    }
+
     /// The error code and the offset.
     async fn fetch_offset(&mut self, require_stable: bool) -> (i16, i64) {
         let topic = OffsetFetchRequestTopic::default()
@@ -199,6 +211,35 @@ async fn transactions_are_listed_by_duration_and_pattern() {
     assert_eq!(list(-1, "(").await, (128, 0));
     assert_eq!(producer.end(true).await, 0);
     assert_eq!(list(-1, "").await, (0, 1));
+    assert_eq!(producer.finished_state().await, "CompleteCommit");
+    assert_eq!(list(0, "").await, (0, 1));
+    assert_eq!(list(3_600_000, "").await, (0, 0));
+    let native = broker.client.transactions();
+    assert_eq!(native.describe("id").await.unwrap().opened_at_us, None);
+    assert_eq!(native.list().await.unwrap()[0].opened_at_us, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_successor_starts_empty_after_the_epoch_that_aborts() {
+    let broker = with_topics(&["t"]).await;
+    let mut first = Producer::init(&broker, 3).await;
+    assert_eq!(first.add(&[0]).await, [0]);
+    let mut second = Producer::init(&broker, 3).await;
+    assert_eq!((second.id, second.epoch), (first.id, 2));
+    assert_eq!(second.finished_state().await, "Empty");
+    assert_eq!(second.end(false).await, 48);
+    assert_eq!(first.add(&[0]).await, [90]);
+    second.id.0 += 1;
+    assert_eq!(second.add(&[0]).await, [49]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_abort_of_nothing_is_an_empty_transaction_in_version_2() {
+    let broker = with_topics(&["t"]).await;
+    let mut producer = Producer::init(&broker, 5).await;
+    producer.end_epoch(false).await;
+    assert_eq!(producer.epoch, 1);
+    assert_eq!(producer.finished_state().await, "CompleteAbort");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -291,6 +332,7 @@ async fn late_requests_are_refused_and_reads_report_open_and_aborted_transaction
         (state.current_txn_start_offset, state.last_sequence),
         (2, 1)
     );
+    assert_eq!(state.last_timestamp, producer.record(1, "open").timestamp);
 }
 
 /// Transaction version 2.
@@ -308,7 +350,10 @@ impl Producer {
     /// Also repeats the request, which must get the same answer.
     async fn end_epoch(&mut self, commit: bool) {
         let request = self.end_request(commit);
-        let ended = self.wire.call(5, &request).await;
+        let ended = eventually("the last transaction completes", async || {
+            Some(self.wire.call(5, &request).await).filter(|ended| ended.error_code != CONCURRENT)
+        })
+        .await;
         assert_eq!(ended.error_code, 0);
         assert_eq!(self.wire.call(5, &request).await, ended);
         (self.id, self.epoch) = (ended.producer_id, ended.producer_epoch);
@@ -328,7 +373,7 @@ async fn late_requests_of_version_2_leave_the_next_transaction_whole() {
     assert_eq!(producer.epoch, 1);
 
     assert_eq!(producer.write(0, "half").await, 0);
-    late.call(5, &late_commit).await;
+    assert_eq!(late.call(5, &late_commit).await.error_code, 90);
     late.send(12, &late_write.with_transactional_id(Some(id())))
         .await;
     assert_eq!(late.acknowledgement(12).await.0, 47);

@@ -87,6 +87,8 @@ pub struct ProducerState {
     pub last_sequence: Option<u32>,
     /// The append timestamp of the producer's last batch or marker.
     pub last_stamp_us: u64,
+    /// The first offset of that batch or marker.
+    pub last_batch_offset: u64,
     /// The coordinator term of the producer's last marker.
     pub coordinator_term: Option<u64>,
     /// The first offset of the producer's open transaction.
@@ -285,6 +287,7 @@ impl ProducerTable {
                     )
                 }),
                 last_stamp_us: stamp.unwrap_or(0),
+                last_batch_offset: producer.last_offset(),
                 coordinator_term: marker.map(|marker| marker.coordinator_term),
                 transaction_start: producer.transactions.open,
             }

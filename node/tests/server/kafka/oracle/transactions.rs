@@ -27,8 +27,6 @@ struct Producer {
     /// By epoch and partition.
     sequences: BTreeMap<(i16, i32), i32>,
     added: BTreeSet<i32>,
-    /// The partitions whose offsets the open transaction commits.
-    staged: BTreeSet<i32>,
     /// How the last transaction of this epoch ended.
     committed: Option<bool>,
 }
@@ -48,7 +46,6 @@ pub async fn run(side: &mut Side<'_>) {
         epochs: Vec::new(),
         sequences: BTreeMap::new(),
         added: BTreeSet::new(),
-        staged: BTreeSet::new(),
         committed: None,
     });
     for producer in &mut producers {
@@ -58,9 +55,7 @@ pub async fn run(side: &mut Side<'_>) {
             .init(side, "first", requests::init_producer(Some(&producer.name)))
             .await;
     }
-    let mut have_overlapped = false;
     for _ in 0..STEPS {
-        have_overlapped |= !producers[0].staged.is_disjoint(&producers[1].staged);
         let producer = &mut producers[side.within(0..2usize)];
         let partition = side.within(0..2);
         match side.within(0..32) {
@@ -75,28 +70,17 @@ pub async fn run(side: &mut Side<'_>) {
                 requests::produce(side, "plain", &request).await;
             }
             22..25 => producer.inspect(side, partition).await,
-            _ => read(side, &topic, &group, partition, have_overlapped).await,
+            _ => read(side, &topic, &group, partition).await,
         }
     }
     let request = fetch_request(&topic, &[0, 1], 0).with_isolation_level(1);
     requests::fetch(side, "committed", 12, request).await;
 }
 
-async fn read(
-    side: &mut Side<'_>,
-    topic: &str,
-    group: &str,
-    partition: i32,
-    have_overlapped: bool,
-) {
+async fn read(side: &mut Side<'_>, topic: &str, group: &str, partition: i32) {
     let (case, isolation) = side.pick(&[("uncommitted", 0), ("committed", 1), ("committed", 1)]);
     if side.one_in(3) {
         let version = side.within(7..=8);
-        let case = if have_overlapped {
-            "after-overlap"
-        } else {
-            case
-        };
         let request = requests::fetch_offsets(version, group, side.pick(&[None, Some(topic)]));
         side.step(
             case,
@@ -155,7 +139,7 @@ impl Producer {
         self.id = id;
         self.epochs.push(epoch);
         side.aliases.grants.insert((id.0, epoch));
-        (self.added, self.staged, self.committed) = Default::default();
+        (self.added, self.committed) = Default::default();
         side.await_markers(&self.name).await;
     }
 
@@ -289,7 +273,6 @@ impl Producer {
             let response = side.step(&case, 5..=5, &request).await;
             if response.topics[0].partitions[0].error_code == 0 {
                 self.added.insert(OFFSETS);
-                self.staged.insert(index);
             }
         } else if side.one_in(8) {
             let request = request
@@ -298,9 +281,7 @@ impl Producer {
             side.step(&format!("{case}-stranger"), 3..=4, &request)
                 .await;
         } else {
-            let response = side.step(&case, 0..=4, &request).await;
-            let is_staged = response.topics[0].partitions[0].error_code == 0;
-            self.staged.extend(is_staged.then_some(index));
+            side.step(&case, 0..=4, &request).await;
         }
     }
 
@@ -321,7 +302,6 @@ impl Producer {
         let ended = side.step(&format!("{who}-{state}"), 0..=4, &request).await;
         if ended.error_code == 0 && state == "open" {
             self.added.clear();
-            self.staged.clear();
             self.committed = Some(commit);
             side.await_markers(&self.name).await;
         }

@@ -72,6 +72,17 @@ fn each_invariant_of_the_schema_registry_catches_its_bug() {
     assert_caught("schema-checks-race", "I37", 1, &["--schemas"]);
 }
 
+#[test]
+#[ignore = "slow: the stage planted-bugs runs it"]
+fn a_write_that_fails_its_transaction_at_a_new_leader_is_caught() {
+    assert_caught(
+        "new-leader-skips-add",
+        "I38",
+        0,
+        &["--lean", "--kafka", "--transactions"],
+    );
+}
+
 /// These bugs need no bucket.
 macro_rules! planted_bugs {
     (#[$attribute:meta] $($test:ident: $bug:literal by $invariant:literal from seed $seed:literal $(with $flag:literal)?,)+) => {$(
@@ -90,6 +101,7 @@ planted_bugs! {
     a_snapshot_without_producers_is_caught: "snapshot-without-producers" by "I10" from seed 1,
     a_superseding_aborted_record_is_caught: "aborted-supersedes" by "I17" from seed 2 with "--compaction",
     a_lost_dead_letter_is_caught: "archive-before-dead-letter" by "I25" from seed 2 with "--queues",
+    a_member_dropped_by_a_failover_is_caught: "deposed-coordinator-drops-members" by "I38" from seed 0 with "--consumer-protocol",
 }
 
 planted_bugs! {

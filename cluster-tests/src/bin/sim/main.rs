@@ -50,7 +50,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 55] = [
+const BUGS: [(&str, Bug); 57] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -77,6 +77,11 @@ const BUGS: [(&str, Bug); 55] = [
     ("aborted-from-newer-manifest", Bug::AbortedFromNewerManifest),
     ("range-outlives-marker", Bug::RangeOutlivesMarker),
     ("compression-drops-aborted", Bug::CompressionDropsAborted),
+    ("new-leader-skips-add", Bug::NewLeaderSkipsAdd),
+    (
+        "deposed-coordinator-drops-members",
+        Bug::DeposedCoordinatorDropsMembers,
+    ),
     ("snapshot-without-manifest", Bug::SnapshotWithoutManifest),
     ("start-skips-history", Bug::StartSkipsHistory),
     ("commit-before-copy", Bug::CommitBeforeCopy),

@@ -141,6 +141,7 @@ pub fn run(seed: u64, variant: &Variant) {
         scenario.finish_tiering();
     }
     scenario.audit();
+    scenario.shared.model.borrow().errors.audit();
     // The process is about to exit, and nodes are not to be dropped outside of a crash.
     std::mem::forget(scenario);
 }
@@ -191,6 +192,7 @@ impl Scenario {
     }
 
     fn set_up(&mut self, plan: &Plan) {
+        self.shared.model.borrow_mut().errors.evicts_producers = plan.max_producers.is_some();
         self.wait(Liveness, PATIENCE, audit::unmet_readiness);
         if plan.tiering.is_some() {
             let task = self.world.spawn_client(tiering::set_up(self.actor()));
@@ -265,6 +267,9 @@ impl Scenario {
             for action in pending.extract_if(.., |action| action.during.start <= time) {
                 for host in action.target.resolve(&self.world, model, &self.rng) {
                     note!("fault on {host}: {:?}", action.fault);
+                    model
+                        .errors
+                        .fault_began(action.fault, began + action.during.end);
                     let undo = action.fault.inject(host, &mut self.world, model, &self.rng);
                     active.push((action.during.end, action.fault, host, undo));
                 }

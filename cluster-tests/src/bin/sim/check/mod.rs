@@ -5,6 +5,7 @@ pub mod compacted_reads;
 pub mod content;
 pub mod custody;
 mod disks;
+mod errors;
 pub mod groups;
 mod log;
 pub mod manifests;
@@ -66,6 +67,7 @@ pub enum Invariant {
     MirrorWrites,
     SchemaIds,
     SchemaVersions,
+    RetriableErrors,
 }
 
 impl fmt::Display for Invariant {
@@ -109,6 +111,7 @@ impl fmt::Display for Invariant {
             Self::MirrorWrites => "I35 (writes after a promotion)",
             Self::SchemaIds => "I36 (one schema for each id)",
             Self::SchemaVersions => "I37 (versions stay and are compatible)",
+            Self::RetriableErrors => "I38 (retriable errors)",
         })
     }
 }
@@ -123,6 +126,7 @@ pub struct Model {
     pub transactions: transactions::Ledger,
     pub group: groups::KafkaGroup,
     pub queue: queue::Queue,
+    pub errors: errors::Errors,
     /// The machines that an operator has seen as members, and those whose removal was requested.
     pub admitted: BTreeSet<Host>,
     pub asked_to_leave: BTreeSet<Host>,

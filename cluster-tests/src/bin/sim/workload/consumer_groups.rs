@@ -23,7 +23,17 @@ pub async fn member(actor: &Actor) {
         match session(actor).await {
             Ok(()) => note!("{actor} left the consumer group"),
             Err(GroupError::Read { error, .. }) => check_read_error(actor, &error),
-            Err(error) => note!("{actor} lost the consumer group: {error}"),
+            Err(error) => {
+                note!("{actor} lost the consumer group: {error}");
+                if let GroupError::Call(error) = &error {
+                    // The library's heartbeats are not visible here, so its session may have timed out.
+                    actor.check_retriable(
+                        "a member's call",
+                        error,
+                        &["UNKNOWN_MEMBER", "MEMBER_FENCED"],
+                    );
+                }
+            }
         }
     }
 }
@@ -105,6 +115,7 @@ async fn commit_near_end(actor: &Actor, partition: &Partition) -> Option<u64> {
     let results = actor
         .call(actor.client.groups().commit(request))
         .await
+        .inspect_err(|error| actor.check_retriable("CommitOffsets", error, &[]))
         .ok()?;
     results.first()?.reason.is_empty().then_some(next_offset)
 }
@@ -116,6 +127,9 @@ async fn fetch(actor: &Actor, group: &str, partition: &Partition) -> Option<u64>
         .await
     {
         Ok(offsets) => Some(offsets.first().map_or(0, |offset| offset.next_offset)),
-        Err(error) => (error.reason() == Some("GROUP_NOT_FOUND")).then_some(0),
+        Err(error) => {
+            actor.check_retriable("committed offsets", &error, &["GROUP_NOT_FOUND"]);
+            (error.reason() == Some("GROUP_NOT_FOUND")).then_some(0)
+        }
     }
 }

@@ -22,7 +22,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use imprint_client::{Client, ClientOptions};
+use imprint_client::{Client, ClientError, ClientOptions};
 use parking_lot::Mutex;
 
 use crate::check::content::Content;
@@ -238,6 +238,28 @@ impl Actor {
 
     async fn call<T>(&self, request: impl Future<Output = T>) -> T {
         self.within(DEADLINE, request).await
+    }
+
+    /// Reports an error that a correct client does not retry, and that none of its timeouts explains (I38).
+    fn unexplained(&self, request: &str, error: impl fmt::Debug) {
+        self.model()
+            .errors
+            .unexplained(format!("{self} gets {error:?} for {request}"));
+    }
+
+    /// A native call fails only transiently, or for one of the `explained` reasons (I38).
+    fn check_retriable(&self, request: &str, error: &ClientError, explained: &[&str]) {
+        let is_explained = match error.reason().unwrap_or_default() {
+            reason if explained.contains(&reason) => true,
+            // It follows the failure of an earlier message.
+            "PRODUCER_ENDED" => true,
+            // An attempt to take a name can arrive after its timeout, and after its retry.
+            "PRODUCER_FENCED" => self.model().errors.had_delays_since(0),
+            _ => error.is_transient(),
+        };
+        if !is_explained {
+            self.unexplained(request, error);
+        }
     }
 
     fn model(&self) -> RefMut<'_, Model> {

@@ -2,7 +2,7 @@
 //!
 //! A compacted topic is shared with the other clients, which do the reading and trimming. No offsets are committed then.
 
-use std::cell::{RefCell, RefMut};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use crate::check::Invariant::Liveness;
 use crate::check::transactions::{Ledger, TransactionId};
 use crate::history::{note, violated};
 use crate::plan::LocalRetention;
+use crate::world::{Millis, now};
 
 pub const TOPIC: &str = "x";
 const PARTITIONS: [u32; 2] = [0, 1];
@@ -49,6 +50,8 @@ enum Request {
 struct Workload<'a> {
     actor: &'a Actor,
     requests: RefCell<Vec<Request>>,
+    /// When the operator last chose a transaction to abort.
+    forced_abort_at: Cell<Millis>,
 }
 
 pub async fn set_up(actor: Actor, local_retention: Option<LocalRetention>) {
@@ -74,6 +77,7 @@ pub async fn run(actor: &Actor) {
     let workload = Workload {
         actor,
         requests: RefCell::default(),
+        forced_abort_at: Cell::default(),
     };
     let turns = |pause: u64| stream::repeat(()).take_while(move |()| actor.next_turn(1..pause));
     futures_util::join!(
@@ -90,6 +94,7 @@ pub async fn audit(actor: Actor) {
     let workload = Workload {
         actor: &actor,
         requests: RefCell::default(),
+        forced_abort_at: Cell::default(),
     };
     while let Err(unmet) = workload.audit().await {
         note!("transactions: {unmet}");
@@ -288,6 +293,7 @@ impl Workload<'_> {
         while actor.next_turn(1..300).await {
             let mut options = TransactionOptions::default();
             options.timeout = self.timeout();
+            let timeout = options.timeout.as_millis() as Millis;
             (
                 options.producer.delivery_timeout,
                 options.producer.batch_messages,
@@ -298,12 +304,13 @@ impl Workload<'_> {
                 continue;
             };
             while actor.next_turn(1..200).await {
-                let transaction = self.ledger().begin();
-                if matches!(
-                    Box::pin(self.transact(&mut producer, transaction)).await,
-                    Ok(true)
-                ) {
-                    continue;
+                let (transaction, began) = (self.ledger().begin(), now());
+                match Box::pin(self.transact(&mut producer, transaction)).await {
+                    Ok(true) => continue,
+                    Err(ProduceError::Call(error)) if id == LIBRARY => {
+                        self.check_retriable(&error, began, timeout)
+                    }
+                    _ => {}
                 }
                 if actor.rng.one_in(4) || producer.abort().await.is_err() {
                     break;
@@ -312,6 +319,18 @@ impl Workload<'_> {
                     .ended(transaction, false, "the library's abort");
             }
         }
+    }
+
+    /// Only its timeout and the operator abort the transaction of a producer that has its id to itself (I38).
+    fn check_retriable(&self, error: &ClientError, began: Millis, timeout: Millis) {
+        let may_be_aborted = self.forced_abort_at.get() >= began
+            || self.actor.model().errors.may_have_timed_out(began, timeout);
+        let explained: &[&str] = match may_be_aborted {
+            true => &["TRANSACTION_ABORTED", "PRODUCER_FENCED"],
+            false => &[],
+        };
+        self.actor
+            .check_retriable("a transaction", error, explained);
     }
 
     /// Whether it committed.
@@ -351,7 +370,8 @@ impl Workload<'_> {
                 self.ledger().stored(id, offset);
             }
         }
-        Ok(result.is_ok())
+        result?;
+        Ok(true)
     }
 
     async fn replicas(&self, partition: u32) -> Result<Vec<u64>, ClientError> {
@@ -431,7 +451,12 @@ impl Workload<'_> {
         let done = match rng.within(0..6) {
             0 => {
                 let (calls, id) = (client.transactions(), rng.pick(&[MANUAL, LIBRARY]));
-                async { calls.abort(id, calls.describe(id).await?.number).await }.await
+                let abort = async {
+                    let number = calls.describe(id).await?.number;
+                    self.forced_abort_at.set(now());
+                    calls.abort(id, number).await
+                };
+                abort.await
             }
             1 | 2 if !self.actor.is_compacted() => {
                 let trim = TrimTopic {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use imprint_client::{
-    BatchBuilder, BatchLimits, Delivery, Message, NewMessage, Outcome, Producer, ProducerBatch,
-    ProducerOptions, SendOptions, records_of,
+    BatchBuilder, BatchLimits, Delivery, Message, NewMessage, Outcome, ProduceError, Producer,
+    ProducerBatch, ProducerOptions, SendOptions, records_of,
 };
 use imprint_proto::batch::StampedBatch;
 use tokio::sync::mpsc;
@@ -59,6 +59,7 @@ pub async fn produce(actor: &Actor) {
             Ok(producer) => producer,
             Err(error) => {
                 note!("{actor} gets no producer: {error}");
+                actor.check_retriable("a new producer", &error, &[]);
                 continue;
             }
         };
@@ -100,7 +101,12 @@ async fn feed(actor: &Actor, producer: &Producer, topic: &str, sent: mpsc::Sende
 async fn await_reply(actor: &Actor, (partition, id, delivery): InFlight, timeout: Duration) {
     match actor.within(timeout, delivery.wait()).await {
         Ok(stored) => actor.acknowledged(&partition, id, stored.offset, stored.epoch),
-        Err(error) => actor.failed(&partition, id, error.outcome(), &error),
+        Err(error) => {
+            if let ProduceError::Call(error) = &error {
+                actor.check_retriable("a message", error, &[]);
+            }
+            actor.failed(&partition, id, error.outcome(), &error);
+        }
     }
 }
 
@@ -194,6 +200,13 @@ async fn send_batch(
                 .send(&partition.topic, partition.index, &batch, options),
         )
         .await;
+    if let Err(error) = &reply {
+        actor.check_retriable(
+            "Send",
+            error,
+            expected_offset.map(|_| "OFFSET_MISMATCH").as_slice(),
+        );
+    }
     for (position, id) in (0..).zip(ids) {
         match &reply {
             Ok(reply) => {

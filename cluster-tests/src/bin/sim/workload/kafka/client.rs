@@ -1,6 +1,6 @@
 //! What every Kafka client does: it finds leaders and coordinators, and finds them again after an error.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::ResponseError::{self, *};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
@@ -51,6 +51,8 @@ pub struct Client<'a> {
     routes: BTreeMap<u64, Route>,
     highest_epochs: BTreeMap<u64, i32>,
     coordinators: BTreeMap<Key, Host>,
+    /// The transactional ids with an unanswered InitProducerId, which may fence their producers at any time.
+    pub stray_inits: BTreeSet<&'static str>,
 }
 
 fn host(broker: &BrokerId) -> Host {
@@ -66,6 +68,7 @@ impl<'a> Client<'a> {
             routes: BTreeMap::new(),
             highest_epochs: BTreeMap::new(),
             coordinators: BTreeMap::new(),
+            stray_inits: BTreeSet::new(),
         }
     }
 

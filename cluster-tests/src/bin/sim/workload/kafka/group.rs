@@ -1,6 +1,7 @@
 //! Members of a consumer group that reads all topics (I13): the classic protocol, and what both protocols share.
 
 mod consumer_protocol;
+mod tenure;
 
 use std::collections::BTreeMap;
 
@@ -21,12 +22,14 @@ use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 
 use super::client::{Client, Key};
 use super::consumer::Cursor;
+use super::transfers::move_coordinators;
 use super::{text, topic_name, unexpected};
 use crate::check::Partition;
 use crate::check::groups::CommitOutcome;
 use crate::history::note;
 use crate::workload::{Actor, sleep};
-use crate::world::Millis;
+use crate::world::{Millis, now};
+use tenure::Tenure;
 
 const GROUP: &str = "classic";
 const COORDINATOR: Key = Key::Group(GROUP);
@@ -55,19 +58,29 @@ struct Member<'a> {
     instance_id: Option<StrBytes>,
     /// In the consumer protocol, the member epoch.
     generation: i32,
+    tenure: Tenure,
+}
+
+pub async fn member(actor: &Actor, protocol: Protocol) {
+    futures_util::join!(
+        consume(actor, protocol),
+        move_coordinators(actor, &[COORDINATOR])
+    );
 }
 
 /// Joins, reads and commits. Now and then it stalls, leaves, or restarts without leaving.
-pub async fn member(actor: &Actor, protocol: Protocol) {
+async fn consume(actor: &Actor, protocol: Protocol) {
     actor.model().group.is_classic = protocol == Protocol::Classic;
     // A restart moves fewer partitions in the consumer protocol.
     let (restart_odds, stall_odds) = match protocol {
         Protocol::Classic => (30, 12),
         Protocol::Consumer | Protocol::Mixed => (12, 25),
     };
+    let client = Client::new(actor);
     let mut member = Member {
         actor,
-        client: Client::new(actor),
+        tenure: Tenure::begin(&client),
+        client,
         restart_odds,
         stall_odds,
         id: StrBytes::default(),
@@ -80,13 +93,20 @@ pub async fn member(actor: &Actor, protocol: Protocol) {
         if protocol == Protocol::Mixed && member.id.is_empty() {
             is_classic = actor.rng.one_in(2);
         }
+        if member.id.is_empty() {
+            member.tenure = Tenure::begin(&member.client);
+        }
         let ended = match is_classic {
             true => member.session().await,
             false => member.consumer_session().await,
         };
+        if let Err(error) = ended {
+            member.check_retriable(error, protocol);
+        }
         match ended {
             Err(RebalanceInProgress | IllegalGeneration | MemberIdRequired) if is_classic => {}
-            Err(FencedMemberEpoch | UnknownMemberId) if !is_classic => {}
+            // After its session has ended, the group may be gone or classic.
+            Err(FencedMemberEpoch | UnknownMemberId | GroupIdNotFound) if !is_classic => {}
             Ok(()) | Err(UnknownMemberId | FencedInstanceId) => member.id = StrBytes::default(),
             // A crashed predecessor's session has not ended.
             Err(UnreleasedInstanceId) if member.instance_id.is_some() => {
@@ -135,6 +155,21 @@ impl Member<'_> {
         Ok(())
     }
 
+    /// A member that keeps its timeouts keeps its partitions (I38).
+    fn check_retriable(&self, error: ResponseError, protocol: Protocol) {
+        let is_loss = match error {
+            UnknownMemberId => true,
+            // A conversion of the group changes generations and epochs.
+            IllegalGeneration | FencedMemberEpoch => protocol != Protocol::Mixed,
+            // An unanswered join may replace a static member at any time.
+            FencedInstanceId => self.client.connections.unanswered == 0,
+            _ => false,
+        };
+        if is_loss && self.tenure.is_safe(&self.client) {
+            self.actor.unexplained("a request of a group member", error);
+        }
+    }
+
     fn stays(&self) -> bool {
         self.actor.is_over() || !self.actor.rng.one_in(self.restart_odds)
     }
@@ -179,6 +214,7 @@ impl Member<'_> {
         }
         answer.error.map_or(Ok(()), Err)?;
         self.generation = answer.response.generation_id;
+        self.tenure.is_member = true;
         note!("{} joined generation {}", self.actor, self.generation);
         self.actor.model().group.joined(self.generation);
         Ok(answer.response)
@@ -268,6 +304,7 @@ impl Member<'_> {
     }
 
     async fn heartbeat(&mut self) -> Result<(), ResponseError> {
+        let sent = now();
         let request = HeartbeatRequest::default()
             .with_group_id(GroupId(text(GROUP)))
             .with_member_id(self.id.clone())
@@ -276,7 +313,9 @@ impl Member<'_> {
         let answer = self
             .client
             .ask_coordinator(COORDINATOR, &request, |response| response.error_code);
-        answer.await.error.map_or(Ok(()), Err)
+        answer.await.error.map_or(Ok(()), Err)?;
+        self.tenure.settle(sent);
+        Ok(())
     }
 
     /// Each offset's metadata is the commit's number in the model.
@@ -325,6 +364,7 @@ impl Member<'_> {
     }
 
     async fn leave(&mut self) -> Result<(), ResponseError> {
+        self.tenure.is_member = false;
         let member = MemberIdentity::default()
             .with_member_id(self.id.clone())
             .with_group_instance_id(self.instance_id.clone());

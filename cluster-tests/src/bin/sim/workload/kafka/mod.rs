@@ -10,6 +10,7 @@ pub mod producer;
 mod sender;
 pub mod share;
 pub mod transactions;
+mod transfers;
 mod wire;
 
 use std::fmt;

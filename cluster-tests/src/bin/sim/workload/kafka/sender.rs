@@ -136,6 +136,8 @@ struct Epoch {
     last_succeeded: bool,
     /// A request got no response, so a node may get it at any time.
     has_strays: bool,
+    /// The producer has restarted its sequences without a new epoch.
+    is_restarted: bool,
 }
 
 impl<'a, T: Copy> Sender<'a, T> {
@@ -196,7 +198,10 @@ impl<'a, T: Copy> Sender<'a, T> {
     pub fn restart_sequences(&mut self) {
         if self.epoch.acknowledged_batches > MAX_IN_FLIGHT && !self.epoch.has_strays {
             note!("{} {} restarts its sequences", self.actor, self.partition);
-            self.epoch = Epoch::default();
+            self.epoch = Epoch {
+                is_restarted: true,
+                ..Epoch::default()
+            };
         }
     }
 
@@ -481,6 +486,13 @@ impl<'a, T: Copy> Sender<'a, T> {
         let batch = &self.queue[at];
         let is_oldest = batch.sequence == Some(self.epoch.acknowledged);
         let is_transactional = self.options.transactional_id.is_some();
+        let is_explained = self.epoch.is_restarted || self.actor.model().errors.evicts_producers;
+        if matches!(error, OutOfOrderSequenceNumber | UnknownProducerId)
+            && is_oldest
+            && !is_explained
+        {
+            self.actor.unexplained("its oldest batch", error);
+        }
         match (self.options.library, error) {
             (Library::Java, OutOfOrderSequenceNumber) if !is_oldest => self.retry(),
             (Library::Java, UnknownProducerId) if response.log_start_offset < 0 => self.retry(),

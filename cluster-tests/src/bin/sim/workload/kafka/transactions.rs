@@ -5,6 +5,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use kafka_protocol::ResponseError::{self, *};
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::fetch_response::PartitionData;
@@ -19,7 +20,8 @@ use kafka_protocol::records::Record;
 
 use super::client::{Client, Key};
 use super::consumer::{Bound, Fetched, Isolation, visibility};
-use super::sender::{Identity, Library, Options, Outcome, Sender, Stopped};
+use super::sender::{Identity, Library, Options, Outcome, Records, Sender, Stopped};
+use super::transfers::{move_coordinators, transfer_leader};
 use super::wire::{Api, Connections};
 use super::{text, topic_name, unexpected};
 use crate::check::Invariant::{Atomicity, KafkaErrors};
@@ -28,17 +30,25 @@ use crate::check::transactions::TransactionId;
 use crate::history::{note, require, violated};
 use crate::workload::transactions::TOPIC;
 use crate::workload::{Actor, sleep};
+use crate::world::{Millis, now};
 
 const GROUP: &str = "kafka-transactional";
 /// They take turns, so that with a small cap they evict each other between transactions.
 const TRANSACTIONAL_IDS: [&str; 3] = ["kafka-a", "kafka-b", "kafka-c"];
+/// About how long a leadership transfer takes in a healthy cluster.
+const TRANSFER_TAKES: Millis = 36;
 
 /// The transactions that commit an offset, in order. Its metadata is their id.
 type WithOffsets = RefCell<Vec<TransactionId>>;
 
 pub async fn run(actor: &Actor) {
     let with_offsets = WithOffsets::default();
-    futures_util::join!(produce(actor, &with_offsets), read(actor));
+    let coordinators = [Key::Transaction(TRANSACTIONAL_IDS[0]), Key::Group(GROUP)];
+    futures_util::join!(
+        produce(actor, &with_offsets),
+        read(actor),
+        move_coordinators(actor, &coordinators)
+    );
     check_offset(&mut Client::new(actor), &with_offsets).await;
 }
 
@@ -86,6 +96,11 @@ struct Producer<'a> {
     is_second_version: bool,
     /// Requests of earlier transactions, which the network repeats or has held back.
     late: Vec<Late>,
+    timeout: Millis,
+    /// When its current transaction began.
+    began: Millis,
+    /// Another InitProducerId for its id was sent, or may yet arrive.
+    may_be_fenced: bool,
 }
 
 enum Late {
@@ -100,16 +115,24 @@ impl<'a> Producer<'a> {
         id: &'static str,
         previous: Option<Identity>,
     ) -> Result<Self, Fenced> {
-        let actor = client.actor;
+        let (actor, unanswered) = (client.actor, client.connections.unanswered);
+        let timeout: Millis = actor.rng.pick(&[500, 4000, 4000]);
         let mut request = InitProducerIdRequest::default()
             .with_transactional_id(Some(TransactionalId(text(id))))
-            .with_transaction_timeout_ms(actor.rng.pick(&[500, 4000, 4000]));
+            .with_transaction_timeout_ms(timeout as i32);
         if let Some(previous) = previous {
             (request.producer_id, request.producer_epoch) = (previous.id, previous.epoch);
         }
         let answer = client
             .ask_coordinator(Key::Transaction(id), &request, |one| one.error_code)
             .await;
+        if previous.is_none() && client.connections.unanswered > unanswered {
+            client.stray_inits.insert(id);
+        }
+        let may_be_fenced = client.stray_inits.contains(id);
+        if let Some(error) = answer.error.filter(|_| !may_be_fenced) {
+            actor.unexplained("InitProducerId", error);
+        }
         check_fenced(actor, "InitProducerId", answer.error)?;
         let identity = Identity::granted(&answer.response);
         note!("{actor} has {identity:?} for {id}");
@@ -132,6 +155,9 @@ impl<'a> Producer<'a> {
             has_strays: false,
             is_second_version: !actor.rng.one_in(3),
             late: Vec::new(),
+            timeout,
+            began: now(),
+            may_be_fenced,
         };
         if producer.is_second_version {
             producer.begin_epoch(identity);
@@ -180,7 +206,11 @@ impl<'a> Producer<'a> {
         let transaction = actor.model().transactions.begin();
         note!("{actor} begins transaction {transaction} as {}", self.id);
         client.connections.is_second_version = self.is_second_version;
-        let mut is_whole = self.write(client, transaction).await?;
+        self.began = now();
+        let mut is_whole = match self.is_second_version && rng.one_in(3) {
+            true => self.write_during_transfer(client, transaction).await,
+            false => self.write(client, transaction).await?,
+        };
         if !self.late.is_empty() && rng.one_in(2) {
             self.let_late_requests_arrive().await;
         }
@@ -193,6 +223,7 @@ impl<'a> Producer<'a> {
             true => Some(Self::init(client, self.id, None).await?),
             false => None,
         };
+        self.may_be_fenced |= successor.is_some();
         if is_whole && rng.one_in(3) {
             is_whole = self.write(client, transaction).await?;
         }
@@ -237,12 +268,80 @@ impl<'a> Producer<'a> {
         };
         let batch = |_| (0..rng.pick(&[1, 2])).map(record).collect();
         let batches = (0..rng.pick(&[1, 1, 3])).map(batch).collect();
+        Ok(self.deliver(client, index, batches).await)
+    }
+
+    /// Writes to both partitions in one request, while the second one's leadership moves to the leader of the first.
+    async fn write_during_transfer(
+        &mut self,
+        client: &mut Client<'_>,
+        transaction: TransactionId,
+    ) -> bool {
+        let (actor, rng) = (self.actor, &self.actor.rng);
+        let batches = [0, 1].map(|index| {
+            let (message, payload) = actor.model().transactions.message(transaction, index, 0);
+            vec![(message, Bytes::from(payload))]
+        });
+        let [mut request, mut second] =
+            [0, 1].map(|at| self.senders[at].next_request(batches[at].clone()));
+        request.topic_data.append(&mut second.topic_data);
+        if let Some(route) = client.route(&self.senders[0].partition).await {
+            let node = route.leader;
+            let second = client.route(&self.senders[1].partition).await;
+            if second.is_some_and(|second| second.leader == node) {
+                transfer_leader(actor, TOPIC, 1, None).await;
+            }
+            let write = async {
+                sleep(rng.within(TRANSFER_TAKES / 2..TRANSFER_TAKES)).await;
+                client.connections.call(node, &request).await
+            };
+            let ((), response) =
+                futures_util::join!(transfer_leader(actor, TOPIC, 1, Some(node)), write);
+            for topic in response.iter().flat_map(|response| &response.responses) {
+                let error = ResponseError::try_from_code(topic.partition_responses[0].error_code);
+                note!("{actor} writes to {node} during a transfer: {error:?}");
+                self.check_retriable("Produce", error.filter(|error| !error.is_retriable()));
+            }
+        }
+        // A batch that is stored already counts as a retry.
+        let [first, second] = batches;
+        self.deliver(client, 0, vec![first]).await && self.deliver(client, 1, vec![second]).await
+    }
+
+    /// Only its timeout or a successor ends a correct producer's transaction, and both raise the epoch (I38).
+    fn check_retriable(&self, request: &str, error: Option<ResponseError>) {
+        let may_have_ended = self.may_be_fenced
+            || self
+                .actor
+                .model()
+                .errors
+                .may_have_timed_out(self.began, self.timeout);
+        match error {
+            // The sender checks those about sequences.
+            None | Some(OutOfOrderSequenceNumber | UnknownProducerId) => {}
+            Some(ProducerFenced | InvalidProducerEpoch) if may_have_ended => {}
+            Some(InvalidTxnState) if may_have_ended && request == EndTxnRequest::NAME => {}
+            Some(error) => self.actor.unexplained(request, error),
+        }
+    }
+
+    /// Whether all batches were acknowledged.
+    async fn deliver(
+        &mut self,
+        client: &mut Client<'_>,
+        index: usize,
+        batches: Vec<Records<usize>>,
+    ) -> bool {
+        let actor = self.actor;
         match self.senders[index].deliver(client, batches).await {
-            Ok(()) => Ok(true),
+            Ok(()) => true,
             Err(Stopped::Stuck) => violated!(KafkaErrors, "{actor} is stuck in a transaction"),
             Err(stopped) => {
-                note!("{actor} must abort transaction {transaction}: {stopped}");
-                Ok(false)
+                note!("{actor} must abort its transaction: {stopped}");
+                if let Stopped::By(error) = stopped {
+                    self.check_retriable("Produce", Some(error));
+                }
+                false
             }
         }
     }
@@ -256,6 +355,7 @@ impl<'a> Producer<'a> {
     ) -> Result<(), Fenced> {
         let answer = client.ask_coordinator(key, &request, code).await;
         self.has_strays |= answer.is_repeated;
+        self.check_retriable(R::NAME, answer.error);
         check_fenced(self.actor, R::NAME, answer.error)
     }
 
@@ -322,6 +422,7 @@ impl<'a> Producer<'a> {
         let answer = client
             .ask_coordinator(key, &request, |one| one.error_code)
             .await;
+        self.check_retriable(EndTxnRequest::NAME, answer.error);
         // The transaction has timed out.
         if commit && answer.error == Some(InvalidTxnState) {
             return Err(Fenced);

@@ -87,6 +87,8 @@ pub struct Connections<'a> {
     are_flaky: bool,
     /// Whether requests are those of transaction version 2.
     pub is_second_version: bool,
+    /// How many requests got no response, and may yet be served after their retries.
+    pub unanswered: u64,
 }
 
 impl<'a> Connections<'a> {
@@ -97,6 +99,7 @@ impl<'a> Connections<'a> {
             request_timeout: Duration::from_millis(actor.rng.pick(&[1200, 3000])),
             are_flaky: actor.rng.one_in(3),
             is_second_version: false,
+            unanswered: 0,
         }
     }
 
@@ -171,6 +174,12 @@ impl<'a> Connections<'a> {
         if let Err(error) = &result {
             note!("{} {request} to {node}: {error}", self.actor);
             self.open.remove(&node);
+            // A node that stops takes its requests with it.
+            let gave_up = matches!(
+                error.kind(),
+                io::ErrorKind::TimedOut | io::ErrorKind::ConnectionAborted
+            );
+            self.unanswered += u64::from(gave_up || self.actor.model().errors.had_delays_since(0));
         }
         result.ok()
     }

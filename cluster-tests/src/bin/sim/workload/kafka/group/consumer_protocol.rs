@@ -10,6 +10,7 @@ use kafka_protocol::messages::{ConsumerGroupHeartbeatRequest, GroupId};
 use super::{COORDINATOR, Cursor, GROUP, Member, REBALANCE_TIMEOUT_MS, text, topic_name};
 use crate::check::Invariant::ConsumerGroups;
 use crate::history::{note, require, violated};
+use crate::world::now;
 
 // Member epochs with a meaning of their own.
 const JOIN: i32 = 0;
@@ -24,9 +25,10 @@ impl Member<'_> {
         if self.id.is_empty() {
             self.id = format!("{:08x}-{actor}", rng.within(0..1 << 32)).into();
         }
-        self.generation = JOIN;
+        (self.generation, self.tenure.is_member) = (JOIN, false);
         let mut full = self.join_request(&topics);
         let mut pending = self.consumer_heartbeat(&full, &full).await?;
+        self.tenure.is_member = true;
         let mut cursors = Vec::new();
         while self.stays() {
             let mut brief = self.brief_request();
@@ -45,7 +47,11 @@ impl Member<'_> {
                 None => ignore_stale_epoch(self.work(&mut cursors).await)?,
             }
             full.member_epoch = self.generation;
+            let sent = now();
             pending = self.consumer_heartbeat(&brief, &full).await?.or(pending);
+            if pending.is_none() {
+                self.tenure.settle(sent);
+            }
         }
         if rng.one_in(2) {
             ignore_stale_epoch(self.commit(&cursors).await)?;
@@ -53,6 +59,7 @@ impl Member<'_> {
                 Some(_) => rng.pick(&[STATIC_LEAVE, STATIC_LEAVE, LEAVE]),
                 None => LEAVE,
             };
+            self.tenure.is_member = false;
             let leave = self.brief_request();
             self.consumer_heartbeat(&leave, &leave).await?;
         }

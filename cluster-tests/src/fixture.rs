@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use imprint_client::v1;
 
 use crate::cluster::Cluster;
+use crate::disk;
 use crate::ledger::Ledger;
+use crate::tamper::{copy_dir, set_len};
 
 pub mod assigned;
 pub mod bindings;
@@ -19,6 +21,7 @@ pub mod consumer_protocol;
 pub mod dead_letters;
 pub mod expired;
 pub mod kafka_group;
+pub mod kafka_parity;
 pub mod kafka_records;
 pub mod mirrored;
 pub mod moved;
@@ -111,6 +114,28 @@ pub fn all() -> Vec<PathBuf> {
     found
 }
 
+/// Copies a stopped node's directory, without the files that a start makes anew.
+pub fn copy_data_dir(from: &Path, data_dir: &Path) {
+    copy_dir(from, data_dir);
+    for name in ["meta", "quarantine"] {
+        let dir = data_dir.join(name);
+        if dir.exists() {
+            fs::remove_dir_all(dir).expect("a copy of ours");
+        }
+    }
+    // Without a power loss the segments have all that is in the write-ahead log, which has a fixture of its own.
+    for name in ["lock", "reserve", "state/a.wal", "state/b.wal"] {
+        let _ = fs::remove_file(data_dir.join(name));
+    }
+    for entry in fs::read_dir(data_dir.join("groups")).expect("a data directory") {
+        let name = entry.expect("a readable directory").file_name();
+        let group = name.to_string_lossy().parse().expect("a Raft group id");
+        for segment in disk::segments(data_dir, group).expect("sound segments") {
+            set_len(&segment.path, segment.end());
+        }
+    }
+}
+
 fn name_of(fixture: &Path) -> &str {
     let name = fixture.file_name().and_then(|name| name.to_str());
     name.expect("a plain name")
@@ -126,10 +151,11 @@ pub enum Contents {
     EarlyVersion4,
     Version4,
     Version5,
+    Version6,
 }
 
 impl Contents {
-    pub const LATEST: Self = Self::Version5;
+    pub const LATEST: Self = Self::Version6;
 
     pub fn of(fixture: &Path) -> Self {
         match name_of(fixture) {
@@ -179,6 +205,10 @@ pub async fn write_features(cluster: &mut Cluster, contents: Contents) -> v1::To
         compressed::write(cluster).await;
         tiered::fail_to_move(cluster);
     }
+    if contents >= Contents::Version6 {
+        kafka_parity::create_topic(cluster);
+        kafka_parity::write(cluster).await;
+    }
     users::write(cluster).await;
     bindings::write(cluster).await;
     rights::write(cluster);
@@ -187,6 +217,9 @@ pub async fn write_features(cluster: &mut Cluster, contents: Contents) -> v1::To
 
 /// Checks what [`write_features`] stored, except for [`clients`] and [`users`]. It changes some of it, so it passes only once.
 pub async fn check_features(cluster: &Cluster, contents: Contents) {
+    if contents >= Contents::Version6 {
+        kafka_parity::check(cluster).await;
+    }
     if contents >= Contents::Version3 {
         expired::check(cluster).await;
         kafka_records::check(cluster).await;

@@ -9,7 +9,6 @@
 #![allow(clippy::disallowed_methods, reason = "this lives in the real world")]
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -21,7 +20,6 @@ use imprint_cluster_tests::fixture::{
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
-use imprint_cluster_tests::tamper::{copy_dir, set_len};
 
 /// Messages between two events.
 const FEW: u64 = 12;
@@ -99,8 +97,7 @@ async fn make(target: &Path) {
     }
     for node in &cluster.nodes {
         let to = target.join(format!("node-{}", node.id));
-        copy_dir(&node.data_dir, &to);
-        slim(&to);
+        fixture::copy_data_dir(&node.data_dir, &to);
     }
     tiered::copy_bucket(cluster.dir(), target);
     expected.write(target);
@@ -118,25 +115,4 @@ async fn make(target: &Path) {
     mirrored::check(&cluster).await;
     moved::check(&cluster).await;
     fixture::check_features(&cluster, Contents::LATEST).await;
-}
-
-/// Takes out what is made anew.
-fn slim(data_dir: &Path) {
-    for name in ["meta", "quarantine"] {
-        let dir = data_dir.join(name);
-        if dir.exists() {
-            fs::remove_dir_all(dir).expect("a copy of ours");
-        }
-    }
-    // Without a power loss the segments have all that is in the write-ahead log, which has a fixture of its own.
-    for name in ["lock", "reserve", "state/a.wal", "state/b.wal"] {
-        let _ = fs::remove_file(data_dir.join(name));
-    }
-    for entry in fs::read_dir(data_dir.join("groups")).expect("a data directory") {
-        let name = entry.expect("a readable directory").file_name();
-        let group = name.to_string_lossy().parse().expect("a Raft group id");
-        for segment in disk::segments(data_dir, group).expect("sound segments") {
-            set_len(&segment.path, segment.end());
-        }
-    }
 }

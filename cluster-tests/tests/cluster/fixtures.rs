@@ -1,7 +1,11 @@
 //! Data directories of earlier versions stay readable, and life goes on in them.
 
+use std::path::Path;
+
 use imprint_cluster_tests::cluster::Cluster;
-use imprint_cluster_tests::fixture::{self, Contents, Expected, TOPIC, clients, mirrored, moved};
+use imprint_cluster_tests::fixture::{
+    self, Contents, Expected, TOPIC, clients, kafka_parity, mirrored, moved,
+};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
 use imprint_cluster_tests::load::Load;
@@ -30,6 +34,10 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
         expected.add_to(&mut before);
         hold_audit(&cluster, &topic, &before).await;
         let contents = Contents::of(&dir);
+        if contents < Contents::Version6 {
+            let status = cluster.client().admin().status().await.unwrap();
+            assert_eq!(kafka_parity::cluster_id(&cluster), status.cluster_id);
+        }
         if contents >= Contents::Version5 {
             mirrored::check(&cluster).await;
         }
@@ -50,4 +58,51 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
             fixture::users::check(&mut cluster).await;
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_state_of_version_6_is_read_back_and_restored() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/node-v6");
+    if std::env::var_os("WRITE_NODE_FIXTURE").is_some() {
+        write_version_6(&dir).await;
+    }
+    let cluster = start_one_node(Some(&dir.join("data"))).await;
+    kafka_parity::check(&cluster).await;
+    let id = std::fs::read_to_string(dir.join("kafka-cluster-id")).unwrap();
+    assert_eq!(kafka_parity::cluster_id(&cluster), id);
+    drop(cluster);
+
+    let cluster = start_one_node(None).await;
+    cluster.imprint_ok(&["restore", dir.join("backup").to_str().unwrap()]);
+    kafka_parity::check_offsets(&cluster).await;
+}
+
+async fn start_one_node(data: Option<&Path>) -> Cluster {
+    let mut cluster = Cluster::prepare_growing(1, 0).await;
+    if let Some(data) = data {
+        copy_dir(data, &cluster.node(1).data_dir);
+    }
+    cluster.set(&[("IMPRINT_GROUPS_FORGET_AFTER", "3650d")]);
+    cluster.enable_kafka();
+    cluster.start_all().await;
+    cluster
+}
+
+async fn write_version_6(dir: &Path) {
+    let mut cluster = start_one_node(None).await;
+    kafka_parity::create_topic(&cluster);
+    kafka_parity::write(&cluster).await;
+    kafka_parity::check(&cluster).await;
+    if dir.exists() {
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+    std::fs::create_dir(dir).unwrap();
+    std::fs::write(
+        dir.join("kafka-cluster-id"),
+        kafka_parity::cluster_id(&cluster),
+    )
+    .unwrap();
+    cluster.imprint_ok(&["backup", dir.join("backup").to_str().unwrap()]);
+    assert_eq!(cluster.stop(1), Some(0));
+    fixture::copy_data_dir(&cluster.node(1).data_dir, &dir.join("data"));
 }

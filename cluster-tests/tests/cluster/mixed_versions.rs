@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use imprint_client::v1;
 use imprint_cluster_tests::cluster::{Cluster, binary, eventually, previous_binary};
+use imprint_cluster_tests::fixture::kafka_parity;
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::Load;
 use imprint_node::version::LATEST;
@@ -215,6 +216,46 @@ async fn one_node_holds_the_version_until_it_is_let_go() {
     assert_eq!(cluster.wait_exit(3).await, Some(EXIT_DATA_DIR));
     let said = cluster.log_since(3, log);
     assert!(said.contains("cluster.max_version"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_rules_of_version_6_wait_for_a_held_cluster_and_keep_its_kafka_id() {
+    upgrade_to_version_6(binary()).await;
+}
+
+/// Founds a cluster with `old`, and holds it at version 5 through an upgrade and a rollback. Then lets the version rise.
+pub async fn upgrade_to_version_6(old: PathBuf) {
+    let mut cluster = Cluster::prepare().await;
+    (1..=3).for_each(|id| cluster.use_binary(id, old.clone()));
+    cluster.set(&[("IMPRINT_CLUSTER_MAX_VERSION", "5")]);
+    cluster.enable_kafka();
+    cluster.start_all().await;
+    cluster.wait_version(5).await;
+    kafka_parity::create_topic(&cluster);
+    let kafka_id = kafka_parity::cluster_id(&cluster);
+    let roll = async |cluster: &mut Cluster, program: PathBuf| {
+        for id in NODES {
+            kafka_parity::check_inactive(cluster).await;
+            assert_eq!(cluster.stop(id), Some(0));
+            cluster.use_binary(id, program.clone());
+            cluster.start_node(id);
+            cluster.imprint_ok(&["cluster", "wait-ready"]);
+            assert_eq!(kafka_parity::cluster_id(cluster), kafka_id);
+        }
+    };
+    if old != binary() {
+        roll(&mut cluster, binary()).await;
+        roll(&mut cluster, old).await;
+    }
+    cluster.set(&[]);
+    roll(&mut cluster, binary()).await;
+    for id in NODES {
+        let active = format!("imprint_logical_version {LATEST}");
+        eventually(&active, async || cluster.metrics(id).contains(&active)).await;
+    }
+    kafka_parity::write(&cluster).await;
+    kafka_parity::check(&cluster).await;
+    assert_eq!(kafka_parity::cluster_id(&cluster), kafka_id);
 }
 
 /// The version that allows replacing a volume doesn't wait for the node that lost it.

@@ -18,7 +18,7 @@ use imprint_node::version::LATEST;
 
 use crate::kafka_clients::sizes::{assert_stored, cluster_with_limit, produce_similar_json};
 use crate::mirror::{QUICK, ok, wait_state};
-use crate::mixed_versions::{TOPIC, refused_envelopes, restart_with};
+use crate::mixed_versions::{TOPIC, refused_envelopes, restart_with, upgrade_to_version_6};
 
 /// The variables that name the binaries of the last release, and of the releases of logical versions 4, 3 and 2.
 pub const LAST: &str = "CLUSTER_TESTS_RELEASED_BIN";
@@ -71,6 +71,12 @@ async fn a_rolling_upgrade_from_version_4_is_rolled_back_and_calls_are_forwarded
 async fn a_rolling_upgrade_from_the_last_release_is_rolled_back_and_calls_are_forwarded_both_ways()
 {
     upgrade_with_features(binary_in(LAST), 5, Contents::Version5).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
+async fn the_rules_of_version_6_wait_for_the_last_release_and_keep_its_kafka_id() {
+    upgrade_to_version_6(binary_in(LAST)).await;
 }
 
 /// The logical version is held at the release's `version` until the last pass, so every node can go back.
@@ -209,7 +215,7 @@ async fn read_and_expire_objects(released: &Path) {
         ("IMPRINT_STORAGE_RETENTION_CHECK", "200ms"),
     ]);
     cluster.start_all().await;
-    cluster.wait_version(5).await;
+    cluster.wait_version(LATEST).await;
     tiered::check(&cluster);
     cluster.imprint_ok(&["topic", "alter", tiered::TOPIC, "--set", "retention_ms=1"]);
     eventually("only claims are left", async || {

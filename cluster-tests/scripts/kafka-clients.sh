@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs and builds the Kafka client programs of cluster-tests/kafka, unless they are cached.
 #
-# usage: kafka-clients.sh [kcat|java|java3|python|go|node|oidc|azurite|avro|apicurio|flink]...     default: all but flink, which only a long test needs
+# usage: kafka-clients.sh [kcat|java|java3|python|go|node|oidc|azurite|avro|apicurio|flink|iceberg]...     default: all but the last two, which only long tests need
 # Prints the directory of each.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
@@ -29,6 +29,8 @@ install_flink() {
   ln -s "$jars" "$1/jars"
   quietly javac -J-XX:TieredStopAtLevel=1 -proc:none -encoding UTF-8 -Xlint:all,-path -Werror -cp "$jars/*" -d "$1" ./*.java
 }
+
+install_iceberg() { install_flink "$1"; }
 
 # Not a client: Java's verdicts on pairs of Avro schemas.
 install_avro() { install_flink "$1"; }
@@ -80,8 +82,8 @@ for client; do
     java) inputs=("$ROOT"/cluster-tests/{kafka/java/*.java,apache-kafka/pom.xml}) ;;
     java3) inputs=("$ROOT"/cluster-tests/kafka/{java/Client.java,java3/pom.xml}) ;;
     python) inputs=("$ROOT/cluster-tests/kafka/python/requirements.txt") ;;
-    go | node | oidc | azurite | avro | apicurio | flink) inputs=("$ROOT/cluster-tests/kafka/$client"/*.*) ;;
-    *) die "no client $client; there are: kcat java java3 python go node oidc azurite avro apicurio flink" ;;
+    go | node | oidc | azurite | avro | apicurio | flink | iceberg) inputs=("$ROOT/cluster-tests/kafka/$client"/*.*) ;;
+    *) die "no client $client; there are: kcat java java3 python go node oidc azurite avro apicurio flink iceberg" ;;
   esac
   dir=$CACHE/kafka-clients/$client-$(cat "${inputs[@]}" | cksum | cut -d ' ' -f 1)
   exec 9>"$dir.lock"

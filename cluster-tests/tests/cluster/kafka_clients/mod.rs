@@ -11,6 +11,7 @@ mod cut_off;
 mod epochs;
 mod failover;
 mod flink;
+mod iceberg;
 mod idempotence;
 mod json_copy;
 mod lifecycle;

@@ -90,6 +90,10 @@ impl Process {
         }
     }
 
+    pub fn id(&self) -> u32 {
+        self.child.id()
+    }
+
     /// The complete lines that it has written so far.
     pub fn stdout(&self) -> String {
         self.read("stdout")
@@ -118,7 +122,7 @@ impl Process {
 
     /// Sends SIGTERM and waits for the exit.
     pub async fn stop(&mut self) {
-        stdout_of(Command::new("kill").arg(self.child.id().to_string()));
+        stdout_of(Command::new("kill").arg(self.id().to_string()));
         self.wait().await;
     }
 }

@@ -70,6 +70,7 @@ impl<'a> Policy<'a> {
     pub fn may_write_some_topic(self) -> bool {
         let user = self.users.by_name.get(self.who.user);
         let acls = user.into_iter().flat_map(|user| &user.acls);
+        let acls = acls.filter(|acl| acl.allows(Right::Write, Resource::Topic(&acl.name)));
         let granted = acls.map(|acl| (&*acl.name, acl.prefix));
         let bound = self
             .users

@@ -213,8 +213,7 @@ impl DevCluster {
 
     /// Stops all nodes in good order.
     pub async fn shutdown(self) {
-        let stops = self.nodes.into_iter().map(RunningNode::shutdown);
-        futures_util::future::join_all(stops).await;
+        RunningNode::shutdown_cluster(self.nodes).await;
     }
 }
 
@@ -339,12 +338,12 @@ async fn dev(
         Err(error) => return complain(&with_causes(error.as_ref())),
     };
     if let Some(Err(error)) = secured.map(|secured| secured.save_context(&cluster.servers())) {
-        RunningNode::shutdown_cluster(cluster.nodes).await;
+        cluster.shutdown().await;
         return complain(&format!("can't write the context: {error}"));
     }
     announce(&cluster, data, secured, started);
     stop.asked().await;
-    RunningNode::shutdown_cluster(cluster.nodes).await;
+    cluster.shutdown().await;
     ExitCode::SUCCESS
 }
 

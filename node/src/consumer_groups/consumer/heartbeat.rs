@@ -155,13 +155,22 @@ impl GroupsState {
         });
     }
 
+    /// Whether an unknown member is told to rejoin. A restore or a link makes a group with only offsets, while its members may run.
+    fn may_rejoin(&self, name: &str) -> bool {
+        self.group(name)
+            .is_some_and(|group| match group.membership().protocol() {
+                Protocol::Native => group.member_count() == 0 && !group.is_empty(),
+                protocol => protocol == Protocol::Consumer,
+            })
+    }
+
     fn accept(&self, beat: &ConsumerHeartbeat) -> Result<Accepted, Refusal> {
         match beat.max_share_members {
             Some(most) => self.check_share_heartbeat(beat, most as usize)?,
             // Before `kafka-parity` a group vanished with its last member, which must then be told to rejoin.
             None if beat.epoch != JOIN
                 && self.has_kafka_parity()
-                && self.consumer_group(&beat.group).is_none() =>
+                && !self.may_rejoin(&beat.group) =>
             {
                 let text = format!("Consumer group {} not found.", beat.group);
                 return Err(Refusal::new(Reason::GroupNotFound, text));

@@ -126,7 +126,7 @@ impl Coordinator {
         let end_of = |index| state.sections.restore.end_of(&topic, index);
         let (mut sought, mut negative) = (Vec::new(), Vec::new());
         for one in &offsets {
-            let (offset, metadata) = signed_offset::decode(one.next_offset, &one.metadata);
+            let (offset, metadata) = self.decode_copied(one.next_offset, &one.metadata);
             sought.push(NewOffset {
                 partition: one.partition,
                 next_offset: one
@@ -135,12 +135,7 @@ impl Coordinator {
                 metadata: metadata.to_owned(),
             });
             if offset < 0 {
-                negative.push(self.storable(ClassicOffset::new(
-                    one.partition,
-                    offset,
-                    -1,
-                    metadata,
-                )));
+                negative.push(ClassicOffset::new(one.partition, offset, -1, metadata));
             }
         }
         let negative = (!negative.is_empty()).then(|| {

@@ -11,6 +11,7 @@ use crate::{
     request::context::CallContext,
     version::KAFKA_PARITY,
 };
+use imprint_mirror::signed_offset;
 use std::collections::BTreeMap;
 
 /// One for each offset of a commit. [`Reason::InvalidArgument`] means that its metadata is too long.
@@ -90,11 +91,20 @@ impl Coordinator {
     }
 
     /// While older nodes may run, a negative offset only deletes the committed one.
-    pub(crate) fn storable(&self, mut offset: ClassicOffset) -> ClassicOffset {
+    fn storable(&self, mut offset: ClassicOffset) -> ClassicOffset {
         offset
             .negative
             .take_if(|_| !self.node.controller().versions.is_on(KAFKA_PARITY));
         offset
+    }
+
+    /// An offset of a backup or a source, and its metadata. While older nodes may run, a negative one is 0, which skips nothing.
+    pub(crate) fn decode_copied<'a>(&self, offset: u64, metadata: &'a str) -> (i64, &'a str) {
+        let (offset, metadata) = signed_offset::decode(offset, metadata);
+        match self.node.controller().versions.is_on(KAFKA_PARITY) {
+            true => (offset, metadata),
+            false => (offset.max(0), metadata),
+        }
     }
 
     /// The valid offsets by topic, and for each given offset whether it is among them. A topic whose metadata is all too long

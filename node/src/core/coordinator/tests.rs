@@ -10,6 +10,7 @@ use crate::{
     controller::{Command, MoveVersion, batch_for},
     core::coordinator::driver,
     failure::{Failure, Reason},
+    request::context::CallContext,
     version::FIRST,
 };
 use imprint_proto::v1::{self, position::At};
@@ -152,7 +153,7 @@ async fn only_a_confirmed_coordinator_calls_a_member_unknown() {
     let refusals = async || {
         let classic = core
             .coordinator
-            .classic_heartbeat("g", &member, &context())
+            .classic_heartbeat("g", &member, &CallContext::node(SESSION))
             .await;
         let native = beat(&core, "b", &joined).await.map(drop);
         [classic, native].map(|result| result.expect_err("no member").reason)

@@ -210,13 +210,14 @@ impl MultiRead<'_> {
             return true;
         }
         let read_bytes = read.as_ref().map_or(0, |(polled, _)| polled.bytes());
+        let is_failed_top_up = top_up.is_some() && read.is_err();
         match read.and_then(|read| cursor.take(read, space, total, &fetch.lent_budget)) {
             Ok(0) => self.read_in_vain += read_bytes,
             Ok(bytes) => self.total += bytes,
             Err(failure) if failure.reason == Reason::OverloadedBytes => return false,
             // The next read reports it, and what was read before is not lost.
             Err(failure)
-                if top_up.is_some()
+                if is_failed_top_up
                     || failure.subreason() == Some(Subreason::BucketUnavailable)
                         && cursor.sink.bytes() > 0 =>
             {

@@ -11,7 +11,7 @@ use crate::{
     core::{CONTROLLER, coordinator::OFFSETS_PER_COMMAND},
     failure::Failure,
 };
-use imprint_mirror::{GroupOffset, SourceGroup, signed_offset};
+use imprint_mirror::{GroupOffset, SourceGroup};
 use imprint_proto::v1;
 use std::collections::BTreeMap;
 
@@ -116,14 +116,11 @@ impl Mirrors {
                 .await?;
             }
             let capped = |one: &GroupOffset| {
-                let (offset, metadata) = signed_offset::decode(one.next_offset, &one.metadata);
+                let (offset, metadata) = self
+                    .coordinator
+                    .decode_copied(one.next_offset, &one.metadata);
                 let end = i64::try_from(ends[one.partition as usize]).unwrap_or(i64::MAX);
-                self.coordinator.storable(ClassicOffset::new(
-                    one.partition,
-                    offset.min(end),
-                    -1,
-                    metadata,
-                ))
+                ClassicOffset::new(one.partition, offset.min(end), -1, metadata)
             };
             let topic = TopicFacts {
                 name: name.to_owned(),

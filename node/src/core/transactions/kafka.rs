@@ -8,9 +8,7 @@ use crate::{
     core::verifier::has_ended,
     failure::{Failure, Reason, Subreason},
     request::context::CallContext,
-    transactions::{
-        AbortOpen, Action, AddParticipants, End, Init, Phase, ProducerEpoch, Transaction,
-    },
+    transactions::{Action, AddParticipants, End, Init, Phase, ProducerEpoch, Transaction},
     version::KAFKA_PARITY,
 };
 
@@ -53,13 +51,10 @@ impl Transactions {
 }
 
 impl Request<'_> {
-    /// Ends the predecessor's transaction, so that the new epoch starts `Empty`.
+    /// Fences the predecessor and ends its transaction in an epoch of their own, so that the new epoch starts `Empty`.
     async fn prepare_init(&self, init: &Init) -> Result<(), Failure> {
-        if init.producer.is_none()
-            && let Some((Phase::Open, number)) = self.read(|last| (last.phase, last.number))
-        {
-            self.act_unless_ended(Action::Abort(AbortOpen { number }))
-                .await?;
+        if init.producer.is_none() && self.read(|last| last.phase) == Some(Phase::Open) {
+            self.act(Action::Init(init.clone())).await?;
         }
         let marked = wait_marked(&self.coordinator.shard, self.id, self.context).await;
         marked
@@ -95,12 +90,16 @@ impl Request<'_> {
         }
     }
 
+    /// If the transaction has ended meanwhile, the request's own command gives the answer.
     async fn open_to_abort(&self, end: &End) -> Result<(), Failure> {
         if end.commit {
             return Ok(());
         }
-        self.act_unless_ended(Transactions::add_action(end.producer, &[], None))
-            .await
+        let open = Transactions::add_action(end.producer, &[], None);
+        match self.act(open).await {
+            Err(failure) if !has_ended(&failure) => Err(failure),
+            _ => Ok(()),
+        }
     }
 
     /// Kafka tells another producer id from an old epoch.
@@ -126,13 +125,5 @@ impl Request<'_> {
             Act::new(self.id.to_owned(), action),
         );
         Box::pin(self.transactions.act_here(log, &act, self.context)).await
-    }
-
-    /// If the transaction has ended meanwhile, the request's own command gives the answer.
-    async fn act_unless_ended(&self, action: Action) -> Result<(), Failure> {
-        match self.act(action).await {
-            Err(failure) if !has_ended(&failure) => Err(failure),
-            _ => Ok(()),
-        }
     }
 }

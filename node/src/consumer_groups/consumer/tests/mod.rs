@@ -143,6 +143,18 @@ fn a_commit_with_an_earlier_epoch_counts_only_for_partitions_owned_since_then() 
 }
 
 #[test]
+fn a_member_that_runs_through_a_restore_is_told_to_rejoin() {
+    let mut state = GroupsState::with_kafka_parity();
+    let heartbeat = beat("a", 5).encode();
+    assert_eq!(
+        apply(&mut state, heartbeat.clone()),
+        Err(Reason::GroupNotFound)
+    );
+    commit(&mut state, Identity::ANONYMOUS, &topic("x", 1, 1), 0).unwrap();
+    assert_eq!(apply(&mut state, heartbeat), Err(Reason::UnknownMember));
+}
+
+#[test]
 fn only_under_the_old_rules_does_a_stopped_static_member_lose_partitions() {
     for (mut state, kept) in [
         (GroupsState::default(), 1),

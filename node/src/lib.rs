@@ -6,6 +6,9 @@
 //! for `serve`, `dev` and a simulation; nothing here is global.
 //!
 //! Request handling knows no file format, openraft type or internal frame: those are behind [`backend`].
+//!
+//! A future's code is generated in the crate that polls it. In release builds the functions that start the largest futures are
+//! `inline`, which leaves that work to the binary, and keeps this crate's build within the README's memory.
 
 // The programs, and the assembly of a node. Each layer uses only itself and those listed after it.
 pub mod audit;

@@ -51,6 +51,7 @@ pub(crate) const LAST_WAIT: Duration = Duration::from_secs(2);
 
 /// Runs a node until it is asked to stop. Blocking; builds its own runtime, so it must be called
 /// outside of one.
+#[cfg_attr(not(debug_assertions), inline)]
 pub fn run(args: ServeArgs) -> ExitCode {
     let env =
         btree::map(std::env::vars_os().filter_map(|(name, value)| {

@@ -73,6 +73,7 @@ use std::process::ExitCode;
 use topic::TopicCommand;
 
 /// Runs the command line of this process.
+#[cfg_attr(not(debug_assertions), inline)]
 pub fn main() -> ExitCode {
     crate::support::runtime::tune_allocator();
     // Prints by itself and exits with 2 on a usage error, with 0 on --help and --version.
@@ -120,6 +121,7 @@ fn ended(global: &args::GlobalArgs, result: Result<(), CliError>) -> ExitCode {
     }
 }
 
+#[cfg_attr(not(debug_assertions), inline)]
 fn run_client(global: &args::GlobalArgs, command: Command) -> ExitCode {
     let result = Context::new(global).and_then(|context| {
         let runtime = tokio::runtime::Builder::new_multi_thread()

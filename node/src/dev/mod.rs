@@ -219,6 +219,7 @@ impl DevCluster {
 
 /// Runs a cluster until it is asked to stop. Blocking; builds its own runtime, so it must be called
 /// outside of one.
+#[cfg_attr(not(debug_assertions), inline)]
 pub fn run(args: DevArgs) -> ExitCode {
     run_command(DevCommand {
         args,
@@ -228,6 +229,7 @@ pub fn run(args: DevArgs) -> ExitCode {
     })
 }
 
+#[cfg_attr(not(debug_assertions), inline)]
 pub(crate) fn run_command(
     DevCommand {
         args,

@@ -107,6 +107,7 @@ pub(super) fn closed(close: &watch::Sender<bool>) -> impl Future<Output = ()> + 
     async move { drop(closed.wait_for(|closed| *closed).await) }
 }
 
+#[cfg_attr(not(debug_assertions), inline)]
 pub(super) fn serve_clients(
     config: &NodeConfig,
     core: &Arc<Core>,

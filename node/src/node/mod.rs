@@ -422,6 +422,7 @@ fn register_metrics(
 }
 
 /// Starts the tasks that need no formed cluster.
+#[cfg_attr(not(debug_assertions), inline)]
 fn spawn_tasks(
     config: &NodeConfig,
     settings: &Settings,

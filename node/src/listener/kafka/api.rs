@@ -26,6 +26,7 @@ macro_rules! handlers {
         const SERVED: &[ApiKey] = &[ApiKey::Produce, ApiKey::Fetch, ApiKey::ShareFetch, $(ApiKey::$key,)*];
 
         /// Decodes a checked request. Its handler runs when the reply is awaited.
+        #[cfg_attr(not(debug_assertions), inline)]
         pub(super) fn dispatch(key: ApiKey, call: Call, correlation_id: i32, body: Bytes) -> Result<Reply, Closed> {
             let (version, started) = (call.version, Instant::now());
             match key {

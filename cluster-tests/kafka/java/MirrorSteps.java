@@ -5,6 +5,7 @@ import java.io.InputStreamReader;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.Collections;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Locale;
@@ -35,6 +36,8 @@ import org.apache.kafka.common.acl.AclBinding;
 import org.apache.kafka.common.acl.AclOperation;
 import org.apache.kafka.common.acl.AclPermissionType;
 import org.apache.kafka.common.config.ConfigResource;
+import org.apache.kafka.common.quota.ClientQuotaAlteration;
+import org.apache.kafka.common.quota.ClientQuotaEntity;
 import org.apache.kafka.common.resource.PatternType;
 import org.apache.kafka.common.resource.ResourcePattern;
 import org.apache.kafka.common.resource.ResourceType;
@@ -86,6 +89,11 @@ record MirrorSteps(String bootstrap, Admin admin) {
                 var entry = new AccessControlEntry(name, "*", AclOperation.fromString(words[2]), AclPermissionType.fromString(words[0]));
                 var resource = new ResourcePattern(ResourceType.fromString(words[3]), words[4], PatternType.LITERAL);
                 admin.createAcls(List.of(new AclBinding(resource, entry))).all().get();
+            }
+            case "quota" -> {
+                var everyone = new ClientQuotaEntity(Collections.singletonMap(ClientQuotaEntity.USER, null));
+                var rate = new ClientQuotaAlteration.Op("consumer_byte_rate", Double.valueOf(name));
+                admin.alterClientQuotas(List.of(new ClientQuotaAlteration(everyone, List.of(rate)))).all().get();
             }
             case "write" -> write(name, Integer.parseInt(words[2]));
             case "load" -> load(Arrays.asList(words).subList(1, words.length));

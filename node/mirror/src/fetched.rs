@@ -27,6 +27,8 @@ pub struct Fetched {
     pub session: u64,
     /// `end` covers every record that the source had acknowledged by this time.
     pub as_of: Instant,
+    /// A quota at the source has recently delayed fetches.
+    pub is_throttled: bool,
     /// Counts the reply's memory until it is dropped.
     pub(crate) _permit: Option<Arc<OwnedSemaphorePermit>>,
 }
@@ -98,6 +100,7 @@ impl Fetched {
             batches: Batches::Stored(reply.batches, reply.aborted),
             session: 0,
             as_of,
+            is_throttled: false,
             _permit: None,
         }
     }

@@ -241,14 +241,16 @@ impl Pool {
         &self,
         request: impl Fn(i16) -> R,
     ) -> Result<R::Response, SourceError> {
-        self.call_up_to(i16::MAX, request).await
+        self.call_up_to(i16::MAX, request, |_| Duration::ZERO).await
     }
 
     /// Every request only reads, so it is repeated if the broker has closed an idle connection.
+    /// The call waits out the response's `throttle`, during which the broker would serve no other call on that connection.
     pub async fn call_up_to<R: Request>(
         &self,
         max: i16,
         request: impl Fn(i16) -> R,
+        throttle: fn(&R::Response) -> Duration,
     ) -> Result<R::Response, SourceError> {
         let named = |error| failed(format_args!("broker {:?}: {error}", self.address));
         loop {
@@ -263,6 +265,10 @@ impl Pool {
                 }
             };
             let result = connection.call(max, &request).await;
+            let pause = result.as_ref().map_or(Duration::ZERO, throttle);
+            if !pause.is_zero() {
+                tokio::time::sleep(pause).await;
+            }
             let mut idle = self.idle.lock();
             match result {
                 Ok(response) => {

@@ -2,6 +2,8 @@
 //!
 //! Partitions that wait for new records share a long poll. Those with a backlog have a separate queue, or each of their fetches
 //! would wait for that poll to end.
+//!
+//! A broker drops a response that would exceed the user's quota, and sends an empty one. So a throttled queue asks for less.
 
 use super::{Cluster, KafkaSource, Pool, check, failed, id_of, survey};
 use crate::{
@@ -34,6 +36,7 @@ use uuid::Uuid;
 
 const PARTITION_BYTES: i32 = 2 << 20;
 const RESPONSE_BYTES: u32 = 8 << 20;
+const MIN_RESPONSE_BYTES: u32 = 16 << 10;
 /// Limit per queue on the responses that are not converted yet.
 const MAX_BUFFERED_BYTES: u32 = 2 * RESPONSE_BYTES;
 /// A partition that joins the long poll waits at most this long for its next round.
@@ -43,6 +46,11 @@ const TAIL_PAUSE: Duration = Duration::from_millis(20);
 /// A reader gets an empty reply after this long without new records.
 const TAIL_WAIT: Duration = Duration::from_secs(1);
 const MAX_THROTTLE_MS: i32 = 30_000;
+/// A queue counts as throttled for this long after a throttled response. It exceeds Kafka's default quota window.
+const THROTTLED_FOR: Duration = Duration::from_secs(15);
+/// A fetch fails after this long, as when other clients use up the quota, or one batch exceeds it.
+const MAX_THROTTLED_WAIT: Duration = Duration::from_secs(60);
+const QUOTA_EXHAUSTED: &str = "the consumer quota of the link's user admits no fetch";
 const FIRST_VERSION_WITH_TOPIC_IDS: i16 = 13;
 const READ_COMMITTED: i8 = 1;
 
@@ -87,6 +95,7 @@ async fn run(pool: Arc<Pool>, pace: Pace, mut queue: mpsc::UnboundedReceiver<Pen
         Arc::new(Semaphore::new(MAX_BUFFERED_BYTES as usize)),
         Vec::new(),
     );
+    let (mut max_bytes, mut throttled_at) = (RESPONSE_BYTES, None);
     while !fetches.is_empty() || queue.recv_many(&mut fetches, usize::MAX).await > 0 {
         let mut permit = Arc::clone(&budget)
             .acquire_many_owned(RESPONSE_BYTES)
@@ -104,23 +113,39 @@ async fn run(pool: Arc<Pool>, pace: Pace, mut queue: mpsc::UnboundedReceiver<Pen
         }
         let has_ids = round.iter().all(|fetch| !fetch.topic_id.is_nil());
         let (asked, opened) = (Instant::now(), pool.opened());
+        let version = FIRST_VERSION_WITH_TOPIC_IDS - i16::from(!has_ids);
         let response = pool
-            .call_up_to(FIRST_VERSION_WITH_TOPIC_IDS - i16::from(!has_ids), |_| {
-                request(&round, pace)
-            })
+            .call_up_to(version, |_| request(&round, pace, max_bytes), throttle)
             .await;
-        let mut pause = if pace == Pace::Tail {
-            TAIL_PAUSE
-        } else {
-            Duration::ZERO
+        let is_throttled = response
+            .as_ref()
+            .is_ok_and(|response| response.throttle_time_ms > 0);
+        (max_bytes, throttled_at) = match is_throttled {
+            true => (
+                (max_bytes / 2).max(MIN_RESPONSE_BYTES),
+                Some(Instant::now()),
+            ),
+            false => (
+                (max_bytes + max_bytes / 32).min(RESPONSE_BYTES),
+                throttled_at,
+            ),
         };
         match response.and_then(|response| check(response.error_code, None).map(|()| response)) {
             // The response may date from before or after a restart of the broker.
             Ok(_) if pool.opened() != opened => fetches.extend(round),
+            Ok(response) if is_throttled && response.responses.is_empty() => {
+                for fetch in round {
+                    match fetch.since.elapsed() < MAX_THROTTLED_WAIT {
+                        true => fetches.push(fetch),
+                        false => {
+                            _ = fetch
+                                .reply
+                                .send(Err(FetchError::Failed(failed(QUOTA_EXHAUSTED))))
+                        }
+                    }
+                }
+            }
             Ok(response) => {
-                pause += Duration::from_millis(
-                    response.throttle_time_ms.clamp(0, MAX_THROTTLE_MS) as u64
-                );
                 let partitions = response
                     .responses
                     .iter()
@@ -139,6 +164,7 @@ async fn run(pool: Arc<Pool>, pace: Pace, mut queue: mpsc::UnboundedReceiver<Pen
                     pace,
                     asked,
                     opened,
+                    is_throttled: throttled_at.is_some_and(|at| at.elapsed() < THROTTLED_FOR),
                     permit: Arc::new(permit),
                 };
                 fetches.extend(round.answer(response));
@@ -147,14 +173,18 @@ async fn run(pool: Arc<Pool>, pace: Pace, mut queue: mpsc::UnboundedReceiver<Pen
                 .into_iter()
                 .for_each(|fetch| _ = fetch.reply.send(Err(FetchError::Failed(error.clone())))),
         }
-        if !pause.is_zero() {
-            tokio::time::sleep_until(asked + pause).await;
+        if pace == Pace::Tail {
+            tokio::time::sleep_until(asked + TAIL_PAUSE).await;
         }
     }
 }
 
+fn throttle(response: &FetchResponse) -> Duration {
+    Duration::from_millis(response.throttle_time_ms.clamp(0, MAX_THROTTLE_MS) as u64)
+}
+
 /// Keeps the order of the partitions: only the first with records may exceed the size limits.
-fn request(fetches: &[PendingFetch], pace: Pace) -> FetchRequest {
+fn request(fetches: &[PendingFetch], pace: Pace, max_bytes: u32) -> FetchRequest {
     let topics = fetches.chunk_by(|a, b| a.topic == b.topic).map(|fetches| {
         let partition = |fetch: &PendingFetch| {
             FetchPartition::default()
@@ -171,7 +201,7 @@ fn request(fetches: &[PendingFetch], pace: Pace) -> FetchRequest {
     FetchRequest::default()
         .with_max_wait_ms(if pace == Pace::Tail { MAX_WAIT_MS } else { 0 })
         .with_min_bytes(1)
-        .with_max_bytes(RESPONSE_BYTES as i32)
+        .with_max_bytes(max_bytes.cast_signed())
         .with_isolation_level(READ_COMMITTED)
         .with_topics(topics.collect())
 }
@@ -181,6 +211,7 @@ struct Round {
     pace: Pace,
     asked: Instant,
     opened: u64,
+    is_throttled: bool,
     permit: Arc<OwnedSemaphorePermit>,
 }
 
@@ -250,6 +281,7 @@ impl Round {
             end: offset(data.high_watermark)?,
             session: session.finish(),
             as_of: self.asked,
+            is_throttled: self.is_throttled,
             _permit: Some(Arc::clone(&self.permit)),
         })
     }

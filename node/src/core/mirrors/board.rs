@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 /// A copier that has caught up reports no lag for this long, which covers the time between two empty fetches.
 const IDLE_GRACE: Duration = Duration::from_secs(3);
+const THROTTLED: &str = "it copies as fast as the source's quota allows";
 
 #[derive(Debug, Default)]
 pub(crate) struct Board {
@@ -31,6 +32,8 @@ pub(super) struct CopyStatus {
     pub source_end: Option<u64>,
     /// The partition has every record that the source had at this time.
     pub current_at: Option<Instant>,
+    /// The source's quota limits the rate, which is no failure.
+    pub is_throttled: bool,
     /// Why the last attempt to copy failed, and when the failures began.
     pub problem: Option<(String, Instant)>,
 }
@@ -121,7 +124,11 @@ impl LocalNode {
                     }
                 }),
                 problem_ms: problem.as_ref().map_or(0, |(_, at)| millis_since(*at)),
-                problem: problem.map(|(text, _)| text).unwrap_or_default(),
+                problem: match problem {
+                    Some((text, _)) => text,
+                    None if status.is_throttled && !has_all => THROTTLED.to_owned(),
+                    None => String::new(),
+                },
             };
             Some((id, progress))
         };

@@ -333,7 +333,10 @@ impl Copier<'_> {
                     ReadError::Trimmed { start } => FetchEvent::Trimmed(start),
                     ReadError::Shorter => truncated(fetcher.next, SOURCE_IS_SHORTER),
                 })?;
-        self.slot.status.lock().source_end = Some(fetched.end);
+        {
+            let mut status = self.slot.status.lock();
+            (status.source_end, status.is_throttled) = (Some(fetched.end), fetched.is_throttled);
+        }
         if fetcher.verified_session != Some(fetched.session) {
             return Err(FetchEvent::NewSession(fetched.session));
         }

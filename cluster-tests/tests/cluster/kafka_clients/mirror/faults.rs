@@ -100,6 +100,30 @@ async fn each_fault_of_the_source_stops_only_its_own_topic_and_deletes_nothing()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Java"]
+async fn a_quota_at_the_source_slows_the_copy_and_status_says_so() {
+    let (kafka, cluster) = (
+        ApacheKafka::start_with(brisk(1)),
+        Cluster::start_kafka(&[QUICK]).await,
+    );
+    let source = kafka.bootstrap();
+    // About 1.5 MB, of which the quota's window admits 1 MB.
+    steps(
+        &source,
+        "create orders 6 1; write orders 75000; quota 100000",
+    )
+    .await;
+    ok(
+        &cluster,
+        &format!("mirror create old --kafka {source} --topics orders"),
+    );
+    wait_says(&cluster, "mirror status", "the source's quota").await;
+    wait_state(&cluster, &["orders"], "mirroring").await;
+    says(&cluster, "mirror promote orders", 0, "promoted orders");
+    assert_eq!(ok(&cluster, "consume orders -e").lines().count(), 75_000);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Java"]
 async fn a_secured_source_takes_each_login_names_missing_rights_and_hands_over_its_acls() {
     let mut cluster = Cluster::prepare().await;
     cluster.use_tls(TlsUse::Nobody);

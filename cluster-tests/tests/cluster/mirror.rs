@@ -284,6 +284,49 @@ async fn a_mistake_at_the_source_deletes_nothing_and_a_backup_restores_an_ordina
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_changed_cleanup_policy_deletes_nothing_that_the_source_keeps() {
+    let _pair = Cluster::lock_pair();
+    let main = Cluster::start().await;
+    let standby = Cluster::start_with(&[("IMPRINT_MIRROR_INTERVAL", "3s")]).await;
+    let topics = ["stream", "table", "thinned"];
+    ok(&main, "topic create stream");
+    ok(
+        &main,
+        "topic create table thinned --set cleanup_policy=compact",
+    );
+    for topic in topics {
+        write(&main, topic, 30, 1).await;
+    }
+    ok(&standby, &link(&main, ""));
+    wait_state(&standby, &topics, "mirroring").await;
+    ok(&standby, "mirror verify");
+    ok(&standby, "topic compact thinned --wait");
+
+    ok(&main, "topic alter thinned --set cleanup_policy=delete");
+    ok(&main, "topic alter table --set cleanup_policy=delete");
+    ok(&main, "topic alter stream --set cleanup_policy=compact");
+    for topic in topics {
+        says(
+            &standby,
+            &format!("mirror promote {topic}"),
+            1,
+            "mirror accept",
+        );
+    }
+    let client = standby.client();
+    let requested = client.admin().compact_topic("table", &[]).await.unwrap();
+    assert!(requested[0].waiting_for.contains("mirror accept"));
+    says(&standby, "mirror verify thinned", 5, "only the source has");
+    ok(&standby, "mirror accept * --yes");
+    says(&standby, "mirror promote thinned", 5, "only the source has");
+    ok(&standby, "mirror promote stream table");
+    assert_eq!(
+        topics.map(|topic| messages(&standby, topic).len()),
+        [30, 30, 10]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs SeaweedFS"]
 async fn a_tiered_mirror_is_verified_from_the_bucket() {
     let _pair = Cluster::lock_pair();

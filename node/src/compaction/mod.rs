@@ -71,6 +71,8 @@ pub(crate) fn why_paused(
         Some("the feature compaction is disabled")
     } else if state.sections.restore.is_filling(topic) {
         Some("the topic is being restored")
+    } else if state.awaits_cleanup_policy(topic) {
+        Some("the source has changed its cleanup policy; see `imprint mirror accept`")
     } else if board.is_paused() {
         Some("a backup is running")
     } else {

@@ -115,7 +115,9 @@ impl Visit<'_> {
             self.report("could not change the segment roll settings", &error);
         }
         let state = self.core.controller();
-        if !state.sections.restore.is_filling(self.topic) {
+        if !state.sections.restore.is_filling(self.topic)
+            && !state.awaits_cleanup_policy(self.topic)
+        {
             self.apply(Retention::of(&self.topic.settings)).await;
             let trimmed = Tail::of(self.replica.as_ref());
             if trimmed.emptied_at.is_some() && state.versions.is_on(SEGMENT_EXPIRY) {

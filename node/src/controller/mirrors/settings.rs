@@ -3,11 +3,11 @@
 use super::{refused, topics::MirrorName};
 use crate::{
     controller::{
-        Command, ControllerState, UpdateTopic, Verdict,
+        Command, ControllerState, TopicRecord, UpdateTopic, Verdict,
         mutation::Mutation,
         settings::{
             CLEANUP_POLICY, COMPACTION, DELETE_RETENTION_MS, MAX_COMPACTION_LAG_MS,
-            MIN_COMPACTION_LAG_MS, RETENTION_BYTES, RETENTION_MS, Settings,
+            MIN_COMPACTION_LAG_MS, RETENTION_BYTES, RETENTION_MS, Settings, TopicSettings,
         },
     },
     failure::Failure,
@@ -113,6 +113,30 @@ impl ControllerState {
         });
         pending.collect()
     }
+
+    /// Whether the source's change of its cleanup policy waits to be accepted. Until then, either policy could delete a record
+    /// that the other keeps.
+    pub(crate) fn awaits_cleanup_policy(&self, topic: &TopicRecord) -> bool {
+        let pending = self.pending_settings(&topic.name);
+        pending.contains_key(CLEANUP_POLICY.name) || turns_compaction_off(&pending)
+    }
+
+    /// Whether compaction here may have removed records that neither a source with these settings nor a setting made here
+    /// would remove now.
+    pub(crate) fn has_outdated_compaction(&self, topic: &TopicRecord, source: &Settings) -> bool {
+        let source_compacts =
+            TopicSettings::of(source).cleanup_policy.compacts() && !turns_compaction_off(source);
+        let is_wanted_here =
+            TopicSettings::of(&topic.settings).is_compacted() && !self.awaits_cleanup_policy(topic);
+        topic.settings.contains_key(COMPACTION.name) && !source_compacts && !is_wanted_here
+    }
+}
+
+/// A source's settings also lack `compaction` while this cluster's feature is disabled, which says nothing about the source.
+fn turns_compaction_off(settings: &Settings) -> bool {
+    settings
+        .get(COMPACTION.name)
+        .is_some_and(|value| value == "false")
 }
 
 envelope! {

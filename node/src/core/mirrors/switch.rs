@@ -7,8 +7,8 @@ use super::{
     Mirrors,
     checkpoint::{EndOffsets, StoreMode, first_behind},
     names, node_context, select, select_of_one_link,
-    sync::{OffsetRanges, with_deadline},
-    verify::Request,
+    sync::{OffsetRanges, digest_of, with_deadline},
+    verify::{Request, settings_digests},
 };
 use crate::{
     consumer_groups::classic::consumer_protocol,
@@ -238,11 +238,14 @@ impl Mirrors {
             });
         }
         check_not_halted(&state, &mirrors)?;
+        check_policies_decided(&state, &mirrors)?;
+        let digests = settings_digests(&state, &mirrors)?;
         let verify = Request {
             link: link.clone(),
             mirrors: mirrors.clone(),
             last_bytes: request.verify_last_bytes,
             rechecked_offsets: RECHECKED_OFFSETS,
+            settings_digests: digests.clone(),
         };
         let status = self.verification(verify).await?;
         let (is_verified, differs) = (
@@ -266,8 +269,14 @@ impl Mirrors {
         let waiting_for = match is_incomplete {
             true => Some(response.waiting_for.clone()),
             false => {
-                self.switch(&link, &mirrors, &ends, &request.abandon_groups, context)
-                    .await?
+                self.switch(
+                    &link,
+                    &mirrors,
+                    (&ends, &digests),
+                    &request.abandon_groups,
+                    context,
+                )
+                .await?
             }
         };
         if let Some(waiting_for) = waiting_for {
@@ -313,12 +322,12 @@ impl Mirrors {
         bounds.map_or(0, |(start, _)| offset.saturating_sub(start))
     }
 
-    /// Promotes mirrors that are verified up to `ends`, or returns the reason to wait.
+    /// Promotes mirrors that are verified up to `ends` under the settings with these digests, or returns the reason to wait.
     async fn switch(
         &self,
         link: &str,
         mirrors: &[MirrorName],
-        ends: &EndOffsets,
+        (ends, digests): (&EndOffsets, &[u64]),
         abandoned: &[String],
         context: &CallContext,
     ) -> Result<Option<String>, Failure> {
@@ -344,15 +353,28 @@ impl Mirrors {
                 )));
             }
         }
-        let still_written = async || {
-            let now = ends_of(mirrors, &self.source_logs(link, mirrors, context).await?);
+        let source_change = async || {
+            let (survey, logs) = self.survey_mirrors(link, mirrors, context).await?;
+            for (MirrorName { name, .. }, digest) in mirrors.iter().zip(digests) {
+                let Some(configs) = &survey.topics[name].configs else {
+                    return Ok(Some(format!(
+                        "the source has not told the configs of {name}, which needs DescribeConfigs"
+                    )));
+                };
+                if digest_of(&self.translate(configs).settings) != *digest {
+                    return Ok(Some(format!(
+                        "the source's latest configs of {name} are not copied yet"
+                    )));
+                }
+            }
+            let now = ends_of(mirrors, &logs);
             let grown =
                 first_difference(ends, &now).filter(|_| !Bug::MirrorPromotedEarly.is_planted());
             Ok::<_, Failure>(grown.map(|(topic, index)| {
                 format!("{topic}/{index} is still written at the source: stop its producers")
             }))
         };
-        if let waiting_for @ Some(_) = still_written().await? {
+        if let waiting_for @ Some(_) = source_change().await? {
             return Ok(waiting_for);
         }
         for (group, stored) in groups.iter().zip(
@@ -381,7 +403,7 @@ impl Mirrors {
                 "{topic}/{index} ends at another offset than the source's"
             )));
         }
-        if let waiting_for @ Some(_) = still_written().await? {
+        if let waiting_for @ Some(_) = source_change().await? {
             return Ok(waiting_for);
         }
         self.commit_promotion(attempt, sealed, true, context)
@@ -547,4 +569,15 @@ fn check_not_halted(state: &ControllerState, mirrors: &[MirrorName]) -> Result<(
             ))),
             None => Ok(()),
         })
+}
+
+fn check_policies_decided(state: &ControllerState, mirrors: &[MirrorName]) -> Result<(), Failure> {
+    let mut topics = mirrors.iter().map(|one| &state.topics[&one.name]);
+    match topics.find(|topic| state.awaits_cleanup_policy(topic)) {
+        Some(topic) => Err(refused(format!(
+            "the source has changed the cleanup policy of topic {:?}: run `imprint mirror accept`, undo the change there, or delete the topic here and add it again",
+            topic.name
+        ))),
+        None => Ok(()),
+    }
 }

@@ -12,6 +12,7 @@ use crate::{
             LinkRecord, LinkSpec, MirrorRecord, refused,
             topics::{MirrorName, SyncMirror},
         },
+        settings::Settings,
     },
     failure::Failure,
     file_limit,
@@ -30,6 +31,10 @@ const SURVEY_AGAIN_AFTER: Duration = Duration::from_millis(250);
 pub(super) type SkippedTopics = BTreeMap<String, String>;
 /// By partition, from the source's log start offset to its high watermark.
 pub(super) type OffsetRanges = Vec<Range<u64>>;
+
+pub(super) fn digest_of(settings: &Settings) -> u64 {
+    xxh3_64(format!("{settings:?}").as_bytes())
+}
 
 /// Ends a call to a source at the context's deadline.
 pub(super) async fn with_deadline<T>(
@@ -111,13 +116,23 @@ pub(super) fn logs_of(
 }
 
 impl Mirrors {
-    /// The source's offset ranges for these mirrors of one link. Retries for half of the call's remaining time.
+    /// The source's offset ranges for these mirrors of one link.
     pub(super) async fn source_logs(
         &self,
         link: &str,
         mirrors: &[MirrorName],
         context: &CallContext,
     ) -> Result<Vec<OffsetRanges>, Failure> {
+        Ok(self.survey_mirrors(link, mirrors, context).await?.1)
+    }
+
+    /// A survey that has all of those ranges. Retries for half of the call's remaining time.
+    pub(super) async fn survey_mirrors(
+        &self,
+        link: &str,
+        mirrors: &[MirrorName],
+        context: &CallContext,
+    ) -> Result<(Survey, Vec<OffsetRanges>), Failure> {
         let retry_window = context.within(context.left() / 2);
         loop {
             let state = self.node.controller();
@@ -127,10 +142,11 @@ impl Mirrors {
             let logs = with_deadline(context, client.source.survey(&wanted))
                 .await
                 .and_then(|survey| {
-                    mirrors
+                    let logs = mirrors
                         .iter()
                         .map(|one| logs_of(&survey, spec, (&one.name, one.find(&state)?)))
-                        .collect()
+                        .collect::<Result<_, _>>()?;
+                    Ok((survey, logs))
                 });
             match logs {
                 Err(_) if retry_window.left() > SURVEY_AGAIN_AFTER => {
@@ -209,7 +225,7 @@ impl Mirrors {
         } = self.translate(configs);
         let (known, settings_digest) = (
             mirror.map_or(0, |mirror| mirror.partitions.len()),
-            xxh3_64(format!("{settings:?}").as_bytes()),
+            digest_of(&settings),
         );
         let new = topic.logs.len().saturating_sub(known) as u64;
         if new == 0 && mirror.is_some_and(|mirror| mirror.settings_digest == settings_digest) {

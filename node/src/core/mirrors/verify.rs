@@ -8,9 +8,12 @@ use super::{
 };
 use crate::{
     backend::Replica,
-    controller::mirrors::{
-        MirrorRecord, refused,
-        topics::{MirrorName, SaveVerified, state_changed},
+    controller::{
+        ControllerState,
+        mirrors::{
+            MirrorRecord, refused,
+            topics::{MirrorName, SaveVerified, state_changed},
+        },
     },
     core::{
         CONTROLLER, all_partitions,
@@ -52,6 +55,17 @@ pub(super) struct Request {
     pub last_bytes: u64,
     /// This many verified offsets are compared again, in case the source has just replaced them.
     pub rechecked_offsets: u64,
+    /// What may differ depends on the source's settings, so a change of them starts another job.
+    pub settings_digests: Vec<u64>,
+}
+
+/// The digests of the source's settings at the mirrors' last sync.
+pub(super) fn settings_digests(
+    state: &ControllerState,
+    mirrors: &[MirrorName],
+) -> Result<Vec<u64>, Failure> {
+    let digest = |name: &MirrorName| Ok(name.find(state)?.settings_digest);
+    mirrors.iter().map(digest).collect()
 }
 
 #[derive(Clone, Default)]
@@ -99,6 +113,7 @@ impl Mirrors {
             Ok(self
                 .verification(Request {
                     link,
+                    settings_digests: settings_digests(&state, &mirrors)?,
                     mirrors,
                     last_bytes: request.last_bytes,
                     rechecked_offsets: 0,
@@ -224,6 +239,8 @@ struct PartitionPlan<'a> {
     goal: u64,
     /// Everything before `from` was verified earlier.
     extends_verified: bool,
+    /// The mirror was compacted, but must now have every record of its source. Earlier verifications have not shown that.
+    needs_all_records: bool,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -239,9 +256,9 @@ impl Verifier<'_> {
             mirrors: names,
             ..
         } = self.request;
-        let logs = self
+        let (survey, logs) = self
             .mirrors
-            .source_logs(link, names, &CallContext::node(IDLE_TIMEOUT))
+            .survey_mirrors(link, names, &CallContext::node(IDLE_TIMEOUT))
             .await?;
         self.status
             .send_modify(|status| status.logs.clone_from(&logs));
@@ -251,6 +268,11 @@ impl Verifier<'_> {
         let mut parts = Vec::new();
         for (name, logs) in names.iter().zip(&logs) {
             let mirror = name.find(&state)?;
+            let configs = survey.topics[&name.name].configs.as_ref();
+            let needs_all_records = configs.is_some_and(|configs| {
+                let source = self.mirrors.translate(configs).settings;
+                state.has_outdated_compaction(&state.topics[&name.name], &source)
+            });
             for (found, log) in all_partitions(&state.topics[&name.name])
                 .into_iter()
                 .zip(logs)
@@ -258,7 +280,7 @@ impl Verifier<'_> {
                 let goal = log
                     .end
                     .min(ends.get(&found.group().0).copied().unwrap_or(0));
-                parts.push(self.plan((name, mirror), found, log.clone(), goal));
+                parts.push(self.plan((name, mirror), found, log.clone(), goal, needs_all_records));
             }
         }
         let parts: Vec<PartitionPlan<'_>> = crate::core::ask_each(parts)
@@ -372,6 +394,7 @@ impl Verifier<'_> {
         found: Found,
         log: std::ops::Range<u64>,
         goal: u64,
+        needs_all_records: bool,
     ) -> Result<PartitionPlan<'a>, Failure> {
         let (nodes, context) = (found.nodes(), node_context());
         let own = self
@@ -379,13 +402,16 @@ impl Verifier<'_> {
             .router
             .describe_at_leader(found.group(), &nodes, &context, Op::Describe)
             .await?;
-        let verified = mirror.partitions[found.index as usize]
-            .verified
-            .saturating_sub(self.request.rechecked_offsets);
+        let verified = match needs_all_records {
+            true => 0,
+            false => mirror.partitions[found.index as usize]
+                .verified
+                .saturating_sub(self.request.rechecked_offsets),
+        };
         let unverified = verified.max(own.start.min(log.start));
         let tail = match self.request.last_bytes {
             0 => 0,
-            _ if mirror.is_suspect => 0,
+            _ if mirror.is_suspect || needs_all_records => 0,
             bytes => {
                 let offsets = u128::from(bytes) * u128::from(own.commit.saturating_sub(own.start))
                     / u128::from(own.bytes.max(1));
@@ -407,6 +433,7 @@ impl Verifier<'_> {
             from,
             goal,
             extends_verified: tail <= unverified,
+            needs_all_records,
         })
     }
 
@@ -422,7 +449,9 @@ impl Verifier<'_> {
             .client_of(&self.request.link, &spec.source)
             .await?;
         let mut reader = client.reader(spec, mirror, &part.name.name, part.found.index);
-        let comparison = Comparison::new(part.from, rules(mirror, &part.found.topic.settings));
+        let mut rules = rules(mirror, &part.found.topic.settings);
+        rules.mirror_compacts &= !part.needs_all_records;
+        let comparison = Comparison::new(part.from, rules);
         let mut walk = Walk::new(
             self.mirrors,
             &part.found,

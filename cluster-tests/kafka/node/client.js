@@ -62,4 +62,6 @@ async function rewind() {
   await admin.disconnect();
 }
 
-await { produce, consume, rewind }[command]();
+/** @type {Record<string, () => Promise<void>>} */
+const commands = { produce, consume, rewind };
+await commands[command]();

@@ -54,7 +54,7 @@ fn each_invariant_of_a_mirror_catches_its_bugs() {
         ("mirror-never-suspect", "I31", 198),
         ("mirror-accepts-writes", "I32", 2),
         ("mirror-skips-sealing", "I32", 1),
-        ("mirror-promoted-early", "I33", 177),
+        ("mirror-promoted-early", "I33", 236),
         ("checkpoint-ahead-of-records", "I34", 8),
         ("mirrored-offset-replaces-local", "I34", 2),
         ("mirror-matches-by-sequence", "I35", 1),
@@ -108,7 +108,7 @@ planted_bugs! {
     #[ignore = "slow: the stage planted-bugs runs it"]
     an_unsynced_vote_is_caught: "vote-not-synced" by "I12" from seed 33,
     a_stale_linearizable_read_is_caught: "skip-read-index" by "I8" from seed 8,
-    an_unverified_read_is_caught: "skip-checksum" by "I14" from seed 18 with "--flip-bit",
+    an_unverified_read_is_caught: "skip-checksum" by "I14" from seed 79 with "--flip-bit",
     a_trim_too_far_is_caught: "trim-too-far" by "I6" from seed 5,
     a_falling_committed_offset_is_caught: "commit-goes-back" by "I13" from seed 15,
     an_unproven_duplicate_is_caught: "old-sequence-is-duplicate" by "I1" from seed 89 with "--kafka",

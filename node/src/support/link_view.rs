@@ -32,6 +32,7 @@ pub(crate) fn value(link: &v1::Link) -> Value {
             "suspect": mirror.suspect,
             "skipped_records": mirror.skipped_records,
             "pending_settings": BTreeMap::from_iter(&mirror.pending_settings),
+            "promoted_offsets": mirror.promoted_offsets,
         })
     });
     json!({

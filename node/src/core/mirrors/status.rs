@@ -110,7 +110,12 @@ impl Mirrors {
                 ..Default::default()
             };
             match mirror.is_promoted() {
-                true => described,
+                true => v1::Mirror {
+                    promoted_offsets: Vec::from_iter(
+                        mirror.partitions.iter().map(|one| one.promoted_end),
+                    ),
+                    ..described
+                },
                 false => with_lag(described, mirror, &progress, now_us),
             }
         };

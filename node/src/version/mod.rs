@@ -136,6 +136,12 @@ pub(crate) const SCHEMA_REGISTRY: &str = "schema-registry";
 pub(crate) const COMPRESSED_HISTORY: &str = "compressed-history";
 /// Coordinators keep empty groups and negative offsets, and apply commands by Kafka's rules where earlier versions differ.
 pub(crate) const KAFKA_PARITY: &str = "kafka-parity";
+/// Copied groups and queues follow resets and deletions at the source, and a link can start at a time.
+pub(crate) const MIRROR_SAFEGUARDS: &str = "mirror-safeguards";
+/// A link from Imprint can follow schemas, users, rights and queue settings.
+pub(crate) const STANDBY: &str = "standby";
+/// The registry tells schemas apart as Confluent's clients do.
+pub(crate) const SCHEMA_IDENTITY: &str = "schema-identity";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -360,6 +366,24 @@ pub const FEATURES: &[Feature] = &[
         since: 6,
         always: true,
         about: "empty groups, negative offsets and the details of groups and transactions are as in Kafka",
+    },
+    Feature {
+        name: MIRROR_SAFEGUARDS,
+        since: 6,
+        always: true,
+        about: "copied groups follow resets and deletions, and a link can start at a time",
+    },
+    Feature {
+        name: STANDBY,
+        since: 6,
+        always: true,
+        about: "links can follow schemas, users, rights and queue settings",
+    },
+    Feature {
+        name: SCHEMA_IDENTITY,
+        since: 6,
+        always: true,
+        about: "schemas are told apart as Confluent's clients do",
     },
 ];
 

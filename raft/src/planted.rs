@@ -121,6 +121,12 @@ pub enum Bug {
     NewLeaderSkipsAdd,
     /// A deposed group coordinator tells the members that it does not know them.
     DeposedCoordinatorDropsMembers,
+    /// A promoted mirror applies its source's retention to its own sizes and times.
+    MirrorCountsOwnBytes,
+    /// A mirror keeps cleaning by its old policy after the source has changed it, and is promoted.
+    MirrorIgnoresPolicyChange,
+    /// Copied offsets stay after the source has deleted them.
+    MirrorKeepsDeletedOffsets,
 }
 
 #[cfg(debug_assertions)]

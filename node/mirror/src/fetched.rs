@@ -65,6 +65,9 @@ impl Fault {
             RecordError::TooLarge { limit } => {
                 format!("it exceeds {limit} bytes (limits.max_topic_batch_bytes)")
             }
+            RecordError::Magic(format @ (0 | 1)) => format!(
+                "it has message format {format}; `imprint mirror resume --skip` leaves out such records and all before them"
+            ),
             RecordError::Inflated { .. } => format!("{error} (limits.max_inflated_bytes)"),
             _ => error.to_string(),
         };
@@ -108,6 +111,26 @@ impl Fetched {
     pub fn bytes(&self) -> u64 {
         let (Batches::Kafka(bytes, _) | Batches::Stored(bytes, _)) = &self.batches;
         bytes.len() as u64
+    }
+
+    /// Whether the first batch has message format 0 or 1; `None` if the reply has no batch.
+    pub fn has_old_format(&self) -> Option<bool> {
+        let Batches::Kafka(records, _) = &self.batches else {
+            return Some(false);
+        };
+        let first = fetched_batches(records.clone()).next()?;
+        Some(matches!(first, Err(RecordError::Magic(0 | 1))))
+    }
+
+    /// Whether `offset` lies in a committed batch of records; `None` if the reply does not reach it.
+    pub fn is_committed(&self, offset: u64, limits: FetchedLimits) -> Option<bool> {
+        let entry = self.entries(offset, limits).next()?.ok()?;
+        let has_records = match entry.content {
+            Content::Aborted | Content::Marker => false,
+            Content::Kafka(batch) => batch.record_count() > 0,
+            Content::Stored(batch) => batch.record_count() > 0,
+        };
+        Some(has_records && entry.offsets.contains(&offset))
     }
 
     /// The batches that end after `from` and within the last stable offset, in order. A fault must end the iteration.

@@ -5,8 +5,8 @@ use crate::{
     seams::CountingDial,
     signed_offset,
     source::{
-        Access, Configs, GroupOffset, GroupQuery, Pace, ReadError, Reader, Source, SourceError,
-        SourceGroup, SourcePartition, SourceTopic, Survey, Wanted,
+        Access, Configs, GroupOffset, GroupQuery, OpenTransaction, Pace, ReadError, Reader, Source,
+        SourceError, SourceGroup, SourcePartition, SourceTopic, Survey, Wanted,
     },
 };
 use async_trait::async_trait;
@@ -156,12 +156,12 @@ impl Source for ImprintSource {
                 .list()
                 .await?
                 .into_iter()
-                .filter(|one| one.members > 0);
+                .filter(|one| one.members > 0 || query.only.is_some());
             groups.extend(listed.map(|one| {
                 (
                     one.group,
                     SourceGroup {
-                        has_members: true,
+                        has_members: one.members > 0,
                         ..SourceGroup::default()
                     },
                 )
@@ -190,10 +190,14 @@ impl Source for ImprintSource {
                     }));
             }
         }
-        groups.retain(|name, group| {
-            query.only.is_none_or(|only| only == name)
-                && (group.has_members || !group.offsets.is_empty())
+        groups.retain(|name, group| match query.only {
+            Some(only) => only == name,
+            None => group.has_members || !group.offsets.is_empty(),
         });
+        // An export is complete, or fails.
+        for name in query.expected {
+            groups.entry(name.clone()).or_default();
+        }
         let mut groups = Vec::from_iter(
             groups
                 .into_iter()
@@ -207,6 +211,27 @@ impl Source for ImprintSource {
                 .map(|error| error.to_string());
         }
         Ok(groups)
+    }
+
+    async fn offsets_at(&self, topic: &str, time_ms: u64) -> Result<Vec<u64>, SourceError> {
+        let time_us = time_ms.saturating_mul(1000);
+        let mut found = self.client.offsets_for_time(topic, &[], time_us).await?;
+        found.sort_by_key(|one| one.partition);
+        Ok(found.iter().map(|one| one.offset).collect())
+    }
+
+    async fn name_transactions(&self, open: &mut Vec<OpenTransaction>) {
+        let listed = self.client.transactions().list().await.unwrap_or_default();
+        for one in open {
+            let is_it =
+                |at: &v1::PartitionRef| at.topic == one.topic && at.partition == one.partition;
+            let there = listed
+                .iter()
+                .filter(|known| known.partitions.iter().any(is_it));
+            if let Some(oldest) = there.min_by_key(|known| known.opened_at_us) {
+                one.name = format!("{:?}", oldest.transactional_id);
+            }
+        }
     }
 
     async fn sizes(&self, wanted: Wanted<'_>) -> BTreeMap<String, u64> {

@@ -24,6 +24,6 @@ pub use convert::{Converted, MAX_GAP, Target, convert};
 pub use fetched::{Fault, Fetched};
 pub use seams::Seams;
 pub use source::{
-    Access, Configs, GroupOffset, GroupQuery, Pace, ReadError, Reader, Source, SourceError,
-    SourceGroup, SourcePartition, SourceTopic, Survey, Wanted,
+    Access, Configs, GroupOffset, GroupQuery, OpenTransaction, Pace, ReadError, Reader, Source,
+    SourceError, SourceGroup, SourcePartition, SourceTopic, Survey, Wanted,
 };

@@ -35,6 +35,10 @@ pub trait Source: Send + Sync {
     async fn survey(&self, wanted: Wanted<'_>) -> Result<Survey, SourceError>;
     fn reader(&self, partition: SourcePartition) -> Box<dyn Reader>;
     async fn groups(&self, query: GroupQuery<'_>) -> Result<Vec<SourceGroup>, SourceError>;
+    /// By partition, the first offset of that time or later; at least the high watermark if there is none.
+    async fn offsets_at(&self, topic: &str, time_ms: u64) -> Result<Vec<u64>, SourceError>;
+    /// Names the oldest open transactions of some partitions, and adds the others there, as far as the source tells them.
+    async fn name_transactions(&self, open: &mut Vec<OpenTransaction>);
     /// The bytes of one replica of each topic, as far as the source tells them.
     async fn sizes(&self, wanted: Wanted<'_>) -> BTreeMap<String, u64>;
     async fn access(&self) -> Result<Access, SourceError>;
@@ -116,11 +120,23 @@ pub enum Configs {
     Imprint(BTreeMap<String, String>),
 }
 
+/// A transaction's part in one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OpenTransaction {
+    pub topic: String,
+    pub partition: u32,
+    pub first_offset: u64,
+    /// The quoted transactional id, or else the producer id; empty if neither is known.
+    pub name: String,
+}
+
 #[derive(Clone, Copy)]
 pub struct GroupQuery<'a> {
     /// One group instead of all.
     pub only: Option<&'a str>,
     pub topics: Wanted<'a>,
+    /// Groups that are reported even if the source lists none of that name: with a problem, unless that proves them gone.
+    pub expected: &'a BTreeSet<String>,
     /// Report members, and offsets that an open transaction may change.
     pub is_final: bool,
 }
@@ -130,6 +146,8 @@ pub struct SourceGroup {
     pub name: String,
     /// The committed offsets in the wanted topics.
     pub offsets: Vec<GroupOffset>,
+    /// These are the start offsets of a Kafka share group.
+    pub is_share: bool,
     /// Why the group's offsets are unknown, or not final.
     pub problem: Option<String>,
     pub has_members: bool,
@@ -137,6 +155,15 @@ pub struct SourceGroup {
     pub assigned: BTreeSet<String>,
     /// Further assignments, in the classic consumer protocol's encoding.
     pub assignments: Vec<Bytes>,
+}
+
+impl SourceGroup {
+    pub(crate) fn named(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            ..Self::default()
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,4 +1,5 @@
 //! Offsets that a link copies from another cluster. They never replace a commit that was made here, or a copy that was read later.
+//! Once a group is moved, or has members or commits here, they only fill its gaps.
 
 use super::{Group, GroupsState, Refusal, classic::ClassicOffsets};
 use crate::{controller::command::encode_command, failure::Reason};
@@ -7,10 +8,12 @@ use imprint_proto::envelope;
 use imprint_raft::planted::Bug;
 
 pub(super) const KIND: u32 = 32;
+/// The order of offsets and queues that belong to this cluster, as after a move. No read of the source outranks it.
+pub(crate) const LOCAL: u64 = u64::MAX;
 
 envelope! {
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct MirrorOffsets: version 0, compat 0 {
+    pub(crate) struct MirrorOffsets: version 1, compat 0 {
         group: String,
         /// Higher for offsets that were read later.
         order: u64,
@@ -18,7 +21,11 @@ envelope! {
         is_move: bool,
         /// With `is_move`, replace the commits that were made here.
         overwrites: bool,
+        /// From logical version 6, an entry without an offset deletes the copy.
         topics: Vec<ClassicOffsets>,
+        /// A commit or a move protects all of the group's offsets. False before logical version 6.
+        #[since(1)]
+        spares_group: bool = false,
     }
 }
 
@@ -36,7 +43,7 @@ impl MirrorOffsets {
                 format!("consumer group {name:?} has {members} member(s) here: stop them first"),
             ));
         }
-        let mut conflict = None;
+        let (mut conflict, is_local) = (None, self.spares_group && !group.is_copy());
         for ClassicOffsets { topic, offsets } in &mut self.topics {
             let is_known = group
                 .topics
@@ -47,8 +54,12 @@ impl MirrorOffsets {
                     .kafka_offset(&topic.name, offset.partition)
                     .filter(|_| is_known)
                 else {
-                    return true;
+                    return offset.signed().is_some();
                 };
+                let may_replace = self.overwrites || self.is_move && offset.signed().is_some();
+                if is_local && !may_replace && !Bug::MirroredOffsetReplacesLocal.is_planted() {
+                    return false;
+                }
                 match group.mirrored.get(&(topic.topic_id, offset.partition)) {
                     Some(order) => members == 0 && *order <= self.order,
                     None if self.overwrites || Bug::MirroredOffsetReplacesLocal.is_planted() => {
@@ -107,6 +118,7 @@ impl GroupsState {
                 group.mirrored.extend(
                     offsets
                         .iter()
+                        .filter(|offset| offset.signed().is_some())
                         .map(|offset| ((topic.topic_id, offset.partition), order)),
                 );
             }
@@ -117,6 +129,19 @@ impl GroupsState {
 }
 
 impl Group {
+    /// Whether the group still follows its source: it was not moved, and has neither members nor commits here.
+    pub(crate) fn is_copy(&self) -> bool {
+        self.member_count() == 0
+            && self.topics.iter().all(|(name, topic)| {
+                self.slots_of(topic).all(|(partition, _)| {
+                    match self.mirrored.get(&(topic.topic_id, partition)) {
+                        Some(order) => *order != LOCAL,
+                        None => self.kafka_offset(name, partition).is_none(),
+                    }
+                })
+            })
+    }
+
     /// The topics in which the group has a copied offset.
     pub(crate) fn mirrored_topics(&self) -> impl Iterator<Item = &str> {
         let has_copy = |id| {
@@ -167,6 +192,7 @@ mod tests {
                     is_move,
                     overwrites,
                     topics: offsets(offset),
+                    spares_group: false,
                 },
                 1,
             );

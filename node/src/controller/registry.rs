@@ -64,6 +64,9 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::mirrors::topics::SaveVerified>(),
     Handler::of::<super::mirrors::topics::SealMirrors>(),
     Handler::of::<super::mirrors::topics::PromoteMirrors>(),
+    Handler::of::<super::mirrors::safeguards::SkipRecords>(),
+    Handler::of::<super::mirrors::safeguards::LeaveOutMirrors>(),
+    Handler::of::<super::mirrors::safeguards::AwaitTransactions>(),
     Handler::of::<super::mirrors::settings::AcceptSettings>(),
     // 200 to 219: the schema registry.
     Handler::of::<super::CreateSchemasTopic>(),

@@ -3,6 +3,7 @@
 use super::{
     AckKind, Acknowledge, Claim, EditOutcome, QueueChange, QueueRefusal, QueueRules, UndoClaim,
 };
+use crate::consumer_groups::mirrored::LOCAL;
 use imprint_proto::{envelope, envelope_enum};
 use imprint_raft::planted::Bug;
 use std::ops::Range;
@@ -36,7 +37,7 @@ envelope! {
 envelope! {
     /// Between two changes, neighbouring spans differ, the first is not done, and the last is not undelivered.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub(crate) struct Queue: version 1, compat 0 {
+    pub(crate) struct Queue: version 2, compat 0 {
         topic: String,
         partition: u32,
         /// All offsets below it are done.
@@ -60,6 +61,10 @@ envelope! {
         /// Those of `exhausted` that got no dead letter, counted from logical version 5.
         #[since(1)]
         dropped: u64 = 0,
+        /// Higher for a copy that a link has read later; [`LOCAL`] if the queue was opened, reset or moved here. 0 before logical
+        /// version 6, and after a restore.
+        #[since(2)]
+        copy_order: u64 = 0,
     }
 }
 
@@ -148,6 +153,17 @@ impl Queue {
         spans.map(|(own, _)| overlap(own)).sum()
     }
 
+    /// Whether the queue has been used in this cluster. A copy has no epoch until it delivers here.
+    pub fn is_local(&self) -> bool {
+        self.copy_order == LOCAL || self.epoch > 0
+    }
+
+    /// Whether `other` is a link's copy that must not replace this queue.
+    pub fn outranks(&self, other: &Self) -> bool {
+        (1..LOCAL).contains(&other.copy_order)
+            && (self.is_local() || self.copy_order > other.copy_order)
+    }
+
     /// For a queue that comes from outside.
     pub fn is_ascending(&self) -> bool {
         self.ranges().all(|(offsets, _)| !offsets.is_empty())
@@ -160,7 +176,7 @@ impl Queue {
                 span.enter(Phase::Available);
             }
         }
-        (self.epoch, self.revision, self.writer) = (0, 0, 0);
+        (self.epoch, self.revision, self.writer, self.copy_order) = (0, 0, 0, 0);
         self.truncate(log_end);
         self.normalize();
         self

@@ -221,7 +221,10 @@ impl QueuesState {
         rules: &QueueRules,
     ) -> (Option<Queue>, EditOutcome) {
         let (queue, limit) = (&put.queue, rules.max_state_bytes);
-        if before.is_some() && !put.replaces {
+        if before
+            .as_ref()
+            .is_some_and(|before| !put.replaces || before.outranks(queue))
+        {
             return (before, EditOutcome::default());
         }
         if before.is_none() && self.queue_bytes + queue_bytes(group, queue) > limit

@@ -72,7 +72,7 @@ pub struct NextDeletion {
 }
 
 impl NextDeletion {
-    fn none(why_not: &str) -> Self {
+    pub(super) fn none(why_not: &str) -> Self {
         Self {
             why_not: why_not.to_string(),
             ..Self::default()

@@ -15,6 +15,8 @@ mod clock;
 mod decide;
 pub(crate) mod expiry;
 pub(crate) mod format;
+mod kafka_bytes;
+pub(crate) mod mirrored;
 
 #[doc(hidden)]
 pub use crate::tasks::retention::run;
@@ -55,6 +57,7 @@ pub struct RetentionState {
     /// The end offset and last stamp of each partition's oldest segment: finding that out may mean to walk
     /// through the segment. One entry for each partition led here at some time.
     oldest: Mutex<HashMap<GroupId, (u64, u64)>>,
+    kafka_bytes: kafka_bytes::Counts,
 }
 
 impl RetentionState {
@@ -67,6 +70,7 @@ impl RetentionState {
     pub fn forget(&self, group: GroupId) {
         self.active.lock().remove(&group);
         self.oldest.lock().remove(&group);
+        self.kafka_bytes.forget(group);
     }
 
     /// What is to go of a replica's log, now and next.
@@ -77,13 +81,36 @@ impl RetentionState {
         retention: Retention,
         now: Now,
     ) -> Result<Decision, ReadError> {
+        self.look_with(
+            group,
+            replica,
+            (retention, |segment: SegmentSummary| segment.bytes),
+            now,
+        )
+        .await
+    }
+
+    /// As [`RetentionState::look`], with the size limit applied to `size_of` each segment.
+    async fn look_with(
+        &self,
+        group: GroupId,
+        replica: &dyn Replica,
+        (retention, size_of): (Retention, impl Fn(SegmentSummary) -> u64),
+        now: Now,
+    ) -> Result<Decision, ReadError> {
         let mut offsets = replica.offsets();
         // Open transactions are kept.
         offsets.commit = replica
             .stable_offset(offsets.commit)
             .unwrap_or(offsets.start);
-        let mut facts: Vec<SegmentFacts> =
-            replica.segments().into_iter().map(without_stamp).collect();
+        let mut facts =
+            Vec::from_iter(replica.segments().into_iter().map(|segment| SegmentFacts {
+                base_offset: segment.base_offset,
+                end_offset: segment.end_offset,
+                sealed: segment.sealed,
+                last_stamp_us: None,
+                bytes: size_of(segment),
+            }));
         if let Some(age_us) = retention.age_us {
             let may_go = |s: &&mut SegmentFacts| s.sealed && s.end_offset <= offsets.commit;
             let kept = facts.iter_mut().filter(|s| s.end_offset > offsets.start);
@@ -136,15 +163,5 @@ impl RetentionState {
                 .insert(group, (segment.end_offset, stamp));
         }
         Ok(stamp)
-    }
-}
-
-fn without_stamp(segment: SegmentSummary) -> SegmentFacts {
-    SegmentFacts {
-        base_offset: segment.base_offset,
-        end_offset: segment.end_offset,
-        bytes: segment.bytes,
-        sealed: segment.sealed,
-        last_stamp_us: None,
     }
 }

@@ -6,7 +6,7 @@ use crate::{
     core::Core,
     disk_space::Verdict,
     metrics::TrimCause,
-    retention::{Decision, Retention, Tail, expiry},
+    retention::{Decision, Retention, Tail, expiry, mirrored::SourceRules},
     version::SEGMENT_EXPIRY,
 };
 use futures_util::{StreamExt, stream};
@@ -23,6 +23,9 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Logs that have begun a segment or were emptied since they were looked at are looked at again this soon: whatever gathers until then is deleted at
 /// once, and where gigabytes are, other writes to the disk have to wait.
 const BEGUN_EVERY: Duration = Duration::from_secs(1);
+
+/// A pass spends at most about this long on counting Kafka's bytes. The next one goes on with it.
+const COUNT_FOR: Duration = Duration::from_secs(1);
 
 /// Looks at every partition that this node leads, again and again, until the node stops taking
 /// calls; at those of a topic also right after its settings changed, at those that grow more often.
@@ -70,6 +73,7 @@ fn changed_topics(before: &ControllerState, after: &ControllerState) -> BTreeSet
 }
 
 async fn pass(core: &Core, state: &ControllerState, wanted: impl Fn(&Visit<'_>) -> bool) {
+    let count_until = Instant::now() + COUNT_FOR;
     let led: Vec<_> = state
         .indexed_partitions()
         // What the cluster keeps for itself goes with its snapshots.
@@ -85,7 +89,7 @@ async fn pass(core: &Core, state: &ControllerState, wanted: impl Fn(&Visit<'_>) 
                 replica,
             };
             let is_due = visit.replica.is_leader() && wanted(&visit);
-            is_due.then(|| visit.run())
+            is_due.then(|| visit.run(count_until))
         })
         .collect();
     stream::iter(led)
@@ -109,7 +113,8 @@ impl Visit<'_> {
         looked_at != Some(Tail::of(self.replica.as_ref()))
     }
 
-    async fn run(self) {
+    async fn run(self, count_until: Instant) {
+        let mut is_counted = true;
         let mut tail = Tail::of(self.replica.as_ref());
         if let Err(error) = self.keep_roll().await {
             self.report("could not change the segment roll settings", &error);
@@ -118,7 +123,16 @@ impl Visit<'_> {
         if !state.sections.restore.is_filling(self.topic)
             && !state.awaits_cleanup_policy(self.topic)
         {
-            self.apply(Retention::of(&self.topic.settings)).await;
+            let (retention, replica) = (Retention::of(&self.topic.settings), self.replica.as_ref());
+            if !retention.is_off() {
+                let rules = SourceRules::of(&state, (self.topic, self.index), replica);
+                let count =
+                    self.core
+                        .retention
+                        .count(self.group, replica, (retention, rules), count_until);
+                is_counted = count.await;
+                self.apply(&state, retention, rules).await;
+            }
             let trimmed = Tail::of(self.replica.as_ref());
             if trimmed.emptied_at.is_some() && state.versions.is_on(SEGMENT_EXPIRY) {
                 tail = trimmed;
@@ -130,19 +144,28 @@ impl Visit<'_> {
                 }
             }
         }
-        self.core.retention.active.lock().insert(self.group, tail);
+        let mut checked = self.core.retention.active.lock();
+        match is_counted {
+            true => checked.insert(self.group, tail),
+            false => checked.remove(&self.group),
+        };
     }
 
-    async fn apply(&self, retention: Retention) {
-        if retention.is_off() {
-            return;
-        }
+    /// `rules` and the mirror's limit come from one state, or a promotion between them would lift both.
+    async fn apply(&self, controller: &ControllerState, retention: Retention, rules: SourceRules) {
         let (state, replica) = (&self.core.retention, self.replica.as_ref());
         let now = state.now(self.core.parts.clock.as_ref());
-        match state.look(self.group, replica, retention, now).await {
+        match state
+            .look_as_source(self.group, replica, (retention, rules), now)
+            .await
+        {
             Ok(mut decision) => {
                 decision.trim_upto = decision.trim_upto.max(self.end_if_blocked(retention));
-                self.spare_mirrored(&mut decision);
+                let limit = controller
+                    .sections
+                    .mirrors
+                    .trim_limit(self.topic, self.index);
+                decision.spare_from(limit, replica);
                 if let Err(error) = self.trim(&decision).await {
                     self.report("retention could not trim", &error);
                 }
@@ -151,20 +174,6 @@ impl Visit<'_> {
                 let (topic, group) = (&self.topic.name, self.group.0);
                 tracing::warn!(topic, group, %error, "retention can't inspect a partition");
             }
-        }
-    }
-
-    /// A mirror keeps what its source still had at the last checkpoint.
-    fn spare_mirrored(&self, decision: &mut Decision) {
-        let limit = self
-            .core
-            .controller()
-            .sections
-            .mirrors
-            .trim_limit(self.topic, self.index);
-        if decision.trim_upto > Some(limit) {
-            decision.trim_upto = Some(limit).filter(|limit| *limit > self.replica.offsets().start);
-            (decision.segments, decision.next.bytes) = (0, 0);
         }
     }
 

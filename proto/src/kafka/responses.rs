@@ -45,6 +45,9 @@ const APIS: &[Api] = &[
     api(ApiKey::DescribeConfigs, 2, 2, &[I32, Structs(&[I16, Str, I8, Str, Structs(&[Str, Str, I8, I8, I8, Structs(&[Str, Str, I8])])])]),
     api(ApiKey::DescribeAcls, 1, 1, &[I32, I16, Str, Structs(&[I8, Str, I8, Structs(&[Str, Str, I8, I8])])]),
     api(ApiKey::DescribeLogDirs, 1, 1, &[I32, Structs(&[I16, Str, Structs(&[Str, Structs(&[I32, I64, I64, I8])])])]),
+    api(ApiKey::DescribeProducers, 0, 0, &[I32, Structs(&[Str, Structs(&[I32, I16, Str, Structs(&[I64, I32, I32, I64, I32, I64])])])]),
+    api(ApiKey::ListTransactions, 0, 0, &[I32, I16, List(&Str), Structs(&[Str, I64, Str])]),
+    api(ApiKey::DescribeShareGroupOffsets, 0, 0, &[I32, Structs(&[Str, Structs(&[Str, UUID, Structs(&[I32, I64, I32, I16, Str])]), I16, Str])]),
 ];
 
 /// The versions of a response that [`check`] accepts.

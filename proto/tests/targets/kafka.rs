@@ -119,7 +119,7 @@ pub fn response(input: &[u8]) -> Option<Vec<u8>> {
     recode! {
         ApiVersionsRequest SaslHandshakeRequest SaslAuthenticateRequest MetadataRequest FetchRequest ListOffsetsRequest
         ListGroupsRequest OffsetFetchRequest DescribeGroupsRequest ConsumerGroupDescribeRequest DescribeConfigsRequest
-        DescribeAclsRequest DescribeLogDirsRequest
+        DescribeAclsRequest DescribeLogDirsRequest DescribeProducersRequest ListTransactionsRequest DescribeShareGroupOffsetsRequest
     }
     Some(out)
 }

@@ -1,15 +1,16 @@
-//! Reads a Kafka cluster's consumer groups. Each broker lists those that it coordinates.
+//! Reads a Kafka cluster's consumer and share groups. Each broker lists those that it coordinates.
 
-use super::{KafkaSource, Pool, check, failed, survey::missing_cluster_right};
+use super::{Cluster, KafkaSource, Pool, check, failed, survey::missing_cluster_right};
 use crate::signed_offset;
 use crate::source::{GroupOffset, GroupQuery, SourceError, SourceGroup};
 use futures_util::future::try_join_all;
 use kafka_protocol::{
     ResponseError,
     messages::{
-        ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId, ListGroupsRequest,
-        OffsetFetchRequest, OffsetFetchResponse, list_groups_response::ListedGroup,
-        offset_fetch_request::OffsetFetchRequestGroup,
+        ConsumerGroupDescribeRequest, DescribeGroupsRequest, DescribeShareGroupOffsetsRequest,
+        GroupId, ListGroupsRequest, OffsetFetchRequest, OffsetFetchResponse,
+        describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup,
+        list_groups_response::ListedGroup, offset_fetch_request::OffsetFetchRequestGroup,
     },
     protocol::StrBytes,
 };
@@ -39,9 +40,73 @@ pub(super) async fn groups(
         )));
     }
     let at_broker = async |address: &String| groups_at(&source.pool(address), query).await;
-    Ok(try_join_all(cluster.brokers.values().map(at_broker))
+    let mut groups = try_join_all(cluster.brokers.values().map(at_broker))
         .await?
-        .concat())
+        .concat();
+    let mut unlisted = query.expected.clone();
+    for group in &groups {
+        unlisted.remove(&group.name);
+    }
+    for name in &unlisted {
+        groups.push(unlisted_group(source, &cluster, name, query).await?);
+    }
+    Ok(groups)
+}
+
+/// A list also lacks the groups whose coordinator is down or has just moved. So only its coordinator can say that a group is gone.
+async fn unlisted_group(
+    source: &KafkaSource,
+    cluster: &Cluster,
+    name: &str,
+    query: GroupQuery<'_>,
+) -> Result<SourceGroup, SourceError> {
+    let (id, mut group) = ([GroupId(name.to_owned().into())], SourceGroup::named(name));
+    for address in cluster.brokers.values() {
+        let pool = source.pool(address);
+        let response = pool
+            .call(|version| offsets_request(&id, version, query))
+            .await?;
+        let code = response
+            .groups
+            .first()
+            .map_or(response.error_code, |one| one.error_code);
+        if code == 0 || code == ResponseError::GroupIdNotFound.code() {
+            let listed = groups_at(
+                &pool,
+                GroupQuery {
+                    only: Some(name),
+                    ..query
+                },
+            )
+            .await?
+            .pop();
+            return Ok(listed.unwrap_or_else(|| SourceGroup::named(name)));
+        }
+        group.problem = check(code, None).err().map(|error| error.0);
+    }
+    Ok(group)
+}
+
+/// Before [`FIRST_BATCHED_VERSION`], only for the first group.
+fn offsets_request(names: &[GroupId], version: i16, query: GroupQuery<'_>) -> OffsetFetchRequest {
+    let request = OffsetFetchRequest::default().with_require_stable(query.is_final);
+    let group = |name: &GroupId| {
+        OffsetFetchRequestGroup::default()
+            .with_group_id(name.clone())
+            .with_topics(None)
+    };
+    match version >= FIRST_BATCHED_VERSION {
+        true => request.with_groups(names.iter().map(group).collect()),
+        false => request.with_group_id(names[0].clone()).with_topics(None),
+    }
+}
+
+/// A coordinator that moves or loads hides offsets for a moment. A checkpoint would be incomplete without them.
+fn check_not_retriable(code: i16) -> Result<(), SourceError> {
+    match ResponseError::try_from_code(code) {
+        Some(error) if error.is_retriable() => check(code, None),
+        _ => Ok(()),
+    }
 }
 
 async fn groups_at(pool: &Pool, query: GroupQuery<'_>) -> Result<Vec<SourceGroup>, SourceError> {
@@ -52,9 +117,7 @@ async fn groups_at(pool: &Pool, query: GroupQuery<'_>) -> Result<Vec<SourceGroup
             .only
             .is_none_or(|only| only == group.group_id.as_str())
     };
-    listed
-        .groups
-        .retain(|group| is_wanted(group) && !group.group_type.eq_ignore_ascii_case("share"));
+    listed.groups.retain(is_wanted);
     let mut groups = BTreeMap::new();
     for listed in &listed.groups {
         let has_members = !["Empty", "Dead"]
@@ -63,38 +126,31 @@ async fn groups_at(pool: &Pool, query: GroupQuery<'_>) -> Result<Vec<SourceGroup
         groups.insert(
             listed.group_id.clone(),
             SourceGroup {
-                name: listed.group_id.to_string(),
                 has_members,
-                ..SourceGroup::default()
+                is_share: listed.group_type.eq_ignore_ascii_case("share"),
+                ..SourceGroup::named(&listed.group_id)
             },
         );
     }
-    let names = Vec::from_iter(groups.keys().cloned());
+    let mut names = Vec::new();
+    for (name, group) in &mut groups {
+        match group.is_share {
+            true => read_share_group(pool, name, group, query).await?,
+            false => names.push(name.clone()),
+        }
+    }
     let (mut rest, is_batched) = (&names[..], AtomicBool::new(false));
     while let [first, ..] = rest {
         let some = &rest[..rest.len().min(GROUPS_PER_REQUEST)];
         let request = |version| {
             is_batched.store(version >= FIRST_BATCHED_VERSION, Ordering::Relaxed);
-            let request = OffsetFetchRequest::default().with_require_stable(query.is_final);
-            let group = |name: &GroupId| {
-                OffsetFetchRequestGroup::default()
-                    .with_group_id(name.clone())
-                    .with_topics(None)
-            };
-            match version >= FIRST_BATCHED_VERSION {
-                true => request.with_groups(some.iter().map(group).collect()),
-                false => request.with_group_id(first.clone()).with_topics(None),
-            }
+            offsets_request(some, version, query)
         };
         let response = pool.call(request).await?;
         let codes = response.groups.iter().map(|group| group.error_code);
-        // A coordinator that moves or loads hides offsets for a moment. A checkpoint would be incomplete without them.
         codes
             .chain([response.error_code])
-            .filter(|code| {
-                ResponseError::try_from_code(*code).is_some_and(|error| error.is_retriable())
-            })
-            .try_for_each(|code| check(code, None))?;
+            .try_for_each(check_not_retriable)?;
         add_offsets(response, first, &mut groups, query);
         rest = &rest[if is_batched.load(Ordering::Relaxed) {
             some.len()
@@ -105,7 +161,7 @@ async fn groups_at(pool: &Pool, query: GroupQuery<'_>) -> Result<Vec<SourceGroup
     for listed in listed.groups.iter().filter(|_| query.is_final) {
         if let Some(group) = groups
             .get_mut(&listed.group_id)
-            .filter(|group| group.has_members)
+            .filter(|group| group.has_members && !group.is_share)
         {
             group.problem = read_assignments(pool, listed, group)
                 .await
@@ -115,6 +171,47 @@ async fn groups_at(pool: &Pool, query: GroupQuery<'_>) -> Result<Vec<SourceGroup
         }
     }
     Ok(groups.into_values().collect())
+}
+
+/// Kafka tells only the start offsets, so the copy delivers again what was acknowledged after them.
+async fn read_share_group(
+    pool: &Pool,
+    name: &GroupId,
+    group: &mut SourceGroup,
+    query: GroupQuery<'_>,
+) -> Result<(), SourceError> {
+    let wanted = DescribeShareGroupOffsetsRequestGroup::default()
+        .with_group_id(name.clone())
+        .with_topics(None);
+    let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![wanted]);
+    // The share groups of Kafka 4.0 have no such call, which must not hold up the other groups.
+    let response = pool.call(|_| request.clone()).await;
+    group.problem = response.as_ref().err().map(ToString::to_string);
+    for described in response.unwrap_or_default().groups {
+        check_not_retriable(described.error_code)?;
+        let mut result = check(described.error_code, described.error_message.as_ref());
+        for topic in described
+            .topics
+            .iter()
+            .filter(|topic| (query.topics)(&topic.topic_name))
+        {
+            group.assigned.insert(topic.topic_name.to_string());
+            for one in &topic.partitions {
+                result = result.and(check(one.error_code, one.error_message.as_ref()));
+                if let (0, 0.., 0..) = (one.error_code, one.partition_index, one.start_offset) {
+                    group.offsets.push(GroupOffset {
+                        topic: topic.topic_name.to_string(),
+                        partition: one.partition_index.cast_unsigned(),
+                        next_offset: one.start_offset.cast_unsigned(),
+                        metadata: String::new(),
+                        queue: Default::default(),
+                    });
+                }
+            }
+        }
+        group.problem = result.err().map(|error| error.0);
+    }
+    Ok(())
 }
 
 /// `only` is the requested group, which a response before [`FIRST_BATCHED_VERSION`] does not name.

@@ -5,11 +5,13 @@ mod fetch;
 mod groups;
 mod sasl;
 mod survey;
+mod transactions;
 
 pub(crate) use sasl::{Login, Mechanism};
 
 use crate::source::{
-    Access, GroupQuery, Reader, Source, SourceError, SourceGroup, SourcePartition, Survey, Wanted,
+    Access, GroupQuery, OpenTransaction, Reader, Source, SourceError, SourceGroup, SourcePartition,
+    Survey, Wanted,
 };
 use async_trait::async_trait;
 use connection::{Connector, Pool, check, failed};
@@ -248,6 +250,14 @@ impl Source for KafkaSource {
 
     async fn groups(&self, query: GroupQuery<'_>) -> Result<Vec<SourceGroup>, SourceError> {
         groups::groups(self, query).await
+    }
+
+    async fn offsets_at(&self, topic: &str, time_ms: u64) -> Result<Vec<u64>, SourceError> {
+        survey::offsets_at(self, topic, time_ms).await
+    }
+
+    async fn name_transactions(&self, open: &mut Vec<OpenTransaction>) {
+        transactions::name(self, open).await;
     }
 
     async fn sizes(&self, wanted: Wanted<'_>) -> BTreeMap<String, u64> {

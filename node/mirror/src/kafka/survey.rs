@@ -38,6 +38,7 @@ pub(super) fn missing_cluster_right(cluster: &Cluster) -> Option<String> {
 }
 
 /// Offsets by topic and partition, without those that failed. `partitions` holds topic, index and leader epoch.
+/// A time after the last record gives `u64::MAX`.
 pub(super) async fn list_offsets(
     pool: &Pool,
     partitions: &[(&str, i32, i32)],
@@ -59,10 +60,9 @@ pub(super) async fn list_offsets(
         .with_topics(topics.collect());
     let mut offsets = BTreeMap::new();
     for topic in pool.call(|_| request.clone()).await?.topics {
-        let known = topic
-            .partitions
-            .iter()
-            .filter(|one| one.error_code == 0 && one.offset >= 0);
+        let known = topic.partitions.iter().filter(|one| {
+            one.error_code == 0 && (one.offset >= 0 || one.offset == -1 && timestamp >= 0)
+        });
         offsets.extend(known.map(|one| {
             (
                 (topic.name.to_string(), one.partition_index),
@@ -141,6 +141,29 @@ pub(super) async fn survey(
         read_configs(&source.pool(address), &mut survey.topics).await?;
     }
     Ok(survey)
+}
+
+pub(super) async fn offsets_at(
+    source: &KafkaSource,
+    topic: &str,
+    time_ms: u64,
+) -> Result<Vec<u64>, SourceError> {
+    let (cluster, mut offsets) = (source.cluster(None).await?, Vec::new());
+    let unanswered = || {
+        failed(format_args!(
+            "a leader of topic {topic:?} has not told its offset for the link's time"
+        ))
+    };
+    for one in &cluster.topics.get(topic).ok_or_else(unanswered)?.partitions {
+        let address = cluster
+            .brokers
+            .get(&one.leader_id.0)
+            .ok_or_else(unanswered)?;
+        let wanted = [(topic, one.partition_index, one.leader_epoch)];
+        let found = list_offsets(&source.pool(address), &wanted, time_ms.cast_signed()).await?;
+        offsets.push(found.into_values().next().ok_or_else(unanswered)?);
+    }
+    Ok(offsets)
 }
 
 async fn logs_at(

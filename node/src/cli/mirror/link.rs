@@ -6,6 +6,7 @@ use crate::{
         context::Context,
         exit::CliError,
         output::{self, or_dash, table},
+        time::{TimeSpec, now_micros},
         units,
     },
     retention::format::size,
@@ -66,6 +67,9 @@ pub struct CreateArgs {
         alias = "topic"
     )]
     topics: Vec<String>,
+    /// Leave out the records before this time, such as -7d or 2026-01-31T12:00:00Z, except in compacted topics
+    #[arg(long = "from", value_name = "TIME", value_parser = TimeSpec::parse, allow_hyphen_values = true)]
+    from_time: Option<TimeSpec>,
     /// Topics whose start follows the source's at once [default: *-repartition]
     #[arg(long, value_name = "PATTERN,...", value_delimiter = ',')]
     follow_trims: Vec<String>,
@@ -78,7 +82,7 @@ pub struct CreateArgs {
     /// Upload the mirrors that are not compacted to the cluster's bucket
     #[arg(long)]
     tiered: bool,
-    /// Report what would be copied without changing anything; exit status 1 if rights are missing
+    /// Report what would be copied without changing anything; exit status 1 if something would stop the move
     #[arg(long)]
     dry_run: bool,
 }
@@ -137,6 +141,9 @@ pub async fn create(context: &Context, args: CreateArgs) -> Result<(), CliError>
         topics: trimmed(args.topics),
         follow_trims: trimmed(args.follow_trims),
         bytes_per_second: args.rate.unwrap_or(0),
+        from_timestamp_ms: args
+            .from_time
+            .map_or(0, |time| time.resolve(now_micros()) / 1000),
         replication: args.replication.unwrap_or(0),
         tiered,
         dry_run,
@@ -154,6 +161,8 @@ pub async fn create(context: &Context, args: CreateArgs) -> Result<(), CliError>
         "topics": Vec::from_iter(topics),
         "skipped": skipped,
         "missing_rights": plan.missing_rights,
+        "obstacles": plan.obstacles,
+        "unsampled_partitions": plan.unsampled_partitions,
         "needed_bytes": plan.needed_bytes,
         "free_bytes": plan.free_bytes,
     });
@@ -192,7 +201,13 @@ pub async fn create(context: &Context, args: CreateArgs) -> Result<(), CliError>
             true => "dry run: nothing was changed".to_owned(),
             false => format!("link {name} is copying; `imprint mirror status` shows how far it is"),
         };
-        topics + &lines(notes.chain(skipped).chain(rights).chain([space, end]))
+        let unsampled = (plan.unsampled_partitions > 0).then(|| {
+            format!("{} partition(s) were not sampled, so the sizes may be too low; a dry run of fewer topics samples more", plan.unsampled_partitions)
+        });
+        let problems = rights
+            .chain(plan.obstacles.iter().cloned())
+            .chain(unsampled);
+        topics + &lines(notes.chain(skipped).chain(problems).chain([space, end]))
     })?;
     if plan.topics.is_empty() {
         let hint = if looks_like_regex {
@@ -210,6 +225,10 @@ pub async fn create(context: &Context, args: CreateArgs) -> Result<(), CliError>
         );
     }
     match plan.missing_rights.len() {
+        0 if dry_run && !plan.obstacles.is_empty() => Err(CliError::Unusable(format!(
+            "{} problem(s) would stop the move",
+            plan.obstacles.len()
+        ))),
         0 => Ok(()),
         count => Err(CliError::Unusable(format!(
             "the link's user lacks {count} right(s) at the source"

@@ -62,7 +62,7 @@ pub enum MirrorCommand {
     Resume {
         #[command(flatten)]
         mirrors: Selection,
-        /// Where the source has deleted records that were not copied, delete the older ones here and go on
+        /// Where the source has deleted records that were not copied, or has them in format 0 or 1, delete the older ones here and go on
         #[arg(long)]
         skip: bool,
         /// Skip the confirmation

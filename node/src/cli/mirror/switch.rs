@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The reason for waiting changes with every record, so it is printed only this often.
+/// The reason for waiting changes with every record, so it is printed only this often unless more than its numbers change.
 const NOTE_EVERY: Duration = Duration::from_secs(5);
 
 pub fn size(text: &str) -> Result<u64, String> {
@@ -25,16 +25,22 @@ pub struct PromoteArgs {
     /// Of what is not verified yet, compare only about this much at the end of each partition
     #[arg(long, value_name = "SIZE", value_parser = size)]
     verify_last: Option<u64>,
-    /// A consumer group that may go on reading these topics at the source, where nothing new will arrive
+    /// A group that may stay behind at the source, where nothing new will arrive; * stands for any text
     #[arg(long, value_name = "GROUP")]
     abandon_group: Vec<String>,
+    /// A topic of the source that has no mirror and may stay behind; * stands for any text
+    #[arg(long, value_name = "TOPIC")]
+    abandon_topic: Vec<String>,
+    /// Go on although the source has aborted a transaction that a promotion has waited for
+    #[arg(long)]
+    accept_aborted: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct FailoverArgs {
     #[command(flatten)]
     mirrors: Selection,
-    /// Also if a mirror of the link is copying, halted, catching up after a halt, or suspect
+    /// Also if a mirror of the link is copying, halted, suspect, or behind the copied group offsets
     #[arg(long)]
     force: bool,
     /// Show what would be lost without changing anything
@@ -48,7 +54,8 @@ pub struct FailoverArgs {
 /// Shows what a repeated call waits for, and ends it after `--timeout` if that is given.
 struct WaitReporter {
     progress: Progress,
-    noted: Option<Instant>,
+    /// The last note without its numbers, and its time.
+    noted: Option<(String, Instant)>,
     until: Option<Instant>,
 }
 
@@ -76,9 +83,12 @@ impl WaitReporter {
                 "not done within --timeout: {what}"
             )));
         }
-        if !what.is_empty() && self.noted.is_none_or(|noted| noted.elapsed() >= NOTE_EVERY) {
+        let words = what.replace(char::is_numeric, "");
+        let is_due =
+            |(noted, at): &(String, Instant)| *noted != words || at.elapsed() >= NOTE_EVERY;
+        if !what.is_empty() && self.noted.as_ref().is_none_or(is_due) {
             self.progress.note(&format!("waiting: {what}"));
-            self.noted = Some(Instant::now());
+            self.noted = Some((words, Instant::now()));
         }
         if let Some(verification) = verification.filter(|_| what.is_empty()) {
             self.progress.show(
@@ -178,6 +188,11 @@ pub async fn move_group(context: &Context, request: v1::MoveGroupRequest) -> Res
     let value =
         json!({ "group": group, "partitions": partitions, "ignored_topics": moved.ignored_topics });
     output::document(context.format, &value, || {
+        if partitions.is_empty() && moved.ignored_topics.is_empty() {
+            return lines([format!(
+                "group {group} has stopped at the source, and has no offsets to copy"
+            )]);
+        }
         let stored = partitions.iter().map(|(topic, count)| {
             format!("group {group} has its offsets in {count} partition(s) of {topic}")
         });
@@ -195,6 +210,8 @@ pub async fn promote(context: &Context, args: PromoteArgs) -> Result<(), CliErro
         mirrors: args.mirrors.to_wire(),
         verify_last_bytes: args.verify_last.unwrap_or(0),
         abandon_groups: args.abandon_group,
+        abandon_topics: args.abandon_topic,
+        accept_aborted: args.accept_aborted,
     };
     let mut waiting = WaitReporter::new(context);
     let promoted = loop {

@@ -1,9 +1,10 @@
-//! Links to other clusters, and the topics that mirror theirs. `links` and `topics` have the commands.
+//! Links to other clusters, and the topics that mirror theirs. The submodules have the commands.
 //!
 //! A topic is a mirror from the command that creates it until the one that promotes it, so no node can know the topic without
 //! knowing that it is read-only.
 
 pub(crate) mod links;
+pub(crate) mod safeguards;
 pub(crate) mod settings;
 #[cfg(test)]
 mod tests;
@@ -15,6 +16,7 @@ use imprint_proto::{envelope, v1};
 use imprint_raft::planted::Bug;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::Arc,
 };
 
@@ -48,7 +50,7 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub(crate) struct LinkSpec: version 0, compat 0 {
+    pub(crate) struct LinkSpec: version 1, compat 0 {
         source: SourceRecord,
         cluster_id: String,
         topics: Vec<String>,
@@ -56,6 +58,9 @@ envelope! {
         bytes_per_second: u64,
         replication: u32,
         tiered: bool,
+        /// New mirrors that are not compacted begin at this record time. 0, as before logical version 6: at the source's start.
+        #[since(1)]
+        from_ms: u64 = 0,
     }
 }
 
@@ -83,15 +88,18 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub(crate) struct MirrorPartition: version 0, compat 0 {
-        /// The source's log start offset in the last stored checkpoint. Nothing from here on may be deleted.
+    pub(crate) struct MirrorPartition: version 1, compat 0 {
+        /// The source's log start offset in the last stored checkpoint, or the end of what the link has left out. Nothing from here on may be deleted.
         floor: u64,
-        /// The end of the last gap that the source's retention has left. The log is trimmed to here.
+        /// The end of the last offsets that were skipped. The log is trimmed to here.
         skipped_to: u64,
         /// The records below this offset equal the source's.
         verified: u64,
         /// The end of the log at the promotion.
         promoted_end: u64,
+        /// The first offsets of the source's transactions that a promotion has waited for, until their outcome is accepted.
+        #[since(1)]
+        awaited: BTreeSet<u64> = BTreeSet::new(),
     }
 }
 
@@ -147,19 +155,21 @@ pub(crate) fn matches(pattern: &str, name: &str) -> bool {
     inner.and_then(find).is_some()
 }
 
+pub(crate) fn matches_any(patterns: &[String], name: &str) -> bool {
+    patterns.iter().any(|pattern| matches(pattern, name))
+}
+
 pub(crate) fn refused(message: impl Into<String>) -> Failure {
     Subreason::MirrorRefused.failure(message)
 }
 
 impl LinkSpec {
     pub fn matches(&self, name: &str) -> bool {
-        self.topics.iter().any(|pattern| matches(pattern, name))
+        matches_any(&self.topics, name)
     }
 
     pub fn follows_trims(&self, name: &str) -> bool {
-        self.follow_trims
-            .iter()
-            .any(|pattern| matches(pattern, name))
+        matches_any(&self.follow_trims, name)
     }
 }
 
@@ -183,6 +193,23 @@ impl MirrorRecord {
 
     pub fn is_promoted(&self) -> bool {
         self.promoted_us.is_some()
+    }
+
+    /// An Imprint source's topic ids are numbers; Kafka's are in base64, or empty.
+    pub fn is_from_kafka(&self) -> bool {
+        self.source_id.parse::<u64>().is_err()
+    }
+
+    /// Leaves out a partition's offsets, and with them all earlier ones.
+    fn skip(&mut self, index: u32, offsets: Range<u64>) {
+        if let Some(partition) = self.partitions.get_mut(index as usize) {
+            let count = offsets
+                .end
+                .saturating_sub(offsets.start.max(partition.skipped_to));
+            self.skipped_offsets = self.skipped_offsets.saturating_add(count);
+            partition.skipped_to = partition.skipped_to.max(offsets.end);
+            partition.floor = partition.floor.max(offsets.end);
+        }
     }
 
     /// Whether the mirror's leaders fetch from the source.
@@ -269,7 +296,7 @@ impl MirrorsRecord {
 }
 
 impl LinkRecord {
-    fn why_excluded(&self, name: &str) -> Option<&'static str> {
+    pub fn why_excluded(&self, name: &str) -> Option<&'static str> {
         if self.deleted.contains(name) {
             return Some(
                 "its mirror was deleted here; `imprint mirror add` with its name brings it back",

@@ -15,6 +15,7 @@ use crate::{
 };
 use bytes::Bytes;
 use imprint_proto::envelope;
+use imprint_raft::planted::Bug;
 
 fn may_delete(name: &str, before: &Settings, after: &Settings) -> bool {
     let limits = [
@@ -118,7 +119,8 @@ impl ControllerState {
     /// that the other keeps.
     pub(crate) fn awaits_cleanup_policy(&self, topic: &TopicRecord) -> bool {
         let pending = self.pending_settings(&topic.name);
-        pending.contains_key(CLEANUP_POLICY.name) || turns_compaction_off(&pending)
+        (pending.contains_key(CLEANUP_POLICY.name) || turns_compaction_off(&pending))
+            && !Bug::MirrorIgnoresPolicyChange.is_planted()
     }
 
     /// Whether compaction here may have removed records that neither a source with these settings nor a setting made here

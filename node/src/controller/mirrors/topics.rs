@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, sync::Arc};
 /// Limit across all mirrors that are not promoted, since a source can add topics.
 pub(crate) const MAX_MIRROR_PARTITIONS: usize = 20_000;
 /// Lets a log keep growing within Kafka's signed offsets.
-const MAX_OFFSET: u64 = 1 << 62;
+pub(super) const MAX_OFFSET: u64 = 1 << 62;
 
 envelope! {
     /// Identifies a mirror. The name alone may belong to another topic by the time a command is applied.
@@ -89,7 +89,7 @@ envelope! {
         link: String,
         name: String,
         source_id: String,
-        /// The source's log start offset of each partition. A new partition begins there.
+        /// By partition, the offset at which it begins if it is new.
         starts: Vec<u64>,
         /// The source's highest leader epoch.
         epoch: u32,
@@ -258,12 +258,9 @@ impl Mutation for NoteGap {
         let follows_trims = link.spec.follows_trims(&name.name);
         name.change(state, |mirror| {
             let (follows, may_skip) = (mirror.follows(), mirror.is_copying || follows_trims);
-            match mirror.partitions.get_mut(index as usize).filter(|partition| follows && partition.skipped_to < to) {
+            match mirror.partitions.get(index as usize).filter(|partition| follows && partition.skipped_to < to) {
                 None => {}
-                Some(partition) if may_skip && to <= MAX_OFFSET => {
-                    mirror.skipped_offsets = mirror.skipped_offsets.saturating_add(to.saturating_sub(from.max(partition.skipped_to)));
-                    (partition.skipped_to, partition.floor) = (to, partition.floor.max(to));
-                }
+                Some(_) if may_skip && to <= MAX_OFFSET => mirror.skip(index, from..to),
                 Some(_) => mirror.halt(Halt {
                     reason: format!(
                         "partition {index}: the source deleted offsets {from} to {} before they were copied; `imprint mirror resume --skip` deletes the older records here and goes on",

@@ -122,6 +122,12 @@ topic_settings! {
         feature: Some(version::COMPACTION_SETTINGS),
         kafka: Some("min.cleanable.dirty.ratio"),
     }
+    RETENTION_IN_KAFKA_BYTES, retention_in_kafka_bytes: bool {
+        kind: Kind::Boolean,
+        default: "false",
+        meaning: "Whether retention_bytes counts batches as Kafka stores them, which keeps more small batches. Mirrors of Kafka start with true. Each new leader reads the partition once to count.",
+        feature: Some(version::MIRROR_SAFEGUARDS),
+    }
     TIERED, tiered: bool {
         kind: Kind::Boolean,
         default: "false",

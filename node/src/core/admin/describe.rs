@@ -13,7 +13,7 @@ use crate::{
         ops::{DamageWire, ReplicaDetails, ReplicaQuery, ReplicaState},
     },
     request::context::CallContext,
-    retention::{NextDeletion, Retention},
+    retention::{NextDeletion, Retention, mirrored::SourceRules},
     support::fan_out::join_all,
 };
 use imprint_proto::{
@@ -178,13 +178,19 @@ impl Admin {
             false => Ok(None),
         };
         let state = self.node.controller();
-        let mut partitions = state.partitions();
-        let topic = partitions.find(|(_, partition)| partition.partition_id == group.0);
-        let retention = topic.map_or_else(Retention::default, |(topic, _)| {
-            Retention::of(&topic.settings)
+        let mut partitions = state.indexed_partitions();
+        let topic = partitions.find(|(.., partition)| partition.partition_id == group.0);
+        let retention = topic.map_or_else(Default::default, |(topic, index, _)| {
+            (
+                Retention::of(&topic.settings),
+                SourceRules::of(&state, (topic, index), replica),
+            )
         });
         let now = self.retention.now(self.clock.as_ref());
-        let look = self.retention.look(group, replica, retention, now).await;
+        let look = self
+            .retention
+            .look_as_source(group, replica, retention, now)
+            .await;
         let next = look.map_or_else(
             |error| NextDeletion {
                 why_not: format!("the log can't be inspected: {error}"),

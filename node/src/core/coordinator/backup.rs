@@ -49,6 +49,7 @@ impl Coordinator {
     pub(super) async fn export_here(
         &self,
         coordinator: &GroupCoordinator,
+        is_wanted: fn(&Group) -> bool,
         context: &CallContext,
     ) -> Result<v1::ExportOffsetsResponse, Failure> {
         coordinator.confirm(context.deadline).await?;
@@ -56,7 +57,7 @@ impl Coordinator {
             let groups = state
                 .groups()
                 .iter()
-                .filter(|(_, group)| !group.is_share() && !group.is_empty());
+                .filter(|(_, group)| !group.is_share() && !group.is_empty() && is_wanted(group));
             let groups = groups.map(|(name, group)| v1::BackupGroup {
                 name: name.clone(),
                 topics: group

@@ -53,6 +53,7 @@ calls! {
     MakeShare(String) = 14;
     CheckIdleShare(String) = 15;
     Mirror(Bytes) = 16;
+    ExportCopies(()) = 17;
 }
 
 impl GroupCall {

@@ -2,7 +2,8 @@
 
 use super::{Coordinator, calls::GroupCall, check};
 use crate::{
-    consumer_groups::mirrored::MirrorOffsets,
+    consumer_groups::{GROUPS_TOPIC, mirrored::MirrorOffsets},
+    core::{ask_each, mirrors::StoreMode, routing::lookup::partitions_of},
     failure::{Failure, Reason},
     request::context::CallContext,
     support::btree,
@@ -22,6 +23,31 @@ impl Coordinator {
         let partition = self.group_place_or_make(&command.group, context).await?;
         self.ask_group(&partition, GroupCall::Mirror(command.encode()), context)
             .await
+    }
+
+    /// The groups whose offsets a copy in this mode may delete.
+    pub(in crate::core) async fn replaceable(
+        &self,
+        mode: StoreMode,
+        context: &CallContext,
+    ) -> Result<Vec<v1::BackupGroup>, Failure> {
+        let places = partitions_of(&self.node.controller(), GROUPS_TOPIC);
+        let call = || match mode.overwrites {
+            true => GroupCall::Export(Default::default()),
+            false => GroupCall::ExportCopies(()),
+        };
+        let mut groups = Vec::new();
+        for reply in ask_each(
+            places
+                .iter()
+                .map(|place| self.ask_group(place, call(), context)),
+        )
+        .await
+        {
+            let reply: v1::ExportOffsetsResponse = reply?;
+            groups.extend(reply.groups);
+        }
+        Ok(groups)
     }
 
     /// A consumer that joins before its offsets are copied could start at the end, and skip messages.

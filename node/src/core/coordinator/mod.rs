@@ -441,7 +441,11 @@ impl Coordinator {
             GroupCall::Delete(request) => {
                 encode(self.delete_here(&coordinator, request, context).await)
             }
-            GroupCall::Export(_) => encode(self.export_here(&coordinator, context).await),
+            GroupCall::Export(_) => encode(self.export_here(&coordinator, |_| true, context).await),
+            GroupCall::ExportCopies(()) => encode(
+                self.export_here(&coordinator, |group| group.is_copy(), context)
+                    .await,
+            ),
             GroupCall::Restore(request) => {
                 encode(self.restore_here(&coordinator, request, context).await)
             }

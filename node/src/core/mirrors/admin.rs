@@ -2,8 +2,7 @@
 
 use super::{
     Mirrors, names, select,
-    sources::SourceClient,
-    sync::{SkippedTopics, survey_link, with_deadline},
+    sync::{survey_link, with_deadline},
 };
 use crate::{
     controller::{
@@ -19,15 +18,17 @@ use crate::{
     failure::Failure,
     request::context::CallContext,
     tiering::NO_BUCKET,
+    version::MIRROR_SAFEGUARDS,
 };
-use imprint_mirror::{SourceTopic, Survey};
-use imprint_proto::{ids::NodeId, v1};
-use std::ops::Range;
+use imprint_proto::v1;
+use std::{ops::Range, time::Duration};
 
 /// Kafka Streams trims its repartition topics itself.
 const DEFAULT_FOLLOW_TRIMS: &str = "*-repartition";
 /// How many producer ids a new link skips. Later local ids can't collide with a source that has issued fewer than the minimum.
 const SKIPPED_PRODUCER_IDS: Range<u64> = 1 << 40..1 << 48;
+/// A dry run may take longer.
+const PLAN_WITHIN: Duration = Duration::from_secs(3);
 
 impl Mirrors {
     pub async fn create_link(
@@ -52,6 +53,7 @@ impl Mirrors {
             bytes_per_second: request.bytes_per_second,
             replication: request.replication,
             tiered: request.tiered,
+            from_ms: request.from_timestamp_ms,
         };
         spec.check()?;
         let client = self.new_client(&spec.source).await?;
@@ -62,6 +64,15 @@ impl Mirrors {
                 "replication",
                 format!("{} exceeds the {nodes} registered nodes", spec.replication),
             ));
+        }
+        if spec.from_ms > self.clock.now_micros() / 1000 {
+            let problem = format!("{} ms is in the future", spec.from_ms);
+            return Err(Failure::invalid("from_timestamp_ms", problem));
+        }
+        if spec.from_ms > 0 {
+            self.control
+                .need_feature(MIRROR_SAFEGUARDS, context)
+                .await?;
         }
         if spec.tiered && state.sections.tiering.url.is_none() {
             return Err(Failure::invalid("tiered", NO_BUCKET));
@@ -82,9 +93,11 @@ impl Mirrors {
         );
         let (survey, skipped) =
             survey_link(&client, &state, (&name, &link), &source_context).await?;
-        let mut plan = self
-            .plan(&client, &link.spec, &survey, skipped, &source_context)
-            .await;
+        let plan_context = match request.dry_run {
+            true => source_context,
+            false => source_context.within(PLAN_WITHIN),
+        };
+        let mut plan = Box::pin(self.plan(&client, &link, &survey, skipped, &plan_context)).await;
         if let (false, Some(right)) = (request.dry_run, survey.missing_rights.first()) {
             return Err(refused(format!(
                 "the link's user lacks {right}; --dry-run lists all that is missing"
@@ -117,51 +130,6 @@ impl Mirrors {
             }
         }
         Ok(plan)
-    }
-
-    async fn plan(
-        &self,
-        client: &SourceClient,
-        spec: &LinkSpec,
-        survey: &Survey,
-        skipped: SkippedTopics,
-        context: &CallContext,
-    ) -> v1::CreateLinkResponse {
-        let wanted = |name: &str| survey.topics.contains_key(name);
-        let sizes = tokio::time::timeout(context.left() / 2, client.source.sizes(&wanted))
-            .await
-            .unwrap_or_default();
-        let planned = |(name, topic): (&String, &SourceTopic)| v1::PlannedMirror {
-            name: name.clone(),
-            partitions: topic.logs.len() as u32,
-            offsets: topic.logs.iter().flatten().fold(0, |sum, log| {
-                sum.saturating_add(log.end.saturating_sub(log.start))
-            }),
-            bytes: sizes.get(name).copied(),
-            notes: topic
-                .configs
-                .as_ref()
-                .map(|configs| self.translate(configs).notes)
-                .unwrap_or_default(),
-        };
-        let state = self.node.controller();
-        let disks = state
-            .nodes
-            .keys()
-            .map(|node: &NodeId| self.disks.disk_status(*node));
-        v1::CreateLinkResponse {
-            source_cluster_id: survey.cluster_id.clone(),
-            topics: survey.topics.iter().map(planned).collect(),
-            skipped: skipped.into_iter().collect(),
-            missing_rights: survey.missing_rights.clone(),
-            needed_bytes: sizes
-                .values()
-                .fold(0_u64, |sum, bytes| sum.saturating_add(*bytes))
-                .saturating_mul(self.replication_of(spec)),
-            free_bytes: disks.fold(0, |sum, disk| {
-                sum.saturating_add(disk.free_bytes.saturating_sub(disk.soft_floor_bytes))
-            }),
-        }
     }
 
     pub async fn update_link(
@@ -228,6 +196,10 @@ impl Mirrors {
             one.find(&state)
                 .is_ok_and(|mirror| !mirror.follows() && !mirror.is_promoted())
         });
+        if request.skip {
+            let context = context.within(context.left() * 3 / 4);
+            self.skip_old_formats(&state, &mirrors, &context).await;
+        }
         let topics = names(&mirrors);
         self.control
             .mutate(

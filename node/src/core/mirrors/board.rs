@@ -1,6 +1,8 @@
 //! The state of this node's copiers and link tasks, for status, health and metrics.
 
+use super::transactions::describe;
 use crate::core::LocalNode;
+use imprint_mirror::Fetched;
 use imprint_proto::{envelope, ids::GroupId};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -8,6 +10,8 @@ use tokio::time::Instant;
 
 /// A copier that has caught up reports no lag for this long, which covers the time between two empty fetches.
 const IDLE_GRACE: Duration = Duration::from_secs(3);
+/// A transaction is reported once it has held back the source's last stable offset for this long.
+const LASTING: Duration = Duration::from_secs(1);
 const THROTTLED: &str = "it copies as fast as the source's quota allows";
 
 #[derive(Debug, Default)]
@@ -29,19 +33,34 @@ pub(super) struct Slot {
 #[derive(Debug, Default)]
 pub(super) struct CopyStatus {
     /// The source's last high watermark.
-    pub source_end: Option<u64>,
+    source_end: Option<u64>,
+    /// While a transaction is open at the source: its last stable offset, and when that was first seen.
+    held_at: Option<(u64, Instant)>,
+    is_lasting: bool,
     /// The partition has every record that the source had at this time.
     pub current_at: Option<Instant>,
     /// The source's quota limits the rate, which is no failure.
-    pub is_throttled: bool,
+    is_throttled: bool,
     /// Why the last attempt to copy failed, and when the failures began.
     pub problem: Option<(String, Instant)>,
+}
+
+impl CopyStatus {
+    pub fn note(&mut self, fetched: &Fetched) {
+        (self.source_end, self.is_throttled) = (Some(fetched.end), fetched.is_throttled);
+        let before = self.held_at.filter(|(stable, _)| *stable == fetched.stable);
+        self.held_at = (fetched.stable < fetched.end)
+            .then(|| before.unwrap_or((fetched.stable, Instant::now())));
+        self.is_lasting = self
+            .held_at
+            .is_some_and(|(_, since)| since.elapsed() >= LASTING);
+    }
 }
 
 envelope! {
     /// A mirror's partition, as its leader reports it.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub(crate) struct Progress: version 0, compat 0 {
+    pub(crate) struct Progress: version 1, compat 0 {
         /// The mirror's high watermark.
         end: u64,
         source_end: Option<u64>,
@@ -49,16 +68,25 @@ envelope! {
         lag_ms: Option<u64>,
         problem: String,
         problem_ms: u64,
+        /// The first offset of the source's oldest open transaction.
+        #[since(1)]
+        open_from: Option<u64> = None,
+        /// That transaction is not a short one.
+        #[since(1)]
+        is_lasting: bool = false,
     }
 }
 
 envelope! {
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub(crate) struct LinkNotes: version 0, compat 0 {
+    pub(crate) struct LinkNotes: version 1, compat 0 {
         problems: Vec<String>,
         skipped: BTreeMap<String, String>,
         /// By partition id, the source's high watermarks in the last survey.
         source_ends: BTreeMap<u64, u64>,
+        /// By partition id and first offset, the names of the source's lasting transactions.
+        #[since(1)]
+        transactions: BTreeMap<(u64, u64), String> = BTreeMap::new(),
     }
 }
 
@@ -76,7 +104,35 @@ fn millis_since(at: Instant) -> u64 {
     u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
+impl MirrorReport {
+    /// Gives each partition that only waits for a lasting transaction that as its problem.
+    pub(super) fn name_transactions(&mut self) {
+        for (id, progress) in &mut self.partitions {
+            if let Some(first) = progress
+                .lasting_from()
+                .filter(|_| progress.is_held() && progress.problem.is_empty())
+            {
+                let name = self
+                    .links
+                    .values()
+                    .find_map(|notes| notes.transactions.get(&(*id, first)));
+                let name = describe(name.map_or("", String::as_str));
+                progress.problem = format!("{name} is open at the source from offset {first}");
+            }
+        }
+    }
+}
+
 impl Progress {
+    /// Whether the partition has all that an open transaction at the source lets it have.
+    pub fn is_held(&self) -> bool {
+        self.open_from.is_some_and(|first| first <= self.end)
+    }
+
+    pub fn lasting_from(&self) -> Option<u64> {
+        self.open_from.filter(|_| self.is_lasting)
+    }
+
     pub fn lag_records(&self) -> Option<u64> {
         self.source_end.map(|end| end.saturating_sub(self.end))
     }
@@ -124,6 +180,8 @@ impl LocalNode {
                     }
                 }),
                 problem_ms: problem.as_ref().map_or(0, |(_, at)| millis_since(*at)),
+                open_from: status.held_at.map(|(stable, _)| stable),
+                is_lasting: status.is_lasting,
                 problem: match problem {
                     Some((text, _)) => text,
                     None if status.is_throttled && !has_all => THROTTLED.to_owned(),

@@ -1,6 +1,10 @@
 //! Stores the source's group offsets, once the mirrors have the records that those groups have read and written.
 
-use super::{MirrorReport, Mirrors, node_context};
+use super::{
+    MirrorReport, Mirrors,
+    groups::{CopiedGroup, Deleted},
+    node_context,
+};
 use crate::{
     consumer_groups::{
         TopicFacts,
@@ -10,8 +14,9 @@ use crate::{
     controller::{ControllerState, mirrors::topics::MirrorName},
     core::{CONTROLLER, coordinator::OFFSETS_PER_COMMAND},
     failure::Failure,
+    queues::Queue,
 };
-use imprint_mirror::{GroupOffset, SourceGroup};
+use imprint_mirror::GroupOffset;
 use imprint_proto::v1;
 use std::collections::BTreeMap;
 
@@ -29,6 +34,8 @@ pub(in crate::core) struct StoreMode {
     pub order: u64,
     pub is_move: bool,
     pub overwrites: bool,
+    /// Copies follow resets and deletions, which needs logical version 6.
+    pub has_safeguards: bool,
 }
 
 /// Describes the first partition that has not reached its offset in `ends`, with the reason if its leader knows one.
@@ -74,16 +81,19 @@ impl Mirrors {
             order: 2 * now + u64::from(is_final),
             is_move: false,
             overwrites: false,
+            has_safeguards: self.has_safeguards(),
         }
     }
 
     /// Stores a group's offsets in the topics of `ends`, capped at those end offsets.
     pub(super) async fn store_group(
         &self,
-        group: &SourceGroup,
+        CopiedGroup { group, deleted }: &CopiedGroup,
         ends: &EndOffsets,
         mode: StoreMode,
     ) -> Result<(), Failure> {
+        // A move protects the group, so its deletions come first.
+        Box::pin(self.delete_copies(&group.name, deleted, ends, mode)).await?;
         let mut by_topic = BTreeMap::<&str, Vec<&GroupOffset>>::new();
         for offset in &group.offsets {
             if ends
@@ -122,30 +132,83 @@ impl Mirrors {
                 let end = i64::try_from(ends[one.partition as usize]).unwrap_or(i64::MAX);
                 ClassicOffset::new(one.partition, offset.min(end), -1, metadata)
             };
-            let topic = TopicFacts {
-                name: name.to_owned(),
-                topic_id: mirror.topic_id,
-                partitions: ends.len() as u32,
+            chunks.extend(chunks_of(
+                (mirror, ends),
+                &Vec::from_iter(offsets.into_iter().map(capped)),
+            ));
+        }
+        self.commit_copies(&group.name, chunks, mode).await
+    }
+
+    async fn delete_copies(
+        &self,
+        group: &str,
+        deleted: &Deleted,
+        ends: &EndOffsets,
+        mode: StoreMode,
+    ) -> Result<(), Failure> {
+        if !deleted.queues.is_empty() {
+            let is_gone = |queue: &Queue| {
+                let gone = deleted
+                    .queues
+                    .get(&queue.topic)
+                    .filter(|_| ends.contains_key(&queue.topic));
+                gone.is_some_and(|partitions| partitions.contains(&queue.partition))
             };
-            for chunk in offsets.chunks(OFFSETS_PER_COMMAND) {
-                chunks.push(ClassicOffsets {
-                    topic: topic.clone(),
-                    offsets: chunk.iter().copied().map(capped).collect(),
-                });
+            self.queues
+                .delete_mirrored(group, &is_gone, mode, &node_context())
+                .await?;
+        }
+        let mut chunks = Vec::new();
+        for (topic, partitions) in &deleted.offsets {
+            let none = |partition: &u32| ClassicOffset {
+                next_offset: None,
+                ..ClassicOffset::new(*partition, 0, -1, "")
+            };
+            if let Some((mirror, ends)) = ends.get(topic) {
+                chunks.extend(chunks_of(
+                    (mirror, ends),
+                    &Vec::from_iter(partitions.iter().map(none)),
+                ));
             }
         }
+        self.commit_copies(group, chunks, mode).await
+    }
+
+    async fn commit_copies(
+        &self,
+        group: &str,
+        chunks: Vec<ClassicOffsets>,
+        mode: StoreMode,
+    ) -> Result<(), Failure> {
         for topics in pack_commands(chunks) {
             let command = MirrorOffsets {
-                group: group.name.clone(),
+                group: group.to_owned(),
                 order: mode.order,
                 is_move: mode.is_move,
                 overwrites: mode.overwrites,
                 topics,
+                spares_group: mode.has_safeguards,
             };
             Box::pin(self.coordinator.mirror_offsets(&command, &node_context())).await?;
         }
         Ok(())
     }
+}
+
+fn chunks_of(
+    (mirror, ends): (&MirrorName, &[u64]),
+    offsets: &[ClassicOffset],
+) -> Vec<ClassicOffsets> {
+    let chunk = |offsets: &[ClassicOffset]| ClassicOffsets {
+        topic: TopicFacts {
+            name: mirror.name.clone(),
+            topic_id: mirror.topic_id,
+            partitions: ends.len() as u32,
+        },
+        offsets: offsets.to_vec(),
+    };
+    offsets.chunks(OFFSETS_PER_COMMAND).map(chunk).collect()
 }
 
 /// Groups the chunks, in order, into commands of at most [`MAX_COMMAND_BYTES`]. A larger chunk gets a command of its own.

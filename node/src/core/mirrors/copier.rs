@@ -7,6 +7,7 @@ use super::{
     Mirrors,
     board::Slot,
     micros, node_context,
+    small_batches::BatchSizes,
     sources::{SourceClient, unavailable},
     walk::{SOURCE_IS_SHORTER, Walk, WalkError, rules},
 };
@@ -29,7 +30,6 @@ use imprint_mirror::{
 use imprint_proto::{
     batch::{AdmittedBatch, StampedBatch, batches_in},
     compaction::empty_batches,
-    kafka::FetchedLimits,
     pacing::Backoff,
 };
 use imprint_raft::planted::Bug;
@@ -158,7 +158,7 @@ impl Copier<'_> {
         };
         let (mut pending, mut goal, mut pause) = (PendingAppend::default(), None, RETRY.delay);
         let mut state = self.mirrors.node.controller.clone();
-        let mut records = self.link_and_mirror();
+        let (mut records, mut sizes) = (self.link_and_mirror(), BatchSizes::default());
         while pipeline.is_open() && !self.mirrors.node.is_stopping() {
             if state.has_changed().unwrap_or(true) {
                 state.mark_unchanged();
@@ -168,6 +168,11 @@ impl Copier<'_> {
                 break;
             };
             self.trim(link, mirror).await?;
+            sizes.add(&pending.batches);
+            if sizes.are_small() && mirror.is_from_kafka() {
+                sizes = BatchSizes::default();
+                self.mirrors.compress_history(&self.name).await;
+            }
             let (appended, fetched) = tokio::join!(
                 self.append(pipeline.as_mut(), pending, &mut goal),
                 self.fetch(&mut fetcher, link, mirror)
@@ -320,6 +325,10 @@ impl Copier<'_> {
         };
         let (_, reader) = fetcher.client.get_or_insert_with(new);
         self.mirrors.disks.check_room(self.replica)?;
+        let skipped_to = mirror.partitions[self.found.index as usize].skipped_to;
+        if fetcher.next < skipped_to {
+            return Err(FetchEvent::Trimmed(skipped_to));
+        }
         if let Some(delay) = client.throttle(link, 0) {
             sleep(delay.min(RETRY.max)).await;
             return Ok(PendingAppend::default());
@@ -333,10 +342,7 @@ impl Copier<'_> {
                     ReadError::Trimmed { start } => FetchEvent::Trimmed(start),
                     ReadError::Shorter => truncated(fetcher.next, SOURCE_IS_SHORTER),
                 })?;
-        {
-            let mut status = self.slot.status.lock();
-            (status.source_end, status.is_throttled) = (Some(fetched.end), fetched.is_throttled);
-        }
+        self.slot.status.lock().note(&fetched);
         if fetcher.verified_session != Some(fetched.session) {
             return Err(FetchEvent::NewSession(fetched.session));
         }
@@ -391,10 +397,7 @@ impl Copier<'_> {
         let target = Target {
             next,
             producer_id: mirror.first_producer_id - 1,
-            limits: FetchedLimits::new(
-                mirrors.node.batch_sizes.ceiling.bytes,
-                mirrors.max_inflated_bytes(),
-            ),
+            limits: mirrors.fetched_limits(),
             now_us: mirrors.clock.now_micros(),
         };
         let converted = mirrors
@@ -523,7 +526,7 @@ impl Copier<'_> {
                 partition = index,
                 from,
                 to,
-                "a mirror skips offsets that the source has deleted"
+                "a mirror skips offsets that it cannot copy"
             );
         }
         fetcher.next = to;
@@ -541,7 +544,9 @@ impl Copier<'_> {
         session: u64,
         mirror: &MirrorRecord,
     ) -> Result<(), WalkError> {
-        let (end, (from, has_record)) = (fetcher.next, self.last_record(fetcher.next).await?);
+        let skipped_to = mirror.partitions[self.found.index as usize].skipped_to;
+        let (start, end) = (self.replica.offsets().start.max(skipped_to), fetcher.next);
+        let (from, has_record) = self.last_record(start, end).await?;
         let (client, reader) = fetcher.client.as_mut().expect("it has fetched");
         let settings = self
             .mirrors
@@ -572,7 +577,7 @@ impl Copier<'_> {
         }
         let is_proved = walk.comparison.equal() > 0
             || walk.expired > 0
-            || !has_record && from <= self.replica.offsets().start;
+            || !has_record && from <= start.max(self.replica.offsets().start);
         if (!is_proved || walk.comparison.unexplained().is_some())
             && !Bug::MirrorSkipsComparison.is_planted()
         {
@@ -588,8 +593,7 @@ impl Copier<'_> {
     }
 
     /// The first offset of the last batch with records, and true. Without such a batch, the offset where the search ended, and false.
-    async fn last_record(&self, mut end: u64) -> Result<(u64, bool), Failure> {
-        let start = self.replica.offsets().start;
+    async fn last_record(&self, start: u64, mut end: u64) -> Result<(u64, bool), Failure> {
         for _ in 0..MAX_TAIL_BATCHES {
             if end <= start {
                 break;

@@ -2,25 +2,32 @@
 //!
 //! A checkpoint has log start offsets, then group offsets, then high watermarks, read in that order. It is stored once its mirrors have
 //! reached those ends. So the output of all consumed input is here, and no group's next record is trimmed.
+//!
+//! An open transaction at the source can hold a checkpoint up for long, and a new mirror is readable only after its first. So it
+//! then gets a partial one, and the other mirrors count as left out until the next whole one.
 
 use super::{
-    LinkNotes, MirrorReport, Mirrors,
+    LinkNotes, MirrorReport, Mirrors, Progress,
     checkpoint::{EndOffsets, StoreMode, first_behind},
-    contains_topic, micros, node_context,
-    sources::SourceClient,
-    sync::{logs_of, source_of, survey_link, with_deadline},
+    groups::{CopiedGroup, Purpose},
+    micros, node_context,
+    sync::{logs_of, source_of, survey_link},
+    transactions,
 };
 use crate::{
     config::keys,
     controller::{
         ControllerState,
-        mirrors::{LinkRecord, MirrorRecord, links::StoreCheckpoint, topics::MirrorName},
+        mirrors::{
+            LinkRecord, MirrorRecord, links::StoreCheckpoint, safeguards::LeaveOutMirrors,
+            topics::MirrorName,
+        },
     },
     core::ask_each,
     failure::Failure,
     request::context::CallContext,
 };
-use imprint_mirror::{GroupQuery, SourceGroup, Survey};
+use imprint_mirror::Survey;
 use imprint_raft::planted::Bug;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,22 +40,26 @@ use xxhash_rust::xxh3::xxh3_64;
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often progress is polled while a checkpoint is pending or a mirror is copying.
 const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Checkpoints leave out a copying mirror with this much lag, since it would delay them.
+/// Checkpoints leave out a copying mirror with this much lag, since it would delay them, unless transactions cause it.
 const MAX_CHECKPOINT_LAG_MS: u64 = 60_000;
+/// New mirrors wait this long for another topic's transaction.
+const MAX_HELD_MS: u64 = 5000;
 const REPORT_STALL_AFTER: Duration = Duration::from_secs(30);
 /// Unchanged offsets are stored again after so many checkpoints, which keeps their groups from expiring.
 const STORE_ALL_EVERY: u32 = 30;
 /// A mirror's `current_us` is stored this often, or more often if its tombstones are short-lived.
 const STORE_TIME_EVERY_US: u64 = 60_000_000;
 const MAX_PROBLEMS: usize = 10;
+const MAX_NAMED_TRANSACTIONS: usize = 1000;
 
 struct Checkpoint {
     at_us: u64,
     began: Instant,
     mode: StoreMode,
     starts: StartOffsets,
-    groups: Vec<SourceGroup>,
+    groups: Vec<CopiedGroup>,
     ends: EndOffsets,
+    is_partial: bool,
 }
 
 /// The source's log start offsets, by topic id and partition.
@@ -168,12 +179,11 @@ impl LinkTask {
         state: &'a ControllerState,
         report: &'a MirrorReport,
     ) -> impl Iterator<Item = (&'a String, &'a MirrorRecord)> {
-        let is_close = |id: u64| {
-            report
-                .partitions
-                .get(&id)
-                .and_then(|progress| progress.lag_ms)
-                .is_some_and(|lag| lag < MAX_CHECKPOINT_LAG_MS)
+        let is_close = |progress: Option<&Progress>| {
+            progress.is_some_and(|one| {
+                one.lag_ms
+                    .is_some_and(|lag| lag < MAX_CHECKPOINT_LAG_MS || one.is_held())
+            })
         };
         state
             .sections
@@ -181,12 +191,33 @@ impl LinkTask {
             .of_link(&self.link)
             .filter(move |(name, mirror)| {
                 mirror.follows()
-                    && (!mirror.is_copying
-                        || state.topics[*name]
-                            .partitions
-                            .iter()
-                            .all(|one| is_close(one.partition_id)))
+                    && (!mirror.is_copying || progress_of(state, report, name).all(is_close))
             })
+    }
+
+    /// The mirrors of the checkpoint to take now. While one is pending, those are the new ones that need not wait for it.
+    fn due(&self, state: &ControllerState, report: &MirrorReport) -> Vec<MirrorName> {
+        let covered = self.covered(state, report);
+        let Some(pending) = &self.pending else {
+            return covered.map(MirrorName::of).collect();
+        };
+        let mut awaited = pending
+            .ends
+            .iter()
+            .flat_map(|(name, (_, ends))| progress_of(state, report, name).zip(ends));
+        let is_held = pending.began.elapsed() >= Duration::from_millis(MAX_HELD_MS)
+            && self.mirrors.has_safeguards()
+            && awaited
+                .any(|(progress, end)| progress.is_some_and(|one| one.is_held() && one.end < *end));
+        let is_current = |progress: Option<&Progress>| {
+            progress
+                .and_then(|one| one.lag_ms)
+                .is_some_and(|lag| lag < MAX_HELD_MS)
+        };
+        let new = covered.filter(|(name, mirror)| {
+            is_held && mirror.is_copying && progress_of(state, report, name).all(is_current)
+        });
+        new.map(MirrorName::of).collect()
     }
 
     async fn round(&mut self) -> Result<(), Failure> {
@@ -195,15 +226,32 @@ impl LinkTask {
         let link = state.sections.mirrors.link(&self.link)?;
         let client = mirrors.client_of(&self.link, &link.spec.source).await?;
         let report = mirrors.gather_reports(&node_context()).await;
-        let covered = Vec::from_iter(self.covered(&state, &report).map(MirrorName::of));
+        let all = Vec::from_iter(
+            state
+                .sections
+                .mirrors
+                .of_link(&self.link)
+                .map(MirrorName::of),
+        );
+        let open = transactions::lasting(&client, &state, &all, &report).await;
+        let open = open.into_iter().take(MAX_NAMED_TRANSACTIONS);
+        self.notes.transactions = open
+            .map(|(id, one)| ((id, one.first_offset), one.name))
+            .collect();
+        let covered = self.due(&state, &report);
         let (mode, at_us, began) = (
             mirrors.mode(false),
             mirrors.clock.now_micros(),
             Instant::now(),
         );
-        let groups = match self.pending.is_none() && !covered.is_empty() {
-            true => Some(read_groups(&client, &covered).await),
-            false => None,
+        let context = CallContext::node(SOURCE_TIMEOUT);
+        let groups = match covered.is_empty() {
+            true => None,
+            false => Some(
+                mirrors
+                    .read_groups((&self.link, &covered), Purpose::Checkpoint, mode, &context)
+                    .await,
+            ),
         };
         let (survey, skipped) = survey_link(
             &client,
@@ -240,6 +288,7 @@ impl LinkTask {
                 starts,
                 groups,
                 ends,
+                is_partial: self.pending.is_some(),
             });
         }
         Ok(())
@@ -295,7 +344,9 @@ impl LinkTask {
         let Some(mut checkpoint) = self.pending.take() else {
             return;
         };
-        let state = self.mirrors.node.controller();
+        let mirrors = Arc::clone(&self.mirrors);
+        let _storing = mirrors.storing.lock().await;
+        let state = mirrors.node.controller();
         checkpoint
             .ends
             .retain(|_, (name, _)| name.find(&state).is_ok_and(MirrorRecord::follows));
@@ -324,13 +375,29 @@ impl LinkTask {
         if checkpoint.ends.is_empty() {
             return Ok(());
         }
+        if checkpoint.is_partial
+            && checkpoint
+                .groups
+                .iter()
+                .any(|one| !one.group.offsets.is_empty())
+        {
+            let all = state.sections.mirrors.of_link(&self.link);
+            let others = all
+                .filter(|(name, mirror)| mirror.follows() && !checkpoint.ends.contains_key(*name));
+            let mirrors = others.map(MirrorName::of).collect();
+            self.mirrors
+                .control
+                .mutate(LeaveOutMirrors { mirrors }, &node_context())
+                .await?;
+        }
         self.checkpoints += 1;
         let mut before = std::mem::take(&mut self.stored);
         if self.checkpoints.is_multiple_of(STORE_ALL_EVERY) {
             before.clear();
         }
         let (mirrors, before) = (&self.mirrors, &before);
-        let store = async |group: &SourceGroup| {
+        let store = async |copied: &CopiedGroup| {
+            let group = &copied.group;
             let capped = |topic: &str, index: u32, offset: u64| {
                 checkpoint.ends.get(topic).and_then(|(name, ends)| {
                     Some((name.topic_id, offset.min(*ends.get(index as usize)?)))
@@ -342,10 +409,11 @@ impl LinkTask {
                     .iter()
                     .map(|one| (one, capped(&one.topic, one.partition, one.next_offset))),
             );
-            let digest = xxh3_64(format!("{offsets:?}").as_bytes());
-            if before.get(&group.name) != Some(&digest) {
+            let digest =
+                xxh3_64(format!("{offsets:?} {}", checkpoint.mode.has_safeguards).as_bytes());
+            if before.get(&group.name) != Some(&digest) || !copied.deleted.is_empty() {
                 mirrors
-                    .store_group(group, &checkpoint.ends, checkpoint.mode)
+                    .store_group(copied, &checkpoint.ends, checkpoint.mode)
                     .await?;
             }
             Ok::<_, Failure>(digest)
@@ -353,7 +421,7 @@ impl LinkTask {
         let results = ask_each(checkpoint.groups.iter().map(store)).await;
         let mut failed = Ok(());
         self.refused_groups.clear();
-        for (group, result) in checkpoint.groups.iter().zip(results) {
+        for (CopiedGroup { group, .. }, result) in checkpoint.groups.iter().zip(results) {
             let problem = match result {
                 Ok(digest) => {
                     self.stored.insert(group.name.clone(), digest);
@@ -398,7 +466,12 @@ impl LinkTask {
         });
         let store = StoreCheckpoint {
             link: self.link.clone(),
-            at_us: checkpoint.at_us,
+            // The link's age of group offsets is that of the last whole checkpoint.
+            at_us: if checkpoint.is_partial {
+                0
+            } else {
+                checkpoint.at_us
+            },
             topics: topics.collect(),
         };
         self.mirrors
@@ -409,19 +482,16 @@ impl LinkTask {
     }
 }
 
-async fn read_groups(
-    client: &SourceClient,
-    covered: &[MirrorName],
-) -> Result<Vec<SourceGroup>, Failure> {
-    let topics = |topic: &str| contains_topic(covered, topic);
-    let query = GroupQuery {
-        only: None,
-        topics: &topics,
-        is_final: false,
-    };
-    with_deadline(
-        &CallContext::node(SOURCE_TIMEOUT),
-        client.source.groups(query),
-    )
-    .await
+/// By partition; `None` where no leader has reported.
+fn progress_of<'a>(
+    state: &'a ControllerState,
+    report: &'a MirrorReport,
+    topic: &str,
+) -> impl Iterator<Item = Option<&'a Progress>> + use<'a> {
+    let partitions = state
+        .topics
+        .get(topic)
+        .into_iter()
+        .flat_map(|topic| &topic.partitions);
+    partitions.map(|one| report.partitions.get(&one.partition_id))
 }

@@ -11,11 +11,16 @@ mod admin;
 mod board;
 mod checkpoint;
 mod copier;
+mod groups;
 mod link_task;
+mod old_format;
+mod plan;
+mod small_batches;
 mod sources;
 mod status;
 mod switch;
 mod sync;
+mod transactions;
 mod translate;
 mod verify;
 mod walk;
@@ -43,7 +48,7 @@ use crate::{
         mirrors::{
             Halt,
             links::check_patterns,
-            matches, refused,
+            matches, matches_any, refused,
             topics::{DoubtMirror, MirrorName},
         },
     },
@@ -51,10 +56,10 @@ use crate::{
     permits::Budget,
     request::context::CallContext,
     support::btree,
-    version::MIRRORING,
+    version::{MIRROR_SAFEGUARDS, MIRRORING},
 };
-use imprint_mirror::Seams;
-use imprint_proto::{ids::GroupId, v1};
+use imprint_mirror::{Reader, Seams};
+use imprint_proto::{ids::GroupId, kafka::FetchedLimits, v1};
 use imprint_raft::seams::{Clock, Entropy, Net};
 use std::{
     collections::BTreeMap,
@@ -88,6 +93,8 @@ pub(crate) struct Mirrors {
     /// Bounds the batches that wait to be appended, so that a backlog leaves most of the node's budget to its producers.
     budget: Arc<Budget>,
     verifications: verify::Jobs,
+    /// Held while a checkpoint or a promotion stores offsets. A deleted copy leaves no order, so an older read could bring it back.
+    storing: tokio::sync::Mutex<()>,
 }
 
 pub(super) struct Services<'a> {
@@ -124,6 +131,7 @@ impl Mirrors {
             sources: sources::Sources::default(),
             budget: Budget::new(base.parts.limits.node_bytes / 4),
             verifications: verify::Jobs::default(),
+            storing: Default::default(),
         })
     }
 
@@ -245,6 +253,26 @@ impl Mirrors {
         self.node.settings.get(keys::LIMITS_MAX_INFLATED_BYTES)
     }
 
+    fn fetched_limits(&self) -> FetchedLimits {
+        FetchedLimits::new(
+            self.node.batch_sizes.ceiling.bytes,
+            self.max_inflated_bytes(),
+        )
+    }
+
+    fn has_safeguards(&self) -> bool {
+        self.node.controller().versions.is_on(MIRROR_SAFEGUARDS)
+    }
+
+    /// A reader of a mirror's partition at the source.
+    async fn reader_of(&self, name: &MirrorName, index: u32) -> Result<Box<dyn Reader>, Failure> {
+        let state = self.node.controller();
+        let mirror = name.find(&state)?;
+        let spec = &state.sections.mirrors.link(&mirror.link)?.spec;
+        let client = self.client_of(&mirror.link, &spec.source).await?;
+        Ok(client.reader(spec, mirror, &name.name, index))
+    }
+
     async fn halt(
         &self,
         mirror: &MirrorName,
@@ -295,9 +323,7 @@ fn select(
             "no mirror matches {pattern:?}; `imprint mirror status` lists them"
         )));
     }
-    selected.retain(|one| {
-        patterns.is_empty() || patterns.iter().any(|pattern| matches(pattern, &one.name))
-    });
+    selected.retain(|one| patterns.is_empty() || matches_any(&patterns, &one.name));
     Ok(selected)
 }
 

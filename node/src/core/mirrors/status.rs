@@ -45,6 +45,7 @@ impl Mirrors {
                 }
             }
         }
+        merged.name_transactions();
         merged
     }
 

@@ -1,21 +1,21 @@
-//! Moves groups and topics over from the source. Every step can be repeated after a crash.
+//! Promotes mirrors, or fails over to them. Every step can be repeated after a crash.
 //!
 //! No copier may append after a promotion. So the mirrors are sealed first, and each leader reports its end only once it has applied
 //! the seal and its copier's proposals are decided. A later leader reads the controller's state before it appends.
 
 use super::{
     Mirrors,
-    checkpoint::{EndOffsets, StoreMode, first_behind},
-    names, node_context, select, select_of_one_link,
-    sync::{OffsetRanges, digest_of, with_deadline},
-    verify::{Request, settings_digests},
+    checkpoint::EndOffsets,
+    groups::{CopiedGroup, Purpose, consumed_topic, why_not_movable},
+    names, select, select_of_one_link,
+    sync::{OffsetRanges, Surveyed, digest_of, not_mirrored_yet},
+    verify::{Goal, Request},
 };
 use crate::{
-    consumer_groups::classic::consumer_protocol,
     controller::{
         ControllerState,
         mirrors::{
-            refused,
+            matches_any, refused,
             topics::{MirrorName, PromoteMirrors, SealMirrors, state_changed},
         },
     },
@@ -29,17 +29,13 @@ use crate::{
     },
     failure::{Failure, Reason},
     request::context::CallContext,
-    support::btree,
 };
-use imprint_mirror::{GroupQuery, SourceGroup};
 use imprint_proto::{envelope, ids::GroupId, v1};
 use imprint_raft::planted::Bug;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-/// How many verified offsets of each partition a promotion compares again.
-const RECHECKED_OFFSETS: u64 = 100;
 /// Keeps a caller that waits for the source from spinning.
-const WAIT_PAUSE: Duration = Duration::from_millis(250);
+pub(super) const WAIT_PAUSE: Duration = Duration::from_millis(250);
 
 envelope! {
     /// Asks a leader for the end of a sealed partition.
@@ -51,7 +47,7 @@ envelope! {
     }
 }
 
-fn ends_of(mirrors: &[MirrorName], logs: &[OffsetRanges]) -> EndOffsets {
+pub(super) fn ends_of(mirrors: &[MirrorName], logs: &[OffsetRanges]) -> EndOffsets {
     let ends = |(name, logs): (&MirrorName, &OffsetRanges)| {
         (
             name.name.clone(),
@@ -72,133 +68,7 @@ fn first_difference(before: &EndOffsets, after: &EndOffsets) -> Option<(String, 
         })
 }
 
-/// One of `topics` that the group's members read.
-fn consumed_topic<'a>(group: &SourceGroup, topics: &'a [MirrorName]) -> Option<&'a str> {
-    let assigned = group
-        .assignments
-        .iter()
-        .filter_map(|bytes| consumer_protocol::assignment(bytes))
-        .flatten();
-    let assigned = btree::set(
-        assigned
-            .map(|(topic, _)| topic)
-            .chain(group.assigned.iter().map(String::as_str)),
-    );
-    topics
-        .iter()
-        .map(|one| one.name.as_str())
-        .find(|name| group.has_members && assigned.contains(name))
-}
-
 impl Mirrors {
-    async fn final_groups(
-        &self,
-        link: &str,
-        query: GroupQuery<'_>,
-        context: &CallContext,
-    ) -> Result<(StoreMode, Vec<SourceGroup>), Failure> {
-        let state = self.fresh_state(&node_context()).await?;
-        let (client, mode) = (
-            self.client_of(link, &state.sections.mirrors.link(link)?.spec.source)
-                .await?,
-            self.mode(true),
-        );
-        Ok((
-            mode,
-            with_deadline(context, client.source.groups(query)).await?,
-        ))
-    }
-
-    pub async fn move_group(
-        &self,
-        request: v1::MoveGroupRequest,
-        context: &CallContext,
-    ) -> Result<v1::MoveGroupResponse, Failure> {
-        let (state, name) = (self.fresh_state(context).await?, &request.group);
-        let selection = v1::MirrorSelection {
-            link: request.link.clone(),
-            topics: Vec::new(),
-        };
-        let (link, mut mirrors) = select_of_one_link(&state, Some(&selection))?;
-        let (mode, groups) = self
-            .final_groups(
-                &link,
-                GroupQuery {
-                    only: Some(name),
-                    topics: &|_| true,
-                    is_final: true,
-                },
-                context,
-            )
-            .await?;
-        let group = groups.into_iter().find(|group| {
-            group.has_members || group.problem.is_some() || !group.offsets.is_empty()
-        });
-        let group = group
-            .ok_or_else(|| refused(format!("the source has no offsets of a group {name:?}")))?;
-        if group.has_members {
-            return Err(refused(format!(
-                "group {name:?} has members at the source: stop them, and wait until their sessions have ended"
-            )));
-        }
-        if let Some(problem) = &group.problem {
-            return Err(refused(format!(
-                "the offsets of group {name:?} are not final at the source: {problem}"
-            )));
-        }
-        let topics = btree::set(group.offsets.iter().map(|one| &one.topic));
-        mirrors.retain(|one| topics.contains(&one.name));
-        let mut response = v1::MoveGroupResponse::default();
-        response.ignored_topics.extend(
-            topics
-                .into_iter()
-                .filter(|topic| !mirrors.iter().any(|one| one.name == **topic))
-                .cloned(),
-        );
-        // An offset beyond the source's end is capped there.
-        let mut ends = ends_of(&mirrors, &self.source_logs(&link, &mirrors, context).await?);
-        let mut offsets = BTreeMap::new();
-        for one in &group.offsets {
-            offsets.entry((&one.topic, one.partition)).or_insert(one);
-        }
-        for (topic, (_, ends)) in &mut ends {
-            for (index, end) in (0..).zip(ends) {
-                let offset = offsets.get(&(topic, index));
-                *end = match offset {
-                    None => 0,
-                    Some(one) if one.queue.is_empty() => one.next_offset.min(*end),
-                    // A queue's state reaches beyond its offset.
-                    Some(_) => *end,
-                };
-                *response.partitions.entry(topic.clone()).or_default() +=
-                    u32::from(offset.is_some());
-            }
-        }
-        if let Some(waiting_for) = first_behind(&state, &ends, &self.gather_reports(context).await)
-        {
-            check_not_halted(&state, &mirrors)?;
-            tokio::time::sleep(WAIT_PAUSE).await;
-            return Ok(v1::MoveGroupResponse {
-                waiting_for,
-                ..Default::default()
-            });
-        }
-        self.store_group(
-            &group,
-            &ends,
-            StoreMode {
-                is_move: true,
-                overwrites: request.overwrite,
-                ..mode
-            },
-        )
-        .await?;
-        Ok(v1::MoveGroupResponse {
-            done: true,
-            ..response
-        })
-    }
-
     pub async fn promote(
         self: &Arc<Self>,
         request: v1::PromoteMirrorsRequest,
@@ -239,15 +109,21 @@ impl Mirrors {
         }
         check_not_halted(&state, &mirrors)?;
         check_policies_decided(&state, &mirrors)?;
-        let digests = settings_digests(&state, &mirrors)?;
-        let verify = Request {
-            link: link.clone(),
-            mirrors: mirrors.clone(),
-            last_bytes: request.verify_last_bytes,
-            rechecked_offsets: RECHECKED_OFFSETS,
-            settings_digests: digests.clone(),
-        };
-        let status = self.verification(verify).await?;
+        let open = self.await_transactions(&state, (&link, &mirrors), request, context);
+        if let Some(waiting_for) = Box::pin(open).await? {
+            self.unseal_and_pause(mirrors, context).await?;
+            return Ok(v1::PromoteMirrorsResponse {
+                waiting_for,
+                ..Default::default()
+            });
+        }
+        let verify = Request::new(
+            &state,
+            request.mirrors.as_ref(),
+            request.verify_last_bytes,
+            Goal::Promote,
+        )?;
+        let status = self.verification(verify.clone()).await?;
         let (is_verified, differs) = (
             status.verification.done,
             !status.verification.differences.is_empty(),
@@ -268,33 +144,10 @@ impl Mirrors {
         let ends = ends_of(&mirrors, &status.logs);
         let waiting_for = match is_incomplete {
             true => Some(response.waiting_for.clone()),
-            false => {
-                self.switch(
-                    &link,
-                    &mirrors,
-                    (&ends, &digests),
-                    &request.abandon_groups,
-                    context,
-                )
-                .await?
-            }
+            false => Box::pin(self.switch(&verify, &ends, request, context)).await?,
         };
         if let Some(waiting_for) = waiting_for {
-            if mirrors.iter().any(|one| {
-                one.find(&self.node.controller())
-                    .is_ok_and(|mirror| mirror.sealed_by.is_some())
-            }) {
-                self.control
-                    .mutate(
-                        SealMirrors {
-                            mirrors,
-                            attempt: None,
-                        },
-                        context,
-                    )
-                    .await?;
-            }
-            tokio::time::sleep(WAIT_PAUSE).await;
+            self.unseal_and_pause(mirrors, context).await?;
             return Ok(v1::PromoteMirrorsResponse {
                 waiting_for,
                 ..response
@@ -317,75 +170,114 @@ impl Mirrors {
         })
     }
 
+    /// Lets the mirrors copy again before the next attempt.
+    async fn unseal_and_pause(
+        &self,
+        mirrors: Vec<MirrorName>,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let state = self.node.controller();
+        if mirrors.iter().any(|one| {
+            one.find(&state)
+                .is_ok_and(|mirror| mirror.sealed_by.is_some())
+        }) {
+            self.control
+                .mutate(
+                    SealMirrors {
+                        mirrors,
+                        attempt: None,
+                    },
+                    context,
+                )
+                .await?;
+        }
+        tokio::time::sleep(WAIT_PAUSE).await;
+        Ok(())
+    }
+
     async fn kept_below(&self, found: Found, offset: u64, context: &CallContext) -> u64 {
         let bounds = self.queues.log_bounds(&found, context).await;
         bounds.map_or(0, |(start, _)| offset.saturating_sub(start))
     }
 
-    /// Promotes mirrors that are verified up to `ends` under the settings with these digests, or returns the reason to wait.
+    /// How the source differs from what was verified up to `ends`.
+    fn source_change(
+        &self,
+        verified: &Request,
+        ends: &EndOffsets,
+        now: &Surveyed,
+    ) -> Option<String> {
+        for (MirrorName { name, .. }, digest) in
+            verified.mirrors.iter().zip(&verified.settings_digests)
+        {
+            let Some(configs) = &now.survey.topics[name].configs else {
+                return Some(format!(
+                    "the source has not told the configs of {name}, which needs DescribeConfigs"
+                ));
+            };
+            if digest_of(&self.translate(configs).settings) != *digest {
+                return Some(format!(
+                    "the source's latest configs of {name} are not copied yet"
+                ));
+            }
+        }
+        let grown = first_difference(ends, &ends_of(&verified.mirrors, &now.logs));
+        let (topic, index) = grown.filter(|_| !Bug::MirrorPromotedEarly.is_planted())?;
+        Some(format!(
+            "{topic}/{index} is still written at the source: stop its producers"
+        ))
+    }
+
+    /// Promotes mirrors that are verified up to `ends`, or returns the reason to wait.
     async fn switch(
         &self,
-        link: &str,
-        mirrors: &[MirrorName],
-        (ends, digests): (&EndOffsets, &[u64]),
-        abandoned: &[String],
+        verified: &Request,
+        ends: &EndOffsets,
+        request: &v1::PromoteMirrorsRequest,
         context: &CallContext,
     ) -> Result<Option<String>, Failure> {
-        let query = GroupQuery {
-            only: None,
-            topics: &|topic| ends.contains_key(topic),
-            is_final: true,
+        let Request { link, mirrors, .. } = verified;
+        let Ok(_storing) = tokio::time::timeout(context.left() / 4, self.storing.lock()).await
+        else {
+            return Ok(Some("other group offsets are being stored".to_owned()));
         };
-        let (mode, groups) = self.final_groups(link, query, context).await?;
-        for group in groups
-            .iter()
-            .filter(|group| !abandoned.contains(&group.name))
-        {
-            let name = &group.name;
+        let (state, mode) = (self.fresh_state(context).await?, self.mode(true));
+        let groups = self
+            .read_groups((link, mirrors), Purpose::Promotion, mode, context)
+            .await?;
+        let surveyed = self.survey_mirrors(link, mirrors, context).await?;
+        let is_wanted = |group: &str| !matches_any(&request.abandon_groups, group);
+        for CopiedGroup { group, .. } in groups.iter().filter(|one| is_wanted(&one.group.name)) {
             if let Some(topic) = consumed_topic(group, mirrors) {
                 return Err(refused(format!(
-                    "group {name:?} still reads topic {topic:?} at the source: move it first, or pass --abandon-group"
+                    "group {:?} still reads topic {topic:?} at the source: move it first, or pass --abandon-group",
+                    group.name
                 )));
             }
-            if let Some(problem) = &group.problem {
-                return Err(refused(format!(
-                    "the offsets of group {name:?} are not final at the source: {problem}; --abandon-group ignores that"
-                )));
+            if let Some(why) = why_not_movable(&state, &surveyed.survey, group) {
+                return Err(refused(format!("{why}; --abandon-group ignores that")));
             }
         }
-        let source_change = async || {
-            let (survey, logs) = self.survey_mirrors(link, mirrors, context).await?;
-            for (MirrorName { name, .. }, digest) in mirrors.iter().zip(digests) {
-                let Some(configs) = &survey.topics[name].configs else {
-                    return Ok(Some(format!(
-                        "the source has not told the configs of {name}, which needs DescribeConfigs"
-                    )));
-                };
-                if digest_of(&self.translate(configs).settings) != *digest {
-                    return Ok(Some(format!(
-                        "the source's latest configs of {name} are not copied yet"
-                    )));
-                }
-            }
-            let now = ends_of(mirrors, &logs);
-            let grown =
-                first_difference(ends, &now).filter(|_| !Bug::MirrorPromotedEarly.is_planted());
-            Ok::<_, Failure>(grown.map(|(topic, index)| {
-                format!("{topic}/{index} is still written at the source: stop its producers")
-            }))
-        };
-        if let waiting_for @ Some(_) = source_change().await? {
+        let is_missed = |topic: &&String| !matches_any(&request.abandon_topics, topic);
+        if let Some(topic) = surveyed.unselected(&verified.patterns).find(is_missed) {
+            return match state.why_not_mirrored(link, state.sections.mirrors.link(link)?, topic) {
+                Some(why) => Err(refused(format!(
+                    "topic {topic:?} of the source is not copied: {why}; --abandon-topic ignores that"
+                ))),
+                None => Ok(Some(not_mirrored_yet(topic))),
+            };
+        }
+        if let waiting_for @ Some(_) = self.source_change(verified, ends, &surveyed) {
             return Ok(waiting_for);
         }
-        for (group, stored) in groups.iter().zip(
-            ask_each(
-                groups
-                    .iter()
-                    .map(|group| self.store_group(group, ends, mode)),
-            )
-            .await,
-        ) {
-            if let Some(failure) = stored.err().filter(|_| !abandoned.contains(&group.name)) {
+        let stored = ask_each(
+            groups
+                .iter()
+                .map(|group| self.store_group(group, ends, mode)),
+        )
+        .await;
+        for (CopiedGroup { group, .. }, stored) in groups.iter().zip(stored) {
+            if let Some(failure) = stored.err().filter(|_| is_wanted(&group.name)) {
                 return Err(Failure {
                     message: format!(
                         "the offsets of group {:?} can't be stored: {}",
@@ -403,7 +295,8 @@ impl Mirrors {
                 "{topic}/{index} ends at another offset than the source's"
             )));
         }
-        if let waiting_for @ Some(_) = source_change().await? {
+        let surveyed = self.survey_mirrors(link, mirrors, context).await?;
+        if let waiting_for @ Some(_) = self.source_change(verified, ends, &surveyed) {
             return Ok(waiting_for);
         }
         self.commit_promotion(attempt, sealed, true, context)
@@ -427,7 +320,10 @@ impl Mirrors {
                     (mirror.halt.is_some(), "halted"),
                     (mirror.is_suspect, "suspect"),
                     (mirror.is_copying, "still copying"),
-                    (mirror.is_left_out, "catching up after a halt or seal"),
+                    (
+                        mirror.is_left_out,
+                        "catching up after a halt, a seal or an open transaction",
+                    ),
                 ];
                 flags
                     .into_iter()
@@ -559,7 +455,10 @@ impl Mirrors {
     }
 }
 
-fn check_not_halted(state: &ControllerState, mirrors: &[MirrorName]) -> Result<(), Failure> {
+pub(super) fn check_not_halted(
+    state: &ControllerState,
+    mirrors: &[MirrorName],
+) -> Result<(), Failure> {
     mirrors
         .iter()
         .try_for_each(|name| match &name.find(state)?.halt {

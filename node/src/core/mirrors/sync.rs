@@ -9,7 +9,7 @@ use crate::{
     controller::{
         ControllerState, DEFAULT_REPLICATION,
         mirrors::{
-            LinkRecord, LinkSpec, MirrorRecord, refused,
+            LinkRecord, LinkSpec, MirrorRecord, matches_any, refused,
             topics::{MirrorName, SyncMirror},
         },
         settings::Settings,
@@ -31,6 +31,48 @@ const SURVEY_AGAIN_AFTER: Duration = Duration::from_millis(250);
 pub(super) type SkippedTopics = BTreeMap<String, String>;
 /// By partition, from the source's log start offset to its high watermark.
 pub(super) type OffsetRanges = Vec<Range<u64>>;
+
+/// A survey that has the offset ranges of some mirrors.
+pub(super) struct Surveyed {
+    pub survey: Survey,
+    /// In the order of the mirrors.
+    pub logs: Vec<OffsetRanges>,
+    /// The source's other topics that the link's patterns name, unless they are internal, promoted or were deleted here.
+    others: Vec<String>,
+}
+
+impl Surveyed {
+    /// The topics that a selection's patterns name besides the mirrors that it has found.
+    pub fn unselected<'a>(&'a self, patterns: &'a [String]) -> impl Iterator<Item = &'a String> {
+        self.others
+            .iter()
+            .filter(|topic| patterns.is_empty() || matches_any(patterns, topic))
+    }
+}
+
+pub(super) fn not_mirrored_yet(topic: &str) -> String {
+    format!("topic {topic:?} of the source has no mirror yet; see `imprint mirror status`")
+}
+
+/// By partition, where a new mirror of a link with a start time begins. A compacted topic is copied whole, or it would lose keys.
+pub(super) async fn first_offsets(
+    client: &SourceClient,
+    spec: &LinkSpec,
+    (name, translated): (&str, &Translated),
+    logs: &[Range<u64>],
+    context: &CallContext,
+) -> Result<Vec<u64>, Failure> {
+    let found = match spec.from_ms > 0 && translated.tombstone_ms.is_none() {
+        true => with_deadline(context, client.source.offsets_at(name, spec.from_ms)).await?,
+        false => Vec::new(),
+    };
+    let found = found.into_iter().chain(std::iter::repeat(0));
+    Ok(Vec::from_iter(
+        logs.iter()
+            .zip(found)
+            .map(|(log, first)| first.min(log.end).max(log.start)),
+    ))
+}
 
 pub(super) fn digest_of(settings: &Settings) -> u64 {
     xxh3_64(format!("{settings:?}").as_bytes())
@@ -116,29 +158,32 @@ pub(super) fn logs_of(
 }
 
 impl Mirrors {
-    /// The source's offset ranges for these mirrors of one link.
-    pub(super) async fn source_logs(
-        &self,
-        link: &str,
-        mirrors: &[MirrorName],
-        context: &CallContext,
-    ) -> Result<Vec<OffsetRanges>, Failure> {
-        Ok(self.survey_mirrors(link, mirrors, context).await?.1)
-    }
-
-    /// A survey that has all of those ranges. Retries for half of the call's remaining time.
+    /// Surveys these mirrors of one link. Retries for half of the call's remaining time.
     pub(super) async fn survey_mirrors(
         &self,
         link: &str,
         mirrors: &[MirrorName],
         context: &CallContext,
-    ) -> Result<(Survey, Vec<OffsetRanges>), Failure> {
+    ) -> Result<Surveyed, Failure> {
         let retry_window = context.within(context.left() / 2);
         loop {
             let state = self.node.controller();
-            let spec = &state.sections.mirrors.link(link)?.spec;
+            let record = state.sections.mirrors.link(link)?;
+            let (spec, others) = (&record.spec, Mutex::new(Vec::new()));
             let client = self.client_of(link, &spec.source).await?;
-            let wanted = |topic: &str| contains_topic(mirrors, topic);
+            let wanted = |topic: &str| {
+                let is_wanted = contains_topic(mirrors, topic);
+                let known = state.sections.mirrors.topics.get(topic);
+                let is_promoted = known.is_some_and(|one| one.link == link && one.is_promoted());
+                if !is_wanted
+                    && !is_promoted
+                    && spec.matches(topic)
+                    && record.why_excluded(topic).is_none()
+                {
+                    others.lock().push(topic.to_owned());
+                }
+                is_wanted
+            };
             let logs = with_deadline(context, client.source.survey(&wanted))
                 .await
                 .and_then(|survey| {
@@ -146,7 +191,12 @@ impl Mirrors {
                         .iter()
                         .map(|one| logs_of(&survey, spec, (&one.name, one.find(&state)?)))
                         .collect::<Result<_, _>>()?;
-                    Ok((survey, logs))
+                    let others = std::mem::take(&mut *others.lock());
+                    Ok(Surveyed {
+                        survey,
+                        logs,
+                        others,
+                    })
                 });
             match logs {
                 Err(_) if retry_window.left() > SURVEY_AGAIN_AFTER => {
@@ -218,32 +268,35 @@ impl Mirrors {
             .configs
             .as_ref()
             .ok_or_else(|| refused("the source has not told its configs"))?;
-        let Translated {
-            settings,
-            tombstone_ms,
-            ..
-        } = self.translate(configs);
+        let translated = self.translate(configs);
         let (known, settings_digest) = (
             mirror.map_or(0, |mirror| mirror.partitions.len()),
-            digest_of(&settings),
+            digest_of(&translated.settings),
         );
         let new = topic.logs.len().saturating_sub(known) as u64;
         if new == 0 && mirror.is_some_and(|mirror| mirror.settings_digest == settings_digest) {
             return Ok(());
         }
-        let start = |(index, log): (usize, &Option<Range<u64>>)| match log {
-            Some(log) => Ok(log.start),
-            None if index < known => Ok(0),
+        let log = |(index, log): (usize, &Option<Range<u64>>)| match log {
+            Some(log) => Ok(log.clone()),
+            None if index < known => Ok(0..0),
             None => Err(refused(format!(
                 "no leader of partition {index} has answered"
             ))),
         };
-        let starts = topic
+        let logs: OffsetRanges = topic
             .logs
             .iter()
             .enumerate()
-            .map(start)
+            .map(log)
             .collect::<Result<_, _>>()?;
+        let starts = match mirror {
+            Some(_) => logs.iter().map(|log| log.start).collect(),
+            None => {
+                let client = self.client_of(link, &spec.source).await?;
+                first_offsets(&client, spec, (name, &translated), &logs, &node_context()).await?
+            }
+        };
         let context = node_context();
         if new > 0 {
             self.control.wait_all_registered(&context).await?;
@@ -262,9 +315,9 @@ impl Mirrors {
             source_id,
             starts,
             epoch: topic.epoch,
-            settings,
+            settings: translated.settings,
             settings_digest,
-            tombstone_ms,
+            tombstone_ms: translated.tombstone_ms,
             at_us,
         };
         self.control.mutate(sync, &context).await.map(drop)

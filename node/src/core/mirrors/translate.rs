@@ -3,8 +3,8 @@
 use crate::controller::{
     configs::{self, Definition, PREFIX},
     settings::{
-        self, COMPACTION, MAX_BATCH_BYTES, RETENTION_MS, ROWS, SEGMENT_BYTES, SEGMENT_MS, Settings,
-        TRANSACTIONS, TopicSettings,
+        self, COMPACTION, MAX_BATCH_BYTES, RETENTION_IN_KAFKA_BYTES, RETENTION_MS, ROWS,
+        SEGMENT_BYTES, SEGMENT_MS, Settings, TRANSACTIONS, TopicSettings,
     },
 };
 use imprint_mirror::Configs;
@@ -42,9 +42,18 @@ fn why_not_copied(config: &str) -> Option<&'static str> {
 pub(super) fn translate(configs: &Configs, local: &LocalLimits<'_>) -> Translated {
     let mut out = Translated::default();
     match configs {
-        Configs::Kafka(configs) => configs.iter().for_each(|(name, (value, is_override))| {
-            out.add_kafka(name, value, *is_override, local)
-        }),
+        Configs::Kafka(configs) => {
+            // Kafka keeps up to a segment more than its size limit, so then even a broker's default matters.
+            let is_limited = configs
+                .get("retention.bytes")
+                .is_some_and(|(value, _)| !value.starts_with('-'));
+            for (name, (value, is_override)) in configs {
+                let is_own = *is_override || is_limited && SEGMENT_BYTES.kafka == Some(name);
+                out.add_kafka(name, value, is_own, local);
+            }
+            out.settings
+                .insert(RETENTION_IN_KAFKA_BYTES.name.to_owned(), true.to_string());
+        }
         Configs::Imprint(settings) => settings
             .iter()
             .for_each(|(name, value)| out.add_setting(name, value, local)),
@@ -59,9 +68,12 @@ pub(super) fn translate(configs: &Configs, local: &LocalLimits<'_>) -> Translate
         source.cleanup_policy.deletes(),
     ) {
         out.notes.push(format!(
-            "{}={ms} counts from a record's arrival here, not from its timestamp",
+            "{}={ms} counts from the promotion or a record's later arrival, not from its timestamp",
             RETENTION_MS.kafka.unwrap_or_default()
         ));
+    }
+    if !(local.is_on)(crate::version::MIRROR_SAFEGUARDS) {
+        out.settings.remove(RETENTION_IN_KAFKA_BYTES.name);
     }
     if !(local.is_on)(crate::version::COMPACTION) {
         out.settings.remove(COMPACTION.name);
@@ -204,7 +216,7 @@ mod tests {
         assert_eq!(
             settings,
             "cleanup_policy=compact,delete compaction=true compress_history=true compression=producer delete_retention_ms=5000 kafka.flush.messages=1 \
-             max_batch_bytes=4194304 retention_bytes=none retention_ms=604800000 segment_bytes=1048576 segment_ms=none transactions=true"
+             max_batch_bytes=4194304 retention_bytes=none retention_in_kafka_bytes=true retention_ms=604800000 segment_bytes=1048576 segment_ms=none transactions=true"
         );
         let noted = Vec::from_iter(notes.iter().filter_map(|note| note.split('=').next()));
         assert_eq!(

@@ -3,11 +3,12 @@
 use super::{
     Mirrors, node_context, select_of_one_link,
     sources::unavailable,
-    sync::OffsetRanges,
+    sync::{OffsetRanges, Surveyed, not_mirrored_yet},
     walk::{Walk, WalkError, rules},
 };
 use crate::{
     backend::Replica,
+    config::keys,
     controller::{
         ControllerState,
         mirrors::{
@@ -46,26 +47,58 @@ const PAUSE: Duration = Duration::from_millis(50);
 const SAVE_EVERY: Duration = Duration::from_secs(10);
 /// How often a comparison reads on to the source's newest end, looking for a later record with an unmatched record's key.
 const MAX_CATCH_UPS: u32 = 2;
+/// A promotion compares so many verified offsets of each partition again, in case the source has just replaced them.
+const RECHECKED_OFFSETS: u64 = 100;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Goal {
+    Verify,
+    Promote,
+}
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Request {
     pub link: String,
-    pub mirrors: Vec<MirrorName>,
+    pub patterns: Vec<String>,
     /// Compares only about this many bytes at the end of each partition. 0 compares all unverified records.
-    pub last_bytes: u64,
-    /// This many verified offsets are compared again, in case the source has just replaced them.
-    pub rechecked_offsets: u64,
-    /// What may differ depends on the source's settings, so a change of them starts another job.
+    last_bytes: u64,
+    goal: Goal,
+    /// The mirrors that the patterns select.
+    pub mirrors: Vec<MirrorName>,
+    /// The digests of their source's settings at the last sync, on which it depends what may differ.
     pub settings_digests: Vec<u64>,
 }
 
-/// The digests of the source's settings at the mirrors' last sync.
-pub(super) fn settings_digests(
-    state: &ControllerState,
-    mirrors: &[MirrorName],
-) -> Result<Vec<u64>, Failure> {
-    let digest = |name: &MirrorName| Ok(name.find(state)?.settings_digest);
-    mirrors.iter().map(digest).collect()
+impl Request {
+    pub fn new(
+        state: &ControllerState,
+        selection: Option<&v1::MirrorSelection>,
+        last_bytes: u64,
+        goal: Goal,
+    ) -> Result<Self, Failure> {
+        let (link, mirrors) = select_of_one_link(state, selection)?;
+        if mirrors.is_empty() {
+            return Err(refused("those mirrors are promoted"));
+        }
+        let digest = |name: &MirrorName| state.sections.mirrors.topics[&name.name].settings_digest;
+        Ok(Self {
+            link,
+            patterns: selection
+                .map(|given| given.topics.clone())
+                .unwrap_or_default(),
+            last_bytes,
+            goal,
+            settings_digests: mirrors.iter().map(digest).collect(),
+            mirrors,
+        })
+    }
+
+    /// Whether both come from the same command, whose mirrors or their settings have changed.
+    fn supersedes(&self, other: &Self) -> bool {
+        self != other
+            && (&self.link, &self.patterns, self.last_bytes, self.goal)
+                == (&other.link, &other.patterns, other.last_bytes, other.goal)
+    }
 }
 
 #[derive(Clone, Default)]
@@ -74,6 +107,14 @@ pub(super) struct Status {
     /// By mirror, the offsets that the verification covers.
     pub logs: Vec<OffsetRanges>,
     failure: Option<Failure>,
+}
+
+impl Status {
+    fn waiting_for(what: String) -> Self {
+        let mut status = Self::default();
+        status.verification.waiting_for = what;
+        status
+    }
 }
 
 struct Job {
@@ -106,20 +147,13 @@ impl Mirrors {
     ) -> Result<v1::MirrorVerification, Failure> {
         let local = async || {
             let state = self.fresh_state(&node_context()).await?;
-            let (link, mirrors) = select_of_one_link(&state, request.mirrors.as_ref())?;
-            if mirrors.is_empty() {
-                return Err(refused("those mirrors are promoted"));
-            }
-            Ok(self
-                .verification(Request {
-                    link,
-                    settings_digests: settings_digests(&state, &mirrors)?,
-                    mirrors,
-                    last_bytes: request.last_bytes,
-                    rechecked_offsets: 0,
-                })
-                .await?
-                .verification)
+            let request = Request::new(
+                &state,
+                request.mirrors.as_ref(),
+                request.last_bytes,
+                Goal::Verify,
+            )?;
+            Ok(self.verification(request).await?.verification)
         };
         self.at_controller(
             forwarded::verify_mirrors(&request),
@@ -153,24 +187,32 @@ impl Mirrors {
         leader.call(call, as_leader).await
     }
 
-    /// Starts a job or joins it. Once its result is returned, the next call starts another.
+    /// `None` at the limit of jobs.
+    fn start_or_join(self: &Arc<Self>, request: &Request) -> Option<watch::Receiver<Status>> {
+        let mut jobs = self.verifications.0.lock();
+        jobs.retain(|known, job| {
+            job.polled_at.lock().elapsed() < IDLE_TIMEOUT && !request.supersedes(known)
+        });
+        if jobs.len() >= MAX_JOBS && !jobs.contains_key(request) {
+            return None;
+        }
+        let job = jobs
+            .entry(request.clone())
+            .or_insert_with(|| self.start(request.clone()));
+        *job.polled_at.lock() = Instant::now();
+        Some(job.status.clone())
+    }
+
+    /// The status of a job. Once its result is returned, the next call starts another.
     pub(super) async fn verification(
         self: &Arc<Self>,
         request: Request,
     ) -> Result<Status, Failure> {
-        let mut status = {
-            let mut jobs = self.verifications.0.lock();
-            jobs.retain(|_, job| job.polled_at.lock().elapsed() < IDLE_TIMEOUT);
-            if jobs.len() >= MAX_JOBS && !jobs.contains_key(&request) {
-                return Err(refused(format!(
-                    "the limit of {MAX_JOBS} verifications at a time is reached"
-                )));
-            }
-            let job = jobs
-                .entry(request.clone())
-                .or_insert_with(|| self.start(request.clone()));
-            *job.polled_at.lock() = Instant::now();
-            job.status.clone()
+        let Some(mut status) = self.start_or_join(&request) else {
+            sleep(MAX_POLL_WAIT).await;
+            return Ok(Status::waiting_for(format!(
+                "{MAX_JOBS} other verifications are running"
+            )));
         };
         _ = timeout(
             MAX_POLL_WAIT,
@@ -183,12 +225,9 @@ impl Mirrors {
         }
         match status.failure.clone() {
             None => Ok(status),
-            Some(failure) if failure.reason == Reason::Stale => {
-                let mut again = Status::default();
-                again.verification.waiting_for =
-                    "a new doubt has voided the verification, so it starts again".to_owned();
-                Ok(again)
-            }
+            Some(failure) if failure.reason == Reason::Stale => Ok(Status::waiting_for(
+                "a new doubt has voided the verification, so it starts again".to_owned(),
+            )),
             Some(failure) => Err(failure),
         }
     }
@@ -250,16 +289,41 @@ struct PartitionOutcome {
 }
 
 impl Verifier<'_> {
-    async fn run(&self) -> Result<(), Failure> {
+    /// Waits while a topic that the patterns name has yet to get its mirror. Once it has, the next poll supersedes this job.
+    async fn survey(&self) -> Result<Surveyed, Failure> {
         let Request {
             link,
-            mirrors: names,
+            mirrors,
+            patterns,
             ..
         } = self.request;
-        let (survey, logs) = self
-            .mirrors
-            .survey_mirrors(link, names, &CallContext::node(IDLE_TIMEOUT))
-            .await?;
+        let interval: Duration = self.mirrors.node.settings.get(keys::MIRROR_INTERVAL);
+        let until = Instant::now() + interval + IDLE_TIMEOUT;
+        loop {
+            let surveyed = self
+                .mirrors
+                .survey_mirrors(link, mirrors, &CallContext::node(IDLE_TIMEOUT))
+                .await?;
+            let state = self.mirrors.node.controller();
+            let record = state.sections.mirrors.link(link)?;
+            let coming = surveyed
+                .unselected(patterns)
+                .find(|topic| state.why_not_mirrored(link, record, topic).is_none());
+            // A promotion checks that itself, after the verification.
+            match coming
+                .filter(|_| self.request.goal == Goal::Verify)
+                .map(|topic| not_mirrored_yet(topic))
+            {
+                None => return Ok(surveyed),
+                Some(problem) if Instant::now() >= until => return Err(refused(problem)),
+                Some(problem) => _ = self.status.send_replace(Status::waiting_for(problem)),
+            }
+            sleep(MAX_POLL_WAIT).await;
+        }
+    }
+
+    async fn run(&self) -> Result<(), Failure> {
+        let (names, Surveyed { survey, logs, .. }) = (&self.request.mirrors, self.survey().await?);
         self.status
             .send_modify(|status| status.logs.clone_from(&logs));
         let ends = self.catch_up(&logs).await?;
@@ -402,13 +466,20 @@ impl Verifier<'_> {
             .router
             .describe_at_leader(found.group(), &nodes, &context, Op::Describe)
             .await?;
+        let known = &mirror.partitions[found.index as usize];
+        let rechecked = match self.request.goal {
+            Goal::Verify => 0,
+            Goal::Promote => RECHECKED_OFFSETS,
+        };
         let verified = match needs_all_records {
             true => 0,
-            false => mirror.partitions[found.index as usize]
-                .verified
-                .saturating_sub(self.request.rechecked_offsets),
+            false => known.verified.saturating_sub(rechecked),
         };
-        let unverified = verified.max(own.start.min(log.start));
+        let unverified = verified.max(match known.floor > log.start {
+            // The link has left out the source's first records.
+            true => known.floor,
+            false => own.start.min(log.start),
+        });
         let tail = match self.request.last_bytes {
             0 => 0,
             _ if mirror.is_suspect || needs_all_records => 0,
@@ -418,7 +489,7 @@ impl Verifier<'_> {
                 goal.saturating_sub(
                     u64::try_from(offsets)
                         .unwrap_or(u64::MAX)
-                        .max(self.request.rechecked_offsets)
+                        .max(rechecked)
                         .max(1),
                 )
             }

@@ -114,7 +114,7 @@ impl Queues {
         self.ask(place, query, context).await
     }
 
-    async fn edit(
+    pub(super) async fn edit(
         &self,
         place: &Found,
         group: &str,

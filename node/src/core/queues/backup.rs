@@ -1,11 +1,10 @@
-//! Exports queues to a backup, and sets them from one or from a link. They travel as a group's offsets do, each with its encoded state.
+//! Exports queues to a backup, and sets them from one. They travel as a group's offsets do, each with its encoded state.
 
 use super::{Queues, partition_of_queue};
 use crate::{
-    controller::{ControllerState, TopicRecord, mirrors::topics::MirrorName},
-    core::mirrors::StoreMode,
+    controller::{ControllerState, TopicRecord},
     core::{all_partitions, coordinator::check_restored},
-    failure::{Failure, Reason},
+    failure::Failure,
     queues::{PutQueue, Queue, QueueChange, QueueEdit, QueuesState},
     request::context::CallContext,
 };
@@ -54,65 +53,16 @@ impl Queues {
         let look = |state: &ControllerState| state.filling_topic(restore, &topic, last);
         let topic = self.router.look_up(context, look).await?;
         let state = self.node.controller();
-        self.replacing(&topic, &offsets, |index| {
+        self.replacing(&topic, &offsets, 0, |index| {
             state.sections.restore.end_of(&topic, index)
         })
     }
 
-    /// Stores queues that a link has read, unless the group has members here or has come further. A move fails instead,
-    /// unless it overwrites.
-    pub(in crate::core) async fn mirror(
-        &self,
-        group: &str,
-        (mirror, ends): (&MirrorName, &[u64]),
-        offsets: &[v1::BackupOffset],
-        StoreMode {
-            is_move,
-            overwrites,
-            ..
-        }: StoreMode,
-        context: &CallContext,
-    ) -> Result<(), Failure> {
-        let state = self.node.controller();
-        mirror.find(&state)?;
-        let topic = &state.topics[&mirror.name];
-        match self.groups.make_share_group(group, context).await {
-            Err(failure) if failure.reason == Reason::GroupHasMembers && !is_move => return Ok(()),
-            made => made?,
-        }
-        let place = self.place_or_create(group, context).await?;
-        let known = self
-            .inspect(&place, Some(group), context)
-            .await?
-            .groups
-            .remove(group)
-            .unwrap_or_default();
-        let mut copies = Vec::new();
-        for one in offsets {
-            let own = known.get(&topic.partitions[one.partition as usize].partition_id);
-            match own.filter(|_| !overwrites) {
-                Some(own) if own.start > one.next_offset && is_move => {
-                    let (start, name, index) = (own.start, &topic.name, one.partition);
-                    return Err(Failure::new(
-                        Reason::CommitBehind,
-                        format!(
-                            "queue {group:?} is done up to offset {start} in {name}/{index} here; --overwrite replaces that"
-                        ),
-                    ));
-                }
-                // A copy has no epoch until it delivers here.
-                Some(own) if (own.start, own.epoch) > (one.next_offset, 0) => {}
-                _ => copies.push(one.clone()),
-            }
-        }
-        let edits = self.replacing(topic, &copies, |index| ends.get(index as usize).copied())?;
-        self.put(group, &edits, context).await
-    }
-
-    fn replacing(
+    pub(super) fn replacing(
         &self,
         topic: &TopicRecord,
         offsets: &[v1::BackupOffset],
+        copy_order: u64,
         end_of: impl Fn(u32) -> Option<u64>,
     ) -> Result<Vec<QueueEdit>, Failure> {
         let mut edits = Vec::new();
@@ -129,6 +79,7 @@ impl Queues {
             let mut queue = Queue {
                 topic: topic.name.clone(),
                 partition: one.partition,
+                copy_order,
                 ..queue.detached(end.unwrap_or(u64::MAX))
             };
             if !self.has_safeguards() {
@@ -149,7 +100,10 @@ impl Queues {
     }
 }
 
-fn exported(state: &ControllerState, queues: BTreeMap<u64, Queue>) -> Vec<v1::BackupOffsets> {
+pub(super) fn exported(
+    state: &ControllerState,
+    queues: BTreeMap<u64, Queue>,
+) -> Vec<v1::BackupOffsets> {
     let mut topics = BTreeMap::new();
     for (id, queue) in queues {
         let Some(found) = partition_of_queue(state, id, &queue) else {

@@ -20,6 +20,7 @@ mod directors;
 mod dispatcher;
 pub(super) mod driver;
 mod exchange;
+mod mirrored;
 mod native;
 mod plan;
 mod reader;
@@ -41,11 +42,12 @@ use super::{
 use crate::{
     access::{Resource, Right},
     config::keys,
+    consumer_groups::mirrored::LOCAL,
     controller::ControllerState,
     failure::Failure,
     queues::{PutQueue, Queue, QueueChange, QueueRules, QueuesState},
     request::context::CallContext,
-    version::QUEUE_SAFEGUARDS,
+    version::{MIRROR_SAFEGUARDS, QUEUE_SAFEGUARDS},
 };
 use imprint_raft::seams::{Clock, Entropy};
 use parking_lot::Mutex;
@@ -139,6 +141,9 @@ impl Queues {
             let partitions = &found.topic.partitions;
             put.queue.known_partitions = partitions.len() as u32;
             put.first_partition_id = Some(partitions[0].partition_id);
+        }
+        if self.node.controller().versions.is_on(MIRROR_SAFEGUARDS) {
+            put.queue.copy_order = LOCAL;
         }
         QueueChange::Put(put)
     }

@@ -1,0 +1,48 @@
+//! Small batches take several times Kafka's disk here, so their mirrors compress their history.
+
+use super::{Mirrors, node_context};
+use crate::controller::{
+    Command, UpdateTopic, mirrors::topics::MirrorName, settings::COMPRESS_HISTORY,
+};
+use imprint_proto::batch::StampedBatch;
+
+/// Below this mean size, a third or more of a stored batch is its header.
+const SMALL_BATCH_BYTES: u64 = 1 << 10;
+/// Fewer batches say too little about a topic.
+const MIN_BATCHES: u64 = 100;
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct BatchSizes {
+    count: u64,
+    pub bytes: u64,
+}
+
+impl BatchSizes {
+    pub fn add(&mut self, batches: &[StampedBatch]) {
+        self.count += batches.len() as u64;
+        self.bytes += batches.iter().map(StampedBatch::len).sum::<u64>();
+    }
+
+    pub fn are_small(self) -> bool {
+        self.count >= MIN_BATCHES && self.bytes < self.count * SMALL_BATCH_BYTES
+    }
+}
+
+impl Mirrors {
+    /// Turns the setting on, unless the topic has it either way. After a failure, later batches lead here again.
+    pub(super) async fn compress_history(&self, mirror: &MirrorName) {
+        let state = self.node.controller();
+        if mirror.find(&state).is_ok()
+            && !state.topics[&mirror.name]
+                .settings
+                .contains_key(COMPRESS_HISTORY.name)
+        {
+            let command = Command::UpdateTopic(UpdateTopic {
+                name: mirror.name.clone(),
+                set: [(COMPRESS_HISTORY.name.to_owned(), true.to_string())].into(),
+                unset: Vec::new(),
+            });
+            _ = self.control.change_topic(&command, &node_context()).await;
+        }
+    }
+}

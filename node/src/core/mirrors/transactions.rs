@@ -1,0 +1,188 @@
+//! The source's open transactions, which hold a mirror back.
+//!
+//! An application that was stopped between the two phases of a commit, such as a cancelled Flink job, counts on committing its
+//! transaction later. It cannot do that here, and the source aborts the transaction at its timeout. So a promotion records each one
+//! that it waits for, and goes on after an abort only with the operator's consent.
+
+use super::{
+    MirrorReport, Mirrors, old_format::read_some, sources::SourceClient, sync::with_deadline,
+};
+use crate::{
+    controller::{
+        ControllerState,
+        mirrors::{
+            refused,
+            safeguards::{AwaitTransactions, MAX_AWAITED},
+            topics::MirrorName,
+        },
+    },
+    core::ask_each,
+    failure::Failure,
+    request::context::CallContext,
+};
+use imprint_mirror::{OpenTransaction, ReadError, SourceError};
+use imprint_proto::v1;
+use std::time::Duration;
+
+const NAMING_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_NAME_BYTES: usize = 200;
+const MAX_LISTED: usize = 5;
+
+pub(super) fn describe(name: &str) -> String {
+    match name {
+        "" => "a transaction".to_owned(),
+        name => format!("transaction {name}"),
+    }
+}
+
+/// The open transactions in those partitions of `mirrors` that have a lasting one, each with the id of its partition here.
+pub(super) async fn lasting(
+    client: &SourceClient,
+    state: &ControllerState,
+    mirrors: &[MirrorName],
+    report: &MirrorReport,
+) -> Vec<(u64, OpenTransaction)> {
+    let mut open = Vec::new();
+    for MirrorName { name, .. } in mirrors {
+        open.extend(
+            (0..)
+                .zip(&state.topics[name].partitions)
+                .filter_map(|(partition, record)| {
+                    let first_offset = report
+                        .partitions
+                        .get(&record.partition_id)?
+                        .lasting_from()?;
+                    Some(OpenTransaction {
+                        topic: name.clone(),
+                        partition,
+                        first_offset,
+                        name: String::new(),
+                    })
+                }),
+        );
+    }
+    if !open.is_empty() {
+        _ = tokio::time::timeout(NAMING_TIMEOUT, client.source.name_transactions(&mut open)).await;
+    }
+    let with_id = |mut one: OpenTransaction| {
+        one.name
+            .truncate(one.name.floor_char_boundary(MAX_NAME_BYTES));
+        let partition = state
+            .topics
+            .get(&one.topic)?
+            .partitions
+            .get(one.partition as usize)?;
+        Some((partition.partition_id, one))
+    };
+    open.into_iter().filter_map(with_id).collect()
+}
+
+fn warning(open: &[(u64, OpenTransaction)], report: &MirrorReport) -> String {
+    let mut listed = Vec::from_iter(open.iter().take(MAX_LISTED).map(|(id, one)| {
+        let end = report
+            .partitions
+            .get(id)
+            .and_then(|progress| progress.source_end);
+        let count = end.unwrap_or(0).saturating_sub(one.first_offset).max(1);
+        let OpenTransaction {
+            topic,
+            partition,
+            first_offset,
+            name,
+        } = one;
+        format!(
+            "{} with up to {count} record(s) in {topic}/{partition} from offset {first_offset}",
+            describe(name)
+        )
+    }));
+    listed
+        .extend((open.len() > MAX_LISTED).then(|| format!("and {} more", open.len() - MAX_LISTED)));
+    format!(
+        "open at the source: {}. A timeout there would lose those records: let their application commit at the source",
+        listed.join(", ")
+    )
+}
+
+impl Mirrors {
+    /// Returns the transactions that a promotion has to wait for. Fails for an abort that the request does not accept.
+    pub(super) async fn await_transactions(
+        &self,
+        state: &ControllerState,
+        (link, mirrors): (&str, &[MirrorName]),
+        request: &v1::PromoteMirrorsRequest,
+        context: &CallContext,
+    ) -> Result<Option<String>, Failure> {
+        let client = self
+            .client_of(link, &state.sections.mirrors.link(link)?.spec.source)
+            .await?;
+        let report = self.gather_reports(context).await;
+        let open = lasting(&client, state, mirrors, &report).await;
+        let mut waiting_for = (!open.is_empty()).then(|| warning(&open, &report));
+        if !self.has_safeguards() {
+            // Nothing would remember the transaction until its timeout.
+            return waiting_for.map_or(Ok(None), |warning| Err(refused(warning)));
+        }
+        let mut aborted = None;
+        for name in mirrors {
+            let own = open.iter().filter(|(_, one)| one.topic == name.name);
+            let mut own = Vec::from_iter(own.map(|(_, one)| (one.partition, one.first_offset)));
+            let partitions = &name.find(state)?.partitions;
+            let awaited = (0..)
+                .zip(partitions)
+                .flat_map(|(index, one)| one.awaited.iter().map(move |first| (index, *first)));
+            let ended = Vec::from_iter(awaited.filter(|at| !own.contains(at)));
+            let outcomes = ask_each(
+                ended
+                    .iter()
+                    .map(|at| self.was_committed(name, *at, context)),
+            )
+            .await;
+            let mut settled = Vec::new();
+            for ((index, first), outcome) in ended.into_iter().zip(outcomes) {
+                let which = format!(
+                    "the transaction in {}/{index} from offset {first}",
+                    name.name
+                );
+                match outcome? {
+                    None => _ = waiting_for.get_or_insert(format!("{which} is open at the source")),
+                    Some(false) if !request.accept_aborted => aborted = Some(which),
+                    Some(_) => settled.push((index, first)),
+                }
+            }
+            own.retain(|(index, first)| {
+                let awaited = &partitions[*index as usize].awaited;
+                awaited.len() < MAX_AWAITED && !awaited.contains(first)
+            });
+            if !own.is_empty() || !settled.is_empty() {
+                let change = AwaitTransactions {
+                    mirror: name.clone(),
+                    open: own,
+                    settled,
+                };
+                self.control.mutate(change, context).await?;
+            }
+        }
+        aborted.map_or(Ok(waiting_for), |which| Err(refused(format!(
+            "the source has aborted {which} after a promotion waited for it, so its records are on neither side: make sure that its application writes them again, and pass --accept-aborted"
+        ))))
+    }
+
+    /// `None` while the transaction is open. One that the source has trimmed would be gone after a commit too.
+    async fn was_committed(
+        &self,
+        name: &MirrorName,
+        (index, first): (u32, u64),
+        context: &CallContext,
+    ) -> Result<Option<bool>, Failure> {
+        let mut reader = self.reader_of(name, index).await?;
+        let read = async {
+            match read_some(reader.as_mut(), first).await {
+                Ok(fetched) => Ok(fetched.is_committed(first, self.fetched_limits())),
+                Err(ReadError::Trimmed { .. }) => Ok(Some(true)),
+                Err(ReadError::Shorter) => Ok(Some(false)),
+                Err(ReadError::Unavailable(error)) => Err::<_, SourceError>(error),
+            }
+        };
+        with_deadline(context, read).await
+    }
+}

@@ -20,6 +20,7 @@ pub mod kafka_batches;
 pub mod ledger;
 pub mod load;
 pub mod machine;
+pub mod moves;
 pub mod proxy;
 pub mod readers;
 pub mod seaweed;

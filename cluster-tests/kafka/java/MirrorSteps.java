@@ -11,6 +11,7 @@ import java.util.List;
 import java.util.Locale;
 import java.util.Map;
 import java.util.Random;
+import java.util.Set;
 import java.util.StringJoiner;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
@@ -18,6 +19,8 @@ import java.util.concurrent.locks.LockSupport;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.AlterConfigOp;
 import org.apache.kafka.clients.admin.ConfigEntry;
+import org.apache.kafka.clients.admin.GroupListing;
+import org.apache.kafka.clients.admin.ListShareGroupOffsetsSpec;
 import org.apache.kafka.clients.admin.NewPartitions;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.RecordsToDelete;
@@ -47,6 +50,8 @@ import org.apache.kafka.common.serialization.StringSerializer;
 /** Prepares, loads and reads the clusters of a mirror's tests. The README describes its steps. */
 record MirrorSteps(String bootstrap, Admin admin) {
     private static final List<String> CODECS = List.of("none", "gzip", "snappy", "lz4", "zstd");
+    /** The producers with an open transaction, by transactional id. */
+    private static final Map<String, KafkaProducer<String, String>> OPEN = new HashMap<>();
 
     public static void main(String[] args) throws Exception {
         try (var admin = Admin.create(Client.config(args[0]))) {
@@ -76,10 +81,40 @@ record MirrorSteps(String bootstrap, Admin admin) {
                 var before = RecordsToDelete.beforeOffset(Long.parseLong(words[2]));
                 admin.deleteRecords(Map.of(new TopicPartition(name, 0), before)).all().get();
             }
-            case "commit" -> {
-                var offset = new OffsetAndMetadata(Long.parseLong(words[3]), "from the source");
-                admin.alterConsumerGroupOffsets(name, Map.of(new TopicPartition(words[2], 0), offset)).all().get();
+            case "commit" -> commit(name, new TopicPartition(words[2], words.length > 4 ? Integer.parseInt(words[4]) : 0), Long.parseLong(words[3]));
+            case "forget" -> forget(name, words[2]);
+            case "dissolve" -> {
+                var known = groups(name);
+                (isQueue(name) ? admin.deleteShareGroups(known).all() : admin.deleteConsumerGroups(known).all()).get();
             }
+            case "positions" -> {
+                for (var group : groups(name)) {
+                    positions(group).forEach((at, offset) -> System.out.println(group + " " + at.topic() + " " + at.partition() + " " + offset));
+                }
+            }
+            case "batches" -> {
+                try (var producer = producer(Map.of("batch.size", "0", "linger.ms", "0"))) {
+                    send(producer, new TopicPartition(name, Integer.parseInt(words[2])), Integer.parseInt(words[3]));
+                }
+            }
+            case "begin" -> {
+                var id = words.length > 3 ? words[3] : name;
+                var producer = producer(Map.of("transactional.id", id, "transaction.timeout.ms", words[2]));
+                producer.initTransactions();
+                producer.beginTransaction();
+                send(producer, new TopicPartition(name, 0), 3);
+                OPEN.put(id, producer);
+            }
+            case "end" -> {
+                try (var producer = OPEN.remove(name)) {
+                    if (words[2].equals("commit")) {
+                        producer.commitTransaction();
+                    } else {
+                        producer.abortTransaction();
+                    }
+                }
+            }
+            case "say" -> System.out.println(name);
             case "evict" -> admin.removeMembersFromConsumerGroup(name, new RemoveMembersFromConsumerGroupOptions()).all().get();
             case "user" -> {
                 var mechanism = new ScramCredentialInfo(ScramMechanism.fromMechanismName(words[2]), 4096);
@@ -97,9 +132,61 @@ record MirrorSteps(String bootstrap, Admin admin) {
             }
             case "write" -> write(name, Integer.parseInt(words[2]));
             case "load" -> load(Arrays.asList(words).subList(1, words.length));
-            case "dump" -> dump(Arrays.asList(words).subList(1, words.length));
+            case "dump" -> dump(bootstrap, Arrays.asList(words).subList(1, words.length));
+            case "dump-at" -> dump(name, Arrays.asList(words).subList(2, words.length));
             case "lag" -> lag(name, words[2], Integer.parseInt(words[3]), Integer.parseInt(words[4]));
             default -> throw new IllegalArgumentException(words[0]);
+        }
+    }
+
+    private static boolean isQueue(String group) {
+        return group.endsWith("queue");
+    }
+
+    private List<String> groups(String prefix) throws Exception {
+        return admin.listGroups().all().get().stream().map(GroupListing::groupId).filter(group -> group.startsWith(prefix)).toList();
+    }
+
+    private Map<TopicPartition, Long> positions(String group) throws Exception {
+        var positions = new HashMap<TopicPartition, Long>();
+        if (isQueue(group)) {
+            admin.listShareGroupOffsets(Map.of(group, new ListShareGroupOffsetsSpec())).all().get().get(group)
+                    .forEach((at, info) -> positions.put(at, info == null ? -1 : info.startOffset()));
+        } else {
+            admin.listConsumerGroupOffsets(group).all().get().get(group).forEach((at, info) -> positions.put(at, info.offset()));
+        }
+        positions.values().removeIf(offset -> offset < 0);
+        return positions;
+    }
+
+    private void commit(String group, TopicPartition partition, long offset) throws Exception {
+        if (isQueue(group)) {
+            admin.alterShareGroupOffsets(group, Map.of(partition, offset)).all().get();
+        } else {
+            admin.alterConsumerGroupOffsets(group, Map.of(partition, new OffsetAndMetadata(offset, "from the source"))).all().get();
+        }
+    }
+
+    private void forget(String group, String topic) throws Exception {
+        for (var known : groups(group)) {
+            var partitions = positions(known).keySet();
+            partitions.removeIf(at -> !at.topic().equals(topic));
+            if (!partitions.isEmpty()) {
+                (isQueue(known) ? admin.deleteShareGroupOffsets(known, Set.of(topic)).all() : admin.deleteConsumerGroupOffsets(known, partitions).all()).get();
+            }
+        }
+    }
+
+    /** Records of ten keys, each of which takes 80 bytes in a batch of its own. */
+    private static void send(KafkaProducer<String, String> producer, TopicPartition to, int count) throws Exception {
+        var sent = new ArrayList<Future<?>>();
+        for (int number = 0; number < count; number++) {
+            sent.add(producer.send(new ProducerRecord<>(to.topic(), to.partition(), "k" + number % 10, "%010d".formatted(number))));
+            // A new partition may refuse the first batch, and then accept a later one before it.
+            sent.get(0).get();
+        }
+        for (var result : sent) {
+            result.get();
         }
     }
 
@@ -200,7 +287,7 @@ record MirrorSteps(String bootstrap, Admin admin) {
         }
     }
 
-    private void dump(List<String> topics) {
+    private static void dump(String bootstrap, List<String> topics) {
         try (var consumer = reader(bootstrap, topics)) {
             var ends = consumer.endOffsets(consumer.assignment());
             while (ends.entrySet().stream().anyMatch(end -> consumer.position(end.getKey()) < end.getValue())) {

@@ -180,6 +180,66 @@ async fn a_trial_run_of_a_group_or_queue_is_replaced_only_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn resets_and_deletions_reach_only_the_groups_and_queues_that_are_still_copies() {
+    let _pair = Cluster::lock_pair();
+    let (main, standby) = (Cluster::start().await, Cluster::start_with(&[QUICK]).await);
+    ok(&main, "topic create jobs other");
+    let kinds = [("group", "-g"), ("queue", "--queue")];
+    let left = [("reset", 25), ("deleted", 30), ("moved", 10), ("used", 10)];
+    for topic in ["jobs", "other"] {
+        write(&main, topic, 30, 1).await;
+    }
+    for (kind, flag) in kinds {
+        for (fate, _) in left {
+            ok(&main, &format!("consume jobs {flag} {fate}-{kind} -n 20"));
+        }
+    }
+    ok(&standby, &link(&main, ""));
+    wait_state(&standby, &["jobs", "other"], "mirroring").await;
+    for (kind, flag) in kinds {
+        ok(&standby, &format!("mirror move-group moved-{kind}"));
+        ok(&standby, &format!("consume other {flag} used-{kind} -n 1"));
+        let seek = if kind == "group" { "seek" } else { "reset" };
+        for fate in ["reset", "moved"] {
+            ok(
+                &main,
+                &format!("group {seek} {fate}-{kind} jobs --to 5 --yes"),
+            );
+        }
+        for fate in ["deleted", "used"] {
+            ok(&main, &format!("group delete {fate}-{kind} --yes"));
+        }
+    }
+    ok(&standby, "mirror promote *");
+    for (kind, flag) in kinds {
+        let rest = |fate| ok(&standby, &format!("consume jobs {flag} {fate}-{kind} -e"));
+        assert_eq!(
+            left.map(|(fate, _)| (fate, rest(fate).lines().count())),
+            left,
+            "{kind}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn verify_and_promote_wait_for_the_topics_that_have_no_mirror_yet() {
+    let _pair = Cluster::lock_pair();
+    let main = Cluster::start().await;
+    let standby = Cluster::start_with(&[("IMPRINT_MIRROR_INTERVAL", "4s")]).await;
+    ok(&main, "topic create first");
+    ok(&standby, &link(&main, ""));
+    wait_state(&standby, &["first"], "mirroring").await;
+    for (topic, command, text) in [
+        ("second", "verify", "7 record(s)"),
+        ("third", "promote *", "promoted third"),
+    ] {
+        ok(&main, &format!("topic create {topic}"));
+        write(&main, topic, 7, 1).await;
+        says(&standby, &format!("mirror {command}"), 0, text);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_secured_source_is_read_with_the_backup_right_and_hands_over_its_users() {
     let _pair = Cluster::lock_pair();
     let main = Cluster::start_tls(&[REQUIRED]).await;

@@ -67,6 +67,18 @@ fn each_invariant_of_a_mirror_catches_its_bugs() {
 
 #[test]
 #[ignore = "slow: the stage planted-bugs runs it"]
+fn a_move_that_loses_records_is_caught() {
+    for (bug, seed) in [
+        ("mirror-counts-own-bytes", 1),
+        ("mirror-ignores-policy-change", 1),
+        ("mirror-keeps-deleted-offsets", 1),
+    ] {
+        assert_caught(bug, "I39", seed, &["--mirror", "--changes"]);
+    }
+}
+
+#[test]
+#[ignore = "slow: the stage planted-bugs runs it"]
 fn each_invariant_of_the_schema_registry_catches_its_bug() {
     assert_caught("schema-id-reused", "I36", 4, &["--schemas"]);
     assert_caught("schema-checks-race", "I37", 1, &["--schemas"]);

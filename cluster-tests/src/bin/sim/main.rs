@@ -50,7 +50,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 57] = [
+const BUGS: [(&str, Bug); 60] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -114,6 +114,15 @@ const BUGS: [(&str, Bug); 57] = [
     ),
     ("mirror-matches-by-sequence", Bug::MirrorMatchesBySequence),
     ("mirror-keeps-stale-leader", Bug::MirrorKeepsStaleLeader),
+    ("mirror-counts-own-bytes", Bug::MirrorCountsOwnBytes),
+    (
+        "mirror-ignores-policy-change",
+        Bug::MirrorIgnoresPolicyChange,
+    ),
+    (
+        "mirror-keeps-deleted-offsets",
+        Bug::MirrorKeepsDeletedOffsets,
+    ),
     ("deposed-leader-notes-gap", Bug::DeposedLeaderNotesGap),
     ("schema-id-reused", Bug::SchemaIdReused),
     ("schema-checks-race", Bug::SchemaChecksRace),
@@ -158,6 +167,9 @@ struct Variant {
     /// Mirror a scripted Kafka source and a second cluster, in place of the usual workload
     #[arg(long, conflicts_with_all = ["break_sync", "flip_bit", "transactions", "kafka", "consumer_protocol", "compaction", "lean", "queues", "lasting", "clones"])]
     mirror: bool,
+    /// With --mirror, change the source's topics, configs and groups until the promotion
+    #[arg(long, requires = "mirror")]
+    changes: bool,
     /// Register, read and delete schemas, in place of the usual workload
     #[arg(long, conflicts_with_all = ["break_sync", "flip_bit", "transactions", "kafka", "consumer_protocol", "compaction", "lean", "queues", "lasting", "clones", "mirror"])]
     schemas: bool,
@@ -182,6 +194,7 @@ impl Variant {
         arguments.extend(self.lasting.then(|| "--lasting".to_owned()));
         arguments.extend(self.clones.then(|| "--clones".to_owned()));
         arguments.extend(self.mirror.then(|| "--mirror".to_owned()));
+        arguments.extend(self.changes.then(|| "--changes".to_owned()));
         arguments.extend(self.schemas.then(|| "--schemas".to_owned()));
         arguments
     }
@@ -213,6 +226,7 @@ fn main() -> ExitCode {
         world::make_deterministic(seed);
         match cli.variant {
             Variant { clones: true, .. } => clones::run(seed),
+            Variant { changes: true, .. } => mirror::run_changes(seed),
             Variant { mirror: true, .. } => mirror::run(seed),
             Variant { schemas: true, .. } => workload::schemas::run(seed),
             _ => scenario::run(seed, &cli.variant),

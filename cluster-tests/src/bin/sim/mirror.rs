@@ -1,4 +1,4 @@
-//! A run in which a cluster mirrors a scripted Kafka source and a second cluster, and then takes over from them (I28 to I35).
+//! A run in which a cluster mirrors a scripted Kafka source and a second cluster, and then takes over from them (I28 to I35, I39).
 //!
 //! This file has the faults of the machines and their network. `workload::mirror` has the sources and the checks.
 
@@ -15,15 +15,27 @@ const NODES: u64 = 3;
 /// Long enough for a copier to connect and fetch.
 const DEPOSED_FOR: Millis = 1500;
 
-/// Returns only if every invariant has held.
-pub fn run(seed: u64) {
+fn start(seed: u64) -> (World, Actor, Rng) {
     let rng = Rng::new(seed);
     let settings = [("mirror.interval", rng.pick(&["300ms", "1s"]).to_owned())];
-    let (mut world, shared) = (
+    let (world, shared) = (
         World::new(NODES, 0, &settings, &rng, &rng.fork()),
         Rc::<Shared>::default(),
     );
     let actor = Actor::new(&world, &shared, false, rng.fork());
+    (world, actor, rng)
+}
+
+/// Returns only if the move has kept its promise.
+pub fn run_changes(seed: u64) {
+    let ((world, actor, rng), stage) = (start(seed), Rc::new(Stage::default()));
+    let task = world.spawn_client(mirror::changes::run(seed, actor, Rc::clone(&stage)));
+    random_faults::run(world, &task, &stage.has_faults, &rng, inject);
+}
+
+/// Returns only if every invariant has held.
+pub fn run(seed: u64) {
+    let (mut world, actor, rng) = start(seed);
     let second = rng.one_in(3).then(|| world.add_cluster_of_one(&rng));
     let stage = Rc::new(Stage::default());
     let task = world.spawn_client(mirror::run(actor, second, Rc::clone(&stage)));

@@ -68,6 +68,7 @@ pub enum Invariant {
     SchemaIds,
     SchemaVersions,
     RetriableErrors,
+    MirrorPromise,
 }
 
 impl fmt::Display for Invariant {
@@ -112,6 +113,7 @@ impl fmt::Display for Invariant {
             Self::SchemaIds => "I36 (one schema for each id)",
             Self::SchemaVersions => "I37 (versions stay and are compatible)",
             Self::RetriableErrors => "I38 (retriable errors)",
+            Self::MirrorPromise => "I39 (a move loses nothing)",
         })
     }
 }

@@ -210,8 +210,15 @@ async fn a_secured_source_takes_each_login_names_missing_rights_and_hands_over_i
     );
 
     let rights = "allow User:* describe cluster kafka-cluster; allow User:* read topic *; allow User:* describe_configs topic *; \
-                  allow User:* describe group *; deny User:intern read topic long";
+                  deny User:intern read topic long";
     steps(&source, rights).await;
+    says(
+        &cluster,
+        &(create("long", &files[2].1) + " --dry-run"),
+        1,
+        "group \"app\" can't be read",
+    );
+    steps(&source, "allow User:* describe group *").await;
     for (name, file) in &files {
         ok(&cluster, &create(name, file));
     }

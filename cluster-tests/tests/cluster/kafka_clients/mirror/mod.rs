@@ -3,6 +3,7 @@
 mod applications;
 #[cfg(target_os = "linux")]
 mod bench;
+mod changes;
 mod faults;
 
 use std::collections::BTreeMap;
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 use imprint_cluster_tests::apache_kafka::{ApacheKafka, Setup};
 use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::moves::Records;
 
 use super::support::{Process, java, run};
 use crate::mirror::{QUICK, ok, says, wait_state};
@@ -54,10 +56,11 @@ async fn steps(bootstrap: &str, steps: &str) -> String {
     .await
 }
 
-/// By topic, partition and offset: key, value, timestamp and headers.
-type Records = BTreeMap<(String, u32, u64), String>;
-
 async fn dump(bootstrap: &str, topics: &[&str]) -> Records {
+    parse_dump(&steps(bootstrap, &format!("dump {}", topics.join(" "))).await)
+}
+
+fn parse_dump(text: &str) -> Records {
     let record = |line: &str| {
         let [topic, partition, offset, rest] =
             Vec::from_iter(line.splitn(4, '\t')).try_into().unwrap();
@@ -70,11 +73,7 @@ async fn dump(bootstrap: &str, topics: &[&str]) -> Records {
             rest.to_owned(),
         )
     };
-    steps(bootstrap, &format!("dump {}", topics.join(" ")))
-        .await
-        .lines()
-        .map(record)
-        .collect()
+    text.lines().map(record).collect()
 }
 
 /// What compaction leaves: the last record of each key in a compacted topic, and all others.

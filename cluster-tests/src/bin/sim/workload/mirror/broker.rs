@@ -1,7 +1,7 @@
 //! The brokers of the scripted Kafka source. They answer what a link asks, from the state that `script` changes.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::{Buf, Bytes};
@@ -12,10 +12,12 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, StrBytes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use uuid::Uuid;
 
+use super::BROKERS;
 use super::log::Log;
-use super::{BROKERS, INPUT};
 use crate::workload::sleep;
 use crate::world::{Host, Interface, KAFKA_PORT, Millis, Rng, now};
+
+const COORDINATOR: Host = BROKERS[1];
 
 pub struct Topic {
     pub id: u128,
@@ -25,8 +27,10 @@ pub struct Topic {
 
 pub struct Source {
     pub topics: BTreeMap<&'static str, Topic>,
-    /// By group, its offset in the first partition of the input.
-    pub offsets: BTreeMap<&'static str, u64>,
+    /// By group, topic and partition. A group whose name ends in `queue` is a share group.
+    pub offsets: BTreeMap<(&'static str, &'static str, i32), u64>,
+    /// Some fetches get a throttled, empty response.
+    pub has_quota: bool,
     /// It has the versions of Kafka 2.6, and so no topic ids.
     pub is_old: bool,
     /// Until then, some responses are cut short.
@@ -78,6 +82,7 @@ impl Source {
             (ApiKey::ListGroups, pick(4, 5)),
             (ApiKey::ListOffsets, 5),
             (ApiKey::DescribeConfigs, 2),
+            (ApiKey::DescribeShareGroupOffsets, 0),
         ];
         let api = |(key, max)| {
             api_versions_response::ApiVersion::default()
@@ -203,45 +208,83 @@ impl Source {
     }
 
     fn groups(&self, broker: Host) -> ListGroupsResponse {
-        let listed = |name: &&str| {
+        let listed = |name: &str| {
             list_groups_response::ListedGroup::default()
                 .with_group_id(GroupId(text(name)))
                 .with_group_state(text("Empty"))
+                .with_group_type(text(if name.ends_with("queue") { "share" } else { "" }))
         };
-        ListGroupsResponse::default().with_groups(
+        let names = BTreeSet::from_iter(
             self.offsets
                 .keys()
-                .filter(|_| broker == BROKERS[0])
-                .map(listed)
-                .collect(),
-        )
+                .map(|at| at.0)
+                .filter(|_| broker == COORDINATOR),
+        );
+        ListGroupsResponse::default().with_groups(names.into_iter().map(listed).collect())
     }
 
-    fn offsets(&self, request: OffsetFetchRequest) -> OffsetFetchResponse {
+    fn offsets_of<T>(&self, group: &str, entry: impl Fn(TopicName, i32, i64) -> T) -> Vec<T> {
+        let own = self.offsets.iter().filter(|(at, _)| at.0 == group);
+        own.map(|(at, offset)| entry(TopicName(text(at.1)), at.2, *offset as i64))
+            .collect()
+    }
+
+    fn offsets(&self, broker: Host, request: OffsetFetchRequest) -> OffsetFetchResponse {
         use offset_fetch_response::*;
-        let (input, offset) = (TopicName(text(INPUT)), |group: &GroupId| {
-            self.offsets[group.as_str()] as i64
-        });
+        let code = if broker == COORDINATOR {
+            0
+        } else {
+            NotCoordinator.code()
+        };
         if self.is_old {
-            let partition = OffsetFetchResponsePartition::default()
-                .with_committed_offset(offset(&request.group_id));
-            return OffsetFetchResponse::default().with_topics(vec![
+            let topics = self.offsets_of(&request.group_id, |topic, index, offset| {
+                let partition = OffsetFetchResponsePartition::default()
+                    .with_partition_index(index)
+                    .with_committed_offset(offset);
                 OffsetFetchResponseTopic::default()
-                    .with_name(input)
-                    .with_partitions(vec![partition]),
-            ]);
+                    .with_name(topic)
+                    .with_partitions(vec![partition])
+            });
+            return OffsetFetchResponse::default()
+                .with_error_code(code)
+                .with_topics(topics);
         }
         let groups = request.groups.into_iter().map(|group| {
-            let partition = OffsetFetchResponsePartitions::default()
-                .with_committed_offset(offset(&group.group_id));
-            let topic = OffsetFetchResponseTopics::default()
-                .with_name(input.clone())
-                .with_partitions(vec![partition]);
+            let topics = self.offsets_of(&group.group_id, |topic, index, offset| {
+                let partition = OffsetFetchResponsePartitions::default()
+                    .with_partition_index(index)
+                    .with_committed_offset(offset);
+                OffsetFetchResponseTopics::default()
+                    .with_name(topic)
+                    .with_partitions(vec![partition])
+            });
             OffsetFetchResponseGroup::default()
                 .with_group_id(group.group_id)
-                .with_topics(vec![topic])
+                .with_error_code(code)
+                .with_topics(topics)
         });
         OffsetFetchResponse::default().with_groups(groups.collect())
+    }
+
+    fn share_offsets(
+        &self,
+        request: DescribeShareGroupOffsetsRequest,
+    ) -> DescribeShareGroupOffsetsResponse {
+        use describe_share_group_offsets_response::*;
+        let groups = request.groups.into_iter().map(|group| {
+            let topics = self.offsets_of(&group.group_id, |topic, index, offset| {
+                let partition = DescribeShareGroupOffsetsResponsePartition::default()
+                    .with_partition_index(index)
+                    .with_start_offset(offset);
+                DescribeShareGroupOffsetsResponseTopic::default()
+                    .with_topic_name(topic)
+                    .with_partitions(vec![partition])
+            });
+            DescribeShareGroupOffsetsResponseGroup::default()
+                .with_group_id(group.group_id)
+                .with_topics(topics)
+        });
+        DescribeShareGroupOffsetsResponse::default().with_groups(groups.collect())
     }
 }
 
@@ -295,6 +338,9 @@ async fn respond(source: &SharedSource, broker: Host, mut frame: Bytes) -> Vec<u
         .expect("a valid header");
     if key == ApiKey::Fetch {
         let request = FetchRequest::decode(&mut frame, version).expect("a valid request");
+        if source.borrow().has_quota && source.borrow().rng.one_in(4) {
+            return encode(header, &FetchResponse::default().with_throttle_time_ms(100));
+        }
         let until = now() + request.max_wait_ms as u64;
         loop {
             let response = source.borrow().fetch(broker, &request);
@@ -328,7 +374,14 @@ async fn respond(source: &SharedSource, broker: Host, mut frame: Bytes) -> Vec<u
         ApiKey::ListGroups => encode(header, &source.groups(broker)),
         ApiKey::OffsetFetch => encode(
             header,
-            &source.offsets(Decodable::decode(&mut frame, version).expect("a valid request")),
+            &source.offsets(
+                broker,
+                Decodable::decode(&mut frame, version).expect("a valid request"),
+            ),
+        ),
+        ApiKey::DescribeShareGroupOffsets => encode(
+            header,
+            &source.share_offsets(Decodable::decode(&mut frame, version).expect("a valid request")),
         ),
         other => panic!("a link sends {other:?}, which the source does not offer"),
     }

@@ -222,6 +222,38 @@ impl Log {
         self.batches.retain(|batch| batch.offsets.end > self.start);
     }
 
+    /// Deletes the oldest segments as Kafka does: while the rest reaches `bytes`, or their last batch is older than `ms`.
+    pub fn expire(&mut self, segment_bytes: u64, bytes: Option<u64>, ms: Option<Millis>) {
+        let mut segments = Vec::<(u64, u64, Millis)>::new();
+        for batch in &self.batches {
+            let len = bytes.map_or(0, |_| batch.encode_as(batch.producer).len() as u64);
+            let before = segments
+                .pop_if(|last| last.0 + len <= segment_bytes)
+                .map_or(0, |last| last.0);
+            segments.push((before + len, batch.offsets.end, batch.written));
+        }
+        let mut rest: u64 = segments.iter().map(|segment| segment.0).sum();
+        for (size, end, written) in segments {
+            rest -= size;
+            if bytes.is_none_or(|limit| rest < limit) && ms.is_none_or(|ms| written + ms >= now()) {
+                break;
+            }
+            self.trim(end);
+        }
+    }
+
+    pub fn has_transactions(&self) -> bool {
+        self.batches.iter().any(|batch| batch.producer.is_some())
+    }
+
+    /// What a `read_committed` consumer gets now.
+    pub fn readable(&self) -> BTreeMap<u64, Record> {
+        let records = self.batches.iter().flat_map(Batch::as_consumed);
+        records
+            .filter(|(offset, _)| *offset >= self.start && self.committed.contains_key(offset))
+            .collect()
+    }
+
     /// Drops the batches that end after `offset`. For a log without transactions.
     pub fn truncate(&mut self, offset: u64) {
         self.batches.retain(|batch| batch.offsets.end <= offset);

@@ -1,6 +1,7 @@
 //! A cluster mirrors a source under faults, catches up, and takes over. Each stage checks its invariants.
 
 mod broker;
+pub mod changes;
 mod log;
 mod observe;
 mod script;
@@ -58,7 +59,7 @@ struct Run {
     has_unknown_seek: Cell<bool>,
 }
 
-pub async fn run(actor: Actor, second: Option<Host>, stage: Rc<Stage>) {
+fn start(actor: Actor, stage: Rc<Stage>) -> Run {
     let source = Rc::new(RefCell::new(script::source(&actor.rng)));
     for host in BROKERS {
         tokio::task::spawn_local(broker::serve(
@@ -70,7 +71,7 @@ pub async fn run(actor: Actor, second: Option<Host>, stage: Rc<Stage>) {
         ));
     }
     let (may_change, mishap, outputs, seen, has_unknown_seek) = Default::default();
-    let run = Run {
+    Run {
         actor,
         stage,
         source,
@@ -80,7 +81,15 @@ pub async fn run(actor: Actor, second: Option<Host>, stage: Rc<Stage>) {
         outputs,
         seen,
         has_unknown_seek,
-    };
+    }
+}
+
+fn bootstrap() -> String {
+    BROKERS.map(|host| format!("{host}:{KAFKA_PORT}")).join(",")
+}
+
+pub async fn run(actor: Actor, second: Option<Host>, stage: Rc<Stage>) {
+    let run = start(actor, stage);
     let standby = async {
         if let Some(host) = second {
             Box::pin(second::run(&run, host)).await;
@@ -215,8 +224,8 @@ impl Run {
             self.source.borrow().topics[OUTPUT].logs[0].start,
         );
         sleep(rng.within(0..3000)).await;
-        let servers = BROKERS.map(|host| format!("{host}:{KAFKA_PORT}")).join(",");
-        self.create_link(LINK, Kind::Kafka(servers), "k.*").await;
+        self.create_link(LINK, Kind::Kafka(bootstrap()), "k.*")
+            .await;
         let stages = async {
             sleep(rng.pick(&[0, 2000])).await;
             self.stage.has_faults.set(true);
@@ -291,7 +300,7 @@ impl Run {
         let (ours, theirs) = (
             self.in_time("its offset is read", async || self.committed(APP).await)
                 .await,
-            self.source.borrow().offsets[APP],
+            self.source.borrow().offsets[&(APP, INPUT, 0)],
         );
         require!(
             MirrorGroups,

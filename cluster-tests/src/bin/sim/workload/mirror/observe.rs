@@ -182,7 +182,7 @@ impl Run {
                 }) {
                     note!("the checkpoints cover the application");
                     self.may_change.set(true);
-                    covered_from = Some(self.source.borrow().offsets[APP]);
+                    covered_from = Some(self.source.borrow().offsets[&(APP, INPUT, 0)]);
                 }
                 continue;
             };

@@ -46,7 +46,8 @@ pub fn source(rng: &Rng) -> Source {
     let start = topics[0].1.logs[0].start;
     Source {
         topics: topics.into(),
-        offsets: [(APP, start), (TRIAL, start)].into(),
+        offsets: [APP, TRIAL].map(|group| ((group, INPUT, 0), start)).into(),
+        has_quota: false,
         is_old: rng.one_in(4),
         garbles_until: 0,
         rng: rng.fork(),

@@ -1,0 +1,304 @@
+//! The promise of a move, checked by the simulator and against real Kafka.
+//!
+//! A seeded script changes a source until the moment of the promotion. The operator does only what a refusal asks for. Then both
+//! sides run retention and compaction, and every group must get here all that it would get at the source.
+
+mod script;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use imprint_client::v1::{self, link_source::Kind};
+use imprint_client::{Client, ClientError};
+use tokio::time::{Instant, sleep};
+
+use script::Script;
+
+const PATIENCE: Duration = Duration::from_secs(120);
+const PAUSE: Duration = Duration::from_millis(200);
+/// Both sides check their retention within this time.
+const CLEANING: Duration = Duration::from_secs(3);
+/// Where the moved group stands in the first partition of the topic `a`.
+const MOVED_AT: u64 = 7;
+
+/// By topic, partition and offset: the key, a tab, and the rest of the record.
+pub type Records = BTreeMap<(String, u32, u64), String>;
+/// By group, topic and partition.
+pub type Positions = BTreeMap<(String, String, u32), u64>;
+
+#[derive(Clone, Copy)]
+pub enum Side {
+    Source,
+    Here,
+}
+
+/// A Kafka source, and the cluster that takes over from it.
+#[expect(async_fn_in_trait, reason = "no future has to be Send")]
+pub trait Sites {
+    /// The source's least `segment.bytes`.
+    const SEGMENT_BYTES: u64;
+    fn bootstrap(&self) -> String;
+    /// Runs steps of `MirrorSteps.java` at the source, separated by `; `.
+    async fn steps(&mut self, steps: &str);
+    /// The source's offsets of the groups with this prefix.
+    async fn positions(&mut self, prefix: &str) -> Positions;
+    /// What a `read_committed` consumer gets.
+    async fn records(&mut self, side: Side, topics: &[&str]) -> Records;
+    fn begin_faults(&self) {}
+    fn end_faults(&self) {}
+}
+
+struct Move<'a, S> {
+    sites: &'a mut S,
+    client: &'a Client,
+    /// Also the link's name.
+    prefix: String,
+    script: Script,
+    /// The group `moved` was moved, and its topic was not copied anew since.
+    has_moved: bool,
+}
+
+/// Repeats a call that faults can fail.
+async fn retry<T>(call: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, String> {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match call().await {
+            Err(_) if Instant::now() < deadline => sleep(PAUSE).await,
+            result => return result.map_err(|error| error.to_string()),
+        }
+    }
+}
+
+/// # Errors
+/// How the promise was broken.
+pub async fn run<S: Sites>(seed: u64, sites: &mut S, client: &Client) -> Result<(), String> {
+    let prefix = format!("s{seed}-");
+    let script = Script::new(seed, &prefix, S::SEGMENT_BYTES);
+    let mut run = Move {
+        sites,
+        client,
+        prefix,
+        script,
+        has_moved: false,
+    };
+    run.change_source().await?;
+    run.promote().await?;
+    run.check_positions().await?;
+    run.check_records().await
+}
+
+impl<S: Sites> Move<'_, S> {
+    fn selection(&self) -> Option<v1::MirrorSelection> {
+        Some(v1::MirrorSelection {
+            link: self.prefix.clone(),
+            topics: vec![format!("{}*", self.prefix)],
+        })
+    }
+
+    async fn play(&mut self, steps: u32, pauses_ms: &[u64]) {
+        for _ in 0..steps {
+            self.sites.steps(&self.script.step()).await;
+            sleep(Duration::from_millis(self.script.pick(pauses_ms))).await;
+        }
+    }
+
+    async fn change_source(&mut self) -> Result<(), String> {
+        let (first, moved) = (format!("{}a", self.prefix), format!("{}moved", self.prefix));
+        let create = self.script.create(&first);
+        self.sites
+            .steps(&format!("{create}; commit {moved} {first} {MOVED_AT} 0"))
+            .await;
+        self.play(8, &[0]).await;
+        let (mirrors, kind) = (self.client.mirrors(), Kind::Kafka(self.sites.bootstrap()));
+        let link = v1::CreateLinkRequest {
+            name: self.prefix.clone(),
+            source: Some(v1::LinkSource {
+                kind: Some(kind),
+                allow_open: false,
+            }),
+            topics: vec![format!("{}*", self.prefix)],
+            ..Default::default()
+        };
+        retry(async || mirrors.create_link(link.clone()).await).await?;
+        self.sites.begin_faults();
+        self.play(10, &[0, 100, 1000]).await;
+        self.sites.end_faults();
+        if self.script.pick(&[false, true]) {
+            self.accept().await;
+        }
+        let request = v1::MoveGroupRequest {
+            link: link.name,
+            group: moved.clone(),
+            overwrite: false,
+        };
+        self.has_moved = mirrors
+            .move_group(request)
+            .await
+            .is_ok_and(|reply| reply.done);
+        let later = [
+            format!("dissolve {moved}"),
+            format!("commit {moved} {first} 20 0"),
+        ];
+        self.sites.steps(&later[self.script.pick(&[0, 1])]).await;
+        self.play(4, &[100, 1000]).await;
+        self.play(5, &[0]).await;
+        Ok(())
+    }
+
+    async fn accept(&self) {
+        let request = v1::AcceptMirrorSettingsRequest {
+            mirrors: self.selection(),
+        };
+        _ = self.client.mirrors().accept_settings(request).await;
+    }
+
+    async fn copy_anew(&mut self, topic: &str) -> Result<(), String> {
+        self.has_moved &= !topic.ends_with('a');
+        retry(
+            async || match self.client.admin().delete_topic(topic).await {
+                Err(error) if error.reason() == Some("TOPIC_NOT_FOUND") => Ok(()),
+                deleted => deleted,
+            },
+        )
+        .await?;
+        let add = v1::UpdateLinkRequest {
+            name: self.prefix.clone(),
+            add_topics: vec![topic.to_owned()],
+            ..Default::default()
+        };
+        retry(async || {
+            self.client
+                .mirrors()
+                .update_link(add.clone())
+                .await
+                .map(drop)
+        })
+        .await
+    }
+
+    async fn promote(&mut self) -> Result<(), String> {
+        let mut request = v1::PromoteMirrorsRequest {
+            mirrors: self.selection(),
+            ..Default::default()
+        };
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let said = match self.client.mirrors().promote(request.clone()).await {
+                Ok(reply) if !reply.topics.is_empty() => return Ok(()),
+                Ok(reply) => {
+                    let differences = reply
+                        .verification
+                        .filter(|_| reply.done)
+                        .unwrap_or_default()
+                        .differences;
+                    for topic in BTreeSet::from_iter(differences.iter().map(|one| &one.topic)) {
+                        if self
+                            .script
+                            .topics
+                            .get(topic)
+                            .is_some_and(|known| !known.was_compacted)
+                        {
+                            return Err(format!("an exact copy has {differences:?}"));
+                        }
+                        self.copy_anew(topic).await?;
+                    }
+                    reply.waiting_for
+                }
+                Err(error) => error.to_string(),
+            };
+            request.accept_aborted |= said.contains("--accept-aborted");
+            if said.contains("mirror accept") {
+                self.accept().await;
+            } else if said.contains("is halted") {
+                self.copy_anew(said.split('"').nth(1).expect("it names the topic"))
+                    .await?;
+            } else if said.contains("open at the source")
+                && let Some(step) = self.script.end_transaction()
+            {
+                self.sites.steps(&step).await;
+            }
+            if Instant::now() >= deadline {
+                return Err(format!("the promotion does not end: {said}"));
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// The source's positions hold here, except that it no longer touches the moved group.
+    async fn check_positions(&mut self) -> Result<(), String> {
+        let backups = self.client.backups();
+        let groups = retry(async || {
+            Ok([
+                backups.export_offsets().await?,
+                backups.export_queues().await?,
+            ]
+            .concat())
+        })
+        .await?;
+        let (mut there, mut here) = (self.sites.positions(&self.prefix).await, Positions::new());
+        for group in groups {
+            for topic in group.topics {
+                let at = |index| (group.name.clone(), topic.topic.clone(), index);
+                here.extend(
+                    topic
+                        .offsets
+                        .iter()
+                        .map(|one| (at(one.partition), one.next_offset)),
+                );
+            }
+        }
+        let moved = (
+            format!("{}moved", self.prefix),
+            format!("{}a", self.prefix),
+            0,
+        );
+        there.insert(moved.clone(), MOVED_AT);
+        for positions in [&mut there, &mut here] {
+            positions.retain(|at, _| {
+                self.script.topics.contains_key(&at.1) && (self.has_moved || *at != moved)
+            });
+        }
+        match there == here {
+            true => Ok(()),
+            false => Err(format!("the groups are at {here:?}, not at {there:?}")),
+        }
+    }
+
+    /// A group without a position reads from the start, so every record counts. A compacted topic promises the last of each key.
+    async fn check_records(&mut self) -> Result<(), String> {
+        let (admin, topics) = (
+            self.client.admin(),
+            Vec::from_iter(self.script.topics.keys().map(String::as_str)),
+        );
+        let known = retry(async || admin.list_topics().await).await?;
+        for topic in &topics {
+            let known = known.iter().find(|one| one.name == *topic);
+            let settings = &known.ok_or(format!("{topic} is missing"))?.settings;
+            if settings
+                .get("cleanup_policy")
+                .is_some_and(|policy| policy.contains("compact"))
+            {
+                retry(async || admin.compact_topic(topic, &[]).await).await?;
+            }
+        }
+        sleep(CLEANING).await;
+        let here = self.sites.records(Side::Here, &topics).await;
+        let (there, mut keys) = (
+            self.sites.records(Side::Source, &topics).await,
+            BTreeSet::new(),
+        );
+        let lost = there.iter().rev().filter(|(at, record)| {
+            let is_last = keys.insert((&at.0, at.1, record.split('\t').next()));
+            (is_last || self.script.topics[&at.0].policy == "delete")
+                && here.get(at) != Some(record)
+        });
+        match &Vec::from_iter(lost)[..] {
+            [] => Ok(()),
+            lost => Err(format!(
+                "{} records are lost, up to {:?}",
+                lost.len(),
+                lost[0]
+            )),
+        }
+    }
+}

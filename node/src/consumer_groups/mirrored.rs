@@ -1,11 +1,12 @@
 //! Offsets that a link copies from another cluster. They never replace a commit that was made here, or a copy that was read later.
-//! Once a group is moved, or has members or commits here, they only fill its gaps.
+//! Once a group has members or commits here, they only fill its gaps; after a move, only those in new mirrors.
 
 use super::{Group, GroupsState, Refusal, classic::ClassicOffsets};
 use crate::{controller::command::encode_command, failure::Reason};
 use bytes::Bytes;
 use imprint_proto::envelope;
 use imprint_raft::planted::Bug;
+use std::collections::BTreeSet;
 
 pub(super) const KIND: u32 = 32;
 /// The order of offsets and queues that belong to this cluster, as after a move. No read of the source outranks it.
@@ -26,6 +27,9 @@ envelope! {
         /// A commit or a move protects all of the group's offsets. False before logical version 6.
         #[since(1)]
         spares_group: bool = false,
+        /// The ids of the topics that get their first offsets.
+        #[since(1)]
+        new_topics: BTreeSet<u64> = BTreeSet::new(),
     }
 }
 
@@ -44,7 +48,9 @@ impl MirrorOffsets {
             ));
         }
         let (mut conflict, is_local) = (None, self.spares_group && !group.is_copy());
+        let is_moved = is_local && group.mirrored.values().any(|order| *order == LOCAL);
         for ClassicOffsets { topic, offsets } in &mut self.topics {
+            let fills_gaps = !is_moved || self.is_move || self.new_topics.contains(&topic.topic_id);
             let is_known = group
                 .topics
                 .get(&topic.name)
@@ -54,7 +60,7 @@ impl MirrorOffsets {
                     .kafka_offset(&topic.name, offset.partition)
                     .filter(|_| is_known)
                 else {
-                    return offset.signed().is_some();
+                    return fills_gaps && offset.signed().is_some();
                 };
                 let may_replace = self.overwrites || self.is_move && offset.signed().is_some();
                 if is_local && !may_replace && !Bug::MirroredOffsetReplacesLocal.is_planted() {
@@ -193,6 +199,7 @@ mod tests {
                     overwrites,
                     topics: offsets(offset),
                     spares_group: false,
+                    new_topics: BTreeSet::new(),
                 },
                 1,
             );
@@ -214,5 +221,28 @@ mod tests {
         assert_eq!(copy(&mut state, 30, 8, false, false), (true, 20));
         assert_eq!(copy(&mut state, 30, 9, true, false), (false, 20));
         assert_eq!(copy(&mut state, 30, 9, true, true), (true, 30));
+    }
+
+    #[test]
+    fn a_moved_group_gets_offsets_only_in_a_new_mirror() {
+        let mut state = GroupsState::default();
+        let mut is_stored = |name: &str, topic_id, order, new_topics: &[u64]| {
+            let mut topics = offsets(5);
+            (topics[0].topic.name, topics[0].topic.topic_id) = (name.to_owned(), topic_id);
+            let command = MirrorOffsets {
+                group: "g".into(),
+                order,
+                is_move: order == LOCAL,
+                overwrites: false,
+                topics,
+                spares_group: true,
+                new_topics: new_topics.iter().copied().collect(),
+            };
+            state.apply_mirrored(command, 1).unwrap();
+            state.group("g").unwrap().committed(name, 0).is_some()
+        };
+        assert!(is_stored("t", 1, LOCAL, &[]));
+        assert!(!is_stored("u", 2, 4, &[]));
+        assert!(is_stored("u", 2, 6, &[2]));
     }
 }

@@ -61,7 +61,7 @@ envelope! {
         /// Those of `exhausted` that got no dead letter, counted from logical version 5.
         #[since(1)]
         dropped: u64 = 0,
-        /// Higher for a copy that a link has read later; [`LOCAL`] if the queue was opened, reset or moved here. 0 before logical
+        /// Higher for a copy that a link has read later; [`LOCAL`] if the queue was opened, reset, moved or read here. 0 before logical
         /// version 6, and after a restore.
         #[since(2)]
         copy_order: u64 = 0,
@@ -153,7 +153,7 @@ impl Queue {
         spans.map(|(own, _)| overlap(own)).sum()
     }
 
-    /// Whether the queue has been used in this cluster. A copy has no epoch until it delivers here.
+    /// Whether the queue has been used in this cluster. Before logical version 6, only its epoch shows that.
     pub fn is_local(&self) -> bool {
         self.copy_order == LOCAL || self.epoch > 0
     }
@@ -223,6 +223,9 @@ impl Queue {
     /// The cap on offsets in flight is checked once, so a claim may pass it by a batch, or by a gap of any length.
     fn claim(&mut self, claim: &Claim, rules: &QueueRules, now_us: u64) -> Vec<((u64, u64), u16)> {
         let (has_room, mut acquired) = (self.room(rules) > 0, Vec::new());
+        if self.copy_order > 0 {
+            self.copy_order = LOCAL;
+        }
         for run in &claim.runs {
             // A run beyond the end was planned before the queue was set back.
             if (run.from..run.to).contains(&self.end()) && (has_room || !run.has_messages) {

@@ -4,7 +4,8 @@
 //! whose bounds are unknown. So the size limit counts Kafka's bytes, and while the log has copied records:
 //!
 //! * it is one segment higher;
-//! * the copied records of a compacted topic do not count, since the source may have removed any of them;
+//! * the last copied records do not count, up to the largest segment that the source may have written under earlier configs;
+//! * in a compacted topic none of them count, since the source may have removed any;
 //! * records from Kafka age from the promotion.
 
 use super::{Decision, NextDeletion, Now, Retention, RetentionState, is_expired};
@@ -17,7 +18,11 @@ use crate::{
 };
 use imprint_proto::ids::GroupId;
 use imprint_raft::planted::Bug;
+use std::collections::BTreeMap;
 use tokio::time::Instant;
+
+/// Kafka's limit.
+const MAX_SOURCE_SEGMENT_BYTES: u64 = 2 << 30;
 
 /// How one partition's retention differs from an ordinary topic's. The default is no difference.
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -26,8 +31,7 @@ pub(crate) struct SourceRules {
     /// The source had deleted the offsets below this.
     floor: u64,
     copied_end: u64,
-    /// The segments that begin below this offset do not count.
-    counted_from: u64,
+    uncounted_bytes: u64,
     extra_bytes: u64,
     ages_from_us: u64,
 }
@@ -52,7 +56,9 @@ impl SourceRules {
             && replica.offsets().start < partition.promoted_end
         {
             (rules.floor, rules.copied_end) = (partition.floor, partition.promoted_end);
-            rules.counted_from = mirror.tombstone_ms.map_or(0, |_| partition.promoted_end);
+            rules.uncounted_bytes = mirror
+                .tombstone_ms
+                .map_or(MAX_SOURCE_SEGMENT_BYTES, |_| u64::MAX);
             rules.extra_bytes = replica.roll_settings().segment_bytes;
             if mirror.is_from_kafka() {
                 // A mirror has the setting only if it followed its source at logical version 6.
@@ -62,6 +68,25 @@ impl SourceRules {
             }
         }
         rules
+    }
+
+    /// By base offset, what each segment counts towards the size limit.
+    fn counted(
+        &self,
+        segments: &[SegmentSummary],
+        size_of: impl Fn(&SegmentSummary) -> u64,
+    ) -> BTreeMap<u64, u64> {
+        let mut uncounted = self.uncounted_bytes;
+        BTreeMap::from_iter(segments.iter().rev().map(|segment| {
+            let size = size_of(segment);
+            let spared = if segment.base_offset < self.copied_end {
+                size.min(uncounted)
+            } else {
+                0
+            };
+            uncounted -= spared;
+            (segment.base_offset, size - spared)
+        }))
     }
 }
 
@@ -102,11 +127,14 @@ impl RetentionState {
                     .age_us
                     .filter(|age_us| is_expired(rules.ages_from_us, *age_us, now)),
             };
-            let size_of = |segment: SegmentSummary| match rules.counts_kafka_bytes {
-                _ if segment.base_offset < rules.counted_from => 0,
-                true => self.kafka_bytes.bytes(group, &segment),
-                false => segment.bytes,
-            };
+            let sizes = rules.counted(&replica.segments(), |segment| {
+                match rules.counts_kafka_bytes {
+                    true => self.kafka_bytes.bytes(group, segment),
+                    false => segment.bytes,
+                }
+            });
+            let size_of =
+                |segment: SegmentSummary| sizes.get(&segment.base_offset).copied().unwrap_or(0);
             let at_source = self
                 .look_with(group, replica, (lenient, size_of), now)
                 .await?;
@@ -133,5 +161,27 @@ impl Decision {
             },
             None => NextDeletion::none("the topic keeps what its source would"),
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_last_copied_bytes_do_not_count() {
+        let segments = [0, 10, 20, 30].map(|base_offset| SegmentSummary {
+            base_offset,
+            end_offset: base_offset + 10,
+            bytes: 100,
+            sealed: true,
+        });
+        let rules = SourceRules {
+            copied_end: 30,
+            uncounted_bytes: 150,
+            ..SourceRules::default()
+        };
+        let counted = rules.counted(&segments, |segment| segment.bytes);
+        assert_eq!(Vec::from_iter(counted.into_values()), [100, 50, 0, 100]);
     }
 }

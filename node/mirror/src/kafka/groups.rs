@@ -7,8 +7,9 @@ use futures_util::future::try_join_all;
 use kafka_protocol::{
     ResponseError,
     messages::{
-        ConsumerGroupDescribeRequest, DescribeGroupsRequest, DescribeShareGroupOffsetsRequest,
-        GroupId, ListGroupsRequest, OffsetFetchRequest, OffsetFetchResponse,
+        ApiKey, ApiVersionsRequest, ConsumerGroupDescribeRequest, DescribeGroupsRequest,
+        DescribeShareGroupOffsetsRequest, GroupId, ListGroupsRequest, OffsetFetchRequest,
+        OffsetFetchResponse,
         describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup,
         list_groups_response::ListedGroup, offset_fetch_request::OffsetFetchRequestGroup,
     },
@@ -180,14 +181,19 @@ async fn read_share_group(
     group: &mut SourceGroup,
     query: GroupQuery<'_>,
 ) -> Result<(), SourceError> {
+    let apis = pool.call(|_| ApiVersionsRequest::default()).await?.api_keys;
+    if !apis
+        .iter()
+        .any(|api| api.api_key == ApiKey::DescribeShareGroupOffsets as i16)
+    {
+        group.problem = Some("only Kafka 4.1 or later tells a share group's offsets".to_owned());
+        return Ok(());
+    }
     let wanted = DescribeShareGroupOffsetsRequestGroup::default()
         .with_group_id(name.clone())
         .with_topics(None);
     let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![wanted]);
-    // The share groups of Kafka 4.0 have no such call, which must not hold up the other groups.
-    let response = pool.call(|_| request.clone()).await;
-    group.problem = response.as_ref().err().map(ToString::to_string);
-    for described in response.unwrap_or_default().groups {
+    for described in pool.call(|_| request.clone()).await?.groups {
         check_not_retriable(described.error_code)?;
         let mut result = check(described.error_code, described.error_message.as_ref());
         for topic in described
@@ -197,6 +203,7 @@ async fn read_share_group(
         {
             group.assigned.insert(topic.topic_name.to_string());
             for one in &topic.partitions {
+                check_not_retriable(one.error_code)?;
                 result = result.and(check(one.error_code, one.error_message.as_ref()));
                 if let (0, 0.., 0..) = (one.error_code, one.partition_index, one.start_offset) {
                     group.offsets.push(GroupOffset {

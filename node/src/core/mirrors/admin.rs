@@ -198,7 +198,7 @@ impl Mirrors {
         });
         if request.skip {
             let context = context.within(context.left() * 3 / 4);
-            self.skip_old_formats(&state, &mirrors, &context).await;
+            self.skip_old_formats(&state, &mirrors, &context).await?;
         }
         let topics = names(&mirrors);
         self.control

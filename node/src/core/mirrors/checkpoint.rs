@@ -181,12 +181,17 @@ impl Mirrors {
         chunks: Vec<ClassicOffsets>,
         mode: StoreMode,
     ) -> Result<(), Failure> {
+        let state = self.node.controller();
         for topics in pack_commands(chunks) {
+            let new = topics
+                .iter()
+                .filter(|one| state.sections.mirrors.awaits_offsets(&one.topic.name));
             let command = MirrorOffsets {
                 group: group.to_owned(),
                 order: mode.order,
                 is_move: mode.is_move,
                 overwrites: mode.overwrites,
+                new_topics: new.map(|one| one.topic.topic_id).collect(),
                 topics,
                 spares_group: mode.has_safeguards,
             };

@@ -113,13 +113,34 @@ pub(super) fn why_not_movable(
             "the offsets of group {name:?} are not final at the source: {problem}"
         ));
     }
+    why_behind(survey, group, |topic, index| {
+        Some(
+            state
+                .sections
+                .mirrors
+                .topics
+                .get(topic)?
+                .partitions
+                .get(index)?
+                .floor,
+        )
+    })
+}
+
+/// The records that a group has yet to read at the source, before `first_copied` of a topic and partition.
+pub(super) fn why_behind(
+    survey: &Survey,
+    group: &SourceGroup,
+    first_copied: impl Fn(&str, usize) -> Option<u64>,
+) -> Option<String> {
     group.offsets.iter().find_map(|one| {
         let (topic, index) = (&one.topic, one.partition as usize);
-        let next = survey.topics.get(topic)?.logs.get(index)?.as_ref()?.start.max(one.next_offset);
-        let floor = state.sections.mirrors.topics.get(topic)?.partitions.get(index)?.floor;
-        (next < floor).then(|| format!(
-            "group {name:?} has yet to read offsets {next} to {} of {topic}/{index}, which the link has left out: let it read them at the source",
-            floor - 1
+        let log = survey.topics.get(topic)?.logs.get(index)?.as_ref()?;
+        let (next, first) = (log.start.max(one.next_offset), first_copied(topic, index)?);
+        (next < first).then(|| format!(
+            "group {:?} has yet to read offsets {next} to {} of {topic}/{index}, which the link leaves out: let it read them at the source",
+            group.name,
+            first - 1
         ))
     })
 }

@@ -59,7 +59,15 @@ struct Checkpoint {
     starts: StartOffsets,
     groups: Vec<CopiedGroup>,
     ends: EndOffsets,
-    is_partial: bool,
+    scope: Scope,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Scope {
+    Whole,
+    Partial,
+    /// A whole checkpoint that was read before a partial one, and so does not make up for that.
+    Overtaken,
 }
 
 /// The source's log start offsets, by topic id and partition.
@@ -73,6 +81,8 @@ struct LinkTask {
     /// The mirrors whose topic the last survey did not find. A broker's metadata may be outdated, so one miss halts none.
     missed: BTreeSet<u64>,
     pending: Option<Checkpoint>,
+    /// Waits while a partial checkpoint is pending.
+    overtaken: Option<Checkpoint>,
     /// By group, a digest of the offsets that were stored last.
     stored: BTreeMap<String, u64>,
     checkpoints: u32,
@@ -92,6 +102,7 @@ pub(super) async fn run(mirrors: Arc<Mirrors>, link: String) {
         starts: StartOffsets::new(),
         missed: BTreeSet::new(),
         pending: None,
+        overtaken: None,
         stored: BTreeMap::new(),
         checkpoints: 0,
         notes: LinkNotes::default(),
@@ -281,6 +292,16 @@ impl LinkTask {
                     );
                 }
             }
+            let scope = match self.pending.take() {
+                None => Scope::Whole,
+                Some(earlier) => {
+                    self.overtaken.get_or_insert(Checkpoint {
+                        scope: Scope::Overtaken,
+                        ..earlier
+                    });
+                    Scope::Partial
+                }
+            };
             self.pending = Some(Checkpoint {
                 at_us,
                 began,
@@ -288,7 +309,7 @@ impl LinkTask {
                 starts,
                 groups,
                 ends,
-                is_partial: self.pending.is_some(),
+                scope,
             });
         }
         Ok(())
@@ -358,11 +379,11 @@ impl LinkTask {
                 self.pending = Some(checkpoint);
                 Some(behind)
             }
-            None => self
-                .store(&state, &checkpoint)
-                .await
-                .err()
-                .map(|failure| failure.message),
+            None => {
+                self.pending = self.overtaken.take();
+                let stored = self.store(&state, &checkpoint).await;
+                stored.err().map(|failure| failure.message)
+            }
         };
         self.publish_notes(stall);
     }
@@ -375,7 +396,7 @@ impl LinkTask {
         if checkpoint.ends.is_empty() {
             return Ok(());
         }
-        if checkpoint.is_partial
+        if checkpoint.scope == Scope::Partial
             && checkpoint
                 .groups
                 .iter()
@@ -446,6 +467,9 @@ impl LinkTask {
         failed?;
         let topics = checkpoint.ends.values().filter_map(|(name, _)| {
             let mirror = name.find(state).ok()?;
+            if mirror.is_left_out && checkpoint.scope == Scope::Overtaken {
+                return None;
+            }
             let risen = (0..).zip(&mirror.partitions).filter_map(|(index, known)| {
                 checkpoint
                     .starts
@@ -467,7 +491,7 @@ impl LinkTask {
         let store = StoreCheckpoint {
             link: self.link.clone(),
             // The link's age of group offsets is that of the last whole checkpoint.
-            at_us: if checkpoint.is_partial {
+            at_us: if checkpoint.scope == Scope::Partial {
                 0
             } else {
                 checkpoint.at_us

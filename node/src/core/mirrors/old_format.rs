@@ -45,13 +45,13 @@ async fn end_of_old_format(reader: &mut dyn Reader, from: u64) -> Result<u64, So
 }
 
 impl Mirrors {
-    /// Skips the old records at which these mirrors have halted. Where that fails, the mirror halts again.
+    /// Skips the old records at which these mirrors have halted. Where the source does not answer in time, a mirror halts again.
     pub(super) async fn skip_old_formats(
         &self,
         state: &ControllerState,
         mirrors: &[MirrorName],
         context: &CallContext,
-    ) {
+    ) -> Result<(), Failure> {
         let mut skips = Vec::new();
         for name in mirrors {
             if name.find(state).is_ok_and(|one| {
@@ -65,9 +65,7 @@ impl Mirrors {
                 );
             }
         }
-        if let Some(failure) = ask_each(skips).await.into_iter().find_map(Result::err) {
-            tracing::warn!(error = ?failure.message, "could not skip a mirror's records of format 0 or 1");
-        }
+        ask_each(skips).await.into_iter().collect()
     }
 
     async fn skip_old_format(
@@ -81,8 +79,8 @@ impl Mirrors {
         };
         let (mirror, index) = (name.clone(), found.index);
         let mut reader = self.reader_of(name, index).await?;
-        let to = with_deadline(context, end_of_old_format(reader.as_mut(), from)).await?;
-        if to > from {
+        let to = with_deadline(context, end_of_old_format(reader.as_mut(), from)).await;
+        if let Some(to) = to.ok().filter(|to| *to > from) {
             self.control
                 .mutate(
                     SkipRecords {

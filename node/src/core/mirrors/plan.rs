@@ -2,6 +2,7 @@
 
 use super::{
     Mirrors,
+    groups::why_behind,
     old_format::read_some,
     small_batches::BatchSizes,
     sources::SourceClient,
@@ -10,8 +11,8 @@ use super::{
 use crate::{controller::mirrors::LinkRecord, request::context::CallContext, support::btree};
 use futures_util::{FutureExt, StreamExt, stream};
 use imprint_mirror::{
-    Configs, Converted, GroupQuery, SourceKind, SourcePartition, SourceTopic, Survey, Target,
-    convert,
+    Configs, Converted, GroupQuery, SourceGroup, SourceKind, SourcePartition, SourceTopic, Survey,
+    Target, convert,
 };
 use imprint_proto::v1;
 use std::collections::BTreeSet;
@@ -83,11 +84,28 @@ impl Mirrors {
             let unsampled = self.sample(client, survey, &mut topics, context).await;
             (topics, unsampled)
         };
+        let query = GroupQuery {
+            only: None,
+            topics: &wanted,
+            expected: &BTreeSet::new(),
+            is_final: false,
+        };
         let ((topics, unsampled), sizes, groups) = tokio::join!(
             sampled,
             timeout(context.left(), client.source.sizes(&wanted)),
-            group_obstacles(client, survey, context)
+            with_deadline(context, client.source.groups(query))
         );
+        let groups = match groups {
+            Ok(groups) => Vec::from_iter(
+                groups
+                    .iter()
+                    .filter_map(|group| group_obstacle(survey, &topics, group)),
+            ),
+            Err(failure) => vec![format!(
+                "the groups could not be checked: {}",
+                failure.message
+            )],
+        };
         let in_the_way = skipped
             .keys()
             .filter(|topic| link.why_excluded(topic).is_none());
@@ -253,24 +271,22 @@ impl Mirrors {
     }
 }
 
-async fn group_obstacles(
-    client: &SourceClient,
+fn group_obstacle(
     survey: &Survey,
-    context: &CallContext,
-) -> Vec<String> {
-    let query = GroupQuery {
-        only: None,
-        topics: &|topic| survey.topics.contains_key(topic),
-        expected: &BTreeSet::new(),
-        is_final: false,
+    topics: &[TopicPlan<'_>],
+    group: &SourceGroup,
+) -> Option<String> {
+    let why = match &group.problem {
+        Some(problem) => format!(
+            "the offsets of group {:?} can't be read: {problem}; allow Describe on it",
+            group.name
+        ),
+        None => why_behind(survey, group, |topic, index| {
+            let at = topics.binary_search_by_key(&topic, |one| one.name).ok()?;
+            Some(topics[at].logs.get(index)?.start)
+        })?,
     };
-    match with_deadline(context, client.source.groups(query)).await {
-        Err(failure) => vec![format!("the groups could not be checked: {}", failure.message)],
-        Ok(groups) => Vec::from_iter(groups.into_iter().filter_map(|group| {
-            Some(format!(
-                "the offsets of group {:?} can't be read: {}; allow Describe on it, or give `imprint mirror promote` --abandon-group",
-                group.name, group.problem?
-            ))
-        })),
-    }
+    Some(format!(
+        "{why}, or give `imprint mirror promote` --abandon-group"
+    ))
 }

@@ -36,6 +36,8 @@ use std::{sync::Arc, time::Duration};
 
 /// Keeps a caller that waits for the source from spinning.
 pub(super) const WAIT_PAUSE: Duration = Duration::from_millis(250);
+/// How long a promotion that has nothing left to do looks for new topics.
+const LAST_LOOK: Duration = Duration::from_secs(3);
 
 envelope! {
     /// Asks a leader for the end of a sealed partition.
@@ -101,21 +103,26 @@ impl Mirrors {
         let (link, mirrors) = select_of_one_link(&state, request.mirrors.as_ref())?;
         let topics = names(&select(&state, request.mirrors.as_ref())?);
         if mirrors.is_empty() {
-            return Ok(v1::PromoteMirrorsResponse {
-                done: true,
-                topics,
-                ..Default::default()
-            });
+            // Repeating a promotion must also work once the source is switched off.
+            let surveyed = self
+                .survey_mirrors(&link, &[], &context.within(LAST_LOOK))
+                .await;
+            let missing =
+                surveyed.map_or(Ok(None), |now| missing_topic(&state, &link, &now, request))?;
+            return match missing {
+                Some(waiting_for) => self.keep_waiting(mirrors, waiting_for, context).await,
+                None => Ok(v1::PromoteMirrorsResponse {
+                    done: true,
+                    topics,
+                    ..Default::default()
+                }),
+            };
         }
         check_not_halted(&state, &mirrors)?;
         check_policies_decided(&state, &mirrors)?;
         let open = self.await_transactions(&state, (&link, &mirrors), request, context);
         if let Some(waiting_for) = Box::pin(open).await? {
-            self.unseal_and_pause(mirrors, context).await?;
-            return Ok(v1::PromoteMirrorsResponse {
-                waiting_for,
-                ..Default::default()
-            });
+            return self.keep_waiting(mirrors, waiting_for, context).await;
         }
         let verify = Request::new(
             &state,
@@ -147,10 +154,10 @@ impl Mirrors {
             false => Box::pin(self.switch(&verify, &ends, request, context)).await?,
         };
         if let Some(waiting_for) = waiting_for {
-            self.unseal_and_pause(mirrors, context).await?;
+            let waiting = self.keep_waiting(mirrors, waiting_for, context).await?;
             return Ok(v1::PromoteMirrorsResponse {
-                waiting_for,
-                ..response
+                verification: response.verification,
+                ..waiting
             });
         }
         for (name, logs) in mirrors.iter().zip(&status.logs) {
@@ -171,11 +178,12 @@ impl Mirrors {
     }
 
     /// Lets the mirrors copy again before the next attempt.
-    async fn unseal_and_pause(
+    async fn keep_waiting(
         &self,
         mirrors: Vec<MirrorName>,
+        waiting_for: String,
         context: &CallContext,
-    ) -> Result<(), Failure> {
+    ) -> Result<v1::PromoteMirrorsResponse, Failure> {
         let state = self.node.controller();
         if mirrors.iter().any(|one| {
             one.find(&state)
@@ -192,7 +200,10 @@ impl Mirrors {
                 .await?;
         }
         tokio::time::sleep(WAIT_PAUSE).await;
-        Ok(())
+        Ok(v1::PromoteMirrorsResponse {
+            waiting_for,
+            ..Default::default()
+        })
     }
 
     async fn kept_below(&self, found: Found, offset: u64, context: &CallContext) -> u64 {
@@ -258,14 +269,8 @@ impl Mirrors {
                 return Err(refused(format!("{why}; --abandon-group ignores that")));
             }
         }
-        let is_missed = |topic: &&String| !matches_any(&request.abandon_topics, topic);
-        if let Some(topic) = surveyed.unselected(&verified.patterns).find(is_missed) {
-            return match state.why_not_mirrored(link, state.sections.mirrors.link(link)?, topic) {
-                Some(why) => Err(refused(format!(
-                    "topic {topic:?} of the source is not copied: {why}; --abandon-topic ignores that"
-                ))),
-                None => Ok(Some(not_mirrored_yet(topic))),
-            };
+        if let waiting_for @ Some(_) = missing_topic(&state, link, &surveyed, request)? {
+            return Ok(waiting_for);
         }
         if let waiting_for @ Some(_) = self.source_change(verified, ends, &surveyed) {
             return Ok(waiting_for);
@@ -468,6 +473,31 @@ pub(super) fn check_not_halted(
             ))),
             None => Ok(()),
         })
+}
+
+/// Describes a topic that the request names and that has yet to get its mirror. Fails if it will get none.
+fn missing_topic(
+    state: &ControllerState,
+    link: &str,
+    surveyed: &Surveyed,
+    request: &v1::PromoteMirrorsRequest,
+) -> Result<Option<String>, Failure> {
+    let patterns = request
+        .mirrors
+        .as_ref()
+        .map_or(&[][..], |given| &given.topics);
+    let Some(topic) = surveyed
+        .unselected(patterns)
+        .find(|topic| !matches_any(&request.abandon_topics, topic))
+    else {
+        return Ok(None);
+    };
+    match state.why_not_mirrored(link, state.sections.mirrors.link(link)?, topic) {
+        Some(why) => Err(refused(format!(
+            "topic {topic:?} of the source is not copied: {why}; --abandon-topic ignores that"
+        ))),
+        None => Ok(Some(not_mirrored_yet(topic))),
+    }
 }
 
 fn check_policies_decided(state: &ControllerState, mirrors: &[MirrorName]) -> Result<(), Failure> {

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 const NAMING_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_NAME_BYTES: usize = 200;
-const MAX_LISTED: usize = 5;
+const MAX_LISTED: usize = 10;
 
 pub(super) fn describe(name: &str) -> String {
     match name {
@@ -77,8 +77,16 @@ pub(super) async fn lasting(
     open.into_iter().filter_map(with_id).collect()
 }
 
+fn list(mut items: impl Iterator<Item = String>) -> String {
+    let first = Vec::from_iter(items.by_ref().take(MAX_LISTED)).join(", ");
+    match items.count() {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
+}
+
 fn warning(open: &[(u64, OpenTransaction)], report: &MirrorReport) -> String {
-    let mut listed = Vec::from_iter(open.iter().take(MAX_LISTED).map(|(id, one)| {
+    let listed = list(open.iter().map(|(id, one)| {
         let end = report
             .partitions
             .get(id)
@@ -122,7 +130,7 @@ impl Mirrors {
             // Nothing would remember the transaction until its timeout.
             return waiting_for.map_or(Ok(None), |warning| Err(refused(warning)));
         }
-        let mut aborted = None;
+        let mut aborted = Vec::new();
         for name in mirrors {
             let own = open.iter().filter(|(_, one)| one.topic == name.name);
             let mut own = Vec::from_iter(own.map(|(_, one)| (one.partition, one.first_offset)));
@@ -145,7 +153,7 @@ impl Mirrors {
                 );
                 match outcome? {
                     None => _ = waiting_for.get_or_insert(format!("{which} is open at the source")),
-                    Some(false) if !request.accept_aborted => aborted = Some(which),
+                    Some(false) if !request.accept_aborted => aborted.push(which),
                     Some(_) => settled.push((index, first)),
                 }
             }
@@ -162,9 +170,13 @@ impl Mirrors {
                 self.control.mutate(change, context).await?;
             }
         }
-        aborted.map_or(Ok(waiting_for), |which| Err(refused(format!(
-            "the source has aborted {which} after a promotion waited for it, so its records are on neither side: make sure that its application writes them again, and pass --accept-aborted"
-        ))))
+        match aborted.is_empty() {
+            true => Ok(waiting_for),
+            false => Err(refused(format!(
+                "a promotion has waited for {}, which the source then aborted. Those records are on neither side: make sure that their application writes them again, and pass --accept-aborted",
+                list(aborted.into_iter())
+            ))),
+        }
     }
 
     /// `None` while the transaction is open. One that the source has trimmed would be gone after a commit too.

@@ -59,7 +59,7 @@ pub(super) enum Goal {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Request {
     pub link: String,
-    pub patterns: Vec<String>,
+    patterns: Vec<String>,
     /// Compares only about this many bytes at the end of each partition. 0 compares all unverified records.
     last_bytes: u64,
     goal: Goal,

@@ -40,25 +40,24 @@ impl Queues {
         Ok(groups)
     }
 
-    /// The group's coordinator and queues; `None` while it has members, which fails a move.
-    async fn idle_group(
+    /// Makes the group a share group if it is none yet. Members fail a move.
+    async fn has_members(
         &self,
         group: &str,
         mode: StoreMode,
         context: &CallContext,
-    ) -> Result<Option<(Found, Known)>, Failure> {
+    ) -> Result<bool, Failure> {
         match self.groups.make_share_group(group, context).await {
-            Err(failure) if failure.reason == Reason::GroupHasMembers && !mode.is_move => {
-                return Ok(None);
-            }
-            made => made?,
+            Err(failure) if failure.reason == Reason::GroupHasMembers && !mode.is_move => Ok(true),
+            made => made.map(|()| false),
         }
+    }
+
+    /// The group's partition of `@queues`, and its queues.
+    async fn known(&self, group: &str, context: &CallContext) -> Result<(Found, Known), Failure> {
         let place = self.place_or_create(group, context).await?;
         let mut reply = self.inspect(&place, Some(group), context).await?;
-        Ok(Some((
-            place,
-            reply.groups.remove(group).unwrap_or_default(),
-        )))
+        Ok((place, reply.groups.remove(group).unwrap_or_default()))
     }
 
     /// Deletes the copies of queues that the source no longer has.
@@ -69,9 +68,10 @@ impl Queues {
         mode: StoreMode,
         context: &CallContext,
     ) -> Result<(), Failure> {
-        let Some((place, known)) = self.idle_group(group, mode, context).await? else {
+        if self.has_members(group, mode, context).await? {
             return Ok(());
-        };
+        }
+        let (place, known) = self.known(group, context).await?;
         let gone = deletable(known, mode)
             .into_iter()
             .filter(|(_, own)| is_gone(own));
@@ -94,10 +94,14 @@ impl Queues {
         let state = self.node.controller();
         mirror.find(&state)?;
         let topic = &state.topics[&mirror.name];
-        let Some((_, known)) = self.idle_group(group, mode, context).await? else {
+        let has_members = self.has_members(group, mode, context).await?;
+        // Without an order, a copy could replace the queue that a member has just opened.
+        if has_members && !mode.has_safeguards {
             return Ok(());
-        };
-        let is_spared = mode.has_safeguards && !mode.is_move && known.values().any(Queue::is_local);
+        }
+        let (_, known) = self.known(group, context).await?;
+        let is_spared = has_members
+            || mode.has_safeguards && !mode.is_move && known.values().any(Queue::is_local);
         let mut copies = Vec::new();
         for one in offsets {
             let own = known.get(&topic.partitions[one.partition as usize].partition_id);

@@ -312,7 +312,13 @@ async fn the_dry_run_finds_what_would_stop_a_move_and_each_has_a_way_on() {
         2,
         "in the future",
     );
-    ok(&cluster, &source.link("timed", "--from -1h --dry-run"));
+    let plan = says(
+        &cluster,
+        &source.link("timed", "--from -1h --dry-run"),
+        1,
+        "offsets 30 to 36",
+    );
+    assert!(!plan.contains("message format"), "{plan}");
     source.run("create timed-taken 1 1").await;
     ok(&cluster, "topic create timed-taken");
     says(

@@ -82,6 +82,7 @@ impl Source {
             (ApiKey::ListGroups, pick(4, 5)),
             (ApiKey::ListOffsets, 5),
             (ApiKey::DescribeConfigs, 2),
+            (ApiKey::ApiVersions, 0),
             (ApiKey::DescribeShareGroupOffsets, 0),
         ];
         let api = |(key, max)| {

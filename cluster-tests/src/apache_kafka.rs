@@ -24,7 +24,8 @@ pub fn java() -> Command {
     java_with(&JARS)
 }
 
-fn jars(pom: &str) -> String {
+/// The directory with the jars of a POM in `apache-kafka`.
+pub fn jars(pom: &str) -> String {
     let root = env!("CARGO_MANIFEST_DIR");
     let mut script = Command::new(format!("{root}/scripts/kafka-jars.sh"));
     stdout_of(script.arg(format!("{root}/apache-kafka/{pom}")))
@@ -34,8 +35,20 @@ fn jars(pom: &str) -> String {
 
 fn java_with(jars: &str) -> Command {
     let mut java = Command::new("java");
-    java.args(["-cp", &format!("{jars}/*")]);
+    java.args(["-cp", &format!("{jars}/*:plugin")]);
     java
+}
+
+/// Compiles a source file in `apache-kafka` for the brokers that run in `dir`.
+fn compile_plugin(source: &str, jars: &str, dir: &TempDir) {
+    let options = "-J-XX:TieredStopAtLevel=1 -proc:none -Xlint:all,-path -Werror -d plugin -cp";
+    let mut javac = Command::new("javac");
+    javac.args(options.split(' ')).arg(format!("{jars}/*"));
+    javac.arg(format!(
+        "{}/apache-kafka/{source}",
+        env!("CARGO_MANIFEST_DIR")
+    ));
+    stdout_of(javac.current_dir(dir));
 }
 
 /// Runs a command that has to succeed.
@@ -53,6 +66,8 @@ pub struct Setup<'a> {
     pub brokers: u64,
     /// In `apache-kafka`.
     pub pom: &'a str,
+    /// A Java source file in `apache-kafka`, whose classes `properties` can name.
+    pub plugin: Option<&'a str>,
     /// Lines to add to each broker's properties.
     pub properties: &'a str,
     /// Adds the listeners SASL_SSL and SSL, which `properties` must configure.
@@ -66,6 +81,7 @@ impl Default for Setup<'_> {
         Self {
             brokers: 3,
             pom: "pom.xml",
+            plugin: None,
             properties: "",
             is_secured: false,
             is_small: false,
@@ -113,6 +129,9 @@ impl ApacheKafka {
             jvm: if setup.is_small { SMALL_JVM } else { JVM },
             dir: TempDir::new().expect("a temporary directory"),
         };
+        if let Some(source) = setup.plugin {
+            compile_plugin(source, &kafka.jars, &kafka.dir);
+        }
         let voters = Vec::from_iter(
             kafka
                 .ids()
@@ -211,6 +230,11 @@ impl ApacheKafka {
         self.dir.path().join(format!("data-{id}/{partition}"))
     }
 
+    /// What a broker has written to stderr since its start.
+    pub fn log_of(&self, id: u64) -> String {
+        std::fs::read_to_string(self.dir.path().join(format!("{id}.log"))).unwrap_or_default()
+    }
+
     /// Starts a broker that is not running.
     pub fn start_node(&mut self, id: u64) {
         let log = File::create(self.dir.path().join(format!("{id}.log")));
@@ -241,5 +265,9 @@ impl ApacheKafka {
 impl Drop for ApacheKafka {
     fn drop(&mut self) {
         self.ids().for_each(|id| self.kill(id));
+        if std::thread::panicking() {
+            self.ids()
+                .for_each(|id| eprintln!("--- broker {id}\n{:.5000}", self.log_of(id)));
+        }
     }
 }

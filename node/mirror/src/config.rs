@@ -2,24 +2,37 @@
 
 use crate::{
     imprint::ImprintSource,
-    kafka::{KafkaSource, Login, Mechanism},
+    kafka::{
+        Bearer, ClientCredentials, CommonNameDial, KafkaSource, Login, Mechanism, OAUTHBEARER,
+        OAuth, Sasl, TokenFetcher, TokenSource,
+    },
     seams::Seams,
     source::{Source, SourceError},
 };
-use imprint_client::{Client, Credentials, Security, Tls};
-use std::{io, sync::Arc};
+use imprint_client::{Client, Credentials, Dial, Security, Tls, tls::TlsError};
+use std::{collections::BTreeMap, io, sync::Arc};
 
-const KEYS: [&str; 10] = [
+const KEYS: [&str; 11] = [
     "kafka",
     "imprint",
     "tls",
     "ca",
     "cert",
     "key",
+    "match_common_name",
     "mechanism",
     "user",
     "password",
     "token",
+];
+const BEARER_KEYS: [&str; 2] = ["token_file", "extensions"];
+const PROVIDER_KEYS: [&str; 6] = [
+    "token_url",
+    "token_ca",
+    "client_id",
+    "client_secret",
+    "scope",
+    "audience",
 ];
 const MAX_SERVERS_BYTES: usize = 4096;
 
@@ -39,7 +52,9 @@ pub struct SourceConfig {
     ca: Option<String>,
     /// The certificate chain and its key, as PEM.
     identity: Option<(String, String)>,
+    match_common_name: bool,
     login: Option<Login>,
+    oauth: Option<OAuth>,
     token: Option<String>,
 }
 
@@ -83,6 +98,105 @@ fn parse_servers(list: &str) -> Result<Vec<String>, SourceError> {
         .collect()
 }
 
+/// A source file that has only known keys.
+struct SourceFile<'a> {
+    table: toml::Table,
+    read: &'a dyn Fn(&str) -> io::Result<String>,
+}
+
+impl<'a> SourceFile<'a> {
+    fn new(text: &str, read: &'a dyn Fn(&str) -> io::Result<String>) -> Result<Self, SourceError> {
+        let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
+            let before = text
+                .get(..error.span().map_or(0, |span| span.start))
+                .unwrap_or_default();
+            SourceError(format!(
+                "line {} is not valid TOML; text needs quotes",
+                before.matches('\n').count() + 1
+            ))
+        })?;
+        let known = [&KEYS[..], &BEARER_KEYS, &PROVIDER_KEYS].concat();
+        if let Some(key) = table.keys().find(|key| !known.contains(&key.as_str())) {
+            return invalid(format!("unknown key {key:?}; known: {}", known.join(", ")));
+        }
+        Ok(Self { table, read })
+    }
+
+    fn text(&self, key: &str) -> Result<Option<String>, SourceError> {
+        match self.table.get(key) {
+            Some(toml::Value::String(value)) => Ok(Some(value.clone())),
+            Some(_) => invalid(format!("{key} must be text in quotes")),
+            None => Ok(None),
+        }
+    }
+
+    fn flag(&self, key: &str) -> Result<Option<bool>, SourceError> {
+        match self.table.get(key).map(toml::Value::as_bool) {
+            Some(None) => invalid(format!("{key} must be true or false")),
+            value => Ok(value.flatten()),
+        }
+    }
+
+    /// The text of the file that `key` names.
+    fn content(&self, key: &str) -> Result<Option<String>, SourceError> {
+        let read = |path: String| match path.contains('\n') || path.contains("-----") {
+            // An error must not quote a private key.
+            true => invalid(format!("{key} must be the path of a file, not its content")),
+            false => (self.read)(&path)
+                .or_else(|error| invalid(format!("{key}: can't read {path:?}: {error}"))),
+        };
+        self.text(key)?.map(read).transpose()
+    }
+
+    fn refuse(&self, keys: &[&str], reason: &str) -> Result<(), SourceError> {
+        let found = keys.iter().find(|key| self.table.contains_key(**key));
+        found.map_or(Ok(()), |key| invalid(format!("{key} {reason}")))
+    }
+
+    fn token_source(&self) -> Result<TokenSource, SourceError> {
+        if let Some(path) = self.text("token_file")? {
+            self.refuse(&PROVIDER_KEYS, "does not go with token_file")?;
+            return Ok(TokenSource::File(path));
+        }
+        let required = |key| match self.text(key)? {
+            Some(value) if !value.is_empty() => Ok(value),
+            _ => invalid(format!(
+                "{key} is missing: {OAUTHBEARER} needs token_url, client_id and client_secret, or else token_file"
+            )),
+        };
+        Ok(TokenSource::Provider(ClientCredentials {
+            url: required("token_url")?,
+            ca: self.content("token_ca")?,
+            id: required("client_id")?,
+            secret: required("client_secret")?,
+            scope: self.text("scope")?,
+            audience: self.text("audience")?,
+        }))
+    }
+
+    fn extensions(&self) -> Result<BTreeMap<String, String>, SourceError> {
+        let consists_of = |text: &str, allowed: fn(&u8) -> bool| {
+            !text.is_empty() && text.as_bytes().iter().all(allowed)
+        };
+        let extension = |(name, value): (&String, &toml::Value)| match value.as_str() {
+            _ if name == "auth" || !consists_of(name, u8::is_ascii_alphabetic) => invalid(format!(
+                "the extension name {name:?} must be letters, and not auth"
+            )),
+            Some(value) if consists_of(value, |byte| (b' '..=b'~').contains(byte)) => {
+                Ok((name.clone(), value.to_owned()))
+            }
+            _ => invalid(format!(
+                "the extension {name} must be printable ASCII in quotes"
+            )),
+        };
+        match self.table.get("extensions") {
+            Some(toml::Value::Table(all)) => all.iter().map(extension).collect(),
+            Some(_) => invalid("extensions must be a table, such as { name = \"value\" }"),
+            None => Ok(BTreeMap::new()),
+        }
+    }
+}
+
 impl SourceConfig {
     /// A source without TLS and credentials.
     ///
@@ -95,7 +209,9 @@ impl SourceConfig {
             tls: false,
             ca: None,
             identity: None,
+            match_common_name: false,
             login: None,
+            oauth: None,
             token: None,
         })
     }
@@ -108,52 +224,61 @@ impl SourceConfig {
         text: &str,
         read: &dyn Fn(&str) -> io::Result<String>,
     ) -> Result<Self, SourceError> {
-        let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
-            let before = text
-                .get(..error.span().map_or(0, |span| span.start))
-                .unwrap_or_default();
-            SourceError(format!(
-                "line {} is not valid TOML; text needs quotes",
-                before.matches('\n').count() + 1
-            ))
-        })?;
-        if let Some(key) = table.keys().find(|key| !KEYS.contains(&key.as_str())) {
-            return invalid(format!("unknown key {key:?}; known: {}", KEYS.join(", ")));
-        }
-        let text = |key: &str| match table.get(key) {
-            Some(toml::Value::String(value)) => Ok(Some(value.clone())),
-            Some(_) => invalid(format!("{key} must be text in quotes")),
-            None => Ok(None),
-        };
-        let file = |key: &str| {
-            let read = |path: String| match path.contains('\n') || path.contains("-----") {
-                // An error must not quote a private key.
-                true => invalid(format!("{key} must be the path of a file, not its content")),
-                false => read(&path)
-                    .or_else(|error| invalid(format!("{key}: can't read {path:?}: {error}"))),
-            };
-            text(key)?.map(read).transpose()
-        };
-        let mut config = match (text("kafka")?, text("imprint")?) {
+        let file = SourceFile::new(text, read)?;
+        let mut config = match (file.text("kafka")?, file.text("imprint")?) {
             (Some(servers), None) => Self::open(SourceKind::Kafka, &servers)?,
             (None, Some(servers)) => Self::open(SourceKind::Imprint, &servers)?,
             _ => return invalid("it needs either kafka or imprint, with the source's addresses"),
         };
-        (config.ca, config.token) = (file("ca")?, text("token")?);
-        config.identity = match (file("cert")?, file("key")?) {
+        config.parse_tls(&file)?;
+        config.parse_credentials(&file)?;
+        Ok(config)
+    }
+
+    fn parse_tls(&mut self, file: &SourceFile<'_>) -> Result<(), SourceError> {
+        self.ca = file.content("ca")?;
+        self.identity = match (file.content("cert")?, file.content("key")?) {
             (Some(chain), Some(key)) => Some((chain, key)),
             (None, None) => None,
             _ => return invalid("cert and key need each other"),
         };
-        let needs_tls = config.ca.is_some() || config.identity.is_some();
-        config.tls = match table.get("tls").map(toml::Value::as_bool) {
-            None => needs_tls,
-            Some(Some(false)) if needs_tls => return invalid("ca, cert and key need tls = true"),
-            Some(Some(tls)) => tls,
-            Some(None) => return invalid("tls must be true or false"),
-        };
-        let (is_kafka, mechanism) = (config.kind == SourceKind::Kafka, text("mechanism")?);
-        config.login = match (text("user")?, text("password")?, mechanism.as_deref()) {
+        let needs_tls = self.ca.is_some() || self.identity.is_some();
+        self.tls = file.flag("tls")?.unwrap_or(needs_tls);
+        if needs_tls && !self.tls {
+            return invalid("ca, cert and key need tls = true");
+        }
+        self.match_common_name = file.flag("match_common_name")?.unwrap_or_default();
+        match self.match_common_name && (self.kind != SourceKind::Kafka || self.ca.is_none()) {
+            true => invalid("match_common_name is for a Kafka source, and needs ca"),
+            false => Ok(()),
+        }
+    }
+
+    fn parse_credentials(&mut self, file: &SourceFile<'_>) -> Result<(), SourceError> {
+        let (is_kafka, mechanism) = (self.kind == SourceKind::Kafka, file.text("mechanism")?);
+        if mechanism
+            .as_ref()
+            .is_some_and(|name| name.eq_ignore_ascii_case(OAUTHBEARER))
+        {
+            file.refuse(
+                &["imprint", "user", "password", "token"],
+                "does not go with OAUTHBEARER",
+            )?;
+            self.oauth = Some(OAuth {
+                source: file.token_source()?,
+                extensions: file.extensions()?,
+            });
+            return Ok(());
+        }
+        file.refuse(
+            &[&BEARER_KEYS[..], &PROVIDER_KEYS].concat(),
+            "needs mechanism = \"OAUTHBEARER\"",
+        )?;
+        self.login = match (
+            file.text("user")?,
+            file.text("password")?,
+            mechanism.as_deref(),
+        ) {
             (None, None, None) => None,
             (Some(_), Some(_), None) if is_kafka => {
                 return invalid(format!(
@@ -171,9 +296,10 @@ impl SourceConfig {
             }
             _ => return invalid("a login needs both user and password"),
         };
-        match config.token.is_some() && (is_kafka || config.login.is_some()) {
+        self.token = file.text("token")?;
+        match self.token.is_some() && (is_kafka || self.login.is_some()) {
             true => invalid("token is for an Imprint source, in place of user and password"),
-            false => Ok(config),
+            false => Ok(()),
         }
     }
 
@@ -182,10 +308,13 @@ impl SourceConfig {
     }
 
     pub fn has_credentials(&self) -> bool {
-        self.identity.is_some() || self.login.is_some() || self.token.is_some()
+        self.identity.is_some()
+            || self.login.is_some()
+            || self.oauth.is_some()
+            || self.token.is_some()
     }
 
-    fn tls(&self) -> Result<Option<Tls>, SourceError> {
+    fn tls(&self) -> Result<Option<Tls>, TlsError> {
         let tls = self.tls.then(|| {
             let tls = Tls::new(self.ca.as_deref().map(str::as_bytes))?;
             match &self.identity {
@@ -194,28 +323,45 @@ impl SourceConfig {
             }
         });
         tls.transpose()
-            .or_else(|error| invalid(format!("TLS: {error}")))
+    }
+
+    fn kafka_dial(&self, seams: &Seams) -> Result<Arc<dyn Dial>, TlsError> {
+        if let Some(ca) = self.ca.as_ref().filter(|_| self.match_common_name) {
+            return Ok(Arc::new(CommonNameDial::new(
+                seams,
+                ca,
+                self.identity.as_ref(),
+            )?));
+        }
+        Ok(match self.tls()? {
+            Some(tls) => tls.without_http(seams.dial(), &seams.options()),
+            None => seams.dial(),
+        })
     }
 
     /// A client, which connects on first use.
     ///
     /// # Errors
     /// A certificate or key is invalid.
-    pub fn connect(&self, seams: &Seams) -> Result<Arc<dyn Source>, SourceError> {
-        let (tls, dial, options) = (self.tls()?, seams.dial(), seams.options());
+    pub fn connect(
+        &self,
+        seams: &Seams,
+        tokens: Arc<dyn TokenFetcher>,
+    ) -> Result<Arc<dyn Source>, SourceError> {
+        let bad_tls = |error| SourceError(format!("TLS: {error}"));
         if self.kind == SourceKind::Kafka {
-            let dial = match tls {
-                Some(tls) => tls.without_http(dial, &options),
-                None => dial,
+            let sasl = match self.oauth.clone() {
+                Some(oauth) => Some(Sasl::Bearer(Box::new(Bearer::new(oauth, tokens)))),
+                None => self.login.clone().map(Sasl::Password),
             };
-            let entropy = Arc::clone(&seams.entropy);
             return Ok(Arc::new(KafkaSource::new(
                 self.servers.clone(),
-                dial,
-                self.login.clone(),
-                entropy,
+                self.kafka_dial(seams).map_err(bad_tls)?,
+                sasl,
+                Arc::clone(&seams.entropy),
             )));
         }
+        let (tls, dial, options) = (self.tls().map_err(bad_tls)?, seams.dial(), seams.options());
         let mut security = Security::default();
         if let Some(tls) = tls {
             security = security.with_tls(tls);
@@ -261,6 +407,9 @@ mod tests {
 
     #[test]
     fn an_error_names_the_mistake_and_no_secret() {
+        let bearer = |rest: &str| format!("kafka = 'a:1'\nmechanism = 'oauthbearer'\n{rest}");
+        let from_file = |rest: &str| bearer(&format!("token_file = 'jwt'\n{rest}"));
+        assert!(parse(&from_file("")).unwrap().has_credentials());
         for (text, says) in [
             ("kafka = 'a:1'\npassword = s3cret", "line 2"),
             (
@@ -286,6 +435,14 @@ mod tests {
             ),
             ("kafka = 'a:1'\nca = 'ca.pem'\ntls = false", "tls = true"),
             ("kafka = 'a:1'\npasword = 's3cret'", "pasword"),
+            ("kafka = 'a:1'\nmatch_common_name = true", "needs ca"),
+            ("kafka = 'a:1'\nclient_secret = 's3cret'", "OAUTHBEARER"),
+            (&bearer("client_secret = 's3cret'"), "token_url is missing"),
+            (&bearer("password = 's3cret'"), "password does not go"),
+            (&from_file("scope = 'a'"), "scope does not go"),
+            (&from_file("extensions = 'a=s3cret'"), "must be a table"),
+            (&from_file("extensions.auth = 's3cret'"), "not auth"),
+            (&from_file("extensions.a = \"s3cret\\u0001\""), "printable"),
         ] {
             let SourceError(problem) = parse(text).err().expect(text);
             assert!(

@@ -3,6 +3,7 @@
 use futures_util::future::BoxFuture;
 use imprint_client::{Ambient, BoxStream, ClientOptions, Dial};
 use imprint_raft::seams::{Clock, Entropy, Net};
+use rustls::{pki_types::UnixTime, time_provider::TimeProvider};
 use std::{
     io,
     sync::{
@@ -13,7 +14,7 @@ use std::{
 };
 
 /// Allows for a source on another continent.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
 pub struct Seams {
@@ -48,6 +49,13 @@ impl Ambient for Seams {
 
     fn wall_micros(&self) -> u64 {
         self.clock.now_micros()
+    }
+}
+
+impl TimeProvider for Seams {
+    fn current_time(&self) -> Option<UnixTime> {
+        let now = Duration::from_micros(self.clock.now_micros());
+        Some(UnixTime::since_unix_epoch(now))
     }
 }
 

@@ -11,7 +11,7 @@ use reqwest::{Client, Url};
 use serde_json::Value;
 use std::fmt::Display;
 
-const MAX_DOCUMENT_BYTES: usize = 1 << 20;
+pub(super) const MAX_DOCUMENT_BYTES: usize = 1 << 20;
 
 pub(super) struct Fetcher {
     issuer: String,
@@ -103,12 +103,12 @@ impl Fetcher {
     }
 }
 
-fn parse(text: &str) -> Result<Url, String> {
+pub(super) fn parse(text: &str) -> Result<Url, String> {
     http_url(text).ok_or_else(|| format!("{:?} is not a URL", without_credentials(text)))
 }
 
 /// A problem at a URL, for the log.
-fn at(url: &Url, problem: impl Display) -> String {
+pub(super) fn at(url: &Url, problem: impl Display) -> String {
     format!("{}: {problem}", without_credentials(url.as_str()))
 }
 

@@ -4,6 +4,7 @@
 //! but the tokens that no known key verifies. Such a token asks the task to fetch again and waits briefly, which is how a new key
 //! is accepted at once. However many ask, the task pauses between fetches.
 
+pub(crate) mod client_credentials;
 mod fetch;
 mod signature;
 mod token;

@@ -1,6 +1,6 @@
 //! One connection to a broker, with one request at a time.
 
-use super::sasl::{self, Login};
+use super::{common_name, sasl::Sasl};
 use crate::source::SourceError;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use imprint_client::{BoxStream, Dial};
@@ -30,7 +30,9 @@ const CLIENT_ID: &str = "imprint-mirror";
 /// Fits the largest batch that can be stored, plus a response's other partitions.
 const MAX_FRAME_BYTES: usize = 80 << 20;
 /// A broker that sends nothing for this long counts as down. A slow one may take longer for a whole response.
-const SOCKET_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const SOCKET_TIMEOUT: Duration = Duration::from_secs(10);
+/// Kafka refuses a second re-authentication within this time.
+const MIN_SESSION: Duration = Duration::from_secs(1);
 /// Memory is reserved as bytes arrive, at most this far ahead of them.
 const RESERVED_BYTES: usize = 16 << 20;
 
@@ -59,7 +61,7 @@ pub(super) struct Connection {
     versions: BTreeMap<i16, (i16, i16)>,
     correlation_id: i32,
     /// The broker ends the SASL session soon after this time.
-    expires: Option<Instant>,
+    renew_at: Option<Instant>,
 }
 
 impl Connection {
@@ -177,17 +179,21 @@ fn malformed(key: ApiKey, problem: impl Display) -> SourceError {
 /// Opens connections and logs in.
 pub(super) struct Connector {
     pub dial: Arc<dyn Dial>,
-    pub login: Option<Login>,
+    pub sasl: Option<Sasl>,
     pub entropy: Arc<dyn Entropy>,
 }
 
 impl Connector {
     async fn open(&self, address: &str) -> Result<Connection, SourceError> {
         let mut connection = Connection {
-            stream: self.dial.dial(address).await.map_err(failed)?,
+            stream: self
+                .dial
+                .dial(address)
+                .await
+                .map_err(common_name::explain)?,
             versions: BTreeMap::from([(ApiKey::ApiVersions as i16, (0, 0))]),
             correlation_id: 0,
-            expires: None,
+            renew_at: None,
         };
         let known = connection
             .call(0, |_| ApiVersionsRequest::default())
@@ -197,18 +203,17 @@ impl Connector {
         connection.versions = known
             .map(|api| (api.api_key, (api.min_version, api.max_version)))
             .collect();
-        if let Some(login) = &self.login {
-            let lifetime = sasl::log_in(&mut connection, login, self.entropy.as_ref()).await;
-            let lifetime = lifetime.map_err(|error| {
-                failed(format_args!(
-                    "the login of {:?} failed: {error}",
-                    login.user
-                ))
-            })?;
-            connection.expires =
-                lifetime.and_then(|lifetime| Instant::now().checked_add(lifetime / 5 * 4));
-        }
+        self.log_in(&mut connection).await?;
         Ok(connection)
+    }
+
+    async fn log_in(&self, connection: &mut Connection) -> Result<(), SourceError> {
+        if let Some(sasl) = &self.sasl {
+            let lifetime = Box::pin(sasl.log_in(connection, self.entropy.as_ref())).await?;
+            connection.renew_at = lifetime
+                .and_then(|lifetime| Instant::now().checked_add(MIN_SESSION.max(lifetime / 5 * 4)));
+        }
+        Ok(())
     }
 }
 
@@ -254,7 +259,7 @@ impl Pool {
     ) -> Result<R::Response, SourceError> {
         let named = |error| failed(format_args!("broker {:?}: {error}", self.address));
         loop {
-            let idle = self.take_idle();
+            let idle = self.take_idle().await;
             let (was_idle, asked) = (idle.is_some(), Instant::now());
             let mut connection = match idle {
                 Some(connection) => connection,
@@ -287,13 +292,13 @@ impl Pool {
         }
     }
 
-    fn take_idle(&self) -> Option<Connection> {
-        let mut idle = self.idle.lock();
-        idle.retain(|connection| {
-            connection
-                .expires
-                .is_none_or(|expires| Instant::now() < expires)
-        });
-        idle.pop()
+    /// Re-authenticates if that is due, since a new connection would make every partition compare its last records again.
+    /// After a failure, as when the token is another user's now, the caller's new connection succeeds or reports the cause.
+    async fn take_idle(&self) -> Option<Connection> {
+        let mut connection = self.idle.lock().pop()?;
+        if connection.renew_at.is_some_and(|at| at <= Instant::now()) {
+            self.connector.log_in(&mut connection).await.ok()?;
+        }
+        Some(connection)
     }
 }

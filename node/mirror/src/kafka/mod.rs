@@ -1,13 +1,18 @@
 //! A Kafka cluster as a source. This file keeps its metadata and its brokers.
 
+mod common_name;
 mod connection;
 mod fetch;
 mod groups;
+mod oauth;
 mod sasl;
 mod survey;
 mod transactions;
 
-pub(crate) use sasl::{Login, Mechanism};
+pub(crate) use common_name::CommonNameDial;
+pub(crate) use oauth::{Bearer, OAUTHBEARER, OAuth};
+pub use oauth::{ClientCredentials, Token, TokenFetcher, TokenSource};
+pub(crate) use sasl::{Login, Mechanism, Sasl};
 
 use crate::source::{
     Access, GroupQuery, OpenTransaction, Reader, Source, SourceError, SourceGroup, SourcePartition,
@@ -129,14 +134,14 @@ impl KafkaSource {
     pub fn new(
         bootstrap: Vec<String>,
         dial: Arc<dyn Dial>,
-        login: Option<Login>,
+        sasl: Option<Sasl>,
         entropy: Arc<dyn Entropy>,
     ) -> Self {
         Self(Arc::new(Shared {
             bootstrap,
             connector: Arc::new(Connector {
                 dial,
-                login,
+                sasl,
                 entropy,
             }),
             brokers: Mutex::default(),

@@ -1,6 +1,10 @@
-//! The client's side of PLAIN and SCRAM (RFC 5802), as Kafka uses them: no channel binding, and no normalization of passwords.
+//! The client's side of PLAIN, SCRAM (RFC 5802) and OAUTHBEARER, as Kafka uses them: no channel binding, and no normalization of
+//! passwords.
 
-use super::connection::{Connection, check, failed};
+use super::{
+    connection::{Connection, check, failed},
+    oauth::{Bearer, OAUTHBEARER},
+};
 use crate::source::SourceError;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_raft::seams::Entropy;
@@ -26,7 +30,7 @@ pub(crate) enum Mechanism {
 }
 
 impl Mechanism {
-    pub const NAMES: &str = "PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512";
+    pub const NAMES: &str = "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER";
 
     fn name(self) -> &'static str {
         match self {
@@ -47,52 +51,92 @@ impl FromStr for Mechanism {
     }
 }
 
-/// Returns how long the session lasts, if the broker limits that.
-pub(super) async fn log_in(
-    connection: &mut Connection,
-    login: &Login,
-    entropy: &dyn Entropy,
-) -> Result<Option<Duration>, SourceError> {
-    let name = login.mechanism.name();
-    let offered = connection
-        .call(1, |_| {
-            SaslHandshakeRequest::default().with_mechanism(name.into())
-        })
-        .await?;
-    let enabled =
-        Vec::from_iter(offered.mechanisms.iter().take(10).map(|name| name.as_str())).join(", ");
-    check(
-        offered.error_code,
-        Some(&format!("the listener has {enabled}").into()),
-    )?;
-    let mut lifetime = None;
-    let mut send = async |message: String| {
-        let reply = connection
-            .call(1, |_| {
-                SaslAuthenticateRequest::default().with_auth_bytes(message.into())
-            })
-            .await?;
+pub(crate) enum Sasl {
+    Password(Login),
+    Bearer(Box<Bearer>),
+}
+
+impl Sasl {
+    /// Begins or renews (KIP-368) the connection's session. Returns how long it lasts, if the broker limits that.
+    pub(super) async fn log_in(
+        &self,
+        connection: &mut Connection,
+        entropy: &dyn Entropy,
+    ) -> Result<Option<Duration>, SourceError> {
+        let mut exchange = Exchange {
+            connection,
+            lifetime: None,
+        };
+        let (result, who) = match self {
+            Self::Password(login) => (
+                exchange.password(login, entropy).await,
+                format!("of {:?}", login.user),
+            ),
+            Self::Bearer(bearer) => (exchange.bearer(bearer).await, format!("with {OAUTHBEARER}")),
+        };
+        result.map_err(|error| failed(format_args!("the login {who} failed: {error}")))?;
+        Ok(exchange.lifetime)
+    }
+}
+
+struct Exchange<'a> {
+    connection: &'a mut Connection,
+    lifetime: Option<Duration>,
+}
+
+impl Exchange<'_> {
+    async fn handshake(&mut self, mechanism: &'static str) -> Result<(), SourceError> {
+        let request = SaslHandshakeRequest::default().with_mechanism(mechanism.into());
+        let offered = self.connection.call(1, |_| request).await?;
+        let enabled =
+            Vec::from_iter(offered.mechanisms.iter().take(10).map(|name| name.as_str())).join(", ");
+        check(
+            offered.error_code,
+            Some(&format!("the listener has {enabled}").into()),
+        )
+    }
+
+    async fn send(&mut self, message: String) -> Result<String, SourceError> {
+        let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
+        let reply = self.connection.call(1, |_| request).await?;
         check(reply.error_code, reply.error_message.as_ref())?;
-        lifetime = u64::try_from(reply.session_lifetime_ms)
-            .ok()
-            .filter(|ms| *ms > 0);
-        Ok::<_, SourceError>(String::from_utf8_lossy(&reply.auth_bytes).into_owned())
-    };
-    if login.mechanism == Mechanism::Plain {
-        send(format!("\0{}\0{}", login.user, login.password)).await?;
-    } else {
+        let lifetime_ms = u64::try_from(reply.session_lifetime_ms).ok();
+        self.lifetime = lifetime_ms.filter(|ms| *ms > 0).map(Duration::from_millis);
+        Ok(String::from_utf8_lossy(&reply.auth_bytes).into_owned())
+    }
+
+    async fn password(&mut self, login: &Login, entropy: &dyn Entropy) -> Result<(), SourceError> {
+        self.handshake(login.mechanism.name()).await?;
+        if login.mechanism == Mechanism::Plain {
+            let message = format!("\0{}\0{}", login.user, login.password);
+            return self.send(message).await.map(drop);
+        }
         let mut nonce = [0; 18];
         entropy.fill(&mut nonce);
         let scram = Scram {
             login,
             nonce: STANDARD.encode(nonce),
         };
-        let (proof, signature) = scram.answer(&send(format!("n,,{}", scram.first())).await?)?;
-        if send(proof).await?.split(',').next() != Some(&signature) {
-            return Err(failed("the broker does not know the password"));
+        let challenge = self.send(format!("n,,{}", scram.first())).await?;
+        let (proof, signature) = scram.answer(&challenge)?;
+        match self.send(proof).await?.split(',').next() == Some(&signature) {
+            true => Ok(()),
+            false => Err(failed("the broker does not know the password")),
         }
     }
-    Ok(lifetime.map(Duration::from_millis))
+
+    async fn bearer(&mut self, bearer: &Bearer) -> Result<(), SourceError> {
+        let message = bearer.message().await?;
+        self.handshake(OAUTHBEARER).await?;
+        let error = match self.send(message).await {
+            Ok(challenge) if challenge.is_empty() => return Ok(()),
+            // A challenge is a refusal. The broker sends its error once the client has acknowledged that.
+            Ok(_) => self.send("\x01".to_owned()).await.err(),
+            Err(error) => Some(error),
+        };
+        bearer.discard().await;
+        Err(error.unwrap_or_else(|| failed("the broker refuses the token")))
+    }
 }
 
 struct Scram<'a> {

@@ -9,13 +9,26 @@ use crate::{
         mirrors::{LinkSpec, MirrorRecord, SourceRecord, refused},
         settings,
     },
+    core::local::LocalNode,
     failure::{Failure, Subreason},
+    oidc::client_credentials::TokenRequest,
     support::text_file,
 };
-use imprint_mirror::{Reader, Source, SourceConfig, SourceError, SourceKind, SourcePartition};
+use async_trait::async_trait;
+use imprint_mirror::{
+    Reader, Source, SourceConfig, SourceError, SourceKind, SourcePartition, Token, TokenFetcher,
+    TokenSource,
+};
 use imprint_proto::v1::{self, link_source::Kind};
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, fmt::Display, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::Instant;
 
 const READ_FILE_EVERY: Duration = Duration::from_secs(5);
@@ -81,6 +94,45 @@ impl SourceClient {
         );
         fetched.charge(bytes, rate, now);
         fetched.delay(rate, now)
+    }
+}
+
+fn read_text(path: &Path) -> io::Result<String> {
+    text_file::read(std::fs::File::open(path)?, MAX_FILE_BYTES)
+}
+
+struct Tokens(Arc<LocalNode>);
+
+impl Tokens {
+    async fn get(&self, source: TokenSource) -> Result<Token, String> {
+        let message = |failure: Failure| failure.message;
+        match source {
+            TokenSource::File(path) => {
+                let directory = self.0.settings.get(keys::MIRROR_SOURCES_DIR);
+                let path = PathBuf::from(directory.unwrap_or_default()).join(path);
+                let text = self.0.compute(u64::MAX, move || read_text(&path)).await;
+                // The error leaves out the path, which could be a token that was put there by mistake.
+                let value = text
+                    .map_err(message)?
+                    .map_err(|error| format!("can't read token_file: {error}"))?;
+                Ok(Token {
+                    value,
+                    lifetime: None,
+                })
+            }
+            TokenSource::Provider(credentials) => {
+                let request = self.0.compute(u64::MAX, || TokenRequest::new(credentials));
+                request.await.map_err(message)??.send().await
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl TokenFetcher for Tokens {
+    async fn fetch(&self, source: &TokenSource) -> Result<Token, SourceError> {
+        let (token, node) = (self.get(source.clone()).await, self.0.node_id());
+        token.map_err(|problem| SourceError(format!("node {node}: {problem}")))
     }
 }
 
@@ -174,7 +226,7 @@ impl Mirrors {
             .get()
             .ok_or_else(|| unavailable("this core has no network"))?;
         let source = config
-            .connect(seams)
+            .connect(seams, Arc::new(Tokens(Arc::clone(&self.node))))
             .map_err(|error| Failure::invalid("source", error.0))?;
         Ok(Arc::new(SourceClient {
             config,
@@ -215,9 +267,7 @@ impl Mirrors {
         let file = format!("{}.toml", name.strip_suffix(".toml").unwrap_or(name));
         self.node
             .compute(u64::MAX, move || {
-                let read = |path: &str| {
-                    text_file::read(std::fs::File::open(directory.join(path))?, MAX_FILE_BYTES)
-                };
+                let read = |path: &str| read_text(&directory.join(path));
                 let config = read(&file)
                     .map_err(|error| error.to_string())
                     .and_then(|text| SourceConfig::parse(&text, &read).map_err(|error| error.0));

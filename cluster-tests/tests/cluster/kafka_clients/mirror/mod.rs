@@ -5,6 +5,7 @@ mod applications;
 mod bench;
 mod changes;
 mod faults;
+mod hosted;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

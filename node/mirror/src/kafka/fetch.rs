@@ -3,9 +3,15 @@
 //! Partitions that wait for new records share a long poll. Those with a backlog have a separate queue, or each of their fetches
 //! would wait for that poll to end.
 //!
-//! A broker drops a response that would exceed the user's quota, and sends an empty one. So a throttled queue asks for less.
+//! A broker may withhold records that it has: the response is full, or they are in tiered storage, of which it may read only one
+//! partition per fetch, within a time limit. It favours a request's first partition, so the oldest fetch goes first.
 
-use super::{Cluster, KafkaSource, Pool, check, failed, id_of, survey};
+use super::{
+    Cluster, KafkaSource, Pool, check,
+    connection::SOCKET_TIMEOUT,
+    failed, id_of, survey,
+    throttle::{self, MAX_RESPONSE_BYTES, Throttle},
+};
 use crate::{
     fetched::{Batches, Fetched},
     source::{Pace, ReadError, Reader, SourceError, SourcePartition},
@@ -35,21 +41,19 @@ use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
 const PARTITION_BYTES: i32 = 2 << 20;
-const RESPONSE_BYTES: u32 = 8 << 20;
-const MIN_RESPONSE_BYTES: u32 = 16 << 10;
 /// Limit per queue on the responses that are not converted yet.
-const MAX_BUFFERED_BYTES: u32 = 2 * RESPONSE_BYTES;
+const MAX_BUFFERED_BYTES: u32 = 2 * MAX_RESPONSE_BYTES;
 /// A partition that joins the long poll waits at most this long for its next round.
 const MAX_WAIT_MS: i32 = 200;
+/// Kafka 3.7 gives up a read from tiered storage after the fetch's wait. With `min_bytes` of 0, it waits for nothing else.
+const REMOTE_WAIT_MS: i32 = 8_000;
+const _: () = assert!((REMOTE_WAIT_MS as u128) < SOCKET_TIMEOUT.as_millis());
+/// Reads fail once the broker has withheld a partition's records for this long.
+const MAX_WITHHELD: Duration = Duration::from_secs(20);
 /// Lets records accumulate, so that a busy source does not get one fetch per record.
 const TAIL_PAUSE: Duration = Duration::from_millis(20);
 /// A reader gets an empty reply after this long without new records.
 const TAIL_WAIT: Duration = Duration::from_secs(1);
-const MAX_THROTTLE_MS: i32 = 30_000;
-/// A queue counts as throttled for this long after a throttled response. It exceeds Kafka's default quota window.
-const THROTTLED_FOR: Duration = Duration::from_secs(15);
-/// A fetch fails after this long, as when other clients use up the quota, or one batch exceeds it.
-const MAX_THROTTLED_WAIT: Duration = Duration::from_secs(60);
 const QUOTA_EXHAUSTED: &str = "the consumer quota of the link's user admits no fetch";
 const FIRST_VERSION_WITH_TOPIC_IDS: i16 = 13;
 const READ_COMMITTED: i8 = 1;
@@ -62,6 +66,12 @@ struct PendingFetch {
     offset: u64,
     since: Instant,
     reply: oneshot::Sender<Result<Fetched, FetchError>>,
+}
+
+impl PendingFetch {
+    fn fail(self, error: SourceError) {
+        _ = self.reply.send(Err(FetchError::Failed(error)));
+    }
 }
 
 enum FetchError {
@@ -95,14 +105,15 @@ async fn run(pool: Arc<Pool>, pace: Pace, mut queue: mpsc::UnboundedReceiver<Pen
         Arc::new(Semaphore::new(MAX_BUFFERED_BYTES as usize)),
         Vec::new(),
     );
-    let (mut max_bytes, mut throttled_at) = (RESPONSE_BYTES, None);
+    let mut throttle = Throttle::new();
     while !fetches.is_empty() || queue.recv_many(&mut fetches, usize::MAX).await > 0 {
         let mut permit = Arc::clone(&budget)
-            .acquire_many_owned(RESPONSE_BYTES)
+            .acquire_many_owned(MAX_RESPONSE_BYTES)
             .await
             .expect("it is never closed");
         fetches.extend(std::iter::from_fn(|| queue.try_recv().ok()));
         fetches.retain(|fetch| !fetch.reply.is_closed());
+        fetches.sort_by_key(|fetch| fetch.since);
         let mut seen = BTreeSet::new();
         let (round, repeated): (Vec<_>, Vec<_>) = fetches
             .into_iter()
@@ -115,63 +126,40 @@ async fn run(pool: Arc<Pool>, pace: Pace, mut queue: mpsc::UnboundedReceiver<Pen
         let (asked, opened) = (Instant::now(), pool.opened());
         let version = FIRST_VERSION_WITH_TOPIC_IDS - i16::from(!has_ids);
         let response = pool
-            .call_up_to(version, |_| request(&round, pace, max_bytes), throttle)
+            .call_up_to(
+                version,
+                |_| request(&round, pace, throttle.max_bytes()),
+                throttle::pause,
+            )
             .await;
-        let is_throttled = response
-            .as_ref()
-            .is_ok_and(|response| response.throttle_time_ms > 0);
-        (max_bytes, throttled_at) = match is_throttled {
-            true => (
-                (max_bytes / 2).max(MIN_RESPONSE_BYTES),
-                Some(Instant::now()),
-            ),
-            false => (
-                (max_bytes + max_bytes / 32).min(RESPONSE_BYTES),
-                throttled_at,
-            ),
-        };
+        let response = response.inspect(|response| throttle.record(response));
         match response.and_then(|response| check(response.error_code, None).map(|()| response)) {
             // The response may date from before or after a restart of the broker.
             Ok(_) if pool.opened() != opened => fetches.extend(round),
-            Ok(response) if is_throttled && response.responses.is_empty() => {
+            Ok(response) if throttle::is_dropped(&response) => {
                 for fetch in round {
-                    match fetch.since.elapsed() < MAX_THROTTLED_WAIT {
-                        true => fetches.push(fetch),
-                        false => {
-                            _ = fetch
-                                .reply
-                                .send(Err(FetchError::Failed(failed(QUOTA_EXHAUSTED))))
-                        }
+                    match throttle.is_exhausted(fetch.since) {
+                        true => fetch.fail(failed(QUOTA_EXHAUSTED)),
+                        false => fetches.push(fetch),
                     }
                 }
             }
             Ok(response) => {
-                let partitions = response
-                    .responses
-                    .iter()
-                    .flat_map(|topic| &topic.partitions);
-                let bytes: usize = partitions
-                    .map(|partition| {
-                        partition
-                            .records
-                            .as_ref()
-                            .map_or(0, |records| records.len())
-                    })
-                    .sum();
-                drop(permit.split((RESPONSE_BYTES as usize).saturating_sub(bytes)));
+                let unused = (MAX_RESPONSE_BYTES as usize).saturating_sub(record_bytes(&response));
+                drop(permit.split(unused));
                 let round = Round {
                     fetches: round,
                     pace,
                     asked,
                     opened,
-                    is_throttled: throttled_at.is_some_and(|at| at.elapsed() < THROTTLED_FOR),
+                    is_throttled: throttle.is_active(),
                     permit: Arc::new(permit),
                 };
                 fetches.extend(round.answer(response));
             }
             Err(error) => round
                 .into_iter()
-                .for_each(|fetch| _ = fetch.reply.send(Err(FetchError::Failed(error.clone())))),
+                .for_each(|fetch| fetch.fail(error.clone())),
         }
         if pace == Pace::Tail {
             tokio::time::sleep_until(asked + TAIL_PAUSE).await;
@@ -179,8 +167,14 @@ async fn run(pool: Arc<Pool>, pace: Pace, mut queue: mpsc::UnboundedReceiver<Pen
     }
 }
 
-fn throttle(response: &FetchResponse) -> Duration {
-    Duration::from_millis(response.throttle_time_ms.clamp(0, MAX_THROTTLE_MS) as u64)
+fn records(data: &PartitionData) -> &[u8] {
+    data.records.as_deref().unwrap_or_default()
+}
+
+fn record_bytes(response: &FetchResponse) -> usize {
+    let topics = response.responses.iter();
+    let partitions = topics.flat_map(|topic| &topic.partitions);
+    partitions.map(|data| records(data).len()).sum()
 }
 
 /// Keeps the order of the partitions: only the first with records may exceed the size limits.
@@ -198,9 +192,13 @@ fn request(fetches: &[PendingFetch], pace: Pace, max_bytes: u32) -> FetchRequest
             .with_topic_id(fetches[0].topic_id)
             .with_partitions(fetches.iter().map(partition).collect())
     });
+    let (max_wait_ms, min_bytes) = match pace {
+        Pace::Tail => (MAX_WAIT_MS, 1),
+        Pace::Backlog => (REMOTE_WAIT_MS, 0),
+    };
     FetchRequest::default()
-        .with_max_wait_ms(if pace == Pace::Tail { MAX_WAIT_MS } else { 0 })
-        .with_min_bytes(1)
+        .with_max_wait_ms(max_wait_ms)
+        .with_min_bytes(min_bytes)
         .with_max_bytes(max_bytes.cast_signed())
         .with_isolation_level(READ_COMMITTED)
         .with_topics(topics.collect())
@@ -215,8 +213,12 @@ struct Round {
     permit: Arc<OwnedSemaphorePermit>,
 }
 
-fn has_whole_batch(data: &PartitionData) -> bool {
-    let records = data.records.as_deref().unwrap_or_default();
+fn is_withheld(fetched: &Fetched, offset: u64) -> bool {
+    offset < fetched.stable
+        && matches!(&fetched.batches, Batches::Kafka(records, _) if !has_whole_batch(records))
+}
+
+fn has_whole_batch(records: &[u8]) -> bool {
     records
         .split_at_checked(12)
         .is_some_and(|(prefix, rest)| (&prefix[8..]).get_u32() as usize <= rest.len())
@@ -231,18 +233,20 @@ impl Round {
                 |data: &PartitionData| (topic.topic.clone(), topic.topic_id, data.partition_index);
             partitions.extend(topic.partitions.into_iter().map(|data| (key(&data), data)));
         }
-        let (is_contended, mut waiting) = (partitions.values().any(has_whole_batch), Vec::new());
-        for fetch in std::mem::take(&mut self.fetches) {
+        let mut waiting = Vec::new();
+        for (position, fetch) in std::mem::take(&mut self.fetches).into_iter().enumerate() {
             // A response has either names or ids.
             let data = partitions.remove(&(fetch.topic.clone(), Uuid::nil(), fetch.index));
             let data = data.or_else(|| {
                 partitions.remove(&(TopicName::default(), fetch.topic_id, fetch.index))
             });
             let keeps_waiting = data.as_ref().is_some_and(|data| {
-                let was_starved =
-                    is_contended && fetch.offset.cast_signed() < data.last_stable_offset;
-                let may_wait = self.pace == Pace::Tail && fetch.since.elapsed() < TAIL_WAIT;
-                data.error_code == 0 && !has_whole_batch(data) && (was_starved || may_wait)
+                let is_behind = fetch.offset.cast_signed() < data.last_stable_offset;
+                let may_wait = match self.pace {
+                    Pace::Tail => !is_behind && fetch.since.elapsed() < TAIL_WAIT,
+                    Pace::Backlog => is_behind && position > 0,
+                };
+                data.error_code == 0 && !has_whole_batch(records(data)) && may_wait
             });
             if keeps_waiting {
                 waiting.push(fetch);
@@ -295,6 +299,7 @@ pub(super) struct KafkaReader {
     /// The broker of the last fetch.
     leader: Option<Arc<Pool>>,
     leader_changes: u64,
+    withheld_since: Option<Instant>,
 }
 
 /// A partition's leader.
@@ -312,6 +317,7 @@ impl KafkaReader {
             failed_at: None,
             leader: None,
             leader_changes: 0,
+            withheld_since: None,
         }
     }
 
@@ -331,6 +337,26 @@ impl KafkaReader {
             topic_id: topic.topic_id,
             epoch: partition.leader_epoch,
         })
+    }
+
+    /// Asks the backlog queue for records that the long poll does not get.
+    async fn fetch_from_any_tier(&mut self, offset: u64, pace: Pace) -> Result<Fetched, ReadError> {
+        let mut fetched = self.fetch(offset, pace).await?;
+        if pace == Pace::Tail && is_withheld(&fetched, offset) {
+            // It holds a part of the tail queue's budget.
+            drop(fetched);
+            fetched = self.fetch(offset, Pace::Backlog).await?;
+        }
+        let since = self.withheld_since.unwrap_or_else(Instant::now);
+        self.withheld_since = is_withheld(&fetched, offset).then_some(since);
+        if self.withheld_since.is_some() && since.elapsed() >= MAX_WITHHELD {
+            let hint = "if that is in tiered storage, check the broker's bucket and remote.fetch.max.wait.ms";
+            return Err(failed(format_args!(
+                "it sends no records from offset {offset}; {hint}"
+            ))
+            .into());
+        }
+        Ok(fetched)
     }
 
     async fn fetch(&mut self, offset: u64, pace: Pace) -> Result<Fetched, ReadError> {
@@ -394,9 +420,53 @@ impl KafkaReader {
 #[async_trait]
 impl Reader for KafkaReader {
     async fn read(&mut self, offset: u64, pace: Pace) -> Result<Fetched, ReadError> {
-        let result = self.fetch(offset, pace).await;
+        let result = self.fetch_from_any_tier(offset, pace).await;
         self.failed_at =
             (result.is_err() && !Bug::MirrorKeepsStaleLeader.is_planted()).then(Instant::now);
         result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kafka_protocol::messages::fetch_response::FetchableTopicResponse;
+
+    /// The partitions that keep waiting if all end at offset 10, and the response has no records.
+    fn waiting(pace: Pace, offsets: [u64; 3]) -> Vec<i32> {
+        let fetches = (0..).zip(offsets).map(|(index, offset)| PendingFetch {
+            topic: TopicName::default(),
+            topic_id: Uuid::nil(),
+            index,
+            epoch: 0,
+            offset,
+            since: Instant::now(),
+            reply: oneshot::channel().0,
+        });
+        let round = Round {
+            fetches: fetches.collect(),
+            pace,
+            asked: Instant::now(),
+            opened: 1,
+            is_throttled: false,
+            permit: Arc::new(Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap()),
+        };
+        let empty = PartitionData::default().with_last_stable_offset(10);
+        let partitions = (0..3).map(|index| empty.clone().with_partition_index(index));
+        let topic = FetchableTopicResponse::default().with_partitions(partitions.collect());
+        let waiting = round.answer(FetchResponse::default().with_responses(vec![topic]));
+        waiting.iter().map(|fetch| fetch.index).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_withheld_partition_leaves_the_long_poll_and_waits_until_it_was_first() {
+        assert_eq!(waiting(Pace::Tail, [0, 0, 10]), [2]);
+        assert_eq!(waiting(Pace::Backlog, [0, 0, 10]), [1]);
+    }
+
+    #[test]
+    fn a_backlog_fetch_waits_for_tiered_storage_but_not_for_new_records() {
+        let request = request(&[], Pace::Backlog, MAX_RESPONSE_BYTES);
+        assert!(request.min_bytes == 0 && request.max_wait_ms > MAX_WAIT_MS);
     }
 }

@@ -8,6 +8,7 @@ mod oauth;
 mod sasl;
 mod survey;
 mod transactions;
+mod throttle;
 
 pub(crate) use common_name::CommonNameDial;
 pub(crate) use oauth::{Bearer, OAUTHBEARER, OAuth};

@@ -144,3 +144,37 @@ async fn long_lag_and_promotion_of_100_partitions() {
         began.elapsed()
     );
 }
+
+/// Reads with Kafka's own tool, and returns its megabytes per second from when it has joined its group.
+fn consume(bootstrap: &str, topic: &str, megabytes: u64) -> f64 {
+    let arguments = format!(
+        "org.apache.kafka.tools.ConsumerPerformance --bootstrap-server {bootstrap} --topic {topic} --num-records {} --timeout 60000",
+        megabytes * 1000
+    );
+    let report = stdout_of(java().args(arguments.split(' ')));
+    let records_per_second = report.trim().rsplit(", ").next().unwrap();
+    records_per_second.parse::<f64>().expect(&report) / 1000.0
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a benchmark; needs Java"]
+async fn long_bench_rate_under_a_quota() {
+    const MEGABYTES: u64 = 100;
+    /// After this time, Kafka's quota has forgotten the previous reader.
+    const QUOTA_WINDOW: Duration = Duration::from_secs(12);
+    let (kafka, cluster) = (ApacheKafka::start_with(brisk(1)), start(3).await);
+    let source = kafka.bootstrap();
+    steps(
+        &source,
+        &format!("create orders {PARTITIONS} 1; quota 1048576"),
+    )
+    .await;
+    produce(&source, "orders", MEGABYTES, "none");
+    let consumed = consume(&source, "orders", MEGABYTES);
+    tokio::time::sleep(QUOTA_WINDOW).await;
+    let copied = copy(&cluster, &source, "orders", MEGABYTES).await;
+    println!(
+        "under a quota of 1 MiB/s a consumer reads {consumed:.2} MB/s; a link copies {copied:.2}, {:.2} of that",
+        copied / consumed
+    );
+}

@@ -6,6 +6,7 @@ mod bench;
 mod changes;
 mod faults;
 mod hosted;
+mod tiered;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

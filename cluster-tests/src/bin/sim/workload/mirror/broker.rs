@@ -350,6 +350,7 @@ async fn respond(source: &SharedSource, broker: Host, mut frame: Bytes) -> Vec<u
                 .iter()
                 .flat_map(|topic| &topic.partitions);
             if now() >= until
+                || request.min_bytes == 0
                 || partitions.any(|data| {
                     data.error_code != 0
                         || data.records.as_ref().is_some_and(|bytes| !bytes.is_empty())

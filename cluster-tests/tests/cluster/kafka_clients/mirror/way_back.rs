@@ -1,0 +1,190 @@
+//! Runs `docs/back-to-kafka.md` against Kafka and MirrorMaker.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::process::Command;
+use std::time::Duration;
+
+use imprint_cluster_tests::apache_kafka::{ApacheKafka, jars};
+use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
+use tempfile::TempDir;
+
+use super::{brisk, dump, spawn_steps, steps};
+use crate::kafka_clients::support::{Process, kcat, run};
+use crate::mirror::{QUICK, ok, wait_state};
+use crate::tour::{blocks, document};
+
+const TOPICS: [&str; 4] = [
+    "orders",
+    "orders-transactions",
+    "orders-empty",
+    "orders-idle",
+];
+/// Kafka's scripts and their classes.
+const TOOLS: [(&str, &str); 4] = [
+    ("connect-mirror-maker", "connect.mirror.MirrorMaker"),
+    ("kafka-topics", "tools.TopicCommand"),
+    ("kafka-get-offsets", "tools.GetOffsetShell"),
+    (
+        "kafka-consumer-groups",
+        "tools.consumer.group.ConsumerGroupCommand",
+    ),
+];
+
+/// The page with the test's addresses, and a working directory with the tools that it calls.
+struct Page {
+    text: String,
+    servers: String,
+    dir: TempDir,
+}
+
+impl Page {
+    fn new(kafka: &ApacheKafka, cluster: &Cluster) -> Self {
+        let (dir, jars) = (TempDir::new().unwrap(), jars("mirror-maker/pom.xml"));
+        for (name, class) in TOOLS {
+            let path = dir.path().join(format!("{name}.sh"));
+            let options = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Dorg.slf4j.simpleLogger.defaultLogLevel=warn";
+            let script = format!(
+                "#!/bin/sh\nexec java {options} -cp '{jars}/*' org.apache.kafka.{class} \"$@\"\n"
+            );
+            fs::write(&path, script).unwrap();
+            fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+        }
+        symlink(binary(), dir.path().join("imprint")).unwrap();
+        let text = document("docs/back-to-kafka.md")
+            .replace("kafka1:9092", &kafka.bootstrap())
+            .replace("imprint1:9092", &cluster.kafka_bootstrap())
+            .replace("REPLICAS=3", "REPLICAS=1");
+        Self {
+            text,
+            servers: cluster.servers().join(","),
+            dir,
+        }
+    }
+
+    fn block(&self, name: &str) -> String {
+        let script = blocks(&self.text, &format!("```sh {name}"));
+        assert!(!script.is_empty(), "the page has no block {name}");
+        script
+    }
+
+    fn shell(&self, script: &str) -> Command {
+        let script = format!("PATH=$PWD:$PATH\n{}{script}", self.block("names"));
+        let mut bash = Command::new("bash");
+        bash.args(["-euo", "pipefail", "-c", &script]);
+        bash.current_dir(&self.dir)
+            .env("IMPRINT_SERVER", &self.servers);
+        bash
+    }
+
+    async fn run(&self, block: &str) -> String {
+        run(&mut self.shell(&self.block(block)), "").await
+    }
+
+    fn start_mirror_maker(&self) -> Process {
+        Process::spawn(&mut self.shell(&format!("exec {}", self.block("copy"))), "")
+    }
+}
+
+/// Each partition's records in order, without their offsets.
+async fn contents(bootstrap: &str) -> BTreeMap<(String, u32), Vec<String>> {
+    let mut partitions = BTreeMap::<_, Vec<_>>::new();
+    for ((topic, partition, _), record) in dump(bootstrap, &TOPICS).await {
+        partitions
+            .entry((topic, partition))
+            .or_default()
+            .push(record);
+    }
+    partitions
+}
+
+/// The records that a group has yet to read, sorted.
+async fn unread(bootstrap: &str, group: &str) -> Vec<String> {
+    let mut member = kcat(bootstrap);
+    member.args(["-G", group, "-e", "-X", "auto.offset.reset=earliest"]);
+    let read = run(member.args(["-f", "%t %p %T %k %s\n"]).args(TOPICS), "").await;
+    let mut lines = Vec::from_iter(read.lines().map(str::to_owned));
+    lines.sort();
+    lines
+}
+
+/// Waits until `orders` has more records, committed or not.
+async fn wait_for_writes(bootstrap: &str) {
+    let mut next = kcat(bootstrap);
+    run(
+        next.args("-C -t orders -o end -c 200 -X isolation.level=read_uncommitted".split(' ')),
+        "",
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Java, kcat and jq"]
+async fn long_records_and_groups_go_back_to_kafka_exactly_once_as_the_page_says() {
+    let kafka = ApacheKafka::start_with(brisk(1));
+    let cluster = Cluster::start_kafka(&[QUICK]).await;
+    let (there, here) = (kafka.bootstrap(), cluster.kafka_bootstrap());
+    let page = Page::new(&kafka, &cluster);
+    let create = TOPICS.map(|topic| format!("create {topic} 2 1")).join("; ");
+    let history = "write orders 100; write orders-transactions 100; write orders-idle 10; commit audit orders 5";
+    steps(&there, &format!("{create}; {history}")).await;
+    ok(
+        &cluster,
+        &format!("mirror create old --kafka {there} --topics orders*"),
+    );
+    wait_state(&cluster, &TOPICS, "mirroring").await;
+    ok(&cluster, "mirror promote orders*");
+
+    // The group `audit` stays in the history, `billing` stops among the new records, and `shipping` reads them all.
+    steps(
+        &here,
+        "grow orders 3; write orders-empty 10; commit audit orders 20",
+    )
+    .await;
+    let mut load = spawn_steps(&here, "load orders orders-transactions");
+    let differences = run(
+        &mut page.shell(&format!("set +e\n{}true", page.block("check"))),
+        "",
+    )
+    .await;
+    assert!(differences.contains("orders 2 0"), "{differences}");
+    steps(&there, "grow orders 3").await;
+    page.run("check").await;
+    page.run("prepare").await;
+    let killed = page.start_mirror_maker();
+    wait_for_writes(&there).await;
+    drop(killed);
+    ok(&cluster, "consume orders orders-transactions -g billing -e");
+    assert!(page.run("compare").await.contains("differs"));
+    let mut mirror_maker = page.start_mirror_maker();
+    wait_for_writes(&there).await;
+    load.stop().await;
+    ok(
+        &cluster,
+        &format!("consume {} -g shipping -e", TOPICS.join(" ")),
+    );
+    eventually("Kafka has all records", async || {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        page.run("compare").await.is_empty()
+    })
+    .await;
+    mirror_maker.stop().await;
+
+    assert!(contents(&there).await == contents(&here).await);
+    for group in ["audit", "billing", "shipping"] {
+        run(
+            &mut page.shell(&page.block("group").replace("billing", group)),
+            "",
+        )
+        .await;
+        let (actual, expected) = (unread(&there, group).await, unread(&here, group).await);
+        assert_eq!(expected.is_empty(), group == "shipping");
+        assert!(
+            actual == expected,
+            "{group}: {} records, not {}",
+            actual.len(),
+            expected.len()
+        );
+    }
+}

@@ -289,6 +289,13 @@ impl SchemasState {
 
     /// The versions added after this revision, oldest first, so that a change between two pages leaves no dangling reference.
     pub fn export(&self, after: u64, recoveries: u32) -> v1::ExportSchemasResponse {
+        if after == u64::MAX {
+            return v1::ExportSchemasResponse {
+                next_id: self.next_id(recoveries, 0),
+                revision: Some(self.revision),
+                ..Default::default()
+            };
+        }
         let all = self.subjects.iter().flat_map(|(name, subject)| {
             subject
                 .versions

@@ -8,6 +8,7 @@ use crate::controller::command::{self, Answer, Command};
 use crate::controller::maintenance;
 use crate::controller::mirrors;
 use crate::controller::records;
+use crate::controller::standby;
 use crate::core::operations;
 use crate::failure::{Failure, Reason};
 use crate::forward::{ForwardReply, ForwardRequest, ops, wire};
@@ -158,6 +159,15 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<mirrors::links::DeleteLink>(),
         Kind::of::<mirrors::links::StoreCheckpoint>(),
         Kind::of::<mirrors::links::ImportUsers>(),
+        Kind::of::<standby::StandbyRecord>(),
+        Kind::of::<standby::FollowSpec>(),
+        Kind::of::<standby::Following>(),
+        Kind::of::<standby::FollowedUser>(),
+        Kind::of::<standby::SetFollowing>(),
+        Kind::of::<standby::EndFollowing>(),
+        Kind::of::<standby::NoteFollowed>(),
+        Kind::of::<standby::FollowUsers>(),
+        Kind::of::<standby::FollowQueues>(),
         Kind::of::<mirrors::topics::SyncMirror>(),
         Kind::of::<mirrors::topics::DoubtMirror>(),
         Kind::of::<mirrors::topics::NoteGap>(),

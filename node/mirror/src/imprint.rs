@@ -250,6 +250,10 @@ impl Source for ImprintSource {
         sizes
     }
 
+    fn imprint(&self) -> Option<&Client> {
+        Some(&self.client)
+    }
+
     async fn access(&self) -> Result<Access, SourceError> {
         Ok(Access::Users(
             self.client.backups().partial_checkpoint().await?.users,

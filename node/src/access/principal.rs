@@ -4,6 +4,7 @@ use super::bindings::{MAX_PRINCIPAL_BYTES, Requester};
 use bytes::Bytes;
 use imprint_raft::seams::Session;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use std::{
     fmt,
     net::{IpAddr, SocketAddr},
@@ -24,7 +25,40 @@ pub(crate) struct Principal {
     pub host: Option<IpAddr>,
 }
 
+#[derive(Serialize, Deserialize)]
+struct StoredPrincipal {
+    /// `None` without authentication.
+    user: Option<String>,
+    subject: Option<String>,
+    host: Option<IpAddr>,
+}
+
 impl Principal {
+    /// The client as JSON, for work that a node does later with its rights.
+    pub fn to_stored(&self) -> Option<String> {
+        let stored = StoredPrincipal {
+            user: self.user().map(str::to_owned),
+            subject: self.requester().subject.map(str::to_owned),
+            host: self.host,
+        };
+        serde_json::to_string(&stored).ok()
+    }
+
+    pub fn from_stored(json: &str) -> Option<Self> {
+        let StoredPrincipal {
+            user,
+            subject,
+            host,
+        } = serde_json::from_str(json).ok()?;
+        Some(match user {
+            Some(user) => Self::forwarded(&user, subject.as_deref(), host),
+            None => Self {
+                host,
+                ..Self::default()
+            },
+        })
+    }
+
     /// A number for the client's connection, or for its host if the request was forwarded.
     pub fn connection_number(&self) -> u64 {
         let host = match self.host {

@@ -75,6 +75,12 @@ impl UserRecord {
         (self.password, self.earlier_password) = (both.next(), both.next());
     }
 
+    /// Whether one record is a copy of the other, however old. A user from Kafka's tools has no `creation`, but a random salt.
+    pub fn is_same_user(&self, other: &Self) -> bool {
+        let is_shared = |own| other.passwords().any(|password| password == own);
+        self.creation == other.creation && (self.creation != 0 || self.passwords().any(is_shared))
+    }
+
     pub fn quota(&self) -> Quota {
         (self.write_quota, self.read_quota)
     }

@@ -68,6 +68,7 @@ impl Mutation for ChangeBindings {
     const FEATURE: &'static str = KAFKA_ACCESS;
 
     fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
+        state.make_bindings_local(&self.add);
         let users = users(state);
         users
             .bindings

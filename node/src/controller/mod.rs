@@ -38,6 +38,7 @@ pub(crate) mod roster;
 mod schemas;
 mod setting_values;
 pub mod settings;
+pub(crate) mod standby;
 mod state;
 pub(crate) mod tiering;
 mod transactions;

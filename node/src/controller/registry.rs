@@ -70,6 +70,12 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::mirrors::settings::AcceptSettings>(),
     // 200 to 219: the schema registry.
     Handler::of::<super::CreateSchemasTopic>(),
+    // 220 to 239: standbys.
+    Handler::of::<super::standby::SetFollowing>(),
+    Handler::of::<super::standby::EndFollowing>(),
+    Handler::of::<super::standby::NoteFollowed>(),
+    Handler::of::<super::standby::FollowUsers>(),
+    Handler::of::<super::standby::FollowQueues>(),
 ];
 
 macro_rules! sections {
@@ -114,4 +120,5 @@ sections! {
     restore: super::restore::RestoreRecord,
     mirrors: super::mirrors::MirrorsRecord,
     recoveries: super::Recoveries,
+    standby: super::standby::StandbyRecord,
 }

@@ -174,11 +174,14 @@ pub(super) fn merge(
         users.quotas.remove(&name);
         users.by_name.insert(name, user);
     }
+    check_totals(users).map(|()| existing)
+}
+
+pub(super) fn check_totals(users: &Users) -> Result<(), Failure> {
     super::kafka_access::check_limits(users)?;
     within(users.tokens.len(), MAX_TOKENS, "tokens")?;
     let acls = users.by_name.values().map(|user| user.acls.len()).sum();
-    within(acls, MAX_ACLS, "ACLs")?;
-    Ok(existing)
+    within(acls, MAX_ACLS, "ACLs")
 }
 
 pub(super) fn users(state: &mut ControllerState) -> &mut Users {

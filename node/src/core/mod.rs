@@ -149,7 +149,7 @@ pub struct Core {
     pub(crate) transactions: Arc<transactions::Transactions>,
     pub(crate) queues: Arc<queues::Queues>,
     pub(crate) mirrors: Arc<mirrors::Mirrors>,
-    pub(crate) schemas: schemas::Schemas,
+    pub(crate) schemas: Arc<schemas::Schemas>,
 }
 
 /// The dependencies that most services share.
@@ -183,7 +183,9 @@ impl Core {
         };
         let coordinator = Coordinator::new(&base, &retention, &fetch);
         let queues = queues::Queues::new(&base, &fetch, &produce, &coordinator);
+        let schemas = Arc::new(schemas::Schemas::new(&base));
         let services = mirrors::Services {
+            schemas: &schemas,
             produce: &produce,
             fetch: &fetch,
             disks: &disks,
@@ -192,7 +194,7 @@ impl Core {
         };
         Arc::new(Self {
             mirrors: mirrors::Mirrors::new(&base, &services),
-            schemas: schemas::Schemas::new(&base),
+            schemas,
             transactions: transactions::Transactions::new(&base, &produce, &coordinator),
             queues,
             produce,

@@ -20,6 +20,16 @@ pub(crate) fn source(link: &v1::Link) -> String {
     }
 }
 
+/// The values of `--follow`.
+pub(crate) fn followed_parts(following: &v1::LinkFollowing) -> Vec<&'static str> {
+    let parts = [
+        following.schemas.then_some("schemas"),
+        following.users.then_some("users"),
+        following.queues.then_some("queues"),
+    ];
+    parts.into_iter().flatten().collect()
+}
+
 pub(crate) fn value(link: &v1::Link) -> Value {
     let mirrors = link.mirrors.iter().map(|mirror| {
         json!({
@@ -35,6 +45,14 @@ pub(crate) fn value(link: &v1::Link) -> Value {
             "promoted_offsets": mirror.promoted_offsets,
         })
     });
+    let following = link.following.as_ref().map(|following| {
+        json!({
+            "parts": followed_parts(following),
+            "all_resources": following.all_resources,
+            "names": following.names,
+            "age_ms": link.following_age_ms,
+        })
+    });
     json!({
         "name": link.name,
         "source": source(link),
@@ -46,5 +64,7 @@ pub(crate) fn value(link: &v1::Link) -> Value {
         "mirrors": Vec::from_iter(mirrors),
         "skipped": BTreeMap::from_iter(&link.skipped),
         "problems": link.problems,
+        "following": following,
+        "not_followed": link.not_followed,
     })
 }

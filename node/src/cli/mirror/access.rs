@@ -1,4 +1,4 @@
-//! `imprint mirror access`. Rights are not synced, since a source's wildcard would open the local topics too.
+//! `imprint mirror access`: copies rights through a file, since a source's wildcard would open the local topics too.
 
 use crate::{
     access::{
@@ -27,7 +27,7 @@ pub enum AccessCommand {
         /// JSON file to write
         file: PathBuf,
     },
-    /// Add the bindings and users of such a file. Existing users and auth.admins stay as they are
+    /// Add the bindings and users of such a file, and the new rights of users imported before. Other users and auth.admins stay as they are
     Import {
         /// JSON file to read
         file: PathBuf,
@@ -183,12 +183,13 @@ async fn import(context: &Context, file: &Path) -> Result<(), CliError> {
     // Denials go first, so that an interrupted import allows nothing that the source denies.
     let (denials, mut allowed): (Vec<_>, Vec<_>) = bindings.into_iter().partition(|one| one.deny);
     let mut bindings = create(&denials).await?;
-    let (mut added, mut skipped) = (Vec::new(), Vec::new());
+    let (mut added, mut updated, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
     for user in users {
         let name = user.name.clone();
-        match context.client.mirrors().import_user(user).await?.imported {
-            true => added.push(name),
-            false => skipped.push(name),
+        match context.client.mirrors().import_user(user).await? {
+            response if response.imported => added.push(name),
+            response if response.updated => updated.push(name),
+            _ => skipped.push(name),
         }
     }
     allowed.retain(|one| {
@@ -199,12 +200,15 @@ async fn import(context: &Context, file: &Path) -> Result<(), CliError> {
     bindings += create(&allowed).await?;
     output::document(
         context.format,
-        &json!({ "bindings": bindings, "users": added, "skipped_users": skipped }),
+        &json!({ "bindings": bindings, "users": added, "updated_users": updated, "skipped_users": skipped }),
         || {
             let skipped = skipped
                 .iter()
                 .map(|name| format!("user {name} exists here, and stays as it is"));
-            super::lines(skipped.chain([format!(
+            let updated = updated.iter().map(|name| {
+                format!("user {name} was imported before, and has the file's rights too")
+            });
+            super::lines(skipped.chain(updated).chain([format!(
                 "added {bindings} binding(s) and {} user(s)",
                 added.len()
             )]))

@@ -1,6 +1,6 @@
 //! `imprint mirror create`, `add` and `update`.
 
-use super::lines;
+use super::{follow::FollowArgs, lines};
 use crate::{
     cli::{
         context::Context,
@@ -82,6 +82,8 @@ pub struct CreateArgs {
     /// Upload the mirrors that are not compacted to the cluster's bucket
     #[arg(long)]
     tiered: bool,
+    #[command(flatten)]
+    follow: FollowArgs,
     /// Report what would be copied without changing anything; exit status 1 if something would stop the move
     #[arg(long)]
     dry_run: bool,
@@ -96,19 +98,22 @@ pub struct UpdateArgs {
     /// Most bytes per second that each node fetches; 0 is unlimited
     #[arg(long, value_name = "SIZE", value_parser = units::bytes)]
     rate: Option<u64>,
+    #[command(flatten)]
+    follow: FollowArgs,
 }
 
 impl UpdateArgs {
     pub fn into_request(self) -> Result<v1::UpdateLinkRequest, CliError> {
-        match (self.source.into_wire(), self.rate) {
-            (None, None) => Err(CliError::Usage(
-                "give --rate, --kafka, --imprint or --source".to_owned(),
+        match (self.source.into_wire(), self.rate, self.follow.into_wire()?) {
+            (None, None, None) => Err(CliError::Usage(
+                "give --rate, --follow, --kafka, --imprint or --source".to_owned(),
             )),
-            (source, bytes_per_second) => Ok(v1::UpdateLinkRequest {
+            (source, bytes_per_second, following) => Ok(v1::UpdateLinkRequest {
                 name: self.name,
                 add_topics: Vec::new(),
                 source,
                 bytes_per_second,
+                following,
             }),
         }
     }
@@ -147,6 +152,7 @@ pub async fn create(context: &Context, args: CreateArgs) -> Result<(), CliError>
         replication: args.replication.unwrap_or(0),
         tiered,
         dry_run,
+        following: args.follow.into_wire()?,
     };
     let looks_like_regex = request.topics.iter().any(|pattern| pattern.contains(".*"));
     let plan = context.client.mirrors().create_link(request).await?;

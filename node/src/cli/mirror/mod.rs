@@ -1,6 +1,7 @@
 //! `imprint mirror`: links that copy topics from another cluster.
 
 mod access;
+mod follow;
 mod link;
 mod status;
 mod switch;
@@ -32,7 +33,7 @@ pub enum MirrorCommand {
         #[arg(required = true, value_name = "PATTERN", value_delimiter = ',')]
         topics: Vec<String>,
     },
-    /// Change a link's rate, or the address of its source
+    /// Change a link's rate, what it follows, or the address of its source
     Update(link::UpdateArgs),
     /// Compare mirrors with their source, record by record; exit status 5 if they differ
     Verify {

@@ -58,6 +58,44 @@ pub fn pending(mirror: &v1::Mirror) -> Option<String> {
     })
 }
 
+/// Also names what a failover would lack if the link follows only topics and offsets.
+pub fn describe_failover(link: &v1::Link) -> String {
+    match link.following {
+        Some(_) => describe(link),
+        None => describe(link) + &not_followed(link),
+    }
+}
+
+fn not_followed(link: &v1::Link) -> String {
+    lines(
+        link.not_followed
+            .iter()
+            .map(|what| format!("not followed: {what}")),
+    )
+}
+
+fn following(link: &v1::Link) -> Option<String> {
+    let parts = link_view::followed_parts(link.following.as_ref()?).join(", ");
+    let synced = link
+        .following_age_ms
+        .map_or("not synced yet".to_owned(), |ms| {
+            format!("synced {} ago", age(ms))
+        });
+    Some(lines([format!("follows {parts}: {synced}")]) + &not_followed(link))
+}
+
+fn promoted_offsets(mirror: &v1::Mirror) -> Option<String> {
+    let offsets = mirror.promoted_offsets.iter().enumerate();
+    let offsets = offsets.map(|(partition, offset)| format!("{partition}:{offset}"));
+    (!mirror.promoted_offsets.is_empty()).then(|| {
+        format!(
+            "{}: promoted at partition:offset {}",
+            mirror.topic,
+            output::joined(offsets, " ")
+        )
+    })
+}
+
 pub fn describe(link: &v1::Link) -> String {
     let offsets = link
         .checkpoint_age_ms
@@ -92,6 +130,7 @@ pub fn describe(link: &v1::Link) -> String {
                 )
             }),
             pending(mirror).map(|line| format!("{line}; see `imprint mirror accept`")),
+            promoted_offsets(mirror),
         ]
     });
     let skipped = btree::map(&link.skipped)
@@ -100,6 +139,7 @@ pub fn describe(link: &v1::Link) -> String {
     let skipped = skipped.map(|(topic, why)| format!("{topic} is skipped: {why}"));
     lines([title])
         + &mirrors
+        + &following(link).unwrap_or_default()
         + &lines(
             notes
                 .flatten()

@@ -259,7 +259,9 @@ pub async fn fail_over(context: &Context, args: FailoverArgs) -> Result<(), CliE
     let mut link = ask(true).await?;
     if !args.dry_run {
         if !args.yes {
-            status::describe(&link).lines().for_each(output::say);
+            status::describe_failover(&link)
+                .lines()
+                .for_each(output::say);
         }
         confirm(
             &format!(
@@ -279,7 +281,7 @@ pub async fn fail_over(context: &Context, args: FailoverArgs) -> Result<(), CliE
             } else {
                 "promoted"
             };
-            status::describe(&link)
+            status::describe_failover(&link)
                 + &lines(
                     link.mirrors
                         .iter()

@@ -83,7 +83,12 @@ impl Health {
                     .map(|problem| format!("link {name:?}: {problem}")),
             )
         });
+        let standbys = state.active_followings().flat_map(|(_, following)| {
+            let problems = following.problems.iter();
+            problems.map(|problem| format!("link {:?}: {problem}", following.link))
+        });
         [
+            summarize(standbys),
             summarize(stopped),
             summarize(suspect),
             summarize(pending),

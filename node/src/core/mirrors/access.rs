@@ -3,7 +3,7 @@
 use super::{Mirrors, sync::with_deadline};
 use crate::{
     access::{bindings::Binding, rights::AclRecord, users::Users},
-    controller::mirrors::links::ImportUsers,
+    controller::{mirrors::links::ImportUsers, users::ChangeAcls},
     failure::Failure,
     request::context::CallContext,
 };
@@ -80,17 +80,27 @@ impl Mirrors {
         let other = || Failure::invalid("record", format!("it is not that of user {name:?}"));
         let acls = request.acls.iter().map(AclRecord::try_from);
         users.by_name.get_mut(name).ok_or_else(other)?.acls = acls.collect::<Result<_, _>>()?;
-        let imported = !self
-            .fresh_state(context)
-            .await?
-            .sections
-            .users
-            .by_name
-            .contains_key(name)
-            && !self.node.access.is_admin(name);
-        if imported {
-            self.control.mutate(ImportUsers { users }, context).await?;
+        let state = self.fresh_state(context).await?;
+        let (user, mut response) = (users.user(name)?, v1::ImportUserResponse::default());
+        match state.sections.users.by_name.get(name) {
+            _ if self.node.access.is_admin(name) => {}
+            None => {
+                self.control.mutate(ImportUsers { users }, context).await?;
+                response.imported = true;
+            }
+            Some(known) if known.is_same_user(user) => {
+                let gained = user.acls.difference(&known.acls);
+                let grant = Vec::from_iter(gained.map(|acl| (name.clone(), acl.clone())));
+                if !grant.is_empty() {
+                    let revoke = Vec::new();
+                    self.control
+                        .mutate(ChangeAcls { grant, revoke }, context)
+                        .await?;
+                }
+                response.updated = true;
+            }
+            Some(_) => {}
         }
-        Ok(v1::ImportUserResponse { imported })
+        Ok(response)
     }
 }

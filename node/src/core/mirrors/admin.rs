@@ -104,6 +104,9 @@ impl Mirrors {
             )));
         }
         link.spec.cluster_id = survey.cluster_id.clone();
+        let following = self
+            .plan_following((&name, &link.spec), request.following, context)
+            .await?;
         let Range { start, end } = SKIPPED_PRODUCER_IDS;
         let create = CreateLink {
             name: name.clone(),
@@ -114,6 +117,7 @@ impl Mirrors {
             .mutate_or_preview(create, request.dry_run, context)
             .await?;
         if !request.dry_run {
+            self.set_following(following, context).await?;
             // After a timeout, the link's task syncs the remaining topics.
             let synced =
                 tokio::time::timeout(context.left() / 2, self.sync(&name, &survey, at_us)).await;
@@ -157,16 +161,20 @@ impl Mirrors {
                 )));
             }
         }
+        let mut spec = state.sections.mirrors.link(&request.name)?.spec.clone();
+        spec.source = source.clone().unwrap_or(spec.source);
+        let following = self
+            .plan_following((&request.name, &spec), request.following, context)
+            .await?;
         let update = UpdateLink {
             name: request.name,
             add_topics: request.add_topics,
             source,
             bytes_per_second: request.bytes_per_second,
         };
-        self.control
-            .mutate(update, context)
-            .await
-            .map(|_| v1::UpdateLinkResponse {})
+        self.control.mutate(update, context).await?;
+        self.set_following(following, context).await?;
+        Ok(v1::UpdateLinkResponse {})
     }
 
     pub async fn delete_link(

@@ -361,6 +361,9 @@ impl Copier<'_> {
                 },
             );
         }
+        if !converted.batches.is_empty() {
+            self.mirrors.await_schemas(mirror, &self.name.name).await?;
+        }
         if converted.has_gaps {
             self.suspect_if_stale(fetcher, mirror).await?;
         }

@@ -17,6 +17,7 @@ mod old_format;
 mod plan;
 mod small_batches;
 mod sources;
+mod standby;
 mod status;
 mod switch;
 mod sync;
@@ -40,6 +41,7 @@ use super::{
     produce::Produce,
     queues::Queues,
     routing::{Router, lookup::Found},
+    schemas::Schemas,
 };
 use crate::{
     config::keys,
@@ -84,6 +86,8 @@ pub(crate) struct Mirrors {
     disks: Arc<DiskGuard>,
     coordinator: Arc<Coordinator>,
     queues: Arc<Queues>,
+    schemas: Arc<Schemas>,
+    registry_syncs: standby::RegistrySyncs,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
     segment_bytes: u64,
@@ -103,6 +107,7 @@ pub(super) struct Services<'a> {
     pub disks: &'a Arc<DiskGuard>,
     pub coordinator: &'a Arc<Coordinator>,
     pub queues: &'a Arc<Queues>,
+    pub schemas: &'a Arc<Schemas>,
 }
 
 fn node_context() -> CallContext {
@@ -124,6 +129,8 @@ impl Mirrors {
             disks: Arc::clone(services.disks),
             coordinator: Arc::clone(services.coordinator),
             queues: Arc::clone(services.queues),
+            schemas: Arc::clone(services.schemas),
+            registry_syncs: standby::RegistrySyncs::default(),
             clock: Arc::clone(&base.parts.clock),
             entropy: Arc::clone(&base.parts.entropy),
             segment_bytes: base.parts.segment_bytes,
@@ -170,6 +177,7 @@ impl Mirrors {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => {}
             () = reconcile => {}
+            () = self.run_standbys() => {}
         }
         // The copiers end by themselves, once their proposals are decided.
         std::future::pending::<()>().await;

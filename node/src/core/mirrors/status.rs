@@ -5,6 +5,7 @@ use crate::{
     controller::{
         ControllerState,
         mirrors::{LinkRecord, MirrorRecord},
+        standby::Following,
     },
     core::{ask_each, forwarded, routing::query::questions},
     failure::Failure,
@@ -120,6 +121,8 @@ impl Mirrors {
                 false => with_lag(described, mirror, &progress, now_us),
             }
         };
+        let following = state.following(link.first_producer_id);
+        let standby_problems = following.iter().flat_map(|one| &one.problems);
         v1::Link {
             name: name.clone(),
             source: Some(link.spec.source.to_wire()),
@@ -131,7 +134,19 @@ impl Mirrors {
                 .then(|| now_us.saturating_sub(link.checkpoint_us) / 1000),
             mirrors: state.sections.mirrors.of_link(name).map(describe).collect(),
             skipped: notes.skipped.clone().into_iter().collect(),
-            problems: notes.problems.clone(),
+            problems: notes
+                .problems
+                .iter()
+                .chain(standby_problems)
+                .cloned()
+                .collect(),
+            following: following.map(|one| one.spec.to_wire()),
+            following_age_ms: following
+                .and_then(|one| Some(now_us.saturating_sub(one.synced_us?) / 1000)),
+            not_followed: match state.has_switched(name) {
+                true => Vec::new(),
+                false => following.unwrap_or(&Following::default()).not_followed(),
+            },
         }
     }
 }

@@ -292,6 +292,7 @@ impl Mirrors {
                 });
             }
         }
+        Box::pin(self.follow_before_promotion(link)).await?;
         let (attempt, sealed) = self.seal(mirrors, context).await?;
         if let Some((topic, index)) =
             first_difference(ends, &sealed).filter(|_| !Bug::MirrorPromotedEarly.is_planted())
@@ -350,6 +351,11 @@ impl Mirrors {
             .retain(|mirror| selected.contains(&mirror.topic));
         if !request.dry_run && !mirrors.is_empty() {
             let (attempt, ends) = self.seal(&mirrors, context).await?;
+            for mirror in &mut link.mirrors {
+                if let Some((_, ends)) = ends.get(&mirror.topic) {
+                    mirror.promoted_offsets.clone_from(ends);
+                }
+            }
             self.commit_promotion(attempt, ends, false, context).await?;
         }
         Ok(v1::FailOverMirrorsResponse { link: Some(link) })
@@ -456,6 +462,7 @@ impl Mirrors {
         };
         self.control.mutate(promote, context).await?;
         tracing::info!(?topics, verified = needs_trust, "promoted mirrors");
+        Box::pin(self.end_followings(&context.within(context.left() / 2))).await;
         Ok(())
     }
 }

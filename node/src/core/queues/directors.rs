@@ -14,53 +14,27 @@ use crate::{
     request::context::CallContext,
     version::QUEUE_SAFEGUARDS,
 };
-use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, net::IpAddr};
+use std::collections::BTreeMap;
 
 /// Queues that one warning names.
 const MAX_NAMED: usize = 20;
 
-/// Stored as JSON among the group's configs.
-#[derive(Serialize, Deserialize)]
-struct Director {
-    /// `None` without authentication.
-    user: Option<String>,
-    subject: Option<String>,
-    host: Option<IpAddr>,
-}
-
-impl Director {
-    fn key(config: &Definition) -> String {
-        format!("imprint.set.by.{}", config.name)
-    }
-
-    fn encode(principal: &Principal) -> Option<String> {
-        let director = Self {
-            user: principal.user().map(str::to_owned),
-            subject: principal.requester().subject.map(str::to_owned),
-            host: principal.host,
-        };
-        serde_json::to_string(&director).ok()
+impl Definition {
+    /// The key among a group's configs that records who set this one.
+    pub(in crate::core) fn director_key(&self) -> String {
+        format!("imprint.set.by.{}", self.name)
     }
 }
 
 impl LocalNode {
     /// Who set a config. `None` if that was before logical version 5, or before the cluster required authentication.
-    fn director(&self, configs: &BTreeMap<String, String>, of: &Definition) -> Option<Principal> {
-        let director = serde_json::from_str(configs.get(&Director::key(of))?);
-        let Director {
-            user,
-            subject,
-            host,
-        } = director.ok()?;
-        match user {
-            Some(user) => Some(Principal::forwarded(&user, subject.as_deref(), host)),
-            None if self.access.is_required() => None,
-            None => Some(Principal {
-                host,
-                ..Principal::default()
-            }),
-        }
+    pub(in crate::core) fn director(
+        &self,
+        configs: &BTreeMap<String, String>,
+        of: &Definition,
+    ) -> Option<Principal> {
+        Principal::from_stored(configs.get(&of.director_key())?)
+            .filter(|director| director.login.is_some() || !self.access.is_required())
     }
 
     /// Names the queues whose dead letters are written without a check of anyone's rights.
@@ -135,14 +109,14 @@ impl Queues {
             let state = self.node.controller();
             let stored = state.sections.configs.groups.get(group);
             for config in [&DEAD_LETTER_TOPIC, &DEAD_LETTER_COPIES] {
-                let (Some(value), key) = (edits.get(config.name), Director::key(config)) else {
+                let (Some(value), key) = (edits.get(config.name), config.director_key()) else {
                     continue;
                 };
                 let is_recorded = self.has_safeguards() && directs(value.as_deref());
                 let director = context
                     .principal()
                     .filter(|_| is_recorded)
-                    .and_then(Director::encode);
+                    .and_then(Principal::to_stored);
                 // Before logical version 5, only a restore can have stored one.
                 if self.has_safeguards() || stored.is_some_and(|own| own.contains_key(&key)) {
                     edits.insert(key, director);

@@ -1,0 +1,132 @@
+//! Follows the settings of queues, which are among the configs of groups.
+
+use super::{round::Round, scope::Scope, users::edits};
+use crate::{
+    access::{Resource, Right},
+    controller::{
+        configs::{ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC},
+        settings::Settings,
+        standby::FollowQueues,
+    },
+    core::mirrors::{node_context, sources::unavailable},
+    failure::Failure,
+    support::btree,
+};
+use bytes::Bytes;
+use imprint_proto::{envelope, v1::AclResource};
+use std::collections::{BTreeMap, BTreeSet};
+
+fn dead_letter_topic(settings: &Settings) -> Option<&String> {
+    settings
+        .get(DEAD_LETTER_TOPIC.name)
+        .filter(|topic| !topic.is_empty())
+}
+
+impl Round<'_> {
+    pub async fn follow_queues(
+        &self,
+        exported: Bytes,
+        scope: &Scope,
+        omissions: &mut Vec<String>,
+    ) -> Result<(), Failure> {
+        let source = match exported.is_empty() {
+            true => ChangeConfigs::default(),
+            false => envelope::decode_checked(exported).map_err(unavailable)?,
+        };
+        let (mut wanted, local_names) = (BTreeMap::new(), self.local_names());
+        for (group, configs) in source.groups {
+            let mut settings = btree::map(
+                configs
+                    .into_iter()
+                    .filter_map(|(key, value)| Some((key, value?))),
+            );
+            if let Some(why) = self.why_omitted((&group, &settings), scope, &local_names) {
+                omissions.push(format!("the settings of group {group:?}: {why}"));
+                continue;
+            }
+            self.name_directors(&mut settings);
+            let refusal = self.dead_letter_refusal(&settings);
+            omissions.extend(refusal.map(|why| {
+                format!("the right to write the dead letters of queue {group:?}: {why}")
+            }));
+            wanted.insert(group, settings);
+        }
+        let here = &self.state.sections.configs.groups;
+        let groups = edits(self.following.queues.keys(), &wanted, |group, settings| {
+            here.get(group) == Some(settings)
+        });
+        if groups.is_empty() {
+            return Ok(());
+        }
+        let change = FollowQueues {
+            link_id: self.link_id,
+            spec: self.following.spec.clone(),
+            groups: btree::map(
+                groups
+                    .into_iter()
+                    .map(|(group, settings)| (group, settings.unwrap_or_default())),
+            ),
+        };
+        let lines = change
+            .groups
+            .iter()
+            .map(|(group, settings)| format!("follow group {group:?}: {settings:?}"));
+        let (lines, context) = (lines.collect(), node_context());
+        self.as_owner(lines, self.mirrors.control.mutate(change, &context))
+            .await
+            .map(drop)
+    }
+
+    fn why_omitted(
+        &self,
+        (group, settings): (&str, &Settings),
+        scope: &Scope,
+        local_names: &BTreeSet<&str>,
+    ) -> Option<String> {
+        if !scope.contains(AclResource::Group, group) {
+            return Some("it is not among the link's resources".to_owned());
+        }
+        if self.following.has_local_settings(self.state, group) {
+            return Some("it was configured here".to_owned());
+        }
+        let topic = dead_letter_topic(settings)?;
+        if !scope.contains(AclResource::Topic, topic) {
+            return Some(format!(
+                "its dead-letter topic {topic:?} is no mirror of the link"
+            ));
+        }
+        let node = &self.mirrors.node;
+        [&DEAD_LETTER_TOPIC, &DEAD_LETTER_COPIES]
+            .into_iter()
+            .find_map(|config| {
+                let director = node.director(settings, config)?;
+                let name = director.user()?;
+                let is_another = self.following.spec.users
+                    && local_names.contains(name)
+                    && self.state.sections.users.by_name.contains_key(name)
+                    && !node.access.is_admin(name);
+                is_another.then(|| {
+                    format!("its dead letters were set by {name:?}, who is another user here")
+                })
+            })
+    }
+
+    /// Where the source does not know who directed the dead letters, they need the owner's rights.
+    fn name_directors(&self, settings: &mut Settings) {
+        for config in [&DEAD_LETTER_TOPIC, &DEAD_LETTER_COPIES] {
+            if settings.contains_key(config.name)
+                && self.mirrors.node.director(settings, config).is_none()
+                && let Some(owner) = &self.following.spec.owner
+            {
+                settings.insert(config.director_key(), owner.clone());
+            }
+        }
+    }
+
+    fn dead_letter_refusal(&self, settings: &Settings) -> Option<String> {
+        let node = &self.mirrors.node;
+        let need = (Right::Write, Resource::Topic(dead_letter_topic(settings)?));
+        let director = node.director(settings, &DEAD_LETTER_TOPIC)?;
+        Some(node.access.decide(&director, &[need]).err()?.message)
+    }
+}

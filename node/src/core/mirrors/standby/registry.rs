@@ -1,0 +1,372 @@
+//! Follows the schema registry, ahead of the records.
+//!
+//! A schema is registered before a record can name it. So a sync that began after a record was fetched brings that record's schema.
+//! The copiers of a node share their syncs, and a sync costs one small call to each registry unless either has changed.
+
+use super::{
+    imprint_client,
+    round::{Round, ask_source, check_cluster},
+};
+use crate::{
+    access::rights::topic_of,
+    config::keys,
+    controller::{
+        mirrors::{LinkSpec, MirrorRecord, refused},
+        standby::outdated,
+    },
+    core::{
+        access::rules::import_audit_lines,
+        mirrors::{Mirrors, node_context, sources::unavailable},
+    },
+    failure::Failure,
+    request::context::CallContext,
+    schemas::{READONLY, check_subject},
+    support::btree,
+};
+use imprint_client::Client;
+use imprint_proto::v1;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{sync::Mutex, time::Instant};
+
+/// Asks a registry only for its revision and next id.
+const PROBE: v1::ExportSchemasRequest = v1::ExportSchemasRequest {
+    page_token: u64::MAX,
+};
+/// With more refused versions than this, the sync fails as a whole.
+const MAX_REFUSED: usize = 1000;
+
+/// A subject and a version number.
+type VersionKey = (String, u32);
+/// Why each of these versions of the source cannot be imported.
+type Refused = BTreeMap<VersionKey, String>;
+
+#[derive(Default)]
+pub(in crate::core::mirrors) struct RegistrySyncs {
+    /// The number of the latest sync that has begun.
+    begun: AtomicU64,
+    last: Mutex<LastSync>,
+}
+
+#[derive(Default)]
+struct LastSync {
+    link_id: u64,
+    number: u64,
+    failure: Option<Failure>,
+    refused: Arc<Refused>,
+    /// The probes of the source and of this cluster before the last full comparison, and its time.
+    compared: Option<([v1::ExportSchemasResponse; 2], Instant)>,
+    /// The source's next id, as this node has last told it to the registry here.
+    next_id: u32,
+}
+
+/// The registry here, without the schemas' texts.
+#[derive(Default)]
+struct Inventory {
+    versions: BTreeMap<VersionKey, v1::SchemaVersion>,
+    guids: BTreeMap<u32, String>,
+    configs: Vec<v1::SchemaConfig>,
+}
+
+fn parts(entry: &v1::SchemaEntry) -> Option<(VersionKey, &v1::SchemaVersion, &v1::Schema)> {
+    let version = entry.version.as_ref()?;
+    Some((
+        (version.subject.clone(), version.version),
+        version,
+        entry.schema.as_ref()?,
+    ))
+}
+
+/// A subject that is not named after a topic can be used in any.
+fn may_be_used_in(subject: &str, topic: &str) -> bool {
+    !(subject.ends_with("-key") || subject.ends_with("-value")) || topic_of(subject) == topic
+}
+
+async fn source_page(
+    client: &Client,
+    link: &LinkSpec,
+    page_token: u64,
+) -> Result<v1::ExportSchemasResponse, Failure> {
+    let page = ask_source(
+        client
+            .schemas()
+            .export(v1::ExportSchemasRequest { page_token }),
+    )
+    .await?;
+    check_cluster(link, &ask_source(client.admin().status()).await?.cluster_id)?;
+    match (1..=page_token).contains(&page.next_page_token) {
+        true => Err(unavailable("the pages of its schemas do not advance")),
+        false => Ok(page),
+    }
+}
+
+impl Mirrors {
+    /// Returns once the registry has the schemas of all records that were fetched before the call, if the link follows schemas.
+    pub(in crate::core::mirrors) async fn await_schemas(
+        &self,
+        mirror: &MirrorRecord,
+        topic: &str,
+    ) -> Result<(), Failure> {
+        let (state, link_id) = (self.node.controller(), mirror.first_producer_id);
+        if !state.following(link_id).is_some_and(|one| one.spec.schemas) {
+            return Ok(());
+        }
+        let waits = |why: &str| refused(format!("its records wait for their schemas: {why}"));
+        let synced = Box::pin(Round::new(self, &state, link_id)?.sync_registry()).await;
+        let versions = synced.map_err(|failure| waits(&failure.message))?;
+        let needed = versions
+            .iter()
+            .find(|((subject, _), _)| may_be_used_in(subject, topic));
+        needed.map_or(Ok(()), |(_, why)| Err(waits(why)))
+    }
+
+    async fn inventory(&self) -> Result<Inventory, Failure> {
+        let (mut inventory, mut page_token) = (Inventory::default(), 0);
+        loop {
+            let request = v1::ExportSchemasRequest { page_token };
+            let page = Box::pin(self.schemas.export(request, &node_context())).await?;
+            for (key, version, schema) in page.entries.iter().filter_map(parts) {
+                inventory.versions.insert(key, version.clone());
+                inventory.guids.insert(version.id, schema.guid.clone());
+            }
+            (inventory.configs, page_token) = (page.configs, page.next_page_token);
+            if page_token == 0 {
+                return Ok(inventory);
+            }
+        }
+    }
+
+    /// Refuses a source for which an id or a version of the registry here means something else.
+    pub(super) async fn check_registry_fits(
+        &self,
+        client: &Client,
+        link: &LinkSpec,
+    ) -> Result<(), Failure> {
+        let (here, mut page_token) = (self.inventory().await?, 0);
+        loop {
+            let page = source_page(client, link, page_token).await?;
+            for (key, version, schema) in page.entries.iter().filter_map(parts) {
+                if here
+                    .guids
+                    .get(&version.id)
+                    .is_some_and(|guid| *guid != schema.guid)
+                    || here
+                        .versions
+                        .get(&key)
+                        .is_some_and(|own| own.id != version.id)
+                {
+                    return Err(refused(format!(
+                        "version {} of subject {:?} has id {} at the source, which conflicts with the schemas here",
+                        version.version, version.subject, version.id
+                    )));
+                }
+            }
+            page_token = page.next_page_token;
+            if page_token == 0 || here.versions.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Makes the registry read-only, unless a switch has just made it writable.
+    pub(super) async fn lock_registry(&self, context: &CallContext) -> Result<(), Failure> {
+        match self.fresh_state(context).await?.registry_link() {
+            Some(_) => self.set_registry_mode(READONLY, context).await,
+            None => Ok(()),
+        }
+    }
+
+    pub(super) async fn set_registry_mode(
+        &self,
+        mode: &str,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let config = Some(v1::SchemaConfig {
+            mode: Some(mode.to_owned()),
+            ..Default::default()
+        });
+        let (request, context) = (
+            v1::ConfigureSchemasRequest { config },
+            CallContext::node(context.left()),
+        );
+        Box::pin(self.schemas.configure(request, &context))
+            .await
+            .map(drop)
+    }
+}
+
+impl Round<'_> {
+    pub async fn follow_schemas(&self) -> Result<(), Failure> {
+        if !self.following.spec.schemas {
+            return Ok(());
+        }
+        let versions = self.sync_registry().await?;
+        versions
+            .values()
+            .next()
+            .map_or(Ok(()), |why| Err(refused(why)))
+    }
+
+    /// The outcome of a sync that began after this call. A cancelled sync leaves none, so the next caller runs its own.
+    async fn sync_registry(&self) -> Result<Arc<Refused>, Failure> {
+        let syncs = &self.mirrors.registry_syncs;
+        let too_early = syncs.begun.load(Ordering::SeqCst);
+        let mut last = syncs.last.lock().await;
+        if last.link_id != self.link_id {
+            *last = LastSync {
+                link_id: self.link_id,
+                ..LastSync::default()
+            };
+        }
+        if last.number <= too_early {
+            let number = syncs.begun.fetch_add(1, Ordering::SeqCst) + 1;
+            last.failure = self.sync_if_changed(&mut last).await.err();
+            last.number = number;
+        }
+        last.failure
+            .clone()
+            .map_or(Ok(Arc::clone(&last.refused)), Err)
+    }
+
+    async fn sync_if_changed(&self, last: &mut LastSync) -> Result<(), Failure> {
+        let (client, context) = (self.client().await?, node_context());
+        let client = imprint_client(&client)?;
+        let schemas = client.schemas();
+        let (source, here) = tokio::try_join!(
+            ask_source(schemas.export(PROBE)),
+            Box::pin(self.mirrors.schemas.export(PROBE, &context))
+        )?;
+        // The probe of an older release shows new ids, but not every change.
+        let max_age: Duration = match source.revision {
+            Some(_) => Duration::MAX,
+            None => self.mirrors.node.settings.get(keys::MIRROR_INTERVAL),
+        };
+        let probes = [source, here];
+        let compared = last.compared.as_ref();
+        if compared.is_none_or(|(known, at)| *known != probes || at.elapsed() >= max_age) {
+            last.refused = Arc::new(Box::pin(self.copy_registry(client, &mut last.next_id)).await?);
+            last.compared = Some((probes, Instant::now()));
+        }
+        Ok(())
+    }
+
+    async fn copy_registry(&self, client: &Client, next_id: &mut u32) -> Result<Refused, Failure> {
+        let here = self.mirrors.inventory().await?;
+        if !here
+            .configs
+            .iter()
+            .any(|one| one.subject.is_empty() && one.mode() == READONLY)
+        {
+            let lines = vec![format!("set the registry's mode to {READONLY}")];
+            self.as_owner(lines, self.mirrors.lock_registry(&node_context()))
+                .await?;
+        }
+        let (mut refused, mut page_token) = (Refused::new(), 0);
+        // The subjects that both sides have. The empty name stands for the defaults.
+        let mut shared = BTreeSet::from([String::new()]);
+        let last = loop {
+            let page = source_page(client, self.link, page_token).await?;
+            for (key, version, schema) in page.entries.iter().filter_map(parts) {
+                let known = here.versions.get(&key);
+                shared.extend(known.map(|_| version.subject.clone()));
+                if known != Some(version) || here.guids.get(&version.id) != Some(&schema.guid) {
+                    let problem = self.import_version(version, schema, &refused).await?;
+                    refused.extend(problem.map(|problem| (key, problem)));
+                }
+            }
+            page_token = page.next_page_token;
+            if page_token == 0 {
+                break page;
+            }
+        };
+        if last.next_id > *next_id {
+            self.import(v1::ImportSchemasRequest {
+                next_id: last.next_id,
+                ..Default::default()
+            })
+            .await?;
+            *next_id = last.next_id;
+        }
+        self.copy_levels(&last.configs, &here.configs, &shared)
+            .await?;
+        Ok(refused)
+    }
+
+    /// Returns why the version is refused. One that refers to a refused version is too, since that may be another schema here.
+    async fn import_version(
+        &self,
+        version: &v1::SchemaVersion,
+        schema: &v1::Schema,
+        earlier: &Refused,
+    ) -> Result<Option<String>, Failure> {
+        check_subject(&version.subject)?;
+        let mut references = schema.references.iter();
+        let problem =
+            match references.find_map(|one| earlier.get(&(one.subject.clone(), one.version))) {
+                Some(problem) => Some(problem.clone()),
+                None => {
+                    let entries = vec![v1::SchemaEntry {
+                        version: Some(version.clone()),
+                        schema: Some(schema.clone()),
+                    }];
+                    self.import(v1::ImportSchemasRequest {
+                        entries,
+                        ..Default::default()
+                    })
+                    .await?
+                }
+            };
+        match problem {
+            Some(problem) if earlier.len() >= MAX_REFUSED => Err(refused(format!(
+                "over {MAX_REFUSED} versions are refused, such as {problem}"
+            ))),
+            problem => Ok(problem),
+        }
+    }
+
+    async fn copy_levels(
+        &self,
+        source: &[v1::SchemaConfig],
+        here: &[v1::SchemaConfig],
+        shared: &BTreeSet<String>,
+    ) -> Result<(), Failure> {
+        let mut wanted = btree::map(shared.iter().map(|subject| (subject, "")));
+        wanted.extend(source.iter().map(|one| (&one.subject, one.compatibility())));
+        let here = btree::map(here.iter().map(|one| (&one.subject, one.compatibility())));
+        wanted.retain(|subject, level| here.get(subject).copied().unwrap_or_default() != *level);
+        for (subject, level) in wanted {
+            let configs = vec![v1::SchemaConfig {
+                subject: subject.clone(),
+                compatibility: Some(level.to_owned()),
+                mode: None,
+            }];
+            if let Some(problem) = self
+                .import(v1::ImportSchemasRequest {
+                    configs,
+                    ..Default::default()
+                })
+                .await?
+            {
+                return Err(refused(problem));
+            }
+        }
+        Ok(())
+    }
+
+    /// Imports one item, and returns why the registry refused it.
+    async fn import(&self, request: v1::ImportSchemasRequest) -> Result<Option<String>, Failure> {
+        // A copier's sync can outlast the switch.
+        if self.mirrors.node.controller().registry_link() != Some(&self.following.link) {
+            return Err(outdated());
+        }
+        let (lines, context) = (import_audit_lines(&request), node_context());
+        let import = Box::pin(self.mirrors.schemas.import(request, &context));
+        Ok(self.as_owner(lines, import).await?.problems.pop())
+    }
+}

@@ -1,0 +1,230 @@
+//! One sync of all that a link follows.
+
+use super::{imprint_client, scope::Scope};
+use crate::{
+    access::Principal,
+    controller::{
+        ControllerState,
+        mirrors::LinkSpec,
+        standby::{Following, NoteFollowed, outdated},
+    },
+    core::{
+        access::{Need, Rule, rules::OWNER},
+        mirrors::{
+            CALL_TIMEOUT, MAX_REASON_BYTES, Mirrors, node_context,
+            sources::{SourceClient, unavailable},
+            sync::with_deadline,
+        },
+    },
+    failure::{Failure, Reason},
+    request::context::{CallContext, Caller, Identity},
+    support::btree,
+};
+use imprint_mirror::{GroupQuery, SourceError};
+use imprint_proto::v1;
+use std::{sync::Arc, time::Duration};
+
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Limit on the omissions that are named, for users and for queues each.
+const MAX_OMISSIONS: usize = 50;
+
+pub(super) async fn ask_source<T>(
+    call: impl Future<Output = Result<T, impl Into<SourceError>>>,
+) -> Result<T, Failure> {
+    let call = Box::pin(async { call.await.map_err(Into::into) });
+    with_deadline(&CallContext::node(SOURCE_TIMEOUT), call).await
+}
+
+/// Another cluster at the source's address must not replace the users or add schemas.
+pub(super) fn check_cluster(link: &LinkSpec, found: &str) -> Result<(), Failure> {
+    match found == link.cluster_id {
+        true => Ok(()),
+        false => Err(unavailable(format!(
+            "it is cluster {found:?} now, not {:?}",
+            link.cluster_id
+        ))),
+    }
+}
+
+fn shortened(mut line: String) -> String {
+    line.truncate(line.floor_char_boundary(MAX_REASON_BYTES));
+    line
+}
+
+fn first_omissions(all: Vec<String>) -> impl Iterator<Item = String> {
+    let more = all.len().saturating_sub(MAX_OMISSIONS);
+    let first = all.into_iter().take(MAX_OMISSIONS).map(shortened);
+    first.chain((more > 0).then(|| format!("{more} more of that kind")))
+}
+
+/// The audit lines of a change that a link makes.
+struct LinkChange<'a>(&'a str, Vec<String>);
+
+impl Rule for LinkChange<'_> {
+    fn needs(&self, _: &Principal) -> Vec<Need<'_>> {
+        OWNER.into()
+    }
+
+    fn actions(&self) -> Vec<String> {
+        let Self(link, lines) = self;
+        lines
+            .iter()
+            .map(|line| format!("link {link:?}: {line}"))
+            .collect()
+    }
+}
+
+pub(super) struct Round<'a> {
+    pub mirrors: &'a Mirrors,
+    /// From before the source is read.
+    pub state: &'a ControllerState,
+    pub link_id: u64,
+    pub link: &'a LinkSpec,
+    pub following: &'a Following,
+}
+
+impl<'a> Round<'a> {
+    pub fn new(
+        mirrors: &'a Mirrors,
+        state: &'a ControllerState,
+        link_id: u64,
+    ) -> Result<Self, Failure> {
+        let following = state.following(link_id).ok_or_else(outdated)?;
+        let link = &state.sections.mirrors.link(&following.link)?.spec;
+        Ok(Self {
+            mirrors,
+            state,
+            link_id,
+            link,
+            following,
+        })
+    }
+
+    pub async fn client(&self) -> Result<Arc<SourceClient>, Failure> {
+        self.mirrors
+            .client_of(&self.following.link, &self.link.source)
+            .await
+    }
+
+    pub fn owner(&self) -> CallContext {
+        let identity = match &self.following.spec.owner {
+            Some(owner) => Identity::Client(Principal::from_stored(owner).unwrap_or_default()),
+            None => Identity::Node,
+        };
+        Caller::new(identity).context(CALL_TIMEOUT)
+    }
+
+    fn check_owner(&self) -> Result<(), Failure> {
+        let owner = self.owner();
+        let decide = |owner| self.mirrors.node.access.decide(owner, &OWNER);
+        owner.principal().map_or(Ok(()), decide).map_err(|failure| Failure {
+            message: format!(
+                "whoever set --follow may not make these changes, so repeat `imprint mirror update --follow`: {}",
+                failure.message
+            ),
+            ..failure
+        })
+    }
+
+    /// Makes a change if the owner may, and logs it as the owner's.
+    pub async fn as_owner<T>(
+        &self,
+        audit_lines: Vec<String>,
+        change: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        self.check_owner()?;
+        let rule = LinkChange(&self.following.link, audit_lines);
+        let action = self.mirrors.node.access.admit(&rule, &self.owner())?;
+        let result = change.await;
+        action.ended(result.as_ref().err());
+        result
+    }
+
+    /// Stores the outcome, and returns the problems. A part that fails stops no other.
+    pub async fn run(&self) -> Result<Vec<String>, Failure> {
+        let mut note = NoteFollowed {
+            link_id: self.link_id,
+            spec: self.following.spec.clone(),
+            at_us: self.mirrors.clock.now_micros(),
+            omissions: self.following.omissions.clone(),
+            problems: Vec::new(),
+        };
+        let results = match self.check_owner() {
+            Ok(()) => {
+                let (mut results, schemas) = tokio::join!(
+                    Box::pin(self.follow_checkpoint(&mut note.omissions)),
+                    Box::pin(self.follow_schemas())
+                );
+                results.push(("schemas", schemas));
+                results
+            }
+            refusal => vec![("the source's changes", refusal)],
+        };
+        for (part, result) in results {
+            match result {
+                Ok(()) => {}
+                Err(failure) if failure.reason == Reason::Stale => return Err(failure),
+                Err(Failure { message, .. }) => note
+                    .problems
+                    .push(shortened(format!("{part} are not followed: {message}"))),
+            }
+        }
+        let problems = note.problems.clone();
+        self.mirrors.control.mutate(note, &node_context()).await?;
+        Ok(problems)
+    }
+
+    /// Follows users and queue settings, and replaces `omissions` if the source answers. Returns each part's name and result.
+    async fn follow_checkpoint(
+        &self,
+        omissions: &mut Vec<String>,
+    ) -> Vec<(&'static str, Result<(), Failure>)> {
+        let (spec, mut results) = (&self.following.spec, Vec::new());
+        if !spec.users && !spec.queues {
+            return results;
+        }
+        let (checkpoint, scope) = match self.read_checkpoint().await {
+            Ok(read) => read,
+            Err(failure) => return vec![("users and queue settings", Err(failure))],
+        };
+        let (mut of_users, mut of_queues) = (Vec::new(), Vec::new());
+        if spec.users {
+            let followed = self.follow_users(checkpoint.users, &scope, &mut of_users);
+            results.push(("users and rights", followed.await));
+        }
+        if spec.queues {
+            let followed = self.follow_queues(checkpoint.group_configs, &scope, &mut of_queues);
+            results.push(("queue settings", followed.await));
+        }
+        *omissions = first_omissions(of_users)
+            .chain(first_omissions(of_queues))
+            .collect();
+        results
+    }
+
+    async fn read_checkpoint(&self) -> Result<(v1::Checkpoint, Scope), Failure> {
+        let client = self.client().await?;
+        let scope = match self.following.spec.all_resources {
+            true => Scope::Cluster,
+            false => self.link_scope(&client).await?,
+        };
+        let checkpoint =
+            ask_source(imprint_client(&client)?.backups().partial_checkpoint()).await?;
+        check_cluster(self.link, &checkpoint.cluster_id)?;
+        Ok((checkpoint, scope))
+    }
+
+    async fn link_scope(&self, client: &SourceClient) -> Result<Scope, Failure> {
+        let mirrors = self.state.sections.mirrors.of_link(&self.following.link);
+        let topics = btree::set(mirrors.map(|(name, _)| name.clone()));
+        let query = GroupQuery {
+            only: None,
+            topics: &|topic| topics.contains(topic),
+            is_final: false,
+        };
+        let groups = ask_source(client.source.groups(query)).await?;
+        let groups = groups.into_iter().filter(|group| !group.offsets.is_empty());
+        let groups = btree::set(groups.map(|group| group.name));
+        Ok(Scope::of_link(topics, groups, &self.following.spec.names))
+    }
+}

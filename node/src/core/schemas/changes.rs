@@ -181,6 +181,7 @@ impl Schemas {
         request: v1::ConfigureSchemasRequest,
         context: &CallContext,
     ) -> Result<v1::ConfigureSchemasResponse, Failure> {
+        Box::pin(self.check_may_unlock(request.config.as_slice(), context)).await?;
         let command = &configure(request.config.clone().unwrap_or_default(), false)?;
         let change = |leader| {
             async move {
@@ -211,6 +212,7 @@ impl Schemas {
                 format!("there are {count}; the limit is {MAX_IMPORTED}"),
             ));
         }
+        Box::pin(self.check_may_unlock(&request.configs, context)).await?;
         let change = |leader| self.import_at(leader, &request, context).boxed();
         self.write(
             || forwarded::import_schemas(&request),

@@ -7,6 +7,7 @@ mod changes;
 mod check;
 mod codecs;
 mod reads;
+mod standby;
 
 use super::{
     Base, CONTROLLER, Found,

@@ -103,11 +103,8 @@ fn warning(open: &[(u64, OpenTransaction)], report: &MirrorReport) -> String {
             describe(name)
         )
     }));
-    listed
-        .extend((open.len() > MAX_LISTED).then(|| format!("and {} more", open.len() - MAX_LISTED)));
     format!(
-        "open at the source: {}. A timeout there would lose those records: let their application commit at the source",
-        listed.join(", ")
+        "open at the source: {listed}. A timeout there would lose those records: let their application commit at the source",
     )
 }
 

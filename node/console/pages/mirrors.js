@@ -28,7 +28,7 @@ function remarks({ problem, suspect, skipped_records, pending_settings }) {
   const lines = [
     problem && sentence(problem),
     suspect && ["It may differ from the source. Run ", code("imprint mirror verify")],
-    skipped_records > 0 && `The source deleted ${integer(skipped_records)} offsets before they were copied.`,
+    skipped_records > 0 && `${integer(skipped_records)} offsets of the source were skipped.`,
     pending && [`The source has changed ${pending}. See `, code("imprint mirror accept")],
   ];
   return lines.map((line) => line && h("div", {}, line));

@@ -7,8 +7,8 @@ mod groups;
 mod oauth;
 mod sasl;
 mod survey;
-mod transactions;
 mod throttle;
+mod transactions;
 
 pub(crate) use common_name::CommonNameDial;
 pub(crate) use oauth::{Bearer, OAUTHBEARER, OAuth};

@@ -10,6 +10,8 @@ pub(crate) const OAUTHBEARER: &str = "OAUTHBEARER";
 const MAX_TOKEN_BYTES: usize = 64 << 10;
 /// The least time between two requests to a provider, however many logins fail.
 const PAUSE: Duration = Duration::from_secs(5);
+/// A login waits this long for a new token while the old one is valid.
+const EARLY_RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Assumed if the provider names no lifetime.
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(300);
 
@@ -119,7 +121,13 @@ impl Bearer {
 
     async fn renew(&self, cache: &mut Cache) -> Result<String, SourceError> {
         let asked = Instant::now();
-        let result = self.fetch().await.map(|token| {
+        let limit = cache
+            .younger_than(100)
+            .map_or(Duration::MAX, |_| EARLY_RENEWAL_TIMEOUT);
+        let fetched = tokio::time::timeout(limit, self.fetch()).await;
+        let fetched =
+            fetched.unwrap_or_else(|_| Err(failed("the token provider is slow to answer")));
+        let result = fetched.map(|token| {
             cache.token = Some(CachedToken {
                 value: token.value.clone(),
                 asked,
@@ -158,6 +166,9 @@ mod tests {
     impl TokenFetcher for Scripted {
         async fn fetch(&self, _: &TokenSource) -> Result<Token, SourceError> {
             let next = self.0.lock().await.next().expect("no further request");
+            if *next == Some("hangs") {
+                std::future::pending::<()>().await;
+            }
             Ok(Token {
                 value: next.ok_or_else(|| failed("down"))?.to_owned(),
                 lifetime: Some(Duration::from_secs(100)),
@@ -185,7 +196,15 @@ mod tests {
         });
         let bearer = bearer(
             provider,
-            &[Some("a"), Some("b"), None, None, Some("c"), Some("d")],
+            &[
+                Some("a"),
+                Some("b"),
+                None,
+                None,
+                Some("c"),
+                Some("d"),
+                Some("hangs"),
+            ],
         );
         let after = async |seconds| {
             tokio::time::advance(Duration::from_secs(seconds)).await;
@@ -204,6 +223,7 @@ mod tests {
         }
         bearer.discard().await;
         assert_eq!([after(4).await, after(1).await], ["c", "d"]);
+        assert_eq!([after(70).await, after(1).await], ["d", "d"]);
     }
 
     #[tokio::test]

@@ -125,7 +125,7 @@ pub fn describe(link: &v1::Link) -> String {
             }),
             (mirror.skipped_records > 0).then(|| {
                 format!(
-                    "{topic}: the source deleted {} offset(s) before they were copied",
+                    "{topic}: {} offset(s) were skipped, since the source had deleted them or has them in format 0 or 1",
                     mirror.skipped_records
                 )
             }),

@@ -147,7 +147,7 @@ pub(super) fn why_behind(
 
 impl Mirrors {
     /// By group, the offsets and queues in `mirrors` that are deleted unless the source has them.
-    async fn copies(
+    pub(super) async fn copies(
         &self,
         mirrors: &[MirrorName],
         mode: StoreMode,

@@ -2,6 +2,7 @@
 
 use super::{MirrorReport, Mirrors, Progress};
 use crate::{
+    access::{Resource, Right},
     controller::{
         ControllerState,
         mirrors::{LinkRecord, MirrorRecord},
@@ -73,11 +74,17 @@ impl Mirrors {
         let wanted = links
             .iter()
             .filter(|(name, _)| request.name.is_empty() || **name == request.name);
-        Ok(v1::ListLinksResponse {
-            links: wanted
-                .map(|link| self.describe_link(&state, link, &report))
-                .collect(),
-        })
+        let mut links =
+            Vec::from_iter(wanted.map(|link| self.describe_link(&state, link, &report)));
+        // What is not followed names the source's users and rights.
+        if !self
+            .node
+            .access
+            .may(context, Right::Describe, Resource::Users)
+        {
+            links.iter_mut().for_each(|link| link.not_followed.clear());
+        }
+        Ok(v1::ListLinksResponse { links })
     }
 
     pub(super) fn describe_link(

@@ -5,13 +5,13 @@ use crate::{
     access::Principal,
     controller::{
         ControllerState,
-        mirrors::LinkSpec,
+        mirrors::{LinkSpec, topics::MirrorName},
         standby::{Following, NoteFollowed, outdated},
     },
     core::{
         access::{Need, Rule, rules::OWNER},
         mirrors::{
-            CALL_TIMEOUT, MAX_REASON_BYTES, Mirrors, node_context,
+            CALL_TIMEOUT, MAX_REASON_BYTES, Mirrors, StoreMode, names, node_context,
             sources::{SourceClient, unavailable},
             sync::with_deadline,
         },
@@ -22,7 +22,7 @@ use crate::{
 };
 use imprint_mirror::{GroupQuery, SourceError};
 use imprint_proto::v1;
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Limit on the omissions that are named, for users and for queues each.
@@ -214,17 +214,53 @@ impl<'a> Round<'a> {
         Ok((checkpoint, scope))
     }
 
+    /// The groups that followed rights or settings name.
+    fn followed_groups(&self) -> BTreeSet<String> {
+        let Following {
+            users,
+            bindings,
+            queues,
+            ..
+        } = self.following;
+        let acls = users
+            .values()
+            .flat_map(|user| &user.acls)
+            .map(|acl| acl.to_wire(""));
+        let acls = acls.filter(|acl| acl.resource() == v1::AclResource::Group && !acl.prefix);
+        let bindings = bindings.iter().map(|one| one.to_wire());
+        let bindings = bindings
+            .filter(|one| one.resource() == v1::BindingResource::Group && !one.prefix && !one.deny);
+        let names = acls.map(|acl| acl.name).chain(bindings.map(|one| one.name));
+        btree::set(names.chain(queues.keys().cloned()))
+    }
+
     async fn link_scope(&self, client: &SourceClient) -> Result<Scope, Failure> {
         let mirrors = self.state.sections.mirrors.of_link(&self.following.link);
-        let topics = btree::set(mirrors.map(|(name, _)| name.clone()));
+        let mirrors = Vec::from_iter(mirrors.map(MirrorName::of));
+        let topics = btree::set(names(&mirrors));
         let query = GroupQuery {
             only: None,
             topics: &|topic| topics.contains(topic),
+            expected: &BTreeSet::new(),
             is_final: false,
         };
         let groups = ask_source(client.source.groups(query)).await?;
         let groups = groups.into_iter().filter(|group| !group.offsets.is_empty());
-        let groups = btree::set(groups.map(|group| group.name));
+        let mut groups = btree::set(groups.map(|group| group.name));
+        // A group that has moved here keeps its rights and settings when the source forgets its position.
+        let forgotten = &self.followed_groups() - &groups;
+        if !forgotten.is_empty() {
+            let all = StoreMode {
+                overwrites: true,
+                ..self.mirrors.mode(false)
+            };
+            let here = Box::pin(self.mirrors.copies(&mirrors, all)).await.ok();
+            groups.extend(
+                forgotten
+                    .into_iter()
+                    .filter(|name| here.as_ref().is_none_or(|here| here.contains_key(name))),
+            );
+        }
         Ok(Scope::of_link(topics, groups, &self.following.spec.names))
     }
 }

@@ -77,10 +77,17 @@ impl Round<'_> {
         };
         // Revocations must not wait for what cannot be added.
         self.drop_gains(&mut wanted);
+        let known = &self.following.bindings;
         let change = self.checked_change(&wanted).or_else(|_| {
+            // The denials of followed users cannot apply to the owner.
+            let is_followed = |name: &str| wanted.users.contains_key(name);
             wanted
                 .bindings
-                .retain(|one| self.following.bindings.contains(one));
+                .retain(|one| known.contains(one) || one.user().is_some_and(is_followed));
+            self.checked_change(&wanted)
+        });
+        let change = change.or_else(|_| {
+            wanted.bindings.retain(|one| known.contains(one));
             self.checked_change(&wanted)
         });
         self.commit(change?).await?;
@@ -148,7 +155,7 @@ impl Round<'_> {
         Ok(wanted)
     }
 
-    /// Leaves only the changes that take something away, new passwords and quotas, and the denials that cannot apply to the owner.
+    /// Leaves only the changes that take something away, and new passwords and quotas.
     fn drop_gains(&self, wanted: &mut Wanted) {
         let Wanted {
             users,
@@ -165,10 +172,7 @@ impl Round<'_> {
             self.following.tokens.contains(id) && users.contains_key(&token.user)
         });
         let known = &self.following.bindings;
-        bindings.retain(|one| {
-            known.contains(one)
-                || one.deny && one.user().is_some_and(|name| users.contains_key(name))
-        });
+        bindings.retain(|one| known.contains(one) || one.deny);
         // A denial that is gone may have been replaced by one that cannot be added.
         bindings.extend(known.iter().filter(|one| one.deny).cloned());
     }

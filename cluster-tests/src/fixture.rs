@@ -35,6 +35,7 @@ pub mod restored_topic;
 pub mod rights;
 pub mod safeguards;
 pub mod schemas;
+pub mod standby;
 pub mod tiered;
 pub mod transactions;
 pub mod users;

@@ -42,6 +42,7 @@ mod restored;
 mod retention;
 mod schemas;
 mod sick;
+mod standby;
 mod terms;
 mod tiering;
 mod tls;

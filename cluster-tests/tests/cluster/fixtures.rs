@@ -4,7 +4,7 @@ use std::path::Path;
 
 use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::fixture::{
-    self, Contents, Expected, TOPIC, clients, kafka_parity, mirrored, moved,
+    self, Contents, Expected, TOPIC, clients, kafka_parity, mirrored, moved, standby,
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
@@ -70,6 +70,7 @@ async fn the_state_of_version_6_is_read_back_and_restored() {
     kafka_parity::check(&cluster).await;
     let id = std::fs::read_to_string(dir.join("kafka-cluster-id")).unwrap();
     assert_eq!(kafka_parity::cluster_id(&cluster), id);
+    standby::check(&cluster);
     drop(cluster);
 
     let cluster = start_one_node(None).await;
@@ -82,17 +83,19 @@ async fn start_one_node(data: Option<&Path>) -> Cluster {
     if let Some(data) = data {
         copy_dir(data, &cluster.node(1).data_dir);
     }
-    cluster.set(&[("IMPRINT_GROUPS_FORGET_AFTER", "3650d")]);
+    cluster.set(&[("IMPRINT_GROUPS_FORGET_AFTER", "3650d"), mirrored::SOURCES]);
     cluster.enable_kafka();
     cluster.start_all().await;
     cluster
 }
 
 async fn write_version_6(dir: &Path) {
+    let _pair = Cluster::lock_pair();
     let mut cluster = start_one_node(None).await;
     kafka_parity::create_topic(&cluster);
     kafka_parity::write(&cluster).await;
     kafka_parity::check(&cluster).await;
+    standby::write(&cluster).await;
     if dir.exists() {
         std::fs::remove_dir_all(dir).unwrap();
     }

@@ -303,6 +303,24 @@ async fn followed_rights_reach_only_the_links_resources_and_local_ones_win() {
     reads("app.b", &app, 1, "denies");
     reads("app.b", &boss, 0, "");
 
+    ok(&standby, "mirror move-group billing");
+    ok(&main, "group delete billing --yes");
+    wait_round(&standby).await;
+    assert!(
+        grants(&standby, "app").contains("read:billing"),
+        "a moved group keeps its rights"
+    );
+    all_ok(
+        &standby,
+        &[
+            "user create watcher --no-password",
+            "acl grant watcher describe --cluster",
+        ],
+    );
+    let status = format!("mirror status {}", login(&standby, "watcher"));
+    says(&standby, "mirror status", 0, "boss");
+    assert!(!ok(&standby, &status).contains("boss"));
+
     let token = std::fs::read_to_string(main.dir().join("app")).unwrap();
     all_ok(
         &main,

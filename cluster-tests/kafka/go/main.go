@@ -24,6 +24,10 @@ func main() {
 		useRegistry(os.Args[2], os.Args[3])
 		return
 	}
+	if os.Args[1] == "transcode" {
+		transcode(os.Args[2], os.Args[3])
+		return
+	}
 	if os.Args[1] == "member" {
 		member(seeds, topic, os.Args[4], os.Args[5], os.Args[6])
 		return

@@ -58,7 +58,8 @@ func useRegistry(urls, subject string) {
 	check(err)
 	same(verdict.Is || !strings.Contains(verdict.Messages[0], "field needed"), false)
 	_, err = client.CreateSchema(ctx, subject, breaking)
-	refused(err, sr.ErrIncompatibleSchema)
+	// The library has 409 for this, the code of older registries.
+	refused(err, &sr.Error{Code: 40901})
 	check(client.SetCompatibility(ctx, sr.SetCompatibility{Level: sr.CompatNone}, subject)[0].Err)
 	same(client.Compatibility(ctx, subject)[0].Level, sr.CompatNone)
 	check(client.ResetCompatibility(ctx, subject)[0].Err)

@@ -1,6 +1,10 @@
 //! The schema registry through the command line. `kafka_clients` has the real serializers.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+
 use imprint_cluster_tests::cluster::Cluster;
+use serde_json::{Value, json};
 
 use crate::tour::{blocks, document, run};
 
@@ -96,4 +100,88 @@ async fn a_standby_gives_no_id_another_meaning() {
     let added: serde_json::Value = serde_json::from_str(&stdout).unwrap();
     assert!(added["id"].as_u64() > Some(1_000_005), "{added}");
     assert!(stderr.contains("the import has ended"), "{stderr}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_id_that_may_have_two_numberings_is_listed_and_readable_with_either() {
+    let cluster = start().await;
+    let text = "syntax = 'proto3'; message M { map<bool, bool> tags = 1; message Credit { int32 credit = 1; } message Debit { int32 debit = 1; } }";
+    let source = registry_with(vec![
+        ("/subjects", json!(["old"])),
+        ("/subjects/old/versions", json!([1])),
+        (
+            "/subjects/old/versions/1",
+            json!({ "id": 1, "guid": "11111111-2222-3333-4444-555555555555", "schemaType": "PROTOBUF", "schema": text }),
+        ),
+    ]);
+    let (stdout, stderr) = script(
+        &cluster,
+        &format!(
+            r#"{{ imprint schema import {source}
+            imprint schema configure --mode readwrite
+            echo "{text} message N {{}}" | imprint schema register new - --type protobuf
+            imprint topic create t; }} >&2
+            printf '\0\0\0\0\1\4\0\2\10\5' | imprint produce t
+            imprint schema ambiguous | tr -s ' '
+            imprint consume t -e --decode
+            imprint consume t -e --decode --message-indexes with-maps"#
+        ),
+    );
+    assert_eq!(
+        stdout,
+        "ID VERSIONS\n1 old:1\n{\"debit\":5}\n{\"credit\":5}\n"
+    );
+    assert_eq!(
+        stderr.matches("the writers of schema 1 may have").count(),
+        1,
+        "{stderr}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_import_names_the_settings_that_it_does_not_copy() {
+    let source = registry_with(vec![
+        ("/subjects", json!(["s"])),
+        (
+            "/config",
+            json!({ "compatibilityLevel": "FULL", "normalize": true, "validateFields": false }),
+        ),
+        (
+            "/config/s",
+            json!({ "alias": "t", "defaultRuleSet": { "domainRules": [{ "name": "encrypt" }] } }),
+        ),
+        ("/mode/s", json!({ "mode": "READONLY" })),
+    ]);
+    let (_, stderr) = script(
+        &start().await,
+        &format!("if imprint schema import {source}; then exit 1; fi"),
+    );
+    for part in [
+        "not copied: the setting normalize of the defaults",
+        "not copied: the mode READONLY of subject \"s\"",
+        "not imported: the setting alias of subject \"s\"",
+        "not imported: the setting defaultRuleSet",
+        "2 item(s)",
+    ] {
+        assert!(stderr.contains(part), "{stderr}");
+    }
+}
+
+/// The URL of another registry, which has these paths and responses.
+fn registry_with(responses: Vec<(&'static str, Value)>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut socket in listener.incoming().map(Result::unwrap) {
+            let lines = BufReader::new(&socket).lines().map(Result::unwrap);
+            let head = String::from_iter(lines.take_while(|line| !line.is_empty()));
+            let path = head.split([' ', '?']).nth(1);
+            let response = match responses.iter().find(|(known, _)| Some(*known) == path) {
+                Some((_, body)) => format!("HTTP/1.0 200 OK\r\n\r\n{body}"),
+                None => "HTTP/1.0 404 Not Found\r\n\r\n".to_owned(),
+            };
+            socket.write_all(response.as_bytes()).unwrap();
+        }
+    });
+    url
 }

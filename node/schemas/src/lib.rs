@@ -14,7 +14,7 @@ mod wire;
 
 pub use limits::{Budget, MAX_CLOSURE_BYTES, MAX_RECORD_BYTES, MAX_REFERENCES, MAX_SCHEMA_BYTES};
 pub use mismatch::Mismatch;
-pub use wire::{Framed, KEY_HEADER, Tag, VALUE_HEADER};
+pub use wire::{Framed, KEY_HEADER, Numbering, Tag, VALUE_HEADER};
 
 pub use limits::Error;
 use limits::Error::{Record, Schema as Invalid};
@@ -37,12 +37,17 @@ pub struct Dependency<'a> {
 pub struct Schema {
     parsed: Parsed,
     canonical: String,
+    is_blank: bool,
 }
 
 enum Parsed {
     Avro(avro::Avro),
     Protobuf(protobuf::Protobuf),
     Json(json::JsonSchema),
+}
+
+fn invalid(problem: String) -> Error {
+    Invalid(limits::shortened(problem))
 }
 
 impl Schema {
@@ -63,36 +68,81 @@ impl Schema {
             Format::Json => json::JsonSchema::parse(text, dependencies)
                 .map(|(one, text)| (Parsed::Json(one), text)),
         };
-        let (parsed, canonical) = parsed.map_err(|problem| Invalid(limits::shortened(problem)))?;
-        Ok(Self { parsed, canonical })
+        let (parsed, canonical) = parsed.map_err(invalid)?;
+        Ok(Self {
+            parsed,
+            canonical,
+            is_blank: text.trim().is_empty(),
+        })
     }
 
     /// The checks that only a new schema must pass. Other registries hold schemas that fail them, and their records can be read.
     pub fn check_new(&self) -> Result<(), Error> {
         match &self.parsed {
-            Parsed::Avro(avro) => avro
-                .check_defaults()
-                .map_err(|problem| Invalid(limits::shortened(problem))),
+            Parsed::Avro(avro) => avro.check_new().map_err(invalid),
+            _ if self.is_blank => Err(invalid("it is empty".to_owned())),
             Parsed::Protobuf(_) | Parsed::Json(_) => Ok(()),
         }
     }
 
-    /// The canonical text, equal for schemas that differ only in layout. For Protobuf it is a `.proto` file without comments.
+    /// The canonical text, equal for schemas that differ only in layout. It is for hashing, and need not parse.
     pub fn canonical(&self) -> &str {
         &self.canonical
     }
 
-    /// Whether the schema was given as a Protobuf descriptor, so that people need [`Schema::canonical`] to read it.
-    pub fn is_binary(&self) -> bool {
-        matches!(&self.parsed, Parsed::Protobuf(file) if file.is_binary)
+    /// A text that is also equal for a schema and what Java's clients print for it. Avro's includes the referenced types.
+    pub fn reprinted(&self) -> Result<String, Error> {
+        match &self.parsed {
+            Parsed::Avro(avro) => avro.resolved().map(json::with_plain_integers),
+            Parsed::Protobuf(file) => file.reprinted(),
+            Parsed::Json(_) => serde_json::from_str(&self.canonical)
+                .map(json::with_plain_integers)
+                .map_err(|error| error.to_string()),
+        }
+        .map_err(invalid)
+    }
+
+    /// A text that is also equal for Protobuf schemas that differ in the order of their fields.
+    pub fn normalized(&self) -> Result<Option<String>, Error> {
+        self.if_protobuf(|file| file.normalized().map(Some))
+    }
+
+    /// The text to store and serve in place of a Protobuf descriptor. It has the descriptor's message indexes.
+    pub fn as_text(&self) -> Result<Option<String>, Error> {
+        self.if_protobuf(protobuf::Protobuf::as_text)
+    }
+
+    /// The text to store and serve in place of the given one, for a client that normalizes. It has that client's message indexes.
+    pub fn as_normalized_text(&self) -> Result<Option<String>, Error> {
+        self.if_protobuf(protobuf::Protobuf::as_normalized_text)
     }
 
     /// A Protobuf schema's file descriptor in base64.
-    pub fn descriptor(&self) -> Option<String> {
+    pub fn descriptor(&self) -> Result<Option<String>, Error> {
+        self.if_protobuf(|file| file.descriptor().map(Some))
+    }
+
+    fn if_protobuf(
+        &self,
+        text: impl Fn(&protobuf::Protobuf) -> Result<Option<String>, String>,
+    ) -> Result<Option<String>, Error> {
         match &self.parsed {
-            Parsed::Protobuf(file) => Some(file.descriptor()),
-            _ => None,
+            Parsed::Protobuf(file) if !self.is_blank => text(file).map_err(invalid),
+            _ => Ok(None),
         }
+    }
+
+    /// An Avro schema with its references inlined.
+    pub fn resolved(&self) -> Result<Option<String>, Error> {
+        match &self.parsed {
+            Parsed::Avro(avro) => Ok(Some(avro.resolved().map_err(invalid)?.to_string())),
+            _ => Ok(None),
+        }
+    }
+
+    /// Whether the index of some Protobuf message depends on the [`Numbering`].
+    pub fn has_several_numberings(&self) -> bool {
+        matches!(&self.parsed, Parsed::Protobuf(file) if file.has_several_numberings())
     }
 
     /// Whether a consumer with this schema can read every record of `writer`. A check that uses up the budget fails.
@@ -117,7 +167,7 @@ impl Schema {
             Parsed::Avro(avro) => avro.decode(record.body()),
             Parsed::Protobuf(file) => record
                 .indexed()
-                .and_then(|(indexes, body)| file.decode(&indexes, body)),
+                .and_then(|(indexes, body)| file.decode(record.numbering, &indexes, body)),
             Parsed::Json(_) => json::compact(record.body()),
         };
         decoded.map_err(|problem| Record(limits::shortened(problem)))
@@ -127,13 +177,14 @@ impl Schema {
     /// string. `message` names Protobuf's message type; the default is the first.
     pub fn encode(&self, id: u32, message: Option<&str>, text: &str) -> Result<Vec<u8>, Error> {
         limits::check_record(text.len())?;
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let encode = |text: &str| {
             let value =
                 serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}"))?;
             let mut record = wire::prefix(id);
             match &self.parsed {
                 Parsed::Avro(avro) => avro.encode(&value, &mut record)?,
-                Parsed::Protobuf(file) => file.encode(message, &value, &mut record)?,
+                Parsed::Protobuf(file) => file.encode(message, value, &mut record)?,
                 Parsed::Json(schema) => {
                     schema
                         .validate(&value)

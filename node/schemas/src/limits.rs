@@ -19,6 +19,10 @@ pub(crate) const MAX_DEPTH: usize = 100;
 /// Limit on a check's recursion, which then fits a stack of 2 MiB without optimisation.
 const MAX_CALL_DEPTH: u32 = 150;
 const MAX_STEPS: u64 = 5_000_000;
+/// Enough for a record of [`MAX_RECORD_BYTES`] with a nullable value in every two bytes.
+const MAX_RECORD_STEPS: u64 = 40_000_000;
+/// A double holds every integer below this.
+pub(crate) const EXACT_INTEGERS: f64 = (1_u64 << 53) as f64;
 const MAX_PROBLEM_CHARS: usize = 600;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -72,6 +76,7 @@ pub(crate) fn shortened(mut problem: String) -> String {
 /// The work that is left for one request's checks.
 #[derive(Debug)]
 pub struct Budget {
+    limit: u64,
     steps: u64,
     depth: u32,
 }
@@ -79,6 +84,7 @@ pub struct Budget {
 impl Default for Budget {
     fn default() -> Self {
         Self {
+            limit: MAX_STEPS,
             steps: MAX_STEPS,
             depth: 0,
         }
@@ -86,12 +92,20 @@ impl Default for Budget {
 }
 
 impl Budget {
+    pub(crate) fn for_record() -> Self {
+        Self {
+            limit: MAX_RECORD_STEPS,
+            steps: MAX_RECORD_STEPS,
+            depth: 0,
+        }
+    }
+
     pub(crate) fn spend(&mut self, steps: usize) -> Result<(), Mismatch> {
         self.steps = self.steps.saturating_sub(steps as u64);
         match self.steps {
             0 => Err(Mismatch::undecided(
                 "TOO_COMPLEX",
-                format!("the check takes more than {MAX_STEPS} steps"),
+                format!("the check takes more than {} steps", self.limit),
             )),
             _ => Ok(()),
         }
@@ -127,7 +141,7 @@ pub(crate) fn to_json(
         DepthLimiter(0),
     ))
     .map_err(|error| error.to_string())?;
-    String::from_utf8(output.0).map_err(|error| error.to_string())
+    output.into_text()
 }
 
 /// The start of a value's JSON, for an error.
@@ -143,7 +157,14 @@ pub(crate) fn excerpt(value: &impl Serialize) -> String {
     )
 }
 
+#[derive(Default)]
 pub(crate) struct BoundedOutput(Vec<u8>);
+
+impl BoundedOutput {
+    pub fn into_text(self) -> Result<String, String> {
+        String::from_utf8(self.0).map_err(|error| error.to_string())
+    }
+}
 
 impl Write for BoundedOutput {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {

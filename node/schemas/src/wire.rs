@@ -14,10 +14,24 @@ pub enum Tag {
     Guid([u8; 16]),
 }
 
+/// The Protobuf messages that a record's writer counted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Numbering {
+    /// Those that the schema's text declares.
+    #[default]
+    Text,
+    /// Also one for each map and group, as in the descriptor that `protoc` makes.
+    WithMaps,
+    /// No map entry, even if the text spells it out.
+    WithoutMaps,
+}
+
 /// A key or value that names a schema.
 #[derive(Debug, Clone, Copy)]
 pub struct Framed<'a> {
     pub tag: Tag,
+    /// How the writer counted Protobuf's messages.
+    pub numbering: Numbering,
     after_tag: &'a [u8],
     /// The body, if the tag is in a header.
     separate_body: Option<&'a [u8]>,
@@ -42,6 +56,7 @@ impl<'a> Framed<'a> {
         };
         Some(Self {
             tag,
+            numbering: Numbering::Text,
             after_tag,
             separate_body: header.map(|_| data),
         })

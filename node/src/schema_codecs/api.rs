@@ -17,6 +17,8 @@ pub(crate) struct SchemaBody {
     version: Option<i32>,
     metadata: Value,
     rule_set: Value,
+    schema_tags_to_add: Value,
+    schema_tags_to_remove: Value,
 }
 
 #[derive(Debug, Deserialize)]
@@ -41,9 +43,11 @@ fn positive(number: Option<i32>) -> u32 {
 }
 
 impl SchemaBody {
-    /// Refuses rules and metadata, since dropping a rule could turn off a client's encryption.
+    /// Refuses rules, tags and metadata, since dropping one could turn off a client's encryption.
     pub fn check_no_rules(&self) -> Result<(), Failure> {
         Self::check_absent("metadata", &self.metadata)?;
+        Self::check_absent("schemaTagsToAdd", &self.schema_tags_to_add)?;
+        Self::check_absent("schemaTagsToRemove", &self.schema_tags_to_remove)?;
         Self::check_absent("ruleSet", &self.rule_set)
     }
 

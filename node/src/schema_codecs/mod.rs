@@ -9,7 +9,7 @@ pub(crate) use outside::OutsideRegistry;
 
 use crate::{
     failure::{Failure, Reason},
-    schemas::{Refusal, format_name, format_of},
+    schemas::{Refusal, format_name, format_of, has_ambiguous_indexes},
 };
 use imprint_client::Record;
 use imprint_proto::v1;
@@ -88,6 +88,8 @@ pub(crate) fn request_for_latest(subject: &str) -> v1::GetSchemaRequest {
 pub(crate) struct Codec {
     pub id: u32,
     pub format: &'static str,
+    /// See [`has_ambiguous_indexes`].
+    pub is_ambiguous: bool,
     schema: Schema,
     /// The size of the schema's text and its dependencies.
     bytes: usize,
@@ -105,10 +107,12 @@ impl Codec {
             text: &one.text,
         }));
         let format = format_of(&given.format)?;
+        let schema = Schema::parse(format, &given.text, &dependencies).map_err(Refusal::from)?;
         Ok(Self {
             id: given.id,
             format: format_name(format),
-            schema: Schema::parse(format, &given.text, &dependencies).map_err(Refusal::from)?,
+            is_ambiguous: has_ambiguous_indexes(given, &schema)?,
+            schema,
             bytes: given.text.len() + dependencies.iter().map(|one| one.text.len()).sum::<usize>(),
         })
     }

@@ -68,7 +68,7 @@ impl SchemasState {
         }
     }
 
-    fn next_version(&self, subject: &str) -> u32 {
+    pub fn next_version(&self, subject: &str) -> u32 {
         self.versions(subject, true)
             .next_back()
             .map_or(1, |last| last.version + 1)

@@ -1,6 +1,6 @@
 //! The commands of `@schemas`, their answers, and its snapshot.
 
-use super::Refusal;
+use super::{Refusal, format_name, format_of};
 use crate::controller::{CreateSchemasTopic, Recoveries};
 use imprint_proto::{envelope, envelope::Kind, envelope_union, v1};
 use sha2::{Digest, Sha256};
@@ -20,7 +20,7 @@ envelope! {
 }
 
 envelope! {
-    #[derive(Debug, Clone, PartialEq)]
+    #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct StoredSchema: version 0, compat 0 {
         /// AVRO, PROTOBUF or JSON.
         format: String,
@@ -57,6 +57,24 @@ impl StoredSchema {
     /// The hashes of the given and the canonical text. Schemas that share either are equal.
     pub fn hashes(&self) -> [Hash; 2] {
         [self.hash_with(&self.text), self.canonical]
+    }
+
+    /// Without hashes.
+    pub fn from_wire(schema: &v1::Schema) -> Result<Self, Refusal> {
+        let references = schema.references.iter().cloned();
+        Ok(Self {
+            format: format_name(format_of(&schema.format)?).to_owned(),
+            text: schema.text.clone(),
+            references: references
+                .map(|one| Reference {
+                    name: one.name,
+                    subject: one.subject,
+                    version: one.version,
+                })
+                .collect(),
+            canonical: [0; 16],
+            guid: [0; 16],
+        })
     }
 
     pub fn to_wire(&self, id: u32) -> v1::Schema {

@@ -17,7 +17,7 @@ use std::{
 const PAGE_BYTES: usize = 1 << 20;
 
 /// A schema with the dependencies needed to parse it.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Source {
     pub schema: Arc<StoredSchema>,
     /// Named dependencies, each before those that refer to it.
@@ -25,6 +25,16 @@ pub(crate) struct Source {
 }
 
 impl Source {
+    /// The size of all texts.
+    pub fn bytes(&self) -> usize {
+        self.schema.text.len()
+            + self
+                .dependencies
+                .iter()
+                .map(|(_, one)| one.text.len())
+                .sum::<usize>()
+    }
+
     /// Blocks for up to about a second.
     pub fn parse(&self) -> Result<Schema, Refusal> {
         let all = Vec::from_iter(self.dependencies.iter().map(|(name, schema)| Dependency {
@@ -154,10 +164,18 @@ impl SchemasState {
         hashes: [Hash; 2],
         deleted: bool,
     ) -> Option<v1::SchemaVersion> {
+        self.newest_with(subject, self.ids_with_hash(hashes), deleted)
+    }
+
+    /// The subject's newest version with one of these ids. A soft-deleted one comes last.
+    pub fn newest_with(
+        &self,
+        subject: &str,
+        ids: impl Iterator<Item = u32>,
+        deleted: bool,
+    ) -> Option<v1::SchemaVersion> {
         let key = |id, number| (id, subject.to_owned(), number);
-        let uses = self
-            .ids_with_hash(hashes)
-            .flat_map(|id| self.uses.range(key(id, 0)..=key(id, u32::MAX)));
+        let uses = ids.flat_map(|id| self.uses.range(key(id, 0)..=key(id, u32::MAX)));
         let versions = uses.filter_map(|(.., number)| self.version(subject, *number, deleted).ok());
         versions.max_by_key(|version| (!version.deleted, version.version))
     }

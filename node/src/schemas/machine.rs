@@ -1,6 +1,6 @@
 //! Makes the registry a replicated state machine.
 
-use super::{Code, SchemaAnswer, SchemaAnswers, SchemasState};
+use super::{Code, SchemaAnswer, SchemaAnswers, SchemasState, identity::FingerprintCache};
 use crate::{
     controller::{CommandError, CreateSchemasTopic, SCHEMAS_TOPIC, mutation::Mutation as _},
     replicated::{Creation, StateMachine},
@@ -10,6 +10,13 @@ use bytes::Bytes;
 use imprint_proto::envelope::{self, EnvelopeError};
 use std::{collections::BTreeMap, time::Duration};
 
+#[derive(Debug, Default)]
+pub(crate) struct LeaderState {
+    /// One registration is committed at a time, since each makes the revision of the others stale.
+    pub commit_lock: tokio::sync::Mutex<()>,
+    pub fingerprints: FingerprintCache,
+}
+
 impl StateMachine for SchemasState {
     const TOPIC: &'static str = SCHEMAS_TOPIC;
     const FEATURE: &'static str = SCHEMA_REGISTRY;
@@ -18,8 +25,7 @@ impl StateMachine for SchemasState {
     const BATCHES: bool = true;
 
     type Answer = SchemaAnswer;
-    /// The leader checks one new schema at a time, since each change invalidates the checks in flight.
-    type Local = tokio::sync::Mutex<()>;
+    type Local = LeaderState;
 
     fn creation(settings: BTreeMap<String, String>) -> Creation {
         Creation::Mutation(CreateSchemasTopic { settings }.to_command())

@@ -12,6 +12,7 @@
 
 mod apply;
 mod command;
+mod identity;
 mod lookup;
 mod machine;
 mod refusal;
@@ -21,8 +22,9 @@ mod state;
 mod tests;
 
 pub(crate) use command::*;
+pub(crate) use identity::{Fingerprints, has_ambiguous_indexes};
 pub(crate) use lookup::{Source, no_subject};
-pub(crate) use refusal::{Code, Refusal};
+pub(crate) use refusal::{Code, Refusal, VERSION_FACT};
 pub(crate) use rules::{
     Level, READONLY, READWRITE, check_config, check_subject, format_name, format_of,
 };

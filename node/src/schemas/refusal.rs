@@ -5,10 +5,13 @@ use imprint_proto::envelope;
 
 /// The fact of a [`Failure`] that holds the code.
 const CODE_FACT: &str = "registry-code";
+/// The fact that holds the version which a refused schema is incompatible with.
+pub(crate) const VERSION_FACT: &str = "schema-version";
 
 /// An error code of Confluent's API. The first three digits are the HTTP status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Code {
+    /// Over HTTP it is 40901.
     Incompatible = 409,
     SubjectNotFound = 40401,
     VersionNotFound = 40402,

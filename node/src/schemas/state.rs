@@ -46,6 +46,10 @@ impl SchemasState {
         self.revision
     }
 
+    pub fn max_id(&self) -> u32 {
+        self.ids.last
+    }
+
     pub fn bytes(&self) -> u64 {
         self.bytes + self.retired.len() as u64 * RETIRED_BYTES
     }

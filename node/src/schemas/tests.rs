@@ -262,3 +262,16 @@ fn random_commands_never_change_an_id_and_survive_a_snapshot() {
         );
     }
 }
+
+#[test]
+fn a_text_is_not_taken_for_a_schema_that_an_earlier_release_hashed_as_that_text() {
+    let mut state = SchemasState::default();
+    let mut old = schema("spelled out", &[]);
+    old.canonical = old.hash_with("folded");
+    assert_eq!(register_after(&mut state, "s", old, 0), Ok(1));
+    let mut new = schema("folded", &[]);
+    new.canonical = new.hash_with("folded, with indexes");
+    assert_eq!(state.find_text("s", &new, false), None);
+    state.keep_apart(&mut new);
+    assert_eq!(register_after(&mut state, "s", new, 0), Ok(2));
+}

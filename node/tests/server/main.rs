@@ -16,6 +16,7 @@ mod names;
 mod queues;
 mod readiness;
 mod registry;
+mod registry_identity;
 mod rust_client;
 mod stock_clients;
 mod streams;

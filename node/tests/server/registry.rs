@@ -51,7 +51,7 @@ pub async fn call_as(broker: &Broker, node: usize, token: &str, line: &str, body
     .await
 }
 
-async fn call(broker: &Broker, line: &str, body: Value) -> Value {
+pub async fn call(broker: &Broker, line: &str, body: Value) -> Value {
     call_as(broker, broker.cluster.nodes.len() - 1, "none", line, body).await
 }
 
@@ -60,7 +60,7 @@ pub fn record(name: &str, fields: Value) -> Value {
 }
 
 /// Each step is a request, its body, and the fields that its response must have, or all of it.
-async fn expect<const N: usize>(broker: &Broker, steps: [(&str, Value, Value); N]) {
+pub async fn expect<const N: usize>(broker: &Broker, steps: [(&str, Value, Value); N]) {
     for (line, body, expected) in steps {
         let found = call(broker, line, body).await;
         match expected.as_object() {
@@ -73,7 +73,7 @@ async fn expect<const N: usize>(broker: &Broker, steps: [(&str, Value, Value); N
     }
 }
 
-fn code(code: u32) -> Value {
+pub fn code(code: u32) -> Value {
     json!({ "error_code": code })
 }
 
@@ -267,7 +267,7 @@ async fn each_level_checks_its_directions_and_versions() {
             );
             assert!(
                 is_compatible
-                    || (added["error_code"] == 409
+                    || (added["error_code"] == 40901
                         && added["message"].as_str().unwrap().contains(": field ")),
                 "{added}"
             );
@@ -466,6 +466,7 @@ async fn long_lookups_by_id_with_few_and_many_schemas() {
                 .register(v1::RegisterSchemaRequest {
                     subject: format!("s{at}"),
                     schema,
+                    ..Default::default()
                 })
                 .await
                 .unwrap();

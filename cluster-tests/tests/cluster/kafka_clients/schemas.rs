@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::process::Command;
 
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
 use serde_json::{Value, json};
 
 use super::support::{Process, ROOT, installed, read_natively};
@@ -92,6 +92,25 @@ async fn serializers_with_default_settings_work_across_leader_kills() {
     let first = r#"{"round":0,"total":{"cents":"250"},"at":"1970-01-02T00:00:00Z","due":{"year":2027,"month":0,"day":0}}"#;
     assert_eq!(run(&cluster, "consume proto -n 1 --decode").trim(), first);
     assert!(run(&cluster, "schema show proto-value 1").contains("  .common.Money total = 2;"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Python and Go"]
+async fn every_reader_gets_the_exact_values_of_every_writer() {
+    let cluster = start(1).await;
+    let mut python = Command::new(installed("python").join("bin/python"));
+    python
+        .env("IMPRINT_SERVER", cluster.servers().join(","))
+        .args([
+            "-B",
+            &format!("{ROOT}/kafka/python/every_reader.py"),
+            &cluster.kafka_bootstrap(),
+            &cluster.registry_urls(),
+            "4",
+        ])
+        .arg(binary())
+        .arg(installed("go").join("client"));
+    assert_eq!(super::support::run(&mut python, "").await, "316\n");
 }
 
 /// The response's JSON; null while the server does not answer.

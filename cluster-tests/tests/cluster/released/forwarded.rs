@@ -125,7 +125,7 @@ impl Route<'_> {
                 text,
                 ..Default::default()
             }),
-            deleted: false,
+            ..Default::default()
         };
         let found = self.client().schemas().find(find).await.unwrap();
         assert_eq!(found.version.unwrap().version, 1);

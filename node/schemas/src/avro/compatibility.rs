@@ -13,10 +13,9 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) fn reads(reader: &Avro, writer: &Avro, budget: &mut Budget) -> Result<(), Mismatch> {
-    let types = |avro| Avro::types(avro).map_err(|problem| Mismatch::undecided("INVALID", problem));
     let mut check = Check {
-        reader: types(reader)?,
-        writer: types(writer)?,
+        reader: reader.types(),
+        writer: writer.types(),
         budget,
         assumed: Assumptions::new(),
     };

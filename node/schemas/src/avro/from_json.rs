@@ -1,67 +1,117 @@
-//! JSON as an Avro value: what [`to_json`](super::to_json) writes, unions with or without their branch's name, and defaults.
+//! JSON as an Avro record: what [`to_json`](super::to_json) writes, unions with or without their branch's name, and defaults.
 
 use super::{Type, Types, default_of, logical};
-use crate::{Budget, Mismatch, limits::excerpt, mismatch::decided};
-use apache_avro::{Schema, schema::RecordSchema, types::Value};
+use crate::{
+    Budget, Mismatch,
+    limits::{MAX_DEPTH, MAX_RECORD_BYTES, excerpt},
+    mismatch::decided,
+};
+use apache_avro::{Schema, schema::RecordSchema};
+use prost::encoding::encode_varint;
 use serde_json::{Map, Value as Json};
 
 /// Limit on the size of a `fixed` to encode, since a decimal is padded to that size.
 const MAX_FIXED_BYTES: usize = 1 << 20;
 
-pub(super) struct Reader<'a> {
+pub(super) struct Encoder<'a> {
     types: &'a Types<'a>,
     budget: Budget,
     /// A default has the form of the underlying type, and names no branch.
     in_default: bool,
+    /// The count of enclosing records, arrays and maps.
+    depth: usize,
+    out: Vec<u8>,
 }
 
-impl<'a> Reader<'a> {
-    pub fn new(types: &'a Types<'a>) -> Self {
+impl<'a> Encoder<'a> {
+    pub fn new(types: &'a Types<'a>, budget: Budget) -> Self {
         Self {
             types,
-            budget: Budget::default(),
+            budget,
             in_default: false,
+            depth: 0,
+            out: Vec::new(),
         }
     }
 
-    pub fn default(&mut self, schema: &Schema, json: &Json) -> Result<Value, Mismatch> {
+    pub fn encode(mut self, json: &Json) -> Result<Vec<u8>, Mismatch> {
+        self.value(self.types.root, json)?;
+        Ok(self.out)
+    }
+
+    pub fn check_default(&mut self, schema: &Schema, json: &Json) -> Result<(), Mismatch> {
+        self.out.clear();
+        self.default(schema, json)
+    }
+
+    fn default(&mut self, schema: &Schema, json: &Json) -> Result<(), Mismatch> {
         let before = std::mem::replace(&mut self.in_default, true);
         let result = self.value(schema, json);
         self.in_default = before;
         result
     }
 
-    pub fn value(&mut self, schema: &Schema, json: &Json) -> Result<Value, Mismatch> {
-        self.budget.spend(json.as_str().map_or(0, str::len) / 8)?;
-        self.budget.enter()?;
-        let result = match (self.types.type_of(schema), json) {
+    fn value(&mut self, schema: &Schema, json: &Json) -> Result<(), Mismatch> {
+        self.budget
+            .spend(10 + json.as_str().map_or(0, str::len) / 8)?;
+        match (self.types.type_of(schema), json) {
             (Type::Union(branches), _) => self.union(branches, json),
-            (Type::Record(record), Json::Object(fields)) => self.record(record, fields),
-            (Type::Array(schema), Json::Array(items)) => {
-                let items = items.iter().map(|item| {
-                    self.value(schema, item)
-                        .map_err(|mismatch| mismatch.at("[]"))
-                });
-                items.collect::<Result<_, _>>().map(Value::Array)
+            (Type::Record(record), Json::Object(fields)) => {
+                self.nested(|this| this.record(record, fields))
             }
+            (Type::Array(schema), Json::Array(items)) => self.block(items.iter(), |this, item| {
+                this.value(schema, item)
+                    .map_err(|mismatch| mismatch.at("[]"))
+            }),
             (Type::Map(schema), Json::Object(entries)) => {
-                let entries = entries.iter().map(|(key, json)| {
-                    self.budget.spend(key.len() / 8)?;
-                    Ok((
-                        key.clone(),
-                        self.value(schema, json)
-                            .map_err(|mismatch| mismatch.at(key))?,
-                    ))
-                });
-                entries.collect::<Result<_, _>>().map(Value::Map)
+                self.block(entries.iter(), |this, (key, json)| {
+                    this.budget.spend(key.len() / 8)?;
+                    put_bytes(key.as_bytes(), &mut this.out);
+                    this.value(schema, json)
+                        .map_err(|mismatch| mismatch.at(key))
+                })
             }
             _ => self.leaf(self.types.resolve(schema), json),
-        };
-        self.budget.leave();
+        }?;
+        match self.out.len() > MAX_RECORD_BYTES {
+            true => Err(Mismatch::undecided(
+                "TOO_LARGE",
+                format!("the record has more than {MAX_RECORD_BYTES} bytes"),
+            )),
+            false => Ok(()),
+        }
+    }
+
+    fn nested(
+        &mut self,
+        inner: impl FnOnce(&mut Self) -> Result<(), Mismatch>,
+    ) -> Result<(), Mismatch> {
+        if self.depth == MAX_DEPTH {
+            return Err(Mismatch::undecided(
+                "TOO_COMPLEX",
+                format!("it nests deeper than {MAX_DEPTH} levels"),
+            ));
+        }
+        self.depth += 1;
+        let result = inner(self);
+        self.depth -= 1;
         result
     }
 
-    fn leaf(&mut self, schema: &Schema, json: &Json) -> Result<Value, Mismatch> {
+    fn block<T>(
+        &mut self,
+        mut items: impl ExactSizeIterator<Item = T>,
+        put: impl Fn(&mut Self, T) -> Result<(), Mismatch>,
+    ) -> Result<(), Mismatch> {
+        if items.len() > 0 {
+            put_long(items.len() as i64, &mut self.out);
+        }
+        self.nested(|this| items.try_for_each(|item| put(this, item)))?;
+        self.out.push(0);
+        Ok(())
+    }
+
+    fn leaf(&mut self, schema: &Schema, json: &Json) -> Result<(), Mismatch> {
         let kind = self.types.type_of(schema);
         self.budget.spend(match kind {
             Type::Enum(symbols) => symbols.symbols.len() / 8,
@@ -78,6 +128,10 @@ impl<'a> Reader<'a> {
                     "exact decimal; give it as a string".to_owned()
                 }
                 Schema::Decimal(of) => format!("decimal({}, {})", of.precision, of.scale),
+                Schema::Date => "date".to_owned(),
+                Schema::TimestampMillis | Schema::TimestampMicros | Schema::TimestampNanos => {
+                    "timestamp with an offset, within its type's range and precision".to_owned()
+                }
                 _ => kind.name().to_owned(),
             };
             Mismatch::new(
@@ -87,7 +141,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn scalar(&self, schema: &Schema, kind: Type<'_>, json: &Json) -> Option<Value> {
+    fn scalar(&mut self, schema: &Schema, kind: Type<'_>, json: &Json) -> Option<()> {
         let integer = || {
             json.as_i64().or_else(|| {
                 logical::parse_time(schema, json.as_str().filter(|_| !self.in_default)?)
@@ -101,48 +155,51 @@ impl<'a> Reader<'a> {
                     .ok()
             })
         };
-        let bytes = || {
-            json.as_str()?
-                .chars()
-                .map(|one| u8::try_from(one).ok())
-                .collect::<Option<Vec<u8>>>()
+        let bytes = || match (schema, json) {
+            (Schema::Decimal(_), _) if self.in_default => latin1(json).map(or_zero),
+            (Schema::Decimal(of), Json::String(text)) => logical::parse_decimal(of, text),
+            (Schema::Decimal(of), Json::Number(number)) if is_exact(number, of.scale) => {
+                logical::parse_decimal(of, &number.to_string())
+            }
+            _ => latin1(json),
         };
-        match (kind, schema) {
-            (Type::Fixed(fixed), _) if fixed.size > MAX_FIXED_BYTES => None,
-            (_, Schema::Decimal(_)) if self.in_default => {
-                apache_avro::Decimal::new(bytes().map(or_zero)?)
-                    .ok()
-                    .map(Value::Decimal)
+        let out = &mut self.out;
+        match kind {
+            Type::Null => json.as_null()?,
+            Type::Boolean => out.push(json.as_bool()?.into()),
+            Type::Int => put_long(i32::try_from(integer()?).ok()?.into(), out),
+            Type::Long => put_long(integer()?, out),
+            Type::Float => {
+                let number =
+                    float().filter(|number| (*number as f32).is_finite() == number.is_finite())?;
+                out.extend((number as f32).to_le_bytes());
             }
-            (_, Schema::Decimal(decimal)) => match json {
-                Json::String(text) => logical::parse_decimal(decimal, text),
-                Json::Number(number) if is_exact(number, decimal.scale) => {
-                    logical::parse_decimal(decimal, &number.to_string())
-                }
-                _ => None,
-            },
-            (Type::Null, _) => json.as_null().map(|()| Value::Null),
-            (Type::Boolean, _) => json.as_bool().map(Value::Boolean),
-            (Type::Int, _) => integer()?.try_into().ok().map(Value::Int),
-            (Type::Long, _) => integer().map(Value::Long),
-            (Type::Float, _) => float()
-                .filter(|number| (*number as f32).is_finite() == number.is_finite())
-                .map(|number| Value::Float(number as f32)),
-            (Type::Double, _) => float().map(Value::Double),
-            (Type::String, _) => json.as_str().map(Value::from),
-            (Type::Bytes, _) => bytes().map(Value::Bytes),
-            (Type::Fixed(fixed), _) => bytes()
-                .filter(|bytes| bytes.len() == fixed.size)
-                .map(|bytes| Value::Fixed(fixed.size, bytes)),
-            (Type::Enum(symbols), _) => {
-                let index = symbols.symbols.iter().position(|symbol| json == symbol)?;
-                Some(Value::Enum(index as u32, String::new()))
+            Type::Double => out.extend(float()?.to_le_bytes()),
+            Type::String => put_bytes(json.as_str()?.as_bytes(), out),
+            Type::Bytes => put_bytes(&bytes()?, out),
+            Type::Fixed(fixed) if fixed.size <= MAX_FIXED_BYTES => {
+                let bytes = bytes()?;
+                let padding = fixed
+                    .size
+                    .checked_sub(bytes.len())
+                    .filter(|count| *count == 0 || matches!(schema, Schema::Decimal(_)))?;
+                let sign = if bytes.first() >= Some(&0x80) {
+                    0xff
+                } else {
+                    0
+                };
+                out.extend(std::iter::repeat_n(sign, padding).chain(bytes));
             }
-            (Type::Array(_) | Type::Map(_) | Type::Union(_) | Type::Record(_), _) => None,
+            Type::Enum(of) => put_long(
+                of.symbols.iter().position(|symbol| json == symbol)? as i64,
+                out,
+            ),
+            _ => return None,
         }
+        Some(())
     }
 
-    fn union(&mut self, branches: &[Schema], json: &Json) -> Result<Value, Mismatch> {
+    fn union(&mut self, branches: &[Schema], json: &Json) -> Result<(), Mismatch> {
         self.budget.spend(branches.len())?;
         let types = self.types;
         let wrapped = json
@@ -159,19 +216,26 @@ impl<'a> Reader<'a> {
         });
         // A number goes to the branch that rounds it least.
         let mut order = Vec::from_iter(0..branches.len());
+        order.retain(|index| matches!(branches[*index], Schema::Null) == json.is_null());
         order.sort_by_key(|index| match types.type_of(&branches[*index]) {
             Type::Float if !self.in_default => 2,
             Type::Double if !self.in_default => 1,
             _ => 0,
         });
-        let mut closest = None;
+        let has_one_choice = order.len() == 1;
+        let (mut closest, start) = (None, self.out.len());
         for (index, json) in named
             .into_iter()
             .chain(order.into_iter().map(|index| (index, json)))
         {
+            self.out.truncate(start);
+            put_long(index as i64, &mut self.out);
             match decided(self.value(&branches[index], json))? {
-                Ok(value) => return Ok(Value::Union(index as u32, Box::new(value))),
-                Err(mismatch) => closest = closest.or(mismatch.is_nested().then_some(mismatch)),
+                Ok(()) => return Ok(()),
+                Err(mismatch) => {
+                    closest =
+                        closest.or((mismatch.is_nested() || has_one_choice).then_some(mismatch))
+                }
             }
         }
         Err(closest.unwrap_or_else(|| {
@@ -188,11 +252,7 @@ impl<'a> Reader<'a> {
         }))
     }
 
-    fn record(
-        &mut self,
-        record: &RecordSchema,
-        given: &Map<String, Json>,
-    ) -> Result<Value, Mismatch> {
+    fn record(&mut self, record: &RecordSchema, given: &Map<String, Json>) -> Result<(), Mismatch> {
         self.budget.spend(given.len())?;
         if let Some(unknown) = given
             .keys()
@@ -204,7 +264,7 @@ impl<'a> Reader<'a> {
             )
             .at(unknown));
         }
-        let fields = record.fields.iter().map(|field| {
+        record.fields.iter().try_for_each(|field| {
             self.budget.spend(field.name.len() / 8)?;
             let value = match (given.get(&field.name), default_of(field)) {
                 (Some(json), _) => self.value(&field.schema, json),
@@ -214,13 +274,26 @@ impl<'a> Reader<'a> {
                     "it is missing, and has no default",
                 )),
             };
-            Ok((
-                field.name.clone(),
-                value.map_err(|mismatch| mismatch.at(&field.name))?,
-            ))
-        });
-        fields.collect::<Result<_, _>>().map(Value::Record)
+            value.map_err(|mismatch| mismatch.at(&field.name))
+        })
     }
+}
+
+fn put_long(number: i64, out: &mut Vec<u8>) {
+    encode_varint(((number << 1) ^ (number >> 63)).cast_unsigned(), out);
+}
+
+fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
+    put_long(bytes.len() as i64, out);
+    out.extend(bytes);
+}
+
+/// JSON has each byte as one character.
+fn latin1(json: &Json) -> Option<Vec<u8>> {
+    json.as_str()?
+        .chars()
+        .map(|one| u8::try_from(one).ok())
+        .collect()
 }
 
 /// A fraction was parsed as a double, which has 15 reliable digits.

@@ -1,12 +1,18 @@
 //! The logical types that JSON has as text: dates, timestamps and decimals.
 
-use apache_avro::{Decimal, Schema, schema::DecimalSchema, types::Value};
-use jiff::{Timestamp, civil::Date, tz::Offset};
+use apache_avro::{Schema, schema::DecimalSchema};
+use jiff::{
+    SignedDuration,
+    civil::{DateTime, Time},
+    fmt::temporal::Pieces,
+};
 use num_bigint::BigInt;
 
 /// Converting a number takes time in the square of its digits.
 const MAX_DIGITS: usize = 1000;
-const DAY_SECONDS: i64 = 86_400;
+const SECOND_NANOS: i128 = 1_000_000_000;
+/// A civil time, since the library's timestamps end before the last day of the year 9999.
+const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
 /// Whether JSON has this logical type as text. Others are treated as their underlying type.
 pub(super) fn has_text_form(logical: &str, underlying: &str) -> bool {
@@ -20,6 +26,7 @@ pub(super) fn has_text_form(logical: &str, underlying: &str) -> bool {
 
 fn nanos_per_unit(schema: &Schema) -> Option<i128> {
     match schema {
+        Schema::Date => Some(86_400 * SECOND_NANOS),
         Schema::TimestampMillis => Some(1_000_000),
         Schema::TimestampMicros => Some(1000),
         Schema::TimestampNanos => Some(1),
@@ -29,40 +36,34 @@ fn nanos_per_unit(schema: &Schema) -> Option<i128> {
 
 /// `None` if the schema is no date or timestamp, or the number is beyond the year 9999.
 pub(super) fn time_text(schema: &Schema, number: i64) -> Option<String> {
-    if matches!(schema, Schema::Date) {
-        let midnight = Timestamp::from_second(number * DAY_SECONDS).ok()?;
-        return Some(Offset::UTC.to_datetime(midnight).date().to_string());
-    }
     let nanos = i128::from(number) * nanos_per_unit(schema)?;
-    let range = Timestamp::MIN.as_nanosecond()..=Timestamp::MAX.as_nanosecond();
-    Some(
-        Timestamp::from_nanosecond(Some(nanos).filter(|nanos| range.contains(nanos))?)
-            .ok()?
-            .to_string(),
-    )
+    let since = SignedDuration::new(
+        (nanos / SECOND_NANOS).try_into().ok()?,
+        (nanos % SECOND_NANOS) as i32,
+    );
+    let time = EPOCH.checked_add(since).ok()?;
+    Some(match schema {
+        Schema::Date => time.date().to_string(),
+        _ => format!("{time}Z"),
+    })
 }
 
 /// `None` also if the text is more precise than the type.
 pub(super) fn parse_time(schema: &Schema, text: &str) -> Option<i64> {
-    if matches!(schema, Schema::Date) {
-        let midnight = Offset::UTC
-            .to_timestamp(text.parse::<Date>().ok()?.at(0, 0, 0, 0))
-            .ok()?;
-        return Some(midnight.as_second() / DAY_SECONDS);
-    }
-    let (nanos, unit) = (
-        text.parse::<Timestamp>().ok()?.as_nanosecond(),
-        nanos_per_unit(schema)?,
-    );
+    let (unit, pieces) = (nanos_per_unit(schema)?, Pieces::parse(text).ok()?);
+    let offset_seconds = match schema {
+        Schema::Date => 0,
+        _ => pieces.to_numeric_offset()?.seconds(),
+    };
+    let time = pieces
+        .date()
+        .to_datetime(pieces.time().unwrap_or(Time::midnight()));
+    let nanos = time.duration_since(EPOCH).as_nanos() - i128::from(offset_seconds) * SECOND_NANOS;
     (nanos % unit == 0).then(|| i64::try_from(nanos / unit).ok())?
 }
 
-pub(super) fn decimal_text(schema: &Schema, decimal: &Decimal) -> Result<String, String> {
-    let scale = match schema {
-        Schema::Decimal(schema) => schema.scale,
-        _ => 0,
-    };
-    let unscaled = BigInt::from(decimal.clone());
+pub(super) fn decimal_text(scale: usize, bytes: &[u8]) -> Result<String, String> {
+    let unscaled = BigInt::from_signed_bytes_be(bytes);
     if scale.max(unscaled.bits() as usize / 4) > MAX_DIGITS {
         return Err(format!("a decimal has more than {MAX_DIGITS} digits"));
     }
@@ -79,25 +80,34 @@ pub(super) fn decimal_text(schema: &Schema, decimal: &Decimal) -> Result<String,
     ))
 }
 
-/// `None` if the text has more digits than the type allows, before or after the point.
-pub(super) fn parse_decimal(schema: &DecimalSchema, text: &str) -> Option<Value> {
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let is_plain = |digits: &str| digits.bytes().all(|byte| byte.is_ascii_digit());
-    let fraction = fraction.trim_end_matches('0');
-    if !is_plain(whole.strip_prefix('-').unwrap_or(whole))
-        || whole.trim_start_matches('-').is_empty()
-        || !is_plain(fraction)
-        || fraction.len() > schema.scale
-        || text.len().max(schema.scale) > MAX_DIGITS
+/// The unscaled number in two's complement. `None` if the text has more digits than the type allows, before or after the point.
+pub(super) fn parse_decimal(schema: &DecimalSchema, text: &str) -> Option<Vec<u8>> {
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let (unsigned, exponent) = (
+        whole.strip_prefix('-').unwrap_or(whole),
+        exponent.parse::<i16>().ok()?,
+    );
+    if unsigned.is_empty()
+        || !unsigned
+            .bytes()
+            .chain(fraction.bytes())
+            .all(|byte| byte.is_ascii_digit())
+        || text
+            .len()
+            .max(schema.scale)
+            .max(exponent.unsigned_abs().into())
+            > MAX_DIGITS
     {
         return None;
     }
-    let unscaled: BigInt = format!("{whole}{fraction:0<width$}", width = schema.scale)
-        .parse()
-        .ok()?;
+    let digits: BigInt = format!("{whole}{fraction}").parse().ok()?;
+    let shift = schema.scale as i32 + i32::from(exponent) - fraction.len() as i32;
+    let factor = BigInt::from(10).pow(shift.unsigned_abs());
+    let unscaled = match shift {
+        0.. => digits * factor,
+        _ => (&digits % &factor == BigInt::ZERO).then(|| digits / factor)?,
+    };
     let fits = unscaled.magnitude().to_string().len() <= schema.precision.get();
-    Decimal::new(unscaled.to_signed_bytes_be())
-        .ok()
-        .filter(|_| fits)
-        .map(Value::Decimal)
+    fits.then(|| unscaled.to_signed_bytes_be())
 }

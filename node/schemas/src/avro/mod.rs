@@ -1,30 +1,23 @@
-//! Avro, through `apache-avro`.
+//! Avro. `apache-avro` parses the schemas. Records are converted without its tree of values, which takes 50 times their size.
 //!
 //! That library expands defaults and copies a type for each of its aliases while it parses, both without a limit. So it gets
 //! them as custom attributes, and they are interpreted here.
 
 mod compatibility;
+mod definitions;
 mod from_json;
 mod logical;
+mod names;
 mod to_json;
 
 pub(crate) use compatibility::reads;
 
-use crate::{
-    Dependency,
-    limits::{self, MAX_NAME_BYTES},
-};
+use crate::{Budget, Dependency, limits::MAX_NAME_BYTES};
 use apache_avro::{
     Schema,
-    reader::datum::GenericDatumReader,
-    schema::{
-        EnumSchema, FixedSchema, InnerDecimalSchema, RecordField, RecordSchema, ResolvedSchema,
-        UuidSchema,
-    },
-    util::{max_allocation_bytes, max_decode_recursion_depth},
-    writer::datum::GenericDatumWriter,
+    schema::{EnumSchema, FixedSchema, InnerDecimalSchema, RecordField, RecordSchema, UuidSchema},
 };
-use serde::Serialize;
+use definitions::Definitions;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
@@ -33,28 +26,18 @@ const ALIASES: &str = "imprint.aliases";
 const PRIMITIVES: [&str; 8] = [
     "null", "boolean", "int", "long", "float", "double", "bytes", "string",
 ];
-/// Limit on the memory for the values of one record.
-const MAX_ALLOCATION_BYTES: usize = 16 << 20;
-
-/// The library takes tens of kilobytes of stack for each level of a schema or a value. Beyond this depth it gets a thread.
-const SHALLOW_DEPTH: usize = 12;
-/// Only the used part of the stack takes memory.
+/// The library's parser takes tens of kilobytes of stack for each level. Only the used part of a stack takes memory.
 const LARGE_STACK_BYTES: usize = 64 << 20;
 
 pub(crate) struct Avro {
     /// A record with a field for each dependency, and the schema itself as the last.
     all: Schema,
-    /// Whether a value can nest deeper than [`SHALLOW_DEPTH`].
-    is_deep: bool,
+    definitions: Definitions,
+    /// The schema itself, with a name in place of each definition.
+    root: Value,
 }
 
-fn on_large_stack_if<T: Send>(
-    is_large: bool,
-    work: impl FnOnce() -> Result<T, String> + Send,
-) -> Result<T, String> {
-    if !is_large {
-        return work();
-    }
+fn on_large_stack<T: Send>(work: impl FnOnce() -> Result<T, String> + Send) -> Result<T, String> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(LARGE_STACK_BYTES);
         let thread = thread
@@ -69,7 +52,7 @@ fn on_large_stack_if<T: Send>(
 /// A schema with the definitions of its names.
 struct Types<'a> {
     root: &'a Schema,
-    resolved: ResolvedSchema<'a>,
+    by_name: BTreeMap<&'a str, &'a Schema>,
 }
 
 /// A schema without logical types and references.
@@ -116,59 +99,89 @@ impl<'a> Type<'a> {
 impl Avro {
     /// Also returns the canonical text.
     pub fn parse(text: &str, dependencies: &[Dependency<'_>]) -> Result<(Self, String), String> {
-        let read = |text: &str, form: Form| {
-            let mut value =
-                serde_json::from_str(text).map_err(|error| format!("it is not JSON: {error}"))?;
-            check_names(&value)?;
-            normalize(&mut value, "", form);
-            Ok::<Value, String>(value)
-        };
-        let mut texts = Vec::from_iter(dependencies.iter().map(|one| one.text));
-        texts.push(text);
-        let mut fields = Vec::new();
-        for (at, text) in texts.iter().enumerate() {
-            // One schema may be referred to under the names of several types in it.
-            if !texts[..at].contains(text) || at == dependencies.len() {
-                fields.push(
-                    json!({ "name": format!("f{at}"), "type": read(text, Form::ForLibrary)? }),
-                );
-            }
+        names::allow_any();
+        let mut definitions = Definitions::default();
+        let mut roots = Vec::new();
+        for one in dependencies {
+            roots.push(definitions.take_from(read(one.text)?)?);
         }
-        let all = json!({ "type": "record", "name": "imprint_dependencies", "fields": fields });
-        let avro = on_large_stack_if(true, || {
-            let all = Schema::parse(all).map_err(|error| error.to_string())?;
-            let mut avro = Self { all, is_deep: true };
-            avro.is_deep = avro.types()?.is_deep();
-            Ok(avro)
+        let own = read(text)?;
+        let canonical = own.to_string();
+        let root = definitions.take_from(own)?;
+        roots.push(root.clone());
+        let all = on_large_stack(|| {
+            let fields =
+                definitions
+                    .inline(roots)?
+                    .into_iter()
+                    .enumerate()
+                    .map(|(at, mut schema)| {
+                        normalize(&mut schema, "", Form::ForLibrary);
+                        Value::from_iter([("name", format!("f{at}").into()), ("type", schema)])
+                    });
+            let mut all = json!({ "type": "record", "name": "imprint_dependencies" });
+            all["fields"] = fields.collect();
+            Schema::parse(all).map_err(|error| error.to_string())
         })?;
-        Ok((avro, read(text, Form::Canonical)?.to_string()))
+        let avro = Self {
+            all,
+            definitions,
+            root,
+        };
+        Ok((avro, canonical))
     }
 
-    fn types(&self) -> Result<Types<'_>, String> {
+    /// The schema with each type defined at its first use, and without the attributes that Java's parser drops.
+    pub fn resolved(&self) -> Result<Value, String> {
+        Ok(self
+            .definitions
+            .inline(vec![self.root.clone()])?
+            .pop()
+            .unwrap_or_default())
+    }
+
+    fn types(&self) -> Types<'_> {
         let last = match &self.all {
             Schema::Record(all) => all.fields.last(),
             _ => None,
         };
-        let resolved = ResolvedSchema::new(&self.all).map_err(|error| error.to_string())?;
-        Ok(Types {
+        // The library's own index files a type of the null namespace under the enclosing one.
+        let mut types = Types {
             root: last.map_or(&Schema::Null, |last| &last.schema),
-            resolved,
-        })
+            by_name: BTreeMap::new(),
+        };
+        let mut open = vec![&self.all];
+        while let Some(schema) = open.pop() {
+            if matches!(schema, Schema::Ref { .. }) {
+                continue;
+            }
+            let kind = types.type_of(schema);
+            match kind {
+                Type::Array(inner) | Type::Map(inner) => open.push(inner),
+                Type::Union(branches) => open.extend(branches),
+                Type::Record(record) => {
+                    open.extend(record.fields.iter().map(|field| &field.schema))
+                }
+                _ => {}
+            }
+            if matches!(kind, Type::Record(_) | Type::Enum(_) | Type::Fixed(_)) {
+                types.by_name.insert(kind.name(), schema);
+            }
+        }
+        types
     }
 
-    pub fn check_defaults(&self) -> Result<(), String> {
-        let types = self.types()?;
-        let mut records = Vec::from_iter(types.resolved.get_names().values().filter_map(
-            |schema| match schema {
-                Schema::Record(record) => Some(record),
-                _ => None,
-            },
-        ));
-        records.sort_by_key(|record| record.name.as_ref());
-        let mut reader = from_json::Reader::new(&types);
-        for field in records.iter().flat_map(|record| &record.fields) {
+    pub fn check_new(&self) -> Result<(), String> {
+        self.definitions.all().try_for_each(names::check)?;
+        let types = self.types();
+        let records = types.by_name.values().filter_map(|schema| match schema {
+            Schema::Record(record) => Some(record),
+            _ => None,
+        });
+        let mut encoder = from_json::Encoder::new(&types, Budget::default());
+        for field in records.flat_map(|record| &record.fields) {
             if let Some(default) = default_of(field) {
-                let checked = reader.default(&field.schema, default);
+                let checked = encoder.check_default(&field.schema, default);
                 checked.map_err(|mismatch| {
                     format!("a default does not fit: {}", mismatch.at(&field.name))
                 })?;
@@ -178,77 +191,62 @@ impl Avro {
     }
 
     pub fn decode(&self, body: &[u8]) -> Result<String, String> {
-        on_large_stack_if(self.is_deep, || self.read(body))
+        to_json::decode(&self.types(), body)
     }
 
     pub fn encode(&self, json: &Value, record: &mut Vec<u8>) -> Result<(), String> {
-        on_large_stack_if(self.is_deep, || self.write(json, record))
-    }
-
-    fn read(&self, mut body: &[u8]) -> Result<String, String> {
-        // Both limits are process-wide, and only the first call sets them.
-        max_allocation_bytes(MAX_ALLOCATION_BYTES);
-        max_decode_recursion_depth(limits::MAX_DEPTH);
-        let types = self.types()?;
-        let reader = GenericDatumReader::builder(types.root)
-            .resolved_writer_schemata(types.resolved.clone())
-            .build();
-        let value = reader
-            .and_then(|reader| reader.read_value(&mut body))
-            .map_err(|error| error.to_string())?;
-        if !body.is_empty() {
-            return Err(format!("{} bytes follow the record's end", body.len()));
-        }
-        limits::to_json(|out| to_json::AsJson::new(&types, &value).serialize(out))
-    }
-
-    fn write(&self, json: &Value, record: &mut Vec<u8>) -> Result<(), String> {
-        let types = self.types()?;
-        let value = from_json::Reader::new(&types)
-            .value(types.root, json)
-            .map_err(|mismatch| mismatch.to_string())?;
-        let writer = GenericDatumWriter::builder(types.root)
-            .resolved_schemata(types.resolved)
-            .validate(false)
-            .build();
-        let written = writer.and_then(|writer| writer.write_value_ref(record, &value));
-        written.map(drop).map_err(|error| error.to_string())
+        let types = self.types();
+        let encoded = from_json::Encoder::new(&types, Budget::for_record()).encode(json);
+        record.extend(encoded.map_err(|mismatch| mismatch.to_string())?);
+        Ok(())
     }
 }
 
-impl<'a> Types<'a> {
-    /// A schema with very many paths counts as deep too.
-    fn is_deep(&self) -> bool {
-        let mut open = vec![(self.root, 0)];
-        for _ in 0..10_000 {
-            let Some((schema, depth)) = open.pop() else {
-                return false;
-            };
-            let depth = depth + 1 + usize::from(matches!(schema, Schema::Ref { .. }));
-            match self.type_of(schema) {
-                _ if depth > SHALLOW_DEPTH => break,
-                Type::Array(inner) | Type::Map(inner) => open.push((inner, depth)),
-                Type::Union(branches) => open.extend(branches.iter().map(|branch| (branch, depth))),
-                Type::Record(record) => {
-                    open.extend(record.fields.iter().map(|field| (&field.schema, depth)))
-                }
-                _ => {}
-            }
-        }
-        true
-    }
+/// A schema's JSON in canonical form.
+fn read(text: &str) -> Result<Value, String> {
+    let mut value = serde_json::from_str(&without_comments(text))
+        .map_err(|error| format!("it is not JSON: {error}"))?;
+    check_names(&value)?;
+    normalize(&mut value, "", Form::Canonical);
+    Ok(value)
+}
 
+/// Java's parser allows comments. Spaces take their place, so that an error has the right line and column.
+fn without_comments(text: &str) -> String {
+    let (mut rest, mut kept) = (text, String::with_capacity(text.len()));
+    let (mut in_string, mut is_escaped) = (false, false);
+    while let Some(next) = rest.chars().next() {
+        let comment_bytes = match rest.as_bytes() {
+            _ if in_string => None,
+            [b'/', b'/', ..] => Some(rest.find(['\n', '\r']).unwrap_or(rest.len())),
+            [b'/', b'*', ..] => match rest[2..].find("*/") {
+                Some(end) => Some(end + 4),
+                None => break,
+            },
+            _ => None,
+        };
+        let (part, after) = rest.split_at(comment_bytes.unwrap_or(next.len_utf8()));
+        match comment_bytes {
+            Some(_) => kept.extend(part.chars().map(|one| if one == '\n' { one } else { ' ' })),
+            None => kept.push(next),
+        }
+        in_string ^= next == '"' && !is_escaped;
+        is_escaped = next == '\\' && !is_escaped;
+        rest = after;
+    }
+    kept + rest
+}
+
+impl<'a> Types<'a> {
     /// Follows a reference to its definition.
     fn resolve(&self, schema: &'a Schema) -> &'a Schema {
         let Schema::Ref { name } = schema else {
             return schema;
         };
-        let names = self.resolved.get_names();
-        // The library files a type of the null namespace under the enclosing one.
-        let found = names
-            .get(name)
-            .or_else(|| names.values().find(|one| one.name() == Some(name)));
-        found.copied().unwrap_or(&Schema::Null)
+        self.by_name
+            .get(name.as_ref())
+            .copied()
+            .unwrap_or(&Schema::Null)
     }
 
     fn type_of(&self, schema: &'a Schema) -> Type<'a> {

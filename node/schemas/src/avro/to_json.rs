@@ -1,94 +1,190 @@
-//! A decoded Avro value as JSON. It is Avro's JSON encoding, except that logical types are text, and that a union is wrapped in
+//! An Avro record as JSON. It is Avro's JSON encoding, except that logical types are text, and that a union is wrapped in
 //! its branch's name only if it has a choice besides null.
 
 use super::{Type, Types, logical};
-use apache_avro::{Schema, types::Value};
-use serde::{Serialize, Serializer, ser::Error};
-use std::collections::BTreeMap;
+use crate::limits::{BoundedOutput, MAX_DEPTH};
+use apache_avro::{Schema, schema::RecordSchema};
+use prost::encoding::decode_varint;
+use serde::Serialize;
+use std::io::Write;
 
-#[derive(Clone, Copy)]
-pub(super) struct AsJson<'a> {
-    types: &'a Types<'a>,
-    schema: &'a Schema,
-    value: &'a Value,
-}
+const ENDS_EARLY: &str = "the record ends early";
 
-impl<'a> AsJson<'a> {
-    pub fn new(types: &'a Types<'a>, value: &'a Value) -> Self {
-        Self {
-            types,
-            schema: types.root,
-            value,
-        }
+pub(super) fn decode(types: &Types<'_>, body: &[u8]) -> Result<String, String> {
+    let mut decoder = Decoder {
+        types,
+        rest: body,
+        out: BoundedOutput::default(),
+    };
+    decoder.value(types.root, 0)?;
+    match decoder.rest.len() {
+        0 => decoder.out.into_text(),
+        count => Err(format!("{count} bytes follow the record's end")),
     }
 }
 
-impl Serialize for AsJson<'_> {
-    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        let types = self.types;
-        let as_json = |schema, value| AsJson {
-            types,
-            schema,
-            value,
-        };
-        let time = |number: i64, out: S| match logical::time_text(self.schema, number) {
-            Some(text) => out.serialize_str(&text),
-            None => out.serialize_i64(number),
-        };
-        match (types.type_of(self.schema), self.value) {
-            (Type::Record(record), Value::Record(values)) => {
-                let fields = record.fields.iter().zip(values);
-                out.collect_map(
-                    fields.map(|(field, (name, value))| (name, as_json(&field.schema, value))),
-                )
+/// Every value adds to the output, so its bound also limits the time.
+struct Decoder<'a> {
+    types: &'a Types<'a>,
+    rest: &'a [u8],
+    out: BoundedOutput,
+}
+
+impl<'a> Decoder<'a> {
+    /// `depth` counts the enclosing records, arrays and maps.
+    fn value(&mut self, schema: &Schema, depth: usize) -> Result<(), String> {
+        match self.types.type_of(schema) {
+            Type::Record(_) | Type::Array(_) | Type::Map(_) if depth == MAX_DEPTH => {
+                Err(format!("it nests deeper than {MAX_DEPTH} levels"))
             }
-            (Type::Array(schema), Value::Array(items)) => {
-                out.collect_seq(items.iter().map(|item| as_json(schema, item)))
+            Type::Record(record) => self.record(record, depth + 1),
+            Type::Array(items) => self.blocks(["[", "]"], &|this| this.value(items, depth + 1)),
+            Type::Map(values) => self.blocks(["{", "}"], &|this| {
+                let key = this.string()?;
+                this.member(key, values, depth + 1)
+            }),
+            Type::Union(branches) => self.union(branches, depth),
+            kind => self.scalar(self.types.resolve(schema), kind),
+        }
+    }
+
+    fn member(&mut self, key: &str, schema: &Schema, depth: usize) -> Result<(), String> {
+        self.put(key)?;
+        self.put_raw(":")?;
+        self.value(schema, depth)
+    }
+
+    fn record(&mut self, record: &RecordSchema, depth: usize) -> Result<(), String> {
+        self.put_raw("{")?;
+        for (at, field) in record.fields.iter().enumerate() {
+            self.put_raw(if at > 0 { "," } else { "" })?;
+            self.member(&field.name, &field.schema, depth)?;
+        }
+        self.put_raw("}")
+    }
+
+    fn blocks(
+        &mut self,
+        [open, close]: [&str; 2],
+        item: &dyn Fn(&mut Self) -> Result<(), String>,
+    ) -> Result<(), String> {
+        self.put_raw(open)?;
+        let mut separator = "";
+        loop {
+            let count = self.long()?;
+            if count == 0 {
+                return self.put_raw(close);
             }
-            (Type::Map(schema), Value::Map(entries)) => out.collect_map(BTreeMap::from_iter(
-                entries
-                    .iter()
-                    .map(|(key, value)| (key, as_json(schema, value))),
-            )),
-            (Type::Union(branches), Value::Union(index, value)) => {
-                let branch = branches
-                    .get(*index as usize)
-                    .ok_or_else(|| S::Error::custom("no such branch"))?;
-                let has_choice = branches
-                    .iter()
-                    .filter(|one| !matches!(one, Schema::Null))
-                    .nth(1)
-                    .is_some();
-                match has_choice && !matches!(branch, Schema::Null) {
-                    true => {
-                        out.collect_map([(types.type_of(branch).name(), as_json(branch, value))])
-                    }
-                    false => as_json(branch, value).serialize(out),
+            // A negative count is followed by the block's size.
+            if count < 0 {
+                self.long()?;
+            }
+            for _ in 0..count.unsigned_abs() {
+                self.put_raw(std::mem::replace(&mut separator, ","))?;
+                item(self)?;
+            }
+        }
+    }
+
+    fn union(&mut self, branches: &[Schema], depth: usize) -> Result<(), String> {
+        let branch = self.one_of(branches, "union")?;
+        let mut choices = branches.iter().filter(|one| !matches!(one, Schema::Null));
+        if matches!(branch, Schema::Null) || choices.nth(1).is_none() {
+            return self.value(branch, depth);
+        }
+        self.put_raw("{")?;
+        self.member(self.types.type_of(branch).name(), branch, depth)?;
+        self.put_raw("}")
+    }
+
+    fn scalar(&mut self, schema: &Schema, kind: Type<'_>) -> Result<(), String> {
+        match kind {
+            Type::Boolean => match self.array()? {
+                [byte @ (0 | 1)] => self.put(byte == 1),
+                [byte] => Err(format!("{byte} is no boolean")),
+            },
+            Type::Int | Type::Long => match self.long()? {
+                number if matches!(kind, Type::Int) && i32::try_from(number).is_err() => {
+                    Err(format!("{number} is no int"))
                 }
-            }
-            (_, Value::Null) => out.serialize_unit(),
-            (_, Value::Boolean(is)) => out.serialize_bool(*is),
-            (_, Value::Int(number) | Value::Date(number)) => time((*number).into(), out),
-            (
-                _,
-                Value::Long(number)
-                | Value::TimestampMillis(number)
-                | Value::TimestampMicros(number)
-                | Value::TimestampNanos(number),
-            ) => time(*number, out),
-            (_, Value::Float(number)) if number.is_finite() => out.serialize_f32(*number),
-            (_, Value::Double(number)) if number.is_finite() => out.serialize_f64(*number),
-            (_, Value::Float(number)) => out.serialize_str(not_finite((*number).into())),
-            (_, Value::Double(number)) => out.serialize_str(not_finite(*number)),
-            (_, Value::String(text) | Value::Enum(_, text)) => out.serialize_str(text),
-            (_, Value::Bytes(bytes) | Value::Fixed(_, bytes)) => {
-                out.serialize_str(&String::from_iter(bytes.iter().copied().map(char::from)))
-            }
-            (_, Value::Decimal(decimal)) => out.serialize_str(
-                &logical::decimal_text(types.resolve(self.schema), decimal)
-                    .map_err(S::Error::custom)?,
-            ),
-            (schema, _) => Err(S::Error::custom(format!("a value is no {}", schema.name()))),
+                number => match logical::time_text(schema, number) {
+                    Some(text) => self.put(text),
+                    None => self.put(number),
+                },
+            },
+            Type::Float => self
+                .array()
+                .and_then(|bytes| self.put_float(f32::from_le_bytes(bytes))),
+            Type::Double => self
+                .array()
+                .and_then(|bytes| self.put_float(f64::from_le_bytes(bytes))),
+            Type::String => self.string().and_then(|text| self.put(text)),
+            Type::Enum(of) => self
+                .one_of(&of.symbols, "enum")
+                .and_then(|symbol| self.put(symbol)),
+            Type::Bytes => self.bytes().and_then(|bytes| self.put_bytes(schema, bytes)),
+            Type::Fixed(fixed) => self
+                .take(fixed.size)
+                .and_then(|bytes| self.put_bytes(schema, bytes)),
+            _ => self.put_raw("null"),
+        }
+    }
+
+    fn take(&mut self, count: usize) -> Result<&'a [u8], String> {
+        Ok(self.rest.split_off(..count).ok_or(ENDS_EARLY)?)
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], String> {
+        Ok(*self.take(N)?.first_chunk().ok_or(ENDS_EARLY)?)
+    }
+
+    fn long(&mut self) -> Result<i64, String> {
+        let zigzag =
+            decode_varint(&mut self.rest).map_err(|_| "a number is cut off or too long")?;
+        Ok((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed())
+    }
+
+    fn bytes(&mut self) -> Result<&'a [u8], String> {
+        let count = self.long()?;
+        self.take(usize::try_from(count).map_err(|_| format!("{count} is no length"))?)
+    }
+
+    fn string(&mut self) -> Result<&'a str, String> {
+        str::from_utf8(self.bytes()?).map_err(|error| format!("a string has an {error}"))
+    }
+
+    fn one_of<'b, T>(&mut self, all: &'b [T], owner: &str) -> Result<&'b T, String> {
+        let index = self.long()?;
+        let found = usize::try_from(index).ok().and_then(|index| all.get(index));
+        found.ok_or_else(|| {
+            format!(
+                "the {owner} has {} choices, and none with the index {index}",
+                all.len()
+            )
+        })
+    }
+
+    fn put_raw(&mut self, text: &str) -> Result<(), String> {
+        self.out
+            .write_all(text.as_bytes())
+            .map_err(|error| error.to_string())
+    }
+
+    fn put(&mut self, value: impl Serialize) -> Result<(), String> {
+        serde_json::to_writer(&mut self.out, &value).map_err(|error| error.to_string())
+    }
+
+    fn put_float(&mut self, number: impl Serialize + Into<f64> + Copy) -> Result<(), String> {
+        match number.into().is_finite() {
+            true => self.put(number),
+            false => self.put(not_finite(number.into())),
+        }
+    }
+
+    fn put_bytes(&mut self, schema: &Schema, bytes: &[u8]) -> Result<(), String> {
+        match schema {
+            Schema::Decimal(decimal) => self.put(logical::decimal_text(decimal.scale, bytes)?),
+            _ => self.put(String::from_iter(bytes.iter().copied().map(char::from))),
         }
     }
 }

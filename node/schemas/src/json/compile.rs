@@ -465,8 +465,7 @@ fn scalars(keywords: Keywords<'_>, node: &mut Node) -> Result<(), String> {
     node.pattern = keywords
         .read("pattern", "a string", Value::as_str)?
         .map(str::to_owned);
-    node.format = keywords
-        .read("format", "a string", Value::as_str)?
-        .map(str::to_owned);
+    // An annotation, which constrains no value.
+    keywords.read("format", "a string", Value::as_str)?;
     Ok(())
 }

@@ -9,7 +9,7 @@ mod validate;
 
 pub(crate) use subset::reads;
 
-use crate::{Budget, Dependency, Mismatch};
+use crate::{Budget, Dependency, Mismatch, limits::EXACT_INTEGERS};
 use serde_json::{Number, Value};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,7 +103,6 @@ struct Node {
     /// The minimum and maximum size of strings, arrays and objects.
     sizes: [(u64, Option<u64>); 3],
     pattern: Option<String>,
-    format: Option<String>,
     prefix_items: Vec<Id>,
     /// The schema of the items after the prefix.
     items: Option<Id>,
@@ -198,8 +197,30 @@ impl JsonSchema {
     }
 
     pub fn validate(&self, value: &Value) -> Result<(), Mismatch> {
-        validate::Validator::new(&mut Budget::default()).check(self, 0, value)
+        validate::Validator::new(&mut Budget::for_record()).check(self, 0, value)
     }
+}
+
+pub(crate) fn edit_scalars(value: &mut Value, edit: &mut dyn FnMut(&mut Value)) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(|one| edit_scalars(one, edit)),
+        Value::Object(fields) => fields.values_mut().for_each(|one| edit_scalars(one, edit)),
+        scalar => edit(scalar),
+    }
+}
+
+/// The value as text, with `1` for `1.0`: printers differ in that.
+pub(crate) fn with_plain_integers(mut value: Value) -> String {
+    edit_scalars(&mut value, &mut |one| {
+        let is_integer = |number: &f64| (*number as i64 as f64).to_bits() == number.to_bits();
+        if let Some(number) = one
+            .as_f64()
+            .filter(|number| number.abs() < EXACT_INTEGERS && is_integer(number))
+        {
+            *one = (number as i64).into();
+        }
+    });
+    value.to_string()
 }
 
 fn float(number: &Number) -> f64 {

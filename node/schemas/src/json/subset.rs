@@ -483,9 +483,6 @@ fn scalars(Case { nodes, kind, .. }: Case<'_>, reader: &Node) -> Result<(), Mism
     if kind == Type::String && reader.pattern.is_some() {
         implied("pattern", &|node| node.pattern == reader.pattern)?;
     }
-    if kind == Type::String && reader.format.is_some() {
-        implied("format", &|node| node.format == reader.format)?;
-    }
     if let Some((at, [min, max])) = kind.size_keywords() {
         let (least, most) = reader.sizes[at];
         if least > 0 {

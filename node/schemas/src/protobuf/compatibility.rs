@@ -1,6 +1,6 @@
 //! Whether a reader's messages parse a writer's, and keep their meaning. Fields are matched by number.
 
-use super::{Protobuf, messages_of};
+use super::{Protobuf, clashes::declared_name, messages_of};
 use crate::{Budget, Mismatch, mismatch::require};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor};
 use std::collections::BTreeSet;
@@ -35,7 +35,7 @@ pub(crate) fn reads(
         }
         budget.spend(10 * (reader.fields().len() + writer.fields().len()))?;
         let at = |field: &FieldDescriptor, mismatch: Mismatch| {
-            mismatch.at(field.name()).at(reader.name())
+            mismatch.at(declared_name(field.name())).at(reader.name())
         };
         for field in reader.fields() {
             let written = writer.get_field(field.number());
@@ -73,7 +73,7 @@ pub(crate) fn reads(
             {
                 let text = format!(
                     "the writer can set it together with {}, and the reader's oneof keeps only one",
-                    first.name()
+                    declared_name(first.name())
                 );
                 return Err(at(
                     &other,

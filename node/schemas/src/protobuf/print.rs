@@ -1,8 +1,9 @@
 //! A file descriptor as `.proto` text. Messages keep their order, since records name them by index.
 
+use super::{Protobuf, clashes, options::META_FILE};
 use prost_reflect::{
-    Cardinality, DynamicMessage, EnumDescriptor, ExtensionDescriptor, FieldDescriptor,
-    FileDescriptor, Kind, MessageDescriptor, ServiceDescriptor, Syntax, Value,
+    Cardinality, DynamicMessage, EnumDescriptor, ExtensionDescriptor, FieldDescriptor, Kind,
+    MessageDescriptor, ServiceDescriptor, Syntax, Value,
 };
 use prost_types::FieldDescriptorProto;
 use std::collections::{BTreeSet, VecDeque};
@@ -10,12 +11,35 @@ use std::collections::{BTreeSet, VecDeque};
 const MAX_BYTES: usize = 8 << 20;
 const MAX_FIELD_NUMBER: u32 = (1 << 29) - 1;
 
-pub(super) fn file(file: &FileDescriptor) -> Result<String, String> {
+/// The order of a text's declarations. Each variant disregards more of the input's order than the one before.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+pub(super) enum Layout {
+    /// As declared, and in ASCII. Stored hashes and GUIDs are made of this text, so it must not change.
+    Canonical,
+    Declared,
+    /// Without the order that Java's printer changes, such as that of fields, oneofs and messages among each other.
+    Reprinted,
+    /// Fields, values and reservations are sorted too.
+    Sorted,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Maps {
+    /// As `map<K, V>`.
+    Folded,
+    /// As a repeated field, and a message with the option `map_entry`.
+    SpelledOut,
+}
+
+pub(super) fn file(schema: &Protobuf, layout: Layout, maps: Maps) -> Result<String, String> {
+    let file = &schema.file;
     let is_proto3 = file.syntax() == Syntax::Proto3;
     let mut out = Printer {
         text: String::new(),
         depth: 0,
         is_proto3,
+        layout,
+        maps,
     };
     out.line(format!(
         "syntax = \"proto{}\";",
@@ -26,7 +50,13 @@ pub(super) fn file(file: &FileDescriptor) -> Result<String, String> {
     }
     let proto = file.file_descriptor_proto();
     let public = BTreeSet::from_iter(&proto.public_dependency);
-    for (index, name) in (0..).zip(&proto.dependency) {
+    let mut imports = Vec::from_iter((0..).zip(&proto.dependency));
+    if layout >= Layout::Reprinted {
+        imports.sort_by_key(|(_, name)| *name);
+    } else if schema.notes.lacks_meta_import {
+        imports.retain(|(_, name)| *name != META_FILE);
+    }
+    for (index, name) in imports {
         out.line(format!(
             "import {}{};",
             if public.contains(&index) {
@@ -39,9 +69,8 @@ pub(super) fn file(file: &FileDescriptor) -> Result<String, String> {
     }
     out.options(&file.options());
     out.text.push('\n');
-    let mut messages = VecDeque::from_iter(file.messages());
-    file.extensions()
-        .for_each(|extension| out.extension(&extension, &mut messages));
+    let mut messages = out.to_declare(file.messages());
+    out.extensions(file.extensions(), &mut messages);
     messages.iter().for_each(|message| out.message(message));
     file.enums().for_each(|symbols| out.enumeration(&symbols));
     file.services().for_each(|service| out.service(&service));
@@ -75,6 +104,8 @@ struct Printer {
     text: String,
     depth: usize,
     is_proto3: bool,
+    layout: Layout,
+    maps: Maps,
 }
 
 impl Printer {
@@ -94,12 +125,80 @@ impl Printer {
     }
 
     fn options(&mut self, options: &DynamicMessage) {
-        options_in(options)
+        options_in(options, self.layout)
             .into_iter()
             .for_each(|option| self.line(format!("option {option};")));
     }
 
+    fn sorted<T, K: Ord>(&self, all: impl Iterator<Item = T>, key: impl Fn(&T) -> K) -> Vec<T> {
+        let mut all = Vec::from_iter(all);
+        if self.layout == Layout::Sorted {
+            all.sort_by_key(key);
+        }
+        all
+    }
+
+    /// A folded map's entry is included only where its position is kept.
+    fn to_declare(
+        &self,
+        all: impl Iterator<Item = MessageDescriptor>,
+    ) -> VecDeque<MessageDescriptor> {
+        let keeps_entries = self.maps == Maps::SpelledOut || self.layout <= Layout::Declared;
+        all.filter(|one| keeps_entries || !one.is_map_entry())
+            .collect()
+    }
+
+    fn fields_of(&self, message: &MessageDescriptor) -> Vec<FieldDescriptor> {
+        let declared = message.descriptor_proto().field.iter();
+        let mut fields = Vec::from_iter(
+            declared.filter_map(|field| message.get_field(field.number().cast_unsigned())),
+        );
+        // A group must be printed in the order of the messages.
+        if fields.iter().any(FieldDescriptor::is_group) {
+            return fields;
+        }
+        if self.layout == Layout::Sorted {
+            fields.sort_by_key(FieldDescriptor::number);
+        }
+        if self.layout >= Layout::Reprinted {
+            fields.sort_by_key(|field| {
+                field
+                    .containing_oneof()
+                    .is_some_and(|oneof| !oneof.is_synthetic())
+            });
+        }
+        fields
+    }
+
+    fn extensions(
+        &mut self,
+        all: impl Iterator<Item = ExtensionDescriptor>,
+        nested: &mut VecDeque<MessageDescriptor>,
+    ) {
+        let mut all = Vec::from_iter(all);
+        if self.layout >= Layout::Reprinted {
+            all.sort_by_cached_key(|one| {
+                (!one.is_group()).then(|| {
+                    (
+                        one.containing_message().full_name().to_owned(),
+                        one.number(),
+                    )
+                })
+            });
+        }
+        all.iter().for_each(|one| self.extension(one, nested));
+    }
+
+    fn reserved_names<'a>(&mut self, names: impl Iterator<Item = &'a str>) {
+        for name in self.sorted(names, |name| *name) {
+            self.line(format!("reserved {};", quoted(name.as_bytes())));
+        }
+    }
+
     fn message(&mut self, message: &MessageDescriptor) {
+        if message.is_map_entry() && self.maps == Maps::Folded {
+            return;
+        }
         self.block(format!("message {}", message.name()), |out| {
             out.body(message)
         });
@@ -107,71 +206,68 @@ impl Printer {
 
     fn body(&mut self, message: &MessageDescriptor) {
         self.options(&message.options());
-        let mut nested = VecDeque::from_iter(message.child_messages());
-        let declared = message.descriptor_proto().field.iter();
+        let mut nested = self.to_declare(message.child_messages());
         let mut oneofs = BTreeSet::new();
-        for field in declared.filter_map(|field| message.get_field(field.number().cast_unsigned()))
-        {
+        for field in self.fields_of(message) {
             match field
                 .containing_oneof()
                 .filter(|oneof| !oneof.is_synthetic())
             {
                 None => self.field(of_field(&field, false), &mut nested),
-                Some(oneof) if oneofs.insert(oneof.name().to_owned()) => {
+                Some(oneof) if oneofs.insert(field.field_descriptor_proto().oneof_index) => {
                     // No message can be declared inside a oneof.
                     if let Some(group) = oneof.fields().find(FieldDescriptor::is_group) {
                         self.messages_before(&group.kind(), &mut nested);
                     }
                     self.block(format!("oneof {}", oneof.name()), |out| {
                         out.options(&oneof.options());
-                        oneof
-                            .fields()
-                            .for_each(|member| out.field(of_field(&member, true), &mut nested));
+                        out.sorted(oneof.fields(), |one| {
+                            (!one.is_group()).then(|| one.number())
+                        })
+                        .into_iter()
+                        .for_each(|member| out.field(of_field(&member, true), &mut nested));
                     });
                 }
                 Some(_) => {}
             }
         }
-        message
-            .child_extensions()
-            .for_each(|extension| self.extension(&extension, &mut nested));
+        self.extensions(message.child_extensions(), &mut nested);
         nested.iter().for_each(|child| self.message(child));
         message
             .child_enums()
             .for_each(|symbols| self.enumeration(&symbols));
         let last = |end: u32| end.saturating_sub(1).min(MAX_FIELD_NUMBER);
-        message.extension_ranges().for_each(|range| {
-            self.line(format!(
-                "extensions {} to {};",
-                range.start,
-                last(range.end)
-            ))
-        });
-        message.reserved_ranges().for_each(|range| {
-            self.line(format!("reserved {} to {};", range.start, last(range.end)))
-        });
-        message
-            .reserved_names()
-            .for_each(|name| self.line(format!("reserved {};", quoted(name.as_bytes()))));
+        self.sorted(message.extension_ranges(), |range| range.start)
+            .iter()
+            .for_each(|range| {
+                self.line(format!(
+                    "extensions {} to {};",
+                    range.start,
+                    last(range.end)
+                ))
+            });
+        self.sorted(message.reserved_ranges(), |range| range.start)
+            .iter()
+            .for_each(|range| {
+                self.line(format!("reserved {} to {};", range.start, last(range.end)))
+            });
+        self.reserved_names(message.reserved_names());
     }
 
     /// A map or a group declares a message where it stands, so those before it are printed first.
     fn messages_before(&mut self, kind: &Kind, nested: &mut VecDeque<MessageDescriptor>) {
-        let count = nested
-            .iter()
-            .position(|child| kind.as_message() == Some(child));
-        nested
-            .drain(..count.unwrap_or(0))
-            .for_each(|child| self.message(&child));
+        let count = position(kind, nested).unwrap_or(0);
+        nested.drain(..count).for_each(|child| self.message(&child));
     }
 
     fn field(&mut self, field: Field<'_>, nested: &mut VecDeque<MessageDescriptor>) {
         let Field { proto, kind, .. } = &field;
-        let declared = kind
-            .as_message()
-            .filter(|message| message.is_map_entry() || field.is_group);
-        let declared = declared.filter(|message| nested.contains(message));
-        if declared.is_some() {
+        let is_folded = self.maps == Maps::Folded && field.cardinality == Cardinality::Repeated;
+        let declared = kind.as_message().filter(|message| match field.is_group {
+            true => position(kind, nested).is_some(),
+            false => message.is_map_entry() && is_folded,
+        });
+        if declared.is_some() && position(kind, nested).is_some() {
             self.messages_before(kind, nested);
             nested.pop_front();
         }
@@ -186,19 +282,17 @@ impl Printer {
             Cardinality::Optional => "",
         };
         let mut options = Vec::from_iter(proto.default_value.iter().map(|default| match kind {
-            Kind::String => format!("default = {}", quoted(default.as_bytes())),
+            Kind::String => format!("default = {}", string(default, self.layout)),
             // The descriptor has the bytes escaped already.
             Kind::Bytes => format!("default = \"{default}\""),
             _ => format!("default = {default}"),
         }));
-        let renamed = proto
-            .json_name
-            .as_ref()
-            .filter(|name| **name != json_name(proto.name()) && proto.extendee.is_none());
-        options.extend(renamed.map(|name| format!("json_name = {}", quoted(name.as_bytes()))));
-        options.extend(options_in(&field.options));
+        let renamed = clashes::custom_json_name(proto.name(), proto.json_name())
+            .filter(|_| proto.extendee.is_none());
+        options.extend(renamed.map(|name| format!("json_name = {}", string(name, self.layout))));
+        options.extend(options_in(&field.options, self.layout));
         let (name, tail) = (
-            proto.name(),
+            clashes::declared_name(proto.name()),
             format!("= {}{}", proto.number(), bracketed(&options)),
         );
         match declared {
@@ -239,21 +333,26 @@ impl Printer {
     fn enumeration(&mut self, symbols: &EnumDescriptor) {
         self.block(format!("enum {}", symbols.name()), |out| {
             out.options(&symbols.options());
-            let declared = symbols.enum_descriptor_proto().value.iter();
-            for value in declared.filter_map(|value| symbols.get_value_by_name(value.name())) {
+            let declared = symbols.enum_descriptor_proto().value.iter().enumerate();
+            // The first value is the default, so it stays first.
+            let declared = out.sorted(declared, |(at, value)| (*at > 0, value.number()));
+            for value in declared
+                .iter()
+                .filter_map(|(_, value)| symbols.get_value_by_name(value.name()))
+            {
                 out.line(format!(
                     "{} = {}{};",
                     value.name(),
                     value.number(),
-                    bracketed(&options_in(&value.options()))
+                    bracketed(&options_in(&value.options(), out.layout))
                 ));
             }
-            symbols.reserved_ranges().for_each(|range| {
-                out.line(format!("reserved {} to {};", range.start(), range.end()))
-            });
-            symbols
-                .reserved_names()
-                .for_each(|name| out.line(format!("reserved {};", quoted(name.as_bytes()))));
+            out.sorted(symbols.reserved_ranges(), |range| *range.start())
+                .iter()
+                .for_each(|range| {
+                    out.line(format!("reserved {} to {};", range.start(), range.end()))
+                });
+            out.reserved_names(symbols.reserved_names());
         });
     }
 
@@ -281,6 +380,15 @@ impl Printer {
     }
 }
 
+/// The position of a field's type among a scope's messages, which are in their declared order.
+fn position(kind: &Kind, nested: &VecDeque<MessageDescriptor>) -> Option<usize> {
+    let message = kind.as_message()?;
+    let at = nested
+        .binary_search_by(|one| one.path().cmp(message.path()))
+        .ok()?;
+    (nested[at] == *message).then_some(at)
+}
+
 fn of_field(field: &FieldDescriptor, in_oneof: bool) -> Field<'_> {
     Field {
         proto: field.field_descriptor_proto(),
@@ -300,14 +408,19 @@ fn bracketed(options: &[String]) -> String {
 }
 
 /// Each option as `name = value`.
-fn options_in(options: &DynamicMessage) -> Vec<String> {
-    let mut all = assignments(options, ["(", ")"], " = ");
+fn options_in(options: &DynamicMessage, layout: Layout) -> Vec<String> {
+    let mut all = assignments(options, ["(", ")"], " = ", layout);
     all.retain(|option| !option.starts_with("uninterpreted_option ="));
     all
 }
 
 /// The library's text format would print maps in a random order.
-fn assignments(message: &DynamicMessage, [open, close]: [&str; 2], sign: &str) -> Vec<String> {
+fn assignments(
+    message: &DynamicMessage,
+    [open, close]: [&str; 2],
+    sign: &str,
+    layout: Layout,
+) -> Vec<String> {
     let fields = message
         .fields()
         .map(|(field, value)| (field.name().to_owned(), field.kind(), value));
@@ -321,7 +434,7 @@ fn assignments(message: &DynamicMessage, [open, close]: [&str; 2], sign: &str) -
     let mut all = Vec::new();
     for (name, kind, value) in fields.chain(extensions) {
         all.extend(
-            literals(&kind, value)
+            literals(&kind, value, layout)
                 .into_iter()
                 .map(|text| format!("{name}{sign}{text}")),
         );
@@ -329,9 +442,14 @@ fn assignments(message: &DynamicMessage, [open, close]: [&str; 2], sign: &str) -
     all
 }
 
-fn literals(kind: &Kind, value: &Value) -> Vec<String> {
+fn literals(kind: &Kind, value: &Value, layout: Layout) -> Vec<String> {
     vec![match value {
-        Value::List(items) => return items.iter().flat_map(|item| literals(kind, item)).collect(),
+        Value::List(items) => {
+            return items
+                .iter()
+                .flat_map(|item| literals(kind, item, layout))
+                .collect();
+        }
         Value::Map(entries) => {
             let inner = kind
                 .as_message()
@@ -339,14 +457,17 @@ fn literals(kind: &Kind, value: &Value) -> Vec<String> {
             let entries = entries.iter().map(|(key, value)| {
                 format!(
                     "{{ key: {} value: {} }}",
-                    literals(kind, &key.clone().into()).concat(),
-                    literals(&inner, value).concat()
+                    literals(kind, &key.clone().into(), layout).concat(),
+                    literals(&inner, value, layout).concat()
                 )
             });
             return BTreeSet::from_iter(entries).into_iter().collect();
         }
         Value::Message(message) => {
-            format!("{{ {} }}", assignments(message, ["[", "]"], ": ").join(" "))
+            format!(
+                "{{ {} }}",
+                assignments(message, ["[", "]"], ": ", layout).join(" ")
+            )
         }
         Value::EnumNumber(number) => match kind
             .as_enum()
@@ -355,7 +476,7 @@ fn literals(kind: &Kind, value: &Value) -> Vec<String> {
             Some(symbol) => symbol.name().to_owned(),
             None => number.to_string(),
         },
-        Value::String(text) => quoted(text.as_bytes()),
+        Value::String(text) => string(text, layout),
         Value::Bytes(bytes) => quoted(bytes),
         Value::Bool(is) => is.to_string(),
         Value::I32(number) => number.to_string(),
@@ -367,22 +488,45 @@ fn literals(kind: &Kind, value: &Value) -> Vec<String> {
     }]
 }
 
-fn quoted(bytes: &[u8]) -> String {
-    let escaped = bytes.iter().map(|byte| match byte {
-        b'"' | b'\\' => format!("\\{}", char::from(*byte)),
-        b' '..=b'~' => char::from(*byte).to_string(),
+fn escaped(byte: u8) -> String {
+    match byte {
+        b'"' | b'\\' => format!("\\{}", char::from(byte)),
+        b' '..=b'~' => char::from(byte).to_string(),
         _ => format!("\\{byte:03o}"),
-    });
-    format!("\"{}\"", String::from_iter(escaped))
+    }
 }
 
-/// A field's default JSON name.
-fn json_name(name: &str) -> String {
-    let mut words = name.split('_');
-    let first = words.next().unwrap_or_default().to_owned();
-    words.fold(first, |mut all, word| {
-        let mut letters = word.chars();
-        all.extend(letters.next().map(|first| first.to_ascii_uppercase()));
-        all + letters.as_str()
-    })
+fn quoted(bytes: &[u8]) -> String {
+    format!(
+        "\"{}\"",
+        String::from_iter(bytes.iter().copied().map(escaped))
+    )
+}
+
+/// Java's parser takes each octal escape for a character, so a text for clients has none beyond ASCII.
+fn string(text: &str, layout: Layout) -> String {
+    let as_bytes = || {
+        text.chars()
+            .map(|one| u8::try_from(one).ok())
+            .collect::<Option<Vec<u8>>>()
+    };
+    match layout {
+        Layout::Canonical => quoted(text.as_bytes()),
+        // Undoes Java's reading of the escapes in a stored text.
+        Layout::Reprinted => quoted(
+            &as_bytes()
+                .filter(|bytes| str::from_utf8(bytes).is_ok())
+                .unwrap_or_else(|| text.into()),
+        ),
+        Layout::Declared | Layout::Sorted => {
+            let parts = text.chars().map(|one| {
+                if one.is_ascii() {
+                    escaped(one as u8)
+                } else {
+                    one.into()
+                }
+            });
+            format!("\"{}\"", String::from_iter(parts))
+        }
+    }
 }

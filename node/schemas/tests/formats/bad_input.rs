@@ -17,6 +17,12 @@ fn nested(open: &str, core: &str, close: &str, depth: usize) -> String {
     format!("{}{core}{}", open.repeat(depth), close.repeat(depth))
 }
 
+fn fields(count: usize, kind: &str) -> String {
+    (1..=count)
+        .map(|at| format!("optional {kind} f{at} = {at};"))
+        .collect()
+}
+
 /// A record whose fields define the types T0 to Tn, each of which has these fields of the type before it.
 fn avro_chain(length: usize, fields: &[&str]) -> String {
     let types = (0..length).map(|at| {
@@ -31,6 +37,11 @@ fn malformed_oversized_deep_and_cyclic_schemas_are_refused() {
     let options = r#"import "confluent/meta.proto"; option (confluent.file_meta)"#;
     for (format, text, expected) in [
         (Avro, String::new(), "not JSON"),
+        (Avro, r#"{"type":"fixed","name":"int","size":1}"#.into(), "the primitive int"),(Protobuf, " \n".into(), "it is empty"),
+    (Avro, r#"[{"type":"fixed","name":"F","size":1},{"type":"array","items":{"type":"fixed","name":"F","size":2}}]"#.into(), "F has two different definitions"),
+    (Protobuf, "message M { repeated E e = 1; message E { option map_entry = true; } }".into(), "the map entry M.E must have"),
+    (Protobuf, format!("message M {{\n{} }}", fields(8000, "Nowhere")), "line 2:10: name 'Nowhere' is not defined"),
+    (Protobuf, format!("message M {{ {} {} }}", fields(2000, "bool"), "reserved 1 to max;".repeat(2000)), "the limit is 20000000"),
         (
             Avro,
             r#"{"type":"record","name":"R","fields":[{"name":"a","type":"Nowhere"}]}"#.into(),
@@ -270,10 +281,14 @@ fn malformed_deep_and_inflating_records_are_refused() {
         [field(1, b"x/google.protobuf.Any".into()), field(2, inner)].concat()
     });
     for (schema, body, expected) in [
-        (&list, vec![2; 100_000], "recursion"),
+        (&list, vec![2; 100_000], "deeper than 100 levels"),
         (&list, vec![0, 0], "1 bytes follow"),
         (&list, vec![], ""),
-        (&nulls, vec![0xfe, 0xff, 0xff, 0xff, 0x0f], "alloc"),
+        (
+            &nulls,
+            vec![0xfe, 0xff, 0xff, 0xff, 0x0f],
+            "exceeds 16777216 bytes",
+        ),
         (
             &nulls,
             vec![0; 3 << 20],
@@ -334,6 +349,7 @@ fn mutated_schemas_and_records_cause_no_panic() {
             schema.encode(1, None, record).unwrap(),
             schema
                 .descriptor()
+                .unwrap()
                 .map(|text| STANDARD.decode(text).unwrap()),
         );
         for round in 0..400 {
@@ -345,6 +361,12 @@ fn mutated_schemas_and_records_cause_no_panic() {
                 drop((
                     verdict(&other, &schema),
                     other.check_new(),
+                    (
+                        other.reprinted(),
+                        other.as_text(),
+                        other.as_normalized_text(),
+                        other.descriptor(),
+                    ),
                     decode(&other, &encoded),
                     other.encode(1, None, record),
                 ));

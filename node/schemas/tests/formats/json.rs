@@ -62,7 +62,7 @@ fn a_refusal_names_the_field_and_the_rule() {
             (
                 &closed(r#""a":{"format":"email"}"#),
                 &closed(r#""a":{}"#),
-                "(format)",
+                "",
             ),
         ],
     );

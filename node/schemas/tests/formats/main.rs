@@ -2,14 +2,31 @@
 
 mod avro;
 mod bad_input;
+mod exact;
+mod identity;
 mod json;
 mod protobuf;
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_schemas::{Budget, Format, Framed, Schema};
+use prost::Message;
+use prost_types::FileDescriptorProto;
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 fn parse(format: Format, text: &str) -> Schema {
     Schema::parse(format, text, &[]).unwrap_or_else(|error| panic!("{error}: {text}"))
+}
+
+fn proto3(body: &str) -> Schema {
+    parse(Format::Protobuf, &format!("syntax = \"proto3\"; {body}"))
+}
+
+fn descriptor(schema: &Schema) -> String {
+    schema.descriptor().unwrap().unwrap()
+}
+
+fn file_of(schema: &Schema) -> FileDescriptorProto {
+    FileDescriptorProto::decode(&STANDARD.decode(descriptor(schema)).unwrap()[..]).unwrap()
 }
 
 /// The mismatch as text; empty if there is none.

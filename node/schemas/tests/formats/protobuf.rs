@@ -1,14 +1,9 @@
 use super::*;
-use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_schemas::Dependency;
 use prost::Message;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, Kind, MessageDescriptor, ReflectMessage, Value,
 };
-
-fn proto3(body: &str) -> Schema {
-    parse(Format::Protobuf, &format!("syntax = \"proto3\"; {body}"))
-}
 
 #[test]
 fn a_refusal_names_the_field_and_the_rule() {
@@ -114,20 +109,15 @@ fn a_descriptor_and_its_text_are_one_schema() {
     let plain = r#"syntax = "proto3"; message A { optional int32 a_b = 1; int32 _x = 4; oneof o { A c = 3; } repeated int32 d = 2 [packed = false]; }"#;
     for text in [EVERYTHING, plain] {
         let from_text = parse(Format::Protobuf, text);
-        let from_descriptor = parse(Format::Protobuf, &from_text.descriptor().unwrap());
-        assert!(from_descriptor.is_binary() && !from_text.is_binary());
-        assert_eq!(from_descriptor.canonical(), from_text.canonical());
-        assert_eq!(
-            parse(Format::Protobuf, from_text.canonical()).canonical(),
-            from_text.canonical()
+        let from_descriptor = parse(Format::Protobuf, &descriptor(&from_text));
+        assert_eq!(from_text.as_text(), Ok(None));
+        let served = parse(
+            Format::Protobuf,
+            &from_descriptor.as_text().unwrap().unwrap(),
         );
-        let [before, after] = [from_text, from_descriptor].map(|one| {
-            prost_types::FileDescriptorProto::decode(
-                &STANDARD.decode(one.descriptor().unwrap()).unwrap()[..],
-            )
-            .unwrap()
-        });
-        assert_eq!(before, after);
+        assert_eq!(served.canonical(), from_descriptor.canonical());
+        assert_eq!(served.reprinted(), from_text.reprinted());
+        assert_eq!(file_of(&served), file_of(&from_text));
     }
     assert!(
         parse(Format::Protobuf, EVERYTHING)
@@ -140,12 +130,9 @@ fn a_descriptor_and_its_text_are_one_schema() {
 fn a_record_names_its_message_by_indexes() {
     let schema = parse(Format::Protobuf, EVERYTHING);
     let record = schema.encode(1, Some("Second"), r#"{"n":5}"#).unwrap();
-    assert_eq!(record, b"\0\0\0\0\x01\x04\0\x04\x08\x05");
-    // Java does not count the map's entry.
-    for record in [&record[..], b"\0\0\0\0\x01\x04\0\x02\x08\x05"] {
-        assert_eq!(decode(&schema, record).as_deref(), Ok(r#"{"n":5}"#));
-    }
-    let guid = [&[1][..], &[9; 16], b"\x04\0\x04"].concat();
+    assert_eq!(record, b"\0\0\0\0\x01\x04\0\x02\x08\x05");
+    assert_eq!(decode(&schema, &record).as_deref(), Ok(r#"{"n":5}"#));
+    let guid = [&[1][..], &[9; 16], b"\x04\0\x02"].concat();
     assert_eq!(
         schema
             .decode(Framed::of(b"\x08\x05", Some(&guid)).unwrap())
@@ -203,8 +190,7 @@ fn generate(dice: &mut Dice) -> String {
 
 fn message_of(schema: &Schema) -> MessageDescriptor {
     let mut pool = DescriptorPool::new();
-    pool.decode_file_descriptor_proto(&STANDARD.decode(schema.descriptor().unwrap()).unwrap()[..])
-        .unwrap();
+    pool.add_file_descriptor_proto(file_of(schema)).unwrap();
     pool.get_message_by_name("A").unwrap()
 }
 

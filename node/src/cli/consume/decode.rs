@@ -4,7 +4,7 @@ use crate::{
     cli::{
         exit::{CliError, ExitStatus},
         output::say,
-        schema::Registry,
+        schema::{MessageIndexes, Registry},
     },
     schema_codecs::{CodecCache, Part, Parts, request_for},
 };
@@ -19,15 +19,17 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) struct Decoder {
     registry: Registry,
+    indexes: Option<MessageIndexes>,
     known: CodecCache,
     failures_since: Instant,
     warnings: u32,
 }
 
 impl Decoder {
-    pub fn new(registry: Registry) -> Self {
+    pub fn new(registry: Registry, indexes: Option<MessageIndexes>) -> Self {
         Self {
             registry,
+            indexes,
             known: CodecCache::default(),
             failures_since: Instant::now(),
             warnings: 0,
@@ -51,14 +53,24 @@ impl Decoder {
             .enumerate()
             .filter(|(at, _)| wanted[*at])
         {
-            let Some(framed) = part.framed_in(record) else {
+            let Some(mut framed) = part.framed_in(record) else {
                 continue;
             };
+            framed.numbering = self.indexes.map(Into::into).unwrap_or_default();
             if !self.known.has(framed.tag) {
                 let codec = match self.registry.codec(request_for(framed.tag)).await {
                     Err(error) if error.status() == ExitStatus::Unavailable => return Err(error),
                     codec => codec.map_err(|error| error.to_string()),
                 };
+                if let Ok(codec) = &codec
+                    && codec.is_ambiguous
+                    && self.indexes.is_none()
+                {
+                    say(&format!(
+                        "warning: the writers of schema {} may have counted its nested messages in different ways; see `imprint schema ambiguous --help`",
+                        codec.id
+                    ));
+                }
                 if self.known.is_full() {
                     self.known = CodecCache::default();
                 }

@@ -47,7 +47,8 @@ impl Style {
             .transpose()?;
         Ok(Style {
             form: form?,
-            decoder: registry.map(|registry| Mutex::new(Decoder::new(registry))),
+            decoder: registry
+                .map(|registry| Mutex::new(Decoder::new(registry, args.message_indexes))),
         })
     }
 

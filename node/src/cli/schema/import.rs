@@ -8,8 +8,8 @@ use crate::{
         output, units,
     },
     failure::{Failure, Subreason},
-    schema_codecs::OutsideRegistry,
-    schemas::READONLY,
+    schema_codecs::{OutsideRegistry, SchemaBody},
+    schemas::{READONLY, READWRITE},
     support::btree,
 };
 use clap::Args;
@@ -45,6 +45,8 @@ struct AlreadyImported {
     /// Subject, version, and whether it is soft-deleted.
     versions: BTreeSet<(String, u32, bool)>,
     next_id: u32,
+    /// The warnings that were printed.
+    warnings: BTreeSet<String>,
 }
 
 #[derive(Default)]
@@ -52,6 +54,8 @@ struct SourceContents {
     entries: Vec<v1::SchemaEntry>,
     configs: Vec<v1::SchemaConfig>,
     problems: Vec<String>,
+    /// Settings that are not copied, and that no record depends on.
+    warnings: Vec<String>,
     /// The highest id read, including those of the entries that are left out.
     last_id: u32,
 }
@@ -109,7 +113,7 @@ pub(super) async fn run(context: &Context, args: ImportArgs) -> Result<(), CliEr
         tokio::time::sleep(args.interval).await;
         if super::one_subject(client, "")
             .await
-            .is_ok_and(|(_, defaults)| defaults.mode() == crate::schemas::READWRITE)
+            .is_ok_and(|(_, defaults)| defaults.mode() == READWRITE)
         {
             return Err(CliError::Unusable(
                 "this registry now issues ids itself, so the import has ended".to_owned(),
@@ -136,6 +140,11 @@ async fn round(
         found.entries.extend(one.entries);
         found.configs.extend(one.configs);
         found.problems.extend(one.problems);
+        for warning in one.warnings {
+            if seen.warnings.insert(warning.clone()) {
+                output::say(&format!("warning: not copied: {warning}"));
+            }
+        }
         found.last_id = found.last_id.max(one.last_id);
     }
     let read = Vec::from_iter(found.entries.iter().flat_map(|entry| entry.version.clone()));
@@ -180,12 +189,8 @@ async fn or_default<T: DeserializeOwned + Default>(
         .unwrap_or_default())
 }
 
-/// The empty name stands for the defaults. The first and the last version are always read, which shows a subject that was deleted and made anew.
-async fn read_subject(
-    source: &OutsideRegistry,
-    subject: &str,
-    seen: &AlreadyImported,
-) -> Result<SourceContents, Failure> {
+/// Reads a subject's level, and names its other settings.
+async fn read_settings(source: &OutsideRegistry, subject: &str) -> Result<SourceContents, Failure> {
     let mut found = SourceContents::default();
     let config: Value = or_default(
         source,
@@ -201,6 +206,49 @@ async fn read_subject(
         compatibility: Some(level.unwrap_or_default().to_owned()),
         mode: None,
     });
+    let owner = if subject.is_empty() {
+        "the defaults".to_owned()
+    } else {
+        format!("subject {subject:?}")
+    };
+    for (name, value) in config.as_object().into_iter().flatten() {
+        let is_default = match name.as_str() {
+            "compatibility" | "compatibilityLevel" => true,
+            "validateNewSchemas" => *value != false,
+            _ => SchemaBody::check_absent(name, value).is_ok(),
+        };
+        let only_checks = name.starts_with("validate")
+            || name.starts_with("compatibility")
+            || name == "normalize";
+        let list = if only_checks {
+            &mut found.warnings
+        } else {
+            &mut found.problems
+        };
+        list.extend(
+            (!is_default)
+                .then(|| format!("the setting {name:.40} of {owner}, which is not supported")),
+        );
+    }
+    // Not every registry has modes, and one that lacks them may answer with any error.
+    if !subject.is_empty()
+        && let Ok(own) = source.json::<Value>(&["mode", subject], false).await
+        && let Some(mode) = own["mode"].as_str().filter(|mode| *mode != READWRITE)
+    {
+        found
+            .warnings
+            .push(format!("the mode {mode:.40} of {owner}"));
+    }
+    Ok(found)
+}
+
+/// The empty name stands for the defaults. The first and the last version are always read, which shows a subject that was deleted and made anew.
+async fn read_subject(
+    source: &OutsideRegistry,
+    subject: &str,
+    seen: &AlreadyImported,
+) -> Result<SourceContents, Failure> {
+    let mut found = read_settings(source, subject).await?;
     if subject.is_empty() {
         return Ok(found);
     }

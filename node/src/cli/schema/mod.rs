@@ -1,8 +1,10 @@
 //! `imprint schema`.
 
+mod ambiguous;
 mod import;
 mod registry;
 
+pub(super) use ambiguous::MessageIndexes;
 pub(super) use import::send as import_entries;
 pub(super) use registry::{Registry, RegistryArgs};
 
@@ -74,6 +76,9 @@ pub enum SchemaCommand {
     },
     /// Copy another registry with the same ids, and make this one read-only
     Import(import::ImportArgs),
+    /// List the Protobuf ids whose records may count nested messages in different ways
+    #[command(after_help = ambiguous::HELP)]
+    Ambiguous,
 }
 
 #[derive(Debug, Args)]
@@ -182,6 +187,7 @@ pub async fn run(context: &Context, command: SchemaCommand) -> Result<(), CliErr
                 .register(v1::RegisterSchemaRequest {
                     schema: Some(new.read()?),
                     subject: new.subject,
+                    ..Default::default()
                 })
                 .await?;
             let v1::SchemaVersion {
@@ -266,6 +272,7 @@ pub async fn run(context: &Context, command: SchemaCommand) -> Result<(), CliErr
             )
             .await
         }
+        SchemaCommand::Ambiguous => ambiguous::run(context).await,
         SchemaCommand::Import(args) => Box::pin(import::run(context, args)).await,
     }
 }
@@ -298,23 +305,34 @@ fn effective_config(subject: &v1::Subject, defaults: &v1::SchemaConfig) -> v1::S
     }
 }
 
-async fn list(context: &Context, prefix: String, deleted: bool) -> Result<(), CliError> {
-    let prefix = &prefix;
+/// Each subject with its effective config.
+async fn all_subjects(
+    context: &Context,
+    prefix: &str,
+) -> Result<Vec<(v1::SchemaConfig, v1::Subject)>, CliError> {
     let page = |page_token| async move {
         let request = v1::ListSubjectsRequest {
-            prefix: prefix.clone(),
+            prefix: prefix.to_owned(),
             subject: None,
             page_token,
         };
         let page = context.client.schemas().list(request).await?;
         let defaults = page.defaults.unwrap_or_default();
-        let listed = page.subjects.into_iter().filter_map(|mut subject| {
-            subject.versions.retain(|one| deleted || !one.deleted);
-            (!subject.versions.is_empty()).then(|| (effective_config(&subject, &defaults), subject))
-        });
+        let listed = page
+            .subjects
+            .into_iter()
+            .map(|subject| (effective_config(&subject, &defaults), subject));
         Ok::<_, CliError>((Vec::from_iter(listed), page.next_page_token))
     };
-    let all = all_pages(page).await?;
+    all_pages(page).await
+}
+
+async fn list(context: &Context, prefix: String, deleted: bool) -> Result<(), CliError> {
+    let mut all = all_subjects(context, &prefix).await?;
+    all.retain_mut(|(_, subject)| {
+        subject.versions.retain(|one| deleted || !one.deleted);
+        !subject.versions.is_empty()
+    });
     let values = all.iter().map(|(config, subject)| {
         let versions = subject.versions.iter().map(|one| json!({ "version": one.version, "id": one.id, "deleted": one.deleted }));
         json!({ "subject": config.subject, "type": subject.format, "compatibility": config.compatibility, "mode": config.mode, "versions": Value::from_iter(versions) })

@@ -1,29 +1,27 @@
-//! The calls that change the registry.
+//! The calls that change the registry, apart from registration.
 
 use super::{
-    Schemas, busy,
-    check::{CompatibilityCheck, parsed, unparsed},
+    Schemas,
+    check::{Parsed, unparsed},
 };
 use crate::{
     core::{forwarded, replicated::Leader, routing::leader::Effect},
     failure::Failure,
     request::context::CallContext,
     schemas::{
-        Code, Configure, Delete, Hash, Import, Refusal, Register, SchemaAnswer, SchemaCommand,
-        SchemasState, SkipIds, check_config, check_subject,
+        Code, Configure, Delete, Import, Refusal, SchemaAnswer, SchemaCommand, SchemasState,
+        SkipIds, check_config, check_subject,
     },
 };
 use futures_util::FutureExt;
 use imprint_proto::{envelope, v1};
-use imprint_raft::planted::Bug;
 use std::sync::Arc;
-use tokio::time::timeout_at;
 use uuid::Uuid;
 
 /// Limit on the entries of one import, and on its configs. Each is committed on its own.
 const MAX_IMPORTED: usize = 100;
 
-async fn commit(
+pub(super) async fn commit(
     leader: &Leader<SchemasState>,
     command: SchemaCommand,
     context: &CallContext,
@@ -52,95 +50,6 @@ fn configure(config: v1::SchemaConfig, imported: bool) -> Result<SchemaCommand, 
 }
 
 impl Schemas {
-    pub async fn register(
-        &self,
-        request: v1::RegisterSchemaRequest,
-        context: &CallContext,
-    ) -> Result<v1::RegisterSchemaResponse, Failure> {
-        check_subject(&request.subject)?;
-        let change = |leader| self.register_at(leader, &request, context).boxed();
-        self.write(
-            || forwarded::register_schema(&request),
-            Effect::Repeats,
-            context,
-            &change,
-        )
-        .await
-    }
-
-    async fn register_at(
-        &self,
-        leader: Leader<SchemasState>,
-        request: &v1::RegisterSchemaRequest,
-        context: &CallContext,
-    ) -> Result<v1::RegisterSchemaResponse, Failure> {
-        let (state, subject) = (&leader.shard, &request.subject);
-        let find = |hashes: [Hash; 2], created| {
-            state.read(|state| {
-                let version = state.find(subject, hashes, false)?;
-                let guid = Uuid::from_bytes(state.schema(version.id).ok()?.guid).to_string();
-                Some(v1::RegisterSchemaResponse {
-                    version: Some(version),
-                    guid,
-                    created,
-                })
-            })
-        };
-        let mut check_lock = None;
-        loop {
-            let revision = state.read(SchemasState::revision);
-            let source = self.source_of(state, request.schema.as_ref(), context)?;
-            if let Some(found) = find(source.schema.hashes(), false) {
-                return Ok(found);
-            }
-            if check_lock.is_none() && !Bug::SchemaChecksRace.is_planted() {
-                check_lock = Some(
-                    timeout_at(context.deadline, state.lock())
-                        .await
-                        .map_err(|_| busy())?,
-                );
-                continue;
-            }
-            let (schema, new) = self.parse(context, move || parsed(&source)).await??;
-            let hashes = schema.hashes();
-            if let Some(found) = find(hashes, false) {
-                return Ok(found);
-            }
-            let comparison = state.read(|state| {
-                state
-                    .check_writable(subject)
-                    .and_then(|()| CompatibilityCheck::of(state, subject, None))
-            })?;
-            let level = comparison.level.clone();
-            let check = move || {
-                new.check_new()
-                    .map(|()| comparison.problems(&new))
-                    .map_err(Refusal::from)
-            };
-            let problems = self.parse(context, check).await??;
-            if !problems.is_empty() {
-                return Err(Code::Incompatible.failure(format!(
-                    "subject {subject:?} needs {level} compatibility, and {}",
-                    problems.join("; ")
-                )));
-            }
-            let register = Register {
-                revision,
-                subject: subject.clone(),
-                schema,
-                recoveries: self.recoveries(),
-                spread: self.entropy.next_u64() as u32,
-            };
-            if commit(&leader, SchemaCommand::Register(register), context)
-                .await?
-                .changed
-                && let Some(added) = find(hashes, true)
-            {
-                return Ok(added);
-            }
-        }
-    }
-
     pub async fn delete(
         &self,
         request: v1::DeleteSchemaRequest,
@@ -294,17 +203,29 @@ impl Schemas {
         if schema.references.iter().any(|one| one.version == 0) {
             return Err(Code::InvalidSchema.failure("an imported reference must name its version"));
         }
+        let guid = given.map_or("", |given| &given.guid);
         // A schema that can't be parsed is still imported, since clients may be able to read it.
         if let Ok(source) = leader
             .shard
             .read(|state| state.source(Arc::new(schema.clone())))
         {
+            // A GUID names the text that came with it, even a descriptor.
+            let (keeps_text, bytes) = (!guid.is_empty(), source.bytes());
+            let parse = move || {
+                let given = Parsed::of(&source)?;
+                let text = if keeps_text {
+                    None
+                } else {
+                    given.schema.as_text()?
+                };
+                given.with_text(text, source).map(|parsed| parsed.stored)
+            };
             schema = self
-                .parse(context, move || parsed(&source).map(|(stored, _)| stored))
+                .parse(&subject, bytes, context, parse)
                 .await?
                 .unwrap_or(schema);
         }
-        schema.guid = match given.map_or("", |given| &given.guid) {
+        schema.guid = match guid {
             "" => schema.canonical,
             guid => Uuid::try_parse(guid)
                 .map_err(|_| Code::InvalidSchema.failure(format!("\"{guid:.40}\" is no GUID")))?

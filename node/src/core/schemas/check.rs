@@ -4,10 +4,7 @@ use super::{Schemas, State};
 use crate::{
     failure::Failure,
     request::context::CallContext,
-    schemas::{
-        Code, Level, Reference, Refusal, SchemasState, Source, StoredSchema, check_subject,
-        format_name, format_of,
-    },
+    schemas::{Code, Level, Refusal, SchemasState, Source, StoredSchema, check_subject},
 };
 use imprint_proto::v1;
 use imprint_schemas::{Budget, MAX_REFERENCES, MAX_SCHEMA_BYTES, Schema};
@@ -49,39 +46,44 @@ pub(super) fn unparsed(schema: Option<&v1::Schema>) -> Result<StoredSchema, Refu
         .references
         .iter()
         .try_for_each(|one| check_subject(&one.subject))?;
-    let references = schema.references.iter().cloned();
-    let mut stored = StoredSchema {
-        format: format_name(format_of(&schema.format)?).to_owned(),
-        text: schema.text.clone(),
-        references: references
-            .map(|one| Reference {
-                name: one.name,
-                subject: one.subject,
-                version: one.version,
-            })
-            .collect(),
-        canonical: [0; 16],
-        guid: [0; 16],
-    };
+    let mut stored = StoredSchema::from_wire(schema)?;
     stored.canonical = stored.hash_with(&stored.text);
     Ok(stored)
 }
 
-/// Returns the schema's stored and parsed forms. Its GUID is its canonical hash.
-pub(super) fn parsed(source: &Source) -> Result<(StoredSchema, Schema), Refusal> {
-    let (mut stored, schema) = (StoredSchema::clone(&source.schema), source.parse()?);
-    if schema.is_binary() {
-        stored.text = schema.canonical().to_owned();
-        check_size((stored.text.len(), MAX_SCHEMA_BYTES, "bytes as text"))?;
+/// A schema as it would be stored.
+pub(super) struct Parsed {
+    /// Its GUID is its canonical hash.
+    pub stored: StoredSchema,
+    pub schema: Schema,
+}
+
+impl Parsed {
+    pub fn of(source: &Source) -> Result<Self, Refusal> {
+        let (mut stored, schema) = (StoredSchema::clone(&source.schema), source.parse()?);
+        stored.canonical = stored.hash_with(schema.canonical());
+        stored.guid = stored.canonical;
+        Ok(Self { stored, schema })
     }
-    stored.canonical = stored.hash_with(schema.canonical());
-    stored.guid = stored.canonical;
-    Ok((stored, schema))
+
+    /// Replaces the text, if there is another. It is parsed in turn, so that the hash is of what readers get.
+    pub fn with_text(self, text: Option<String>, source: Source) -> Result<Self, Refusal> {
+        let Some(text) = text else {
+            return Ok(self);
+        };
+        check_size((text.len(), MAX_SCHEMA_BYTES, "bytes as text"))?;
+        let schema = Arc::new(StoredSchema {
+            text,
+            ..self.stored
+        });
+        Self::of(&Source { schema, ..source })
+    }
 }
 
 /// The versions that a new schema must be compatible with.
+#[derive(Clone, PartialEq)]
 pub(super) struct CompatibilityCheck {
-    pub level: String,
+    level: String,
     /// The newest first.
     versions: Vec<(u32, Result<Source, Refusal>)>,
 }
@@ -111,56 +113,63 @@ impl CompatibilityCheck {
         })
     }
 
-    /// The incompatibilities with the newest version that has any.
-    pub fn problems(&self, new: &Schema) -> Vec<String> {
-        let (level, mut budget, mut bytes) = (Level::of(&self.level), Budget::default(), 0);
-        for (number, source) in self
-            .versions
+    /// The size of the schemas to compare with.
+    pub fn bytes(&self) -> usize {
+        self.versions
             .iter()
-            .filter(|_| level.backward || level.forward)
-        {
-            let texts = source.iter().flat_map(|one| {
-                one.dependencies
-                    .iter()
-                    .map(|(_, schema)| schema)
-                    .chain([&one.schema])
-            });
-            bytes += texts.map(|schema| schema.text.len()).sum::<usize>();
-            if bytes > MAX_COMPARED_BYTES {
-                return vec![format!(
-                    "the versions to compare with have more than {MAX_COMPARED_BYTES} bytes (TOO_COMPLEX)"
-                )];
-            }
-            let old = match source.clone().and_then(|source| source.parse()) {
-                Ok(old) => old,
-                Err(refusal) => {
-                    return vec![format!(
-                        "version {number} cannot be compared: {}",
-                        refusal.message
-                    )];
-                }
-            };
-            let mut problems = Vec::new();
-            if level.backward
-                && let Err(mismatch) = new.reads(&old, &mut budget)
-            {
-                problems.push(format!(
-                    "the new schema cannot read what version {number} writes: {mismatch}"
-                ));
-            }
-            if level.forward
-                && let Err(mismatch) = old.reads(new, &mut budget)
-            {
-                problems.push(format!(
-                    "version {number} cannot read what the new schema writes: {mismatch}"
-                ));
-            }
-            if !problems.is_empty() {
-                return problems;
-            }
-        }
-        Vec::new()
+            .flat_map(|(_, source)| source)
+            .map(Source::bytes)
+            .sum()
     }
+
+    /// Checks a new schema. Returns the incompatibilities with the newest version that has any.
+    pub fn run(self, new: &Schema) -> Result<v1::CheckSchemaResponse, Refusal> {
+        new.check_new()?;
+        let (level, mut budget, mut bytes) = (Level::of(&self.level), Budget::default(), 0);
+        let mut versions = self
+            .versions
+            .into_iter()
+            .filter(|_| level.backward || level.forward);
+        let found = versions.find_map(|(number, source)| {
+            bytes += source.as_ref().map_or(0, Source::bytes);
+            let problems = match (bytes <= MAX_COMPARED_BYTES).then(|| source?.parse()) {
+                None => vec![format!("the versions to compare with have more than {MAX_COMPARED_BYTES} bytes (TOO_COMPLEX)")],
+                Some(Err(refusal)) => vec![format!("version {number} cannot be compared: {}", refusal.message)],
+                Some(Ok(old)) => compare(level, new, (number, &old), &mut budget),
+            };
+            (!problems.is_empty()).then_some((number, problems))
+        });
+        let (version, problems) = found.unwrap_or_default();
+        Ok(v1::CheckSchemaResponse {
+            problems,
+            compatibility: self.level,
+            version,
+        })
+    }
+}
+
+fn compare(
+    level: Level,
+    new: &Schema,
+    (number, old): (u32, &Schema),
+    budget: &mut Budget,
+) -> Vec<String> {
+    let mut problems = Vec::new();
+    if level.backward
+        && let Err(mismatch) = new.reads(old, budget)
+    {
+        problems.push(format!(
+            "the new schema cannot read what version {number} writes: {mismatch}"
+        ));
+    }
+    if level.forward
+        && let Err(mismatch) = old.reads(new, budget)
+    {
+        problems.push(format!(
+            "version {number} cannot read what the new schema writes: {mismatch}"
+        ));
+    }
+    problems
 }
 
 impl Schemas {

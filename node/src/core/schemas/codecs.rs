@@ -1,6 +1,6 @@
 //! The schemas with which the console decodes and encodes records: the registry's own, or those of `console.registry_url`.
 
-use super::Schemas;
+use super::{Schemas, queue_name};
 use crate::{
     access::{Resource, Right},
     config::keys,
@@ -52,7 +52,11 @@ impl Schemas {
             Some(url) => Box::pin(self.get_outside(&url, request, context)).await?,
             None => Box::pin(self.get(request, context)).await?,
         };
-        self.parse(context, move || Codec::parse(&response)).await?
+        let name = queue_name(response.schema.as_ref().map_or(0, |schema| schema.id));
+        self.parse(&name, response.encoded_len(), context, move || {
+            Codec::parse(&response)
+        })
+        .await?
     }
 
     /// The node logs in to the outside registry as itself, so the caller's rights on the subjects are checked here.

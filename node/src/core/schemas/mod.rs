@@ -6,7 +6,10 @@
 mod changes;
 mod check;
 mod codecs;
+mod queue;
 mod reads;
+mod register;
+mod search;
 mod standby;
 
 use super::{
@@ -30,13 +33,8 @@ use crate::{
 use futures_util::future::BoxFuture;
 use imprint_raft::seams::Entropy;
 use std::{sync::Arc, time::Duration};
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, sleep, timeout_at},
-};
+use tokio::time::{Instant, sleep, timeout_at};
 
-/// A parse may take a second and tens of megabytes.
-const PARSES_AT_A_TIME: usize = 2;
 const START_POLL: Duration = Duration::from_millis(20);
 
 type Reply<'a, T> = BoxFuture<'a, Result<T, Failure>>;
@@ -47,7 +45,9 @@ pub(crate) struct Schemas {
     router: Arc<Router>,
     host: Host,
     entropy: Arc<dyn Entropy>,
-    parses: Arc<Semaphore>,
+    parses: queue::ParseQueue,
+    /// A new version invalidates the checks in flight for its subject.
+    registrations: queue::SubjectLocks,
     outside_cache: codecs::ResponseCache,
 }
 
@@ -58,9 +58,14 @@ impl Schemas {
             router: Arc::clone(base.router),
             host: Host::new(base),
             entropy: Arc::clone(&base.parts.entropy),
-            parses: Arc::new(Semaphore::new(PARSES_AT_A_TIME)),
+            parses: queue::ParseQueue::new(),
+            registrations: queue::SubjectLocks::default(),
             outside_cache: codecs::ResponseCache::default(),
         }
+    }
+
+    pub fn cluster_id(&self) -> Option<String> {
+        self.node.cluster.cluster_id().map(hex::encode)
     }
 
     fn recoveries(&self) -> u32 {
@@ -143,15 +148,15 @@ impl Schemas {
         Ok(self.host.at(partition.group(), replica))
     }
 
-    /// Runs work that parses schemas, off the runtime's threads.
+    /// Runs work that parses `bytes` of a subject's schemas, off the runtime's threads.
     async fn parse<T: Send + 'static>(
         &self,
+        subject: &str,
+        bytes: usize,
         context: &CallContext,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        let permit = timeout_at(context.deadline, Arc::clone(&self.parses).acquire_owned())
-            .await
-            .map_err(|_| busy())?;
+        let permit = in_time(context, self.parses.admit(subject, bytes)).await?;
         self.node
             .compute(u64::MAX, move || (work(), drop(permit)).0)
             .await
@@ -183,9 +188,20 @@ impl Schemas {
     }
 }
 
-fn busy() -> Failure {
-    Failure::new(
-        Reason::OverloadedCalls,
-        "too many schemas are being checked",
-    )
+/// Waits for a lock or a permit. A request that has expired gets none, so it starts no further work.
+async fn in_time<T>(context: &CallContext, wait: impl Future<Output = T>) -> Result<T, Failure> {
+    let granted = timeout_at(context.deadline, wait).await.ok();
+    granted
+        .filter(|_| Instant::now() < context.deadline)
+        .ok_or_else(|| {
+            Failure::new(
+                Reason::OverloadedCalls,
+                "too many schemas are being checked",
+            )
+        })
+}
+
+/// Stands for the subject in the queue, for a request by id.
+fn queue_name(id: u32) -> String {
+    format!("\0{id}")
 }

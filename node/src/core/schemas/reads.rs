@@ -2,17 +2,20 @@
 
 use super::{
     Schemas, State,
-    check::{CompatibilityCheck, parsed},
+    check::CompatibilityCheck,
+    queue_name,
+    search::{Outcome, Search},
 };
 use crate::{
     controller::SCHEMAS_TOPIC,
     core::{Found, forwarded},
     failure::{Failure, Subreason},
     request::context::CallContext,
-    schemas::{Code, SchemasState, Source, check_subject},
+    schemas::{Code, Refusal, SchemasState, Source, check_subject},
 };
 use futures_util::{FutureExt, future::ready};
 use imprint_proto::v1;
+use imprint_schemas::Schema;
 use std::sync::Arc;
 use uuid::Uuid;
 
@@ -116,15 +119,16 @@ impl Schemas {
                 })
                 .collect();
         }
-        if let Some(schema) = response
-            .schema
-            .as_mut()
-            .filter(|schema| request.serialized && schema.format == "PROTOBUF")
-        {
+        let convert = match source.schema.format.as_str() {
+            "PROTOBUF" if request.serialized => Schema::descriptor,
+            "AVRO" if request.resolved => Schema::resolved,
+            _ => return Ok(response),
+        };
+        if let Some(schema) = &mut response.schema {
+            let bytes = source.bytes();
+            let work = move || convert(&source.parse()?).map_err(Refusal::from);
             schema.text = self
-                .parse(context, move || {
-                    source.parse().map(|file| file.descriptor())
-                })
+                .parse(&queue_name(schema.id), bytes, context, work)
                 .await??
                 .unwrap_or_default();
         }
@@ -154,7 +158,13 @@ impl Schemas {
         };
         let (schema, may_read) = (state.schema(id)?, self.may_read(context));
         response.schema = Some(schema.to_wire(id));
+        if let (Some(subject), None) = (&request.preferred_subject, &response.version) {
+            let preferred = state.newest_with(subject, [id].into_iter(), true);
+            let mut uses = preferred.into_iter().chain(state.uses(id));
+            response.version = uses.find(|one| may_read(&one.subject));
+        }
         if request.uses {
+            response.max_id = state.max_id();
             response.uses = state
                 .uses(id)
                 .filter(|one| state.is_readable(vec![(&one.subject, one.version)], &may_read))
@@ -167,12 +177,12 @@ impl Schemas {
                 .filter(|id| {
                     state
                         .uses(*id)
-                        .any(|one| !one.deleted && may_read(&one.subject))
+                        .any(|one| (request.deleted || !one.deleted) && may_read(&one.subject))
                 })
                 .collect();
         }
-        let source =
-            (request.dependencies || request.serialized).then(|| state.source(Arc::clone(schema)));
+        let source = (request.dependencies || request.serialized || request.resolved)
+            .then(|| state.source(Arc::clone(schema)));
         Ok((response, source.transpose()?))
     }
 
@@ -197,28 +207,26 @@ impl Schemas {
             subject,
             schema,
             deleted,
+            normalize,
         } = request;
         state.read(|state| state.version(subject, 0, *deleted))?;
         let source = self.source_of(&state, schema.as_ref(), context)?;
-        let find = |hashes| {
-            state.read(|state| {
-                let version = state.find(subject, hashes, *deleted)?;
-                Some(v1::SchemaEntry {
-                    schema: Some(state.schema(version.id).ok()?.to_wire(version.id)),
-                    version: Some(version),
-                })
-            })
+        let search = Search {
+            subject,
+            source: &source,
+            normalize: *normalize,
+            deleted: *deleted,
         };
-        if let Some(entry) = find(source.schema.hashes()) {
-            return Ok(entry);
-        }
-        let hashes = self
-            .parse(context, move || {
-                parsed(&source).map(|(stored, _)| stored.hashes())
-            })
-            .await??;
-        find(hashes).ok_or_else(|| {
-            Code::SchemaNotFound.failure(format!("subject {subject:?} has no such schema"))
+        let Outcome::Found(version) = self.search(&state, search, context).await? else {
+            return Err(
+                Code::SchemaNotFound.failure(format!("subject {subject:?} has no such schema"))
+            );
+        };
+        let schema =
+            state.read(|state| state.schema(version.id).map(|one| one.to_wire(version.id)))?;
+        Ok(v1::SchemaEntry {
+            schema: Some(schema),
+            version: Some(version),
         })
     }
 
@@ -242,14 +250,10 @@ impl Schemas {
         let source = self.source_of(&state, request.schema.as_ref(), context)?;
         let comparison =
             state.read(|state| CompatibilityCheck::of(state, &request.subject, request.version))?;
-        let check = move || {
-            let schema = source.parse()?;
-            schema.check_new().map_err(crate::schemas::Refusal::from)?;
-            Ok(v1::CheckSchemaResponse {
-                problems: comparison.problems(&schema),
-                compatibility: comparison.level,
-            })
-        };
-        self.parse(context, check).await?
+        let bytes = source.bytes() + comparison.bytes();
+        let check = move || comparison.run(&source.parse()?);
+        Ok(self
+            .parse(&request.subject, bytes, context, check)
+            .await??)
     }
 }

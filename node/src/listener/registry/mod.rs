@@ -5,6 +5,7 @@
 
 mod query;
 mod routes;
+mod settings;
 
 use super::{accept, console, evict::Evicting, http};
 use crate::{
@@ -39,6 +40,7 @@ const MAX_BODY_BYTES: usize = 3 << 20;
 /// Larger bodies of requests and responses share [`BUDGET_BYTES`], so that slow clients cannot hold up the small ones.
 const SMALL_BODY_BYTES: usize = 32 << 10;
 const BUDGET_BYTES: usize = 64 << 20;
+const INCOMPATIBLE: u32 = 40901;
 const CONTENT_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 
 #[derive(Clone)]
@@ -227,6 +229,11 @@ fn status_of(failure: &Failure) -> (StatusCode, u32) {
         tonic::Code::Internal => 50001,
         _ => 50301,
     });
+    let code = if code == Code::Incompatible as u32 {
+        INCOMPATIBLE
+    } else {
+        code
+    };
     let status = if code < 1000 { code } else { code / 100 };
     (
         StatusCode::from_u16(status as u16).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),

@@ -63,6 +63,12 @@ impl Query {
         self.0.get(name).map_or("", String::as_str)
     }
 
+    /// A subject's name, without that of the default context.
+    pub fn subject(&self) -> Option<String> {
+        let name = self.0.get("subject")?;
+        Some(name.strip_prefix(":.:").unwrap_or(name).to_owned())
+    }
+
     /// Ignores case, since Python clients write `True`.
     pub fn flag(&self, name: &str) -> bool {
         self.text(name).eq_ignore_ascii_case("true")

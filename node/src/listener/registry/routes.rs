@@ -3,37 +3,33 @@
 use super::{
     query::{self, Query},
     refused,
+    settings::Setting,
 };
 use crate::{
     core::{Core, calls::Unary},
     failure::Failure,
     request::context::CallContext,
     schema_codecs::{SchemaBody, references_json},
-    schemas::{Code, check_subject, no_subject},
+    schemas::{Code, VERSION_FACT, check_subject, no_subject},
     support::btree,
 };
 use axum::http::{StatusCode, request::Parts};
 use imprint_proto::{paging::all_pages, v1};
 use serde::de::DeserializeOwned;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 /// Limit on the size of a list of schemas.
 const MAX_LISTED_BYTES: usize = 16 << 20;
+/// Limit on a schema in an error, which is sent outside the budget for large responses.
+const MAX_QUOTED_CHARS: usize = 4000;
 
-type Answer = Result<Value, Failure>;
+pub(super) type Answer = Result<Value, Failure>;
 
-struct Api<'a> {
+pub(super) struct Api<'a> {
     core: &'a Core,
-    query: Query,
+    pub(super) query: Query,
     body: &'a [u8],
     context: &'a CallContext,
-}
-
-/// The two settings of a subject.
-#[derive(Clone, Copy, PartialEq)]
-enum Setting {
-    Level,
-    Mode,
 }
 
 pub(super) async fn answer(
@@ -55,7 +51,11 @@ pub(super) async fn answer(
     let text_of = |response: v1::GetSchemaResponse| response.schema.unwrap_or_default().text;
     let value = match (head.method.as_str(), &path[..]) {
         ("GET", []) => json!({}),
-        ("GET", ["contexts"]) => json!(["."]),
+        ("GET", ["v1", "metadata", "id"]) => {
+            let id = core.schemas.cluster_id();
+            json!({ "id": "", "scope": { "path": [], "clusters": { "schema-registry-cluster": id } } })
+        }
+        ("GET", ["contexts"]) => api.query.page(["."]).collect(),
         ("GET", ["subjects"]) => api.subjects().await?,
         ("POST", ["subjects", subject]) => api.find(subject).await?,
         ("DELETE", ["subjects", subject]) => json!(api.delete(subject, None).await?),
@@ -91,7 +91,7 @@ pub(super) async fn answer(
         }
         ("GET", ["schemas"]) => api.schemas().await?,
         ("GET", ["schemas", "types"]) => json!(["JSON", "PROTOBUF", "AVRO"]),
-        ("GET", ["schemas", "ids", id]) => schema_json(api.get(by_id(parse_id(id)?), false).await?),
+        ("GET", ["schemas", "ids", id]) => api.schema(parse_id(id)?).await?,
         ("GET", ["schemas", "ids", id, "schema"]) => {
             return api.get(by_id(parse_id(id)?), false).await.map(text_of);
         }
@@ -121,7 +121,11 @@ pub(super) async fn answer(
             api.setting(
                 method,
                 setting,
-                subject.first().copied().unwrap_or_default(),
+                subject
+                    .first()
+                    .copied()
+                    .filter(|name| *name != ":.:")
+                    .unwrap_or_default(),
             )
             .await?
         }
@@ -188,16 +192,16 @@ fn schema_json(
     value
 }
 
-fn name_of(subject: &v1::Subject) -> &str {
+pub(super) fn name_of(subject: &v1::Subject) -> &str {
     subject.config.as_ref().map_or("", |config| &config.subject)
 }
 
 impl Api<'_> {
-    async fn call<R: Unary>(&self, request: R) -> Result<R::Response, Failure> {
+    pub(super) async fn call<R: Unary>(&self, request: R) -> Result<R::Response, Failure> {
         self.core.call(request, self.context).await
     }
 
-    fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+    pub(super) fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         let invalid = |error: serde_json::Error| {
             refused(
                 StatusCode::BAD_REQUEST,
@@ -221,10 +225,24 @@ impl Api<'_> {
         self.call(v1::GetSchemaRequest {
             deleted: self.query.with_deleted(),
             serialized,
+            resolved: self.query.text("format").eq_ignore_ascii_case("resolved"),
             uses,
             ..request
         })
         .await
+    }
+
+    async fn schema(&self, id: u32) -> Answer {
+        let request = v1::GetSchemaRequest {
+            preferred_subject: self.query.subject(),
+            ..by_id(id)
+        };
+        let response = self.get(request, self.query.flag("fetchMaxId")).await?;
+        let (max_id, mut value) = (response.max_id, schema_json(response));
+        if max_id > 0 {
+            value["maxId"] = max_id.into();
+        }
+        Ok(value)
     }
 
     async fn uses(&self, id: &str) -> Result<Vec<v1::SchemaVersion>, Failure> {
@@ -240,21 +258,30 @@ impl Api<'_> {
             .strip_prefix(":.:")
             .or(given.strip_prefix(":*:"))
             .unwrap_or(given);
+        let mut all = self.list(prefix).await?;
+        all.retain(|subject| !subject.versions.is_empty());
+        Ok(all)
+    }
+
+    /// Includes the subjects that have only a config.
+    pub(super) async fn list(&self, prefix: &str) -> Result<Vec<v1::Subject>, Failure> {
         all_pages(|page_token| async move {
             let request = v1::ListSubjectsRequest {
                 prefix: prefix.to_owned(),
                 subject: None,
                 page_token,
             };
-            let mut page = self.call(request).await?;
-            page.subjects.retain(|subject| !subject.versions.is_empty());
+            let page = self.call(request).await?;
             Ok((page.subjects, page.next_page_token))
         })
         .await
     }
 
     /// A subject and the default config. An empty name gives only the defaults.
-    async fn one_subject(&self, subject: &str) -> Result<(v1::Subject, v1::SchemaConfig), Failure> {
+    pub(super) async fn one_subject(
+        &self,
+        subject: &str,
+    ) -> Result<(v1::Subject, v1::SchemaConfig), Failure> {
         let mut page = self
             .call(v1::ListSubjectsRequest {
                 subject: Some(subject.to_owned()),
@@ -329,6 +356,7 @@ impl Api<'_> {
                 subject: subject.to_owned(),
                 schema,
                 deleted,
+                normalize: self.query.flag("normalize"),
             })
             .await?;
         let response = match (self.query.text("format"), &version) {
@@ -361,28 +389,75 @@ impl Api<'_> {
                     Err(Code::NotPermitted.failure(problem))
                 });
         }
-        let added = self
-            .call(v1::RegisterSchemaRequest {
-                subject: subject.to_owned(),
-                schema: entry.schema,
-            })
-            .await?;
+        let request = v1::RegisterSchemaRequest {
+            subject: subject.to_owned(),
+            schema: entry.schema,
+            normalize: self.query.flag("normalize"),
+            version: entry.version.map_or(0, |one| one.version),
+        };
+        let added = match self.call(request).await {
+            Ok(added) => added,
+            Err(failure) => return Err(self.with_details(subject, failure).await),
+        };
         let version = added.version.unwrap_or_default();
         Ok(
             json!({ "id": version.id, "guid": added.guid, "subject": version.subject, "version": version.version }),
         )
     }
 
+    async fn with_details(&self, subject: &str, mut failure: Failure) -> Failure {
+        let fact = failure.facts.iter().find(|(name, _)| name == VERSION_FACT);
+        if let Some((_, version)) = fact
+            && let Ok(details) = self.details(subject, version).await
+        {
+            failure.message += &format!(", details: [{}]", details.join(", "));
+        }
+        failure
+    }
+
+    /// The items that Confluent's API has after the incompatibilities with a version.
+    async fn details(&self, subject: &str, version: &str) -> Result<[String; 3], Failure> {
+        let old = self
+            .call(by_version(subject, version)?)
+            .await?
+            .schema
+            .unwrap_or_default();
+        let (own, defaults) = self.one_subject(subject).await?;
+        let level = own
+            .config
+            .and_then(|own| own.compatibility)
+            .or(defaults.compatibility);
+        Ok([
+            format!("{{oldSchemaVersion: {version}}}"),
+            format!("{{oldSchema: '{:.MAX_QUOTED_CHARS$}'}}", old.text),
+            format!("{{compatibility: '{}'}}", level.unwrap_or_default()),
+        ])
+    }
+
     async fn check(&self, subject: &str, version: Option<u32>) -> Answer {
         let schema = self.entry(subject)?.schema;
-        let problems = self
-            .call(v1::CheckSchemaRequest {
-                subject: subject.to_owned(),
-                schema,
-                version,
-            })
-            .await?
-            .problems;
+        let request = v1::CheckSchemaRequest {
+            subject: subject.to_owned(),
+            schema,
+            version,
+        };
+        let is_invalid = |failure: &Failure| Code::of(failure) == Some(Code::InvalidSchema as u32);
+        let (mut problems, version) = match self.call(request).await {
+            Ok(verdict) => (verdict.problems, verdict.version),
+            Err(failure) if is_invalid(&failure) && self.query.flag("verbose") => {
+                let cause = failure.message.trim_start_matches("invalid schema: ");
+                (vec![format!("Invalid schema: {cause}")], 0)
+            }
+            Err(failure) => return Err(failure),
+        };
+        if version > 0 && self.query.flag("verbose") {
+            problems.extend(
+                self.details(subject, &version.to_string())
+                    .await
+                    .into_iter()
+                    .flatten(),
+            );
+        }
         Ok(json!({ "is_compatible": problems.is_empty(), "messages": problems }))
     }
 
@@ -393,68 +468,5 @@ impl Api<'_> {
             permanent: self.query.flag("permanent"),
         };
         Ok(self.call(request).await?.versions)
-    }
-
-    async fn setting(&self, method: &str, setting: Setting, subject: &str) -> Answer {
-        let (written, read, not_set, invalid) = match setting {
-            Setting::Level => (
-                "compatibility",
-                "compatibilityLevel",
-                Code::LevelNotSet,
-                Code::InvalidLevel,
-            ),
-            Setting::Mode => ("mode", "mode", Code::ModeNotSet, Code::InvalidMode),
-        };
-        let set = |value: &str| {
-            let of = |wanted| (setting == wanted).then(|| value.to_owned());
-            let config = v1::SchemaConfig {
-                subject: subject.to_owned(),
-                compatibility: of(Setting::Level),
-                mode: of(Setting::Mode),
-            };
-            self.call(v1::ConfigureSchemasRequest {
-                config: Some(config),
-            })
-        };
-        if method == "PUT" {
-            let mut body: Map<String, Value> = self.read()?;
-            let value = [written, read]
-                .map(|name| body.remove(name))
-                .into_iter()
-                .flatten()
-                .next()
-                .unwrap_or_default();
-            // Schemas are always normalized.
-            body.remove("normalize");
-            body.iter()
-                .try_for_each(|(name, value)| SchemaBody::check_absent(name, value))?;
-            let value = value
-                .as_str()
-                .filter(|value| !value.is_empty())
-                .ok_or_else(|| invalid.failure(format!("the request lacks \"{written}\"")))?;
-            return set(value)
-                .await
-                .map(|_| json!({ written: value.to_ascii_uppercase() }));
-        }
-        let (own, defaults) = self.one_subject(subject).await?;
-        let of = |config: v1::SchemaConfig| {
-            if setting == Setting::Level {
-                config.compatibility
-            } else {
-                config.mode
-            }
-        };
-        let falls_back = subject.is_empty() || self.query.flag("defaultToGlobal");
-        let value = own
-            .config
-            .and_then(of)
-            .or(of(defaults).filter(|_| falls_back));
-        let value = value.ok_or_else(|| {
-            not_set.failure(format!("subject {subject:?} has no {written} of its own"))
-        })?;
-        if method == "DELETE" {
-            set("").await?;
-        }
-        Ok(json!({ read: value }))
     }
 }

@@ -141,6 +141,19 @@ async fn a_user_reads_the_schemas_of_their_topics_and_what_those_refer_to() {
                 "node {node}, {line}: {found}"
             );
         }
+        let line = "GET /schemas/ids/4?subject=common/own.proto";
+        for (token, subject) in [(&reader, "x-key"), (&writer, "common/own.proto")] {
+            // With `fetchMaxId` the leader answers, which has both subjects.
+            let found = call_as(
+                &secured.broker,
+                node,
+                token,
+                &format!("{line}&fetchMaxId=true"),
+                Value::Null,
+            )
+            .await;
+            assert_eq!(found["subject"], subject);
+        }
         assert_eq!(
             call_as(&secured.broker, node, &reader, "GET /subjects", Value::Null).await,
             json!(["x", "x-key", "x-value"])

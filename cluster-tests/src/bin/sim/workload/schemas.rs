@@ -169,6 +169,7 @@ async fn register(
         .call(client.register(v1::RegisterSchemaRequest {
             subject: subject.to_owned(),
             schema,
+            ..Default::default()
         }))
         .await;
     note!(

@@ -67,7 +67,7 @@ pub struct CreateArgs {
         alias = "topic"
     )]
     topics: Vec<String>,
-    /// Leave out the records before this time, such as -7d or 2026-01-31T12:00:00Z, except in compacted topics
+    /// Leave out the records before this time, such as -7d or 2026-01-31T12:00:00Z, except in compacted topics and those that come once the link has caught up
     #[arg(long = "from", value_name = "TIME", value_parser = TimeSpec::parse, allow_hyphen_values = true)]
     from_time: Option<TimeSpec>,
     /// Topics whose start follows the source's at once [default: *-repartition]
@@ -215,7 +215,7 @@ pub async fn create(context: &Context, args: CreateArgs) -> Result<(), CliError>
             .chain(unsampled);
         topics + &lines(notes.chain(skipped).chain(problems).chain([space, end]))
     })?;
-    if plan.topics.is_empty() {
+    if plan.topics.is_empty() && plan.obstacles.is_empty() {
         let hint = if looks_like_regex {
             "; a pattern is no regular expression, so '.*' needs a dot"
         } else {

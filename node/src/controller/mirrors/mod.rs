@@ -58,7 +58,7 @@ envelope! {
         bytes_per_second: u64,
         replication: u32,
         tiered: bool,
-        /// New mirrors that are not compacted begin at this record time. 0, as before logical version 6: at the source's start.
+        /// The first mirrors, unless compacted, begin at this record time. 0, as before logical version 6: at the source's start.
         #[since(1)]
         from_ms: u64 = 0,
     }

@@ -170,7 +170,7 @@ impl Mirrors {
                 .iter()
                 .map(|log| log.clone().unwrap_or_default()),
         );
-        let firsts = first_offsets(client, &link.spec, (name, &translated), &logs, context).await;
+        let firsts = first_offsets(client, link, (name, &translated), &logs, context).await;
         for (log, first) in logs.iter_mut().zip(firsts.unwrap_or_default()) {
             log.start = first;
         }

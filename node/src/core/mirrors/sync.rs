@@ -55,14 +55,19 @@ pub(super) fn not_mirrored_yet(topic: &str) -> String {
 }
 
 /// By partition, where a new mirror of a link with a start time begins. A compacted topic is copied whole, or it would lose keys.
+/// So is a topic that comes after the link's first checkpoint, whose new records may have old timestamps.
 pub(super) async fn first_offsets(
     client: &SourceClient,
-    spec: &LinkSpec,
+    LinkRecord {
+        spec,
+        checkpoint_us,
+        ..
+    }: &LinkRecord,
     (name, translated): (&str, &Translated),
     logs: &[Range<u64>],
     context: &CallContext,
 ) -> Result<Vec<u64>, Failure> {
-    let found = match spec.from_ms > 0 && translated.tombstone_ms.is_none() {
+    let found = match spec.from_ms > 0 && *checkpoint_us == 0 && translated.tombstone_ms.is_none() {
         true => with_deadline(context, client.source.offsets_at(name, spec.from_ms)).await?,
         false => Vec::new(),
     };
@@ -294,7 +299,14 @@ impl Mirrors {
             Some(_) => logs.iter().map(|log| log.start).collect(),
             None => {
                 let client = self.client_of(link, &spec.source).await?;
-                first_offsets(&client, spec, (name, &translated), &logs, &node_context()).await?
+                first_offsets(
+                    &client,
+                    state.sections.mirrors.link(link)?,
+                    (name, &translated),
+                    &logs,
+                    &node_context(),
+                )
+                .await?
             }
         };
         let context = node_context();

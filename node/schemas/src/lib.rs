@@ -90,6 +90,15 @@ impl Schema {
         &self.canonical
     }
 
+    /// The canonical text without Protobuf's indexes, if it has them. Earlier releases hashed that.
+    pub fn unnumbered(&self) -> Result<Option<String>, Error> {
+        self.if_protobuf(|file| {
+            file.has_several_numberings()
+                .then(|| file.unnumbered())
+                .transpose()
+        })
+    }
+
     /// A text that is also equal for a schema and what Java's clients print for it. Avro's includes the referenced types.
     pub fn reprinted(&self) -> Result<String, Error> {
         match &self.parsed {

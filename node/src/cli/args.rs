@@ -412,8 +412,8 @@ pub struct ConsumeArgs {
     /// Write keys and payloads that name a schema as JSON; --registry-url implies it
     #[arg(long, conflicts_with = "exec")]
     pub decode: bool,
-    /// How the writers counted nested Protobuf messages; see `schema ambiguous` [default: text]
-    #[arg(long, value_name = "HOW", requires = "decode")]
+    /// For decoding, how the writers counted nested Protobuf messages; see `schema ambiguous` [default: text]
+    #[arg(long, value_name = "HOW")]
     pub message_indexes: Option<super::schema::MessageIndexes>,
     #[command(flatten)]
     pub registry: super::schema::RegistryArgs,

@@ -17,10 +17,9 @@ impl Encoder {
         ];
         for (at, (subject, message)) in given.into_iter().enumerate() {
             if let Some(subject) = subject {
-                encoder.0[at] = Some((
-                    Box::pin(registry.codec(request_for_latest(subject))).await?,
-                    message.clone(),
-                ));
+                let codec = Box::pin(registry.codec(request_for_latest(subject))).await?;
+                super::schema::warn_if_ambiguous(&codec);
+                encoder.0[at] = Some((codec, message.clone()));
             }
         }
         match args.registry.registry_url.is_some() && encoder.is_off() {

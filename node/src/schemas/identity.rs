@@ -89,6 +89,12 @@ impl FingerprintCache {
 }
 
 impl SchemasState {
+    /// The canonical hash that an id has, or had before its permanent deletion.
+    pub fn canonical_of(&self, id: u32) -> Option<Hash> {
+        let stored = self.schemas.get(&id).map(|schema| schema.canonical);
+        stored.or(self.retired.get(&id).copied())
+    }
+
     /// The subject's newest version with exactly this text and these references.
     pub fn find_text(
         &self,

@@ -140,7 +140,7 @@ pub(crate) const KAFKA_PARITY: &str = "kafka-parity";
 pub(crate) const MIRROR_SAFEGUARDS: &str = "mirror-safeguards";
 /// A link from Imprint can follow schemas, users, rights and queue settings.
 pub(crate) const STANDBY: &str = "standby";
-/// The registry tells schemas apart as Confluent's clients do.
+/// Every node tells schemas apart as Confluent's clients do.
 pub(crate) const SCHEMA_IDENTITY: &str = "schema-identity";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.

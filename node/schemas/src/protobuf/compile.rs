@@ -66,9 +66,6 @@ pub(super) fn compile(text: &str, dependencies: &[Dependency<'_>]) -> Result<Pro
     bounds::check_pairs(&files)?;
     let notes = compiler.add(root)?;
     let pool = compiler.pool;
-    pool.all_messages()
-        .filter(MessageDescriptor::is_map_entry)
-        .try_for_each(check_map_entry)?;
     Ok(Protobuf {
         file: pool
             .get_file_by_name(ROOT_FILE_NAME)
@@ -129,6 +126,11 @@ impl Compiler<'_> {
         }
         self.supply_meta_import(&mut input)?;
         self.link(&mut input)?;
+        // The options of a later file can use these entries.
+        tree::messages(&input.proto)
+            .filter_map(|(name, _)| self.pool.get_message_by_name(&name))
+            .filter(MessageDescriptor::is_map_entry)
+            .try_for_each(check_map_entry)?;
         Ok(input.notes)
     }
 

@@ -38,7 +38,7 @@ impl Protobuf {
     /// Also returns the canonical text.
     pub fn parse(text: &str, dependencies: &[Dependency<'_>]) -> Result<(Self, String), String> {
         let schema = compile::compile(text, dependencies)?;
-        let mut canonical = schema.identity(Layout::Canonical)?;
+        let mut canonical = schema.unnumbered()?;
         // Otherwise the text implies the indexes, and hashes as it did in earlier releases.
         if schema.has_several_numberings() {
             canonical += &schema.index_list(Numbering::Text);
@@ -58,10 +58,12 @@ impl Protobuf {
         Ok(self.identity(Layout::Sorted)? + &self.index_list(Numbering::Text))
     }
 
-    /// A descriptor as a text with the same indexes; `None` for a text.
+    /// A descriptor as a text with the same indexes; `None` for a text, and if no text has them.
     pub fn as_text(&self) -> Result<Option<String>, String> {
-        let text = || self.text_with(Layout::Declared, Numbering::Text);
-        self.notes.descriptor_name.is_some().then(text).transpose()
+        match self.notes.descriptor_name {
+            Some(_) => self.text_with(Layout::Declared, Numbering::Text),
+            None => Ok(None),
+        }
     }
 
     /// A sorted text with the indexes that its sender writes when it normalizes; `None` if the given text must stay.
@@ -73,7 +75,7 @@ impl Protobuf {
             Some(_) => Numbering::Text,
         };
         match self.notes.undefined_options.first() {
-            None => self.text_with(Layout::Sorted, numbering).map(Some),
+            None => self.text_with(Layout::Sorted, numbering),
             Some(_) if self.index_list(numbering) == self.index_list(Numbering::Text) => Ok(None),
             Some(option) => Err(format!(
                 "normalizing it would drop the undefined option {option}"
@@ -81,8 +83,16 @@ impl Protobuf {
         }
     }
 
-    fn text_with(&self, layout: Layout, numbering: Numbering) -> Result<String, String> {
-        print::file(self, layout, self.spelling_for(numbering)?)
+    fn text_with(&self, layout: Layout, numbering: Numbering) -> Result<Option<String>, String> {
+        match self.spelling_for(numbering) {
+            Ok(maps) => print::file(self, layout, maps).map(Some),
+            Err(_) if self.index_list(numbering) == self.index_list(Numbering::Text) => Ok(None),
+            Err(problem) => Err(problem),
+        }
+    }
+
+    pub fn unnumbered(&self) -> Result<String, String> {
+        self.identity(Layout::Canonical)
     }
 
     /// In the descriptor, a message's position is its index.

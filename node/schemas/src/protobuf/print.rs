@@ -40,6 +40,7 @@ pub(super) fn file(schema: &Protobuf, layout: Layout, maps: Maps) -> Result<Stri
         is_proto3,
         layout,
         maps,
+        folded: BTreeSet::new(),
     };
     out.line(format!(
         "syntax = \"proto{}\";",
@@ -106,6 +107,8 @@ struct Printer {
     is_proto3: bool,
     layout: Layout,
     maps: Maps,
+    /// The full names of the entries that a `map<>` stands for.
+    folded: BTreeSet<String>,
 }
 
 impl Printer {
@@ -143,8 +146,8 @@ impl Printer {
         &self,
         all: impl Iterator<Item = MessageDescriptor>,
     ) -> VecDeque<MessageDescriptor> {
-        let keeps_entries = self.maps == Maps::SpelledOut || self.layout <= Layout::Declared;
-        all.filter(|one| keeps_entries || !one.is_map_entry())
+        let keeps_entries = self.layout <= Layout::Declared;
+        all.filter(|one| keeps_entries || !self.folded.contains(one.full_name()))
             .collect()
     }
 
@@ -196,7 +199,7 @@ impl Printer {
     }
 
     fn message(&mut self, message: &MessageDescriptor) {
-        if message.is_map_entry() && self.maps == Maps::Folded {
+        if self.folded.contains(message.full_name()) {
             return;
         }
         self.block(format!("message {}", message.name()), |out| {
@@ -206,6 +209,17 @@ impl Printer {
 
     fn body(&mut self, message: &MessageDescriptor) {
         self.options(&message.options());
+        for field in message
+            .fields()
+            .filter(|field| field.is_map() && self.maps == Maps::Folded)
+        {
+            self.folded.extend(
+                field
+                    .kind()
+                    .as_message()
+                    .map(|entry| entry.full_name().to_owned()),
+            );
+        }
         let mut nested = self.to_declare(message.child_messages());
         let mut oneofs = BTreeSet::new();
         for field in self.fields_of(message) {

@@ -82,20 +82,23 @@ fn a_reader_can_name_another_numbering() {
 }
 
 #[test]
-fn a_descriptor_whose_indexes_no_text_has_is_refused() {
+fn a_descriptor_whose_indexes_no_text_has_stays_a_descriptor() {
     let mut file = file_of(&parse(
         Format::Protobuf,
         "message M { optional group G = 1 {} message N {} }",
     ));
-    assert!(from_file(&file).as_text().is_ok());
+    assert!(from_file(&file).as_text().unwrap().is_some());
     file.message_type[0].nested_type.reverse();
-    assert!(
-        from_file(&file)
-            .as_text()
-            .unwrap_err()
-            .to_string()
-            .contains("follows a group")
-    );
+    assert_eq!(from_file(&file).as_text().unwrap(), None);
+}
+
+#[test]
+fn an_entry_that_no_map_uses_is_part_of_the_identity() {
+    let [one, other] = ["int32", "sint32"].map(|kind| proto3(&format!(
+        "message M {{ message E {{ option map_entry = true; string key = 1; {kind} value = 2; }} E e = 1; }}"
+    )));
+    assert_ne!(one.canonical(), other.canonical());
+    assert_ne!(one.reprinted().unwrap(), other.reprinted().unwrap());
 }
 
 #[test]

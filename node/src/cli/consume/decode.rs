@@ -4,7 +4,7 @@ use crate::{
     cli::{
         exit::{CliError, ExitStatus},
         output::say,
-        schema::{MessageIndexes, Registry},
+        schema::{MessageIndexes, Registry, warn_if_ambiguous},
     },
     schema_codecs::{CodecCache, Part, Parts, request_for},
 };
@@ -63,13 +63,9 @@ impl Decoder {
                     codec => codec.map_err(|error| error.to_string()),
                 };
                 if let Ok(codec) = &codec
-                    && codec.is_ambiguous
                     && self.indexes.is_none()
                 {
-                    say(&format!(
-                        "warning: the writers of schema {} may have counted its nested messages in different ways; see `imprint schema ambiguous --help`",
-                        codec.id
-                    ));
+                    warn_if_ambiguous(codec);
                 }
                 if self.known.is_full() {
                     self.known = CodecCache::default();

@@ -37,6 +37,15 @@ impl From<MessageIndexes> for Numbering {
     }
 }
 
+pub(in crate::cli) fn warn_if_ambiguous(codec: &Codec) {
+    if codec.is_ambiguous {
+        output::say(&format!(
+            "warning: the writers of schema {} may have counted its nested messages in different ways; see `imprint schema ambiguous --help`",
+            codec.id
+        ));
+    }
+}
+
 pub(super) async fn run(context: &Context) -> Result<(), CliError> {
     let mut uses = BTreeMap::<u32, Vec<(String, u32)>>::new();
     for (config, subject) in super::all_subjects(context, "").await? {

@@ -30,7 +30,7 @@ const BATCH_BYTES: usize = 512 << 10;
 pub struct ImportArgs {
     /// The other registry, such as http://registry:8081
     url: String,
-    /// Keep importing until interrupted, as a standby does
+    /// Keep importing until interrupted
     #[arg(long)]
     follow: bool,
     /// With --follow, the pause between two rounds

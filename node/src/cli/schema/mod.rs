@@ -4,7 +4,7 @@ mod ambiguous;
 mod import;
 mod registry;
 
-pub(super) use ambiguous::MessageIndexes;
+pub(super) use ambiguous::{MessageIndexes, warn_if_ambiguous};
 pub(super) use import::send as import_entries;
 pub(super) use registry::{Registry, RegistryArgs};
 

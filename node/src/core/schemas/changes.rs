@@ -211,6 +211,7 @@ impl Schemas {
         {
             // A GUID names the text that came with it, even a descriptor.
             let (keeps_text, bytes) = (!guid.is_empty(), source.bytes());
+            let known = leader.shard.read(|state| state.canonical_of(id));
             let parse = move || {
                 let given = Parsed::of(&source)?;
                 let text = if keeps_text {
@@ -218,7 +219,13 @@ impl Schemas {
                 } else {
                     given.schema.as_text()?
                 };
-                given.with_text(text, source).map(|parsed| parsed.stored)
+                let Parsed { mut stored, schema } = given.with_text(text, source)?;
+                // An earlier release may have imported this id already.
+                let earlier = schema.unnumbered()?.map(|text| stored.hash_with(&text));
+                stored.canonical = known
+                    .filter(|_| known == earlier)
+                    .unwrap_or(stored.canonical);
+                Ok::<_, Refusal>(stored)
             };
             schema = self
                 .parse(&subject, bytes, context, parse)

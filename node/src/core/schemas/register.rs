@@ -15,6 +15,7 @@ use crate::{
         Code, Refusal, Register, SchemaCommand, SchemasState, Source, StoredSchema, VERSION_FACT,
         check_subject,
     },
+    version::SCHEMA_IDENTITY,
 };
 use futures_util::FutureExt;
 use imprint_proto::v1;
@@ -46,7 +47,10 @@ impl Basis {
             allowed: state
                 .check_writable(subject)
                 .and(check_version(request, state.next_version(subject)))
-                .and(check_references(state, schema)),
+                .and(match request.live_references {
+                    true => check_references(state, schema),
+                    false => Ok(()),
+                }),
         })
     }
 }
@@ -148,10 +152,16 @@ impl Schemas {
         Search {
             subject, source, ..
         }: Search<'_>,
-        Parsed { stored, schema }: Parsed,
+        Parsed { mut stored, schema }: Parsed,
         comparison: CompatibilityCheck,
         context: &CallContext,
     ) -> Result<StoredSchema, Failure> {
+        // A node of an earlier release could give this id to both kinds of writer. Any other GUID marks it as ambiguous.
+        if !self.node.controller().versions.is_on(SCHEMA_IDENTITY)
+            && schema.has_several_numberings()
+        {
+            stored.guid = stored.hash_with(&format!("{} or others", schema.canonical()));
+        }
         let bytes = source.bytes() + comparison.bytes();
         let verdict = self
             .parse(subject, bytes, context, move || comparison.run(&schema))

@@ -394,6 +394,7 @@ impl Api<'_> {
             schema: entry.schema,
             normalize: self.query.flag("normalize"),
             version: entry.version.map_or(0, |one| one.version),
+            live_references: true,
         };
         let added = match self.call(request).await {
             Ok(added) => added,

@@ -160,7 +160,10 @@ async fn register(
     subject: &str,
     kind: &str,
 ) -> Option<()> {
-    let text = format!(r#"{{"type":"{kind}","note":"{}"}}"#, actor.rng.within(0..60));
+    let text = format!(
+        r#"{{"type":"{kind}","note":"{}"}}"#,
+        actor.rng.within(0..60)
+    );
     let schema = Some(v1::Schema {
         text: text.clone(),
         ..Default::default()

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use imprint_cluster_tests::apache_kafka::ApacheKafka;
 use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
 use imprint_cluster_tests::fixture::{
     self, Contents, clients, dead_letters, kafka_group, kafka_records, producers, queues, schemas,
@@ -16,8 +17,9 @@ use imprint_cluster_tests::load::{Load, Pace};
 use imprint_cluster_tests::tamper::files_below;
 use imprint_node::version::LATEST;
 
+use crate::kafka_clients::mirror::{brisk, steps};
 use crate::kafka_clients::sizes::{assert_stored, cluster_with_limit, produce_similar_json};
-use crate::mirror::{QUICK, ok, wait_state};
+use crate::mirror::{QUICK, ok, says, wait_says, wait_state};
 use crate::mixed_versions::{TOPIC, refused_envelopes, restart_with, upgrade_to_version_6};
 
 /// The variables that name the binaries of the last release, and of the releases of logical versions 4, 3 and 2.
@@ -107,6 +109,47 @@ async fn upgrade_with_features(released: PathBuf, version: u32, contents: Conten
     upgrade_under_load(&mut cluster, released, 3, after_restart).await;
     fixture::check_features(&cluster, contents).await;
     users::check(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
+async fn the_last_releases_mirrors_of_kafka_keep_what_kafka_keeps() {
+    let (kafka, mut cluster) = (
+        ApacheKafka::start_with(brisk(1)),
+        Cluster::prepare_growing(1, 0).await,
+    );
+    let (source, topics) = (kafka.bootstrap(), ["done", "small", "table"]);
+    let create = "create done 1 1; write done 5; create table 1 1 cleanup.policy=compact; batches table 0 30; commit app table 9; \
+                  create small 1 1 retention.bytes=400000 segment.bytes=1048576; batches small 0 5000";
+    steps(&source, create).await;
+    cluster.use_binary(1, binary_in(LAST));
+    cluster.set(&[QUICK, ("IMPRINT_STORAGE_RETENTION_CHECK", "300ms")]);
+    cluster.start_all().await;
+    cluster.wait_version(5).await;
+    ok(
+        &cluster,
+        &format!("mirror create old --kafka {source} --topics *"),
+    );
+    wait_state(&cluster, &topics, "mirroring").await;
+    ok(&cluster, "mirror promote done");
+    steps(&source, "set table cleanup.policy=delete").await;
+    wait_says(&cluster, "mirror status", "mirror accept").await;
+
+    assert_eq!(cluster.stop(1), Some(0));
+    cluster.use_binary(1, binary());
+    cluster.start_all().await;
+    cluster.wait_version(LATEST).await;
+    steps(&source, "batches small 0 10; dissolve app").await;
+    says(&cluster, "mirror promote *", 1, "mirror accept");
+    ok(&cluster, "mirror accept * --yes");
+    ok(&cluster, "mirror promote *");
+    wait_says(&cluster, "topic describe small", "what its source would").await;
+    let count = |topic| {
+        ok(&cluster, &format!("consume {topic} -g app -e"))
+            .lines()
+            .count()
+    };
+    assert_eq!(topics.map(count), [5, 5010, 30]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -15,7 +15,7 @@ mod iceberg;
 mod idempotence;
 mod json_copy;
 mod lifecycle;
-mod mirror;
+pub mod mirror;
 mod operator_tools;
 mod round_trip;
 mod schemas;

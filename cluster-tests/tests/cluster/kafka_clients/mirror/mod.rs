@@ -34,7 +34,7 @@ const TOPICS: [&str; 6] = [
     "transactions-compacted",
 ];
 
-fn brisk(brokers: u64) -> Setup<'static> {
+pub fn brisk(brokers: u64) -> Setup<'static> {
     Setup {
         brokers,
         properties: BRISK,
@@ -51,7 +51,7 @@ fn spawn_steps(bootstrap: &str, steps: &str) -> Process {
 }
 
 /// Runs steps of `MirrorSteps.java`, separated by `; `.
-async fn steps(bootstrap: &str, steps: &str) -> String {
+pub async fn steps(bootstrap: &str, steps: &str) -> String {
     run(
         java().args(["MirrorSteps", bootstrap]),
         &steps.replace("; ", "\n"),

@@ -326,6 +326,7 @@ macro_rules! implement {
                 $wait
             })?
 
+            #[cfg_attr(not(debug_assertions), inline)]
             fn serve<'a>(self, core: &'a Core, context: &'a CallContext) -> Reply<'a, v1::$response> {
                 Box::pin(async move {
                     let action = core.node.access.admit(&self, context)?;

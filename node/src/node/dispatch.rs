@@ -31,6 +31,7 @@ impl Dispatcher for NodeDispatcher {
         Ok((self.hello)())
     }
 
+    #[cfg_attr(not(debug_assertions), inline)]
     fn dispatch(&self, conn: ConnInfo, method: u32, payload: Bytes, reply: Replier) {
         let access = self.formation.access(conn.peer, conn.storage_id);
         if let Err(reason) = allowed(access, method) {
@@ -63,6 +64,7 @@ fn allowed(access: Access, method: u32) -> Result<(), &'static str> {
 }
 
 impl NodeDispatcher {
+    #[cfg_attr(not(debug_assertions), inline)]
     fn forwarded(&self, payload: Bytes, reply: Replier) {
         let request = match Forwarded::decode(payload) {
             Ok(request) => request,

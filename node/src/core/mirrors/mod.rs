@@ -183,6 +183,7 @@ impl Mirrors {
         std::future::pending::<()>().await;
     }
 
+    #[cfg_attr(not(debug_assertions), inline)]
     fn reconcile_copiers(
         self: &Arc<Self>,
         state: &ControllerState,
@@ -222,6 +223,7 @@ impl Mirrors {
     }
 
     /// Links are told apart by their producer ids, since a name can be used again.
+    #[cfg_attr(not(debug_assertions), inline)]
     fn reconcile_link_tasks(
         self: &Arc<Self>,
         state: &ControllerState,

@@ -188,6 +188,7 @@ impl Mirrors {
     }
 
     /// `None` at the limit of jobs.
+    #[cfg_attr(not(debug_assertions), inline)]
     fn start_or_join(self: &Arc<Self>, request: &Request) -> Option<watch::Receiver<Status>> {
         let mut jobs = self.verifications.0.lock();
         jobs.retain(|known, job| {
@@ -232,6 +233,7 @@ impl Mirrors {
         }
     }
 
+    #[cfg_attr(not(debug_assertions), inline)]
     fn start(self: &Arc<Self>, request: Request) -> Job {
         let ((sender, status), polled_at) = (
             watch::channel(Status::default()),

@@ -17,7 +17,7 @@ use imprint_proto::unary::{Encoded, Method, decode};
 use imprint_proto::v1;
 use prost::Message;
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::{Arc, LazyLock},
     time::Duration,
 };
@@ -52,10 +52,16 @@ macro_rules! services {
         /// The methods of the log service, by their names in Rust.
         const LOG_METHODS: &[&str] = &[$(stringify!($log_method),)* $(stringify!($stream),)* $(stringify!($reader),)*];
 
-        /// The methods of the other services, by path.
-        static HANDLERS: LazyLock<BTreeMap<&str, Handler>> = LazyLock::new(|| {
-            BTreeMap::from([$($((v1::$request::PATH, unary_encoded::<v1::$request> as Handler),)*)*])
-        });
+        /// The paths of the other services' methods.
+        const OTHER_PATHS: &[&str] = &[$($(v1::$request::PATH,)*)*];
+
+        #[cfg_attr(not(debug_assertions), inline)]
+        fn handler_of(path: &str) -> Option<Handler> {
+            match path {
+                $($(v1::$request::PATH => Some(unary_encoded::<v1::$request>),)*)*
+                _ => None,
+            }
+        }
     };
 }
 
@@ -75,7 +81,7 @@ pub(super) fn has_rule(path: &str) -> bool {
                 &["server_reflection_info"],
             ),
         ];
-        let mut paths = BTreeSet::new();
+        let mut paths = BTreeSet::from_iter(OTHER_PATHS.iter().map(ToString::to_string));
         for (service, methods) in generated {
             paths.extend(
                 methods
@@ -85,7 +91,7 @@ pub(super) fn has_rule(path: &str) -> bool {
         }
         paths
     });
-    PATHS.contains(path) || HANDLERS.contains_key(path)
+    PATHS.contains(path)
 }
 
 fn camel_case(name: &str) -> String {
@@ -102,7 +108,7 @@ impl Services {
         request: http::Request<axum::body::Body>,
         max_request: Option<usize>,
     ) -> http::Response<Body> {
-        let Some(&handler) = HANDLERS.get(request.uri().path()) else {
+        let Some(handler) = handler_of(request.uri().path()) else {
             return Status::unimplemented("").into_http();
         };
         let method = tower::service_fn(move |request| {

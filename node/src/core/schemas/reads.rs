@@ -217,10 +217,18 @@ impl Schemas {
             normalize: *normalize,
             deleted: *deleted,
         };
-        let Outcome::Found(version) = self.search(&state, search, context).await? else {
-            return Err(
-                Code::SchemaNotFound.failure(format!("subject {subject:?} has no such schema"))
-            );
+        let version = match self.search(&state, search, context).await? {
+            Outcome::Found(version) => version,
+            Outcome::New(new) => {
+                let hint = match new.schema.has_several_numberings() {
+                    true => {
+                        "; it declares a message after a map, so it must be registered as this client sends it"
+                    }
+                    false => "",
+                };
+                return Err(Code::SchemaNotFound
+                    .failure(format!("subject {subject:?} has no such schema{hint}")));
+            }
         };
         let schema =
             state.read(|state| state.schema(version.id).map(|one| one.to_wire(version.id)))?;

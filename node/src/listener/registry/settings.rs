@@ -89,7 +89,7 @@ impl Api<'_> {
             (Some(Value::String(value)), _) if !value.is_empty() => {
                 Some(value.to_ascii_uppercase())
             }
-            (None | Some(Value::Null), Setting::Mode) if !subject.is_empty() => None,
+            (None | Some(Value::Null), Setting::Mode) => None,
             (_, Setting::Mode) => return lacks(Code::InvalidMode),
             (_, Setting::Level) => return lacks(Code::InvalidLevel),
         };

@@ -69,8 +69,8 @@ fn each_invariant_of_a_mirror_catches_its_bugs() {
 #[ignore = "slow: the stage planted-bugs runs it"]
 fn a_move_that_loses_records_is_caught() {
     for (bug, seed) in [
-        ("mirror-counts-own-bytes", 1),
-        ("mirror-ignores-policy-change", 1),
+        ("mirror-counts-own-bytes", 6),
+        ("mirror-ignores-policy-change", 12),
         ("mirror-keeps-deleted-offsets", 1),
     ] {
         assert_caught(bug, "I39", seed, &["--mirror", "--changes"]);

@@ -156,7 +156,11 @@ async fn long_records_and_groups_go_back_to_kafka_exactly_once_as_the_page_says(
     wait_for_writes(&there).await;
     drop(killed);
     ok(&cluster, "consume orders orders-transactions -g billing -e");
+    // kcat finds no end while the topics are written.
+    wait_for_writes(&here).await;
+    load.stop().await;
     assert!(page.run("compare").await.contains("differs"));
+    load = spawn_steps(&here, "load orders orders-transactions");
     let mut mirror_maker = page.start_mirror_maker();
     wait_for_writes(&there).await;
     load.stop().await;

@@ -51,14 +51,14 @@ fn each_invariant_of_a_mirror_catches_its_bugs() {
         ("mirror-ignores-aborts", "I28", 1),
         ("mirror-follows-every-trim", "I29", 7),
         ("mirror-skips-comparison", "I30", 7),
-        ("mirror-never-suspect", "I31", 198),
+        ("mirror-never-suspect", "I31", 281),
         ("mirror-accepts-writes", "I32", 2),
         ("mirror-skips-sealing", "I32", 1),
-        ("mirror-promoted-early", "I33", 236),
+        ("mirror-promoted-early", "I33", 275),
         ("checkpoint-ahead-of-records", "I34", 8),
         ("mirrored-offset-replaces-local", "I34", 2),
         ("mirror-matches-by-sequence", "I35", 1),
-        ("deposed-leader-notes-gap", "I15", 155),
+        ("deposed-leader-notes-gap", "I15", 29),
         ("mirror-keeps-stale-leader", "I15", 4),
     ] {
         assert_caught(bug, invariant, seed, &["--mirror"]);

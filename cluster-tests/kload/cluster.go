@@ -151,7 +151,9 @@ func (c cluster) measure(f figures, prefix string, work func() int, settle time.
 	took := time.Since(began).Seconds()
 	f[prefix+"records/s"], f[prefix+"server cores"] = records/took, (c.cpu()-before).Seconds()/took
 	time.Sleep(settle)
-	f[prefix+cpuPerRecord] = (c.cpu() - before).Seconds() * 1e6 / records
+	if records > 0 {
+		f[prefix+cpuPerRecord] = (c.cpu() - before).Seconds() * 1e6 / records
+	}
 }
 
 // measureRepeatedly measures work on n records, again and again for the length of a workload, and returns the records of all passes.

@@ -68,7 +68,8 @@ func (c cluster) startNode(i int) {
 		"--seeds", strings.Join(n.addresses(peerPort), ","), "--listen-client", n.addresses(clientPort)[i],
 		"--listen-peer", n.addresses(peerPort)[i], "--listen-http", n.addresses(httpPort)[i],
 		"--set", "kafka.listeners="+n.addresses(kafkaPort)[i])
-	command.Stderr, command.SysProcAttr = output, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	// Linux may divide the CPU time among sessions, and each of Kafka's brokers has its own.
+	command.Stderr, command.SysProcAttr = output, &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
 	must(command.Start())
 	var isKilled atomic.Bool
 	var running sync.WaitGroup
@@ -86,12 +87,16 @@ func (c cluster) startNode(i int) {
 
 // replaceNodes starts a new, empty cluster in place of this one.
 func (c cluster) replaceNodes() {
+	c.removeNodes()
+	c.startNodes()
+}
+
+func (c cluster) removeNodes() {
 	for _, kill := range c.imprint.kill {
 		kill()
 	}
 	must(os.RemoveAll(c.dir))
 	syscall.Sync()
-	c.startNodes()
 }
 
 // run returns the output of the command line.

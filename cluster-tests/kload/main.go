@@ -14,7 +14,7 @@ import (
 
 var (
 	rounds = flag.Int("rounds", 3, "measured rounds")
-	length = flag.Duration("length", 4*time.Second, "least duration of a timed workload, and of reading; steady-* take twice that, and many 8 times")
+	length = flag.Duration("length", 4*time.Second, "least duration of a timed workload, and of reading; steady-* and beside-* take twice that, and many 8 times")
 	scale  = flag.Float64("scale", 1, "factor on the records that a bulk, queue or compaction workload writes, and on the partitions of many")
 	warmUp = flag.Duration("warm-up", 10*time.Minute, "longest warm-up of Kafka; 0 for none")
 	synced = flag.Bool("synced", false, "create topics with flush.messages=1")
@@ -27,12 +27,13 @@ var (
 	jsonFile     = flag.String("json", "", "also write the results, with each round's values, to this `file` as JSON")
 	markdownFile = flag.String("markdown", "", "also write the results to this `file` as a Markdown table")
 
-	binaryPath = flag.String("imprint", "", "the `binary` to measure")
-	baseline   = flag.String("baseline", "", "another Imprint `binary` to compare it with")
-	kafka      = flag.String("kafka", "", "`'BROKERS PIDS DATA_DIR'` of a running Kafka to compare it with")
-	workDir    = flag.String("dir", "", "the `directory` for the data and logs of Imprint's nodes")
-	sourceDir  = flag.String("source", "", "the path of the cluster-tests `directory`, which java-defaults needs")
-	basePort   = flag.Int("port", 31500, "the nodes use ports from 10 to 63 above this")
+	binaryPath  = flag.String("imprint", "", "the `binary` to measure")
+	baseline    = flag.String("baseline", "", "another Imprint `binary` to compare it with")
+	kafka       = flag.String("kafka", "", "`'BROKERS PIDS DATA_DIR'` of a running Kafka to compare it with")
+	workDir     = flag.String("dir", "", "the `directory` for the data and logs of Imprint's nodes")
+	sourceDir   = flag.String("source", "", "the path of the cluster-tests `directory`, which java-defaults needs")
+	lightClient = flag.String("light-client", "", "`'TOPIC BROKER...'`: run only as the light client of a beside-* workload")
+	basePort    = flag.Int("port", 31500, "the nodes use ports from 10 to 63 above this")
 )
 
 // figures maps a name such as "write: records/s" to its value in one run of a workload.
@@ -47,6 +48,10 @@ func must(err error) {
 func main() {
 	log.SetFlags(log.Ltime)
 	flag.Parse()
+	if fields := strings.Fields(*lightClient); len(fields) > 0 {
+		runLightClient(fields[0], fields[1:])
+		return
+	}
 	names := flag.Args()
 	if len(names) == 0 {
 		names = standard

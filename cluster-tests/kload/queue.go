@@ -15,7 +15,7 @@ const workers = 16
 
 // queue writes a backlog of 100-byte records to one partition, in batches of Java's default size. The members of a share group
 // then accept them all. The time runs from their first poll until the last acceptance is confirmed.
-func queue(records float64, opts ...kgo.Opt) workload {
+func queue(records float64, measure func(cluster, figures, func() int), opts ...kgo.Opt) workload {
 	return func(c cluster, scale float64) figures {
 		n, pool := max(int(records*scale), 1), random(100)
 		topic, drop := c.topic(1)
@@ -40,11 +40,13 @@ func queue(records float64, opts ...kgo.Opt) workload {
 		awaitAssignments(writer, topic)
 
 		f := figures{}
-		f["server memory growth MiB"] = float64(c.memoryGrowth(func() {
-			c.measure(f, "", func() int { acceptAll(members, n); return n }, 0)
-		})) / (1 << 20)
+		measure(c, f, func() int { acceptAll(members, n); return n })
 		return f
 	}
+}
+
+func (c cluster) measureWithMemory(f figures, work func() int) {
+	f["server memory growth MiB"] = float64(c.memoryGrowth(func() { c.measure(f, "", work, 0) })) / (1 << 20)
 }
 
 // acceptAll fails if a record is delivered twice.

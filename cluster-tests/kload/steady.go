@@ -17,10 +17,10 @@ type stream struct {
 }
 
 // openStream returns when the consumer has reached the end of every partition.
-func (c cluster) openStream(topic string, partitions int) stream {
+func (c cluster) openStream(topic string, partitions int, writerOpts ...kgo.Opt) stream {
 	s := stream{
 		topic:  topic,
-		writer: c.client(kgo.ProducerLinger(5 * time.Millisecond)),
+		writer: c.client(append([]kgo.Opt{kgo.ProducerLinger(5 * time.Millisecond)}, writerOpts...)...),
 		reader: c.client(kgo.ConsumeTopics(topic), kgo.FetchMaxWait(500*time.Millisecond)),
 		values: random(1024),
 	}
@@ -36,14 +36,26 @@ func (s stream) close() {
 	s.reader.Close()
 }
 
-// send produces n records on a schedule, or fewer if running ends first. A key is the record's scheduled time since began.
+// send produces n records on a schedule, or fewer if running ends first.
 func (s stream) send(running context.Context, began time.Time, n, rate int, delivered func(*kgo.Record, error)) {
 	for i := 0; i < n && running.Err() == nil; i++ {
-		due := time.Duration(i) * time.Second / time.Duration(rate)
-		time.Sleep(time.Until(began.Add(due)))
-		key := binary.BigEndian.AppendUint64(nil, uint64(due))
-		s.writer.Produce(running, &kgo.Record{Topic: s.topic, Key: key, Value: s.values[i%len(s.values)]}, delivered)
+		s.writer.Produce(running, s.recordWhenDue(began, i, rate), delivered)
 	}
+}
+
+// recordWhenDue waits for the time of record i. Its key is that time since began.
+func (s stream) recordWhenDue(began time.Time, i, rate int) *kgo.Record {
+	due := time.Duration(i) * time.Second / time.Duration(rate)
+	time.Sleep(time.Until(began.Add(due)))
+	return &kgo.Record{Topic: s.topic, Key: binary.BigEndian.AppendUint64(nil, uint64(due)), Value: s.values[i%len(s.values)]}
+}
+
+// receive polls once, and returns how long after its scheduled time each record arrived.
+func (s stream) receive(began time.Time) (latencies []time.Duration) {
+	poll(s.reader).EachRecord(func(r *kgo.Record) {
+		latencies = append(latencies, time.Since(began)-time.Duration(binary.BigEndian.Uint64(r.Key)))
+	})
+	return latencies
 }
 
 // measureStream adds the figures of an open loop to f. Latency runs from the scheduled time until the consumer has the record.
@@ -54,9 +66,7 @@ func (c cluster) measureStream(f figures, s stream, rate int, duration time.Dura
 		go s.send(ctx, began, n, rate, mustDeliver)
 		var latencies []time.Duration
 		for len(latencies) < n {
-			poll(s.reader).EachRecord(func(r *kgo.Record) {
-				latencies = append(latencies, time.Since(began)-time.Duration(binary.BigEndian.Uint64(r.Key)))
-			})
+			latencies = append(latencies, s.receive(began)...)
 		}
 		must(s.writer.Flush(ctx))
 		f.addPercentiles("", latencies)

@@ -39,8 +39,17 @@ var workloads = map[string]workload{
 	"many":   many,
 	"memory": memory,
 
-	"queue":         queue(2e6),
-	"queue-singles": queue(1e4, kgo.ShareMaxRecords(1), kgo.ShareMaxRecordsStrict()),
+	"queue":         queue(2e6, cluster.measureWithMemory),
+	"queue-singles": queue(1e4, cluster.measureWithMemory, kgo.ShareMaxRecords(1), kgo.ShareMaxRecordsStrict()),
+
+	"beside-nothing": besideNothing,
+	"beside-1":       besideBacklog(1, oneRecordBatch, (*replayer).replay),
+	"beside-30":      besideBacklog(30, oneRecordBatch, (*replayer).replay),
+	"beside-200":     besideBacklog(200, oneRecordBatch, (*replayer).replay),
+	"beside-stalled": besideBacklog(200, fullBatch, (*replayer).stall),
+	"beside-writer":  besideWriter,
+	"beside-queue":   queue(2e6, cluster.measureBeside),
+	"beside-mirror":  besideMirror,
 
 	"compact-large":   keyedLog{records: 2e6, keys: 1e6, valueBytes: 1024}.compaction,
 	"compact-small":   keyedLog{records: 16e6, keys: 1e6, valueBytes: 100}.compaction,

@@ -58,6 +58,7 @@ mod object_stores;
 pub mod permits;
 pub mod request;
 mod support;
+mod turns;
 pub mod version;
 
 // Former paths.

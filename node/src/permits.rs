@@ -4,6 +4,8 @@
 //! disconnected. Budgets nest: the connection's and the partition's within the node's. A unary request that does not
 //! fit is rejected, so overload shows at once and at the edge. A stream waits, which applies backpressure to its
 //! client.
+//!
+//! A budget that all connections share keeps a reserve for small claims, so that large ones cannot lock them out.
 
 use crate::failure::{Failure, Reason};
 use bytes::Bytes;
@@ -15,7 +17,13 @@ use std::{
         atomic::{AtomicU64, Ordering},
     },
 };
-use tokio::{sync::Notify, time::Instant};
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
+};
+
+/// The largest claim that may use a reserve.
+const SMALL_CLAIM_BYTES: u64 = 64 << 10;
 
 /// A number of bytes of which some are in use.
 #[derive(Debug)]
@@ -24,12 +32,27 @@ pub struct Budget {
     used: AtomicU64,
     largest_excess: AtomicU64,
     freed: Notify,
+    /// What large claims leave free.
+    reserve: u64,
+    /// The sum of the claims that wait.
+    awaited: watch::Sender<u64>,
 }
 
 impl Budget {
     pub fn new(limit: u64) -> Arc<Self> {
+        Self::with_reserve(limit, 0)
+    }
+
+    /// A budget for all connections.
+    pub(crate) fn shared(limit: u64) -> Arc<Self> {
+        Self::with_reserve(limit, limit / 16)
+    }
+
+    fn with_reserve(limit: u64, reserve: u64) -> Arc<Self> {
         Arc::new(Self {
             limit,
+            reserve,
+            awaited: watch::Sender::new(0),
             used: AtomicU64::new(0),
             largest_excess: AtomicU64::new(0),
             freed: Notify::new(),
@@ -44,6 +67,31 @@ impl Budget {
         self.limit
     }
 
+    /// Whether a claim of `bytes` fits now.
+    pub(crate) fn has_room(&self, bytes: u64) -> bool {
+        self.used().saturating_add(self.room_for(bytes)) <= self.limit
+    }
+
+    /// What must be free for a claim.
+    fn room_for(&self, bytes: u64) -> u64 {
+        bytes.saturating_add(if bytes > SMALL_CLAIM_BYTES {
+            self.reserve
+        } else {
+            0
+        })
+    }
+
+    fn room_for_work(&self, bytes: u64) -> u64 {
+        self.room_for(bytes).min(self.limit.div_ceil(2))
+    }
+
+    /// Completes once claims wait that what is free does not cover. Safe to cancel.
+    pub(crate) async fn until_exhausted(&self) {
+        let mut awaited = self.awaited.subscribe();
+        let is_short = |bytes: &u64| *bytes > 0 && self.used() + self.reserve + bytes > self.limit;
+        drop(awaited.wait_for(is_short).await);
+    }
+
     /// How large a reply should become that holds `own` bytes of this budget, if its size is free to choose.
     ///
     /// Each takes a quarter of what the others leave of the first half. So replies shrink as readers are added, and the second half is
@@ -56,7 +104,7 @@ impl Budget {
     /// Takes `bytes` if they fit, or if half of the budget is free. Replies leave about half, so a larger claim might never fit.
     /// At most one permit for more than half is granted at a time.
     pub(crate) fn take_for_work(self: &Arc<Self>, bytes: u64) -> Option<Permit> {
-        let room = bytes.min(self.limit.div_ceil(2));
+        let room = self.room_for_work(bytes);
         let permit = self.take_if_free(bytes, room)?;
         if bytes > room {
             self.largest_excess
@@ -67,7 +115,8 @@ impl Budget {
 
     /// As [`Budget::take_for_work`], waiting until it is granted. Safe to cancel.
     pub(crate) async fn take_for_work_when_free(self: &Arc<Self>, bytes: u64) -> Permit {
-        self.wait_for(|budget| budget.take_for_work(bytes)).await
+        self.wait_for(bytes, |budget| budget.take_for_work(bytes))
+            .await
     }
 
     /// The most that [`Budget::take_for_work`] has granted beyond half of the budget.
@@ -78,7 +127,7 @@ impl Budget {
     /// Takes `bytes` if they fit. More than the whole budget fits only when nothing is in use, so
     /// that one large request is slow rather than impossible.
     pub fn take(self: &Arc<Self>, bytes: u64) -> Option<Permit> {
-        self.take_if_free(bytes, bytes)
+        self.take_if_free(bytes, self.room_for(bytes))
     }
 
     fn take_if_free(self: &Arc<Self>, bytes: u64, room: u64) -> Option<Permit> {
@@ -106,35 +155,58 @@ impl Budget {
 
     /// As [`Budget::take`], waiting until it fits. Safe to cancel.
     pub async fn take_when_free(self: &Arc<Self>, bytes: u64) -> Permit {
-        self.wait_for(|budget| budget.take(bytes)).await
+        self.wait_for(bytes, |budget| budget.take(bytes)).await
     }
 
     /// Waits until some of it is free.
     pub async fn wait_below_limit(self: &Arc<Self>) {
-        self.wait_for(|budget| (budget.used() < budget.limit).then_some(()))
+        self.wait_for(1, |budget| (budget.used() < budget.limit).then_some(()))
             .await
     }
 
     /// Waits until nothing of it is in use.
     pub async fn wait_unused(self: &Arc<Self>) {
-        self.wait_for(|budget| (budget.used() == 0).then_some(()))
+        self.wait_for(0, |budget| (budget.used() == 0).then_some(()))
             .await
     }
 
-    async fn wait_for<T>(self: &Arc<Self>, look: impl Fn(&Arc<Self>) -> Option<T>) -> T {
+    async fn wait_for<T>(
+        self: &Arc<Self>,
+        bytes: u64,
+        look: impl Fn(&Arc<Self>) -> Option<T>,
+    ) -> T {
         loop {
             // Told of what is freed from here on, so nothing is missed between looking and waiting.
             let freed = self.freed.notified();
             if let Some(found) = look(self) {
                 return found;
             }
+            let _claim = WaitingClaim::new(self, bytes);
             freed.await;
         }
     }
 
     fn give_back(&self, bytes: u64) {
-        self.used.fetch_sub(bytes, Ordering::Relaxed);
-        self.freed.notify_waiters();
+        if bytes > 0 {
+            self.used.fetch_sub(bytes, Ordering::Relaxed);
+            self.freed.notify_waiters();
+        }
+    }
+}
+
+/// Counts in [`Budget::awaited`] until it is dropped.
+struct WaitingClaim<'a>(&'a Budget, u64);
+
+impl<'a> WaitingClaim<'a> {
+    fn new(budget: &'a Budget, bytes: u64) -> Self {
+        budget.awaited.send_modify(|awaited| *awaited += bytes);
+        Self(budget, bytes)
+    }
+}
+
+impl Drop for WaitingClaim<'_> {
+    fn drop(&mut self) {
+        self.0.awaited.send_modify(|awaited| *awaited -= self.1);
     }
 }
 
@@ -226,7 +298,7 @@ pub struct AppendBudgets {
 impl AppendBudgets {
     pub fn new(node_bytes: u64, partition_bytes: u64) -> Self {
         Self {
-            node: Budget::new(node_bytes),
+            node: Budget::shared(node_bytes),
             partition_limit: partition_bytes,
             partitions: Mutex::new(HashMap::new()),
         }
@@ -370,6 +442,15 @@ mod tests {
         drop(replies);
         assert!(start(90).is_none(), "a second excess waits");
         assert_eq!(budget.largest_excess(), 20);
+    }
+
+    #[test]
+    fn large_writes_leave_a_reserve_for_small_ones() {
+        let budgets = AppendBudgets::new(16 << 20, 16 << 20);
+        let large = (0..).map_while(|id| budgets.take(wanted(id, 1 << 20)).ok());
+        let held = Vec::from_iter(large);
+        assert_eq!(held.len(), 15);
+        assert!(budgets.take(wanted(99, 1000)).is_ok());
     }
 
     #[test]

@@ -17,9 +17,19 @@ pub struct Fault(Child);
 impl Fault {
     /// Attaches to a process.
     pub fn inject(pid: u32, what: &str) -> Fault {
+        Self::inject_each(pid, &[("fdatasync", what)])
+    }
+
+    /// The same for other system calls.
+    pub fn inject_each(pid: u32, faults: &[(&str, &str)]) -> Fault {
+        let calls = Vec::from_iter(faults.iter().map(|(call, _)| *call)).join(",");
         let strace = Command::new("strace")
-            .args(["-f", "-o", "/dev/null", "-e", "trace=fdatasync", "-e"])
-            .arg(format!("inject=fdatasync:{what}"))
+            .args(["-f", "-o", "/dev/null", &format!("--trace={calls}")])
+            .args(
+                faults
+                    .iter()
+                    .map(|(call, what)| format!("--inject={call}:{what}")),
+            )
             .args(["-p", &pid.to_string()])
             .stderr(Stdio::piped())
             .spawn();

@@ -1,5 +1,6 @@
 //! One node stays sick while the others serve clients, with default settings.
 
+mod reads;
 mod stalls;
 mod wide;
 

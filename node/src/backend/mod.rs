@@ -14,15 +14,15 @@ use futures_util::{FutureExt, future::BoxFuture};
 #[doc(hidden)]
 pub use history::{History, IsWanted};
 use imprint_proto::{
-    batch::{AdmittedBatch, Ticket},
+    batch::{AdmittedBatch, StampedBatch, Ticket, batches_in},
     ids::{GroupId, NodeId, ReplicaId},
     v1::AbortedTransaction,
 };
 use imprint_raft::consensus::Machine;
 pub use imprint_raft::consensus::ReplicationProgress;
 pub use imprint_raft::journal::ProducerRefusal;
-use imprint_raft::journal::TransactionRefusal;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use imprint_raft::journal::{StampedRead, TransactionRefusal};
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
 /// Where a replica's log stands; offsets.
@@ -105,6 +105,25 @@ pub struct ReadBatches {
     pub next_offset: u64,
     /// (epoch, first returned offset in it).
     pub epochs: Vec<(u64, u64)>,
+}
+
+impl ReadBatches {
+    pub(crate) fn parse(self) -> Result<StampedRead, ReadError> {
+        let batches = batches_in(&self.pieces);
+        Ok(StampedRead {
+            batches: batches.map_err(|error| ReadError::Corrupt(error.to_string()))?,
+            next_offset: self.next_offset,
+            epochs: self.epochs,
+        })
+    }
+}
+
+/// The bytes of the batches, back to back, without a copy.
+pub(crate) fn pieces_of(batches: &[StampedBatch]) -> Vec<Bytes> {
+    let parts = batches.iter().map(StampedBatch::parts);
+    parts
+        .flat_map(|(header, blob)| [header.clone(), blob.clone()])
+        .collect()
 }
 
 /// A digest of one segment, or of a part of it.
@@ -241,6 +260,35 @@ pub trait Replica: Send + Sync {
             _ => self.read(offset, below, max_bytes).await.map(Ok),
         }
     }
+    /// As [`Replica::try_batches`], but only from the tail cache, which needs no copy and no check.
+    #[doc(hidden)]
+    fn tail_batches(&self, _offsets: Range<u64>, _max_bytes: u64) -> Option<StampedRead> {
+        None
+    }
+    /// As [`Replica::try_read`], parsed.
+    #[doc(hidden)]
+    fn try_batches(&self, offsets: Range<u64>, max_bytes: u64) -> Option<StampedRead> {
+        self.try_read(offsets.start, offsets.end, max_bytes)?
+            .parse()
+            .ok()
+    }
+    /// As [`Replica::read_at_most`], parsed.
+    #[doc(hidden)]
+    async fn batches_at_most(
+        &self,
+        offsets: Range<u64>,
+        max_bytes: u64,
+    ) -> Result<Result<StampedRead, u64>, ReadError> {
+        Ok(
+            match self
+                .read_at_most(offsets.start, offsets.end, max_bytes)
+                .await?
+            {
+                Ok(read) => Ok(read.parse()?),
+                Err(first_batch) => Err(first_batch),
+            },
+        )
+    }
     /// The last epoch not above the given one, and the first offset of a later one or the log's end. Epoch 0: none known.
     fn end_of_epoch(&self, epoch: u64) -> (u64, u64);
     /// How long ago it last knew that it was up to date. Zero only on a leader; `None`: not since it was opened.
@@ -250,7 +298,7 @@ pub trait Replica: Send + Sync {
     /// Advances a search of committed offsets by record time; `None` where the log has no index for it.
     async fn step_by_record_time(
         &self,
-        _offsets: std::ops::Range<u64>,
+        _offsets: Range<u64>,
         _target_ms: Option<i64>,
         _max_bytes: u64,
     ) -> Option<imprint_raft::journal::TimeStep> {
@@ -295,10 +343,7 @@ pub trait Replica: Send + Sync {
         Some(commit)
     }
     /// The aborted transactions that overlap offsets below the last stable offset.
-    async fn aborted(
-        &self,
-        _offsets: std::ops::Range<u64>,
-    ) -> Result<Vec<AbortedTransaction>, ReadError> {
+    async fn aborted(&self, _offsets: Range<u64>) -> Result<Vec<AbortedTransaction>, ReadError> {
         Ok(Vec::new())
     }
     /// The ticket to take before asking the transaction coordinator about a batch; `None` if it need not be asked.

@@ -118,6 +118,11 @@ impl Peers for FakeNode {
         !cluster.down.lock().contains(&node.0)
     }
 
+    fn sickness(&self, node: NodeId) -> Option<imprint_raft::rpc::Sickness> {
+        let is_slow = self.cluster.upgrade()?.slow_disks.lock().contains(&node.0);
+        is_slow.then_some(imprint_raft::rpc::Sickness::SlowDisk)
+    }
+
     fn compress_replication(&self, _on: bool) {}
 }
 
@@ -150,6 +155,7 @@ pub struct FakeCluster {
     pub nodes: Vec<Arc<FakeNode>>,
     pub groups: Mutex<BTreeMap<u64, Arc<FakeGroup>>>,
     pub down: Mutex<BTreeSet<u64>>,
+    pub slow_disks: Mutex<BTreeSet<u64>>,
     pub lose_answers_of: Mutex<BTreeSet<u64>>,
 }
 
@@ -170,6 +176,7 @@ impl FakeCluster {
                 .collect(),
             groups: Mutex::default(),
             down: Mutex::default(),
+            slow_disks: Mutex::default(),
             lose_answers_of: Mutex::default(),
         });
         let controller = cluster.group_or(CONTROLLER.0, 1);

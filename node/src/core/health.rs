@@ -2,6 +2,7 @@
 
 pub(super) mod capacity;
 mod mirrors;
+pub(super) mod runtime;
 mod tiering;
 
 pub(super) use tiering::upload_problem;

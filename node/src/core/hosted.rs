@@ -186,7 +186,11 @@ impl Core {
         isolation: v1::Isolation,
         context: &CallContext,
     ) -> Result<Option<Located>, Failure> {
-        self.fetch.locate(hosted, lookup, isolation, context).await
+        tokio::select! {
+            biased;
+            located = self.fetch.locate(hosted, lookup, isolation, context) => located,
+            failure = self.node.disk_given_up(self.node_id(), &hosted.found) => Err(failure),
+        }
     }
 
     /// Bounds the bytes that are being read or sent to clients.

@@ -7,6 +7,7 @@ use crate::{
     controller::ControllerState,
     failure::{Failure, Reason},
     metrics::Metrics,
+    turns::{SMALL_BYTES, Turns, Work},
 };
 use imprint_proto::{
     ids::{GroupId, NodeId},
@@ -33,6 +34,8 @@ pub(crate) struct LocalNode {
     pub(crate) duties: super::duties::Board,
     pub(crate) tiering: crate::tiering::Board,
     pub(crate) mirrors: super::mirrors::Board,
+    pub(crate) turns: Turns,
+    pub(crate) runtime_delays: super::health::runtime::RuntimeDelays,
     metrics: Arc<Metrics>,
     pub(super) replicas: Arc<dyn Replicas>,
     pub(super) cluster: Arc<dyn ClusterView>,
@@ -55,6 +58,8 @@ impl LocalNode {
             duties: Default::default(),
             tiering: Default::default(),
             mirrors: Default::default(),
+            turns: Turns::default(),
+            runtime_delays: Default::default(),
             metrics: Arc::clone(&parts.metrics),
             replicas: Arc::clone(&parts.replicas),
             cluster: Arc::clone(&parts.cluster),
@@ -87,6 +92,21 @@ impl LocalNode {
                 .map_err(Failure::internal),
             None => Ok(work()),
         }
+    }
+
+    /// As [`Self::compute`], for work that may come in any amount: it waits for a turn of `connection`.
+    pub(crate) async fn compute_in_turn<T: Send + 'static>(
+        &self,
+        connection: u64,
+        bytes: u64,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let kind = match bytes > SMALL_BYTES {
+            true => Work::Offloaded,
+            false => Work::Live,
+        };
+        let _turn = self.turns.take(kind, connection, bytes).await;
+        self.compute(bytes, work).await
     }
 
     pub fn node_id(&self) -> NodeId {

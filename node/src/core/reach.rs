@@ -5,8 +5,10 @@ use super::{Found, local::LocalNode};
 use crate::{
     backend::Replica,
     controller::{ControllerState, PartitionRecord},
+    failure::{Failure, Reason},
 };
 use imprint_proto::ids::NodeId;
+use imprint_raft::rpc::Sickness;
 use std::time::Duration;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -76,7 +78,8 @@ impl LocalNode {
             Some(leader) if self.is_alive(leader) => {
                 // A deposed leader whose disk hangs has never been up to date as a follower.
                 let is_stale = is_stale().unwrap_or_else(|| self.is_sidelined());
-                let lags = is_stale || self.peers.cannot_dial_us(leader);
+                let lags =
+                    is_stale || self.peers.cannot_dial_us(leader) || self.reads_better(leader, own);
                 lags.then_some(leader)
             }
             // The others may still reach the leader.
@@ -86,6 +89,27 @@ impl LocalNode {
             Some(_) => None,
             None => others.find(|node| self.peers.cannot_dial_us(*node)),
         }
+    }
+
+    /// Ends a read at `node` that may hang: its disk is slow, and a fit node has taken over the partition.
+    pub(crate) async fn disk_given_up(&self, node: NodeId, found: &Found) -> Failure {
+        loop {
+            tokio::time::sleep(CHECK_EVERY).await;
+            let mut others = match self.replica(found.group()) {
+                Some(replica) => Vec::from_iter(replica.leader()).into_iter(),
+                None => found.nodes().into_iter(),
+            };
+            if others.any(|other| self.reads_better(other, node)) {
+                return Failure::new(
+                    Reason::ReplicaNotOpen,
+                    format!("node {node} has a slow disk"),
+                );
+            }
+        }
+    }
+
+    fn reads_better(&self, node: NodeId, than: NodeId) -> bool {
+        self.peers.sickness(than) == Some(Sickness::SlowDisk) && self.is_fit(node)
     }
 
     fn reaches_most(&self, nodes: impl Iterator<Item = NodeId>) -> bool {

@@ -6,9 +6,11 @@
 
 use crate::{
     access::Principal,
+    core::LocalNode,
     metrics::Metrics,
     permits::Budget,
     request::context::{Caller, Identity},
+    turns::{Pace, TURN_BYTES},
 };
 use futures_util::Stream;
 use imprint_raft::seams::{BoxStream, Listener, Session};
@@ -17,7 +19,7 @@ use std::{
     net::SocketAddr,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 use tokio::{
@@ -35,6 +37,8 @@ const SAY_FULL_EVERY: Duration = Duration::from_secs(60);
 /// A connection that sends nothing for this long after it was accepted is closed, unless it gets a waiting place.
 const SILENT_AT_FIRST: Duration = Duration::from_secs(10);
 const SILENT_WHEN_STOPPING: Duration = Duration::from_millis(100);
+/// Copying to a socket costs a fraction of other work on as many bytes.
+const MAX_WRITE_BYTES: usize = 4 * TURN_BYTES as usize;
 
 type Silence = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
@@ -62,7 +66,7 @@ pub struct Arrival {
 /// A connection as the listeners accept it. Its [`Caller`] is an extension of each gRPC request.
 pub(crate) type Accepted = ClientStream<Caller>;
 
-/// A client's connection. Dropping it gives its place back.
+/// A client's connection, which takes turns for its bytes. Dropping it gives its place back.
 pub struct ClientStream<I = Arrival> {
     stream: BoxStream,
     info: I,
@@ -71,6 +75,8 @@ pub struct ClientStream<I = Arrival> {
     metrics: Arc<Metrics>,
     /// Until the first byte has come.
     silence: Option<Silence>,
+    reads: Pace,
+    writes: Pace,
     _place: OwnedSemaphorePermit,
 }
 
@@ -106,7 +112,10 @@ impl<I: Unpin> AsyncRead for ClientStream<I> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        ready!(self.reads.poll_turn(cx));
+        let before = buf.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        self.reads.add(buf.filled().len() - before);
         if read.is_ready() {
             self.silence = None;
         } else if let Some(silence) = &mut self.silence
@@ -126,7 +135,10 @@ impl<I: Unpin> AsyncWrite for ClientStream<I> {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
+        ready!(self.writes.poll_turn(cx));
+        let buf = &buf[..buf.len().min(MAX_WRITE_BYTES)];
+        let written = ready!(Pin::new(&mut self.stream).poll_write(cx, buf));
+        Poll::Ready(written.inspect(|bytes| self.writes.add(*bytes)))
     }
 
     fn poll_write_vectored(
@@ -134,7 +146,21 @@ impl<I: Unpin> AsyncWrite for ClientStream<I> {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+        let mut bytes = 0;
+        let fitting = bufs.iter().take_while(|buf| {
+            bytes += buf.len();
+            bytes <= MAX_WRITE_BYTES
+        });
+        let (bufs, rest) = bufs.split_at(fitting.count());
+        if let Some(large) = rest
+            .first()
+            .filter(|_| bufs.iter().all(|buf| buf.is_empty()))
+        {
+            return self.poll_write(cx, large);
+        }
+        ready!(self.writes.poll_turn(cx));
+        let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, bufs));
+        Poll::Ready(written.inspect(|bytes| self.writes.add(*bytes)))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -156,22 +182,24 @@ pub(super) fn connections(
     name: &str,
     places: Arc<Semaphore>,
     connection_bytes: u64,
-    metrics: Arc<Metrics>,
+    node: Arc<LocalNode>,
     stopping: CancellationToken,
 ) -> impl Stream<Item = io::Result<Accepted>> + Send + 'static {
     let name: Arc<str> = name.into();
     futures_util::stream::unfold((listener, None), move |(mut listener, mut said_full)| {
-        let (name, places, metrics) =
-            (Arc::clone(&name), Arc::clone(&places), Arc::clone(&metrics));
-        let stopping = stopping.clone();
+        let (name, places, node) = (Arc::clone(&name), Arc::clone(&places), Arc::clone(&node));
+        let (metrics, stopping) = (Arc::clone(node.metrics()), stopping.clone());
         async move {
             let accepted = next(listener.as_mut(), &name, &places, &metrics, &mut said_full);
             let (stream, from, session, place) = accepted.await;
             metrics.connection_opened();
+            let principal = Principal::connected(from, session.clone());
             let stream = ClientStream {
                 stream,
+                reads: node.turns.pace(principal.connection_number()),
+                writes: node.turns.pace(principal.connection_number()),
                 info: Caller {
-                    identity: Identity::Client(Principal::connected(from, session.clone())),
+                    identity: Identity::Client(principal),
                     listener: name,
                     connection: Some(Budget::new(connection_bytes)),
                     ends: None,
@@ -225,8 +253,11 @@ mod tests {
 
     fn accepted(stream: BoxStream) -> ClientStream<()> {
         let places = Arc::new(Semaphore::new(1));
+        let turns = crate::turns::Turns::default();
         ClientStream {
             stream,
+            reads: turns.pace(1),
+            writes: turns.pace(1),
             info: (),
             from: ([127, 0, 0, 1], 1).into(),
             session: Session::default(),

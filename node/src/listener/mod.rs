@@ -9,3 +9,4 @@ pub mod grpc;
 pub mod http;
 pub(crate) mod kafka;
 pub(crate) mod registry;
+mod stalled;

@@ -135,6 +135,7 @@ pub struct Metrics {
     connections: Gauge,
     pub(crate) commits: Latency,
     pub(crate) syncs: Latency,
+    pub(crate) runtime_delay: Latency,
     slow_disk: Counter,
     errors: Family<Refusal, Counter>,
     pub(crate) traffic: traffic::Traffic,
@@ -197,6 +198,10 @@ impl Metrics {
                 "Latency of produced batches on their leader, from proposal to commit, in all protocols",
             ),
             syncs: registry.add("sync_seconds", "Latency of file and directory syncs"),
+            runtime_delay: registry.add(
+                "runtime_delay_seconds",
+                "How long a task that is ready waits to run, sampled four times a second",
+            ),
             slow_disk: registry.add(
                 "slow_disk_episodes",
                 "Leadership transfers caused by a slow write or sync",

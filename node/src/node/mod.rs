@@ -445,6 +445,12 @@ fn spawn_tasks(
         slow_sync: config.storage.slow_sync,
     };
     background.spawn(monitor.run());
+    let node = Arc::clone(&core.node);
+    background.spawn(async move {
+        node.runtime_delays
+            .sample(&node.metrics().runtime_delay)
+            .await
+    });
     background.spawn(crate::core::stalls::watch(Arc::clone(core)));
     background.spawn(storage::share_syncs(
         Arc::clone(&storage.state),

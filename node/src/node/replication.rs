@@ -28,7 +28,7 @@ use imprint_raft::{
     journal::{self, BadRange, Journal, SegmentInfo, history::LogReader},
     rpc::PeerTable,
 };
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
 struct RaftReplica {
@@ -69,13 +69,8 @@ impl RaftReplica {
 }
 
 fn in_pieces(read: journal::StampedRead) -> ReadBatches {
-    let mut pieces = Vec::with_capacity(read.batches.len() * 2);
-    for batch in &read.batches {
-        let (header, blob) = batch.parts();
-        pieces.extend([header.clone(), blob.clone()]);
-    }
     ReadBatches {
-        pieces,
+        pieces: pieces_of(&read.batches),
         next_offset: read.next_offset,
         epochs: read.epochs,
     }
@@ -257,10 +252,7 @@ impl Replica for RaftReplica {
         self.journal().stable_offset(commit)
     }
 
-    async fn aborted(
-        &self,
-        offsets: std::ops::Range<u64>,
-    ) -> Result<Vec<AbortedTransaction>, ReadError> {
+    async fn aborted(&self, offsets: Range<u64>) -> Result<Vec<AbortedTransaction>, ReadError> {
         let ranges = self.log().aborted(offsets).await.map_err(read_error)?;
         let ranges = ranges.into_iter().map(|range| AbortedTransaction {
             producer_id: range.producer_id,
@@ -340,7 +332,7 @@ impl Replica for RaftReplica {
     }
 
     fn try_read(&self, offset: u64, below: u64, max_bytes: u64) -> Option<ReadBatches> {
-        self.log().try_read(offset, below, max_bytes).map(in_pieces)
+        self.try_batches(offset..below, max_bytes).map(in_pieces)
     }
 
     async fn read_at_most(
@@ -349,8 +341,28 @@ impl Replica for RaftReplica {
         below: u64,
         max_bytes: u64,
     ) -> Result<Result<ReadBatches, u64>, ReadError> {
-        let read = self.log().read_at_most(offset, below, max_bytes).await;
-        Ok(read.map_err(read_error)?.map(in_pieces))
+        let read = self.batches_at_most(offset..below, max_bytes).await?;
+        Ok(read.map(in_pieces))
+    }
+
+    fn tail_batches(&self, offsets: Range<u64>, max_bytes: u64) -> Option<journal::StampedRead> {
+        let journal = self.journal();
+        (offsets.start >= journal.manifest().end()).then_some(())?;
+        journal.read_stamped_cached(offsets.start, offsets.end, max_bytes)
+    }
+
+    fn try_batches(&self, offsets: Range<u64>, max_bytes: u64) -> Option<journal::StampedRead> {
+        self.log().try_read(offsets.start, offsets.end, max_bytes)
+    }
+
+    async fn batches_at_most(
+        &self,
+        offsets: Range<u64>,
+        max_bytes: u64,
+    ) -> Result<Result<journal::StampedRead, u64>, ReadError> {
+        let log = self.log();
+        let read = log.read_at_most(offsets.start, offsets.end, max_bytes);
+        read.await.map_err(read_error)
     }
 
     fn end_of_epoch(&self, epoch: u64) -> (u64, u64) {
@@ -368,7 +380,7 @@ impl Replica for RaftReplica {
 
     async fn step_by_record_time(
         &self,
-        offsets: std::ops::Range<u64>,
+        offsets: Range<u64>,
         target_ms: Option<i64>,
         max_bytes: u64,
     ) -> Option<journal::TimeStep> {

@@ -1,6 +1,9 @@
 //! Counts what a partition's segments would take in Kafka. A count is never too high, so an unfinished one only delays a deletion.
 
-use crate::backend::{Replica, SegmentSummary};
+use crate::{
+    backend::{Replica, SegmentSummary},
+    turns::{BACKGROUND, TURN_BYTES, Turns, Work},
+};
 use imprint_proto::{
     batch::{FrameView, StampedBatch, batches_in},
     ids::GroupId,
@@ -18,7 +21,6 @@ const RECORD_BYTES: u64 = 7;
 const HEADER_BYTES: u64 = 2;
 /// The most that a mirror adds to a Kafka batch.
 const MAX_WRAPPER_BYTES: u64 = 384;
-const READ_BYTES: u64 = 1 << 20;
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// By partition and base offset, for the partitions that were led here.
@@ -83,6 +85,7 @@ impl Counts {
         group: GroupId,
         replica: &dyn Replica,
         copied_end: u64,
+        turns: &Turns,
         until: Instant,
     ) -> bool {
         let (log, segments) = (replica.offsets(), replica.segments());
@@ -117,7 +120,7 @@ impl Counts {
                     .entry(group)
                     .or_default()
                     .insert(segment.base_offset, count);
-                tokio::task::yield_now().await;
+                turns.take(Work::Backlog, BACKGROUND, TURN_BYTES).await;
             }
         }
         true
@@ -125,7 +128,7 @@ impl Counts {
 }
 
 async fn read(replica: &dyn Replica, from: u64, end: u64) -> Option<Vec<StampedBatch>> {
-    let read = timeout(READ_TIMEOUT, replica.read(from, end, READ_BYTES)).await;
+    let read = timeout(READ_TIMEOUT, replica.read(from, end, TURN_BYTES)).await;
     batches_in(&read.ok()?.ok()?.pieces)
         .ok()
         .filter(|batches| !batches.is_empty())

@@ -97,6 +97,7 @@ impl RetentionState {
         group: GroupId,
         replica: &dyn Replica,
         (retention, rules): (Retention, SourceRules),
+        turns: &crate::turns::Turns,
         until: Instant,
     ) -> bool {
         let stored = || replica.segments().iter().map(|one| one.bytes).sum::<u64>();
@@ -105,7 +106,7 @@ impl RetentionState {
         !is_needed
             || self
                 .kafka_bytes
-                .update(group, replica, rules.copied_end, until)
+                .update(group, replica, rules.copied_end, turns, until)
                 .await
     }
 

@@ -126,10 +126,13 @@ impl Visit<'_> {
             let (retention, replica) = (Retention::of(&self.topic.settings), self.replica.as_ref());
             if !retention.is_off() {
                 let rules = SourceRules::of(&state, (self.topic, self.index), replica);
-                let count =
-                    self.core
-                        .retention
-                        .count(self.group, replica, (retention, rules), count_until);
+                let count = self.core.retention.count(
+                    self.group,
+                    replica,
+                    (retention, rules),
+                    &self.core.node.turns,
+                    count_until,
+                );
                 is_counted = count.await;
                 self.apply(&state, retention, rules).await;
             }

@@ -164,7 +164,7 @@ keys! {
     LIMITS_READ_STREAMS: u64 = "limits.read_streams", integer(1, 1_000_000), "1024",
         "Open Subscribe and PollStream calls on this node; more are refused with RESOURCE_EXHAUSTED.";
     LIMITS_SLOW_READER: Duration = "limits.slow_reader", duration(100 * MS, 3600 * SECOND), "10s",
-        "A Subscribe or PollStream whose client reads nothing for this long is ended with SLOW_CONSUMER. A Kafka connection is closed then, if over half of limits.read_bytes is in use.";
+        "A Subscribe or PollStream whose client reads nothing for this long is ended with SLOW_CONSUMER. A Kafka connection is closed then, if over half of limits.read_bytes is in use. While other readers wait for memory, a tenth of this time applies.";
 
     KAFKA_LISTENERS: Option<String> = "kafka.listeners", TEXT, "",
         "Listeners for Kafka clients, separated by commas, each `[NAME=]LISTEN[@ADVERTISE]`, for example `0.0.0.0:9092@node-1:9092`. Use the same names on every node. Default: none.";

@@ -42,6 +42,8 @@ pub struct GroupState {
     pub lagging: BTreeSet<u64>,
     /// Nodes that can't read what they stored.
     pub damaged: BTreeSet<u64>,
+    /// Nodes whose reads never return.
+    pub hanging: BTreeSet<u64>,
     /// The next proposal is answered with this.
     pub fail_next: Option<ProposeError>,
     commits: BTreeMap<u64, watch::Sender<u64>>,
@@ -324,6 +326,9 @@ impl Replica for FakeReplica {
         below: u64,
         max_bytes: u64,
     ) -> Result<ReadBatches, ReadError> {
+        if self.group.state.lock().hanging.contains(&self.node) {
+            std::future::pending::<()>().await;
+        }
         let state = self.group.state.lock();
         if offset < state.start {
             let start = state.start;

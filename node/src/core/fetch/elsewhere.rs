@@ -1,13 +1,13 @@
 //! Reads that another node may have to serve: this one has no replica, or a damaged one.
 
-use super::{Fetch, poll::Polled};
+use super::{Fetch, poll::PolledBatches};
 use crate::{
     core::forwarded,
     core::routing::lookup::Found,
     failure::{Failure, Reason},
     request::context::CallContext,
 };
-use imprint_proto::{ids::NodeId, v1};
+use imprint_proto::{batch::batches_in, ids::NodeId, v1};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -86,7 +86,11 @@ impl Fetch {
         let mut target = self.router.read_target(found, tries);
         loop {
             let result = match target {
-                Some(node) => read(node).await,
+                Some(node) => tokio::select! {
+                    biased;
+                    result = read(node) => result,
+                    failure = self.node.disk_given_up(node, found) => Err(failure),
+                },
                 None => Err(Failure::no_leader(self.node.label(found.group()))),
             };
             let failure = match result {
@@ -129,7 +133,7 @@ impl Fetch {
         node: NodeId,
         request: &v1::PollRequest,
         context: &CallContext,
-    ) -> Result<Polled, Failure> {
+    ) -> Result<PolledBatches, Failure> {
         // A long poll cannot hold a share while it waits on the other node, but none starts while the budget is used up.
         let (budget, want) = (&self.read_budget, self.wanted(request, context));
         want.wait_for_budget(budget.wait_below_limit()).await?;
@@ -154,9 +158,9 @@ impl Fetch {
         };
         let batches = std::mem::take(&mut head.batches);
         held.settle(batches.len() as u64);
-        Ok(Polled {
+        Ok(PolledBatches {
             head,
-            batches: vec![batches],
+            batches: batches_in(&[batches]).map_err(Failure::internal)?,
             held,
         })
     }

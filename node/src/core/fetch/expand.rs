@@ -8,21 +8,22 @@
 use super::{
     Fetch,
     isolation::visible_end,
-    poll::{Wanted, byte_count, failed_read},
+    poll::{Wanted, failed_read},
+    stored::byte_count,
 };
 use crate::{
     backend::{ReadBatches, Replica},
     failure::{Failure, Reason},
     permits::Permit,
 };
-use bytes::Bytes;
 use imprint_proto::{
-    batch::{BatchPrefix, PREFIX_LEN, PackedError, StampedBatch, batches_in},
+    batch::{PackedError, StampedBatch},
     compaction::{filler, filler_length},
     kafka::verbatim,
     limits::DEFAULT_MAX_BATCH_BYTES,
     v1,
 };
+use imprint_raft::journal::StampedRead;
 
 /// The form in which a reader gets packed batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,8 +81,8 @@ impl Fetch {
         replica: &dyn Replica,
         mut offset: u64,
         want: &Wanted,
-        (mut read, mut held): (ReadBatches, Permit),
-    ) -> Result<(ReadBatches, Permit), Failure> {
+        (mut read, mut held): (StampedRead, Permit),
+    ) -> Result<(StampedRead, Permit), Failure> {
         let mut plan = loop {
             let Some(plan) = Plan::of(&read, want)? else {
                 return Ok((read, held));
@@ -96,7 +97,7 @@ impl Fetch {
             }
             offset = read.next_offset;
             drop((plan, read, held));
-            (read, held) = self.read_in_budget(replica, offset, below, want).await?;
+            (read, held) = self.read_in_budget(replica, offset..below, want).await?;
         };
         let budget = &self.read_budget;
         let largest_piece = self
@@ -106,7 +107,7 @@ impl Fetch {
             .bytes
             .max(DEFAULT_MAX_BATCH_BYTES);
         let output = plan.bytes.min(want.max_bytes + largest_piece);
-        let memory = byte_count(&read) + plan.working_memory + output;
+        let memory = byte_count(&read.batches) + plan.working_memory + output;
         if let Some(all) = budget.take_for_work(memory) {
             held = all;
         } else {
@@ -120,11 +121,13 @@ impl Fetch {
                 .wait_for_budget(budget.take_for_work_when_free(memory))
                 .await?;
             let again = replica.read(offset, below, want.max_bytes).await;
-            read = again.map_err(|error| failed_read(error, replica, offset))?;
+            read = again
+                .and_then(ReadBatches::parse)
+                .map_err(|error| failed_read(error, replica, offset))?;
             plan = match Plan::of(&read, want)? {
                 Some(plan) => plan,
                 None => {
-                    held.settle(byte_count(&read));
+                    held.settle(byte_count(&read.batches));
                     return Ok((read, held));
                 }
             };
@@ -132,17 +135,17 @@ impl Fetch {
         // The permit goes with the work, which continues if the reader leaves.
         let (bytes, epochs) = (plan.bytes, read.epochs);
         let work = move || (plan.run(offset, epochs), held);
-        let (read, mut held) = self.node.compute(bytes, work).await?;
+        let (read, mut held) = self.node.compute_in_turn(want.reader, bytes, work).await?;
         let (read, filler_bytes) = read.map_err(unreadable)?;
         self.node.metrics().filler_bytes.inc_by(filler_bytes);
-        held.settle(byte_count(&read));
+        held.settle(byte_count(&read.batches));
         Ok((read, held))
     }
 }
 
 /// Whether a read has `min_bytes` in the wanted form, or more than fits the reply.
-pub(super) fn is_enough(read: &ReadBatches, want: &Wanted) -> Result<bool, Failure> {
-    Ok(byte_count(read) >= want.min_bytes
+pub(super) fn is_enough(read: &StampedRead, want: &Wanted) -> Result<bool, Failure> {
+    Ok(byte_count(&read.batches) >= want.min_bytes
         || Plan::of(read, want)?.is_some_and(|plan| plan.is_full || plan.bytes >= want.min_bytes))
 }
 
@@ -160,9 +163,9 @@ struct Plan {
 
 impl Plan {
     /// `None` if the read is in the wanted form already.
-    fn of(read: &ReadBatches, want: &Wanted) -> Result<Option<Self>, Failure> {
+    fn of(read: &StampedRead, want: &Wanted) -> Result<Option<Self>, Failure> {
         let (form, max_bytes) = (want.form, want.max_bytes);
-        if form == Form::Stored || !has_packed(&read.pieces)? {
+        if form == Form::Stored || !read.batches.iter().any(StampedBatch::is_packed) {
             return Ok(None);
         }
         let mut plan = Self {
@@ -174,8 +177,8 @@ impl Plan {
             is_full: false,
         };
         let mut changes = false;
-        for batch in batches_in(&read.pieces).map_err(Failure::internal)? {
-            let packed = match form.expands(&batch) {
+        for batch in &read.batches {
+            let packed = match form.expands(batch) {
                 true => batch.packed().map_err(unreadable)?,
                 false => None,
             };
@@ -190,13 +193,13 @@ impl Plan {
             }
             plan.bytes += length;
             plan.working_memory = plan.working_memory.max(memory);
-            plan.batches.push(batch);
+            plan.batches.push(batch.clone());
         }
         Ok((changes || plan.is_full).then_some(plan))
     }
 
     /// Starts with the first piece that ends after `offset`. Also returns the bytes of its fillers.
-    fn run(self, offset: u64, epochs: Vec<(u64, u64)>) -> Result<(ReadBatches, u64), PackedError> {
+    fn run(self, offset: u64, epochs: Vec<(u64, u64)>) -> Result<(StampedRead, u64), PackedError> {
         let mut reply = Reply {
             form: self.form,
             max_bytes: self.max_bytes,
@@ -271,7 +274,7 @@ impl Reply {
     }
 
     /// Narrows the epochs of the stored batches to the reply's.
-    fn finish(self, mut epochs: Vec<(u64, u64)>) -> ReadBatches {
+    fn finish(self, mut epochs: Vec<(u64, u64)>) -> StampedRead {
         let end = self.batches.last().map_or(0, StampedBatch::next_offset);
         let first_offset = self.batches.first().map_or(0, StampedBatch::base_offset);
         epochs.retain(|(_, start)| *start < end);
@@ -280,39 +283,12 @@ impl Reply {
         if let Some((_, start)) = epochs.first_mut() {
             *start = first_offset.max(*start);
         }
-        let parts = self.batches.iter().map(StampedBatch::parts);
-        let parts = parts.flat_map(|(header, blob)| [header.clone(), blob.clone()]);
-        ReadBatches {
-            pieces: parts.collect(),
+        StampedRead {
+            batches: self.batches,
             next_offset: self.next_offset,
             epochs,
         }
     }
-}
-
-/// Looks only at the start of each batch, so that plain batches cost nothing per message.
-fn has_packed(mut pieces: &[Bytes]) -> Result<bool, Failure> {
-    let mut at = 0;
-    while let [piece, later @ ..] = pieces {
-        if at >= piece.len() {
-            (pieces, at) = (later, at - piece.len());
-            continue;
-        }
-        let mut start = [0; PREFIX_LEN];
-        let mut unfilled = &mut start[..];
-        for part in std::iter::once(&piece[at..]).chain(later.iter().map(|piece| &piece[..])) {
-            // A slice takes what fits, and nothing once it is full.
-            if std::io::Write::write(&mut unfilled, part).is_err() || unfilled.is_empty() {
-                break;
-            }
-        }
-        let prefix = BatchPrefix::decode_checked(&start).map_err(Failure::internal)?;
-        if prefix.is_packed() {
-            return Ok(true);
-        }
-        at += prefix.header().batch_length as usize;
-    }
-    Ok(false)
 }
 
 /// Another replica is tried, as for any corruption.

@@ -2,15 +2,18 @@
 
 use super::poll::failed_read;
 use crate::{
-    backend::{ReadBatches, Replica},
+    backend::Replica,
     core::routing::position,
     failure::{Failure, Reason, Subreason},
 };
 use imprint_proto::{
-    batch::{StampedBatch, batches_in},
+    batch::StampedBatch,
     v1::{self, Isolation, position::At},
 };
-use imprint_raft::{journal::history::TransactionalBatches, planted::Bug};
+use imprint_raft::{
+    journal::{StampedRead, history::TransactionalBatches},
+    planted::Bug,
+};
 
 /// The offset below which a read stays.
 pub(super) fn visible_end(
@@ -46,7 +49,7 @@ pub(super) async fn complete(
     isolation: Isolation,
     replica: &dyn Replica,
     offset: u64,
-    read: &mut ReadBatches,
+    read: &mut StampedRead,
 ) -> Result<Vec<v1::AbortedTransaction>, Failure> {
     if isolation == Isolation::Uncommitted {
         return Ok(Vec::new());
@@ -56,18 +59,17 @@ pub(super) async fn complete(
     if !is_history && !replica.has_transactions() {
         return Ok(Vec::new());
     }
-    let batches = batches_in(&read.pieces).map_err(Failure::internal)?;
     if isolation == Isolation::Unspecified {
-        return stop_at_transaction(&batches, read).map(|()| Vec::new());
+        return stop_at_transaction(read).map(|()| Vec::new());
     }
     // A transaction's marker follows within its timeout. After other batches, the search could run through the whole log.
-    let Some(last) = batches.iter().rfind(|batch| batch.is_transactional()) else {
+    let Some(last) = read.batches.iter().rfind(|batch| batch.is_transactional()) else {
         return Ok(Vec::new());
     };
     let aborted = replica.aborted(offset..last.next_offset()).await;
     let mut aborted = aborted.map_err(|error| failed_read(error, replica, offset))?;
     if is_history && !Bug::RangeOutlivesMarker.is_planted() {
-        retain_with_data(&mut aborted, &batches);
+        retain_with_data(&mut aborted, &read.batches);
     }
     Ok(aborted)
 }
@@ -84,11 +86,11 @@ fn retain_with_data(aborted: &mut Vec<v1::AbortedTransaction>, batches: &[Stampe
 
 /// Ends a read before its first transactional batch, for a client that would hand markers and aborted messages to the
 /// application.
-fn stop_at_transaction(batches: &[StampedBatch], read: &mut ReadBatches) -> Result<(), Failure> {
-    let Some(first) = batches.iter().position(StampedBatch::is_transactional) else {
+fn stop_at_transaction(read: &mut StampedRead) -> Result<(), Failure> {
+    let Some(first) = read.batches.iter().position(StampedBatch::is_transactional) else {
         return Ok(());
     };
-    let offset = batches[first].base_offset();
+    let offset = read.batches[first].base_offset();
     if first == 0 {
         let message = format!(
             "offset {offset} is part of a transaction, and the read sets no isolation level: upgrade the client"
@@ -97,9 +99,6 @@ fn stop_at_transaction(batches: &[StampedBatch], read: &mut ReadBatches) -> Resu
     }
     read.next_offset = offset;
     read.epochs.retain(|(_, start)| *start < offset);
-    read.pieces = batches[..first]
-        .iter()
-        .map(StampedBatch::to_contiguous)
-        .collect();
+    read.batches.truncate(first);
     Ok(())
 }

@@ -11,6 +11,7 @@ pub(super) mod multi;
 mod offsets;
 pub(super) mod poll;
 pub(super) mod poll_stream;
+mod stored;
 mod subscribe;
 mod text;
 mod time_index;
@@ -38,7 +39,7 @@ impl Fetch {
         Arc::new(Self {
             node: Arc::clone(node),
             router: Arc::clone(router),
-            read_budget: Budget::new(parts.limits.read_bytes),
+            read_budget: Budget::shared(parts.limits.read_bytes),
             lent_budget: Budget::new(parts.limits.read_bytes / 4),
             times: Default::default(),
             streams: StreamLimit::new(node, parts.limits.read_streams),

@@ -10,7 +10,8 @@ use super::{
     expand::Form,
     guarded::MAX_THROTTLE,
     isolation::visible_end,
-    poll::{Polled, checked_staleness, epochs},
+    poll::{PolledBatches, checked_staleness, epochs},
+    stored::byte_count,
 };
 use crate::{
     access::{Resource, Right},
@@ -19,10 +20,11 @@ use crate::{
     failure::{Failure, Reason, Subreason},
     permits::{Budget, Permit},
     request::context::CallContext,
+    turns::TURN_BYTES,
 };
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use imprint_proto::{
-    batch::{StampedBatch, batches_in},
+    batch::StampedBatch,
     v1::{self, Isolation},
 };
 use imprint_raft::{journal::LogPos, planted::Bug};
@@ -33,6 +35,8 @@ use tokio::{sync::watch, time::Instant};
 const MAX_AUTHORIZED_WAIT: Duration = Duration::from_secs(3);
 /// Once a response is nearly full, how much may be read in vain to find a batch that still fits.
 const SEARCH_BYTES: u64 = 256 << 10;
+/// Of one read that may go to the disk. Its batches reach the sink without a pause.
+const MAX_POLL_BYTES: u64 = 4 * TURN_BYTES;
 /// Fewer bytes are cheaper to copy than to lend.
 const MIN_LOAN_BYTES: u64 = 4096;
 /// After batches up to this size, the next is read even if it is unlikely to fit.
@@ -86,7 +90,7 @@ pub(crate) struct Cursor<S> {
     max_bytes: usize,
     /// More is committed than fits.
     is_full: bool,
-    /// Set if the last read left both batches and space, as stored batches are larger than sent ones: the stored bytes to read next.
+    /// Set if the last read left both batches and space: the stored bytes to read next.
     top_up_bytes: Option<usize>,
 }
 
@@ -104,9 +108,6 @@ pub(crate) struct MultiRead<'a> {
     read_in_vain: u64,
     loads: Loads,
 }
-
-/// What one read of a partition returned, and its batches.
-type Read = (Polled, Vec<StampedBatch>);
 
 impl MultiRead<'_> {
     /// Reads what the cursors saw when they last looked. Returns whether the response is complete: there is enough, or a partition has
@@ -131,8 +132,6 @@ impl MultiRead<'_> {
                 if cursor.top_up_bytes.is_none() {
                     break;
                 }
-                // Reads from memory never wait.
-                tokio::task::yield_now().await;
             }
         }
         let available: usize = cursors.iter().map(|cursor| cursor.available()).sum();
@@ -180,7 +179,7 @@ impl MultiRead<'_> {
         let top_up = cursor.top_up_bytes.take();
         let wanted = top_up.map_or(space, |bytes| bytes.min(self.max_bytes)) as u64;
         // Never wait for the budget while holding a part of it. The ceiling saves parsing the topic's settings.
-        let may_wait = |batch: u64| budget.used() + batch.max(wanted) > budget.limit();
+        let may_wait = |batch: u64| !budget.has_room(batch.max(wanted));
         let topic = &cursor.hosted.found.topic.settings;
         if total > 0 && may_wait(sizes.ceiling.bytes) && may_wait(sizes.stored(topic).bytes) {
             return false;
@@ -198,18 +197,28 @@ impl MultiRead<'_> {
         context.patience = (total > 0 && is_in_range).then(Instant::now);
         // A cursor with records of an earlier round may have waited long, and its replica may be closed.
         let cached = match is_in_range && (top_up.is_some() || !cursor.has_result()) {
-            true => cursor.read_cached(fetch, wanted, context).await,
+            true => {
+                cursor
+                    .read_cached(fetch, wanted.min(TURN_BYTES), context)
+                    .await
+            }
             false => None,
         };
         let read = match cached {
             Some(read) => Ok(read),
-            None => cursor.poll(fetch, wanted, context).await,
+            None => {
+                cursor
+                    .poll(fetch, wanted.min(MAX_POLL_BYTES), context)
+                    .await
+            }
         };
         if cursor.may_have_lost_marker() {
             cursor.is_full = true;
             return true;
         }
-        let read_bytes = read.as_ref().map_or(0, |(polled, _)| polled.bytes());
+        let read_bytes = read
+            .as_ref()
+            .map_or(0, |polled| byte_count(&polled.batches));
         let is_failed_top_up = top_up.is_some() && read.is_err();
         match read.and_then(|read| cursor.take(read, space, total, &fetch.lent_budget)) {
             Ok(0) => self.read_in_vain += read_bytes,
@@ -262,7 +271,7 @@ impl Fetch {
         max_bytes: u64,
         isolation: Isolation,
         context: &CallContext,
-    ) -> Result<Polled, Failure> {
+    ) -> Result<PolledBatches, Failure> {
         let request = v1::PollRequest {
             topic: hosted.found.topic.name.clone(),
             partition: hosted.found.index,
@@ -350,7 +359,12 @@ impl<S: Sink> Cursor<S> {
 
     /// The common read: visible batches that this replica has in memory, with no aborted transactions to list. `None` leaves
     /// everything else, and every failure, to [`Cursor::poll`].
-    async fn read_cached(&self, fetch: &Fetch, space: u64, context: &CallContext) -> Option<Read> {
+    async fn read_cached(
+        &self,
+        fetch: &Fetch,
+        space: u64,
+        context: &CallContext,
+    ) -> Option<PolledBatches> {
         let (found, replica) = (&self.hosted.found, self.hosted.replica.as_ref());
         let (offset, end, form) = (self.offset, self.seen_end, self.sink.form());
         let is_committed = self.isolation != Isolation::Uncommitted;
@@ -362,15 +376,13 @@ impl<S: Sink> Cursor<S> {
             return None;
         }
         checked_staleness(found, replica).ok()?;
-        let (mut read, mut held) = fetch.try_read(replica, offset, end, space.max(1))?;
-        let mut batches = batches_in(&read.pieces).ok()?;
-        if batches.iter().any(|batch| form.expands(batch)) {
+        let cached = fetch.read_from_memory(replica, offset..end, space.max(1), context.reader());
+        let (mut read, mut held) = cached.await?;
+        if read.batches.iter().any(|batch| form.expands(batch)) {
             let mut want = fetch.wanted(&v1::PollRequest::default(), context);
             (want.form, want.isolation, want.max_bytes) = (form, self.isolation, space.max(1));
-            drop(batches);
             let expanded = Box::pin(fetch.expand(replica, offset, &want, (read, held)));
             (read, held) = expanded.await.ok()?;
-            batches = batches_in(&read.pieces).ok()?;
         }
         // An expansion passes over empty batches, and may get beyond what the cursor saw.
         (offset + 1..=end)
@@ -383,12 +395,11 @@ impl<S: Sink> Cursor<S> {
             epochs: epochs(&read),
             ..Default::default()
         };
-        let polled = Polled {
+        Some(PolledBatches {
             head,
-            batches: read.pieces,
+            batches: read.batches,
             held,
-        };
-        Some((polled, batches))
+        })
     }
 
     async fn poll(
@@ -396,13 +407,11 @@ impl<S: Sink> Cursor<S> {
         fetch: &Fetch,
         space: u64,
         context: &CallContext,
-    ) -> Result<Read, Failure> {
+    ) -> Result<PolledBatches, Failure> {
         let (form, hosted) = (self.sink.form(), &self.hosted);
-        let polled = fetch
+        fetch
             .read_hosted(form, hosted, self.offset, space, self.isolation, context)
-            .await?;
-        let batches = batches_in(&polled.batches).map_err(Failure::internal)?;
-        Ok((polled, batches))
+            .await
     }
 
     /// Queues the load of the next batches if they are only in the bucket.
@@ -437,17 +446,18 @@ impl<S: Sink> Cursor<S> {
     /// Takes the batches that fit in `space`, and returns their bytes. The first of a response always fits, so that readers advance.
     fn take(
         &mut self,
-        (polled, batches): Read,
+        polled: PolledBatches,
         space: usize,
         response_bytes: usize,
         lent_budget: &Arc<Budget>,
     ) -> Result<usize, Failure> {
         let (head, start) = (&polled.head, self.sink.bytes());
+        let (batches, read_bytes) = (&polled.batches, byte_count(&polled.batches));
         let plain = batches.iter().filter(|batch| !batch.is_packed());
         let plain_bytes: u64 = plain.map(StampedBatch::len).sum();
         self.sink.reserve(plain_bytes as usize);
-        let is_worth_lending = plain_bytes + MIN_LOAN_BYTES <= polled.bytes();
-        let loan = is_worth_lending.then(|| lent_budget.take(polled.bytes()));
+        let is_worth_lending = plain_bytes + MIN_LOAN_BYTES <= read_bytes;
+        let loan = is_worth_lending.then(|| lent_budget.take(read_bytes));
         let loan = loan.flatten().map(Arc::new);
         let (count, mut taken) = (batches.len(), 0);
         for batch in batches {
@@ -461,7 +471,7 @@ impl<S: Sink> Cursor<S> {
             };
             if !self
                 .sink
-                .push(&batch, &head.epochs, max_bytes, loan.as_ref())?
+                .push(batch, &head.epochs, max_bytes, loan.as_ref())?
             {
                 break;
             }
@@ -486,7 +496,7 @@ impl<S: Sink> Cursor<S> {
                 true => left.div_ceil(batch_bytes),
                 false => left / batch_bytes,
             };
-            let stored = further * (polled.bytes() as usize).div_ceil(count);
+            let stored = further * (read_bytes as usize).div_ceil(count);
             self.is_full = further == 0;
             self.top_up_bytes = (further > 0).then_some(stored.min(self.max_bytes));
         }

@@ -18,23 +18,24 @@ use super::{
     Fetch,
     expand::{self, Form},
     isolation,
+    stored::byte_count,
 };
 use crate::{
-    backend::{ReadBatches, ReadError, Replica},
+    backend::{ReadError, Replica, pieces_of},
     controller::settings::{COMPACTION, TopicSettings},
     core::routing::{
         leader::{linearize_failure, read_failure_at},
         lookup::Found,
         position,
     },
-    failure::{Failure, Reason, Subreason},
+    failure::{Failure, Reason},
     forward::calls::Op,
     permits::Permit,
     request::context::CallContext,
 };
 use bytes::{Bytes, BytesMut};
-use imprint_proto::{ids::NodeId, v1};
-use imprint_raft::planted::Bug;
+use imprint_proto::{batch::StampedBatch, ids::NodeId, v1};
+use imprint_raft::{journal::StampedRead, planted::Bug};
 use std::time::Duration;
 use tokio::{sync::watch, time::Instant};
 
@@ -72,6 +73,13 @@ impl Polled {
     }
 }
 
+/// As [`Polled`], with the batches parsed.
+pub(crate) struct PolledBatches {
+    pub head: v1::PollResponse,
+    pub batches: Vec<StampedBatch>,
+    pub held: Permit,
+}
+
 impl Fetch {
     /// Reads batches; waits for some if the request says so.
     pub async fn poll(
@@ -88,7 +96,12 @@ impl Fetch {
         request: v1::PollRequest,
         context: &CallContext,
     ) -> Result<Polled, Failure> {
-        self.poll_as(Form::of(&request), request, context).await
+        let polled = self.poll_as(Form::of(&request), request, context).await?;
+        Ok(Polled {
+            head: polled.head,
+            batches: pieces_of(&polled.batches),
+            held: polled.held,
+        })
     }
 
     /// This node's replica answers in `form`. Another node's goes by the request's `packed`.
@@ -97,7 +110,7 @@ impl Fetch {
         form: Form,
         request: v1::PollRequest,
         context: &CallContext,
-    ) -> Result<Polled, Failure> {
+    ) -> Result<PolledBatches, Failure> {
         self.node.check_formed()?;
         let found = self
             .router
@@ -125,7 +138,7 @@ impl Fetch {
         request: &v1::PollRequest,
         form: Form,
         context: &CallContext,
-    ) -> Result<Polled, Failure> {
+    ) -> Result<PolledBatches, Failure> {
         let replica = self.node.open_replica(found.group())?;
         if request.linearizable && !Bug::SkipReadIndex.is_planted() {
             self.confirm(found, replica.as_ref(), context).await?;
@@ -155,7 +168,7 @@ impl Fetch {
                         && offset < replica.offsets().start => {}
                 Ok((read, ..))
                     if is_guess
-                        && !read.pieces.is_empty()
+                        && !read.batches.is_empty()
                         && position::resolve(request.position.as_ref(), replica.as_ref())
                             .await?
                             > offset => {}
@@ -189,15 +202,15 @@ impl Fetch {
             served_by: Some(self.node.node_ref(self.node.node_id(), &context.listener)),
             staleness_ms: staleness.map_or(u64::MAX, |ms| u64::try_from(ms).unwrap_or(u64::MAX)),
         };
-        Ok(Polled {
+        Ok(PolledBatches {
             head,
-            batches: read.pieces,
+            batches: read.batches,
             held,
         })
     }
 
-    pub(super) fn count_served(&self, found: &Found, read: &ReadBatches) {
-        let (metrics, bytes) = (self.node.metrics(), byte_count(read));
+    pub(super) fn count_served(&self, found: &Found, read: &StampedRead) {
+        let (metrics, bytes) = (self.node.metrics(), byte_count(&read.batches));
         metrics.polled(bytes);
         let traffic = metrics.traffic.of(found.topic.topic_id);
         traffic.bytes_out.inc_by(bytes);
@@ -210,7 +223,7 @@ impl Fetch {
         offset: u64,
         want: &Wanted,
         context: &CallContext,
-    ) -> Result<(ReadBatches, Permit, Vec<v1::AbortedTransaction>), Failure> {
+    ) -> Result<(StampedRead, Permit, Vec<v1::AbortedTransaction>), Failure> {
         self.check_within(found, replica, offset, context).await?;
         loop {
             let version = replica.history_version();
@@ -219,7 +232,7 @@ impl Fetch {
             let aborted = isolation::complete(want.isolation, replica, offset, &mut read).await?;
             // If a compaction came between, it may have removed batches of this read, and their aborted ranges with them.
             if want.isolation != v1::Isolation::Committed
-                || read.pieces.is_empty()
+                || read.batches.is_empty()
                 || replica.history_version() == version
                 || Bug::AbortedFromNewerManifest.is_planted()
             {
@@ -334,7 +347,7 @@ impl Fetch {
         replica: &dyn Replica,
         offset: u64,
         want: &Wanted,
-    ) -> Result<(ReadBatches, Permit), Failure> {
+    ) -> Result<(StampedRead, Permit), Failure> {
         let mut commit = replica.watch_commit();
         let mut stopping = self.node.stopping();
         let mut read = nothing(offset);
@@ -351,10 +364,10 @@ impl Fetch {
                 }
                 // What was too little is read again, with what came.
                 drop((read, held));
-                (read, held) = self.read_in_budget(replica, offset, below, want).await?;
+                (read, held) = self.read_in_budget(replica, offset..below, want).await?;
             }
             let full = read.next_offset < below;
-            if byte_count(&read) > 0 && (full || expand::is_enough(&read, want)?) {
+            if !read.batches.is_empty() && (full || expand::is_enough(&read, want)?) {
                 return Ok((read, held));
             }
             tokio::select! {
@@ -369,57 +382,6 @@ impl Fetch {
                 }
             }
         }
-    }
-
-    /// Reads once the budget allows it. The first batch comes whole, however little was asked for.
-    pub(super) async fn read_in_budget(
-        &self,
-        replica: &dyn Replica,
-        offset: u64,
-        below: u64,
-        want: &Wanted,
-    ) -> Result<(ReadBatches, Permit), Failure> {
-        let budget = &self.read_budget;
-        if let Some(read) = self.try_read(replica, offset, below, want.max_bytes) {
-            return Ok(read);
-        }
-        // Readers that wait for the bucket must not hold the budget of the others.
-        if !want.load(replica, offset, want.latest).await {
-            let message = format!("offset {offset} is still being loaded from the bucket");
-            return Err(Subreason::BucketUnavailable.failure(message));
-        }
-        let reserve = |bytes| want.wait_for_budget(budget.take_when_free(bytes));
-        let failed = |error| failed_read(error, replica, offset);
-        let mut held = reserve(want.max_bytes).await?;
-        let read = replica.read_at_most(offset, below, want.max_bytes).await;
-        let read = match read.map_err(failed)? {
-            Ok(read) => read,
-            Err(first_batch) => {
-                // Never wait for the budget while holding a part of it.
-                drop(held);
-                held = reserve(first_batch).await?;
-                let read = replica.read(offset, below, want.max_bytes).await;
-                read.map_err(failed)?
-            }
-        };
-        held.settle(byte_count(&read));
-        Ok((read, held))
-    }
-
-    /// Reads if neither the disk nor the budget makes it wait.
-    pub(super) fn try_read(
-        &self,
-        replica: &dyn Replica,
-        offset: u64,
-        below: u64,
-        max_bytes: u64,
-    ) -> Option<(ReadBatches, Permit)> {
-        let budget = &self.read_budget;
-        (budget.used() + max_bytes <= budget.limit()).then_some(())?;
-        // A read that does not block can be counted afterwards, or dropped: a thread runs only one at a time.
-        let read = replica.try_read(offset, below, max_bytes)?;
-        let held = budget.take(byte_count(&read))?;
-        Some((read, held))
     }
 
     /// Waits for the high watermark to move. `None` if the next poll had better go to another node.
@@ -491,15 +453,15 @@ pub(super) struct Wanted {
     /// Waiting for more to read ends here.
     pub until: Instant,
     /// The deadline for waiting on the read budget.
-    latest: Instant,
-    reader: u64,
+    pub latest: Instant,
+    pub reader: u64,
     /// Whether the answer is empty if the batches are still being loaded at `until`.
     may_be_empty: bool,
 }
 
 impl Wanted {
     /// Waits until a read at `offset` needs nothing from the bucket. False if that is not so by `deadline`.
-    async fn load(&self, replica: &dyn Replica, offset: u64, deadline: Instant) -> bool {
+    pub async fn load(&self, replica: &dyn Replica, offset: u64, deadline: Instant) -> bool {
         while let Some(loaded) = replica.remote_wait(offset, self.reader) {
             if tokio::time::timeout_at(deadline, loaded).await.is_err() {
                 return false;
@@ -524,13 +486,9 @@ pub(super) fn failed_read(error: ReadError, replica: &dyn Replica, from: u64) ->
     }
 }
 
-pub(super) fn byte_count(read: &ReadBatches) -> u64 {
-    read.pieces.iter().map(|piece| piece.len() as u64).sum()
-}
-
-fn nothing(offset: u64) -> ReadBatches {
-    ReadBatches {
-        pieces: Vec::new(),
+fn nothing(offset: u64) -> StampedRead {
+    StampedRead {
+        batches: Vec::new(),
         next_offset: offset,
         epochs: Vec::new(),
     }
@@ -551,7 +509,7 @@ fn concat(pieces: &[Bytes]) -> Bytes {
     }
 }
 
-pub(super) fn epochs(read: &ReadBatches) -> Vec<v1::EpochRange> {
+pub(super) fn epochs(read: &StampedRead) -> Vec<v1::EpochRange> {
     read.epochs
         .iter()
         .map(|(epoch, start_offset)| v1::EpochRange {

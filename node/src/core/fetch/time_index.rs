@@ -15,7 +15,7 @@ use crate::{
     request::context::CallContext,
 };
 use imprint_proto::{
-    batch::{PackedError, StampedBatch, batches_in},
+    batch::{PackedError, StampedBatch},
     ids::GroupId,
     kafka::{max_timestamp, record_times},
     limits::DEFAULT_MAX_BATCH_BYTES,
@@ -91,7 +91,7 @@ impl Fetch {
             context,
         );
         let polled = Box::pin(read).await.ok()?;
-        let batch = batches_in(&polled.batches).ok()?.into_iter().next()?;
+        let batch = polled.batches.into_iter().next()?;
         *allowance = allowance.saturating_sub(batch.header().batch_length);
         // Compaction removes the producer from a batch that it rewrites.
         batch.producer()?;
@@ -222,8 +222,6 @@ impl Log<'_> {
 
     /// Reads the start of `offsets`.
     async fn read(&self, offsets: Range<u64>, target: Option<i64>) -> Scanned {
-        // Reads from the tail cache never yield.
-        tokio::task::yield_now().await;
         let budget = &self.fetch.read_budget;
         let (mut span, chunk, inflated, held) = loop {
             let mut span = Span::empty(offsets.start);
@@ -240,7 +238,11 @@ impl Log<'_> {
         };
         // The permit goes with the work, which continues if the search is cancelled.
         let work = move || (chunk.examine(), held);
-        let (examined, _) = self.fetch.node.compute(inflated, work).await?;
+        let (examined, _) = self
+            .fetch
+            .node
+            .compute_in_turn(self.context.reader(), inflated, work)
+            .await?;
         let (examined, found) = examined.map_err(unreadable)?;
         span.extend(&examined);
         if span.offsets.is_empty() {
@@ -274,10 +276,9 @@ impl Log<'_> {
                 let polled = fetch
                     .read_hosted(form, self.hosted, from, READ_BYTES, isolation, self.context)
                     .await?;
-                let batches = batches_in(&polled.batches).map_err(Failure::internal)?;
                 let epochs = polled.head.epochs.iter();
                 let epochs = epochs.map(|range| (range.epoch, range.start_offset));
-                (batches, epochs.collect(), polled.held)
+                (polled.batches, epochs.collect(), polled.held)
             }
         };
         let offsets = span.offsets.end..end;

@@ -405,7 +405,9 @@ impl Copier<'_> {
         };
         let converted = mirrors
             .node
-            .compute(bytes, move || convert(&fetched, target))
+            .compute_in_turn(crate::turns::BACKGROUND, bytes, move || {
+                convert(&fetched, target)
+            })
             .await?;
         permit.settle(converted.batches.iter().map(StampedBatch::len).sum());
         Ok((converted, permit))

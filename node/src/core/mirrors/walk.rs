@@ -146,9 +146,11 @@ impl<'a> Walk<'a> {
 
     async fn page(&self, fetched: Fetched, from: u64) -> Result<Page, Failure> {
         let (kind, limit) = (self.kind, self.mirrors.max_inflated_bytes());
-        let page = self.mirrors.node.compute(fetched.bytes(), move || {
-            Page::of(&fetched, from, kind, limit)
-        });
+        let page = self.mirrors.node.compute_in_turn(
+            crate::turns::BACKGROUND,
+            fetched.bytes(),
+            move || Page::of(&fetched, from, kind, limit),
+        );
         page.await?.map_err(unavailable)
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     request::context::CallContext,
 };
 use imprint_proto::{
-    batch::{PackedError, StampedBatch, TransactionFilter, batches_in},
+    batch::{PackedError, StampedBatch, TransactionFilter},
     v1::{self, Isolation, position::At},
 };
 use std::{collections::VecDeque, ops::Range, sync::Arc, time::Duration};
@@ -225,7 +225,7 @@ impl Queues {
         };
         let mut stretch = Stretch::at(offset);
         let filter = TransactionFilter::new(head.aborted);
-        for batch in batches_in(&polled.batches).map_err(Failure::internal)? {
+        for batch in polled.batches {
             let epoch = epoch_at(batch.base_offset());
             stretch.offsets.end = batch.next_offset().max(offset);
             stretch.epoch = epoch_at(batch.next_offset() - 1);

@@ -325,3 +325,24 @@ async fn what_is_damaged_here_is_served_by_another_replica() {
         Reason::Corrupt
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_read_that_hangs_moves_with_the_leadership() {
+    let cluster = with_topic().await;
+    let (core, group) = (cluster.core(1), cluster.group(1));
+    core.send(send(batch(2)), &context()).await.expect("sent");
+    group.set_leader(Some(1));
+    group.state.lock().hanging.insert(1);
+    let read = async |within| {
+        let context = context();
+        let polled = tokio::time::timeout(within, core.poll(poll(At::First(true)), &context));
+        let answer = polled.await.expect("in time").expect("polled");
+        assert_eq!(answer.served_by.expect("a node").node_id, 2);
+    };
+    tokio::join!(read(Duration::from_millis(2100)), async {
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+        cluster.slow_disks.lock().insert(1);
+        group.set_leader(Some(2));
+    });
+    read(Duration::from_millis(1)).await;
+}

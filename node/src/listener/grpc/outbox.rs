@@ -4,7 +4,7 @@
 //! connection asks for one, which it does when the client's flow-control window has room again. So however slow a client is, what
 //! the connection holds of an answer is a few frames; the rest is here, where it can be dropped.
 //!
-//! It is dropped when the client has taken nothing for `limits.slow_reader`. The stream then ends with SLOW_CONSUMER, maybe in the
+//! It is dropped when the client has taken nothing for [too long](time_is_up). The stream then ends with SLOW_CONSUMER, maybe in the
 //! middle of a message; a client that comes back to it reads that, once it has taken what was on its way.
 //!
 //! Large pieces are lent to the connection instead of copied. A lent frame keeps its whole read buffer alive and can't be taken
@@ -13,6 +13,7 @@
 use crate::{
     config::format_duration,
     failure::{Failure, Reason},
+    listener::stalled::time_is_up,
     metrics::Metrics,
     permits::{Budget, Permit},
 };
@@ -69,6 +70,7 @@ pub(super) struct Patience {
     /// `None`: every frame is copied.
     pub lent: Option<Arc<Budget>>,
     pub slow_reader: Duration,
+    pub read_budget: Arc<Budget>,
     pub metrics: Arc<Metrics>,
 }
 
@@ -221,19 +223,19 @@ impl http_body::Body for Outbox {
 async fn watch(shared: Weak<Mutex<Shared>>, patience: Patience) {
     let Patience {
         slow_reader,
+        read_budget,
         metrics,
         ..
     } = patience;
-    let mut look_at = Instant::now() + slow_reader;
+    let mut since = Instant::now();
     loop {
-        tokio::time::sleep_until(look_at).await;
+        time_is_up(since, slow_reader, &read_budget).await;
         let Some(shared) = shared.upgrade() else {
             return;
         };
         let mut shared = shared.lock();
-        let since = shared.given.unwrap_or_else(Instant::now);
-        look_at = since + slow_reader;
-        if look_at <= Instant::now() {
+        let before = std::mem::replace(&mut since, shared.given.unwrap_or_else(Instant::now));
+        if since <= before {
             metrics.slow_reader();
             shared.messages = None;
             shared.begin(Message::default());
@@ -245,7 +247,9 @@ async fn watch(shared: Weak<Mutex<Shared>>, patience: Patience) {
 
 fn slow_consumer(patience: Duration) -> Status {
     let patience = format_duration(patience);
-    let message = format!("the client took nothing for {patience} (limits.slow_reader)");
+    let message = format!(
+        "the client took nothing for {patience} (limits.slow_reader), or for a tenth of that while others needed its memory"
+    );
     Failure::new(Reason::SlowConsumer, message).into_status(|_| None)
 }
 
@@ -260,6 +264,7 @@ mod tests {
     fn patience(metrics: &Arc<Metrics>) -> Patience {
         Patience {
             lent: None,
+            read_budget: Budget::new(1 << 30),
             slow_reader: Duration::from_secs(10),
             metrics: Arc::clone(metrics),
         }

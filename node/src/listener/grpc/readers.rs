@@ -131,6 +131,7 @@ fn answer(outbox: Result<Outbox, Status>) -> http::Response<Body> {
 fn patience(core: &Core) -> Patience {
     Patience {
         lent: Some(core.lent_budget()),
+        read_budget: Arc::clone(core.read_budget()),
         slow_reader: core.limits().slow_reader,
         metrics: Arc::clone(core.metrics()),
     }

@@ -61,7 +61,7 @@ pub async fn serve(
         name,
         parts.connections,
         limits.connection_bytes,
-        Arc::clone(&metrics),
+        Arc::clone(&parts.core.node),
         stopping.clone(),
     );
     let (reporter, health) = tonic_health::server::health_reporter();

@@ -12,7 +12,7 @@ use crate::{
     config::keys,
     core::{Core, Pipeline},
     failure::Failure,
-    listener::accept::Accepted,
+    listener::{accept::Accepted, stalled::time_is_up},
     version::KAFKA,
 };
 use bytes::Bytes;
@@ -255,17 +255,16 @@ async fn unless_stalled<T>(
     progress: impl Future<Output = io::Result<T>>,
 ) -> Result<T, Closed> {
     let (budget, started) = (core.read_budget(), Instant::now());
-    let mut progress = std::pin::pin!(progress);
+    let (mut progress, mut since) = (std::pin::pin!(progress), started);
     loop {
-        match timeout(core.limits().slow_reader, &mut progress).await {
-            Ok(written) => return Ok(written?),
-            Err(_)
-                if budget.used() <= budget.limit() / 2
-                    && started.elapsed() < idle_timeout(core) => {}
-            Err(elapsed) => {
-                core.metrics().slow_reader();
-                return Err(elapsed.into());
-            }
+        tokio::select! {
+            biased;
+            written = &mut progress => return Ok(written?),
+            () = time_is_up(since, core.limits().slow_reader, budget) => since = Instant::now(),
+        }
+        if budget.used() > budget.limit() / 2 || since - started >= idle_timeout(core) {
+            core.metrics().slow_reader();
+            return Err(io::Error::from(io::ErrorKind::TimedOut).into());
         }
     }
 }

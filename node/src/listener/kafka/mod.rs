@@ -128,7 +128,7 @@ impl Server {
             &name,
             Arc::clone(&self.connections),
             self.core.limits().connection_bytes,
-            Arc::clone(self.core.metrics()),
+            Arc::clone(&self.core.node),
             stopping.clone(),
         ));
         let mut open = JoinSet::new();

@@ -63,7 +63,7 @@ pub(crate) async fn serve(
         "registry",
         connection_permits,
         0,
-        Arc::clone(core.metrics()),
+        Arc::clone(&core.node),
         stopping.clone(),
     );
     let clients = accepted

@@ -125,3 +125,43 @@ async fn when_memory_is_short_only_a_reader_that_makes_no_progress_is_dropped() 
     .await;
     assert!(stalled.socket.read_exact(&mut vec![0; size]).await.is_err());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_readers_never_hold_up_a_small_read_and_give_way_to_a_large_one() {
+    const SLOW_READER: Duration = Duration::from_secs(30);
+    let broker = Broker::start_configured(1, &[], |config| {
+        config.limits.slow_reader = SLOW_READER;
+        config.limits.read_bytes = 16 << 20;
+    })
+    .await;
+    broker.create_topic("t", PARTITIONS.len() as u32).await;
+    broker.create_topic("small", 1).await;
+    let set = [("max_batch_bytes".to_owned(), "16MiB".to_owned())].into();
+    let raised = broker
+        .client
+        .admin()
+        .update_topic("t", set, Vec::new())
+        .await;
+    raised.expect("raised");
+    let mut wire = broker.connect().await;
+    for (topic, bytes) in [("t", 7_800_000), ("small", 100)] {
+        let records = batch(&[record(0, &vec![7; bytes])]);
+        assert_eq!(wire.produce(topic, 0, records).await.0, 0);
+    }
+    let mut stalled = [connect(&broker).await, connect(&broker).await];
+    for wire in &mut stalled {
+        begin_fetch(wire, &[]).await;
+    }
+    let core = broker.cluster.nodes[0].core();
+    let mut read = async |topic| {
+        let request = fetch_request(topic, &[0], 0);
+        let response = timeout(SLOW_READER / 2, wire.call(11, &request)).await;
+        records_in(&response.expect("in time").responses[0].partitions[0]).len()
+    };
+    assert_eq!(read("small").await, 1);
+    assert!(
+        core.read_bytes_in_flight() > 15_000_000,
+        "nobody was dropped"
+    );
+    assert_eq!(read("t").await, 1);
+}

@@ -33,7 +33,7 @@ func (c cluster) measureBeside(f figures, work func() int) {
 	topic, drop := c.topic(replicas)
 	defer drop()
 	client := exec.Command("/proc/self/exe", "-light-client", topic+" "+strings.Join(c.brokers, " "))
-	client.Stderr, client.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Setsid: true}
+	client.Stderr, client.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
 	stop, err := client.StdinPipe()
 	must(err)
 	pipe, err := client.StdoutPipe()

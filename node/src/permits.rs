@@ -85,10 +85,14 @@ impl Budget {
         self.room_for(bytes).min(self.limit.div_ceil(2))
     }
 
-    /// Completes once claims wait that what is free does not cover. Safe to cancel.
+    /// Completes once claims wait that what is free does not cover, and over half is in use. Safe to cancel.
     pub(crate) async fn until_exhausted(&self) {
         let mut awaited = self.awaited.subscribe();
-        let is_short = |bytes: &u64| *bytes > 0 && self.used() + self.reserve + bytes > self.limit;
+        let is_short = |bytes: &u64| {
+            *bytes > 0
+                && self.used() > self.limit / 2
+                && self.used() + self.reserve + bytes > self.limit
+        };
         drop(awaited.wait_for(is_short).await);
     }
 

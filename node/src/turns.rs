@@ -12,11 +12,12 @@
 //!
 //! Among those that wait for the same kind, the connection that has had the fewest bytes lately goes first.
 //!
-//! Short-lived tasks grant the turns, and no waiter passes one on. So a future that is cancelled, or no longer polled, blocks nobody.
+//! Short-lived tasks grant the turns, and no waiter passes one on. So a future that is cancelled, or no longer polled, costs the
+//! others one turn at most.
 
 use parking_lot::Mutex;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet, VecDeque},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -103,9 +104,10 @@ pub(crate) struct Turn<'a> {
 impl Turn<'_> {
     /// Ends the turn, and replaces its estimate by the bytes that the work took.
     pub fn settle(self, bytes: u64) {
-        if let Some(served) = self.line.state.lock().served.get_mut(&self.connection) {
-            *served = (*served + bytes.max(BYTES_PER_UNIT)).saturating_sub(self.charged);
-        }
+        self.line.state.lock().update(self.connection, |account| {
+            account.served =
+                (account.served + bytes.max(BYTES_PER_UNIT)).saturating_sub(self.charged);
+        });
     }
 }
 
@@ -143,14 +145,21 @@ struct Line {
 
 #[derive(Default)]
 struct LineState {
-    /// By the bytes that their connections had been served, and then by arrival.
-    waiters: BTreeMap<(u64, u64), Waiter>,
+    accounts: BTreeMap<u64, Account>,
+    /// The served bytes and the number of each connection that waits.
+    waiting: BTreeSet<(u64, u64)>,
     arrivals: u64,
-    /// The bytes of each connection's turns. None counts as more than a turn below `level`, so idle time earns no more than that.
-    served: BTreeMap<u64, u64>,
     /// The highest count at which a turn was granted.
     level: u64,
     granting_tasks: usize,
+}
+
+/// One connection's part of a line.
+#[derive(Default)]
+struct Account {
+    /// The bytes of its turns. It never waits at more than a turn below the line's level, so idle time earns no more than that.
+    served: u64,
+    waiters: VecDeque<Waiter>,
 }
 
 struct Waiter {
@@ -163,7 +172,8 @@ impl Line {
         let (grant, granted) = oneshot::channel();
         let mut state = self.state.lock();
         state.push(connection, Waiter { bytes, grant });
-        let is_wanted = self.work == Work::Offloaded || state.granting_tasks < state.waiters.len();
+        // One more task for a lone waiter would only wake another thread.
+        let is_wanted = self.work == Work::Offloaded || state.granting_tasks < state.waiting.len();
         if is_wanted && state.granting_tasks < self.most_at_once() {
             state.granting_tasks += 1;
             drop(state);
@@ -209,14 +219,26 @@ impl LineState {
         let least = self.level.saturating_sub(TURN_BYTES);
         self.arrivals += 1;
         if self.arrivals.is_multiple_of(1024) {
-            self.served.retain(|_, served| *served > least);
+            self.accounts
+                .retain(|_, account| account.served > least || !account.waiters.is_empty());
             // New connections alone would never raise it.
             self.level += TURN_BYTES;
         }
-        let served = self.served.entry(connection).or_default();
-        let start = least.max(*served);
-        *served = start + waiter.bytes;
-        self.waiters.insert((start, self.arrivals), waiter);
+        self.update(connection, |account| {
+            account.served = account.served.max(least);
+            account.waiters.push_back(waiter);
+        });
+    }
+
+    /// Changes an account, and keeps `waiting` in step.
+    fn update<T>(&mut self, connection: u64, change: impl FnOnce(&mut Account) -> T) -> T {
+        let account = self.accounts.entry(connection).or_default();
+        self.waiting.remove(&(account.served, connection));
+        let result = change(account);
+        if !account.waiters.is_empty() {
+            self.waiting.insert((account.served, connection));
+        }
+        result
     }
 
     /// The waiters of one round. If there is none, the calling task must end.
@@ -228,11 +250,18 @@ impl LineState {
         };
         let mut round = Vec::new();
         while left > 0
-            && let Some(((start, _), waiter)) = self.waiters.pop_first()
+            && let Some(&(served, connection)) = self.waiting.first()
         {
-            self.level = self.level.max(start);
-            left = left.saturating_sub(waiter.bytes.max(SMALL_BYTES));
-            round.push(waiter);
+            self.level = self.level.max(served);
+            round.extend(self.update(connection, |account| {
+                let waiter = account
+                    .waiters
+                    .pop_front()
+                    .filter(|waiter| !waiter.grant.is_closed())?;
+                account.served += waiter.bytes;
+                left = left.saturating_sub(waiter.bytes.max(SMALL_BYTES));
+                Some(waiter)
+            }));
         }
         if round.is_empty() {
             self.granting_tasks -= 1;
@@ -313,6 +342,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn reads_that_turn_out_small_are_charged_as_small() {
+        let mut crowd = Crowd::default();
+        (1..=10).for_each(|connection| crowd.add(Work::Backlog, connection, TURN_BYTES));
+        let read = async |_| {
+            crowd
+                .turns
+                .take(Work::Backlog, 99, TURN_BYTES)
+                .await
+                .settle(100)
+        };
+        let all = futures_util::future::join_all((0..100).map(read));
+        assert!(crowd.turns_during(all).await <= 30);
+    }
+
+    #[tokio::test]
     async fn a_backlog_gets_a_third_beside_any_amount_of_live_work() {
         let mut crowd = Crowd::default();
         (1..=100).for_each(|connection| crowd.add(Work::Live, connection, TURN_BYTES));
@@ -339,6 +383,6 @@ mod tests {
         for connection in 0..20_000 {
             turns.take(Work::Live, connection, TURN_BYTES).await;
         }
-        assert!(turns.0[0].state.lock().served.len() < 4096);
+        assert!(turns.0[0].state.lock().accounts.len() < 4096);
     }
 }

@@ -157,6 +157,7 @@ impl Forwarded {
                 deadline: Instant::now() + timeout,
                 patience: None,
                 hops_left: head.hops_left.min(super::MAX_HOPS),
+                stream_reads: None,
                 connection: None,
             },
             body,

@@ -12,7 +12,7 @@ use crate::{
     permits::Budget,
 };
 use std::{sync::Arc, time::Duration};
-use tokio::time::Instant;
+use tokio::{sync::Semaphore, time::Instant};
 
 /// How often a call may be forwarded.
 pub const MAX_HOPS: u8 = 2;
@@ -76,6 +76,7 @@ impl Caller {
             deadline: self.ends.map_or(deadline, |ends| ends.min(deadline)),
             patience: None,
             hops_left: MAX_HOPS,
+            stream_reads: None,
             connection: self.connection.clone(),
         }
     }
@@ -102,6 +103,8 @@ pub(crate) struct CallContext {
     pub patience: Option<Instant>,
     /// How often it may still be forwarded.
     pub hops_left: u8,
+    /// Bounds how many polls of a stream read at once, since its client may be slow to take their answers.
+    pub stream_reads: Option<Arc<Semaphore>>,
     /// Bounds the bytes that the client's connection has in flight.
     pub connection: Option<Arc<Budget>>,
 }
@@ -117,7 +120,7 @@ impl CallContext {
         self.identity.principal()
     }
 
-    /// Those who read from the bucket take turns by this number.
+    /// Readers take turns by this number.
     pub fn reader(&self) -> u64 {
         self.principal().map_or(0, Principal::connection_number)
     }

@@ -84,6 +84,7 @@ impl CallContext {
             deadline: self.deadline,
             patience: self.patience,
             hops_left: self.hops_left,
+            stream_reads: None,
             connection: self.connection.clone(),
         }
     }

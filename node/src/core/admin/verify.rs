@@ -23,6 +23,7 @@ use crate::{
     forward::ops::ContentsQuery,
     request::context::CallContext,
     support::fan_out::join_all,
+    turns::{BACKGROUND, TURN_BYTES, Work},
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::{ids::NodeId, v1};
@@ -36,8 +37,6 @@ const PARTITIONS_AT_A_TIME: usize = QUESTIONS_AT_A_TIME / 16;
 
 /// Comparisons of a log with a state before what they find counts.
 const INTERNAL_TRIES: u32 = 3;
-/// Bytes of a log with a state that are read at a time.
-const PIECE_BYTES: u64 = 1 << 20;
 
 /// The pause between checks that the replica has synced the offsets to compare.
 const SYNC_LOOK: Duration = Duration::from_millis(5);
@@ -212,7 +211,11 @@ impl Admin {
     ) -> Result<v1::ReplicaDigest, Failure> {
         let (mut hash, mut bytes, mut next) = (Sha256::new(), 0, offsets.start);
         while next < offsets.end {
-            let read = replica.read(next, offsets.end, PIECE_BYTES).await;
+            self.node
+                .turns
+                .take(Work::Backlog, BACKGROUND, TURN_BYTES)
+                .await;
+            let read = replica.read(next, offsets.end, TURN_BYTES).await;
             let read = read.map_err(read_failure)?;
             if read.next_offset <= next {
                 break;

@@ -74,12 +74,18 @@ impl Fetch {
     pub(super) async fn read_anywhere<T, F>(
         &self,
         found: &Found,
+        position: Option<v1::Position>,
         context: &CallContext,
         read: impl Fn(NodeId) -> F,
     ) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, Failure>>,
     {
+        // A poll that waits at the end must not begin again, since the end moves.
+        let is_repeatable = !matches!(
+            position.and_then(|position| position.at),
+            Some(v1::position::At::Last(_))
+        );
         let mut tries = 0;
         let mut damage = Damage::default();
         let mut until = context.deadline;
@@ -89,7 +95,7 @@ impl Fetch {
                 Some(node) => tokio::select! {
                     biased;
                     result = read(node) => result,
-                    failure = self.node.disk_given_up(node, found) => Err(failure),
+                    failure = self.node.disk_given_up(node, found), if is_repeatable && damage.found.is_none() => Err(failure),
                 },
                 None => Err(Failure::no_leader(self.node.label(found.group()))),
             };

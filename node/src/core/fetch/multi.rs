@@ -375,7 +375,6 @@ impl<S: Sink> Cursor<S> {
         {
             return None;
         }
-        checked_staleness(found, replica).ok()?;
         let cached = fetch.read_from_memory(replica, offset..end, space.max(1), context.reader());
         let (mut read, mut held) = cached.await?;
         if read.batches.iter().any(|batch| form.expands(batch)) {
@@ -388,6 +387,7 @@ impl<S: Sink> Cursor<S> {
         (offset + 1..=end)
             .contains(&read.next_offset)
             .then_some(())?;
+        checked_staleness(found, replica).ok()?;
         fetch.count_served(found, &read);
         let head = v1::PollResponse {
             commit_offset: end,

@@ -89,7 +89,7 @@ impl Fetch {
         context: &CallContext,
     ) -> Result<v1::TimeOffset, Failure> {
         let at = move |node| self.time_at(node, found, timestamp_us, context);
-        let near = self.read_anywhere(found, context, at).await?;
+        let near = self.read_anywhere(found, None, context, at).await?;
         if near.found {
             return Ok(near);
         }

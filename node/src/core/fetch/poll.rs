@@ -36,8 +36,11 @@ use crate::{
 use bytes::{Bytes, BytesMut};
 use imprint_proto::{batch::StampedBatch, ids::NodeId, v1};
 use imprint_raft::{journal::StampedRead, planted::Bug};
-use std::time::Duration;
-use tokio::{sync::watch, time::Instant};
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit, watch},
+    time::Instant,
+};
 
 /// Below the time for which a follower reports a reader to its leader.
 const STILL_READING_EVERY: Duration = Duration::from_secs(1);
@@ -128,7 +131,8 @@ impl Fetch {
             found.check_replica_at(node)?;
             return poll_at(node).await;
         }
-        self.read_anywhere(found, context, poll_at).await
+        self.read_anywhere(found, request.position, context, poll_at)
+            .await
     }
 
     /// Serves a poll from this node's replica.
@@ -227,7 +231,10 @@ impl Fetch {
         self.check_within(found, replica, offset, context).await?;
         loop {
             let version = replica.history_version();
-            let stored = self.read_when_there(found, replica, offset, want).await?;
+            let mut reading = None;
+            let stored = self
+                .read_when_there(found, replica, offset, want, &mut reading)
+                .await?;
             let (mut read, held) = self.expand(replica, offset, want, stored).await?;
             let aborted = isolation::complete(want.isolation, replica, offset, &mut read).await?;
             // If a compaction came between, it may have removed batches of this read, and their aborted ranges with them.
@@ -334,19 +341,21 @@ impl Fetch {
                 .patience
                 .map_or(latest, |patience| patience.min(latest)),
             reader: context.reader(),
+            stream_reads: context.stream_reads.clone(),
             // A backup takes an empty answer for a replica that lags.
             may_be_empty: !wait.is_zero() && !request.backup,
         }
     }
 
     /// Reads what is below the high watermark; while that is too little, waits for more until the
-    /// time is up, the topic is deleted or the node stops.
-    async fn read_when_there(
+    /// time is up, the topic is deleted or the node stops. `reading` gets the permit of the poll's stream.
+    async fn read_when_there<'a>(
         &self,
         found: &Found,
         replica: &dyn Replica,
         offset: u64,
-        want: &Wanted,
+        want: &'a Wanted,
+        reading: &mut Option<SemaphorePermit<'a>>,
     ) -> Result<(StampedRead, Permit), Failure> {
         let mut commit = replica.watch_commit();
         let mut stopping = self.node.stopping();
@@ -364,12 +373,16 @@ impl Fetch {
                 }
                 // What was too little is read again, with what came.
                 drop((read, held));
+                if let Some(reads) = &want.stream_reads {
+                    *reading = reads.acquire().await.ok();
+                }
                 (read, held) = self.read_in_budget(replica, offset..below, want).await?;
             }
             let full = read.next_offset < below;
             if !read.batches.is_empty() && (full || expand::is_enough(&read, want)?) {
                 return Ok((read, held));
             }
+            *reading = None;
             tokio::select! {
                 biased;
                 _ = stopping.wait_for(|stopping| *stopping) => return Ok((read, held)),
@@ -455,6 +468,7 @@ pub(super) struct Wanted {
     /// The deadline for waiting on the read budget.
     pub latest: Instant,
     pub reader: u64,
+    stream_reads: Option<Arc<Semaphore>>,
     /// Whether the answer is empty if the batches are still being loaded at `until`.
     may_be_empty: bool,
 }

@@ -10,9 +10,12 @@ use crate::{
 use futures_util::{Stream, StreamExt, stream::FuturesUnordered};
 use imprint_proto::v1;
 use std::{sync::Arc, time::Duration};
+use tokio::sync::Semaphore;
 
 /// Polls of one stream under way; the next request is read when there are fewer.
 const MAX_POLLS: usize = 1024;
+/// Of those, how many may be reading.
+const MAX_READS: usize = 4;
 
 /// The answer to one poll of many.
 #[derive(Debug)]
@@ -52,6 +55,7 @@ impl Fetch {
     where
         R: Stream<Item = Result<v1::PollStreamRequest, Failure>> + Send + Unpin,
     {
+        let reads = Arc::new(Semaphore::new(MAX_READS));
         let mut polls = FuturesUnordered::new();
         let mut more = true;
         while more || !polls.is_empty() {
@@ -61,7 +65,7 @@ impl Fetch {
                 // Polls that wait are answered when the node stops.
                 failure = self.node.stopped(), if polls.is_empty() => return Err(failure),
                 request = requests.next(), if more && polls.len() < MAX_POLLS => match request {
-                    Some(request) => polls.push(self.answer_poll(request?, caller)),
+                    Some(request) => polls.push(self.answer_poll(request?, caller, &reads)),
                     None => more = false,
                 },
             }
@@ -69,11 +73,17 @@ impl Fetch {
         Ok(())
     }
 
-    async fn answer_poll(&self, request: v1::PollStreamRequest, caller: &Caller) -> PolledOne {
+    async fn answer_poll(
+        &self,
+        request: v1::PollStreamRequest,
+        caller: &Caller,
+        reads: &Arc<Semaphore>,
+    ) -> PolledOne {
         let poll = request.poll.unwrap_or_default();
         let wait =
             Duration::from_millis(u64::from(poll.max_wait_ms)).min(self.node.limits().max_wait);
-        let context = caller.context(wait + self.node.limits().default_deadline);
+        let mut context = caller.context(wait + self.node.limits().default_deadline);
+        context.stream_reads = Some(Arc::clone(reads));
         PolledOne {
             id: request.id,
             result: self.poll_for_client(poll, &context).await,

@@ -16,6 +16,8 @@ use std::{ops::Range, time::Duration};
 
 /// A reader that is at most this far behind the writer follows the tail.
 const MAX_TAIL_AGE: Duration = Duration::from_secs(2);
+/// A reader that lacks no more than these probably fits the reserve of the read budget.
+const FEW_MESSAGES: u64 = 100;
 
 pub(super) fn byte_count(batches: &[StampedBatch]) -> u64 {
     batches.iter().map(StampedBatch::len).sum()
@@ -30,10 +32,10 @@ impl Fetch {
         want: &Wanted,
     ) -> Result<(StampedRead, Permit), Failure> {
         let (budget, offset) = (&self.read_budget, offsets.start);
-        let mut max_bytes = match budget.has_room(want.max_bytes) {
-            true => want.max_bytes,
-            false => want.max_bytes.min(budget.reply_bytes(0)),
-        };
+        let mut max_bytes = want.max_bytes.min(budget.reply_bytes(0));
+        if !budget.has_room(max_bytes) && offsets.end - offset <= FEW_MESSAGES {
+            max_bytes = max_bytes.min(SMALL_BYTES);
+        }
         let cached = self.read_from_memory(replica, offsets.clone(), max_bytes, want.reader);
         if let Some(read) = cached.await {
             return Ok(read);

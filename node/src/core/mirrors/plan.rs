@@ -265,7 +265,9 @@ impl Mirrors {
             now_us: self.clock.now_micros(),
         };
         self.node
-            .compute(bytes, move || (bytes, convert(&fetched, target)))
+            .compute_in_turn(crate::turns::BACKGROUND, bytes, move || {
+                (bytes, convert(&fetched, target))
+            })
             .await
             .ok()
     }

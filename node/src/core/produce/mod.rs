@@ -73,7 +73,7 @@ impl Produce {
             clock: Arc::clone(&parts.clock),
             entropy: Arc::clone(&parts.entropy),
             budgets: AppendBudgets::new(parts.limits.node_bytes, parts.limits.partition_bytes),
-            inflate_budget: Budget::new(node.settings.get(keys::LIMITS_MAX_INFLATED_BYTES)),
+            inflate_budget: Budget::shared(node.settings.get(keys::LIMITS_MAX_INFLATED_BYTES)),
             streams: StreamLimit::new(node, parts.limits.send_streams),
             header_warned: Mutex::default(),
             producer_ids: producers::ProducerIds::new(0..0),

@@ -568,3 +568,31 @@ async fn a_stale_replica_leaves_a_compacted_topic_to_the_others() {
         assert!(answer.staleness_ms <= 7);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_of_many_polls_reads_only_a_few_ahead_of_its_client() {
+    let cluster = with_topic().await;
+    let (core, large) = (cluster.core(1), batch(2000));
+    core.send(send(large.clone()), &context())
+        .await
+        .expect("sent");
+    let requests = (0..100).map(|id| {
+        let poll = Some(poll(At::Offset(0)));
+        Ok(v1::PollStreamRequest { id, poll })
+    });
+    let caller = crate::request::context::Caller::new(crate::request::context::Identity::Node);
+    let answers = core
+        .fetch
+        .poll_stream(futures_util::stream::iter(requests), caller);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(core.read_bytes_in_flight() <= 6 * large.len() as u64);
+    let answers: Vec<_> = answers.expect("opened").collect().await;
+    assert_eq!(
+        answers
+            .iter()
+            .flatten()
+            .filter(|one| one.result.is_ok())
+            .count(),
+        100
+    );
+}

@@ -127,7 +127,10 @@ pub(super) async fn step(core: &Core, step: Step, context: &CallContext) -> Resu
         let wanted = progress.next.max(polled.head.position_offset)..step.until;
         progress.next = progress.next.max(polled.head.next_offset).min(step.until);
         let find_tags = move || visible(&polled).map(|batches| (tags_in(&batches), batches));
-        let (tags, batches) = core.node.compute(bytes, find_tags).await??;
+        let (tags, batches) = core
+            .node
+            .compute_in_turn(context.reader(), bytes, find_tags)
+            .await??;
         let work = if tags.is_empty() { bytes } else { u64::MAX };
         decode::load(core, &mut progress.known, tags, &context).await;
         let matcher = Arc::clone(&matcher);

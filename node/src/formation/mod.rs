@@ -15,7 +15,7 @@
 //! | own record on disk, with fewer founders than there are seeds | uses it, and reports why it will not become ready |
 //! | no record; a seed's record names this node and storage id | adopts it |
 //! | own record damaged or missing; the identity names a cluster | quarantines it and adopts that cluster's record from a seed; never bootstraps |
-//! | the same, and no seed has a record | fails, naming the file |
+//! | the same, and no seed has a record | rebuilds it if the node has always been alone; otherwise fails, naming the file |
 //! | no record; a seed's record names this node with another storage id | fails: wrong volume |
 //! | no record; a seed's record awaits a volume for this node: it was added or replaced | registers the volume with the controller, then adopts the record |
 //! | the volume was retired, or most seeds reject the running node for some seconds | exits: it was replaced |
@@ -460,11 +460,33 @@ impl Formation {
         }
         let path = record_path(&self.parts).display().to_string();
         if answers.values().all(Result::is_ok) {
+            if let Some(record) = self.record_of_lone_founder(answers) {
+                tracing::warn!(path, "rebuilding the formation record of a cluster of one");
+                return Step::Write(record);
+            }
             let nobody = "the formation record is lost here and on every seed";
             let source = std::io::Error::new(std::io::ErrorKind::NotFound, nobody);
             return Step::Refuse(FormationError::Damaged { path, source });
         }
         Step::Wait(format!("{path} is lost; waiting for a seed that has it"))
+    }
+
+    /// The record that this node founded its cluster with, if it is its only seed and has never met another node.
+    fn record_of_lone_founder(
+        &self,
+        answers: &BTreeMap<String, Answer>,
+    ) -> Option<FormationRecord> {
+        let (own, state) = (&self.parts.identity, self.processes.state.get()?);
+        let [(seed, Ok(answer))] = Vec::from_iter(answers)[..] else {
+            return None;
+        };
+        let record = FormationRecord {
+            cluster_id: own.cluster_id?,
+            ..self.found(&[(answer.node_id, (seed, answer))].into())
+        };
+        let is_alone = answer.storage_id == own.storage_id.0 && !state.knows_peers(own.node_id);
+        (is_alone && state.replica_marker(0) == Some(record.members[0].replica_id))
+            .then_some(record)
     }
 
     fn decide_adoption(&self, record: FormationRecord) -> Step {

@@ -83,7 +83,7 @@ impl Seen {
 #[derive(Default)]
 pub(super) struct Processes {
     seen: Mutex<BTreeMap<u64, Seen>>,
-    state: OnceLock<Arc<StateLog>>,
+    pub(super) state: OnceLock<Arc<StateLog>>,
 }
 
 fn key(node: u64) -> Vec<u8> {

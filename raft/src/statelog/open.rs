@@ -197,9 +197,19 @@ fn scan_error(dir: &Path, source: ScanError) -> StateLogError {
     }
 }
 
+/// A copy that the device can't read counts as missing, if the other one is valid to its last byte.
 fn read_copies(disk: &dyn Disk, dir: &Path) -> io::Result<[Option<Bytes>; 2]> {
-    let read = |name: &str| disk::read_if_file(disk, &dir.join(name));
-    Ok([read(COPY_FILE_NAMES[0])?, read(COPY_FILE_NAMES[1])?])
+    let stands_in = |copy: &Bytes, error: &io::Error| {
+        disk::is_media_error(error)
+            && error.kind() != io::ErrorKind::PermissionDenied
+            && scan::generation(copy).is_some()
+            && scan::scan(&[copy.clone(), Bytes::new()]).is_ok_and(|scan| scan.good == *copy)
+    };
+    match COPY_FILE_NAMES.map(|name| disk::read_if_file(disk, &dir.join(name))) {
+        [Ok(Some(a)), Err(error)] if stands_in(&a, &error) => Ok([Some(a), None]),
+        [Err(error), Ok(Some(b))] if stands_in(&b, &error) => Ok([None, Some(b)]),
+        [a, b] => Ok([a?, b?]),
+    }
 }
 
 /// The copies to scan. If their generations differ, the older one is replaced by an empty one.
@@ -244,6 +254,9 @@ fn rewrite_differing_copies(
             );
             let aside = quarantine.place(&format!("state-{name}"))?;
             disk::replace_file(disk, &aside, &[bad])?;
+        } else if copy.is_none() && disk.is_file(&dir.join(name))? {
+            tracing::warn!(copy = name, "replacing an unreadable copy of the state log");
+            quarantine.set_aside(&dir.join(name), &format!("state-{name}"))?;
         }
         disk::replace_file(disk, &dir.join(name), &[&scan.good])?;
     }

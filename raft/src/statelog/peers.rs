@@ -26,6 +26,11 @@ impl StateLog {
         self.inner.lock().peers.get(&node.0).copied()
     }
 
+    /// Whether the start of any node other than `own` is recorded.
+    pub fn knows_peers(&self, own: NodeId) -> bool {
+        self.inner.lock().peers.keys().any(|node| *node != own.0)
+    }
+
     /// Records a peer's start. It is durable no later than any record that is appended afterwards. The caller records only
     /// cluster members, which bounds the table.
     pub fn note_peer_start(self: &Arc<Self>, node: NodeId, start: PeerStart) {

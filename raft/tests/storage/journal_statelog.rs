@@ -442,3 +442,23 @@ fn another_nodes_copy_is_named_and_nothing_of_it_is_taken() {
         assert!(disk.contents(&copy(name)).unwrap().starts_with(&own));
     }
 }
+
+#[test]
+fn an_unreadable_copy_is_rebuilt_only_from_a_whole_one() {
+    for (unreadable, other) in [("a.log", "b.log"), ("b.log", "a.log")] {
+        let disk = SimDisk::new();
+        drop(five_votes(&disk));
+        disk.set_fault(Some(Box::new(move |call, path| {
+            let hit = call == Call::Read && path == copy(unreadable);
+            hit.then(|| std::io::Error::from_raw_os_error(5))
+        })));
+        assert_eq!(term(&open(&disk).unwrap(), 1), 5);
+        let other = disk
+            .open(&copy(other), imprint_raft::disk::OpenMode::Write)
+            .unwrap();
+        other.set_len(other.len().unwrap() - 1).unwrap();
+        assert!(matches!(open(&disk), Err(StateLogError::Io { .. })));
+        disk.set_fault(None);
+        assert_eq!(term(&open(&disk).unwrap(), 1), 5);
+    }
+}

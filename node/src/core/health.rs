@@ -48,7 +48,7 @@ pub(super) fn history_problem(status: &HistoryStatus) -> Option<String> {
     };
     match (files, error) {
         (0, "") => None,
-        (0, _) => Some(format!("can't take a history file: {error}")),
+        (0, _) => Some(format!("has a problem with its history: {error}")),
         (_, "") => Some(format!("{}; being copied", lacks())),
         _ if status.lost.is_empty() => Some(format!("{}; copying is stuck: {error}", lacks())),
         _ => Some(format!(
@@ -239,6 +239,15 @@ impl Health {
                 .and_then(|at| history_problem(&at.status()))
             {
                 problems.push(format!("{} {problem}", self.named(group)));
+            }
+            let failed = replica
+                .history()
+                .map(|at| at.local_journal().failed_checks());
+            if let Some(all @ [(path, error), ..]) = failed.as_deref() {
+                let (replica, count, path) = (self.named(group), all.len(), path.display());
+                problems.push(format!(
+                    "{replica} can't check {count} file(s), which may be damaged; the first is {path}: {error}"
+                ));
             }
             let (damage, unrepaired) = (replica.damage(), replica.unrepaired());
             if damage.is_empty() {

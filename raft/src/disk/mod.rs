@@ -36,6 +36,7 @@ pub(crate) use read_ahead::{
     ReadAheadBuffer, SCAN_CHUNK_BYTES, ignore_media_error, is_damage, is_media_error, scan_len,
 };
 pub use real::RealDisk;
+pub(crate) use real::os_error;
 pub use sim::SimDisk;
 pub use space::{LEFT_BYTES, Space, SpaceGate, SpaceLevel, is_no_space};
 pub(crate) use tail_budget::TailBudget;

@@ -144,7 +144,7 @@ pub(crate) fn is_media_error(error: &io::Error) -> bool {
     const EIO: i32 = 5;
     const EBADMSG: i32 = 74;
     const EUCLEAN: i32 = 117;
-    let by_number = matches!(error.raw_os_error(), Some(EIO | EBADMSG | EUCLEAN));
+    let by_number = matches!(super::os_error(error), Some(EIO | EBADMSG | EUCLEAN));
     let by_kind = matches!(
         error.kind(),
         io::ErrorKind::PermissionDenied

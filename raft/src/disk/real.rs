@@ -32,8 +32,26 @@ struct RealLock(#[expect(dead_code, reason = "held for their locks alone")] Vec<
 
 impl DirLock for RealLock {}
 
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {cause}", path.display())]
+struct PathError {
+    path: std::path::PathBuf,
+    cause: io::Error,
+}
+
 fn with_path<T>(path: &Path, result: io::Result<T>) -> io::Result<T> {
-    result.map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", path.display())))
+    result.map_err(|cause| {
+        let path = path.to_owned();
+        io::Error::new(cause.kind(), PathError { path, cause })
+    })
+}
+
+/// As [`io::Error::raw_os_error`], also for an error to which [`RealDisk`] has added the path.
+pub(crate) fn os_error(error: &io::Error) -> Option<i32> {
+    let wrapped = error
+        .get_ref()
+        .and_then(|it| it.downcast_ref::<PathError>());
+    wrapped.map_or(error, |it| &it.cause).raw_os_error()
 }
 
 /// Rejects a pipe or other special file with `UnexpectedEof`, as if it were empty: it cannot be read by position.
@@ -367,6 +385,13 @@ impl DiskFile for RealFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_device_error_stays_one_when_it_gets_its_path() {
+        let failed = with_path::<()>(Path::new("a.seg"), Err(io::Error::from_raw_os_error(5)));
+        let error = failed.unwrap_err();
+        assert!(crate::disk::is_media_error(&error) && error.to_string().starts_with("a.seg: "));
+    }
 
     /// A real file without the Linux-only methods, as other systems compile it.
     #[derive(Debug)]

@@ -1,6 +1,7 @@
 //! Damage in segments: found by reads and checks, marked, served around, and kept over restarts.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use crate::journal_support::*;
 use imprint_proto::batch::split_batches;
@@ -482,4 +483,45 @@ fn who_looks_at_a_log_while_it_is_deleted_finds_no_damage() {
         assert!(!is_damage, "{offset}: {read:?}");
     }
     assert!(!disk.exists(&group_dir(&data())).unwrap());
+}
+
+/// Fails the reads of the files whose paths begin with `path`.
+fn fail_reads(disk: &SimDisk, path: &Path, errno: i32) {
+    let prefix = path.display().to_string();
+    disk.set_fault(Some(Box::new(move |call, at| {
+        let hit = call == Call::Read && at.to_string_lossy().starts_with(&prefix);
+        hit.then(|| std::io::Error::from_raw_os_error(errno))
+    })));
+}
+
+#[test]
+fn a_check_that_fails_has_not_passed() {
+    const EIO: i32 = 5;
+    const ENXIO: i32 = 6;
+    let disk = SimDisk::new();
+    let storage = reopen(&disk, filled(&disk));
+    let (journal, segments) = (&storage.journal, storage.journal.segments());
+    let (sealed, active) = (&segments[1], segments.last().unwrap());
+    let check = || journal.check_segment(sealed.base_offset, &mut |_| true);
+    let failed = || Vec::from_iter(journal.failed_checks().into_iter().map(|(path, _)| path));
+
+    // An unreadable digest does not hide the damage in its segment.
+    let (prefix, calls) = (sealed.path.display().to_string(), AtomicU32::new(0));
+    disk.set_fault(Some(Box::new(move |call, at| {
+        let hit = call == Call::Read && at.to_string_lossy().starts_with(&prefix);
+        // The first call asks for the segment's length, which needs no device.
+        (hit && calls.fetch_add(1, Relaxed) > 0).then(|| std::io::Error::from_raw_os_error(EIO))
+    })));
+    assert_eq!(check().unwrap().damage[0].kind, DamageKind::Unreadable);
+    fail_reads(&disk, &beside(&sealed.path, ".digest"), EIO);
+    assert!(check().unwrap().digest.is_some() && !journal.is_damaged());
+
+    for segment in [sealed, active] {
+        fail_reads(&disk, &segment.path, ENXIO);
+        assert!(journal.digest(journal.next_offset()).is_err());
+        assert_eq!(failed(), std::slice::from_ref(&segment.path));
+        disk.set_fault(None);
+        assert!(check().is_ok() && journal.digest(journal.next_offset()).is_ok());
+        assert!(failed().is_empty() && !journal.is_damaged());
+    }
 }

@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::scrub::ScrubConfig;
 use crate::consensus::group::Group;
 use crate::consensus::groups::Groups;
 use crate::disk::offloaded;
@@ -50,6 +49,7 @@ impl Groups {
     /// Runs one round: hashes the segments without a digest, and compares them and the disputed ones with the other replicas.
     pub(crate) async fn verify_segments(&self) {
         for group in self.iter_open() {
+            self.repeat_failed_checks(&group).await;
             let unproved = group.journal().unverified_segments();
             for some in unproved.chunks(MAX_SEGMENTS_PER_COMPARISON) {
                 let mut digests = Vec::with_capacity(some.len());
@@ -78,12 +78,7 @@ impl Groups {
         if found.is_some() {
             return found;
         }
-        // Segments must be verified even when the scrub is disabled.
-        let rate = match self.config.scrub.bytes_per_second {
-            0 => ScrubConfig::default().bytes_per_second,
-            rate => rate,
-        };
-        self.check_segment(group, base, rate).await
+        self.check_segment(group, base, self.check_rate()).await
     }
 
     /// Compares local digests, sorted by offset, with those of the other replicas, and acts on each result.

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use crate::consensus::groups::Groups;
 use crate::datadir::FORMATION;
 use crate::disk::{Io, moved_away, offloaded, read_if_file};
+use crate::journal::Journal;
 use crate::{identity, version_mark};
 
 /// How often to check that the data directory and the files in active use still exist.
@@ -32,14 +33,16 @@ struct StartupFiles([Option<Bytes>; 3]);
 impl StartupFiles {
     const FILE_NAMES: [&str; 3] = [identity::FILE_NAME, FORMATION, version_mark::FILE_NAME];
 
-    fn restore_missing(&mut self, io: &Io, data: &Path) {
+    /// A file that can't be read is reported through the journal of the `controller`.
+    fn restore_missing(&mut self, io: &Io, data: &Path, controller: Option<&Journal>) {
         for (name, held) in Self::FILE_NAMES.into_iter().zip(&mut self.0) {
             let path = data.join(name);
-            let there = match read_if_file(io.disk.as_ref(), &path) {
-                Ok(there) => there,
-                // A read error does not prove that the file is gone.
-                Err(_) => continue,
-            };
+            let read = read_if_file(io.disk.as_ref(), &path);
+            if let Some(journal) = controller {
+                journal.note_check(&path, read.as_ref().err());
+            }
+            // A read error does not prove that the file is gone.
+            let Ok(there) = read else { continue };
             if let (None, Some(bytes)) = (&there, &*held) {
                 tracing::error!(
                     path = %path.display(),
@@ -78,8 +81,9 @@ impl Groups {
 
     async fn restore_startup_files(&self, mut small: StartupFiles) -> StartupFiles {
         let (io, data) = (self.io().clone(), self.data_dir.clone());
+        let controller = self.get(0).map(|group| Arc::clone(group.journal()));
         let kept = offloaded(self.io(), move || {
-            small.restore_missing(&io, &data);
+            small.restore_missing(&io, &data, controller.as_deref());
             small
         });
         kept.await.unwrap_or_default()
@@ -104,12 +108,9 @@ impl Groups {
                 if let Err(error) = vanished {
                     tracing::warn!(group = journal.group(), %error, "the segments' files could not be listed");
                 }
-                match lost {
-                    Ok(true) => nameless.push(journal),
-                    Ok(false) => {}
-                    Err(error) => {
-                        tracing::warn!(group = journal.group(), %error, "could not check the active segment's file");
-                    }
+                journal.note_check(journal.dir(), lost.as_ref().err());
+                if matches!(lost, Ok(true)) {
+                    nameless.push(journal);
                 }
             }
             nameless

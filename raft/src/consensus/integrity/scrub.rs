@@ -17,7 +17,7 @@ use crate::consensus::history::Directory;
 use crate::disk::Offload;
 use crate::disk::offloaded;
 use crate::journal::history::Row;
-use crate::journal::{SegmentDigest, SegmentInfo};
+use crate::journal::{Journal, SegmentDigest, SegmentInfo, SegmentName};
 use crate::meta::MetaStore;
 
 const CURSOR_KEY: &[u8] = b"scrub/cursor";
@@ -128,6 +128,11 @@ fn sleep_while(is_wanted: impl Fn() -> bool, offload: &Arc<dyn Offload>, time: D
     is_wanted()
 }
 
+async fn check_manifest_copies(journal: &Arc<Journal>) {
+    let checked = journal.repair_manifest_copies().await;
+    journal.note_check(&journal.history_dir(), checked.as_ref().err());
+}
+
 impl Groups {
     /// Iterates over the open replicas, looking each up only when it is reached. Holding them all during slow work would keep
     /// the files of a deleted replica open.
@@ -196,6 +201,35 @@ impl Groups {
                 at = last.batch.next_offset();
                 let bytes = batches.iter().map(|placed| placed.batch.len()).sum();
                 tokio::time::sleep(time_at_rate(bytes, self.config.scrub.bytes_per_second)).await;
+            }
+        }
+    }
+
+    /// The rate of the checks that must run even when the scrub is disabled.
+    pub(super) fn check_rate(&self) -> u64 {
+        match self.config.scrub.bytes_per_second {
+            0 => ScrubConfig::default().bytes_per_second,
+            rate => rate,
+        }
+    }
+
+    /// Repeats the checks of segments and manifests that could not run. Those of [`super::missing_files`] are periodic anyway.
+    pub(super) async fn repeat_failed_checks(&self, group: &Arc<Group>) {
+        for (path, _) in group.journal().failed_checks() {
+            let journal = Arc::clone(group.journal());
+            let name = path.file_name().and_then(|name| name.to_str());
+            match journal.segments().into_iter().find(|it| it.path == path) {
+                Some(it) if it.sealed => self.scrub_segment(group, &it, self.check_rate()).await,
+                // The journal notes the outcome.
+                Some(it) => {
+                    _ = offloaded(self.io(), move || journal.verify_if_active(it.base_offset)).await
+                }
+                None if path == journal.history_dir() => check_manifest_copies(&journal).await,
+                // The segment has left the log.
+                None if name.and_then(SegmentName::parse).is_some() => {
+                    journal.note_check(&path, None)
+                }
+                None => {}
             }
         }
     }
@@ -280,10 +314,8 @@ impl Groups {
     /// Hashes the files of a row at `rate` bytes per second; with the first row, also checks the manifest's copies.
     async fn scrub_row(&self, group: &Arc<Group>, row: Row, rate: u64) {
         let journal = Arc::clone(group.journal());
-        if journal.manifest().rows.first() == Some(&row)
-            && let Err(error) = journal.repair_manifest_copies().await
-        {
-            tracing::warn!(group = group.id(), %error, "the manifest's copies were not checked");
+        if journal.manifest().rows.first() == Some(&row) {
+            check_manifest_copies(&journal).await;
         }
         let offload = Arc::clone(&self.io().offload);
         let wanted = CancelOnDrop::default();
@@ -330,7 +362,7 @@ impl Groups {
                 }
                 return checked.digest;
             }
-            // The segment was trimmed meanwhile, or the node is stopping.
+            // The segment was trimmed meanwhile, the node is stopping, or the journal has noted the check as failed.
             Ok(Err(error)) => {
                 tracing::debug!(group = group.id(), base, %error, "a segment was not scrubbed")
             }

@@ -199,16 +199,9 @@ impl Journal {
         self.record_check_result(&sealed, None, None, vec![range])
     }
 
-    /// Checks a whole segment after a failed read. Returns the damage that is now marked; empty if the segment is intact or the
-    /// check fails. Blocks.
-    pub(in crate::journal) fn recheck_segment(&self, base_offset: u64) -> Vec<BadRange> {
-        match self.check_segment(base_offset, &mut |_| true) {
-            Ok(checked) => checked.damage,
-            Err(error) => {
-                tracing::warn!(group = self.group, base_offset, %error, "a damaged segment can't be checked");
-                Vec::new()
-            }
-        }
+    /// Checks a whole segment after a failed read. Returns the damage that is now marked; `None` if the check did not finish. Blocks.
+    pub(in crate::journal) fn recheck_segment(&self, base_offset: u64) -> Option<Vec<BadRange>> {
+        Some(self.check_segment(base_offset, &mut |_| true).ok()?.damage)
     }
 
     /// Verifies a newly sealed segment and writes its digest, in the background.
@@ -277,6 +270,21 @@ impl Journal {
 
     /// Also returns the index of record times, if the segment is intact and the node keeps such indexes.
     fn check_sealed_segment(
+        &self,
+        from: CheckSource,
+        sealed: &SealedSegment,
+        pace: Pace<'_>,
+    ) -> Result<(Checked, Option<TimeBlocks>), CheckError> {
+        let result = self.scan_and_compare(from, sealed, pace);
+        match &result {
+            Ok(_) => self.note_check(&sealed.segment.path(), None),
+            Err(CheckError::Io(error)) => self.note_check(&sealed.segment.path(), Some(error)),
+            Err(_) => {}
+        }
+        result
+    }
+
+    fn scan_and_compare(
         &self,
         from: CheckSource,
         sealed: &SealedSegment,

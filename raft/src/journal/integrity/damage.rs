@@ -217,6 +217,7 @@ pub(crate) struct DamageMap {
     change_counter: watch::Sender<u64>,
     /// Serializes writes of `.damaged` files.
     file_write_lock: Mutex<()>,
+    pub(super) failed_checks: super::failed::FailedChecks,
 }
 
 impl Default for DamageMap {
@@ -226,6 +227,7 @@ impl Default for DamageMap {
             has_damage: AtomicBool::new(false),
             change_counter: watch::Sender::new(0),
             file_write_lock: Mutex::default(),
+            failed_checks: Mutex::default(),
         }
     }
 }
@@ -494,6 +496,12 @@ impl Journal {
             ReadError::Io(error) if is_media_error(&error) => {
                 lost_segment_range(segment, end_offset, &error)
             }
+            ReadError::Io(error) if disk::os_error(&error).is_some() => {
+                self.note_check(&segment.path(), Some(&error));
+                // The check opens the file anew, and so must the next read.
+                segment.cool_down();
+                return Err(error.into());
+            }
             other => return Err(other),
         };
         Err(ReadError::Corrupt(
@@ -523,8 +531,9 @@ impl Journal {
         let sealed = segment.with(|body| body.sealed);
         let ranges = match sealed {
             true => self.recheck_segment(segment.name.base_offset),
-            false => self.scan_for_damage(segment, end_offset),
+            false => self.scan_for_damage(segment, end_offset).ok(),
         };
+        let Some(ranges) = ranges else { return range };
         if ranges.is_empty() {
             // The file was replaced during the read, or the error was transient. Evict the file and index, so that the next
             // read reloads them.
@@ -566,30 +575,23 @@ impl Journal {
         &self,
         segment: &Arc<Segment>,
         end_offset: u64,
-    ) -> Vec<BadRange> {
-        let opened = self
-            .io
-            .disk
-            .open(&segment.path(), crate::disk::OpenMode::Read);
-        let file = match opened {
-            Ok(file) => file,
-            Err(error) if is_media_error(&error) => {
-                return vec![lost_segment_range(segment, end_offset, &error)];
-            }
-            Err(_) => return Vec::new(),
-        };
+    ) -> io::Result<Vec<BadRange>> {
+        let path = segment.path();
         let order = survey::ScanTarget {
-            path: &segment.path(),
+            path: &path,
             group: self.group,
             offsets: segment.name.base_offset..end_offset,
             sealed: false,
         };
-        match survey::scan_segment(file.as_ref(), &order) {
-            Ok(surveyed) => surveyed.damaged_ranges().cloned().collect(),
-            Err(error) => {
-                tracing::warn!(path = %segment.path().display(), %error, "a damaged segment can't be scanned");
-                Vec::new()
+        let scanned = match self.io.disk.open(&path, disk::OpenMode::Read) {
+            Err(error) if is_media_error(&error) => {
+                Ok(vec![lost_segment_range(segment, end_offset, &error)])
             }
-        }
+            opened => opened
+                .and_then(|file| survey::scan_segment(file.as_ref(), &order))
+                .map(|surveyed| surveyed.damaged_ranges().cloned().collect()),
+        };
+        self.note_check(&path, scanned.as_ref().err());
+        scanned
     }
 }

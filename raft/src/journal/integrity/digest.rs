@@ -33,7 +33,7 @@ imprint_proto::envelope! {
 
 impl SealedDigest {
     /// Reads a segment's digest. `of` is the expected Raft group, base offset and end offset. `None` if the file is missing,
-    /// corrupt, or another segment's.
+    /// corrupt, unreadable, or another segment's.
     pub fn read(
         disk: &dyn Disk,
         cluster: ClusterMark,
@@ -51,7 +51,8 @@ impl SealedDigest {
         segment: &Path,
     ) -> io::Result<Option<Self>> {
         let path = Sidecar::Digest.path(segment);
-        let Some(bytes) = disk::read_if_file(disk, &path)? else {
+        let Some(bytes) = disk::ignore_media_error(disk::read_if_file(disk, &path))?.flatten()
+        else {
             return Ok(None);
         };
         let decoded = envelope::decode_checked(bytes);

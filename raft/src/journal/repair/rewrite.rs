@@ -13,7 +13,7 @@ use crate::disk::{DiskFile, is_no_space, read_exact_at};
 use crate::journal::config::ReadError;
 use crate::journal::segment::Segment;
 use crate::journal::writer::Work;
-use crate::journal::{Journal, JournalState};
+use crate::journal::{DamageKind, Journal, JournalState};
 
 impl Journal {
     /// As [`Journal::verify_active_segment`], if the segment with `offset` is the active one.
@@ -41,12 +41,16 @@ impl Journal {
                 .min(inner.metadata.pointers.synced_offset().get());
             (end, inner.end_offset_on_disk(segment))
         };
-        let Some(bad) = self.scan_for_damage(segment, end).into_iter().next() else {
+        let Some(bad) = self.scan_for_damage(segment, end)?.into_iter().next() else {
             return Ok(());
         };
         // Queue the rewrite before marking damage, so that the cached batches are on disk when the repair of the rest begins.
         self.enqueue(vec![Self::rewrite_from_cache_work()]);
         let is_lost_here = bad.from_offset < in_memory;
+        if !is_lost_here && bad.kind == DamageKind::Unreadable {
+            // Only another check shows whether the rewrite helped.
+            self.note_check(&segment.path(), Some(&io::Error::other(bad.found.clone())));
+        }
         let damaged = Err(ReadError::Corrupt(bad));
         match is_lost_here {
             true => self.mark_damage_on_error(segment, cuts, damaged),

@@ -6,8 +6,10 @@
     reason = "these tests live in the real world"
 )]
 
+mod derived;
 mod empty_payloads;
 mod far_behind;
+mod give_up;
 mod lost_producers;
 mod repair;
 mod retention;

@@ -443,3 +443,24 @@ async fn bad_buckets_and_settings_are_refused_with_their_cause() {
     .await;
     cluster.stop(&[1, 2]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn indexes_that_the_bucket_has_lost_are_rebuilt_and_uploaded_again() {
+    let mut cluster = Cluster::new().await;
+    cluster.set_bucket();
+    let committed = cluster.write_transactions(0).await;
+    cluster.tier_all().await;
+    cluster.stop(&NODES).await;
+    let bucket = cluster.bucket();
+    let is_index = |path: &PathBuf| path.extension().is_some_and(|it| it == "idx");
+    let indexes = || objects(&bucket).into_iter().filter(is_index);
+    let contents = || BTreeSet::from_iter(indexes().flat_map(fs::read));
+    let before = contents();
+    assert!(before.len() > 2);
+    indexes().for_each(|path| fs::remove_file(path).unwrap());
+    cluster.start(&NODES).await;
+    assert!(read(&cluster.client, "t").await == committed);
+    let are_back = async || (contents() == before).then_some(());
+    eventually("the bucket has the indexes again", are_back).await;
+    cluster.stop(&NODES).await;
+}

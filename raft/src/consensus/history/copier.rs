@@ -1,8 +1,8 @@
 //! The task that makes a replica's `history/` match its manifest.
 //!
 //! A pass obtains the missing files, those of the pending manifest change first. The sources, in order, are this replica's
-//! compaction output, its own segment, another replica and its own plain file. The pass then releases the journal's segments that
-//! history covers, and deletes unneeded files. It skips uploaded files, so it never waits for the bucket. An idle copier uses no timer.
+//! compaction output, its own segment, another replica, and what `rebuild` can derive. The pass then releases the journal's segments
+//! that history covers, and deletes unneeded files. It skips uploaded files, so it never waits for the bucket. An idle copier uses no timer.
 
 use imprint_proto::pacing::Backoff;
 use std::collections::BTreeSet;
@@ -143,7 +143,8 @@ impl Pass<'_> {
 
     /// Also returns why a history file is still missing, or an empty string.
     async fn match_manifest(&mut self) -> io::Result<(Next, String)> {
-        self.check_and_tidy().await?;
+        let checked = self.run_requested_checks().await;
+        self.free_space().await?;
         let manifest = Arc::clone(&self.manifest);
         let for_change = match &manifest.pending {
             Some(pending) => self.obtain_outputs(pending).await,
@@ -152,14 +153,19 @@ impl Pass<'_> {
         let (for_files, error) = self.obtain_files(&manifest.rows).await;
         let for_journal = self.release_segments().await?;
         self.tidy().await?;
+        // A file that can't be checked does not hold up the others.
+        checked?;
         Ok((for_change.max(for_files).max(for_journal), error))
     }
 
+    async fn run_requested_checks(&self) -> io::Result<()> {
+        let stats = Arc::clone(&self.history.state.node.stats);
+        let check = move |directory: &Directory| directory.run_requested_checks(&stats);
+        self.directory.run(check).await
+    }
+
     /// Frees disk space before anything is copied.
-    async fn check_and_tidy(&self) -> io::Result<()> {
-        for _ in 0..self.directory.run(Directory::run_requested_checks).await? {
-            self.history.state.node.stats.record_damage_found();
-        }
+    async fn free_space(&self) -> io::Result<()> {
         let has_manifests = self.tidy().await?;
         if self.directory.has_damage() {
             self.history.state.tier.repair_wake.notify_one();
@@ -234,8 +240,11 @@ impl Pass<'_> {
                 ..
             } = error
             {
-                self.directory.set_lost(file, row);
-                if is_damaged_everywhere {
+                if let Err(error) = self.directory.set_lost(file, row).await {
+                    reason = format!("offsets {}..{}: {error}", row.from, row.to);
+                }
+                // An attempt to rebuild an index reads a whole file too.
+                if is_damaged_everywhere || file == row.index.hash {
                     next = next.max(Next::RetryCorrupt);
                     continue;
                 }
@@ -269,11 +278,17 @@ impl Pass<'_> {
                 downloaded,
                 Err(CopyError::Lost { .. } | CopyError::Unavailable(_))
             );
-            if !(is_unavailable && pending.is_none() && self.rebuild_compressed(row).await?) {
+            if !(is_unavailable && pending.is_none() && self.rebuild(row).await?) {
                 downloaded?;
             }
         }
         Ok(())
+    }
+
+    /// Derives the missing files of `row` from local ones. False if that is not possible.
+    async fn rebuild(&mut self, row: &Row) -> io::Result<bool> {
+        Ok(self.rebuild_compressed(row).await?
+            || self.directory.has(row.segment.hash) && self.history.rebuild_index(row).await?)
     }
 
     /// Makes the files of a compressed `row` from the plain file that it replaced. False if that is not possible.
@@ -361,10 +376,6 @@ impl Pass<'_> {
         let upto = rows.iter().find(is_awaited).map(|row| row.from);
         let upto = upto.unwrap_or(self.manifest.end());
         if upto > start {
-            if self.directory.has_given_up_segments() {
-                let keep = move |directory: &Directory| directory.keep_given_up_segments(upto);
-                self.directory.run(keep).await?;
-            }
             self.history.raft.release_segments(upto).await?;
         }
         // A manifest that came with a snapshot is ahead of the log for a while.

@@ -2,6 +2,8 @@
 //!
 //! Only the copier gives or removes a final name, except for the eviction and repair of uploaded history files.
 
+mod tidy;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
@@ -12,10 +14,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::HistoryStatus;
+use crate::consensus::repair::RepairStats;
 use crate::disk::{
-    Disk, DiskFile, OpenMode, is_damage, is_media_error, offloaded, remove_if_there,
+    Disk, DiskFile, OpenMode, ignore_media_error, is_damage, is_media_error, offloaded,
+    remove_if_there,
 };
-use crate::journal::history::{Built, FileHash, FileRef, Manifest, Row, is_manifest_file};
+use crate::journal::history::{Built, FileHash, FileRef, LostMark, Manifest, Row};
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::{Journal, LogPos, Pace};
 
@@ -41,8 +45,6 @@ struct Inventory {
     damaged: BTreeSet<FileHash>,
     /// Files of which no replica had a good copy, with their manifest entries. Each stays until the file or a replacement is here.
     lost: BTreeMap<FileHash, Row>,
-    /// The journal's segments with offsets that an operator gave up, by end offset, until they are quarantined.
-    given_up_segments: BTreeMap<u64, PathBuf>,
     to_check: BTreeSet<FileHash>,
     live_scratch_ids: BTreeSet<u64>,
     /// The files that this replica built for a manifest change, by their `.seg` hash.
@@ -191,7 +193,7 @@ impl Directory {
         row.is_uploaded() && self.local_bytes(row) == 0
     }
 
-    /// The files of `rows` that are absent or damaged, and not uploaded. Their manifest must be read first: see [`Directory::take_unneeded`].
+    /// The files of `rows` that are absent or damaged, and not uploaded. Their manifest must be read first: see `take_unneeded`.
     pub(super) fn missing(&self, rows: &[Row]) -> Vec<FileRef> {
         let inventory = self.inventory.lock();
         let rows = rows.iter().filter(|row| !row.is_uploaded());
@@ -234,23 +236,8 @@ impl Directory {
         self.inventory.lock().change_failure = failure;
     }
 
-    pub(super) fn set_lost(&self, file: FileHash, row: &Row) {
-        self.inventory.lock().lost.insert(file, row.clone());
-    }
-
     pub(super) fn forget_lost(&self, file: FileHash) {
         self.inventory.lock().lost.remove(&file);
-    }
-
-    fn note_given_up_segments(&self, offsets: &Range<u64>) {
-        let mut segments = self.journal.segments();
-        segments.retain(|it| it.base_offset < offsets.end && offsets.start < it.end_offset);
-        let noted = segments.into_iter().map(|it| (it.end_offset, it.path));
-        self.inventory.lock().given_up_segments.extend(noted);
-    }
-
-    pub(super) fn has_given_up_segments(&self) -> bool {
-        !self.inventory.lock().given_up_segments.is_empty()
     }
 
     /// Returns whether the text changed.
@@ -288,61 +275,6 @@ impl Directory {
     pub(super) fn request_check(&self, file: FileHash) {
         self.inventory.lock().to_check.insert(file);
         self.copier_wake.notify_one();
-    }
-
-    /// Returns the `names` to delete, which stop counting as intact, and the offsets that an operator has given up.
-    ///
-    /// The manifest is read under the inventory's lock. Otherwise a new Prepare could name a file again, and the leader be told
-    /// that it is here, just before it is deleted.
-    fn take_unneeded(
-        &self,
-        mut names: Vec<String>,
-        keeps_replaced: bool,
-    ) -> (Vec<String>, Vec<Range<u64>>) {
-        let mut inventory = self.inventory.lock();
-        let manifest = self.journal.manifest();
-        let files = inventory
-            .unevicted_files(&manifest, &names)
-            .into_iter()
-            .flat_map(Row::files);
-        let (named, hashes): (BTreeSet<_>, BTreeSet<_>) =
-            files.map(|(name, file)| (name, file.hash)).unzip();
-        inventory.intact.retain(|file| hashes.contains(file));
-        inventory.damaged.retain(|file| hashes.contains(file));
-        names.retain(|name| {
-            match leading_number(name) {
-                // Not a name that this code gives.
-                None => false,
-                Some(id) if name.ends_with(TEMPORARY_SUFFIX) => {
-                    !inventory.live_scratch_ids.contains(&id)
-                }
-                // A replaced file stays until its replacement is here: after the loss of a majority it may be all that is left.
-                Some(from) => {
-                    let is_awaited = |row: &Row| {
-                        keeps_replaced && !row.is_uploaded() && !inventory.has_files(row)
-                    };
-                    !named.contains(name) && !manifest.row_at(from).is_some_and(is_awaited)
-                }
-            }
-        });
-        let mut lost = std::mem::take(&mut inventory.lost);
-        let is_given_up = |row: &&Row| {
-            let now = manifest.row_at(row.to - 1);
-            now.is_some_and(|now| now != *row && now.records == 0)
-        };
-        let given_up = lost
-            .values()
-            .filter(is_given_up)
-            .map(Row::offsets)
-            .collect();
-        lost.retain(|file, row| {
-            let now = manifest.row_at(row.to - 1);
-            // An upload since then shows that a replica had the file.
-            let now = now.filter(|now| !now.is_uploaded() || now.object == row.object);
-            !inventory.intact.contains(file) && now.is_some_and(|now| !inventory.has_files(now))
-        });
-        inventory.lost = lost;
-        (names, given_up)
     }
 }
 
@@ -419,12 +351,23 @@ impl Directory {
         let manifest = self.journal.manifest();
         let mut found = Vec::new();
         let rows = self.inventory.lock().unevicted_files(&manifest, &names);
-        for (name, file) in rows.into_iter().flat_map(Row::files) {
-            if names.binary_search(&name).is_err() {
-                self.forget_vanished(&name, file.hash);
-            } else if !self.has(file.hash) && !self.is_damaged(file.hash) {
-                let len = self.disk().file_len(&self.path_of(&name))?;
-                found.push((file.hash, len == file.bytes));
+        for row in rows {
+            for (name, file) in row.files() {
+                if names.binary_search(&name).is_err() {
+                    self.forget_vanished(&name, file.hash);
+                } else if self.inventory.lock().exists(file.hash) {
+                    continue;
+                } else if names.binary_search(&LostMark::name_for(row)).is_ok() {
+                    // Its length does not show that someone has restored it.
+                    found.push((file.hash, false));
+                    self.request_check(file.hash);
+                } else {
+                    let len = ignore_media_error(self.disk().file_len(&self.path_of(&name)))?;
+                    found.push((file.hash, len == Some(file.bytes)));
+                    if len.is_none() {
+                        self.request_check(file.hash);
+                    }
+                }
             }
         }
         if !found.is_empty() {
@@ -456,47 +399,10 @@ impl Directory {
         remove.remove(&file);
     }
 
-    /// Updates the inventory, and deletes temporary files and those that the manifest no longer needs. Files of
-    /// offsets that were given up are quarantined instead. Returns whether both copies of the manifest exist.
-    pub(super) fn tidy(&self, keeps_replaced: bool) -> io::Result<bool> {
-        let names = self.list()?;
-        let manifest_files = names.iter().filter(|name| is_manifest_file(name)).count();
-        // A deletion needs no sync: one that a crash undoes is repeated.
-        let (unneeded, given_up) = self.take_unneeded(names, keeps_replaced);
-        for offsets in &given_up {
-            self.note_given_up_segments(offsets);
-        }
-        for name in unneeded {
-            let from = leading_number(&name).filter(|_| !name.ends_with(TEMPORARY_SUFFIX));
-            let is_kept = from.is_some_and(|from| given_up.iter().any(|it| it.contains(&from)));
-            let path = self.path_of(&name);
-            self.change_names(|disk| match is_kept {
-                true => self
-                    .quarantine()?
-                    .move_file(QuarantineReason::AbandonedByOperator, &path)
-                    .map(drop),
-                false => remove_if_there(disk, &path).map(drop),
-            })?;
-        }
-        Ok(manifest_files >= 2)
-    }
-
-    /// Quarantines the given-up segments below `upto`, before the journal deletes them. One may be intact, and only have failed
-    /// to give a compressed file.
-    pub(super) fn keep_given_up_segments(&self, upto: u64) -> io::Result<()> {
-        let segments = self.inventory.lock().given_up_segments.clone();
-        let (quarantine, reason) = (self.quarantine()?, QuarantineReason::AbandonedByOperator);
-        for (end, path) in segments.range(..=upto) {
-            self.change_names(|_| quarantine.link_file(reason, path))?;
-            self.inventory.lock().given_up_segments.remove(end);
-        }
-        Ok(())
-    }
-
-    /// Hashes the files for which a check was requested, and returns how many it newly found damaged.
-    pub(super) fn run_requested_checks(&self) -> io::Result<usize> {
+    /// Hashes the files for which a check was requested. A check that fails stays requested.
+    pub(super) fn run_requested_checks(&self, stats: &RepairStats) -> io::Result<()> {
         let requested = std::mem::take(&mut self.inventory.lock().to_check);
-        let (manifest, mut found) = (self.journal.manifest(), 0);
+        let (manifest, mut result) = (self.journal.manifest(), Ok(()));
         for hash in requested {
             let Some((name, file)) = find_file(&manifest, hash) else {
                 continue;
@@ -506,15 +412,20 @@ impl Directory {
             if !was_intact && !self.is_damaged(hash) {
                 continue;
             }
-            let is_intact = self.is_intact_on_device(&path, file, &mut |_| true)?;
-            self.set_intact(hash, is_intact);
-            if was_intact && !is_intact {
+            match self.is_intact_on_device(&path, file, &mut |_| true) {
+                Ok(is_intact) => self.set_intact(hash, is_intact),
+                Err(error) => {
+                    self.inventory.lock().to_check.insert(hash);
+                    result = Err(io::Error::other(format!("can't check {name}: {error}")));
+                }
+            }
+            if was_intact && self.is_damaged(hash) {
                 let (group, path) = (self.journal.group(), path.display());
                 tracing::error!(group, %path, "a history file is damaged");
-                found += 1;
+                stats.record_damage_found();
             }
         }
-        Ok(found)
+        result
     }
 
     /// False once the replica has stopped, or its manifest no longer has `row`.
@@ -527,10 +438,11 @@ impl Directory {
         let mut bad = Vec::new();
         for (name, file) in row.files() {
             let is_intact = self.is_intact_on_device(&self.path_of(&name), file, pace);
-            if is_intact
-                .as_ref()
-                .is_ok_and(|is| *is != self.has(file.hash))
-            {
+            let needs_check = match &is_intact {
+                Ok(is_intact) => *is_intact != self.has(file.hash),
+                Err(error) => error.kind() != io::ErrorKind::Interrupted,
+            };
+            if needs_check {
                 self.request_check(file.hash);
             }
             let is_evicted = self

@@ -9,7 +9,7 @@
 //! | `copier` | one task per replica with history, which makes its directory match its manifest |
 //! | `directory` | the local files, and which of them are intact |
 //! | `download` | fetches a file from other replicas |
-//! | `rebuild` | compresses a replica's own plain file if no other has the compressed one |
+//! | `rebuild` | derives an index or a compressed file that no other replica has |
 //! | `give_up` | replaces a file that every replica has lost with an empty one |
 //! | `proposer` | the few operations of Raft that `History` may use |
 //! | `released` | the public methods of `Group`, which delegate to `History` |

@@ -1,4 +1,4 @@
-//! Makes a compressed history file from the plain one that it replaced, if no other replica can give it.
+//! Makes a file that no other replica can give: an index from its history file, or a compressed file from the plain one that it replaced.
 //!
 //! A replica keeps the plain file, or its segment, until it has the compressed one. After the loss of a majority that is the only
 //! copy of the batches. Another version of zstd may write other bytes; the rebuild then fails, and the plain file stays.
@@ -9,11 +9,45 @@ use std::path::{Path, PathBuf};
 
 use imprint_proto::envelope;
 
-use super::{Directory, FileWriter, Scratch};
+use super::{Directory, FileWriter, History, Scratch};
 use crate::disk::{OpenMode, is_damage};
-use crate::journal::history::Row;
+use crate::journal::ReadError;
 use crate::journal::history::index::FileIndex;
+use crate::journal::history::{IndexDraft, Row};
 use crate::journal::scan::reader::SegmentReader;
+
+impl History<'_> {
+    /// Makes and installs the index of `row`. False if a marker that aborts one of its transactions is damaged or was
+    /// given up. After an error the batches may still be here, so the index must not count as lost.
+    pub(super) async fn rebuild_index(&self, row: &Row) -> io::Result<bool> {
+        let (directory, input) = (&self.state.directory, row.clone());
+        let read = move |directory: &Directory| IndexDraft::of(directory.journal(), &input);
+        let draft = directory.run(read).await;
+        // If the check confirms damage, the history file itself counts as lost.
+        let draft = draft.inspect_err(|_| self.report_damage(row.segment.hash))?;
+        let replica = self.state.owner.upgrade().ok_or(NotFound)?;
+        let is_local = |later: &Row| directory.has(later.segment.hash);
+        let index = match draft
+            .finish((self.journal.as_ref(), replica.log()), is_local)
+            .await
+        {
+            Ok(Some(index)) => index,
+            Ok(None) | Err(ReadError::Corrupt(_)) => return Ok(false),
+            Err(error) => return Err(error.into()),
+        };
+        let (scratch, name, file) = (self.scratch().await?, row.index_name(), row.index.hash);
+        let install = move |directory: &Directory| {
+            let output = directory.create(&scratch.index_path())?;
+            directory.write(output.as_ref(), &index, 0)?;
+            output.sync_all()?;
+            directory.install(&scratch.index_path(), &name, file)
+        };
+        directory.run(install).await?;
+        self.state.node.stats.record_repair(0);
+        tracing::info!(group = self.group, %file, "the index of a history file was rebuilt");
+        Ok(true)
+    }
+}
 
 /// Returns the synced files of `row`, or `None` if the replica has no usable plain copy now. `plain` is what
 /// [`crate::journal::history::Catalog::plain_row`] gives for `row`. Blocks.

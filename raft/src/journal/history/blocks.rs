@@ -302,15 +302,12 @@ impl CompressedBuilder {
             bytes: self.bytes,
         };
         let plain = std::mem::replace(&mut row.segment, stored);
-        index.segment = stored.hash;
         assert_eq!(
             index.blocks.len(),
             self.starts.len(),
             "blocks are cut in one place"
         );
-        for (block, start) in index.blocks.iter_mut().zip(self.starts) {
-            block.pos = start;
-        }
+        index.relocate(stored.hash, self.starts);
         Ok((Built::of(row, &index), plain))
     }
 }

@@ -80,7 +80,7 @@ pub struct FileBuilder {
     hash: Sha256,
     times: TimeBlocks,
     /// The producers with a transactional batch that no marker has followed yet.
-    open_producers: BTreeSet<u64>,
+    pub(super) open_producers: BTreeSet<u64>,
     transactional_batches: TransactionalBatches,
     /// The transactions that markers in this file abort.
     aborted: Vec<AbortedRange>,
@@ -262,8 +262,14 @@ impl Journal {
     pub fn read_row(&self, row: &Row) -> io::Result<RowReader> {
         let (disk, dir) = (self.io.disk.as_ref(), self.history_dir());
         let index = read_file(disk, &dir.join(row.index_name()))?;
+        self.read_row_with(row, FileIndex::decode(row, index.into())?)
+    }
+
+    /// The reader takes only the aborted transactions from `index`.
+    pub(super) fn read_row_with(&self, row: &Row, index: FileIndex) -> io::Result<RowReader> {
+        let (disk, dir) = (self.io.disk.as_ref(), self.history_dir());
         Ok(RowReader {
-            index: FileIndex::decode(row, index.into())?,
+            index,
             file: disk.open(&dir.join(row.segment_name()), OpenMode::Read)?,
             is_compressed: self.catalog().expansion(row.segment.hash).is_some(),
             group: self.group,
@@ -431,6 +437,11 @@ impl RowReader {
     /// Whether `batch`, which is one of the file's, holds records of an aborted transaction.
     pub fn is_aborted(&self, batch: &StampedBatch) -> bool {
         self.index.is_aborted(batch)
+    }
+
+    /// The position of the compressed block that the next batch begins, if it begins one.
+    pub(super) fn next_block_start(&self) -> Option<u64> {
+        (self.is_compressed && self.batches.is_empty()).then_some(self.next.pos)
     }
 
     fn read_more(&mut self, mut check: FileCheck) -> io::Result<()> {

@@ -22,7 +22,7 @@ use crate::journal::time_index::{Block, TimeBlock};
 use crate::journal::{AbortedRange, Journal};
 
 imprint_proto::envelope! {
-    #[derive(Debug, Clone, PartialEq, Eq)]
+    #[derive(Debug, Clone, Default, PartialEq, Eq)]
     pub(crate) struct FileIndex: version 0, compat 0 {
         /// The hash of the file of batches.
         segment: FileHash,
@@ -62,6 +62,14 @@ impl FileIndex {
             }
         }
         Ok(None)
+    }
+
+    /// Turns a plain file's index into that of the compressed `file`, whose blocks begin at `starts`.
+    pub(super) fn relocate(&mut self, file: FileHash, starts: Vec<u64>) {
+        self.segment = file;
+        for (block, start) in self.blocks.iter_mut().zip(starts) {
+            block.pos = start;
+        }
     }
 
     pub fn blocks_from(&self, row: &Row, first: usize) -> impl Iterator<Item = Block> {

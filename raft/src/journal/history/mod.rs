@@ -16,16 +16,19 @@
 //! Clients see the manifest's log start. The journal's start follows the history end, once this replica has the files.
 //!
 //! `manifest` and `catalog` are the state, `step` the entries that change it, and `store` keeps it on disk. `file` and `index` are a
-//! row's two files, `blocks` is the compressed form of the first, and `read` serves clients from them or from the journal. `object`
-//! names them in the bucket, and `remote` is how a reader gets them from there. This module must not know consensus.
+//! row's two files, `blocks` is the compressed form of the first, `reindex` makes the second again, and `read` serves clients from
+//! them or from the journal. `object` names them in the bucket, and `remote` is how a reader gets them from there.
+//! This module must not know consensus.
 
 mod blocks;
 mod catalog;
 mod file;
 pub(crate) mod index;
+mod lost_mark;
 mod manifest;
 mod object;
 mod read;
+mod reindex;
 mod remote;
 mod sample;
 mod step;
@@ -49,7 +52,9 @@ pub(crate) use blocks::{
     BLOCK_HEADER_LEN, CompressedBuilder, MAGIC as BLOCK_MAGIC, StoredBlock, prove_expansion,
 };
 pub(crate) use catalog::Expansions;
+pub(crate) use lost_mark::LostMark;
 pub(crate) use object::object_dir;
+pub(crate) use reindex::IndexDraft;
 pub(crate) use step::{Commit, CompressedStep, HistoryEntry, HistoryVoid};
 pub(crate) use store::{
     FoundCopy, ManifestCopies, ManifestRecord, ManifestStore, Replace, newest_copy,

@@ -17,7 +17,7 @@ use super::blocks::{BLOCK_HEADER_LEN, MAX_SHARED_BYTES, Selection, StoredBlock};
 use super::file::{BatchStart, invalid, read_range};
 use super::index::FileIndex;
 use super::{Catalog, FileHash, RemoteBytes, RemoteFiles, Row};
-use crate::disk::{OpenMode, is_damage, offloaded};
+use crate::disk::{OpenMode, is_damage, offloaded, os_error};
 use crate::journal::segment::INDEX_STEP;
 use crate::journal::time_index::{Block, TimeSearch, UNKNOWN};
 use crate::journal::{
@@ -534,7 +534,7 @@ impl<'a> RowFile<'a> {
         }
         let is_missing = error.kind() == io::ErrorKind::NotFound;
         let is_damage = is_damage(&error);
-        if is_damage {
+        if is_damage || os_error(&error).is_some() {
             copies.report_damage(file);
         }
         if let Some(remote) = self.remote() {
@@ -554,6 +554,14 @@ impl<'a> RowFile<'a> {
                     tracing::debug!(group = journal.group, %peer, %file, %error, "a peer can't serve a history file");
                 }
             }
+        }
+        if is_damage && file == self.row.index.hash {
+            // As for any absent file, clients retry.
+            let what = format!(
+                "{}: {error}; the index is rebuilt if its history file is intact; otherwise see `imprint topic give-up`",
+                path.display()
+            );
+            return Err(io::Error::new(io::ErrorKind::NotFound, what).into());
         }
         let found = format!(
             "{error}; no other replica can serve the file; if all have lost it, see `imprint topic give-up`"

@@ -9,7 +9,8 @@ use super::{Checker, Failed, Fix, Item, Verdict};
 use crate::disk::{ClusterMark, OpenMode, ignore_media_error};
 use crate::journal::history::index::FileIndex;
 use crate::journal::history::{
-    Catalog, DIR_NAME, FileRef, FoundCopy, ManifestCopies, Row, is_manifest_file, newest_copy,
+    Catalog, DIR_NAME, FileRef, FoundCopy, LostMark, ManifestCopies, Row, is_manifest_file,
+    newest_copy,
 };
 use crate::offline::kind::history_hash;
 
@@ -18,6 +19,7 @@ pub(crate) const HISTORY: &str = "history";
 
 const FROM_LEADER: &str =
     "start the node: it takes the leader's manifest, and deletes nothing until then";
+const FROM_BATCHES: &str = "nothing: the running node rebuilds the index from its history file";
 
 impl Checker<'_> {
     /// `has_segment` tells whether the journal still has a row's offsets. `by_state` is false if there is no state log.
@@ -75,10 +77,14 @@ impl Checker<'_> {
     /// `source` names what the node can make the row's files from.
     fn row(&mut self, group: u64, dir: &Path, row: &Row, source: Option<&str>) {
         let (from_offset, to_offset) = (row.from, row.to);
+        let mut has_batches = false;
         for (name, file) in row.files() {
             let path = dir.join(name);
             let found = match self.has_contents(&path, file) {
-                Ok(true) => continue,
+                Ok(true) => {
+                    has_batches = true;
+                    continue;
+                }
                 Ok(false) => "the file does not have the manifest's length and hash".to_owned(),
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     format!("can't be read: {error}")
@@ -93,8 +99,11 @@ impl Checker<'_> {
             };
             // It gets no range: `--give-up` would take that for a place to truncate the log.
             let found = format!("offsets {from_offset}..{to_offset}: {found}");
-            let item = item(group, &path, Verdict::Damaged, found);
-            self.push(item.todo(FETCH).fix(Fix::FillGap {
+            let item = match has_batches {
+                true => item(group, &path, Verdict::Mends, found).todo(FROM_BATCHES),
+                false => item(group, &path, Verdict::Damaged, found).todo(FETCH),
+            };
+            self.push(item.fix(Fix::FillGap {
                 group,
                 from_offset,
                 to_offset,
@@ -120,6 +129,9 @@ impl Checker<'_> {
             let path = dir.join(name);
             if name.ends_with(".tmp") || name.ends_with(".new") {
                 self.unfinished(Some(group), &path);
+            } else if let Some(mark) = LostMark::parse(name) {
+                let found = format!("no replica had a good copy of offsets {:?}", mark.offsets);
+                self.push(item(group, &path, Verdict::Note, found));
             } else if history_hash(name).is_some() {
                 // It has no fix: until its replacement is here, it may be the only copy of its offsets.
                 let found = "not in the manifest: the node deletes it once it is not needed";

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | its own copy is damaged | fetches it from a peer, or else from the bucket |
 //! | an object is missing or altered | tells its peers; keeps its copy, or fetches one from a peer; a leader then uploads the file again |
+//! | neither the bucket nor a peer has an index | fetches the history file, and rebuilds the index from it |
 //! | neither the bucket nor a peer has the file | reports the history file as lost, so that an operator can give it up |
 //!
 //! The repair runs beside the copier, which must not wait for the bucket.
@@ -357,8 +358,22 @@ impl History<'_> {
             self.note_get(object, error.as_ref());
             return error.map_or(Ok(()), |error| Err(format!("{from_peers}; {error}")));
         }
+        let directory = &self.state.directory;
+        if object.file == row.index {
+            let batches = Object::of_file(self.group, row, row.segment.hash);
+            if let Some(batches) = batches.filter(|it| !directory.has(it.file.hash)) {
+                Box::pin(self.restore_file(row, &batches)).await?;
+            }
+            let rebuilt = self.rebuild_index(row).await;
+            if rebuilt
+                .map_err(|error| format!("object {} can't be rebuilt: {error}", object.name))?
+            {
+                return Ok(());
+            }
+        }
         if matches!(from_peers, CopyError::Lost { .. }) {
-            self.state.directory.set_lost(object.file.hash, row);
+            let noted = directory.set_lost(object.file.hash, row).await;
+            noted.map_err(|error| format!("{from_peers}; {error}"))?;
         }
         Err(format!(
             "object {} is missing or altered, and {from_peers}",

@@ -1,5 +1,9 @@
 //! Checks that a write's replicas have enough disk space.
 
+mod filling;
+
+pub(super) use filling::Allowance;
+
 use super::{CoreParts, local::LocalNode, routing::lookup::Found};
 use crate::{
     backend::Replica,
@@ -15,15 +19,13 @@ use tokio::time::Instant;
 
 /// Somebody has to make room first: asking more often helps nobody.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// By then a node has looked at its disk, and told the others.
-const REPORTED_WITHIN: Duration = Duration::from_millis(1300);
 
 /// Refuses writes to replicas that are low on disk space.
 pub(crate) struct DiskGuard {
     node: Arc<LocalNode>,
     room: Arc<RoomBoard>,
-    /// The appends of restores that the reports of free space may not show yet.
-    restored: Mutex<Vec<(Instant, u64)>>,
+    /// The appends of restores and mirrors that the reports of free space may not show yet.
+    filled: Mutex<Vec<(Instant, u64)>>,
 }
 
 impl DiskGuard {
@@ -31,7 +33,7 @@ impl DiskGuard {
         Arc::new(Self {
             node: Arc::clone(node),
             room: Arc::clone(&parts.room),
-            restored: Mutex::default(),
+            filled: Mutex::default(),
         })
     }
 
@@ -86,18 +88,6 @@ impl DiskGuard {
             room.spare_bytes()
                 .is_some_and(|spare| spare < room.soft_bytes / 2 + bytes)
         })
-    }
-
-    /// Whether a restore may append `bytes` of a tiered topic now, and leave room for other topics.
-    pub(super) fn admit_restored(&self, replica: &dyn Replica, bytes: u64) -> bool {
-        let mut recent = self.restored.lock();
-        recent.retain(|(at, _)| at.elapsed() < REPORTED_WITHIN);
-        // The leaders on the other nodes append as much.
-        let leaders = replica.voter_nodes().len() as u64;
-        let unreported: u64 = recent.iter().map(|(_, bytes)| bytes * leaders).sum();
-        let is_admitted = !self.is_tight_after(replica, unreported);
-        recent.extend((is_admitted && bytes > 0).then(|| (Instant::now(), bytes)));
-        is_admitted
     }
 
     /// Names the one of `nodes` that is shortest of room.

@@ -1,11 +1,9 @@
 //! What compacted, compressed and tiered partitions have in common: the leader closes the active segment when it is old enough, and
 //! adopts the closed segments as history.
 
-use super::patrol::DutyError;
+use super::patrol::{DutyError, Visit};
 use crate::{
     backend::{IsWanted, ReadError, Replica},
-    controller::settings::Settings,
-    core::Core,
     retention::expiry,
 };
 use imprint_raft::consensus::history::StepError;
@@ -19,7 +17,6 @@ pub(super) enum Roll {
     Now,
     /// At the topic's segment span, or at this age in milliseconds if that is less.
     WhenOld(Option<u64>),
-    Never,
 }
 
 /// One partition's state between visits.
@@ -33,18 +30,20 @@ impl Adoption {
     /// `roll` is given the first offset of the active segment. With nothing to do, this uses only memory.
     pub async fn run(
         &mut self,
-        core: &Core,
-        replica: &dyn Replica,
-        settings: &Settings,
+        visit: &Visit<'_>,
         roll: impl FnOnce(u64) -> Roll,
         is_wanted: IsWanted<'_>,
     ) -> Result<(), DutyError> {
+        let (core, replica, settings) = (visit.core, visit.replica.as_ref(), &visit.topic.settings);
         let Some(history) = replica.history() else {
             return Ok(());
         };
         let term = history.leader_term().ok_or(StepError::NotLeader)?;
         let is_roll_due = match history.open_segment().map(|base| (base, roll(base))) {
-            None | Some((_, Roll::Never)) => false,
+            None => false,
+            Some(_) if core.disks.needs_roll(&visit.topic, replica) => true,
+            // Restored batches have their old times.
+            Some(_) if core.controller().sections.restore.is_filling(&visit.topic) => false,
             Some((_, Roll::Now)) => true,
             Some((base, Roll::WhenOld(max_ms))) => {
                 let span_us =

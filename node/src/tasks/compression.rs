@@ -8,6 +8,7 @@ use super::{
     patrol::{Duty, DutyError, VISIT_EVERY, Visit, patrol_until_stopped},
 };
 use crate::{
+    compaction::why_paused,
     config::keys,
     controller::settings::{COMPRESS_HISTORY, Settings, TopicSettings},
     core::{Core, duties::Work},
@@ -30,7 +31,22 @@ pub(crate) async fn run(core: Arc<Core>) {
 
 impl Visit<'_> {
     fn compresses(&self) -> bool {
-        self.topic_is_now(|topic| Compress::covers(&topic.settings))
+        self.topic_is_now(|topic| self.core.disks.compresses(topic, self.replica.as_ref()))
+    }
+
+    /// Whether a restore or a mirror writes the partition while no compaction may run.
+    fn fills_uncompacted(&self) -> bool {
+        let (core, topic) = (self.core, &self.topic);
+        core.disks.is_being_filled(topic)
+            && why_paused(&core.controller(), topic, &core.compaction).is_some()
+    }
+
+    /// Whether compaction or tiering adopts the segments. A restore or a mirror does not wait for a bucket to be set.
+    fn is_adopted_anyway(&self) -> bool {
+        let (topic, disks) = (&self.topic, &self.core.disks);
+        TopicSettings::of(&topic.settings).is_compacted() && !self.fills_uncompacted()
+            || disks.is_uploaded(topic)
+            || wants_uploads(topic) && !disks.is_being_filled(topic)
     }
 
     /// The offset from which uploads wait for compression. They do not wait if it fails or falls behind, or if a disk is filling up.
@@ -64,7 +80,7 @@ impl Duty for Compress {
     const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
     fn covers(settings: &Settings) -> bool {
-        COMPRESS_HISTORY.of(settings) == "true"
+        settings.contains_key(COMPRESS_HISTORY.name)
     }
 
     async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, DutyError> {
@@ -75,28 +91,18 @@ impl Duty for Compress {
         let Some((history, term)) = leader.filter(|_| !topic.is_internal()) else {
             return Ok(VISIT_EVERY);
         };
-        let adopts = || {
-            visit.compresses()
-                && !TopicSettings::of(&topic.settings).is_compacted()
-                && !wants_uploads(topic)
-                && !core.controller().sections.restore.is_filling(topic)
-        };
+        let adopts = || visit.compresses() && !visit.is_adopted_anyway();
         let adopted = match adopts() {
             true => {
                 self.adoption
-                    .run(
-                        core,
-                        replica,
-                        &topic.settings,
-                        |_| Roll::WhenOld(None),
-                        &adopts,
-                    )
+                    .run(visit, |_| Roll::WhenOld(None), &adopts)
                     .await
             }
             false => Ok(()),
         };
         // A pass would lose its work if a file were replaced under it.
-        let is_wanted = || visit.compresses() && !core.compaction.awaits_pass(visit.group);
+        let awaits_pass = || core.compaction.awaits_pass(visit.group) && !visit.fills_uncompacted();
+        let is_wanted = || visit.compresses() && !awaits_pass();
         let Some(file) = history.files_to_compress().pop().filter(|_| is_wanted()) else {
             return adopted.map(|()| VISIT_EVERY);
         };

@@ -12,6 +12,7 @@ mod queues;
 mod refusals;
 mod rights;
 mod schemas;
+mod small_disks;
 mod under_load;
 
 use std::path::{Path, PathBuf};

@@ -7,7 +7,8 @@ use super::{
     PARTITIONS_AT_A_TIME, REQUESTS_AT_A_TIME,
     format::{GroupOffset, Manifest, Partition, Topic},
     meter::Meter,
-    restore::decode,
+    restore::{decode, is_tiered},
+    space::is_compressible,
     store::Store,
     transactions::Outcomes,
 };
@@ -31,8 +32,11 @@ const REQUEST_OFFSETS: usize = 250;
 const REQUEST_QUEUE_BYTES: usize = 512 << 10;
 /// Per partition: the chunk that is being sent, and the next.
 const CHUNKS_IN_MEMORY: usize = 2;
-const UPLOADS_WITHIN: Duration = Duration::from_secs(900);
-const UPLOADS_AGAIN_AFTER: Duration = Duration::from_millis(250);
+/// How long a partition waits for its own compression or uploads.
+const SHRINKS_WITHIN: Duration = Duration::from_secs(900);
+/// How long it waits on a low disk, where only other partitions can make room.
+const ROOM_WITHIN: Duration = Duration::from_secs(120);
+const SPACE_AGAIN_AFTER: Duration = Duration::from_millis(250);
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 pub struct Fill<'a> {
@@ -48,7 +52,10 @@ pub struct Fill<'a> {
 impl Fill<'_> {
     /// Returns the topics that were deleted meanwhile.
     pub async fn run<'m>(&self, manifest: &'m Manifest) -> Result<BTreeSet<&'m str>, CliError> {
-        stream::iter(manifest.partitions())
+        // Topics that shrink go first, while there is room to do that.
+        let mut partitions = Vec::from_iter(manifest.partitions());
+        partitions.sort_by_key(|(topic, ..)| (!is_tiered(topic), !is_compressible(topic)));
+        stream::iter(partitions)
             .map(|(topic, index, partition)| {
                 self.unless_deleted(topic, self.partition(&topic.name, index, partition))
             })
@@ -192,25 +199,38 @@ impl Fill<'_> {
         request: &v1::RestoreBatchesRequest,
         end: u64,
     ) -> Result<(), CliError> {
-        let began = Instant::now();
+        let (mut committed, mut since) = (0, Instant::now());
         loop {
-            let reply = self.backups.offer_batches(request.clone()).await?;
-            if reply.commit_offset >= end {
-                return Ok(());
+            match self.backups.offer_batches(request.clone()).await {
+                Ok(reply) if reply.commit_offset >= end => return Ok(()),
+                Ok(reply) if !reply.waits_for_uploads => {
+                    if reply.commit_offset > committed {
+                        (committed, since) = (reply.commit_offset, Instant::now());
+                    }
+                    sleep(AGAIN_AFTER).await;
+                    continue;
+                }
+                Ok(_) if since.elapsed() < SHRINKS_WITHIN => {
+                    self.meter
+                        .note_seldom("waiting for uploads or compression to free disk space");
+                }
+                Ok(_) => {
+                    return Err(CliError::NotInTime(format!(
+                        "for {SHRINKS_WITHIN:?} a disk of {}/{} has had less than 1.5 times storage.disk_soft_floor free; \
+                         `imprint cluster health` shows why uploads or compression fail",
+                        request.topic, request.partition
+                    )));
+                }
+                Err(error)
+                    if error.reason() == Some(Reason::DiskLow.name())
+                        && since.elapsed() < ROOM_WITHIN =>
+                {
+                    self.meter
+                        .note_seldom(&format!("waiting for disk space: {error}"));
+                }
+                Err(error) => return Err(error.into()),
             }
-            if !reply.waits_for_uploads {
-                sleep(AGAIN_AFTER).await;
-            } else if began.elapsed() < UPLOADS_WITHIN {
-                self.meter
-                    .note_seldom("waiting for uploads to the bucket to free disk space");
-                sleep(UPLOADS_AGAIN_AFTER).await;
-            } else {
-                return Err(CliError::NotInTime(format!(
-                    "for {UPLOADS_WITHIN:?} a disk of {}/{} has had less than 1.5 times storage.disk_soft_floor free; \
-                     `imprint cluster health` shows if uploads fail, and otherwise other topics take the space",
-                    request.topic, request.partition
-                )));
-            }
+            sleep(SPACE_AGAIN_AFTER).await;
         }
     }
 

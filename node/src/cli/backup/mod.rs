@@ -14,6 +14,7 @@ mod meter;
 pub mod restore;
 mod restore_topic;
 mod schemas;
+mod space;
 mod store;
 mod transactions;
 mod verify;

@@ -6,6 +6,7 @@ use super::{
     meter::Meter,
     restore_topic::{self, TopicArgs},
     schemas::Saved,
+    space::Space,
     store::{Mode, Store, StoreArgs},
     summary, too_old,
     verify::{Verified, verify},
@@ -78,7 +79,7 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
     let (mut value, text) = summary(id, &manifest);
     let schemas = Saved::of(&manifest)?;
     if args.verify {
-        verify(&store, &manifest, u64::MAX).await?;
+        verify(&store, &manifest, u64::MAX, &mut Space::default()).await?;
         return output::document(context.format, &value, || format!("verified {text}\n"));
     }
 
@@ -101,15 +102,18 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
         .begin_restore(begin.clone())
         .await
         .map_err(|error| too_old(error.into()))?;
-    if !plan.resumed {
-        check_space(context, &manifest, plan.max_replication).await?;
-    }
+    let mut space = match plan.resumed {
+        true => Space::default(),
+        false => Space::of(context, &manifest, plan.max_replication).await?,
+    };
+    space.check(&manifest)?;
     // They are restored before the topics, so an interrupted restore has them.
     let schemas = schemas.filter(|_| !plan.resumed);
     if let Some(schemas) = &schemas {
         schemas.check_fits(&context.client).await?;
     }
-    let verified = verify(&store, &manifest, u64::MAX).await?;
+    let verified = verify(&store, &manifest, u64::MAX, &mut space).await?;
+    space.check(&manifest)?;
     check_batch_limit(context, verified.largest_batch).await?;
     let mut warnings = warnings(&manifest, &plan, &verified);
     warnings.extend(tiering_warning(context, &manifest).await?);
@@ -296,7 +300,7 @@ async fn check_takes_packed(backups: &Backups, backup_id: &str) -> Result<(), Cl
     )))
 }
 
-fn is_tiered(topic: &Topic) -> bool {
+pub(super) fn is_tiered(topic: &Topic) -> bool {
     TopicSettings::of(&topic.settings).tiered
 }
 
@@ -322,42 +326,6 @@ pub(super) async fn tiering_warning(
     Ok(Some(format!(
         "{count} topic(s) are tiered, and {why}: all their data stays on the nodes' disks until you run `imprint cluster tiering {remedy}`"
     )))
-}
-
-/// Refuses what cannot fit however it is placed. A tiered topic that is uploaded while it fills does not count.
-pub(super) async fn check_space(
-    context: &Context,
-    manifest: &Manifest,
-    nodes: u32,
-) -> Result<(), CliError> {
-    let uploads = tiering_warning(context, manifest).await?.is_none();
-    let (mut one_copy, mut needed) = (0, 0);
-    for (topic, _, partition) in manifest.partitions() {
-        if !(uploads && is_tiered(topic)) {
-            one_copy += partition.bytes();
-            needed += partition.bytes() * u64::from(topic.replication.min(nodes));
-        }
-    }
-    let disks = context
-        .admin()
-        .status()
-        .await?
-        .nodes
-        .into_iter()
-        .map(|node| node.disk);
-    let free = disks.map(|disk| {
-        let disk = disk.filter(|disk| disk.total_bytes > 0)?;
-        // A node has at most one replica of each partition.
-        Some(one_copy.min(disk.free_bytes.saturating_sub(disk.soft_floor_bytes)))
-    });
-    match free.sum::<Option<u64>>() {
-        Some(free) if free < needed => Err(CliError::Unusable(format!(
-            "the replicas need {}, and the nodes have {} of disk space for them; nothing was changed",
-            size(needed),
-            size(free)
-        ))),
-        _ => Ok(()),
-    }
 }
 
 pub(super) async fn check_batch_limit(context: &Context, largest: u64) -> Result<(), CliError> {

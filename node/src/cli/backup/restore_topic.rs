@@ -4,7 +4,8 @@ use super::{
     fill::Fill,
     format::{BackupId, Manifest, Topic},
     meter::Meter,
-    restore::{check_batch_limit, check_space, tiering_warning, to_wire, topic_warnings},
+    restore::{check_batch_limit, tiering_warning, to_wire, topic_warnings},
+    space::Space,
     store::Store,
     summary,
     verify::{Verified, verify},
@@ -144,7 +145,8 @@ pub async fn run(
     };
     let plan = begin(&backups, request.clone()).await?;
 
-    let verified = verify(store, &manifest, until_us.unwrap_or(u64::MAX)).await?;
+    let mut space = Space::of(context, &manifest, plan.max_replication).await?;
+    let verified = verify(store, &manifest, until_us.unwrap_or(u64::MAX), &mut space).await?;
     let topic = &mut manifest.topics[0];
     check_compaction(topic, id, until_us, &verified.with_gaps)?;
     let mut warnings = cut(topic, &verified);
@@ -155,7 +157,7 @@ pub async fn run(
             "continuing an interrupted restore, with the settings that it began with".to_owned(),
         );
     } else {
-        check_space(context, &manifest, plan.max_replication).await?;
+        space.check(&manifest)?;
     }
     if until_us > Some(time_of(id)) {
         warnings.push(format!(

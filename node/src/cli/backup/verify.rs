@@ -1,7 +1,8 @@
 //! Reads a whole backup, to check it and to learn what a restore must know in advance.
 
 use super::{
-    PARTITIONS_AT_A_TIME, format::Manifest, meter::Meter, store::Store, transactions::Outcomes,
+    PARTITIONS_AT_A_TIME, format::Manifest, meter::Meter, space::Space, store::Store,
+    transactions::Outcomes,
 };
 use crate::cli::exit::CliError;
 use futures_util::{StreamExt, stream};
@@ -25,11 +26,12 @@ pub struct Verified {
 }
 
 /// Names every damaged or missing chunk on stderr, and fails if there is one. Batches after the server time `until_us` will not be
-/// restored.
+/// restored; `space` measures the others.
 pub async fn verify(
     store: &Store,
     manifest: &Manifest,
     until_us: u64,
+    space: &mut Space,
 ) -> Result<Verified, CliError> {
     let meter = Meter::new("verified", manifest.bytes(), 0);
     let reads = manifest.partitions().flat_map(|(topic, index, partition)| {
@@ -52,7 +54,10 @@ pub async fn verify(
             faults += 1;
             continue;
         }
-        for batch in batches? {
+        let batches = batches?;
+        let restored = batches.partition_point(|batch| batch.base_timestamp() <= until_us);
+        space.measure(partition.partition_id, &batches[..restored]);
+        for batch in batches {
             if batch.record_count() < batch.span() {
                 verified.with_gaps.insert(partition.partition_id);
             }

@@ -9,16 +9,15 @@ use super::Backups;
 use crate::{
     backend::{ProposeError, Replica},
     controller::ControllerState,
-    core::forwarded,
     core::routing::{
         leader::{Effect, linearize_failure, propose_failure, transaction_failure},
         lookup::Found,
         query::questions,
     },
+    core::{disk_guard::Allowance, forwarded},
     failure::{Failure, Reason},
     permits::Wanted,
     request::context::CallContext,
-    tiering::{wants_uploads, writable_prefix},
     version::PACKED_BATCHES,
 };
 use bytes::Bytes;
@@ -48,7 +47,7 @@ impl Backups<'_> {
         };
         let topic = self.router.look_up(&questions(context), look).await?;
         let found = Found { topic, index };
-        if !self.is_uploaded(&found) {
+        if !request.batches.is_empty() && !self.disks.shrinks(&found.topic) {
             self.disks.check_room_of(&found)?;
         }
         let wanted = Wanted {
@@ -72,15 +71,14 @@ impl Backups<'_> {
         context: &CallContext,
     ) -> Result<v1::RestoreBatchesResponse, Failure> {
         let deadline = context.deadline;
-        let waits_for_uploads = self.is_uploaded(found)
-            && !self
-                .disks
-                .admit_restored(replica.as_ref(), request.batches.len() as u64);
-        let mut batches = Vec::new();
-        if !waits_for_uploads {
-            self.disks.check_room(replica.as_ref())?;
-            batches = self.admit(&request.batches, found.group().0)?;
-        }
+        let allowance = match request.batches.is_empty() {
+            true => Allowance::UpTo(0),
+            false => Box::pin(self.disks.pace_filling(&found.topic, replica.as_ref())).await?,
+        };
+        let (mut batches, max_bytes) = match allowance {
+            Allowance::Wait => (Vec::new(), 0),
+            Allowance::UpTo(bytes) => (self.admit(&request.batches, found.group().0)?, bytes),
+        };
         if batches.iter().any(AdmittedBatch::is_packed) {
             Box::pin(self.control.need_feature(PACKED_BATCHES, context)).await?;
         }
@@ -102,6 +100,7 @@ impl Backups<'_> {
         }
         let end = replica.offsets().end;
         batches.retain(|batch| end_of(batch) > Some(end));
+        self.disks.note_filled(keep_first(&mut batches, max_bytes));
         if batches.is_empty() {
             replica
                 .linearize(deadline)
@@ -126,15 +125,9 @@ impl Backups<'_> {
         }
         Ok(v1::RestoreBatchesResponse {
             commit_offset,
-            waits_for_uploads,
+            waits_for_uploads: allowance == Allowance::Wait,
             served_by: Some(self.node.node_ref(self.node.node_id(), &context.listener)),
         })
-    }
-
-    /// Whether uploads and evictions free the space that the partition's batches take.
-    fn is_uploaded(&self, found: &Found) -> bool {
-        let is_writable = writable_prefix(&self.node.controller(), &self.node.tiering).is_ok();
-        is_writable && wants_uploads(&found.topic)
     }
 
     fn admit(&self, batches: &Bytes, partition_id: u64) -> Result<Vec<AdmittedBatch>, Failure> {
@@ -154,6 +147,17 @@ impl Backups<'_> {
         });
         admitted.collect()
     }
+}
+
+/// Drops the batches that begin after `max_bytes`, which the client sends again. Returns the length of the others.
+fn keep_first(batches: &mut Vec<AdmittedBatch>, max_bytes: u64) -> u64 {
+    let mut bytes = 0;
+    batches.retain(|batch| {
+        let fits = bytes <= max_bytes;
+        bytes += if fits { batch.batch_length() } else { 0 };
+        fits
+    });
+    bytes
 }
 
 async fn forget_producers(

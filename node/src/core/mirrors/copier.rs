@@ -17,6 +17,7 @@ use crate::{
         LinkSpec, MirrorRecord,
         topics::{MirrorName, NoteGap},
     },
+    core::disk_guard::Allowance,
     core::routing::{
         leader::{confirm_leader, propose_failure, read_failure, transaction_failure},
         lookup::Found,
@@ -41,6 +42,8 @@ const RETRY: Backoff = Backoff::from_millis(50, 2_000);
 const APPEND_TIMEOUT: Duration = Duration::from_secs(86_400);
 /// A reply that waits for the budget holds up the other partitions of its broker.
 const BUDGET_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause while compression or uploads free disk space.
+const SHRINK_PAUSE: Duration = Duration::from_millis(100);
 /// After this many checksum failures in a row, the batch counts as corrupt on the source's disk.
 const MAX_CORRUPT_FETCHES: u32 = 3;
 /// Limit on the batches that are searched backwards for the last record.
@@ -303,6 +306,19 @@ impl Copier<'_> {
         Ok(true)
     }
 
+    async fn pace(&self) -> Result<Allowance, Failure> {
+        // The settings may have changed during this term.
+        let topic = self
+            .mirrors
+            .node
+            .controller()
+            .topics
+            .get(&self.name.name)
+            .cloned();
+        let topic = topic.as_ref().unwrap_or(&self.found.topic);
+        self.mirrors.disks.pace_filling(topic, self.replica).await
+    }
+
     async fn fetch(
         &self,
         fetcher: &mut Fetcher,
@@ -324,7 +340,10 @@ impl Copier<'_> {
             )
         };
         let (_, reader) = fetcher.client.get_or_insert_with(new);
-        self.mirrors.disks.check_room(self.replica)?;
+        if self.pace().await? == Allowance::Wait {
+            sleep(SHRINK_PAUSE).await;
+            return Ok(PendingAppend::default());
+        }
         let skipped_to = mirror.partitions[self.found.index as usize].skipped_to;
         if fetcher.next < skipped_to {
             return Err(FetchEvent::Trimmed(skipped_to));
@@ -409,7 +428,9 @@ impl Copier<'_> {
                 convert(&fetched, target)
             })
             .await?;
-        permit.settle(converted.batches.iter().map(StampedBatch::len).sum());
+        let stored_bytes = converted.batches.iter().map(StampedBatch::len).sum();
+        permit.settle(stored_bytes);
+        mirrors.disks.note_filled(stored_bytes);
         Ok((converted, permit))
     }
 

@@ -76,14 +76,14 @@ impl Duty for Compact {
 
 impl Compact {
     async fn roll_and_adopt(&mut self, visit: &Visit<'_>) -> Result<(), DutyError> {
-        let (core, replica, settings) = (visit.core, visit.replica.as_ref(), &visit.topic.settings);
+        let settings = &visit.topic.settings;
         let roll = |base| match base < visit.requested() {
             true => Roll::Now,
             false => Roll::WhenOld(TopicSettings::of(settings).max_compaction_lag_ms),
         };
         let result = self
             .adoption
-            .run(core, replica, settings, roll, &|| visit.may_compact())
+            .run(visit, roll, &|| visit.may_compact())
             .await;
         // A pass can free the disk space or the manifest entries that adoption lacks.
         self.needs_pass = visit.needs_pass();

@@ -35,18 +35,6 @@ impl Visit<'_> {
         Some((history, history.leader_term()?, prefix.to_owned()))
     }
 
-    /// A restore waits for disk space that only closed segments can free. Adopting one takes its size again for a moment, so they
-    /// must be small beside the soft floor.
-    fn restore_needs_roll(&self) -> bool {
-        let active = self
-            .replica
-            .history()
-            .and_then(|history| history.local_journal().segments().pop());
-        let most = self.core.parts.room.own().soft_bytes / 8;
-        active.is_some_and(|segment| most > 0 && segment.bytes > most)
-            || self.core.disks.is_tight(self.replica.as_ref())
-    }
-
     fn is_tiered(&self) -> bool {
         self.topic_is_now(wants_uploads)
     }
@@ -69,16 +57,7 @@ impl Upload {
         let local_ms = TopicSettings::of(&visit.topic.settings)
             .local_retention_ms
             .own();
-        let is_filling = visit
-            .core
-            .controller()
-            .sections
-            .restore
-            .is_filling(&visit.topic);
         match local_ms.map(Duration::from_millis) {
-            _ if is_filling && visit.restore_needs_roll() => Roll::Now,
-            // Restored batches have their old times.
-            _ if is_filling => Roll::Never,
             Some(local) if idle >= local.max(MIN_IDLE_TIME) => Roll::Now,
             _ => Roll::WhenOld(None),
         }
@@ -102,7 +81,7 @@ impl Duty for Upload {
         let Some((history, term, prefix)) = visit.as_leader() else {
             return Ok(VISIT_EVERY);
         };
-        let (core, replica, settings) = (visit.core, visit.replica.as_ref(), &visit.topic.settings);
+        let core = visit.core;
         let may_write =
             || writable_prefix(&core.controller(), &core.node.tiering) == Ok(prefix.as_str());
         // A bad object is replaced even if uploads are turned off.
@@ -112,10 +91,7 @@ impl Duty for Upload {
             return Ok(VISIT_EVERY);
         }
         let (roll, adopts) = (self.roll(visit), || may_write() && visit.is_tiered());
-        let adopted = self
-            .adoption
-            .run(core, replica, settings, |_| roll, &adopts)
-            .await;
+        let adopted = self.adoption.run(visit, |_| roll, &adopts).await;
         // Uploads free the disk space that adoption may lack.
         let upload = history.upload_below(term, &prefix, visit.compressed_below(), &is_wanted);
         if upload.await? == 0 {

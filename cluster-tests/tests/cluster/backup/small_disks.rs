@@ -1,0 +1,113 @@
+//! Topics that fit on the disks only when compressed are restored, and mirrored.
+
+use std::fs;
+
+use imprint_cluster_tests::cluster::Cluster;
+use imprint_cluster_tests::tamper::noise;
+
+use crate::disk_full::Mounts;
+use crate::mirror::{QUICK, ok, says, wait_state};
+
+/// More than a small disk has above its soft floor.
+const TOPIC_MIB: usize = 20;
+const LINE_BYTES: usize = 16 << 10;
+
+/// A node with a large disk, and three with 14 MiB for messages.
+async fn clusters() -> (Cluster, Cluster, Mounts) {
+    let mut source = Cluster::prepare_growing(1, 0).await;
+    source.start_all().await;
+    let (mut small, mut mounts) = (Cluster::prepare().await, Mounts::default());
+    for node in &small.nodes {
+        mounts.add(&node.data_dir).expect("root may mount a tmpfs");
+    }
+    small.bypass_links();
+    small.set(&[
+        ("IMPRINT_STORAGE_WAL_BYTES", "1MiB"),
+        ("IMPRINT_STORAGE_DISK_SOFT_FLOOR", "48MiB"),
+        QUICK,
+    ]);
+    small.start_all().await;
+    (source, small, mounts)
+}
+
+fn text() -> String {
+    String::from_iter((0..(TOPIC_MIB << 20) / LINE_BYTES).map(|n| format!("{n:LINE_BYTES$}\n")))
+}
+
+/// The segments have the default size, which no small disk could hold.
+fn write(cluster: &Cluster, topic: &str, settings: &str, lines: &[u8]) {
+    let input = cluster.dir().join("input");
+    fs::write(&input, lines).unwrap();
+    ok(
+        cluster,
+        &format!("topic create {topic} --set compression=uncompressed --set {settings}"),
+    );
+    ok(
+        cluster,
+        &format!(
+            "produce {topic} -k key --batch 8 --file {}",
+            input.display()
+        ),
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn a_restore_compresses_while_it_fills_and_refuses_what_would_not_shrink() {
+    let _pair = Cluster::lock_pair();
+    let ((source, small, _mounts), text) = (clusters().await, text());
+    let topics = [
+        ("compressed", "compress_history=true"),
+        ("no-longer-compressed", "compress_history=false"),
+        (
+            "compacted",
+            "cleanup_policy=compact --set min_compaction_lag_ms=86400000",
+        ),
+    ];
+    for (topic, settings) in topics {
+        write(&source, topic, settings, text.as_bytes());
+    }
+    let vault = source.dir().join("vault").display().to_string();
+    ok(&source, &format!("backup {vault}"));
+    says(
+        &small,
+        &format!("restore {vault} -r 3"),
+        0,
+        "compression to free disk space",
+    );
+    for (topic, _) in topics {
+        assert!(
+            ok(&small, &format!("consume {topic} -e")) == text,
+            "{topic}"
+        );
+    }
+
+    let mut random = noise(TOPIC_MIB << 20);
+    random.retain(|byte| *byte != b'\n');
+    let random = Vec::from_iter(random.chunks(LINE_BYTES)).join(&b'\n');
+    write(&source, "random", "compress_history=true", &random);
+    ok(&source, &format!("backup {vault}"));
+    says(
+        &small,
+        &format!("restore {vault} -r 3 --topic random"),
+        1,
+        "the replicas need 60",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn a_mirror_compresses_while_it_fills() {
+    let _pair = Cluster::lock_pair();
+    let ((source, small, _mounts), text) = (clusters().await, text());
+    write(&source, "events", "compress_history=true", text.as_bytes());
+    ok(
+        &small,
+        &format!(
+            "mirror create main --imprint {} --topics events",
+            source.servers()[0]
+        ),
+    );
+    wait_state(&small, &["events"], "mirroring").await;
+    assert!(ok(&small, "consume events -e") == text);
+}

@@ -61,12 +61,14 @@ impl DiskGuard {
         let Some(history) = replica.history().filter(|_| self.shrinks(topic)) else {
             return self.check_room(replica).map(|()| Allowance::UpTo(u64::MAX));
         };
-        let is_tight = self.is_tight_after(replica, self.unreported_bytes(replica));
-        if is_tight && self.has_backlog(topic, replica, history) {
+        let (disk, unreported) = (self.room.own(), self.unreported_bytes(replica));
+        let is_tight = self.is_tight_after(replica, unreported);
+        // Many partitions at once could fill the disk, and then nothing could be compressed.
+        let is_taken = disk.spare_bytes().is_some_and(|spare| spare < unreported);
+        if is_taken || is_tight && self.has_backlog(topic, replica, history) {
             return Ok(Allowance::Wait);
         }
         self.check_room(replica)?;
-        let disk = self.room.own();
         // Adopting or compressing a segment can take its size again for a moment.
         let most = disk.spare_bytes().map_or(u64::MAX, |spare| {
             MIN_SEGMENT_BYTES.max(disk.soft_bytes / 8).max(spare / 128)

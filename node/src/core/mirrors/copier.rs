@@ -382,6 +382,12 @@ impl Copier<'_> {
         }
         if !converted.batches.is_empty() {
             self.mirrors.await_schemas(mirror, &self.name.name).await?;
+            // Other partitions may have taken the room during this fetch, which is then repeated.
+            if self.pace().await? == Allowance::Wait {
+                return Ok(PendingAppend::default());
+            }
+            let bytes = converted.batches.iter().map(StampedBatch::len).sum();
+            self.mirrors.disks.note_filled(bytes);
         }
         if converted.has_gaps {
             self.suspect_if_stale(fetcher, mirror).await?;
@@ -428,9 +434,7 @@ impl Copier<'_> {
                 convert(&fetched, target)
             })
             .await?;
-        let stored_bytes = converted.batches.iter().map(StampedBatch::len).sum();
-        permit.settle(stored_bytes);
-        mirrors.disks.note_filled(stored_bytes);
+        permit.settle(converted.batches.iter().map(StampedBatch::len).sum());
         Ok((converted, permit))
     }
 

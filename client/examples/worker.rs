@@ -1,7 +1,7 @@
 //! Takes the jobs of the topic `emails` until Ctrl-C. Start as many as you like.
 
 use imprint_client::{Client, ClientOptions, WorkerOptions};
-use std::{error::Error, pin::pin, time::Duration};
+use std::{error::Error, pin::pin};
 
 pub async fn work(client: Client, stop: impl Future) -> Result<(), Box<dyn Error + Send + Sync>> {
     let options = WorkerOptions::default();
@@ -16,11 +16,8 @@ pub async fn work(client: Client, stop: impl Future) -> Result<(), Box<dyn Error
             // Another attempt would not help: it goes to the dead-letter topic.
             None => job.reject().await,
             Some(address) if send_email(address).await.is_ok() => job.accept().await,
-            Some(_) => {
-                let back_off = Duration::from_secs(job.deliveries.into());
-                job.release_after(back_off);
-                continue;
-            }
+            // It comes again after the queue's backoff.
+            Some(_) => job.release().await,
         };
         if let Err(error) = acknowledged {
             eprintln!("the job may be delivered again: {error}");

@@ -134,6 +134,9 @@ test("a queue shows its backlog, workers and messages in flight", async (page) =
   await hasTexts(column(card(page, "Partitions"), 5), ["0", "0", "1", "0", "0", "0"]);
   await see(column(card(page, "Workers"), 2), "imprint");
   await see(card(page, "Settings"), "7");
+  await cluster.run("group configure packers --delay 3d --backoff 5s");
+  await hasTexts(column(card(page, "Partitions"), 7), ["0", "0", "999", "0", "0", "0"]);
+  await see(page.locator("main"), "Next due in");
   await review(page, "queue");
   worker.kill();
 });

@@ -18,6 +18,8 @@ pub enum Violation {
     DeliveryCount(u64, u32),
     #[error("offset {0} is delivered while {1} has it locked")]
     DeliveredWhileLocked(u64, String),
+    #[error("offset {0} is delivered during its backoff, which lasts at least until {1} ms")]
+    DeliveredEarly(u64, u64),
     #[error("{2:?} of offset {0} is confirmed to {1}, which does not hold it")]
     ConfirmedUnheld(u64, String, Action),
     #[error("{1} is told that it does not hold offsets {0:?}, but its locks have not expired")]
@@ -116,6 +118,8 @@ pub struct Deliveries {
     /// The least time that a lock lasts.
     lock_ms: u64,
     delivery_limit: u32,
+    /// The least pauses after failed deliveries; the last one repeats.
+    backoff_ms: Vec<u64>,
     messages: BTreeMap<u64, Message>,
     acks: Vec<Ack>,
     /// Members whose locks may end at any time.
@@ -131,10 +135,15 @@ impl Deliveries {
         Self {
             lock_ms,
             delivery_limit,
+            backoff_ms: Vec::new(),
             messages: BTreeMap::new(),
             acks: Vec::new(),
             leaving: BTreeSet::new(),
         }
+    }
+
+    pub fn with_backoff(self, backoff_ms: Vec<u64>) -> Self {
+        Self { backoff_ms, ..self }
     }
 
     fn message(&mut self, offset: u64) -> &mut Message {
@@ -179,6 +188,21 @@ impl Deliveries {
         (time < until && !self.leaving.contains(&last.member)).then_some(last)
     }
 
+    /// The earliest end of the pause after a delivery. A member that leaves causes none.
+    fn due_after(&self, offset: u64, failed: &Delivery) -> Option<u64> {
+        let pause = self
+            .backoff_ms
+            .get(failed.count as usize - 1)
+            .or(self.backoff_ms.last())?;
+        let releases = self.acks_of(offset).filter(|ack| {
+            ack.member == failed.member && ack.action == Action::Release && ack.may_take_effect()
+        });
+        let failed_at = releases
+            .map(|ack| ack.began_at.max(failed.asked_at))
+            .fold(failed.asked_at + self.lock_ms, u64::min);
+        (!self.leaving.contains(&failed.member)).then_some(failed_at + pause)
+    }
+
     pub fn delivered(&mut self, offset: u64, new: Delivery) -> Result<(), Violation> {
         self.message(offset);
         if let Some(ack) = self.verdict(offset) {
@@ -198,6 +222,15 @@ impl Deliveries {
         if let Some(lock) = self.lock_at(offset, new.received_at) {
             require(new.count < lock.count, || {
                 Violation::DeliveredWhileLocked(offset, lock.member.clone())
+            })?;
+        }
+        let earlier = self.messages[&offset]
+            .deliveries
+            .iter()
+            .filter(|old| old.count < new.count);
+        for due in earlier.filter_map(|old| self.due_after(offset, old)) {
+            require(new.received_at >= due, || {
+                Violation::DeliveredEarly(offset, due)
             })?;
         }
         self.message(offset).deliveries.push(new);

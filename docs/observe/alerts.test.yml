@@ -354,13 +354,17 @@ tests:
               runbook_url: docs/operations.md#client-alerts
       - {alertname: ImprintConsumerGroupLagging, eval_time: 11m}
 
-  - name: a queue stalls, unlike a busy and an idle one
+  - name: a queue stalls, unlike a busy, a delayed and an idle one
     interval: 1m
     input_series:
       - {series: 'imprint_queue_backlog_messages{job="imprint", instance="a", group="stalled", topic="t", partition="0"}', values: 5x20}
       - {series: 'imprint_queue_finished_total{job="imprint", instance="a", group="stalled", topic="t", partition="0", outcome="accepted"}', values: 7x15 8x4}
       - {series: 'imprint_queue_backlog_messages{job="imprint", instance="a", group="busy", topic="t", partition="0"}', values: 5x20}
       - {series: 'imprint_queue_finished_total{job="imprint", instance="a", group="busy", topic="t", partition="0", outcome="accepted"}', values: 0+1x20}
+      - {series: 'imprint_queue_due_messages{job="imprint", instance="a", group="stalled", topic="t", partition="0"}', values: 5x20}
+      - {series: 'imprint_queue_backlog_messages{job="imprint", instance="a", group="delayed", topic="t", partition="0"}', values: 5x20}
+      - {series: 'imprint_queue_due_messages{job="imprint", instance="a", group="delayed", topic="t", partition="0"}', values: 0x20}
+      - {series: 'imprint_queue_finished_total{job="imprint", instance="a", group="delayed", topic="t", partition="0", outcome="accepted"}', values: 7x20}
       - {series: 'imprint_queue_backlog_messages{job="imprint", instance="a", group="idle", topic="t", partition="0"}', values: 0x20}
       - {series: 'imprint_queue_finished_total{job="imprint", instance="a", group="idle", topic="t", partition="0", outcome="accepted"}', values: 7x20}
     alert_rule_test:
@@ -373,6 +377,21 @@ tests:
               summary: "Queue stalled makes no progress in t/0."
               runbook_url: docs/operations.md#client-alerts
       - {alertname: ImprintQueueStalled, eval_time: 17m}
+
+  - name: retention overtakes a queue
+    interval: 1m
+    input_series:
+      - {series: 'imprint_queue_trimmed_total{job="imprint", instance="a", group="q", topic="t", partition="0"}', values: 0x5 4x20}
+    alert_rule_test:
+      - {alertname: ImprintQueueTrimmed, eval_time: 5m}
+      - alertname: ImprintQueueTrimmed
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, group: q, topic: t}
+            exp_annotations:
+              summary: "Queue q has lost unfinished messages of t to retention or a trim."
+              runbook_url: docs/operations.md#client-alerts
+      - {alertname: ImprintQueueTrimmed, eval_time: 25m}
 
   - name: a queue drops a message
     interval: 1m

@@ -184,6 +184,7 @@ groups:
         expr: >-
           max by (job, group, topic, partition) (imprint_queue_backlog_messages) > 0
           and sum by (job, group, topic, partition) (rate(imprint_queue_finished_total[5m])) == 0
+          unless max by (job, group, topic, partition) (imprint_queue_due_messages) == 0
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -195,6 +196,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Queue {{ $labels.group }} has dropped messages of {{ $labels.topic }}: it has no dead-letter topic."
+          runbook_url: docs/operations.md#client-alerts
+
+      - alert: ImprintQueueTrimmed
+        expr: max by (job, group, topic) (increase(imprint_queue_trimmed_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Queue {{ $labels.group }} has lost unfinished messages of {{ $labels.topic }} to retention or a trim."
           runbook_url: docs/operations.md#client-alerts
 
       - alert: ImprintTransactionStuck

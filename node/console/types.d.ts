@@ -212,7 +212,14 @@ export interface Queue {
   members: Member[];
   partitions: QueuePartition[];
   /** Null without the right to see the group's configs. */
-  settings: { lock_ms: number; delivery_limit: number; max_in_flight: number; dead_letter_topic: string } | null;
+  settings: {
+    lock_ms: number;
+    delivery_limit: number;
+    max_in_flight: number;
+    dead_letter_topic: string;
+    backoff_ms: number[];
+    delay_ms: number;
+  } | null;
 }
 
 export interface QueuePartition {
@@ -229,6 +236,12 @@ export interface QueuePartition {
   exhausted: number;
   dropped: number;
   dead_letter_error: string;
+  waiting: number;
+  delayed: number | null;
+  /** Null if no message waits or is delayed. */
+  next_due_ms: number | null;
+  trimmed: number;
+  warnings: string[];
 }
 
 /** The first bytes of something that has `size` bytes. */

@@ -46,6 +46,7 @@ pub struct Job {
     locks: Arc<Locks>,
     /// The delivery limit, if the queue has no dead-letter topic.
     drops_at: Option<u32>,
+    has_backoff: bool,
 }
 
 impl Job {
@@ -67,6 +68,7 @@ impl Job {
             expiry,
             locks: Arc::clone(locks),
             drops_at: reply.drops.then_some(reply.delivery_limit),
+            has_backoff: reply.has_backoff,
         }
     }
 
@@ -78,7 +80,7 @@ impl Job {
         self.finish(Verdict::Accept).await
     }
 
-    /// Returns the message to the queue for another attempt. At the queue's delivery limit it is dead-lettered instead.
+    /// Returns the message to the queue for another attempt, after the queue's backoff. At the delivery limit it is dead-lettered instead.
     ///
     /// # Errors
     /// See [`AckError`]. The message returns anyway when its lock expires.
@@ -103,10 +105,20 @@ impl Job {
         })
     }
 
-    /// Holds the message for `delay` and then releases it, in the background: a back-off that delays no other job. Closing the
-    /// worker releases it early.
+    /// Whether the queue has a backoff, so that the server pauses a released message.
+    pub fn has_backoff(&self) -> bool {
+        self.has_backoff
+    }
+
+    /// Has the message delivered again after `delay`, and delays no other job.
+    ///
+    /// If the queue has a backoff, a `delay` of up to 12 hours takes its place and outlives the worker. Otherwise the worker holds
+    /// the message meanwhile, and closing the worker releases it early.
     pub fn release_after(self, delay: Duration) {
-        self.locks.abandon(&self.claim, delay);
+        match self.has_backoff {
+            true => self.locks.pause(&self.claim, delay),
+            false => self.locks.abandon(&self.claim, delay),
+        }
     }
 
     /// The message can never be processed. It goes to the queue's dead-letter topic, or is dropped if there is none.

@@ -23,6 +23,25 @@ const SINGLE_CALLS_AT_ONCE: usize = 32;
 /// Longer times are cut to this, so that adding them to an instant cannot overflow.
 const FOREVER: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
+/// The longest pause that a server keeps.
+const MAX_PAUSE: Duration = Duration::from_secs(12 * 3600);
+
+/// What an acknowledgement asks for.
+#[derive(Clone, Copy)]
+struct Action {
+    kind: QueueAction,
+    retry_after_ms: Option<u32>,
+}
+
+impl From<QueueAction> for Action {
+    fn from(kind: QueueAction) -> Self {
+        Self {
+            kind,
+            retry_after_ms: None,
+        }
+    }
+}
+
 /// A partition, and the id of its topic.
 type Source = (TopicPartition, u64);
 
@@ -53,6 +72,14 @@ pub(super) struct Locks {
     next_serial: AtomicU64,
     /// Something may be due earlier than [`Locks::maintain`] expects.
     changed: Notify,
+    /// Releases that are yet to be sent, by their pause in milliseconds.
+    pauses: Mutex<BTreeMap<u32, Vec<Claim>>>,
+    /// Held while some of those are in flight.
+    sending_pauses: tokio::sync::Mutex<()>,
+    /// A job may be released on any thread.
+    runtime: tokio::runtime::Handle,
+    /// The highest count of trimmed offsets in a reply.
+    pub trimmed: AtomicU64,
 }
 
 impl Locks {
@@ -63,6 +90,10 @@ impl Locks {
             held: Mutex::default(),
             next_serial: AtomicU64::new(0),
             changed: Notify::new(),
+            pauses: Mutex::default(),
+            sending_pauses: tokio::sync::Mutex::default(),
+            runtime: tokio::runtime::Handle::current(),
+            trimmed: AtomicU64::new(0),
         }
     }
 
@@ -102,6 +133,43 @@ impl Locks {
         });
     }
 
+    /// Releases the message in the background, and has the server keep its pause.
+    pub fn pause(self: &Arc<Self>, claim: &Claim, pause: Duration) {
+        if pause > MAX_PAUSE {
+            return self.abandon(claim, pause);
+        }
+        if !self.remove(claim) {
+            return;
+        }
+        let mut pauses = self.pauses.lock();
+        if pauses.is_empty() {
+            let locks = Arc::clone(self);
+            self.runtime.spawn(async move { locks.send_pauses().await });
+        }
+        pauses
+            .entry(pause.as_millis() as u32)
+            .or_default()
+            .push(claim.clone());
+    }
+
+    /// Returns once the releases of all earlier calls of [`Locks::pause`] are answered. If one fails, its lock expires.
+    pub async fn send_pauses(&self) {
+        let _sending = self.sending_pauses.lock().await;
+        let pauses = std::mem::take(&mut *self.pauses.lock());
+        let mut calls = FuturesUnordered::new();
+        for (pause_ms, claims) in pauses {
+            if calls.len() == SINGLE_CALLS_AT_ONCE {
+                calls.next().await;
+            }
+            let action = Action {
+                kind: QueueAction::Release,
+                retry_after_ms: Some(pause_ms),
+            };
+            calls.push(self.send(claims, action));
+        }
+        while calls.next().await.is_some() {}
+    }
+
     pub fn forget_all(&self) {
         self.held.lock().clear();
     }
@@ -113,7 +181,7 @@ impl Locks {
         action: QueueAction,
     ) -> Vec<Result<(), AckError>> {
         let held = Vec::from_iter(claims.iter().filter(|claim| self.remove(claim)).cloned());
-        let sent = self.send(held, action).await;
+        let sent = self.send(held, action.into()).await;
         let mut results = BTreeMap::from_iter(
             sent.into_iter()
                 .map(|(claim, result)| (claim.serial, result)),
@@ -139,7 +207,7 @@ impl Locks {
             }
             if !release.is_empty() {
                 // If this fails, the locks expire.
-                releases.push(self.send(release, QueueAction::Release));
+                releases.push(self.send(release, QueueAction::Release.into()));
             }
             tokio::select! {
                 biased;
@@ -180,7 +248,7 @@ impl Locks {
         let sent = Instant::now();
         let partitions = by_partition(&claims).into_iter();
         let renewals = partitions.map(|claims| async move {
-            for (claim, result) in self.send_together(claims, QueueAction::Renew).await {
+            for (claim, result) in self.send_together(claims, QueueAction::Renew.into()).await {
                 match result {
                     Ok(lock_time) => self.update(&claim, |lock| {
                         lock.lock_time = lock_time;
@@ -199,7 +267,7 @@ impl Locks {
     async fn send(
         &self,
         mut claims: Vec<Claim>,
-        action: QueueAction,
+        action: Action,
     ) -> Vec<(Claim, Result<Duration, AckError>)> {
         claims.sort_by(|a, b| a.message.cmp(&b.message));
         let partitions = by_partition(&claims).into_iter();
@@ -211,7 +279,7 @@ impl Locks {
     async fn send_together(
         &self,
         claims: &[Claim],
-        action: QueueAction,
+        action: Action,
     ) -> Vec<(Claim, Result<Duration, AckError>)> {
         let together = self.call(claims, action).await;
         let mut results = Vec::new();
@@ -231,7 +299,7 @@ impl Locks {
     }
 
     /// Returns the lock time.
-    async fn call(&self, claims: &[Claim], action: QueueAction) -> Result<Duration, AckError> {
+    async fn call(&self, claims: &[Claim], action: Action) -> Result<Duration, AckError> {
         let request = self.request(claims, action)?;
         let reply = self.queues.send_acknowledgement(request).await?;
         Ok(Duration::from_millis(reply.lock_ms.into()))
@@ -240,7 +308,7 @@ impl Locks {
     /// Releases a message so that its delivery, which has this count, does not count.
     pub async fn undo(&self, claim: &Claim, deliveries: u32) -> Result<(), AckError> {
         self.remove(claim).then_some(()).ok_or(AckError::NotHeld)?;
-        let mut request = self.request(std::slice::from_ref(claim), QueueAction::Release)?;
+        let mut request = self.request(std::slice::from_ref(claim), QueueAction::Release.into())?;
         request.undo_delivery = deliveries;
         self.queues.acknowledge(request).await
     }
@@ -248,7 +316,7 @@ impl Locks {
     fn request(
         &self,
         claims: &[Claim],
-        action: QueueAction,
+        action: Action,
     ) -> Result<v1::AcknowledgeRequest, AckError> {
         let (partition, topic_id) = &claims.first().ok_or(AckError::NotHeld)?.message.0;
         Ok(v1::AcknowledgeRequest {
@@ -258,7 +326,8 @@ impl Locks {
             topic_id: *topic_id,
             partition: partition.partition,
             offsets: claims.iter().map(|claim| claim.message.1).collect(),
-            action: action.into(),
+            action: action.kind.into(),
+            retry_after_ms: action.retry_after_ms,
             undo_delivery: 0,
         })
     }

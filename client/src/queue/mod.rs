@@ -33,7 +33,7 @@ use crate::retry;
 use imprint_proto::v1;
 use locks::Locks;
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -177,6 +177,12 @@ impl Worker {
         &self.locks.worker.member_id
     }
 
+    /// How many unfinished offsets of this worker's topics retention or a trim has removed since the queue was created or reset.
+    /// Each request for jobs updates it.
+    pub fn trimmed(&self) -> u64 {
+        self.locks.trimmed.load(Ordering::Relaxed)
+    }
+
     /// Releases every job that the worker still holds, and leaves the queue.
     ///
     /// # Errors
@@ -185,6 +191,7 @@ impl Worker {
         let locks = Arc::clone(&self.locks);
         drop(self);
         locks.forget_all();
+        locks.send_pauses().await;
         locks.queues.leave(locks.worker.clone()).await
     }
 
@@ -223,6 +230,7 @@ impl Worker {
         };
         AbortOnDropHandle::new(tokio::spawn(async move {
             let mut reply = locks.queues.receive(request).await?;
+            locks.trimmed.fetch_max(reply.trimmed, Ordering::Relaxed);
             let messages = std::mem::take(&mut reply.messages).into_iter();
             let job = |message| Job::new(&locks, message, &reply, max_handling);
             Ok(messages.map(job).collect())

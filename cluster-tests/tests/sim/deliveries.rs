@@ -188,3 +188,21 @@ fn the_totals_count_each_message_once() {
     let mixed_up = History::after(Reject, Confirmed).dead(1).finish(EXHAUSTED);
     assert_eq!(mixed_up, Err(Total("rejected", 0, 1, 1)));
 }
+
+#[test]
+fn a_retry_comes_only_after_the_backoff() {
+    let delivery = |count, at| Delivery {
+        member: "a".into(),
+        count,
+        asked_at: at,
+        received_at: at,
+    };
+    let mut deliveries = Deliveries::new(1000, 5).with_backoff(vec![500]);
+    deliveries.delivered(0, delivery(1, 0)).unwrap();
+    deliveries.acknowledging("a", &[0], Release, 100);
+    assert_eq!(
+        deliveries.delivered(0, delivery(2, 599)),
+        Err(DeliveredEarly(0, 600))
+    );
+    deliveries.delivered(0, delivery(2, 600)).unwrap();
+}

@@ -10,6 +10,9 @@ import { numeric, Table } from "../table.js";
 import { card, empty, facts, link, messageLink, notice, stats } from "../widgets.js";
 import { hostOf } from "./groups.js";
 
+/** One cause often affects every partition. */
+const MAX_WARNINGS = 3;
+
 /**
  * @param {Context["history"]} history
  * @param {string} name
@@ -30,6 +33,8 @@ export function queueView(history, name) {
       { title: "Oldest unfinished", numeric: true, cell: (one) => messageLink(one.topic, one.partition, one.start) },
       numeric("Backlog", (one) => one.backlog ?? NaN),
       numeric("In flight", (one) => one.in_flight),
+      numeric("Waiting", (one) => one.waiting),
+      numeric("Delayed", (one) => one.delayed ?? NaN),
       numeric("Redeliveries", (one) => one.redeliveries),
       numeric("Accepted", (one) => one.accepted),
       numeric("Rejected", (one) => one.rejected),
@@ -45,13 +50,22 @@ export function queueView(history, name) {
     const unknown = data.partitions.filter((one) => one.start !== null && one.backlog === null).length;
     const stuck = data.partitions.find((one) => one.dead_letter_error);
     const dropped = sum(data.partitions.map((one) => one.dropped));
+    const trimmed = sum(data.partitions.map((one) => one.trimmed));
+    const warnings = data.partitions.flatMap((one) => one.warnings.map((text) => `${one.topic}/${one.partition}: ${text}.`));
+    const nextDue = data.partitions.reduce((least, one) => Math.min(least, one.next_due_ms ?? Infinity), Infinity);
     return [
+      trimmed > 0 && notice("warning", `${plural(trimmed, "unfinished message")} removed by retention or a trim.`),
+      warnings.length > 0 && notice("warning", warnings.slice(0, MAX_WARNINGS).join(" ")),
       dropped > 0 && notice("warning", `${plural(dropped, "message")} dropped at the delivery limit: no dead-letter topic.`),
       unknown > 0 && notice("warning", `The backlog of ${plural(unknown, "unavailable partition")} is unknown.`),
       stuck && notice("warning", `Dead letters cannot be written: ${stuck.dead_letter_error}`),
       stats({
         Backlog: total((one) => one.backlog),
         "In flight": total((one) => one.in_flight),
+        ...(nextDue < Infinity && {
+          "Not due": total((one) => one.waiting + (one.delayed ?? 0)),
+          "Next due in": duration(nextDue),
+        }),
         Redeliveries: total((one) => one.redeliveries),
         Workers: integer(data.members.length),
         Coordinator: `Node ${data.coordinator}`,
@@ -66,13 +80,15 @@ export function queueView(history, name) {
 /** @param {Queue} queue */
 function settings({ settings }) {
   if (!settings) return card("Settings", null, empty("You may not see this queue's settings"));
-  const { lock_ms, delivery_limit, max_in_flight, dead_letter_topic } = settings;
+  const { lock_ms, delivery_limit, max_in_flight, dead_letter_topic, backoff_ms, delay_ms } = settings;
   return card(
     "Settings",
     null,
     facts([
       ["Lock time", duration(lock_ms)],
       ["Delivery limit", integer(delivery_limit)],
+      ["Backoff", backoff_ms.map((pause) => duration(pause)).join(", ") || "None"],
+      ["Delay", delay_ms ? duration(delay_ms) : "None"],
       ["In flight per partition", integer(max_in_flight)],
       ["Dead letters", dead_letter_topic ? link("topics", dead_letter_topic) : "Dropped"],
     ]),

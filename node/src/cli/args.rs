@@ -366,7 +366,7 @@ pub struct ConsumeArgs {
     #[arg(
         long,
         value_name = "NAME",
-        conflicts_with_all = ["partition", "from", "to", "at", "isolation", "static_name", "max_deliveries", "dead_letter", "on_trimmed"]
+        conflicts_with_all = ["partition", "from", "to", "at", "isolation", "static_name", "max_deliveries", "dead_letter"]
     )]
     pub queue: Option<String>,
     /// Static member name, which keeps the assignment across restarts
@@ -385,9 +385,9 @@ pub struct ConsumeArgs {
     /// Stop an --exec command that runs longer than this, and count a failed delivery
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = units::timeout, requires = "exec", conflicts_with_all = ["partition", "to", "format"])]
     pub exec_timeout: Duration,
-    /// With --queue: hold a message for this long after its --exec command failed, while working on others
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = units::duration, requires = "exec", conflicts_with_all = ["group", "partition", "to", "format"])]
-    pub retry_after: Duration,
+    /// With --queue: retry a message this long after its --exec command failed; by default after the queue's backoff, or else 1s
+    #[arg(long, value_name = "TIME", value_parser = units::duration, requires = "exec", conflicts_with_all = ["group", "partition", "to", "format"])]
+    pub retry_after: Option<Duration>,
     /// Dead-letter a message after this many deliveries that failed or crashed the consumer
     #[arg(long, value_name = "N", requires = "dead_letter", conflicts_with_all = ["partition", "to"], value_parser = units::count::<{ u32::MAX }>)]
     pub max_deliveries: Option<u32>,

@@ -104,6 +104,10 @@ pub enum CliError {
         "{0} message(s) were dropped at the delivery limit; `imprint group configure --dead-letter` keeps such messages"
     )]
     Dropped(u64),
+    #[error(
+        "{0} unfinished message(s) of the queue were removed by retention or a trim; `imprint group reset` clears this count"
+    )]
+    Trimmed(u64),
     /// A server refused one item of a call.
     #[error("{message} (reason {reason})")]
     Refused {
@@ -175,7 +179,7 @@ impl CliError {
             CliError::NotInTime(_) | CliError::Incomplete(_) | CliError::Unhealthy(_) => {
                 ExitStatus::Unavailable
             }
-            CliError::Dropped(_) => ExitStatus::Failed,
+            CliError::Dropped(_) | CliError::Trimmed(_) => ExitStatus::Failed,
             CliError::Fault(_) => ExitStatus::Fault,
             CliError::Refused { reason, .. } => status_of_reason(reason),
             CliError::Several { status, .. } | CliError::Stream { status, .. } => *status,

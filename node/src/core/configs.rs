@@ -12,8 +12,8 @@ use crate::{
         configs::{
             ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, Definition,
             GROUP, HEARTBEAT_INTERVAL, ISOLATION_LEVEL, LOCK_DURATION, MAX_IN_FLIGHT, RENEW,
-            SESSION_TIMEOUT, SHARE_HEARTBEAT_INTERVAL, SHARE_SESSION_TIMEOUT, SHARE_START,
-            SHARE_TOPICS, ShareStart, items,
+            SESSION_TIMEOUT, SHARE_BACKOFF, SHARE_DELAY, SHARE_HEARTBEAT_INTERVAL,
+            SHARE_SESSION_TIMEOUT, SHARE_START, SHARE_TOPICS, ShareStart, items,
         },
     },
     failure::{Failure, Subreason},
@@ -38,6 +38,9 @@ pub(crate) struct ShareConfigs {
     pub dead_letter_copies: bool,
     /// The only topics that the group may read; empty: any.
     pub topics: Vec<String>,
+    /// The pauses after failed deliveries; the last one repeats.
+    pub backoff_ms: Vec<u32>,
+    pub delay: Duration,
 }
 
 /// One group's own configs, and the node's defaults for the others.
@@ -85,7 +88,7 @@ impl<'a> GroupConfigs<'a> {
         own.unwrap_or_else(|| node_default(self.node, config))
     }
 
-    fn duration(self, config: &Definition) -> Duration {
+    pub fn duration(self, config: &Definition) -> Duration {
         Duration::from_millis(self.number(config))
     }
 
@@ -147,6 +150,10 @@ impl ShareConfigs {
             dead_letter_topic: (!topic.is_empty()).then(|| topic.to_owned()),
             dead_letter_copies: configs.text(&DEAD_LETTER_COPIES) == "true",
             topics: Vec::from_iter(items(configs.text(&SHARE_TOPICS)).map(str::to_owned)),
+            backoff_ms: Vec::from_iter(
+                items(configs.text(&SHARE_BACKOFF)).flat_map(str::parse::<u32>),
+            ),
+            delay: configs.duration(&SHARE_DELAY),
         }
     }
 

@@ -2,6 +2,7 @@
 
 pub(super) mod capacity;
 mod mirrors;
+mod queues;
 pub(super) mod runtime;
 mod tiering;
 

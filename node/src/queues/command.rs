@@ -20,8 +20,8 @@ envelope! {
 
 envelope! {
     /// The group's configs and the node's limit, as the proposer knew them.
-    #[derive(Debug, Clone, Copy, PartialEq)]
-    pub(crate) struct QueueRules: version 1, compat 0 {
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct QueueRules: version 2, compat 0 {
         lock_us: u64,
         delivery_limit: u16,
         max_in_flight: u32,
@@ -31,6 +31,22 @@ envelope! {
         /// From logical version 5.
         #[since(1)]
         counts_dropped: bool = false,
+        /// From logical version 6: finished offsets do not count towards `max_in_flight`.
+        #[since(2)]
+        limits_unfinished: bool = false,
+        /// Empty before logical version 6.
+        #[since(2)]
+        backoff_ms: Vec<u32> = Vec::new(),
+    }
+}
+
+impl QueueRules {
+    /// The pause after the failure of a message's delivery with this count.
+    pub fn pause_ms(&self, deliveries: u16) -> u32 {
+        let listed = self
+            .backoff_ms
+            .get(usize::from(deliveries.saturating_sub(1)));
+        listed.or(self.backoff_ms.last()).copied().unwrap_or(0)
     }
 }
 
@@ -76,6 +92,7 @@ envelope_union! {
         7 => DeadLettered(DeadLettered),
         8 => Rewind(RewindQueue),
         9 => Undo(UndoClaim),
+        10 => Trim(TrimQueue),
     }
 }
 
@@ -130,10 +147,13 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct Acknowledge: version 0, compat 0 {
+    pub(crate) struct Acknowledge: version 1, compat 0 {
         holder: u64,
         /// Ascending, without overlaps.
         runs: Vec<AckRun>,
+        /// Replaces the backoff for its releases. `None` before logical version 6.
+        #[since(1)]
+        pause_ms: Option<u32> = None,
     }
 }
 
@@ -177,7 +197,7 @@ envelope! {
 }
 
 envelope! {
-    /// Releases the locks that have timed out by the command's time.
+    /// Releases the locks that have timed out by the command's time, and ends the pauses that are over.
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct ExpireLocks: version 0, compat 0 {}
 }
@@ -187,6 +207,14 @@ envelope! {
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct DeadLettered: version 0, compat 0 {
         ranges: Vec<(u64, u64)>,
+    }
+}
+
+envelope! {
+    /// Finishes and counts the offsets that the log no longer has, except held ones and dead letters. From logical version 6.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct TrimQueue: version 0, compat 0 {
+        log_start: u64,
     }
 }
 

@@ -21,8 +21,30 @@ pub(crate) struct Local {
     anchor: Mutex<Option<(u64, Instant)>>,
     /// By group and partition id: why dead letters could not be written at the last attempt.
     pub dead_letter_errors: Mutex<BTreeMap<(String, u64), String>>,
-    /// By partition id: the recent start and high watermark of logs that have no replica on this node.
-    pub remote_logs: Mutex<BTreeMap<u64, (u64, u64)>>,
+    /// By group and partition id, as of the last survey.
+    pub outlooks: Mutex<BTreeMap<(String, u64), Outlook>>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct LogExtent {
+    pub start: u64,
+    /// The high watermark.
+    pub end: u64,
+    pub bytes: u64,
+}
+
+/// What a partition's log means for a queue.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Outlook {
+    pub log: LogExtent,
+    /// With a delay: the first offset that is not due, if the search for it succeeded.
+    pub due_end: Option<u64>,
+    /// When that offset is due, in cluster time.
+    pub next_due_us: Option<u64>,
+    /// The oldest unfinished offset and its server time, if the topic expires messages.
+    pub oldest: Option<(u64, u64)>,
+    /// Why retention may remove unfinished messages.
+    pub risk: Option<&'static str>,
 }
 
 impl Local {
@@ -87,7 +109,7 @@ impl StateMachine for QueuesState {
 
     fn resign(local: &Local) -> bool {
         local.dead_letter_errors.lock().clear();
-        local.remote_logs.lock().clear();
+        local.outlooks.lock().clear();
         local.anchor.lock().take().is_some()
     }
 }

@@ -11,6 +11,9 @@
 //!       release, lock timeout                           dead letter written
 //! ```
 //!
+//! With a backoff, a release or a lock timeout leads through `Waiting`. A delay needs no state: `core::queues` does not claim a
+//! message before it is due.
+//!
 //! Unlike in Kafka, locks are replicated too: a message is delivered only after its claim is committed. So a deposed leader
 //! delivers nothing, and locks and delivery counts survive a failover. The machine never sees the log of messages; a claim
 //! says which offsets hold deliverable ones. `core::queues` makes the claims.
@@ -24,6 +27,7 @@ pub(crate) mod tests;
 
 pub(crate) use command::*;
 
+pub(crate) use machine::{LogExtent, Outlook};
 pub(crate) use queue::{Phase, Queue, Span};
 pub(crate) use state::{GroupQueues, LastExchange, QueuesRecord, QueuesState};
 

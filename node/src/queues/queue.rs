@@ -8,6 +8,9 @@ use imprint_proto::{envelope, envelope_enum};
 use imprint_raft::planted::Bug;
 use std::ops::Range;
 
+/// Pauses end at multiples of this, so that neighbours merge and wake together.
+const PAUSE_STEP_US: u64 = 1_000_000;
+
 envelope_enum! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub(crate) enum Phase: closed {
@@ -18,6 +21,8 @@ envelope_enum! {
         Rejected = 3,
         /// The same, after the last delivery that the group allows.
         Exhausted = 4,
+        /// In the pause before a retry. From logical version 6.
+        Waiting = 5,
     }
 }
 
@@ -28,8 +33,9 @@ envelope! {
         end: u64,
         phase: Phase,
         deliveries: u16,
-        /// This and the next are 0 unless the span is held.
+        /// 0 unless the span is held.
         holder: u64,
+        /// The end of the lock or the pause, or 0.
         expires_us: u64,
     }
 }
@@ -37,7 +43,7 @@ envelope! {
 envelope! {
     /// Between two changes, neighbouring spans differ, the first is not done, and the last is not undelivered.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub(crate) struct Queue: version 2, compat 0 {
+    pub(crate) struct Queue: version 3, compat 0 {
         topic: String,
         partition: u32,
         /// All offsets below it are done.
@@ -65,6 +71,9 @@ envelope! {
         /// version 6, and after a restore.
         #[since(2)]
         copy_order: u64 = 0,
+        /// Unfinished offsets that retention or a trim removed, counted from logical version 6.
+        #[since(3)]
+        trimmed: u64 = 0,
     }
 }
 
@@ -91,7 +100,20 @@ impl Span {
     }
 
     pub fn has_expired(&self, now_us: u64) -> bool {
-        self.phase == Phase::Held && self.expires_us <= now_us
+        matches!(self.phase, Phase::Held | Phase::Waiting) && self.expires_us <= now_us
+    }
+
+    fn awaits_delivery(&self) -> bool {
+        matches!(self.phase, Phase::Available | Phase::Waiting)
+    }
+
+    fn pause(&mut self, pause_ms: u32, now_us: u64) {
+        self.enter(Phase::Available);
+        if pause_ms > 0 {
+            let due_us = now_us.saturating_add(u64::from(pause_ms) * 1000);
+            self.phase = Phase::Waiting;
+            self.expires_us = due_us.div_ceil(PAUSE_STEP_US).saturating_mul(PAUSE_STEP_US);
+        }
     }
 
     pub fn is_dead_letter(&self) -> bool {
@@ -140,7 +162,47 @@ impl Queue {
 
     /// How many more offsets may be in flight.
     pub fn room(&self, rules: &QueueRules) -> u64 {
-        u64::from(rules.max_in_flight).saturating_sub(self.end() - self.start)
+        let used = match rules.limits_unfinished {
+            true => self.count(0..u64::MAX, |span| span.phase != Phase::Done),
+            false => self.end() - self.start,
+        };
+        u64::from(rules.max_in_flight).saturating_sub(used)
+    }
+
+    /// The offsets that are still to be delivered, but lie below the log's start.
+    pub fn overtaken(&self, log_start: u64) -> u64 {
+        self.count(0..log_start, Span::awaits_delivery) + log_start.saturating_sub(self.end())
+    }
+
+    /// A copy for planning claims, whose size does not depend on how many retries wait. Each run of waiting and finished spans
+    /// becomes at most two, with the same number of waiting offsets.
+    pub fn condensed(&self) -> Self {
+        let (mut spans, mut start) = (Vec::new(), self.start);
+        let rests = |span: &Span| matches!(span.phase, Phase::Waiting | Phase::Done);
+        for run in self.spans.chunk_by(|one, next| rests(one) && rests(next)) {
+            let mut waiting_end = start;
+            for span in run {
+                if span.phase == Phase::Waiting {
+                    waiting_end += span.end - start;
+                }
+                start = span.end;
+            }
+            if run.len() <= 2 {
+                spans.extend_from_slice(run);
+                continue;
+            }
+            let span = |phase, end| Span {
+                phase,
+                ..Span::undelivered(end)
+            };
+            spans.push(span(Phase::Waiting, waiting_end));
+            spans.extend((waiting_end < start).then(|| span(Phase::Done, start)));
+        }
+        Self {
+            topic: self.topic.clone(),
+            spans,
+            ..*self
+        }
     }
 
     /// The offsets in flight within `offsets` whose span passes a test.
@@ -158,10 +220,14 @@ impl Queue {
         self.copy_order == LOCAL || self.epoch > 0
     }
 
+    /// Whether the queue follows a link's source.
+    pub fn is_copy(&self) -> bool {
+        (1..LOCAL).contains(&self.copy_order)
+    }
+
     /// Whether `other` is a link's copy that must not replace this queue.
     pub fn outranks(&self, other: &Self) -> bool {
-        (1..LOCAL).contains(&other.copy_order)
-            && (self.is_local() || self.copy_order > other.copy_order)
+        other.is_copy() && (self.is_local() || self.copy_order > other.copy_order)
     }
 
     /// For a queue that comes from outside.
@@ -170,16 +236,30 @@ impl Queue {
     }
 
     /// The queue as another cluster takes it over, with a log that ends at `log_end`: without locks and leader epochs.
+    /// A waiting span travels as an available one that keeps its time, which earlier releases can read.
     pub fn detached(mut self, log_end: u64) -> Self {
         for span in &mut self.spans {
-            if span.phase == Phase::Held {
-                span.enter(Phase::Available);
+            match span.phase {
+                Phase::Held => span.enter(Phase::Available),
+                Phase::Waiting => span.phase = Phase::Available,
+                _ => {}
             }
         }
         (self.epoch, self.revision, self.writer, self.copy_order) = (0, 0, 0, 0);
         self.truncate(log_end);
         self.normalize();
         self
+    }
+
+    /// Resumes the pauses of a detached queue, until `latest_us` at most. 0 ends them.
+    pub fn resume_pauses(&mut self, latest_us: u64) {
+        for span in self.spans.iter_mut().filter(|span| span.awaits_delivery()) {
+            span.expires_us = span.expires_us.min(latest_us);
+            if span.expires_us > 0 {
+                span.phase = Phase::Waiting;
+            }
+        }
+        self.normalize();
     }
 
     /// Applies a change within the queue. Creating and deleting it is the state's business.
@@ -190,8 +270,9 @@ impl Queue {
             QueueChange::Claim(claim) => outcome.acquired = self.claim(claim, rules, now_us),
             QueueChange::Acknowledge(acks) => outcome = self.acknowledge(acks, rules, now_us),
             QueueChange::Undo(undo) => self.undo(undo),
-            QueueChange::Release(all) => self.release(rules, |span| span.is_held_by(all.holder)),
-            QueueChange::Expire(_) => self.release(rules, |span| span.has_expired(now_us)),
+            QueueChange::Release(all) => self.release(all.holder, rules),
+            QueueChange::Expire(_) => self.expire(rules, now_us),
+            QueueChange::Trim(trim) => self.trim(trim.log_start),
             QueueChange::DeadLettered(written) => {
                 for &(from, to) in &written.ranges {
                     let spans = self.isolate(from..to);
@@ -211,11 +292,11 @@ impl Queue {
         outcome
     }
 
-    /// As [`Queue::apply`], on a copy and before the change is committed. It logs nothing.
+    /// As [`Queue::apply`], on a copy and before the change is committed. It logs nothing, and its times mean nothing.
     pub fn predict(&mut self, change: &QueueChange, rules: &QueueRules) -> EditOutcome {
         let rules = QueueRules {
             counts_dropped: false,
-            ..*rules
+            ..rules.clone()
         };
         self.apply(change, &rules, 0)
     }
@@ -265,7 +346,7 @@ impl Queue {
         }
         for run in &acks.runs {
             for at in self.isolate(run.from..run.to) {
-                self.settle(at, run.kind, rules, now_us);
+                self.settle(at, run.kind, acks.pause_ms, rules, now_us);
             }
         }
         EditOutcome::default()
@@ -309,16 +390,52 @@ impl Queue {
         Some(offset)
     }
 
-    fn release(&mut self, rules: &QueueRules, is_chosen: impl Fn(&Span) -> bool) {
+    /// A member that leaves has not failed, so its messages get no pause.
+    fn release(&mut self, holder: u64, rules: &QueueRules) {
         for at in 0..self.spans.len() {
-            if is_chosen(&self.spans[at]) {
-                self.settle(at, AckKind::Release, rules, 0);
+            if self.spans[at].is_held_by(holder) {
+                self.settle(at, AckKind::Release, Some(0), rules, 0);
             }
         }
     }
 
-    /// Applies a verdict to a held span.
-    fn settle(&mut self, at: usize, kind: AckKind, rules: &QueueRules, now_us: u64) {
+    fn expire(&mut self, rules: &QueueRules, now_us: u64) {
+        for at in 0..self.spans.len() {
+            match &mut self.spans[at] {
+                span if !span.has_expired(now_us) => {}
+                span if span.phase == Phase::Waiting => span.enter(Phase::Available),
+                _ => self.settle(at, AckKind::Release, None, rules, now_us),
+            }
+        }
+    }
+
+    fn trim(&mut self, log_start: u64) {
+        self.trimmed = self.trimmed.saturating_add(self.overtaken(log_start));
+        if log_start > self.end() {
+            self.spans.push(Span::undelivered(log_start));
+            if self.is_local() {
+                self.copy_order = LOCAL;
+            }
+            self.epoch = 0;
+        }
+        let below = self.split_at(log_start);
+        for span in self.spans[..below]
+            .iter_mut()
+            .filter(|span| span.awaits_delivery())
+        {
+            span.enter(Phase::Done);
+        }
+    }
+
+    /// Applies a verdict to a held span. `pause_ms` replaces the backoff.
+    fn settle(
+        &mut self,
+        at: usize,
+        kind: AckKind,
+        pause_ms: Option<u32>,
+        rules: &QueueRules,
+        now_us: u64,
+    ) {
         let offsets = self.offsets_at(at);
         let (span, count) = (&mut self.spans[at], offsets.end - offsets.start);
         let dead = |phase| match rules.has_dead_letters {
@@ -348,7 +465,9 @@ impl Queue {
                 }
                 span.enter(dead(Phase::Exhausted));
             }
-            AckKind::Release => span.enter(Phase::Available),
+            AckKind::Release => {
+                span.pause(pause_ms.unwrap_or(rules.pause_ms(span.deliveries)), now_us)
+            }
             AckKind::Renew => span.expires_us = now_us.saturating_add(rules.lock_us),
         }
     }

@@ -6,14 +6,19 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use std::collections::BTreeMap;
 
 pub(crate) const RULES: QueueRules = QueueRules {
-    lock_us: 10,
+    lock_us: 10 * STEP_US,
     delivery_limit: 5,
     max_in_flight: 100,
     renews: true,
     has_dead_letters: true,
     max_state_bytes: 1 << 20,
     counts_dropped: true,
+    limits_unfinished: true,
+    backoff_ms: Vec::new(),
 };
+const BACKOFF_MS: [u32; 3] = [0, 700, 2500];
+/// The time between two commands of a random history.
+const STEP_US: u64 = 100_000;
 const GROUP: &str = "g";
 
 fn command(partition_id: u64, change: QueueChange) -> QueueCommand {
@@ -50,7 +55,11 @@ fn claim(holder: u64, from: u64, to: u64) -> QueueChange {
 
 fn ack(holder: u64, from: u64, to: u64, kind: AckKind) -> QueueChange {
     let runs = vec![AckRun { from, to, kind }];
-    QueueChange::Acknowledge(Acknowledge { holder, runs })
+    QueueChange::Acknowledge(Acknowledge {
+        holder,
+        runs,
+        pause_ms: None,
+    })
 }
 
 /// Phase, deliveries, holder and the end of the lock.
@@ -58,13 +67,18 @@ type Offset = (Phase, u16, u64, u64);
 const UNDELIVERED: Offset = (Phase::Available, 0, 0, 0);
 const DONE: Offset = (Phase::Done, 0, 0, 0);
 
-/// Without the undelivered offsets.
 #[derive(Default)]
-struct Model(BTreeMap<u64, Offset>);
+struct Model {
+    /// Without the undelivered ones.
+    offsets: BTreeMap<u64, Offset>,
+    /// Follows the rules of logical version 6.
+    has_delays: bool,
+    trimmed: u64,
+}
 
 impl Model {
     fn get(&self, offset: u64) -> Offset {
-        self.0.get(&offset).copied().unwrap_or(UNDELIVERED)
+        self.offsets.get(&offset).copied().unwrap_or(UNDELIVERED)
     }
 
     fn start(&self) -> u64 {
@@ -74,26 +88,35 @@ impl Model {
     }
 
     fn end(&self) -> u64 {
-        self.0.keys().last().map_or(0, |last| last + 1)
+        self.offsets.keys().last().map_or(0, |last| last + 1)
     }
 
-    fn settle(&mut self, offset: u64, kind: AckKind, now_us: u64) {
+    fn settle(&mut self, offset: u64, kind: AckKind, pause_ms: Option<u32>, now_us: u64) {
         let (_, count, holder, _) = self.get(offset);
+        let backoff_ms = self
+            .has_delays
+            .then(|| BACKOFF_MS[usize::from(count).min(3) - 1]);
+        let pause_us = u64::from(pause_ms.or(backoff_ms).unwrap_or(0)) * 1000;
         let next = match kind {
             AckKind::Accept | AckKind::Gap => DONE,
             AckKind::Reject => (Phase::Rejected, count, 0, 0),
             AckKind::Release if count == RULES.delivery_limit => (Phase::Exhausted, count, 0, 0),
-            AckKind::Release => (Phase::Available, count, 0, 0),
-
+            AckKind::Release if pause_us == 0 => (Phase::Available, count, 0, 0),
+            AckKind::Release => (
+                Phase::Waiting,
+                count,
+                0,
+                (now_us + pause_us).next_multiple_of(1_000_000),
+            ),
             AckKind::Renew => (Phase::Held, count, holder, now_us + RULES.lock_us),
         };
-        self.0.insert(offset, next);
+        self.offsets.insert(offset, next);
     }
 
-    fn release(&mut self, is_chosen: impl Fn(Offset) -> bool) {
+    fn release(&mut self, pause_ms: Option<u32>, now_us: u64, is_chosen: impl Fn(Offset) -> bool) {
         for offset in self.start()..self.end() {
             if self.get(offset).0 == Phase::Held && is_chosen(self.get(offset)) {
-                self.settle(offset, AckKind::Release, 0);
+                self.settle(offset, AckKind::Release, pause_ms, now_us);
             }
         }
     }
@@ -104,19 +127,25 @@ impl Model {
         match change {
             QueueChange::Claim(Claim { holder, runs, .. }) => {
                 let (run, end) = (runs[0], self.end());
-                let has_room = end - self.start() < RULES.max_in_flight.into();
+                let used = (self.start()..end)
+                    .filter(|offset| !self.has_delays || self.get(*offset) != DONE);
+                let has_room = used.count() < RULES.max_in_flight as usize;
                 let extends = run.from <= end && (has_room || !run.has_messages);
                 for offset in (run.from..run.to).filter(|offset| *offset < end || extends) {
                     let (Phase::Available, count, ..) = self.get(offset) else {
                         continue;
                     };
                     let held = (Phase::Held, count + 1, *holder, now_us + RULES.lock_us);
-                    self.0
+                    self.offsets
                         .insert(offset, if run.has_messages { held } else { DONE });
                     acquired.extend(run.has_messages.then_some((offset, count + 1)));
                 }
             }
-            QueueChange::Acknowledge(Acknowledge { holder, runs }) => {
+            QueueChange::Acknowledge(Acknowledge {
+                holder,
+                runs,
+                pause_ms,
+            }) => {
                 let each = || {
                     runs.iter()
                         .flat_map(|run| (run.from..run.to).map(|offset| (offset, run.kind)))
@@ -124,21 +153,38 @@ impl Model {
                 if !each().all(|(offset, _)| matches!(self.get(offset), (Phase::Held, _, own, _) if own == *holder)) {
                     return None;
                 }
-                each().for_each(|(offset, kind)| self.settle(offset, kind, now_us));
+                each().for_each(|(offset, kind)| self.settle(offset, kind, *pause_ms, now_us));
             }
             QueueChange::Undo(UndoClaim { holder, acquired }) => {
                 let ((from, to), count) = acquired[0];
-                for (_, state) in self.0.range_mut(from..to) {
+                for (_, state) in self.offsets.range_mut(from..to) {
                     if (state.0, state.1, state.2) == (Phase::Held, count, *holder) {
                         *state = (Phase::Available, count - 1, 0, 0);
                     }
                 }
-                self.0.retain(|_, state| *state != UNDELIVERED);
+                self.offsets.retain(|_, state| *state != UNDELIVERED);
             }
-            QueueChange::Release(all) => self.release(|(_, _, holder, _)| holder == all.holder),
-            QueueChange::Expire(_) => self.release(|(.., expires_us)| expires_us <= now_us),
+            QueueChange::Release(all) => {
+                self.release(Some(0), now_us, |(_, _, holder, _)| holder == all.holder)
+            }
+            QueueChange::Expire(_) => {
+                self.release(None, now_us, |(.., expires_us)| expires_us <= now_us);
+                for state in self.offsets.values_mut() {
+                    if state.0 == Phase::Waiting && state.3 <= now_us {
+                        *state = (Phase::Available, state.1, 0, 0);
+                    }
+                }
+            }
+            QueueChange::Trim(trim) => {
+                for offset in 0..trim.log_start {
+                    if matches!(self.get(offset).0, Phase::Available | Phase::Waiting) {
+                        self.offsets.insert(offset, DONE);
+                        self.trimmed += 1;
+                    }
+                }
+            }
             QueueChange::DeadLettered(DeadLettered { ranges }) => {
-                for (_, state) in self.0.range_mut(ranges[0].0..ranges[0].1) {
+                for (_, state) in self.offsets.range_mut(ranges[0].0..ranges[0].1) {
                     if matches!(state.0, Phase::Rejected | Phase::Exhausted) {
                         *state = DONE;
                     }
@@ -188,14 +234,43 @@ fn random_change(rng: &mut StdRng, model: &Model) -> QueueChange {
             } else {
                 holder
             };
-            QueueChange::Acknowledge(Acknowledge { holder, runs })
+            let pause_ms =
+                (model.has_delays && rng.random_bool(0.2)).then(|| rng.random_range(0..3) * 4000);
+            QueueChange::Acknowledge(Acknowledge {
+                holder,
+                runs,
+                pause_ms,
+            })
         }
         16 => QueueChange::Release(ReleaseHeld { holder }),
         17 => QueueChange::Expire(ExpireLocks {}),
+        18 if model.has_delays && rng.random_bool(0.1) => {
+            QueueChange::Trim(TrimQueue { log_start: to })
+        }
         _ => QueueChange::DeadLettered(DeadLettered {
             ranges: vec![(from, to)],
         }),
     }
+}
+
+/// A condensed copy plans as the queue does, and a detached one brings its pauses back.
+fn check_copies(queue: &Queue, rules: &QueueRules) {
+    let in_phase = |queue: &Queue, phase| {
+        let spans = queue.ranges().filter(|(_, span)| span.phase == phase);
+        Vec::from_iter(spans.map(|(offsets, span)| (offsets, *span)))
+    };
+    let for_planning = |queue: &Queue| {
+        let spans = [Phase::Available, Phase::Held].map(|phase| in_phase(queue, phase));
+        (queue.end(), queue.room(rules), queue.is_ascending(), spans)
+    };
+    assert_eq!(for_planning(&queue.condensed()), for_planning(queue));
+    let mut copy = queue.clone().detached(u64::MAX);
+    assert_eq!(in_phase(&copy, Phase::Waiting), []);
+    copy.resume_pauses(u64::MAX);
+    assert_eq!(
+        in_phase(&copy, Phase::Waiting),
+        in_phase(queue, Phase::Waiting)
+    );
 }
 
 #[test]
@@ -203,18 +278,25 @@ fn random_histories_follow_the_model_also_with_repeats_and_snapshots() {
     let (mut exhausted, mut refusals) = (0, 0);
     for seed in 0..40 {
         let (rng, mut model) = (&mut StdRng::seed_from_u64(seed), Model::default());
+        model.has_delays = seed % 2 == 0;
+        let rules = QueueRules {
+            limits_unfinished: model.has_delays,
+            backoff_ms: Vec::from_iter(BACKOFF_MS.into_iter().filter(|_| model.has_delays)),
+            ..RULES
+        };
         let mut state = QueuesState::default();
         state.apply(&command(1, open()));
         for serial in 0..500 {
             let change = random_change(rng, &model);
-            let expected = model.apply(&change, serial);
+            let expected = model.apply(&change, serial * STEP_US);
             let origin = Some(ExchangeId {
                 node: 1,
                 process: 1,
                 serial,
             });
             let command = QueueCommand {
-                now_us: serial,
+                now_us: serial * STEP_US,
+                rules: rules.clone(),
                 origin,
                 ..command(1, change)
             };
@@ -233,10 +315,11 @@ fn random_histories_follow_the_model_also_with_repeats_and_snapshots() {
             refusals += usize::from(expected.is_none());
             let queue = state.queue(GROUP, 1).unwrap();
             assert_eq!(
-                (queue.start, queue.end()),
-                (model.start(), model.end()),
+                (queue.start, queue.end(), queue.trimmed),
+                (model.start(), model.end(), model.trimmed),
                 "seed {seed}: {command:?}"
             );
+            check_copies(queue, &rules);
             let mut before = DONE;
             for (mut offsets, span) in queue.ranges() {
                 let own = (span.phase, span.deliveries, span.holder, span.expires_us);

@@ -142,6 +142,8 @@ pub(crate) const MIRROR_SAFEGUARDS: &str = "mirror-safeguards";
 pub(crate) const STANDBY: &str = "standby";
 /// Every node tells schemas apart as Confluent's clients do.
 pub(crate) const SCHEMA_IDENTITY: &str = "schema-identity";
+/// Queues have a backoff and a delay, limit only their unfinished messages, and count trimmed ones.
+pub(crate) const QUEUE_DELAYS: &str = "queue-delays";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -384,6 +386,12 @@ pub const FEATURES: &[Feature] = &[
         since: 6,
         always: true,
         about: "schemas are told apart as Confluent's clients do",
+    },
+    Feature {
+        name: QUEUE_DELAYS,
+        since: 6,
+        always: true,
+        about: "queues have a backoff and a delay, deliver past a long job, and count trimmed messages",
     },
 ];
 

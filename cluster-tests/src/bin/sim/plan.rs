@@ -325,7 +325,9 @@ impl Plan {
     }
 
     /// A queue's workers take the place of all readers and consumer groups, and more faults hit its leaders.
-    pub fn add_queue(&mut self, rng: &Rng) {
+    /// `waits` chooses its backoff and delay.
+    pub fn add_queue(&mut self, rng: &Rng, waits: &Rng) {
+        const BACKOFFS: [&[u32]; 4] = [&[], &[], &[1200], &[100, 2000]];
         let is_skew = |action: &Action| matches!(action.fault, Fault::ClockSkew { .. });
         let settings = Settings {
             has_wrong_clock: self.actions.iter().any(is_skew),
@@ -333,6 +335,9 @@ impl Plan {
             delivery_limit: rng.pick(&[2, 3, 5]),
             max_in_flight: rng.pick(&[100, 2000]),
             dead_letters_after: rng.one_in(4).then(|| rng.within(1000..5000)),
+            backoff: waits.pick(&BACKOFFS),
+            delay: waits.pick(&[0, 0, 400, 2000]),
+            parks: waits.one_in(3),
         };
         self.queue = Some(settings);
         let mut kept = vec![

@@ -6,7 +6,7 @@ use tokio::task::JoinHandle;
 
 use crate::Variant;
 use crate::check::Invariant::{
-    self, Atomicity, Bounds, ConsumerGroups, Convergence, HistorySettles, Liveness, QueueOutcomes,
+    self, Atomicity, Bounds, ConsumerGroups, Convergence, HistorySettles, Liveness, QueueProgress,
 };
 use crate::check::replicas::Observer;
 use crate::check::{Log, Model, audit, manifests, objects};
@@ -69,7 +69,10 @@ pub fn run(seed: u64, variant: &Variant) {
         plan.add_compaction(&Rng::new(seed.rotate_left(48)));
     }
     if variant.queues {
-        plan.add_queue(&Rng::new(seed.rotate_left(40)));
+        plan.add_queue(
+            &Rng::new(seed.rotate_left(40)),
+            &Rng::new(seed.rotate_left(44)),
+        );
     }
     plan.choose_compression(&Rng::new(seed.rotate_left(16)));
     plan.choose_crowding(&Rng::new(seed.rotate_left(56)));
@@ -127,7 +130,7 @@ pub fn run(seed: u64, variant: &Variant) {
     if plan.queue.is_some() {
         let audit = scenario.world.spawn_client(queue::audit(scenario.actor()));
         scenario.join(
-            QueueOutcomes,
+            QueueProgress,
             now() + PATIENCE,
             &[audit],
             "the queue keeps a backlog",

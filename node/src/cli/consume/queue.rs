@@ -6,11 +6,11 @@
 use super::exec::{Failure, HANDLING_MARGIN, Handler};
 use super::range;
 use super::write::Style;
-use crate::cli::args::ConsumeArgs;
+use crate::cli::args::{ConsumeArgs, OnTrimmed};
 use crate::cli::context::{Context, interrupted};
 use crate::cli::exit::CliError;
 use crate::cli::output::{say, stdout_closed};
-use futures_util::{FutureExt, future::LocalBoxFuture};
+use futures_util::{FutureExt, StreamExt, future::LocalBoxFuture, stream};
 use imprint_client::{Job, Queues, Received, TopicPartition, Verdict, Worker, WorkerOptions, v1};
 use imprint_raft::causes::with_causes;
 use std::collections::BTreeMap;
@@ -26,6 +26,9 @@ const LONG_POLL: Duration = Duration::from_secs(5);
 /// The wait between two checks whether the end is reached.
 const SHORT_POLL: Duration = Duration::from_millis(200);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(1);
+/// Without `--retry-after`, on a queue that has no backoff.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+const GIVE_BACK_AT_ONCE: usize = 32;
 
 /// Works until the end asked for, an error, or a signal; then releases what it holds.
 pub(super) async fn run(
@@ -35,6 +38,11 @@ pub(super) async fn run(
     style: &Style,
     out: &mut impl Write,
 ) -> Result<(), CliError> {
+    if matches!(args.on_trimmed, OnTrimmed::End) {
+        let problem =
+            "--on-trimmed end cannot be used with --queue; `imprint group reset` skips messages";
+        return Err(CliError::Usage(problem.to_owned()));
+    }
     let mut handler = match &args.exec {
         Some(command) => Some(Handler::start(command, args.exec_timeout).await?),
         None => None,
@@ -44,12 +52,17 @@ pub(super) async fn run(
     let topics = Vec::from_iter(args.topics.iter().map(String::as_str));
     let mut options = WorkerOptions::default();
     options.max_handling = (args.exec_timeout)
-        .saturating_add(args.retry_after)
+        .saturating_add(args.retry_after.unwrap_or(RETRY_AFTER))
         .saturating_add(HANDLING_MARGIN);
     let worker = stop
         .or(context.client.worker(queue, &topics, options))
         .await??;
-    let mut session = Session { args, worker, stop };
+    let mut session = Session {
+        args,
+        worker,
+        stop,
+        trimmed: 0,
+    };
     let ended = session.work(handler.as_mut(), ends, style, out).await;
     if let Err(error) = session.worker.close().await {
         say(&format!(
@@ -88,6 +101,8 @@ struct Session<'a> {
     args: &'a ConsumeArgs,
     worker: Worker,
     stop: Stop,
+    /// The count of trimmed messages in the last warning.
+    trimmed: u64,
 }
 
 impl Session<'_> {
@@ -111,6 +126,12 @@ impl Session<'_> {
                 left.min(AT_ONCE)
             };
             let jobs = self.receive(most as usize, wait).await?;
+            if let Err(error) = self.check_trimmed(self.worker.trimmed()) {
+                // If this fails, closing the worker releases them.
+                let calls = stream::iter(jobs).map(Job::give_back);
+                calls.buffer_unordered(GIVE_BACK_AT_ONCE).count().await;
+                return Err(error);
+            }
             // With a busy producer, there is always another message.
             let may_be_done = ends
                 .as_ref()
@@ -129,12 +150,25 @@ impl Session<'_> {
             if let Some(ends) = ends.as_mut().filter(|_| may_be_done)
                 && self.stop.or(ends.are_reached()).await??
             {
+                self.check_trimmed(ends.trimmed)?;
                 return ends.check_nothing_dropped();
             }
         }
         let Some(ends) = &mut ends else { return Ok(()) };
         self.stop.or(ends.are_reached()).await??;
+        self.check_trimmed(ends.trimmed)?;
         ends.check_nothing_dropped()
+    }
+
+    fn check_trimmed(&mut self, count: u64) -> Result<(), CliError> {
+        if count > self.trimmed {
+            self.trimmed = count;
+            match self.args.on_trimmed {
+                OnTrimmed::Fail => return Err(CliError::Trimmed(count)),
+                _ => say(&format!("warning: {}", CliError::Trimmed(count))),
+            }
+        }
+        Ok(())
     }
 
     async fn receive(&mut self, most: usize, wait: Duration) -> Result<Vec<Job>, CliError> {
@@ -215,7 +249,11 @@ impl Session<'_> {
             Err(why) => {
                 let what = format!("delivery {} failed: {why}", job.deliveries);
                 warn_of_failure(&job, Verdict::Release, &what);
-                job.release_after(self.args.retry_after);
+                match self.args.retry_after {
+                    // If this fails, the lock expires.
+                    None if job.has_backoff() => _ = job.release().await,
+                    pause => job.release_after(pause.unwrap_or(RETRY_AFTER)),
+                }
                 return Ok(false);
             }
         };
@@ -260,6 +298,8 @@ struct Ends<'a> {
     has_warned: bool,
     /// What the queue had dropped in these topics at the start, and at the last look.
     dropped: (u64, u64),
+    /// The trimmed messages of these topics at the last look.
+    trimmed: u64,
 }
 
 impl<'a> Ends<'a> {
@@ -284,9 +324,10 @@ impl<'a> Ends<'a> {
             queue,
             has_warned: false,
             dropped: (0, 0),
+            trimmed: 0,
         };
         match ends.queues.describe(queue).await {
-            Ok(described) => ends.dropped.0 = ends.count_dropped(&described.partitions),
+            Ok(described) => ends.dropped.0 = ends.total(&described.partitions, |one| one.dropped),
             // Joining reports what matters of this.
             Err(error) if !error.is_transient() => {}
             Err(error) => return Err(error.into()),
@@ -294,12 +335,12 @@ impl<'a> Ends<'a> {
         Ok(Some(ends))
     }
 
-    fn count_dropped(&self, partitions: &[v1::QueuePartition]) -> u64 {
+    fn total(&self, partitions: &[v1::QueuePartition], of: fn(&v1::QueuePartition) -> u64) -> u64 {
         let own = partitions.iter().filter(|one| {
             let partition = TopicPartition::new(&one.topic, one.partition);
             self.offsets.contains_key(&partition)
         });
-        own.map(|one| one.dropped).sum()
+        own.map(of).sum()
     }
 
     fn check_nothing_dropped(&self) -> Result<(), CliError> {
@@ -320,7 +361,8 @@ impl<'a> Ends<'a> {
             Err(error) if error.is_transient() => return Ok(false),
             described => described?.partitions,
         };
-        self.dropped.1 = self.count_dropped(&partitions);
+        self.dropped.1 = self.total(&partitions, |one| one.dropped);
+        self.trimmed = self.total(&partitions, |one| one.trimmed);
         let mut reached = 0;
         for one in &partitions {
             let Some(end) = self

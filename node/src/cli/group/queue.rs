@@ -7,10 +7,12 @@ use crate::cli::exit::CliError;
 use crate::cli::output::{self, or_dash, table};
 use crate::cli::time::{StartAt, TimeSpec};
 use crate::cli::units;
-use crate::support::escape;
+use crate::controller::configs::{MAX_DELAY_MS, MAX_PAUSE_MS, items};
+use crate::support::{escape, units::format_duration};
 use clap::Args;
 use imprint_client::v1::{self, queue_settings::Start};
 use serde_json::{Value, json};
+use std::time::Duration;
 
 /// `imprint group configure`.
 #[derive(Debug, Args)]
@@ -23,7 +25,13 @@ pub struct ConfigureArgs {
     /// Give a message up after this many deliveries
     #[arg(long, value_name = "N", value_parser = units::count::<{ u32::MAX }>)]
     max_deliveries: Option<u32>,
-    /// Most messages of one partition between the oldest unfinished one and the newest delivered
+    /// Pauses after a message's first failed delivery, its second, and so on; the last one repeats, and '' sets none
+    #[arg(long, value_name = "TIME,...", allow_hyphen_values = true, value_parser = backoff)]
+    backoff: Option<v1::QueueBackoff>,
+    /// Deliver each message only this long after the server stored it; 0 delivers at once
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = delay_ms)]
+    delay: Option<u64>,
+    /// Most messages of one partition that are delivered and unfinished, including those that wait for a retry
     #[arg(long, value_name = "N", value_parser = units::count::<{ u32::MAX }>)]
     max_in_flight: Option<u32>,
     /// Copy rejected messages and those that are given up to this topic; '' drops them
@@ -46,6 +54,34 @@ pub struct ConfigureArgs {
 fn lock_ms(text: &str) -> Result<u32, String> {
     u32::try_from(units::timeout(text)?.as_millis())
         .map_err(|_| "must be less than 49 days".to_owned())
+}
+
+fn millis_up_to(text: &str, max_ms: u64) -> Result<u64, String> {
+    let allowed = format!("allowed: 0 to {}", exact(max_ms));
+    let time = units::duration(text).map_err(|error| format!("{error}; {allowed}"))?;
+    let time_ms = u64::try_from(time.as_micros().div_ceil(1000)).ok();
+    time_ms
+        .filter(|time_ms| *time_ms <= max_ms)
+        .ok_or_else(|| format!("{text:?} is too long; {allowed}"))
+}
+
+fn backoff(text: &str) -> Result<v1::QueueBackoff, String> {
+    let pause = |item| Ok(millis_up_to(item, MAX_PAUSE_MS.into())? as u32);
+    let pauses_ms = items(text).map(pause).collect::<Result<_, String>>()?;
+    Ok(v1::QueueBackoff { pauses_ms })
+}
+
+fn delay_ms(text: &str) -> Result<u64, String> {
+    millis_up_to(text, MAX_DELAY_MS)
+}
+
+/// A time as the flags take it.
+fn exact(time_ms: u64) -> String {
+    let (time, rounded) = (Duration::from_millis(time_ms), millis(time_ms));
+    match units::duration(&rounded) == Ok(time) {
+        true => rounded,
+        false => format_duration(time),
+    }
 }
 
 fn start(text: &str) -> Result<Start, String> {
@@ -72,6 +108,8 @@ pub(super) async fn configure(context: &Context, args: ConfigureArgs) -> Result<
         isolation: isolation.into(),
         start: args.from,
         topics: args.topics,
+        backoff: args.backoff,
+        delay_ms: args.delay,
     };
     let queues = context.client.queues();
     let settings = match args.replace {
@@ -103,6 +141,22 @@ fn backlog(queue: &v1::QueueDescription) -> u64 {
     total(queue, v1::QueuePartition::backlog)
 }
 
+fn next_due_ms(queue: &v1::QueueDescription) -> Option<u64> {
+    queue
+        .partitions
+        .iter()
+        .filter_map(|one| one.next_due_ms)
+        .min()
+}
+
+fn waiting(queue: &v1::QueueDescription) -> u64 {
+    total(queue, |one| one.waiting)
+}
+
+fn delayed(queue: &v1::QueueDescription) -> u64 {
+    total(queue, v1::QueuePartition::delayed)
+}
+
 fn described(queue: &v1::QueueDescription) -> String {
     let mut facts = vec![
         ("queue", queue.group.clone()),
@@ -115,6 +169,13 @@ fn described(queue: &v1::QueueDescription) -> String {
             total(queue, |one| one.redeliveries).to_string(),
         ),
     ];
+    if let Some(due_ms) = next_due_ms(queue) {
+        facts.extend([
+            ("waiting", waiting(queue).to_string()),
+            ("delayed", delayed(queue).to_string()),
+            ("next due", format!("in {}", millis(due_ms))),
+        ]);
+    }
     facts.extend(queue.settings.iter().flat_map(settings_facts));
     facts.extend(
         problems(queue)
@@ -145,6 +206,8 @@ fn described(queue: &v1::QueueDescription) -> String {
             "ACCEPTED" => one.accepted,
             "REJECTED" => one.rejected,
             "EXHAUSTED" => one.exhausted,
+            "WAITING" => one.waiting,
+            "DELAYED" => or_dash(one.delayed),
         });
     }
     text
@@ -152,13 +215,24 @@ fn described(queue: &v1::QueueDescription) -> String {
 
 fn problems(queue: &v1::QueueDescription) -> Vec<String> {
     let mut problems = Vec::new();
-    if queue.members.is_empty() && backlog(queue) > 0 {
+    if queue.members.is_empty() && backlog(queue) > waiting(queue) + delayed(queue) {
         problems.push("the queue has a backlog and no workers".to_owned());
     }
     for one in &queue.partitions {
         let name = format!("{}/{}", one.topic, one.partition);
         if one.start_offset.is_some() && one.end_offset.is_none() {
             problems.push(format!("{name} is unavailable, so its backlog is unknown"));
+        }
+        problems.extend(
+            one.warnings
+                .iter()
+                .map(|warning| format!("{name}: {warning}")),
+        );
+        if one.trimmed > 0 {
+            let count = one.trimmed;
+            problems.push(format!(
+                "{count} unfinished message(s) of {name} were removed by retention or a trim"
+            ));
         }
         if one.dropped > 0 {
             let count = one.dropped;
@@ -188,6 +262,13 @@ fn settings_facts(settings: &v1::QueueSettings) -> Vec<Fact> {
         ("max in flight", settings.max_in_flight().to_string()),
         ("dead letters", dead_letters),
     ];
+    let pauses = Vec::from_iter(
+        pauses_ms(settings)
+            .iter()
+            .map(|pause| exact((*pause).into())),
+    );
+    facts.extend((!pauses.is_empty()).then(|| ("backoff", pauses.join(","))));
+    facts.extend((settings.delay_ms() > 0).then(|| ("delay", exact(settings.delay_ms()))));
     let topics = settings.topics.clone().filter(|topics| !topics.is_empty());
     facts.extend(topics.map(|topics| ("topics", topics)));
     facts.extend(start_text(settings).map(|text| ("from", text)));
@@ -195,14 +276,18 @@ fn settings_facts(settings: &v1::QueueSettings) -> Vec<Fact> {
     facts
 }
 
+fn pauses_ms(settings: &v1::QueueSettings) -> &[u32] {
+    settings
+        .backoff
+        .as_ref()
+        .map_or(&[], |backoff| &backoff.pauses_ms)
+}
+
 fn start_text(settings: &v1::QueueSettings) -> Option<String> {
     settings.start.map(|start| match start {
         Start::Earliest(_) => "start".to_owned(),
         Start::Latest(_) => "end".to_owned(),
-        Start::MaxAgeMs(age) => format!(
-            "-{}",
-            crate::support::units::format_duration(std::time::Duration::from_millis(age))
-        ),
+        Start::MaxAgeMs(age) => format!("-{}", format_duration(Duration::from_millis(age))),
     })
 }
 
@@ -221,6 +306,8 @@ fn settings_value(settings: &v1::QueueSettings) -> Value {
         "max_in_flight": settings.max_in_flight,
         "dead_letter_topic": settings.dead_letter_topic.as_ref().filter(|topic| !topic.is_empty()),
         "dead_letter_copies": settings.dead_letter_copies,
+        "backoff_ms": pauses_ms(settings),
+        "delay_ms": settings.delay_ms(),
         "topics": settings.topics,
         "from": start_text(settings),
         "isolation": isolation_text(settings),
@@ -249,6 +336,10 @@ fn value(queue: &v1::QueueDescription) -> Value {
             "rejected": one.rejected,
             "exhausted": one.exhausted,
             "dropped": one.dropped,
+            "waiting": one.waiting,
+            "delayed": one.delayed,
+            "next_due_ms": one.next_due_ms,
+            "trimmed": one.trimmed,
             "dead_letters_pending": one.dead_letters_pending,
         })
     });
@@ -259,6 +350,9 @@ fn value(queue: &v1::QueueDescription) -> Value {
         "backlog": backlog(queue),
         "in_flight": total(queue, |one| one.in_flight),
         "redeliveries": total(queue, |one| one.redeliveries),
+        "waiting": waiting(queue),
+        "delayed": delayed(queue),
+        "next_due_ms": next_due_ms(queue),
         "settings": queue.settings.as_ref().map(settings_value),
         "problems": problems(queue),
         "members": members.collect::<Value>(),

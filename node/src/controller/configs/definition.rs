@@ -8,6 +8,12 @@ use crate::{
 
 /// Kafka's limit too.
 const MAX_VALUE_BYTES: usize = i16::MAX as usize;
+/// The longest pause before a queue's retry: 12 hours.
+pub(crate) const MAX_PAUSE_MS: u32 = 12 * 3_600_000;
+/// One between each two deliveries, at the highest delivery limit.
+const MAX_PAUSES: usize = 24;
+/// The longest delay of a queue: 365 days.
+pub(crate) const MAX_DELAY_MS: u64 = 365 * 86_400_000;
 /// Begins the name under which a topic's settings hold a config as it was set.
 pub(crate) const PREFIX: &str = "kafka.";
 
@@ -109,6 +115,10 @@ pub(crate) enum Values {
     Topic,
     /// A list of topics' names.
     Topics,
+    /// A list of milliseconds, each up to [`MAX_PAUSE_MS`].
+    Pauses,
+    /// Milliseconds up to [`MAX_DELAY_MS`].
+    Delay,
 }
 
 impl Values {
@@ -165,6 +175,12 @@ impl Values {
                 let are_topics = listed.iter().all(|name| check_name(name).is_ok());
                 are_topics.then(|| listed.join(","))
             }
+            Self::Pauses => {
+                let pause = |item| Self::Int(0, MAX_PAUSE_MS as i32).parse(item);
+                let listed: Vec<_> = items(value).map(pause).collect::<Option<_>>()?;
+                (listed.len() <= MAX_PAUSES).then(|| listed.join(","))
+            }
+            Self::Delay => number(0, MAX_DELAY_MS as i64),
             Self::Replicas => {
                 let is_id = |id: &str| id.bytes().all(|byte| byte.is_ascii_digit());
                 let is_replica = |item: &&str| {
@@ -190,6 +206,10 @@ impl Values {
             Self::Start => "latest, earliest or by_duration:PnDTnHnMn.nS".to_owned(),
             Self::Topic => "a topic name that does not start with __, or none".to_owned(),
             Self::Topics => "a list of topic names".to_owned(),
+            Self::Pauses => format!(
+                "a list of up to {MAX_PAUSES} pauses, each 0 to {MAX_PAUSE_MS} ms (12 hours)"
+            ),
+            Self::Delay => format!("0 to {MAX_DELAY_MS} ms (365 days)"),
             Self::Replicas => "* or a list of PARTITION:BROKER".to_owned(),
         }
     }

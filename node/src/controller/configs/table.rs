@@ -193,7 +193,20 @@ pub(crate) const DEAD_LETTER_TOPIC: Definition = config(
 )
 .or("");
 
-/// Imprint's own, so it is listed only where it is set.
+pub(crate) const SHARE_BACKOFF: Definition = config(
+    "imprint.share.backoff.ms",
+    Values::Pauses,
+    "The pauses after a message's first failed delivery, its second, and so on. The last one repeats.",
+)
+.or("");
+
+pub(crate) const SHARE_DELAY: Definition = config(
+    "imprint.share.delay.ms",
+    Values::Delay,
+    "How long after the server stored a message it is first delivered to a share group.",
+)
+.or("0");
+
 pub(crate) const SHARE_TOPICS: Definition = config(
     "imprint.share.topics",
     Values::Topics,
@@ -264,6 +277,8 @@ pub(crate) const GROUP: &[Definition] = &[
     SESSION_TIMEOUT,
     DEAD_LETTER_COPIES,
     DEAD_LETTER_TOPIC,
+    SHARE_BACKOFF,
+    SHARE_DELAY,
     SHARE_TOPICS,
     config("share.assignment.interval.ms", int(0), "No effect in Imprint: it assigns at once.").or("0").like("group.share.assignment.interval.ms"),
     SHARE_START,

@@ -9,7 +9,7 @@ const MAX_LAG_MS: u64 = 60_000;
 const MAX_FAILING_MS: u64 = 30_000;
 
 /// Names the first problem and counts the rest, since one cause often affects every topic.
-fn summarize(mut problems: impl Iterator<Item = String>) -> Option<String> {
+pub(super) fn summarize(mut problems: impl Iterator<Item = String>) -> Option<String> {
     let first = problems.next()?;
     Some(match problems.count() {
         0 => first,

@@ -162,6 +162,7 @@ impl Operations {
         report.warnings.extend(self.health.capacity_warnings());
         let delays = &self.node.runtime_delays;
         report.warnings.extend(delays.warning(self.node.node_id()));
+        report.warnings.extend(self.health.queue_warning());
         let controller = self.node.replica(crate::core::CONTROLLER);
         if controller.is_some_and(|replica| replica.is_leader()) {
             report.warnings.extend(self.node.unchecked_dead_letters());

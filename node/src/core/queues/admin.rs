@@ -1,7 +1,7 @@
 //! Describes, sets, releases and deletes a group's queues.
 
 use super::{
-    Queues,
+    QueueStatus, Queues,
     calls::{CoordinatorReply, CoordinatorRequest, InspectQueues},
     partition_of_queue,
 };
@@ -15,8 +15,8 @@ use crate::{
     failure::{Failure, Reason},
     forward::calls::Op,
     queues::{
-        DeleteQueue, EditOutcome, Phase, Queue, QueueChange, QueueEdit, QueuesState, ReleaseHeld,
-        Span, holder_of,
+        DeleteQueue, EditOutcome, LogExtent, Outlook, QueueChange, QueueEdit, QueuesState,
+        ReleaseHeld, holder_of,
     },
     request::context::CallContext,
     version::SHARE_GROUPS,
@@ -25,66 +25,8 @@ use imprint_proto::v1;
 use std::time::Duration;
 
 /// A partition's leader has this long to tell its offsets.
-const ASK_WITHIN: Duration = Duration::from_secs(2);
+pub(super) const ASK_WITHIN: Duration = Duration::from_secs(2);
 const MAX_EDITS: usize = 1000;
-
-/// One group's progress in one partition.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct QueueStatus {
-    pub topic: String,
-    pub partition: u32,
-    /// The first offset that is neither finished nor trimmed.
-    pub start_offset: u64,
-    /// The partition's Raft term when the queue last grew; 0 if that is not known.
-    pub term: u64,
-    /// The high watermark; `None` if the partition's leader did not answer.
-    pub end_offset: Option<u64>,
-    /// Kafka's lag: the unfinished offsets below `end_offset`, those in flight included.
-    pub backlog: Option<u64>,
-    /// Locked now.
-    pub in_flight: u64,
-    pub awaiting_redelivery: u64,
-    /// These four count from when the queue was created or its offset set.
-    pub accepted: u64,
-    pub rejected: u64,
-    pub exhausted: u64,
-    pub redeliveries: u64,
-    /// Exhausted without a dead letter.
-    pub dropped: u64,
-    pub dead_letters_pending: u64,
-    /// Why the last attempt to write dead letters failed.
-    pub dead_letter_error: Option<String>,
-}
-
-impl QueueStatus {
-    /// `log` is the partition's start and high watermark.
-    fn new(queue: &Queue, log: Option<(u64, u64)>, dead_letter_error: Option<String>) -> Self {
-        let start_offset = queue.start.max(log.map_or(0, |(start, _)| start));
-        let backlog = |end: u64| {
-            let done = queue.count(start_offset..end, |span| span.phase == Phase::Done);
-            end.saturating_sub(start_offset) - done
-        };
-        let is_released = |span: &Span| span.phase == Phase::Available && span.deliveries > 0;
-        let dead_letters_pending = queue.count(0..u64::MAX, Span::is_dead_letter);
-        Self {
-            topic: queue.topic.clone(),
-            partition: queue.partition,
-            start_offset,
-            term: queue.epoch,
-            end_offset: log.map(|(_, end)| end),
-            backlog: log.map(|(_, end)| backlog(end)),
-            in_flight: queue.count(0..u64::MAX, |span| span.phase == Phase::Held),
-            awaiting_redelivery: queue.count(start_offset..u64::MAX, is_released),
-            accepted: queue.accepted,
-            rejected: queue.rejected,
-            exhausted: queue.exhausted,
-            redeliveries: queue.redeliveries,
-            dropped: queue.dropped,
-            dead_letters_pending,
-            dead_letter_error: dead_letter_error.filter(|_| dead_letters_pending > 0),
-        }
-    }
-}
 
 impl Queues {
     /// The start and high watermark of a log, from its leader.
@@ -93,14 +35,34 @@ impl Queues {
         found: &Found,
         context: &CallContext,
     ) -> Option<(u64, u64)> {
+        let log = self.log_at_leader(found, context).await?;
+        Some((log.start, log.end))
+    }
+
+    pub(super) fn local_log(&self, found: &Found) -> Option<LogExtent> {
+        let replica = self.node.replica(found.group())?;
+        let offsets = replica.offsets();
+        Some(LogExtent {
+            start: offsets.start,
+            end: offsets.commit,
+            bytes: replica.size().0,
+        })
+    }
+
+    pub(super) async fn log_at_leader(
+        &self,
+        found: &Found,
+        context: &CallContext,
+    ) -> Option<LogExtent> {
         let (nodes, context) = (found.nodes(), questions(context).within(ASK_WITHIN));
         let state = self
             .router
             .describe_at_leader(found.group(), &nodes, &context, Op::Describe);
-        Box::pin(state)
-            .await
-            .ok()
-            .map(|state| (state.start, state.commit))
+        Box::pin(state).await.ok().map(|state| LogExtent {
+            start: state.start,
+            end: state.commit,
+            bytes: state.bytes,
+        })
     }
 
     pub(super) async fn inspect(
@@ -203,13 +165,26 @@ impl Queues {
         let reply = self.inspect(&place, Some(group), context).await?;
         let (state, errors) = (self.node.controller(), &reply.dead_letter_errors);
         let (access, mut asks) = (&self.node.access, Vec::new());
+        let now_us = reply.now_us;
         for (id, queue) in reply.groups.values().flatten() {
             if let Some(found) = partition_of_queue(&state, *id, queue)
                 && access.may(context, Right::Describe, Resource::Topic(&queue.topic))
             {
                 asks.push(async move {
-                    let log = self.log_bounds(&found, context).await;
-                    QueueStatus::new(queue, log, errors.get(id).cloned())
+                    let outlook = match self.log_at_leader(&found, context).await {
+                        Some(log) => {
+                            let known = Outlook {
+                                log,
+                                ..Outlook::default()
+                            };
+                            Some(
+                                self.outlook(group, &found, queue.start, known, context)
+                                    .await,
+                            )
+                        }
+                        None => None,
+                    };
+                    self.status(group, queue, outlook, now_us, errors.get(id).cloned())
                 });
             }
         }
@@ -280,10 +255,10 @@ impl Queues {
             let Ok(coordinator) = self.host.leader::<QueuesState>(place.group()) else {
                 continue;
             };
-            let shard = &coordinator.shard;
-            let (errors, remote) = (
+            let (shard, now_us) = (&coordinator.shard, self.now_us(&coordinator));
+            let (errors, outlooks) = (
                 shard.dead_letter_errors.lock().clone(),
-                shard.remote_logs.lock().clone(),
+                shard.outlooks.lock().clone(),
             );
             let queues = shard.read(|state| {
                 Vec::from_iter(
@@ -294,14 +269,12 @@ impl Queues {
             });
             for (key, queue) in queues {
                 if let Some(found) = partition_of_queue(&controller, key.1, &queue) {
-                    let local = self
-                        .node
-                        .replica(found.group())
-                        .map(|replica| replica.offsets());
-                    let log = local
-                        .map(|log| (log.start, log.commit))
-                        .or(remote.get(&key.1).copied());
-                    let status = QueueStatus::new(&queue, log, errors.get(&key).cloned());
+                    let mut outlook = outlooks.get(&key).copied();
+                    if let Some(log) = self.local_log(&found) {
+                        outlook.get_or_insert_default().log = log;
+                    }
+                    let status =
+                        self.status(&key.0, &queue, outlook, now_us, errors.get(&key).cloned());
                     all.push((key.0, status));
                 }
             }

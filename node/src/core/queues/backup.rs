@@ -2,7 +2,7 @@
 
 use super::{Queues, partition_of_queue};
 use crate::{
-    controller::{ControllerState, TopicRecord},
+    controller::{ControllerState, TopicRecord, configs::MAX_PAUSE_MS},
     core::{all_partitions, coordinator::check_restored},
     failure::Failure,
     queues::{PutQueue, Queue, QueueChange, QueueEdit, QueuesState},
@@ -85,6 +85,13 @@ impl Queues {
             if !self.has_safeguards() {
                 // Older replicas would lose these, and then differ.
                 (queue.known_partitions, queue.dropped) = (0, 0);
+            }
+            if self.has_delays() {
+                // The other cluster's clock may have been far ahead.
+                queue.resume_pauses(self.clock.now_micros() + u64::from(MAX_PAUSE_MS) * 1000);
+            } else {
+                queue.resume_pauses(0);
+                queue.trimmed = 0;
             }
             let id = topic.partitions[one.partition as usize].partition_id;
             edits.push(QueueEdit::of(

@@ -49,17 +49,20 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub(crate) struct CoordinatorReply: version 0, compat 0 {
+    pub(crate) struct CoordinatorReply: version 1, compat 0 {
         /// Of a command's edits.
         outcomes: Vec<EditOutcome>,
         /// The state's revision when the queues were read.
         revision: u64,
-        /// By partition id, the queues that a watch or an exchange is about. `None` if there is none.
+        /// By partition id, the queues that a watch or an exchange is about, [condensed](Queue::condensed). `None` if there is none.
         views: BTreeMap<u64, Option<Queue>>,
         /// What an inspection found, by group and partition id.
         groups: BTreeMap<String, BTreeMap<u64, Queue>>,
         /// Of the inspected group, by partition id.
         dead_letter_errors: BTreeMap<u64, String>,
+        /// The time of locks and pauses at an inspection. 0 from a release that has no pauses.
+        #[since(1)]
+        now_us: u64 = 0,
     }
 }
 
@@ -95,6 +98,7 @@ pub(crate) fn envelopes() -> Vec<Kind> {
         Kind::of::<queues::ReleaseHeld>(),
         Kind::of::<queues::RewindQueue>(),
         Kind::of::<queues::Span>(),
+        Kind::of::<queues::TrimQueue>(),
         Kind::of::<queues::UndoClaim>(),
     ]
 }

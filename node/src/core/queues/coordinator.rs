@@ -15,7 +15,7 @@ use crate::{
         },
     },
     failure::{Failure, Reason},
-    queues::{ExchangeId, QueueCommand, QueueEdit, QueuesState},
+    queues::{ExchangeId, Queue, QueueCommand, QueueEdit, QueuesState},
     request::context::CallContext,
 };
 use imprint_proto::{
@@ -172,7 +172,10 @@ impl Queues {
             CoordinatorRequest::Watch(watch) => self.watch_here(&coordinator, watch).await?,
             CoordinatorRequest::Inspect(query) => {
                 confirm_leader(coordinator.log.replica.as_ref(), context.deadline).await?;
-                inspect(&coordinator, query)
+                CoordinatorReply {
+                    now_us: self.now_us(&coordinator),
+                    ..inspect(&coordinator, query)
+                }
             }
         })
     }
@@ -189,8 +192,12 @@ impl Queues {
         context: &CallContext,
     ) -> Result<CoordinatorReply, Failure> {
         command.now_us = self.now_us(coordinator);
-        // The proposer may not have heard of the topic yet.
-        command.rules.has_dead_letters |= self.rules(&command.group).has_dead_letters;
+        // The proposer may not have heard of these settings yet.
+        let own = self.rules(&command.group);
+        command.rules.has_dead_letters |= own.has_dead_letters;
+        if command.rules.backoff_ms.is_empty() {
+            command.rules.backoff_ms = own.backoff_ms;
+        }
         let encoded = envelope::encode_checked(&command);
         let outcomes = coordinator
             .propose_batched(encoded, context.deadline)
@@ -241,7 +248,7 @@ fn views(state: &QueuesState, group: &str, ids: impl Iterator<Item = u64>) -> Co
     for id in ids {
         views
             .entry(id)
-            .or_insert_with(|| state.queue(group, id).cloned());
+            .or_insert_with(|| state.queue(group, id).map(Queue::condensed));
     }
     CoordinatorReply {
         revision: state.record().revision,

@@ -164,7 +164,7 @@ impl Queues {
             queue_end: offset,
             verify_epoch: None,
         };
-        let Read::Stretch(log) = self.read(source, request).await? else {
+        let (Read::Stretch(log) | Read::Trimmed(log)) = self.read(source, request).await? else {
             return Ok(Vec::new());
         };
         pending.retain(|(offset, _)| log.offsets.contains(offset));

@@ -7,12 +7,13 @@ use super::Queues;
 use crate::{
     access::{Principal, Resource, Right},
     controller::configs::{
-        ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition, SHARE_TOPICS,
+        ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition, SHARE_BACKOFF,
+        SHARE_DELAY, SHARE_TOPICS,
     },
     core::local::LocalNode,
     failure::Failure,
     request::context::CallContext,
-    version::QUEUE_SAFEGUARDS,
+    version::{QUEUE_DELAYS, QUEUE_SAFEGUARDS},
 };
 use std::collections::BTreeMap;
 
@@ -97,8 +98,14 @@ impl Queues {
         context: &CallContext,
     ) -> Result<(), Failure> {
         for (group, edits) in &mut change.groups {
-            if edits.get(SHARE_TOPICS.name).is_some_and(Option::is_some) {
-                self.control.need_feature(QUEUE_SAFEGUARDS, context).await?;
+            for (name, feature) in [
+                (SHARE_TOPICS.name, QUEUE_SAFEGUARDS),
+                (SHARE_BACKOFF.name, QUEUE_DELAYS),
+                (SHARE_DELAY.name, QUEUE_DELAYS),
+            ] {
+                if edits.get(name).is_some_and(Option::is_some) {
+                    self.control.need_feature(feature, context).await?;
+                }
             }
             if directs_dead_letters(edits) {
                 let as_node = &CallContext::node(context.left());

@@ -1,12 +1,15 @@
-//! A coordinator's background work: it times out locks, has dead letters written, and drops the queues of deleted topics.
+//! A coordinator's background work: it ends locks and pauses, has dead letters written, and compares its queues with their logs.
 
 use super::{Coordinator, Queues, partition_of_queue};
 use crate::{
-    core::ask_each,
+    core::{Found, ask_each},
     failure::Failure,
-    queues::{DeleteQueue, ExpireLocks, QueueChange, QueueEdit, QueuesState, Span},
+    queues::{
+        DeleteQueue, ExpireLocks, Outlook, QueueChange, QueueEdit, QueuesState, Span, TrimQueue,
+    },
     replicated::StateMachine,
     request::context::CallContext,
+    support::btree,
 };
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use std::{
@@ -112,40 +115,82 @@ async fn work(driver: &Driver<'_>, coordinator: &Coordinator, job: Job) -> Job {
     job
 }
 
-/// Deletes the queues of deleted topics, and learns the offsets of logs on other nodes for the metrics.
+/// A group and a partition id.
+type QueueKey = (String, u64);
+
+/// Deletes the queues of deleted topics, renews the outlooks of the others, and counts what their logs have removed.
 async fn survey(queues: &Queues, coordinator: &Coordinator) -> Result<(), Failure> {
     let (controller, shard) = (queues.node.controller(), &coordinator.shard);
-    let (mut gone, mut remote) = (Vec::new(), BTreeMap::new());
+    let (mut changes, mut live) = (Vec::new(), Vec::new());
     shard.read(|state| {
         for (group, id, queue) in state.queues() {
+            let key = (group.to_owned(), id);
             match partition_of_queue(&controller, id, queue) {
-                Some(found) => drop(remote.insert(id, found)),
+                Some(found) => live.push((key, found, queue.start)),
                 // A higher id is of a topic that this node has not heard of yet.
-                None if id < controller.next_partition_id() => gone.push((group.to_owned(), id)),
+                None if id < controller.next_partition_id() => {
+                    changes.push((key, QueueChange::Delete(DeleteQueue::ANY)))
+                }
                 None => {}
             }
         }
         let mut errors = shard.dead_letter_errors.lock();
         errors.retain(|(group, id), _| state.queue(group, *id).is_some());
     });
-    remote.retain(|_, found| queues.node.replica(found.group()).is_none());
-    let context = &CallContext::node(ATTEMPT);
+    let outlooks = outlooks(queues, coordinator, live).await;
+    if queues.has_delays() {
+        shard.read(|state| {
+            for (key, outlook) in &outlooks {
+                let (queue, log_start) = (state.queue(&key.0, key.1), outlook.log.start);
+                if queue.is_some_and(|queue| !queue.is_copy() && queue.overtaken(log_start) > 0) {
+                    changes.push((key.clone(), QueueChange::Trim(TrimQueue { log_start })));
+                }
+            }
+        });
+    }
+    *shard.outlooks.lock() = outlooks;
+    let mut commits = Vec::new();
+    for ((group, id), change) in &changes {
+        commits.push(queues.change_here(coordinator, group, *id, change.clone()));
+    }
+    ask_each(commits).await.into_iter().collect()
+}
+
+/// `live` has each queue's partition and start offset. Leaves out the queues whose log is unavailable.
+async fn outlooks(
+    queues: &Queues,
+    coordinator: &Coordinator,
+    live: Vec<(QueueKey, Found, u64)>,
+) -> BTreeMap<QueueKey, Outlook> {
+    let (context, mut remote) = (&CallContext::node(ATTEMPT), BTreeMap::new());
+    for ((_, id), found, _) in &live {
+        if queues.node.replica(found.group()).is_none() {
+            remote.insert(*id, found.clone());
+        }
+    }
     let logs = ask_each(
         remote
             .values()
-            .map(|found| queues.log_bounds(found, context)),
+            .map(|found| queues.log_at_leader(found, context)),
     )
     .await;
-    let logs = remote
-        .into_keys()
-        .zip(logs)
-        .filter_map(|(id, log)| Some((id, log?)));
-    *shard.remote_logs.lock() = logs.collect();
-    let delete = || QueueChange::Delete(DeleteQueue::ANY);
-    let deletions = gone
-        .iter()
-        .map(|(group, id)| queues.change_here(coordinator, group, *id, delete()));
-    ask_each(deletions).await.into_iter().collect()
+    let remote = btree::map(remote.into_keys().zip(logs));
+    let (context, mut asks) = (&CallContext::node(ATTEMPT), Vec::new());
+    for (key, found, start) in live {
+        let Some(log) = queues.local_log(&found).or_else(|| *remote.get(&key.1)?) else {
+            continue;
+        };
+        let earlier = coordinator.shard.outlooks.lock().get(&key).copied();
+        let known = Outlook {
+            log,
+            ..earlier.unwrap_or_default()
+        };
+        asks.push(async move {
+            let outlook = Box::pin(queues.outlook(&key.0, &found, start, known, context)).await;
+            (key, outlook)
+        });
+    }
+    btree::map(ask_each(asks).await)
 }
 
 impl Queues {

@@ -28,6 +28,8 @@ pub(crate) struct QueueRequest {
     pub member: String,
     /// Each entry succeeds or fails as a whole. Its ranges ascend and don't overlap.
     pub acks: Vec<(Found, Vec<Ack>)>,
+    /// Replaces the backoff for the releases among them.
+    pub pause_ms: Option<u32>,
     pub fetch: Option<QueueFetch>,
 }
 
@@ -55,6 +57,8 @@ pub(crate) struct QueueReply {
     /// Only the partitions with messages or a failure.
     pub fetched: Vec<(Found, Result<Delivery, Failure>)>,
     pub lock: Duration,
+    /// The total of trimmed, unfinished offsets in the fetch's partitions.
+    pub trimmed: u64,
 }
 
 /// The messages that a group member has acquired in one partition.
@@ -96,7 +100,11 @@ impl Queues {
             {
                 Ok(runs) if !runs.is_empty() => order.acks.push(PendingAck {
                     partition_id: found.group().0,
-                    change: QueueChange::Acknowledge(Acknowledge { holder, runs }),
+                    change: QueueChange::Acknowledge(Acknowledge {
+                        holder,
+                        runs,
+                        pause_ms: request.pause_ms,
+                    }),
                     reply: Some(reply),
                 }),
                 checked => drop(reply.send(checked.map(drop))),
@@ -141,7 +149,9 @@ impl Queues {
         if let Some(wait) = throttled_for {
             self.fetch.allowance(context, wait).await;
         }
+        let mut trimmed = 0;
         if waits && let Ok(Ok(grant)) = timeout_at(context.deadline, granted).await {
+            trimmed = grant.trimmed;
             fetched.extend(self.hand_over(grant, group, context));
         }
         let lock = self.node.share_configs(group).lock_duration;
@@ -149,6 +159,7 @@ impl Queues {
             acks,
             fetched,
             lock,
+            trimmed,
         })
     }
 

@@ -22,15 +22,18 @@ pub(super) mod driver;
 mod exchange;
 mod mirrored;
 mod native;
+mod outlook;
 mod plan;
 mod reader;
 mod slot;
+mod status;
 
-pub(crate) use admin::QueueStatus;
 pub(crate) use exchange::{Delivery, QueueFetch, QueueRequest};
+pub(crate) use status::QueueStatus;
 
 use super::{
     Base, Found,
+    configs::GroupConfigs,
     control::Control,
     coordinator::Coordinator as Groups,
     fetch::Fetch,
@@ -43,11 +46,11 @@ use crate::{
     access::{Resource, Right},
     config::keys,
     consumer_groups::mirrored::LOCAL,
-    controller::ControllerState,
+    controller::{ControllerState, configs::SHARE_DELAY},
     failure::Failure,
     queues::{PutQueue, Queue, QueueChange, QueueRules, QueuesState},
     request::context::CallContext,
-    version::{MIRROR_SAFEGUARDS, QUEUE_SAFEGUARDS},
+    version::{MIRROR_SAFEGUARDS, QUEUE_DELAYS, QUEUE_SAFEGUARDS},
 };
 use imprint_raft::seams::{Clock, Entropy};
 use parking_lot::Mutex;
@@ -114,7 +117,7 @@ impl Queues {
     }
 
     fn rules(&self, group: &str) -> QueueRules {
-        let configs = self.node.share_configs(group);
+        let (configs, has_delays) = (self.node.share_configs(group), self.has_delays());
         QueueRules {
             lock_us: configs.lock_duration.as_micros() as u64,
             delivery_limit: configs.delivery_limit,
@@ -123,7 +126,23 @@ impl Queues {
             has_dead_letters: configs.dead_letter_topic.is_some(),
             max_state_bytes: self.node.settings.get(keys::QUEUES_MAX_STATE_BYTES),
             counts_dropped: self.has_safeguards(),
+            limits_unfinished: has_delays,
+            backoff_ms: if has_delays {
+                configs.backoff_ms
+            } else {
+                Vec::new()
+            },
         }
+    }
+
+    fn delay_us(&self, group: &str) -> u64 {
+        let state = self.node.controller();
+        let configs = GroupConfigs::of(&state, &self.node.settings, group);
+        configs.duration(&SHARE_DELAY).as_micros() as u64
+    }
+
+    fn has_delays(&self) -> bool {
+        self.node.controller().versions.is_on(QUEUE_DELAYS)
     }
 
     fn has_safeguards(&self) -> bool {

@@ -219,7 +219,11 @@ mod tests {
 
     fn acknowledge(queue: &mut Queue, (from, to): (u64, u64), kind: AckKind) {
         let runs = vec![AckRun { from, to, kind }];
-        let acks = QueueChange::Acknowledge(Acknowledge { holder: 1, runs });
+        let acks = QueueChange::Acknowledge(Acknowledge {
+            holder: 1,
+            runs,
+            pause_ms: None,
+        });
         assert_eq!(queue.apply(&acks, &RULES, 0).refusal, None);
     }
 

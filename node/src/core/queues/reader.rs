@@ -77,6 +77,21 @@ impl Stretch {
         self.offsets.start = offset.clamp(self.offsets.start, self.offsets.end);
     }
 
+    /// Ends the stretch at the first message at or after `from` whose server time is not due, and returns that time. Server times
+    /// never decrease, so no later message is due.
+    pub fn keep_due(&mut self, from: u64, is_due: impl Fn(u64) -> bool) -> Option<u64> {
+        let first = &self
+            .batches_from(from)
+            .find(|one| !is_due(one.batch.base_timestamp()))?
+            .batch;
+        let (start, stamp_us) = (self.offsets.start, first.base_timestamp());
+        let end = first.base_offset().max(from).max(start);
+        self.batches
+            .retain(|one| one.batch.base_offset().max(start) < end);
+        self.offsets.end = end;
+        Some(stamp_us)
+    }
+
     /// `next` begins where this ends.
     pub fn append(&mut self, next: Self) {
         let (last, first) = (self.batches.back(), next.batches.front());
@@ -95,6 +110,8 @@ impl Stretch {
 
 pub(super) enum Read {
     Stretch(Stretch),
+    /// The offsets up to the log's start, without batches.
+    Trimmed(Stretch),
     /// The log has lost offsets below the queue's end.
     Lost(RewindQueue),
 }
@@ -178,7 +195,7 @@ impl Queues {
             .offset)
     }
 
-    /// Reads from any replica. Trimmed offsets come as a stretch without batches.
+    /// Reads from any replica.
     pub(super) async fn read(&self, found: &Found, request: ReadRequest) -> Result<Read, Failure> {
         let (offset, context) = (
             request.offset,
@@ -282,7 +299,7 @@ fn outside_log(request: &ReadRequest, failure: Failure) -> Result<Read, Failure>
         .range
         .filter(|_| failure.reason == Reason::OffsetOutOfRange)
     {
-        Some((start, _)) if offset < start => Ok(Read::Stretch(Stretch {
+        Some((start, _)) if offset < start => Ok(Read::Trimmed(Stretch {
             offsets: offset..start,
             ..Stretch::default()
         })),

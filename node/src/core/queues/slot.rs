@@ -3,7 +3,7 @@
 use super::reader::{Read, ReadMode, ReadRequest, Stretch};
 use crate::{
     core::Found,
-    queues::{Queue, QueueChange, QueueRules},
+    queues::{Queue, QueueChange, QueueRules, TrimQueue},
 };
 use futures_util::future::AbortHandle;
 
@@ -16,6 +16,23 @@ const KEEP_BATCHES: Duration = Duration::from_secs(1);
 const LONG_POLL: Duration = Duration::from_secs(5);
 /// A smaller read has probably reached the end of the log.
 const BACKLOG_BYTES: u64 = 32 << 10;
+/// Of a read that probably needs only its first batches.
+pub(super) const SMALL_READ_BYTES: u32 = 64 << 10;
+/// The least time between reads that end at a delayed message, or a steady stream would take a read for each batch.
+const DELAYED_READ_EVERY: Duration = Duration::from_millis(100);
+
+/// A group's delay, and the cluster time.
+#[derive(Clone, Copy)]
+pub(super) struct Delay {
+    pub length_us: u64,
+    pub now_us: u64,
+}
+
+impl Delay {
+    fn is_due(self, stamp_us: u64) -> bool {
+        stamp_us.saturating_add(self.length_us) <= self.now_us
+    }
+}
 
 pub(super) enum View {
     Unknown,
@@ -42,11 +59,15 @@ pub(super) struct Slot {
     pub view: View,
     /// The state's revision at the view.
     pub revision: u64,
+    /// Has only messages that are due.
     pub log: Stretch,
-    /// That of `log`; `None` before the first read.
+    delay: Option<Delay>,
+    /// The server time of the message after `log`, if that was not due when it was read.
+    delayed_stamp_us: Option<u64>,
+    /// The mode of `log`; `None` before the first read.
     pub mode: Option<ReadMode>,
     pub job: Option<Job>,
-    /// Opens or rewinds the queue in the next exchange. The slot rests until that is answered.
+    /// Opens, trims or rewinds the queue in the next exchange. The slot rests until that is answered.
     pub change: Option<QueueChange>,
     pub awaits_change: bool,
     /// The queue's end was compared with the log's leader epochs.
@@ -73,6 +94,8 @@ impl Slot {
             view: View::Unknown,
             revision: 0,
             log: Stretch::default(),
+            delay: None,
+            delayed_stamp_us: None,
             mode: None,
             job: None,
             change: None,
@@ -110,6 +133,48 @@ impl Slot {
 
     pub fn clear_log(&mut self, offset: u64) {
         (self.log, self.job, self.is_at_end) = (Stretch::at(offset), None, false);
+        self.delayed_stamp_us = None;
+    }
+
+    pub fn set_delay(&mut self, delay: Option<Delay>) {
+        let length = |delay: Option<Delay>| delay.map(|delay| delay.length_us);
+        if length(delay) != length(self.delay) {
+            self.clear_log(0);
+        }
+        self.delay = delay;
+    }
+
+    fn queue(&self) -> Option<&Queue> {
+        match &self.view {
+            View::Present(queue) => Some(queue),
+            _ => None,
+        }
+    }
+
+    pub fn trimmed(&self) -> u64 {
+        self.queue().map_or(0, |queue| queue.trimmed)
+    }
+
+    /// A delay applies only from here on.
+    fn queue_end(&self) -> u64 {
+        self.queue().map_or(0, Queue::end)
+    }
+
+    /// Whether the message after `log` is not to be read yet.
+    fn awaits_delay(&self) -> bool {
+        self.delay
+            .zip(self.delayed_stamp_us)
+            .is_some_and(|(delay, stamp_us)| {
+                self.log.offsets.end >= self.queue_end()
+                    && (!delay.is_due(stamp_us) || self.read_at.elapsed() < DELAYED_READ_EVERY)
+            })
+    }
+
+    /// Whether `next` is a lone retry far behind the queue's end, so that what follows it is probably finished.
+    fn is_straggler(&self, next: u64, rules: &QueueRules) -> bool {
+        let first = || self.queue()?.available().next();
+        self.queue_end() - next > u64::from(rules.max_in_flight)
+            && first().is_some_and(|(offsets, _)| offsets.end <= self.log.offsets.end.max(next + 1))
     }
 
     /// Drops the batches. The next read waits until they would all fit again.
@@ -122,13 +187,22 @@ impl Slot {
     /// Returns the change that the queue needs, if the log has lost offsets.
     pub fn take_read(&mut self, read: Read) -> Option<QueueChange> {
         match read {
-            Read::Stretch(stretch) => {
+            Read::Stretch(mut stretch) => {
                 (self.is_verified, self.read_at) = (true, Instant::now());
                 self.is_at_end = stretch.offsets.is_empty();
+                self.delayed_stamp_us = self.delay.and_then(|delay| {
+                    stretch.keep_due(self.queue_end(), |stamp_us| delay.is_due(stamp_us))
+                });
                 let bytes = stretch.held_bytes();
-                self.expected_bytes = if bytes < BACKLOG_BYTES { 0 } else { bytes };
+                let has_backlog = bytes >= BACKLOG_BYTES && self.delayed_stamp_us.is_none();
+                self.expected_bytes = if has_backlog { bytes } else { 0 };
                 self.log.append(stretch);
                 None
+            }
+            Read::Trimmed(gap) => {
+                self.clear_log(0);
+                let log_start = gap.offsets.end;
+                Some(QueueChange::Trim(TrimQueue { log_start }))
             }
             Read::Lost(rewind) => {
                 self.clear_log(0);
@@ -151,6 +225,7 @@ impl Slot {
     fn is_full(&self, next: u64, rules: &QueueRules, max_bytes: u32) -> bool {
         self.log.offsets.end - next >= u64::from(rules.max_in_flight)
             || self.log.bytes_from(next) > 2 * u64::from(max_bytes)
+            || next < self.log.offsets.end && self.is_straggler(next, rules)
     }
 
     /// The size of the batches from the next offset to deliver. `None` if no more are read before a claim.
@@ -196,10 +271,11 @@ impl Slot {
             self.mode = wanted.or(self.mode);
         }
         // Messages in flight stay if they are few, in case they are released.
+        let start = start.max(next.saturating_sub(rules.max_in_flight.into()));
         let is_large = self.log.bytes_from(start) > 4 * u64::from(max_bytes);
         self.log.drop_below(if is_large { next } else { start });
         let is_awaited = wanted.is_some() && self.is_claimable(rules);
-        if self.job.is_some() || self.is_full(next, rules, max_bytes) {
+        if self.job.is_some() || self.awaits_delay() || self.is_full(next, rules, max_bytes) {
             return None;
         }
         if !is_awaited && !is_busy {
@@ -207,9 +283,14 @@ impl Slot {
             self.is_at_end = false;
             return None;
         }
+        let needs_little = self.delayed_stamp_us.is_some() || self.is_straggler(next, rules);
         Some(ReadRequest {
             offset: self.log.offsets.end,
-            max_bytes,
+            max_bytes: if needs_little {
+                SMALL_READ_BYTES
+            } else {
+                max_bytes
+            },
             mode: self.mode?,
             wait: if self.is_at_end {
                 LONG_POLL

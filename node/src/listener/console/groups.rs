@@ -75,6 +75,11 @@ async fn describe_queue(
             "rejected": one.rejected,
             "exhausted": one.exhausted,
             "dropped": one.dropped,
+            "waiting": one.waiting,
+            "delayed": one.delayed,
+            "next_due_ms": one.next_due_ms,
+            "trimmed": one.trimmed,
+            "warnings": one.warnings,
             "dead_letter_error": one.dead_letter_error,
         })
     });
@@ -84,6 +89,8 @@ async fn describe_queue(
             "delivery_limit": settings.delivery_limit,
             "max_in_flight": settings.max_in_flight,
             "dead_letter_topic": settings.dead_letter_topic,
+            "backoff_ms": settings.backoff.clone().unwrap_or_default().pauses_ms,
+            "delay_ms": settings.delay_ms(),
         })
     });
     Ok(json!({

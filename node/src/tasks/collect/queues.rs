@@ -26,11 +26,31 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
         (labels, status)
     }));
     type Read = fn(&QueueStatus) -> Option<u64>;
-    let levels: [(&str, &str, Read); 3] = [
+    let levels: [(&str, &str, Read); 7] = [
         (
             "queue_backlog_messages",
             "Messages that a queue has not finished, including those in flight",
             |one| one.backlog,
+        ),
+        (
+            "queue_waiting_messages",
+            "Messages of a queue in the pause before a retry",
+            |one| Some(one.waiting),
+        ),
+        (
+            "queue_delayed_messages",
+            "Messages that are younger than their queue's delay",
+            |one| one.delayed,
+        ),
+        (
+            "queue_due_messages",
+            "A queue's backlog without its waiting and delayed messages",
+            QueueStatus::due,
+        ),
+        (
+            "queue_next_due_seconds",
+            "Time until a queue's first waiting or delayed message is due",
+            |one| Some(one.next_due?.as_secs()),
         ),
         (
             "queue_in_flight_messages",
@@ -58,6 +78,9 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
         "Messages that a queue lost at its delivery limit, since it had no dead-letter topic";
     let series = rows.iter().map(|(labels, one)| (&labels[..], one.dropped));
     counters(encoder, "queue_dropped", help, series)?;
+    let help = "Offsets that retention or a trim removed before a queue had finished them";
+    let series = rows.iter().map(|(labels, one)| (&labels[..], one.trimmed));
+    counters(encoder, "queue_trimmed", help, series)?;
     let help = "Messages that a queue has finished: accepted, rejected, or exhausted at its delivery limit";
     let series = rows.iter().flat_map(|(labels, status)| {
         let outcomes = [

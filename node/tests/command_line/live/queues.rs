@@ -109,7 +109,7 @@ fn flags_and_names_of_consumer_groups_are_refused() {
         "--at leader",
         "--static-name n",
         "--isolation committed",
-        "--on-trimmed fail",
+        "--on-trimmed end",
         "--max-deliveries 2 --dead-letter dead",
     ] {
         assert_reports(
@@ -187,4 +187,70 @@ fn added_partitions_are_read_from_their_start_also_after_a_reset_of_another() {
     live.pipe("produce t -p 1", "new\n");
     live.ok("group reset q t -p 0 --to end -y");
     assert_eq!(live.ok("consume t --queue q -e"), "new\n");
+}
+
+#[test]
+fn a_failed_command_waits_for_the_backoff_or_for_retry_after_beyond_its_worker() {
+    let live = with_messages("1\n0\n1\n0\n");
+    let settings = live.ok("group configure q --backoff 10h,5m,90s");
+    assert!(
+        settings.contains("backoff         10h,5m,1.5m\n"),
+        "{settings}"
+    );
+    for (flags, waiting, hours) in [("-n 1", 1, 10), ("-n 1 --retry-after 2h", 2, 2)] {
+        let mut command = live.command(&format!("consume t --queue q {flags}"));
+        let output = command.args(["--exec", r#"exit "$(cat)""#]).output();
+        assert_reports(&output.unwrap(), 0, "delivery 1 failed");
+        let queue = live.json("group describe q");
+        assert_eq!(queue["waiting"], waiting);
+        let due_ms = queue["next_due_ms"].as_u64().unwrap();
+        assert!(due_ms.abs_diff(hours * 3_600_000) < 600_000, "{queue}");
+    }
+    let described = live.ok("group describe q");
+    assert!(
+        described.contains("next due") && !described.contains("attention"),
+        "{described}"
+    );
+    assert_eq!(
+        live.json("group configure q --backoff=")["backoff_ms"],
+        json!([])
+    );
+}
+
+#[test]
+fn a_bad_duration_is_refused_with_its_limits() {
+    let live = Live::start(1);
+    for (flag, text) in [
+        ("--backoff 5s,13h", "\"13h\" is too long; allowed: 0 to 12h"),
+        ("--backoff 5s,,1m", "allowed: 0 to 12h"),
+        ("--delay -1s", "allowed: 0 to 365d"),
+        ("--delay 366d", "\"366d\" is too long; allowed: 0 to 365d"),
+    ] {
+        assert_reports(&live.run(&format!("group configure q {flag}"), ""), 2, text);
+    }
+}
+
+#[test]
+fn trimmed_messages_warn_or_fail_until_the_queue_is_reset() {
+    let live = with_messages("a\nb\nc\nd\n");
+    live.ok("consume t --queue q -n 1 --on-trimmed fail");
+    live.ok("topic trim t --before 3 -y");
+    let text = "2 unfinished message(s)";
+    assert!(live.ok("group describe q").contains(text));
+    assert_reports(
+        &live.run("consume t --queue q --on-trimmed fail", ""),
+        1,
+        text,
+    );
+    let output = live.run("consume t --queue q -e", "");
+    assert_reports(&output, 0, text);
+    assert_eq!(output.stdout, b"d\n");
+    assert_eq!(live.json("group describe q")["redeliveries"], 0);
+    assert_reports(
+        &live.run("consume t --queue q -e --on-trimmed fail", ""),
+        1,
+        text,
+    );
+    live.ok("group reset q t --to end -y");
+    live.ok("consume t --queue q -e --on-trimmed fail");
 }

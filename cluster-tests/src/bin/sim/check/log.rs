@@ -182,6 +182,11 @@ impl Log {
         }
     }
 
+    /// Whether every offset has a message, unless it is trimmed.
+    pub fn is_dense(&self) -> bool {
+        self.records.is_none()
+    }
+
     /// Whether a committed offset has a record that no trim or compaction can have removed yet.
     pub fn must_keep(&self, offset: u64) -> bool {
         let is_removable = |records: &Records| records.is_removable(offset);

@@ -1,4 +1,4 @@
-//! The model of the work queue (I23 to I25). It joins the workers' [`Deliveries`] to the committed logs.
+//! The model of the work queue (I23 to I25, I40 to I42). It joins the workers' [`Deliveries`] to the committed logs.
 
 use std::collections::BTreeMap;
 
@@ -7,25 +7,31 @@ use imprint_cluster_tests::deliveries::{
     AckId, Action, Answer, DeadLetter, Deliveries, Delivery, Totals, Violation,
 };
 
-use super::Invariant::{QueueDeliveries, QueueLocks, QueueOutcomes};
+use super::Invariant::{QueueDeliveries, QueueLocks, QueueOutcomes, QueueTiming, QueueTrims};
 use super::{Model, Partition};
 use crate::history::{note, require, violated};
-use crate::world::{Millis, now};
+use crate::world::{EPOCH_US, Millis, now};
 
 pub const GROUP: &str = "workers";
 /// A client's clock stands still during a step, and a node's timers are as coarse.
 const LOCK_SLACK: Millis = 20;
+/// The pause of a parked message, which outlasts the run.
+const PARK_MS: u32 = 3_600_000;
 
 /// The settings of a seed's queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Settings {
     pub lock: Millis,
-    /// Then a failover may end locks early.
+    /// Then a failover may end locks and pauses early.
     pub has_wrong_clock: bool,
     pub delivery_limit: u32,
     pub max_in_flight: u32,
     /// The dead-letter topic is created this long after the workload begins. `None`: before.
     pub dead_letters_after: Option<Millis>,
+    pub backoff: &'static [u32],
+    pub delay: Millis,
+    /// One message is released for longer than the run, and must hold up no other.
+    pub parks: bool,
 }
 
 /// A message's key and payload.
@@ -35,12 +41,17 @@ struct Source {
     deliveries: Deliveries,
     /// The highest start offset that the queue has reported.
     start: u64,
+    /// The first one. The queue began there or before.
+    first_start: Option<u64>,
 }
 
 #[derive(Default)]
 pub struct Queue {
     /// By partition id.
     sources: BTreeMap<u64, Source>,
+    settings: Option<Settings>,
+    /// The partition id and offset of the message that a worker has tried to park.
+    parked: Option<(u64, u64)>,
 }
 
 fn check(partition: &Partition, result: Result<(), Violation>) {
@@ -49,6 +60,7 @@ fn check(partition: &Partition, result: Result<(), Violation>) {
     let invariant = match violation {
         DeliveredAgain(..) | DeliveryCount(..) => QueueDeliveries,
         DeliveredWhileLocked(..) | ConfirmedUnheld(..) | HolderRefused(..) => QueueLocks,
+        DeliveredEarly(..) => QueueTiming,
         Lost(_)
         | RejectedWithoutDeadLetter(_)
         | FalseDeadLetter(_)
@@ -69,6 +81,20 @@ impl Queue {
     fn source(&mut self, partition: &Partition) -> &mut Source {
         let source = self.sources.get_mut(&partition.id);
         source.expect("the queue takes from all partitions")
+    }
+
+    pub fn has_backoff(&self) -> bool {
+        self.settings
+            .is_some_and(|settings| !settings.backoff.is_empty())
+    }
+
+    /// The pause with which to release this message, if it is the one to park.
+    pub fn park(&mut self, partition: &Partition, offset: u64) -> Option<u32> {
+        (self.settings?.parks && self.parked.is_none()).then(|| {
+            note!("{partition} parks {offset}");
+            self.parked = Some((partition.id, offset));
+            PARK_MS
+        })
     }
 
     pub fn may_leave(&mut self, member: &str) {
@@ -107,8 +133,16 @@ impl Model {
             true => 0,
             false => settings.lock - LOCK_SLACK,
         };
+        let pauses = settings
+            .backoff
+            .iter()
+            .filter(|_| !settings.has_wrong_clock);
+        let backoff = Vec::from_iter(pauses.map(|pause| Millis::from(*pause) - LOCK_SLACK));
+        self.queue.settings = Some(settings);
         let source = || Source {
-            deliveries: Deliveries::new(lock, settings.delivery_limit),
+            deliveries: Deliveries::new(lock, settings.delivery_limit)
+                .with_backoff(backoff.clone()),
+            first_start: None,
             start: 0,
         };
         self.queue.sources = self.logs.keys().map(|id| (*id, source())).collect();
@@ -123,6 +157,7 @@ impl Model {
     ) {
         let Delivery { member, count, .. } = &delivery;
         note!("{member} {partition} receives {offset}, delivery {count}");
+        let delay = self.queue.settings.map_or(0, |settings| settings.delay);
         let log = self.log(partition);
         log.claim_readable(offset + 1, QueueDeliveries, member);
         require!(
@@ -130,16 +165,26 @@ impl Model {
             log.committed_message(offset) == Some(content),
             "{partition}: {member} receives offset {offset}, which is aborted, a marker or another message"
         );
+        let due =
+            (log.batch_at(offset).base_timestamp() + delay * 1000).saturating_sub(EPOCH_US) / 1000;
+        require!(
+            QueueTiming,
+            delay == 0 || due <= now() + LOCK_SLACK,
+            "{partition}: {member} receives offset {offset}, which is delayed until {due} ms"
+        );
         let deliveries = &mut self.queue.source(partition).deliveries;
         check(partition, deliveries.delivered(offset, delivery));
     }
 
-    /// One client describes the queue, one call at a time. Returns whether the partition has no backlog.
+    /// One client describes the queue, one call at a time. Returns whether the partition has no backlog but a parked message.
     pub fn queue_described(&mut self, described: &v1::QueuePartition) -> bool {
         let log = self.log_named(&described.topic, described.partition);
         let (partition, start) = (log.partition.clone(), described.start_offset.unwrap_or(0));
         log.claim_committed(start, QueueOutcomes);
+        let is_parked = self.queue.parked == Some((partition.id, start))
+            && described.next_due_ms() > Millis::from(PARK_MS / 2);
         let (log, source) = (&self.logs[&partition.id], self.queue.source(&partition));
+        source.first_start = source.first_start.or(described.start_offset);
         let before = source.start;
         source.start = start.max(before);
         // It is raised to the log's start, if the partition's leader answers.
@@ -156,7 +201,10 @@ impl Model {
             described.awaiting_redelivery,
             described.dead_letters_pending,
         ];
-        start == log.end() && described.backlog == Some(0) && open == [0; 3]
+        described.end_offset == Some(log.end())
+            && (is_parked || start == log.end())
+            && described.backlog == Some(is_parked.into())
+            && open == [0; 3]
     }
 
     pub fn dead_letter(&mut self, letter: &Record<'_>) {
@@ -203,6 +251,28 @@ impl Model {
     pub fn audit_queue(&mut self, described: &v1::QueuePartition) {
         let log = self.log_named(&described.topic, described.partition);
         let partition = log.partition.clone();
+        let (log, source) = (&self.logs[&partition.id], self.queue.source(&partition));
+        // Those after a parked message.
+        for offset in
+            (described.start_offset() + 1..log.end()).filter(|offset| log.must_keep(*offset))
+        {
+            source.deliveries.finished(offset);
+        }
+        let counted = described.accepted
+            + described.rejected
+            + described.exhausted
+            + described.trimmed
+            + described.waiting;
+        let least = source
+            .first_start
+            .filter(|_| log.is_dense())
+            .map_or(0, |start| log.end() - start);
+        require!(
+            QueueTrims,
+            described.trimmed <= log.trim_requested && (least..=log.end()).contains(&counted),
+            "{partition}: at least {least} messages are to be counted, and at most {} as trimmed: {described:?}",
+            log.trim_requested
+        );
         let totals = Totals {
             accepted: described.accepted,
             rejected: described.rejected,
@@ -213,10 +283,12 @@ impl Model {
             self.queue.source(&partition).deliveries.audit(totals),
         );
         note!(
-            "audit: the queue of {partition} has {} accepted, {} rejected, {} exhausted, {} redeliveries",
+            "audit: the queue of {partition} has {} accepted, {} rejected, {} exhausted, {} trimmed, {} parked, {} redeliveries",
             totals.accepted,
             totals.rejected,
             totals.exhausted,
+            described.trimmed,
+            described.waiting,
             described.redeliveries
         );
     }

@@ -21,7 +21,7 @@ pub use machine::{Internals, Machine, PEER_PORT, Service, Stop};
 pub use net::{Link, Network};
 use process::Process;
 pub use process::running_host;
-pub use seams::{Millis, Rng, make_deterministic, now};
+pub use seams::{EPOCH_US, Millis, Rng, make_deterministic, now};
 pub use sockets::Interface;
 
 pub const CLIENT_PORT: u16 = 7460;

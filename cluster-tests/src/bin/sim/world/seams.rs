@@ -15,7 +15,7 @@ use rand::{Rng as _, RngCore, SeedableRng};
 pub type Millis = u64;
 
 /// Where wall clocks start, in microseconds since the Unix epoch.
-const EPOCH_US: u64 = 1_700_000_000_000_000;
+pub const EPOCH_US: u64 = 1_700_000_000_000_000;
 
 static NOW: AtomicU64 = AtomicU64::new(0);
 

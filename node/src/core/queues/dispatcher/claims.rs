@@ -94,7 +94,7 @@ impl Dispatcher {
         }
         let queues = Arc::clone(&self.queues);
         let mut command = queues.command(&self.group, draft.edits);
-        (command.rules, command.origin) = (*rules, Some(queues.next_exchange()));
+        (command.rules, command.origin) = (rules.clone(), Some(queues.next_exchange()));
         self.exchange = Some(draft.exchange);
         Self::spawn(&self.tasks, async move {
             if confirms_early {

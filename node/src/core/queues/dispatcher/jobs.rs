@@ -4,7 +4,8 @@ use super::{Dispatcher, Event, PAUSE};
 use crate::{
     core::queues::{
         calls::WatchQueues,
-        slot::{Job, Slot, View},
+        reader::Read,
+        slot::{Delay, Job, SMALL_READ_BYTES, Slot, View},
     },
     failure::Failure,
     queues::{QueueChange, QueueRules},
@@ -13,7 +14,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use tokio::time::Instant;
 
 /// Of one read. The partitions of a group share four times the most.
-const READ_BYTES: std::ops::RangeInclusive<usize> = 64 << 10..=1 << 20;
+const READ_BYTES: std::ops::RangeInclusive<usize> = SMALL_READ_BYTES as usize..=1 << 20;
 
 impl Dispatcher {
     /// Reads are small while over half of the read budget is in use.
@@ -23,6 +24,15 @@ impl Dispatcher {
             true => least as u32,
             false => (4 * most / self.slots.len().max(1)).clamp(least, most) as u32,
         }
+    }
+
+    /// Nothing becomes due while the nodes' clocks disagree.
+    fn delay(&self) -> Option<Delay> {
+        let length_us = self.queues.delay_us(&self.group);
+        (length_us > 0).then(|| Delay {
+            length_us,
+            now_us: self.queues.clock.expiry_micros().unwrap_or(0),
+        })
     }
 
     /// Starts the reads and searches that the waiters need, and the watch.
@@ -40,10 +50,11 @@ impl Dispatcher {
                 first_waiters.entry(id).or_insert(waiter);
             }
         }
-        let max_bytes = self.read_bytes();
+        let (max_bytes, delay) = (self.read_bytes(), self.delay());
         let mut reads = BTreeMap::new();
         for (&id, slot) in &mut self.slots {
             slot.is_deferred = false;
+            slot.set_delay(delay);
             let waiter = first_waiters.get(&id);
             if waiter.is_some() {
                 slot.wanted_at = now;
@@ -107,6 +118,15 @@ impl Dispatcher {
                 is_long: true,
             });
         }
+    }
+
+    pub(super) fn finish_read(&mut self, id: u64, read: Result<Read, Failure>) {
+        let read = read.map(|read| match read {
+            // Before logical version 6, a claim passes over them.
+            Read::Trimmed(gap) if !self.queues.has_delays() => Read::Stretch(gap),
+            read => read,
+        });
+        self.finish_job(id, read, Slot::take_read);
     }
 
     /// `take` may ask for a change of the queue.

@@ -42,7 +42,7 @@ use tokio::{
 
 /// A partition that nobody has fetched from for this long is forgotten, and the task ends with the last.
 const IDLE: Duration = Duration::from_secs(10);
-/// The longest sleep, which bounds how late stale batches are dropped.
+/// The longest sleep, which bounds how late stale batches are dropped and delayed ones are read.
 const TICK: Duration = Duration::from_millis(250);
 /// After a failure.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -131,6 +131,7 @@ impl Waiter {
 /// The result of a fetch. Whatever is still in it when it is dropped is given back.
 pub(super) struct Grant {
     pub fetched: Vec<(Found, Result<Delivery, Failure>)>,
+    pub trimmed: u64,
     holder: u64,
     inbox: Inbox,
 }
@@ -286,7 +287,7 @@ impl Dispatcher {
                 }
             }
             Some(Event::Located(id, put)) => self.finish_job(id, put, |_, put| Some(put)),
-            Some(Event::Read(id, read)) => self.finish_job(id, read, Slot::take_read),
+            Some(Event::Read(id, read)) => self.finish_read(id, read),
         }
     }
 
@@ -313,7 +314,10 @@ impl Dispatcher {
     }
 
     fn answer(&self, waiter: Waiter) {
+        let slots = waiter.partition_ids().filter_map(|id| self.slots.get(&id));
+        let trimmed = slots.map(Slot::trimmed).fold(0, u64::saturating_add);
         let grant = Grant {
+            trimmed,
             fetched: waiter.fetched,
             holder: waiter.holder,
             inbox: self.inbox.clone(),

@@ -127,6 +127,11 @@ fn partition(status: QueueStatus) -> v1::QueuePartition {
         rejected: status.rejected,
         exhausted: status.exhausted,
         dropped: status.dropped,
+        waiting: status.waiting,
+        delayed: status.delayed,
+        next_due_ms: status.next_due.map(|time| time.as_millis() as u64),
+        trimmed: status.trimmed.saturating_add(status.overtaken),
+        warnings: status.warnings,
         dead_letters_pending: status.dead_letters_pending,
         dead_letter_error: status.dead_letter_error.unwrap_or_default(),
     }

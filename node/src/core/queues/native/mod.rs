@@ -8,10 +8,12 @@ mod settings;
 
 use super::{Delivery, QueueFetch, QueueRequest, Queues};
 use crate::{
+    controller::configs::MAX_PAUSE_MS,
     core::{Form, Found, coordinator::ShareWorker},
     failure::{Failure, Subreason},
     queues::{Ack, AckKind, QueueChange, UndoClaim, holder_of},
     request::context::CallContext,
+    version::QUEUE_DELAYS,
 };
 use bytes::Bytes;
 use imprint_client::KEY_HEADER;
@@ -62,6 +64,7 @@ impl Queues {
             group: worker.group,
             member: worker.member_id,
             acks: Vec::new(),
+            pause_ms: None,
             fetch: Some(fetch),
         };
         let reply = self.exchange(exchange, context).await?;
@@ -69,6 +72,8 @@ impl Queues {
             lock_ms: as_ms(reply.lock),
             delivery_limit: configs.delivery_limit.into(),
             drops: configs.dead_letter_topic.is_none(),
+            has_backoff: !configs.backoff_ms.is_empty() && self.has_delays(),
+            trimmed: reply.trimmed,
             ..Default::default()
         };
         let mut first_failure = None;
@@ -97,6 +102,10 @@ impl Queues {
         context: &CallContext,
     ) -> Result<v1::AcknowledgeResponse, Failure> {
         let action = request.action();
+        if let Some(pause_ms) = request.retry_after_ms {
+            check_pause(&request, pause_ms)?;
+            self.control.need_feature(QUEUE_DELAYS, context).await?;
+        }
         let acks = acks_of(action, request.offsets)?;
         let found = self
             .router
@@ -124,6 +133,7 @@ impl Queues {
             group: request.group,
             member: request.member_id,
             acks: vec![(found, acks)],
+            pause_ms: request.retry_after_ms,
             fetch: None,
         };
         let reply = self.exchange(exchange, context).await?;
@@ -195,6 +205,17 @@ fn delivered_messages(found: &Found, delivery: &Delivery) -> Vec<v1::QueueMessag
         }
     }
     messages
+}
+
+fn check_pause(request: &v1::AcknowledgeRequest, pause_ms: u32) -> Result<(), Failure> {
+    let problem = if request.action() != QueueAction::Release || request.undo_delivery > 0 {
+        "needs the action release, without undo_delivery".to_owned()
+    } else if pause_ms > MAX_PAUSE_MS {
+        format!("{pause_ms} is invalid; allowed: 0 to {MAX_PAUSE_MS} (12 hours)")
+    } else {
+        return Ok(());
+    };
+    Err(Failure::invalid("retry_after_ms", problem))
 }
 
 fn required(worker: Option<v1::QueueWorker>) -> Result<v1::QueueWorker, Failure> {

@@ -4,7 +4,8 @@ use super::{super::dead_letters::check_takes_dead_letters, Queues, as_ms};
 use crate::{
     controller::configs::{
         ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, ISOLATION_LEVEL,
-        LOCK_DURATION, MAX_IN_FLIGHT, SHARE_START, SHARE_TOPICS, ShareStart,
+        LOCK_DURATION, MAX_IN_FLIGHT, SHARE_BACKOFF, SHARE_DELAY, SHARE_START, SHARE_TOPICS,
+        ShareStart,
     },
     controller::mutation::Mutation,
     core::{access::rules::named, configs::GroupConfigs, coordinator::any_group},
@@ -63,6 +64,12 @@ impl Queues {
             dead_letter_copies: Some(configs.dead_letter_copies),
             isolation: isolation.into(),
             topics: group.own(&SHARE_TOPICS).map(str::to_owned),
+            backoff: group.own(&SHARE_BACKOFF).map(|_| v1::QueueBackoff {
+                pauses_ms: configs.backoff_ms,
+            }),
+            delay_ms: group
+                .own(&SHARE_DELAY)
+                .map(|_| configs.delay.as_millis() as u64),
             start: group.own(&SHARE_START).map(|_| match configs.start {
                 ShareStart::Earliest => Start::Earliest(true),
                 ShareStart::Latest => Start::Latest(true),
@@ -116,7 +123,12 @@ fn configs(settings: v1::QueueSettings) -> Result<BTreeMap<String, Option<String
             ));
         }
     };
+    let backoff = settings
+        .backoff
+        .map(|backoff| Vec::from_iter(backoff.pauses_ms.iter().map(u32::to_string)).join(","));
     let configs = [
+        (SHARE_BACKOFF, backoff),
+        (SHARE_DELAY, text(settings.delay_ms)),
         (LOCK_DURATION, text(settings.lock_ms)),
         (DELIVERY_LIMIT, text(settings.delivery_limit)),
         (MAX_IN_FLIGHT, text(settings.max_in_flight)),

@@ -221,6 +221,7 @@ impl Exchange<'_> {
             group: self.member.group.to_string(),
             member: self.member.id.to_string(),
             acks,
+            pause_ms: None,
             fetch,
         };
         let (acks, fetched, lock) = match core.queues.exchange(request, &context).await {

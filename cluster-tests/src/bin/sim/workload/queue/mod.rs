@@ -1,4 +1,4 @@
-//! A work queue on all topics: its set-up, its monitor and its audit (I23 to I25).
+//! A work queue on all topics: its set-up, its monitor and its audit (I23 to I25, I40 to I42).
 
 pub mod workers;
 
@@ -53,6 +53,8 @@ impl Actor {
     pub(super) fn verdict(&self) -> Action {
         match self.rng.within(0..10) {
             0..5 => Action::Accept,
+            // Waiting messages would keep a small window full for longer than the audit waits.
+            5..9 if self.is_over() && self.model().queue.has_backoff() => Action::Accept,
             5..9 => Action::Release,
             _ => Action::Reject,
         }
@@ -99,6 +101,10 @@ pub async fn set_up(actor: Actor, settings: Settings) {
         isolation: v1::Isolation::Committed.into(),
         start: Some(v1::queue_settings::Start::Earliest(true)),
         topics: None,
+        backoff: Some(v1::QueueBackoff {
+            pauses_ms: settings.backoff.into(),
+        }),
+        delay_ms: Some(settings.delay),
     };
     if let Err(error) = actor.client.queues().configure(GROUP, wanted).await {
         violated!(Liveness, "a healthy cluster configures no queue: {error}");

@@ -231,13 +231,20 @@ impl Manual<'_> {
 
     async fn handle(&self, partition: &Partition, offsets: Vec<u64>) {
         let (actor, member) = (self.actor, &*self.worker.member_id);
-        let send = |member, action| self.acknowledge(member, partition, &offsets, action);
+        let send = |member, action| self.acknowledge(member, partition, &offsets, action, None);
+        let pause_ms = actor.model().queue.park(partition, offsets[0]);
+        if pause_ms.is_some() {
+            // The other locks expire.
+            return self
+                .acknowledge(member, partition, &offsets[..1], Action::Release, pause_ms)
+                .await;
+        }
         if actor.misbehaves(8) {
             send(STRANGER, actor.verdict()).await;
         }
         if actor.misbehaves(8) {
             let too_many = [&offsets[..], &[UNWRITTEN_OFFSET]].concat();
-            self.acknowledge(member, partition, &too_many, actor.verdict())
+            self.acknowledge(member, partition, &too_many, actor.verdict(), None)
                 .await;
         }
         if actor.misbehaves(15) {
@@ -261,6 +268,7 @@ impl Manual<'_> {
         partition: &Partition,
         offsets: &[u64],
         action: Action,
+        retry_after_ms: Option<u32>,
     ) {
         let request = v1::AcknowledgeRequest {
             group: GROUP.into(),
@@ -268,6 +276,7 @@ impl Manual<'_> {
             topic: partition.topic.clone(),
             topic_id: 0,
             undo_delivery: 0,
+            retry_after_ms,
             partition: partition.index,
             offsets: offsets.into(),
             action: match action {

@@ -3,7 +3,7 @@
 use super::{Config, Source};
 use crate::{
     config::keys,
-    controller::configs::{Definition, GROUP, SESSION_TIMEOUT, SHARE_TOPICS, Values},
+    controller::configs::{Definition, GROUP, SESSION_TIMEOUT, Values},
     core::{Core, configs::GroupConfigs},
     failure::Failure,
 };
@@ -36,8 +36,10 @@ pub(super) fn check_range(core: &Core, config: &Definition, value: &str) -> Resu
 pub(super) fn describe(core: &Core, name: &str) -> Vec<Config> {
     let (state, node) = (core.controller(), &core.node.settings);
     let configs = GroupConfigs::of(&state, node, name);
-    let is_listed =
-        |config: &&Definition| config.name != SHARE_TOPICS.name || configs.own(config).is_some();
+    // Imprint's own configs are listed only where they are set.
+    let is_listed = |config: &&Definition| {
+        !config.name.starts_with("imprint.") || configs.own(config).is_some()
+    };
     let described = GROUP.iter().filter(is_listed).map(|definition| {
         let mut config = Config::of(definition);
         if let Some(own) = configs.own(definition) {

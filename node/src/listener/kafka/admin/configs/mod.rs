@@ -118,12 +118,13 @@ impl Config {
         let kind = match definition.values {
             Values::Boolean => Type::Boolean,
             Values::Int(..) | Values::GzipLevel => Type::Int,
-            Values::Long(_) => Type::Long,
+            Values::Long(_) | Values::Delay => Type::Long,
             Values::Ratio => Type::Double,
             Values::Choice(_)
             | Values::Version
             | Values::Start
             | Values::Topic
+            | Values::Pauses
             | Values::Topics => Type::String,
             Values::List(_) | Values::Replicas => Type::List,
         };

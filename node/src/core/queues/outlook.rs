@@ -1,0 +1,107 @@
+//! Looks up in a partition's log how far a queue's messages are due, and whether retention is about to overtake the queue.
+
+use super::{Queues, admin::ASK_WITHIN};
+use crate::{
+    core::Found,
+    queues::{LogExtent, Outlook},
+    request::context::CallContext,
+    retention::Retention,
+};
+use imprint_proto::v1::{self, position::At};
+
+const SHORT_RETENTION: &str = "the topic's retention_ms is shorter than the queue's delay and backoff, so messages can expire while they wait";
+const NEAR_RETENTION_MS: &str =
+    "unfinished messages are close to the topic's retention_ms, which will remove them";
+const NEAR_RETENTION_BYTES: &str =
+    "unfinished messages are close to the topic's retention_bytes, which will remove them";
+
+fn is_near(used: u64, limit: u64) -> bool {
+    used > limit / 4 * 3
+}
+
+/// An estimate that takes all messages to have the same size.
+fn bytes_from(log: LogExtent, offset: u64) -> u64 {
+    let (part, all) = (
+        log.end.saturating_sub(offset),
+        log.end.saturating_sub(log.start),
+    );
+    (u128::from(log.bytes) * u128::from(part) / u128::from(all.max(1))) as u64
+}
+
+impl Queues {
+    /// `known` has the current log, and perhaps an earlier `oldest`, which saves a read while the queue stands still.
+    pub(super) async fn outlook(
+        &self,
+        group: &str,
+        found: &Found,
+        queue_start: u64,
+        known: Outlook,
+        context: &CallContext,
+    ) -> Outlook {
+        let (log, delay_us) = (known.log, self.delay_us(group));
+        let (first, retention) = (
+            queue_start.max(log.start),
+            Retention::of(&found.topic.settings),
+        );
+        let mut outlook = Outlook {
+            log,
+            due_end: Some(log.end),
+            ..Outlook::default()
+        };
+        if first < log.end && delay_us > 0 {
+            let since_us = self.clock.now_micros().saturating_sub(delay_us) + 1;
+            let place = self.locate(found, At::TimestampUs(since_us), context).await;
+            outlook.due_end = place.map(|(offset, _)| offset);
+            outlook.next_due_us = place.and_then(|(_, stamp_us)| stamp_us?.checked_add(delay_us));
+        }
+        if first < log.end && retention.age_us.is_some() {
+            outlook.oldest = known.oldest.filter(|(offset, _)| *offset == first);
+            if outlook.oldest.is_none() {
+                let place = self.locate(found, At::Offset(first), context).await;
+                outlook.oldest = place.and_then(|(_, stamp_us)| Some((first, stamp_us?)));
+            }
+        }
+        let is_large = retention
+            .bytes
+            .is_some_and(|limit| is_near(bytes_from(log, first), limit));
+        let by_time = retention
+            .age_us
+            .and_then(|limit| self.expiry_risk(group, &outlook, limit / 1000));
+        outlook.risk = by_time.or(is_large.then_some(NEAR_RETENTION_BYTES));
+        outlook
+    }
+
+    fn expiry_risk(
+        &self,
+        group: &str,
+        outlook: &Outlook,
+        retention_ms: u64,
+    ) -> Option<&'static str> {
+        let (rules, delay_ms) = (self.rules(group), self.delay_us(group) / 1000);
+        let pauses =
+            (1..rules.delivery_limit).map(|deliveries| u64::from(rules.pause_ms(deliveries)));
+        if retention_ms <= delay_ms + pauses.sum::<u64>() {
+            return Some(SHORT_RETENTION);
+        }
+        let (_, stamp_us) = outlook.oldest?;
+        let age_ms = self.clock.now_micros().saturating_sub(stamp_us) / 1000;
+        is_near(age_ms.saturating_sub(delay_ms), retention_ms - delay_ms)
+            .then_some(NEAR_RETENTION_MS)
+    }
+
+    /// A position's offset, and the server time of its message if there is one.
+    async fn locate(
+        &self,
+        found: &Found,
+        at: At,
+        context: &CallContext,
+    ) -> Option<(u64, Option<u64>)> {
+        let (position, context) = (v1::Position { at: Some(at) }, context.within(ASK_WITHIN));
+        let place = Box::pin(self.router.place_of(found, position, false, &context));
+        let place = tokio::time::timeout_at(context.deadline, place)
+            .await
+            .ok()?
+            .ok()?;
+        Some((place.offset, place.stamp_us))
+    }
+}

@@ -19,6 +19,7 @@ mod compressed;
 pub mod configs;
 pub mod consumer_protocol;
 pub mod dead_letters;
+pub mod delays;
 pub mod expired;
 pub mod kafka_group;
 pub mod kafka_parity;

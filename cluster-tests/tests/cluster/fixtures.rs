@@ -4,7 +4,7 @@ use std::path::Path;
 
 use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::fixture::{
-    self, Contents, Expected, TOPIC, clients, kafka_parity, mirrored, moved, standby,
+    self, Contents, Expected, TOPIC, clients, delays, kafka_parity, mirrored, moved, standby,
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
@@ -71,14 +71,16 @@ async fn the_state_of_version_6_is_read_back_and_restored() {
     let id = std::fs::read_to_string(dir.join("kafka-cluster-id")).unwrap();
     assert_eq!(kafka_parity::cluster_id(&cluster), id);
     standby::check(&cluster);
+    delays::check(&cluster).await;
     drop(cluster);
 
     let cluster = start_one_node(None).await;
     cluster.imprint_ok(&["restore", dir.join("backup").to_str().unwrap()]);
     kafka_parity::check_offsets(&cluster).await;
+    delays::check(&cluster).await;
 }
 
-async fn start_one_node(data: Option<&Path>) -> Cluster {
+pub(super) async fn start_one_node(data: Option<&Path>) -> Cluster {
     let mut cluster = Cluster::prepare_growing(1, 0).await;
     if let Some(data) = data {
         copy_dir(data, &cluster.node(1).data_dir);
@@ -95,6 +97,7 @@ async fn write_version_6(dir: &Path) {
     kafka_parity::create_topic(&cluster);
     kafka_parity::write(&cluster).await;
     kafka_parity::check(&cluster).await;
+    delays::write(&cluster).await;
     standby::write(&cluster).await;
     if dir.exists() {
         std::fs::remove_dir_all(dir).unwrap();

@@ -33,6 +33,7 @@ mod month;
 mod network;
 mod operations;
 mod producing;
+mod queue_delays;
 mod queue_state;
 mod reading;
 mod recovered;

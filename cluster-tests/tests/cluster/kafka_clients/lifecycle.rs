@@ -32,7 +32,15 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("restored", "4 5 6", "4 5 6"),
 ];
 const KAFKA_READERS: [&str; 4] = ["classic", "consumer", "share", "copier"];
-const NATIVE_READERS: [&str; 3] = ["native-group", "native-queue", "native-copier"];
+const NATIVE_READERS: [&str; 5] = [
+    "native-group",
+    "native-queue",
+    "backoff-queue",
+    "delay-queue",
+    "native-copier",
+];
+/// The job of `backoff-queue`.
+const FAIL_ONCE: &str = r#"[ "$IMPRINT_DELIVERIES" -gt 1 ] && echo "$(cat)""#;
 const RIGHTS: &str = "app admin,read,write --topic app.*";
 
 enum System<'a> {
@@ -86,6 +94,14 @@ impl System<'_> {
                 cluster,
                 &format!("acl grant {RIGHTS} --group app.* --transactional-id app.*"),
             );
+            for event in events {
+                for flag in ["backoff", "delay"] {
+                    admin(
+                        cluster,
+                        &format!("group configure app.{event}.{flag}-queue --{flag} 100ms"),
+                    );
+                }
+            }
         }
         self.steps(&before).await;
         if let Self::Imprint(cluster) = self
@@ -135,7 +151,8 @@ impl System<'_> {
                 .remove(&(format!("app.{event}"), reader.to_owned()))
                 .unwrap_or_default();
             values.sort();
-            if values.join(" ") != expected(event, matches!(reader, "share" | "native-queue")) {
+            if values.join(" ") != expected(event, reader == "share" || reader.ends_with("-queue"))
+            {
                 wrong.push(format!("{event}: {reader} read {values:?}"));
             }
         }
@@ -166,13 +183,18 @@ async fn read_natively(cluster: &Cluster, topic: &str, reader: &str, awaited: &s
             .unwrap_or_else(|_| panic!("{name} does not get {awaited}"))
             .map_err(|error| error.to_string())
     } else {
-        let kind = if reader == "native-queue" {
+        let kind = if reader.ends_with("-queue") {
             "--queue"
         } else {
             "--group"
         };
         let output = Command::new(binary().canonicalize().unwrap())
             .args(["consume", topic, kind, &name, "-e", "--timeout", "60s"])
+            .args(
+                ["--exec", FAIL_ONCE]
+                    .iter()
+                    .filter(|_| reader == "backoff-queue"),
+            )
             .args(["--server", &cluster.servers().join(",")])
             .args("--tls-ca ca.crt --tls-cert app.crt --tls-key app.key".split(' '))
             .current_dir(cluster.tls_dir())
@@ -263,7 +285,7 @@ async fn an_idle_queue_keeps_its_position() {
             .groups()
             .list()
             .await
-            .is_ok_and(|groups| groups.len() == 2)
+            .is_ok_and(|groups| groups.len() == 4)
     })
     .await;
     System::Imprint(&cluster).expect_table(&["idle"]).await;

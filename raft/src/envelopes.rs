@@ -26,7 +26,7 @@ use crate::journal::producers::record as producers;
 use crate::journal::void::{VoidBody, VoidOutcome};
 use crate::journal::{LogPos, ProducerRefusal, RepairBatch, RollSettings, StoredBefore};
 use crate::meta::MetaValue;
-use crate::rpc::{hello, liveness};
+use crate::rpc::{hello, liveness, relay};
 use crate::statelog::record::{self, Record};
 use crate::statelog::types as state;
 use crate::version_mark;
@@ -44,6 +44,7 @@ fn messages() -> Vec<Kind> {
         Kind::of::<hello::HelloRequest>(),
         Kind::of::<hello::ErrorReply>(),
         Kind::of::<liveness::PingMessage>(),
+        Kind::of::<relay::RelayMessage>(),
         Kind::of::<codec::VoteWire>(),
         Kind::of::<codec::LogIdWire>(),
         Kind::of::<codec::EntryWire>(),

@@ -127,6 +127,10 @@ pub enum Bug {
     MirrorIgnoresPolicyChange,
     /// Copied offsets stay after the source has deleted them.
     MirrorKeepsDeletedOffsets,
+    /// A leader that is cut off from its followers still calls itself the leader, and Metadata believes the first replica that it asks.
+    DeposedLeaderIsNamed,
+    /// Of more than three new replicas, those that have voted wait for their first entry although their candidate is dead.
+    VotersAwaitFirstEntry,
 }
 
 #[cfg(debug_assertions)]

@@ -36,7 +36,7 @@ impl RaftDispatcher {
         RaftDispatcher { groups }
     }
 
-    /// Handles a request if `method` is a Raft, repair or history method, and otherwise returns it as the error. Never blocks. Must be
+    /// Handles a request if `method` is a Raft, relay, repair or history method, and otherwise returns it as the error. Never blocks. Must be
     /// called in arrival order.
     pub fn dispatch(
         &self,
@@ -55,6 +55,7 @@ impl RaftDispatcher {
             methods::QUIESCE => self.handle_groups(payload, reply, Groups::on_quiesce),
             methods::HEARTBEATS => self.handle_groups(payload, reply, Groups::on_heartbeats),
             methods::GROUP_STATE => self.handle_group_state(payload, reply),
+            methods::RELAY => self.groups.peers.serve_relay(payload, reply),
             methods::READ_LOG => {
                 tokio::spawn(repair::serve_read_log(groups(), payload, reply));
             }

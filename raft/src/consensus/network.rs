@@ -9,6 +9,8 @@
 //! A failed call is reported as unreachable, which makes openraft back off, in all cases but a
 //! time-out: a peer that answers late is asked again at once. Replication to a dead node waits for it instead, since
 //! thousands of partitions that retry would take much of a core.
+//!
+//! Every node needs the controller's log to serve clients, so that log alone is relayed around a cut link. Votes never are.
 
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
@@ -139,7 +141,14 @@ impl ReplicaNetwork {
                 class,
                 compress: self.peers.compresses(method),
             };
-            peer.start(method, parts.into(), options)
+            let is_log = matches!(method, methods::APPEND_ENTRIES | methods::SNAPSHOT);
+            match is_log && self.group == 0 && self.peers.relay_to(self.node).is_some() {
+                true => self
+                    .peers
+                    .start_relayed(self.node, method, &parts, &options)
+                    .left_future(),
+                false => peer.start(method, parts.into(), options).right_future(),
+            }
         });
         let node = self.node;
         async move {
@@ -290,8 +299,12 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
             stream = Box::pin(stream.take_until(tokio::time::sleep(option.hard_ttl())));
         } else if !self.peers.is_alive(self.node) {
             let (peers, node) = (&self.peers, self.node);
+            let reachable = match self.group {
+                0 => peers.wait_reachable(node).boxed().left_future(),
+                _ => peers.wait_alive(node).right_future(),
+            };
             let when_alive = async move {
-                match tokio::time::timeout(DEAD_NODE_TIMEOUT, peers.wait_alive(node)).await {
+                match tokio::time::timeout(DEAD_NODE_TIMEOUT, reachable).await {
                     Ok(true) => Ok(stream),
                     _ => Err(unreachable_error(format!("node {node} is dead"))),
                 }

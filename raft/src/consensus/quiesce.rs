@@ -63,6 +63,7 @@ impl Groups {
         elections.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut schedule, mut sick) = (HeartbeatSchedule::default(), SickChecks::default());
         let (mut round, mut sweeps, mut must_ask_about_all) = (0_usize, 0_u32, false);
+        let (mut was_cut, mut reopening) = (false, tokio::task::JoinSet::new());
         loop {
             tokio::select! {
                 biased;
@@ -79,6 +80,8 @@ impl Groups {
                     round = round.wrapping_add(1);
                     self.rotate_election_timers(round);
                     self.replace_sick_leaders(&mut sick);
+                    self.review_cut_links(&mut was_cut);
+                    self.initialize_stranded(&mut reopening);
                 }
                 _ = marks.tick() => {
                     self.flush_checkpoints();

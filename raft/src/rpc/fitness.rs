@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::PeerTable;
 use super::liveness::{Board, PingMessage};
+use super::routes::Routes;
 use crate::planted::Bug;
 
 /// Why a node is not fit to lead.
@@ -64,6 +65,7 @@ pub(crate) struct Reports {
     liveness_timeout: Duration,
     has_slow_disk: AtomicBool,
     partly_cut: Mutex<Streak>,
+    pub(super) routes: Routes,
     /// One for each node in the peer table. That of a dead node is empty.
     of_peers: Mutex<BTreeMap<NodeId, Report>>,
 }
@@ -102,6 +104,7 @@ impl Reports {
             liveness_timeout,
             has_slow_disk: AtomicBool::new(false),
             partly_cut: Mutex::default(),
+            routes: Routes::new(own, liveness_timeout),
             of_peers: Mutex::default(),
         }
     }
@@ -109,6 +112,7 @@ impl Reports {
     /// Adds this node's report to an answer.
     pub(super) fn write(&self, to: NodeId, answer: &mut PingMessage, board: &Board) {
         let alive = board.alive();
+        self.routes.write(answer, &alive);
         answer.has_slow_disk = self.has_slow_disk.load(Relaxed);
         answer.is_partly_cut = self.partly_cut.lock().counts;
         answer.cannot_reach_you = !alive.contains(&to);
@@ -118,7 +122,7 @@ impl Reports {
         answer.vouches_for = Vec::from_iter(alive.iter().filter(is_connected).map(|node| node.0));
     }
 
-    /// Notes a peer's report. True if it is the first to say that the peer is partly cut.
+    /// Notes a peer's report. True if it is the first to say that the peer is partly cut, or has a new route.
     pub(super) fn read(&self, from: NodeId, answer: &PingMessage, board: &Board) -> bool {
         let mut reports = self.of_peers.lock();
         let Some(report) = reports.get_mut(&from) else {
@@ -132,7 +136,8 @@ impl Reports {
         report.vouches_for.clone_from(&answer.vouches_for);
         drop(reports);
         self.review_cuts(board);
-        is_news && sickness == Some(Sickness::PartlyCut)
+        self.routes.read(from, answer, &board.alive())
+            || is_news && sickness == Some(Sickness::PartlyCut)
     }
 
     fn review_cuts(&self, board: &Board) {
@@ -152,10 +157,12 @@ impl Reports {
     /// For a peer that is new in the table, or dead.
     pub(super) fn clear(&self, node: NodeId, board: &Board) {
         self.of_peers.lock().insert(node, Report::default());
+        self.routes.clear(node, &board.alive());
         self.review_cuts(board);
     }
 
-    pub(super) fn remove(&self, node: NodeId) {
+    pub(super) fn remove(&self, node: NodeId, board: &Board) {
+        self.routes.remove(node, &board.alive());
         self.of_peers.lock().remove(&node);
     }
 }
@@ -195,11 +202,28 @@ impl PeerTable {
             found.count() * 2 > peers.len() + 1
         };
         match self.sickness(self.reports.own) {
-            // It sees the node that it cannot reach as down, but knows that it is up.
-            Some(Sickness::PartlyCut) => true,
+            // Calls are relayed around the cut, unless a peer is of an older release.
+            Some(Sickness::PartlyCut) => {
+                let is_old = |node| self.has_link(node, self.reports.own).is_none();
+                self.alive().into_iter().any(is_old) || are_majority(Some(Sickness::CannotDial))
+            }
             Some(_) if are_majority(None) => true,
             _ => are_majority(Some(Sickness::CannotDial)),
         }
+    }
+
+    /// Whether this node is sick, is at either end of a cut link, or has just come back from being cut off. Peers that restart
+    /// do not count.
+    pub fn is_unsteady(&self) -> bool {
+        let (reports, peers) = (&self.reports, self.nodes());
+        let returns = peers
+            .iter()
+            .filter_map(|node| self.board.returned_at(*node));
+        let recent = returns.filter(|at| at.elapsed() < reports.liveness_timeout * 4);
+        recent.count() * 2 > peers.len()
+            || reports.routes.is_cut_for(reports.liveness_timeout)
+            || self.sickness(reports.own).is_some()
+            || self.is_sidelined()
     }
 
     /// Says whether this node's disk is slow.

@@ -41,7 +41,7 @@ static PADDING: [u8; 10 << 10] = [0; 10 << 10];
 imprint_proto::envelope! {
     /// A ping, and its answer.
     #[derive(Debug, Clone, Default, PartialEq, Eq)]
-    pub(crate) struct PingMessage: version 1, compat 0 {
+    pub(crate) struct PingMessage: version 2, compat 0 {
         /// Of the sender's process.
         incarnation: u64,
         /// What the sender's hook put in.
@@ -64,6 +64,12 @@ imprint_proto::envelope! {
         /// The nodes that are alive for the sender, and reach a majority.
         #[since(1)]
         vouches_for: Vec<u64> = Vec::new(),
+        /// The nodes that are alive for the sender. `None` from an old node, which relays nothing.
+        #[since(2)]
+        links: Option<Vec<u64>> = None,
+        /// The sender's routes around its cut links, each from the next node to the destination.
+        #[since(2)]
+        routes: Vec<Vec<u64>> = Vec::new(),
     }
 }
 
@@ -100,6 +106,8 @@ struct PeerState {
     answered: Option<Instant>,
     /// When it last became alive.
     came_at: Option<Instant>,
+    /// When a process that counted as dead last answered again.
+    returned_at: Option<Instant>,
     /// When its own last ping arrived, or a later call. Not an event either.
     pinged: Option<Instant>,
     /// Of the latest pings, newest first; zero where there was none yet.
@@ -127,6 +135,10 @@ impl Board {
 
     pub(crate) fn alive_since(&self, node: NodeId) -> Option<Instant> {
         self.look(|states| states.get(&node).filter(|state| state.alive)?.came_at)
+    }
+
+    pub(super) fn returned_at(&self, node: NodeId) -> Option<Instant> {
+        self.look(|states| states.get(&node)?.returned_at)
     }
 
     pub(crate) async fn wait_alive(&self, node: NodeId) -> bool {
@@ -241,6 +253,8 @@ impl Board {
             let before = *state;
             if state.incarnation.is_some_and(|known| known != incarnation) {
                 state.new_processes += 1;
+            } else if state.incarnation.is_some() && !state.alive {
+                state.returned_at = state.answered;
             }
             state.incarnation = Some(incarnation);
             state.alive = true;

@@ -1,6 +1,6 @@
 //! The one table of method ids.
 //!
-//! Ids are pinned: never reused, never derived from a type's name. New ones begin at 40. A method is added by a new line, and a server that
+//! Ids are pinned: never reused, never derived from a type's name. New ones begin at 41. A method is added by a new line, and a server that
 //! doesn't list it answers 404, which is how an older node says that it can't take part.
 
 /// First call on each connection: who is calling.
@@ -37,12 +37,14 @@ pub const HISTORY_STATE: u32 = 37;
 pub const READ_FILE: u32 = 38;
 /// One heartbeat for many groups.
 pub(crate) const HEARTBEATS: u32 = 39;
+/// A call for a node that the caller has no link to.
+pub(crate) const RELAY: u32 = 40;
 
 /// The methods with ids up to 36, and their names. Its length is part of its type, so it lacks the later ones.
 pub const TABLE: [(u32, &str); 14] = *ALL.first_chunk().expect("methods are never removed");
 
 /// Every method with its name in logs and metrics, in order of id.
-pub(crate) const ALL: [(u32, &str); 17] = [
+pub(crate) const ALL: [(u32, &str); 18] = [
     (HELLO, "hello"),
     (PING, "ping"),
     (APPEND_ENTRIES, "append_entries"),
@@ -60,6 +62,7 @@ pub(crate) const ALL: [(u32, &str); 17] = [
     (HISTORY_STATE, "history_state"),
     (READ_FILE, "read_file"),
     (HEARTBEATS, "heartbeats"),
+    (RELAY, "relay"),
 ];
 
 /// The methods whose requests may be worth compressing: those that carry batches between replicas. Asked for only where the
@@ -86,7 +89,7 @@ mod tests {
         assert_eq!(
             ids,
             [
-                1, 2, 10, 11, 12, 13, 14, 15, 16, 20, 30, 34, 35, 36, 37, 38, 39
+                1, 2, 10, 11, 12, 13, 14, 15, 16, 20, 30, 34, 35, 36, 37, 38, 39, 40
             ]
         );
     }

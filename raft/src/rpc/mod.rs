@@ -16,7 +16,7 @@
 //! * Bytes that contradict their checksums end the connection; a peer of another frame version is told so.
 //! * All time comes from tokio's clock and all I/O through [`crate::seams::Net`], so that it runs in simulated time.
 //!
-//! What the transport must not know: Raft, groups, topics, and the bytes of any method but its own two. It does not
+//! What the transport must not know: Raft, groups, topics, and the bytes of any method but its own. It does not
 //! authenticate: checksums protect against damage, not against intent.
 
 mod client;
@@ -27,6 +27,8 @@ pub mod hello;
 pub(crate) mod liveness;
 pub mod methods;
 mod notices;
+pub(crate) mod relay;
+mod routes;
 mod server;
 pub mod stats;
 pub mod status;
@@ -43,6 +45,7 @@ pub use fitness::Sickness;
 pub use hello::{Hello, HelloCheck, HelloSource, Refusal};
 pub use liveness::{PeerEvent, PeerEvents, PingHook};
 pub use notices::Notices;
+pub use relay::VolumeSource;
 pub use server::{ConnInfo, Dispatcher, Replier, RpcServer};
 pub use stats::RpcStats;
 pub use table::{PeerTable, TableParts};

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -43,6 +43,7 @@ pub struct PeerTable {
     context: Arc<Context>,
     pub(super) board: Arc<Board>,
     pub(super) reports: Arc<Reports>,
+    pub(super) volumes: OnceLock<super::VolumeSource>,
     pings: Arc<Pings>,
     entries: Mutex<Entries>,
     /// The cluster's setting: see [`methods::COMPRESSIBLE`].
@@ -114,6 +115,7 @@ impl PeerTable {
             context: Arc::new(context),
             board: Arc::default(),
             reports: Arc::new(reports),
+            volumes: OnceLock::new(),
             pings,
             entries: Mutex::default(),
             compress_replication: AtomicBool::new(false),
@@ -176,7 +178,7 @@ impl PeerTable {
         if let Some(entry) = entry {
             entry.peer.close();
             self.board.remove(node);
-            self.reports.remove(node);
+            self.reports.remove(node, &self.board);
         }
     }
 

@@ -27,7 +27,7 @@ use super::integrity::suspect::SuspectReplicas;
 use super::leadership::{Crowd, MAX_PRE_VOTES_IN_FLIGHT};
 use super::learner_throttle::LearnerLimits;
 use super::membership::assignments::ReplicaAssignments;
-use super::membership::bootstrap::BootstrapLimit;
+use super::membership::bootstrap::{BootstrapLimit, Stranded};
 use super::membership::volume_replacement::VolumeReplacement;
 use super::repair::{
     DownGroup, MAX_CONCURRENT_REPAIR_READS, OfflineReplica, RepairCounts, RepairStats,
@@ -73,6 +73,7 @@ pub struct Groups {
     pub(super) crowd: Arc<Crowd>,
     pub(super) created_at: Instant,
     bootstrap_limit: BootstrapLimit,
+    pub(super) stranded: Stranded,
     pre_vote_permits: Arc<Semaphore>,
     pub(super) move_throttle: Arc<CatchUpLimit>,
     pub(super) learner_limits: Arc<LearnerLimits>,
@@ -129,6 +130,7 @@ impl Groups {
             crowd: Arc::new(Crowd::new()),
             created_at: Instant::now(),
             bootstrap_limit: BootstrapLimit::new(),
+            stranded: Stranded::default(),
             pre_vote_permits: Arc::new(Semaphore::new(MAX_PRE_VOTES_IN_FLIGHT)),
             move_throttle: CatchUpLimit::new(0),
             learner_limits: Arc::default(),

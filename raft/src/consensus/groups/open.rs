@@ -296,6 +296,7 @@ impl Groups {
                 members: spec.members,
                 peers: Arc::clone(&self.peers),
                 own_node: self.node_id,
+                stranded: Arc::clone(&self.stranded),
             };
             tokio::spawn(bootstrap.run(delay));
         }

@@ -100,9 +100,11 @@ impl Group {
     }
 
     /// Whether this replica is a good target for a leadership transfer. One with a damaged log is not, although it may
-    /// campaign when there is no leader.
+    /// campaign when there is no leader. Nor is one that cut links keep from a quorum.
     pub(crate) fn is_good_transfer_target(&self) -> bool {
-        self.may_lead() && !self.journal.is_damaged()
+        let is_cut_off =
+            self.peers.knows_cut_link() && !self.with_metrics(|m| self.reaches_quorum(m));
+        self.may_lead() && !self.journal.is_damaged() && !is_cut_off
     }
 }
 

@@ -4,6 +4,8 @@
 //! leader and hold its clients' requests. So terms are also noted outside the core. This only routes requests: votes and
 //! acknowledgements still wait for the disk.
 
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -22,6 +24,8 @@ pub(crate) struct Leadership {
 #[derive(Debug, Default)]
 pub(crate) struct LatestTerm {
     latest: Mutex<Leadership>,
+    /// The term that may have ended unheard ([`super::cut_links`]), or 0.
+    doubted: AtomicU64,
     changed: Notify,
 }
 
@@ -47,9 +51,26 @@ impl LatestTerm {
         }
     }
 
-    /// What was heard, if the metrics don't show it yet.
+    /// Sets the term whose leader is in doubt. True if that is a change.
+    pub(super) fn doubt(&self, term: Option<u64>) -> bool {
+        let term = term.unwrap_or(0);
+        let is_change = self.doubted.swap(term, SeqCst) != term;
+        if is_change {
+            self.changed.notify_waiters();
+        }
+        is_change
+    }
+
+    fn is_doubted(&self, term: u64) -> bool {
+        term != 0 && self.doubted.load(SeqCst) == term
+    }
+
+    /// What was heard, if the metrics don't show it yet. A term that is in doubt has no leader.
     pub(crate) fn ahead_of(&self, metrics: &Metrics) -> Option<Leadership> {
         let (latest, term) = (*self.latest.lock(), metrics.current_term);
+        if latest.term <= term && self.is_doubted(term) {
+            return Some(Leadership { term, leader: None });
+        }
         let names_leader = latest.leader.is_some() && !metrics.vote.committed;
         (latest.term > term || latest.term == term && names_leader).then_some(latest)
     }
@@ -59,11 +80,11 @@ impl LatestTerm {
         self.changed.notified()
     }
 
-    /// Completes once a term after `term` was heard of.
+    /// Completes once a term after `term` was heard of, or `term` is in doubt.
     pub(crate) async fn passes(&self, term: u64) {
         loop {
             let changed = self.changed();
-            if self.latest.lock().term > term {
+            if self.latest.lock().term > term || self.is_doubted(term) {
                 return;
             }
             changed.await;

@@ -6,6 +6,7 @@
 mod campaigns;
 mod confirmations;
 mod crowd;
+mod cut_links;
 mod failover;
 mod heartbeat;
 mod latest_term;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use imprint_proto::ids::NodeId;
 
-use super::{Metrics, is_quorum};
+use super::{Metrics, cut_links::may_have_link, is_quorum};
 use crate::consensus::{Group, Groups};
 use crate::planted::Bug;
 use crate::rpc::{PeerTable, Sickness};
@@ -91,8 +91,19 @@ pub(super) fn is_fit(metrics: &Metrics, peers: &PeerTable, replica: u64) -> bool
     node.is_some_and(|node| peers.sickness(NodeId(node.node_id)).is_none())
 }
 
-/// Whether the leader is sick, and the voters that are fit are a quorum.
+/// Whether the leader is sick, and a fit voter reaches a quorum of fit voters.
 pub(super) fn should_replace_leader(metrics: &Metrics, peers: &PeerTable) -> bool {
     let is_fit = |replica| is_fit(metrics, peers, replica);
-    metrics.current_leader.is_some_and(|leader| !is_fit(leader)) && is_quorum(metrics, is_fit)
+    let could_lead = |from| {
+        is_fit(from)
+            && is_quorum(metrics, |to| {
+                is_fit(to) && may_have_link(metrics, peers, from, to)
+            })
+    };
+    metrics.current_leader.is_some_and(|leader| !is_fit(leader))
+        && metrics
+            .membership_config
+            .membership()
+            .voter_ids()
+            .any(could_lead)
 }

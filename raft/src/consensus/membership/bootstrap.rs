@@ -8,6 +8,7 @@
 //! position; the delays only keep them from campaigning against each other.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,14 +16,17 @@ use imprint_proto::{ids::NodeId, pacing::Backoff};
 use openraft::entry::RaftEntry;
 use openraft::errors::InitializeError;
 use openraft::raft::AppendEntriesRequest;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::consensus::group::Group;
 use crate::consensus::leadership::Metrics;
 use crate::consensus::peer_query::ask_group_state;
-use crate::consensus::types::{Entry, ReplicaNode, Vote, log_id};
-use crate::journal::LogPos;
+use crate::consensus::types::{Entry, ReplicaNode, Vote, log_id, to_journal};
+use crate::consensus::{Group, Groups};
+use crate::journal::{Journal, LogPos};
+use crate::planted::Bug;
 use crate::rpc::PeerTable;
 
 /// The delay between two polls of the other members.
@@ -56,7 +60,51 @@ impl BootstrapLimit {
     }
 }
 
+/// How many leases a member waits for the first entry from a candidate that seems well. It may have lost its volume.
+const FIRST_ENTRY_LEASES: u32 = 10;
+
+/// The replicas that have voted and wait for their first entry in vain, each with that entry.
+pub(crate) type Stranded = Arc<Mutex<Vec<(Arc<Group>, Entry)>>>;
+
+impl Groups {
+    /// Gives each stranded replica its first entry, so that it can campaign. openraft initializes only a replica without a vote, so the
+    /// entry is written while the replica is closed.
+    ///
+    /// Why is this safe? Every log of the Raft group begins with that entry, and the vote stays as it is. The replica is in the state
+    /// that it would have had if it had initialized before it voted.
+    pub(crate) fn initialize_stranded(self: &Arc<Self>, tasks: &mut JoinSet<()>) {
+        while tasks.try_join_next().is_some() {}
+        let mut stranded = self.stranded.lock();
+        stranded.retain(|(group, _)| !group.has_stopped() && group.journal.last().is_none());
+        let count = stranded
+            .len()
+            .min(MAX_BOOTSTRAPS.saturating_sub(tasks.len()));
+        for (group, entry) in stranded.drain(..count) {
+            let groups = Arc::clone(self);
+            tasks.spawn(async move {
+                tracing::info!(group = group.id, "the first candidate is lost; writing the first membership");
+                let write = async move |journal: &Arc<Journal>| append_if_empty(journal, entry).await;
+                if let Err(error) = groups.reopen_after(&group, write).await {
+                    tracing::warn!(group = group.id, %error, "could not write the first membership");
+                }
+            });
+        }
+    }
+}
+
+async fn append_if_empty(journal: &Arc<Journal>, entry: Entry) -> io::Result<()> {
+    if journal.last().is_none() {
+        let entries = vec![to_journal(entry).map_err(io::Error::other)?];
+        // The drain reports a failed write.
+        journal
+            .append(entries, Box::new(drop))
+            .map_err(io::Error::other)?;
+    }
+    journal.drain().await
+}
+
 pub(crate) struct Bootstrap {
+    pub(crate) stranded: Stranded,
     pub(crate) group: Arc<Group>,
     pub(crate) members: BTreeMap<u64, (NodeId, String)>,
     pub(crate) peers: Arc<PeerTable>,
@@ -79,33 +127,48 @@ impl Bootstrap {
         self.await_first_entry().await;
     }
 
-    /// A member that has voted can no longer initialize, and without the membership it cannot campaign. So if its leader falls sick
-    /// before that entry has arrived, the member appends it in the leader's name. Every leader's log begins with it.
+    /// A member that has voted can no longer initialize, and without the membership it cannot campaign. So if its candidate is lost
+    /// before that entry has arrived, the member appends it: in the candidate's name if that is known to have won, or else as one of
+    /// the [`Stranded`].
     async fn await_first_entry(&self) {
-        let group = &self.group;
+        let (group, mut leases) = (&self.group, 0);
         let has_log = |m: &Metrics| m.last_log_index.map(|_| true);
         while !group.has_stopped() && group.journal.last().is_none() {
             let deadline = Instant::now() + group.lease_duration();
             if group.wait_for_metrics(deadline, has_log).await || Instant::now() < deadline {
                 return;
             }
+            leases += 1;
             let vote = group.with_metrics(|m| m.vote);
-            let leader = self.members.get(&vote.leader_id.voted_for);
-            let is_sick = leader.is_some_and(|(node, _)| self.peers.sickness(*node).is_some());
+            let is_lost = self.is_lost(vote.leader_id.voted_for);
+            let first = Entry::new_membership(log_id(LogPos::default()), self.nodes().into());
             // Among three, the candidate's vote and this one are a majority, so no other member can lead in that term.
             let has_voted = vote.leader_id.term > 0 && vote.leader_id.voted_for != group.replica;
-            if is_sick && (vote.committed || has_voted && self.members.len() <= 3) {
-                let first = log_id(LogPos::default());
+            if is_lost && (vote.committed || has_voted && self.members.len() <= 3) {
                 let request = AppendEntriesRequest {
                     vote: Vote::new_committed(vote.leader_id.term, vote.leader_id.voted_for),
                     prev_log_id: None,
-                    entries: vec![Entry::new_membership(first, self.nodes().into())],
+                    entries: vec![first],
                     leader_commit: None,
                 };
                 // A refusal means that another leader has been elected, which sends the entry.
                 let _ = group.raft().append_entries(request).await;
+            } else if (is_lost || leases >= FIRST_ENTRY_LEASES)
+                && group.may_lead()
+                && !Bug::VotersAwaitFirstEntry.is_planted()
+            {
+                return self.stranded.lock().push((Arc::clone(group), first));
             }
         }
+    }
+
+    /// Whether a member's node is sick, or reaches no majority of the members.
+    fn is_lost(&self, member: u64) -> bool {
+        self.members.get(&member).is_some_and(|(node, _)| {
+            let others = self.members.values();
+            let linked = others.filter(|(to, _)| self.peers.has_link(*node, *to) != Some(false));
+            self.peers.sickness(*node).is_some() || linked.count() <= self.members.len() / 2
+        })
     }
 
     /// True when the group has a log or a vote, or has stopped.
@@ -126,6 +189,10 @@ impl Bootstrap {
     async fn is_open_on(&self, node: NodeId) -> bool {
         if node == self.own_node {
             return true;
+        }
+        // A call to a dead node would hold up the others until its timeout.
+        if self.peers.answered(node).is_some() && !self.peers.is_alive(node) {
+            return false;
         }
         let group = vec![self.group.id()];
         let reply = ask_group_state(&self.peers, node, group).await;

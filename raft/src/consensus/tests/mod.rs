@@ -4,6 +4,7 @@ mod cluster;
 mod compressed_history;
 mod compression;
 mod conformance;
+mod cut_links;
 mod durability;
 mod foreign;
 mod history_files;

@@ -3,10 +3,10 @@
 use super::replication::SURVEY_TIMEOUT;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
-use crate::cli::output;
+use crate::cli::{dial, output};
 use crate::core::replicated::InternalTopic;
 use crate::support::escape;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, future::join_all, stream};
 use imprint_client::{Admin, ClientError, Code, v1};
 use serde_json::json;
 use std::collections::HashMap;
@@ -17,10 +17,12 @@ const TOPICS_AT_ONCE: usize = 8;
 /// A follower always trails under load, so it counts as lagging only if it needs longer than this to reach a committed offset.
 const MAX_LAG: Duration = Duration::from_secs(1);
 
+/// For the other servers, once one has answered.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Lists the problems, and fails if there are any.
 pub(super) async fn run(context: &Context) -> Result<(), CliError> {
-    let admin = context.admin();
-    let status = admin.status().await?;
+    let (admin, status) = widest_view(context).await?;
     let mut problems = node_problems(&status);
     let survey = match timeout(SURVEY_TIMEOUT, admin.replication_status()).await {
         Ok(Ok(survey)) => survey,
@@ -68,6 +70,38 @@ pub(super) async fn run(context: &Context) -> Result<(), CliError> {
         0 => Ok(()),
         count => Err(CliError::Unhealthy(count)),
     }
+}
+
+/// The given server that reaches the most nodes, and its status. A node that is cut off takes all others to be down.
+async fn widest_view(context: &Context) -> Result<(Admin, v1::GetStatusResponse), CliError> {
+    let rank = |status: &v1::GetStatusResponse| {
+        let alive = status.nodes.iter().filter(|node| node.alive).count();
+        (
+            alive * 2 > status.nodes.len(),
+            status.node_ready != Some(false),
+            alive,
+        )
+    };
+    let first = (context.admin(), context.admin().status().await?);
+    if matches!(rank(&first.1), (true, true, _)) {
+        return Ok(first);
+    }
+    let ask = async |server: &str| {
+        let (options, security) = (context.client.options().clone(), context.security.clone());
+        let admin = dial::connect(&[server.to_owned()], options, security)
+            .ok()?
+            .admin();
+        let status = timeout(VIEW_TIMEOUT, admin.status()).await.ok()?.ok()?;
+        Some((admin, status))
+    };
+    let views = join_all(context.client.servers().map(&ask)).await;
+    let better = views
+        .into_iter()
+        .flatten()
+        .filter(|(_, status)| rank(status) > rank(&first.1));
+    Ok(better
+        .max_by_key(|(_, status)| rank(status))
+        .unwrap_or(first))
 }
 
 /// A user who may not look has learned nothing about the cluster's health.

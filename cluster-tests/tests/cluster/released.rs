@@ -17,6 +17,7 @@ use imprint_cluster_tests::load::{Load, Pace};
 use imprint_cluster_tests::tamper::files_below;
 use imprint_node::version::LATEST;
 
+use crate::kafka_clients::five_nodes;
 use crate::kafka_clients::mirror::{brisk, steps};
 use crate::kafka_clients::sizes::{assert_stored, cluster_with_limit, produce_similar_json};
 use crate::mirror::{QUICK, ok, says, wait_says, wait_state};
@@ -490,4 +491,10 @@ fn run_in(
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(status), "{line}: {stderr}");
     (output.stdout, stderr)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs kcat and the released binary"]
+async fn released_nodes_follow_the_successor_of_a_dead_first_candidate() {
+    five_nodes::lose_the_first_candidate(five_nodes::start(&[1, 4, 5]).await).await;
 }

@@ -85,6 +85,18 @@ async fn a_sleeping_leader_that_cannot_dial_is_replaced() {
         "cannot_dial",
     )
     .await;
+    // Each run starts at a random server.
+    let health = || {
+        cluster
+            .imprint(&["cluster", "health", "--timeout", "3s"])
+            .stdout
+    };
+    std::thread::scope(|scope| {
+        for run in [(); 12].map(|()| scope.spawn(health)) {
+            let text = String::from_utf8(run.join().expect("it runs")).expect("text");
+            assert!(text.contains("node 3 accepts connections"), "{text}");
+        }
+    });
     heal_and_audit(cluster, &topic, load).await;
 }
 
@@ -159,4 +171,41 @@ async fn the_leaders_of_a_slow_disk_spread_and_do_not_return_at_once() {
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert_eq!(count(3).await, 0, "the quiet period has not passed");
     hold_audit(&cluster, &topic, &load.finish().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_a_cut_link_gets_no_replicas_and_no_leaders_soon_after() {
+    let mut cluster = Cluster::prepare_growing(4, 0).await;
+    cluster.set(&[("IMPRINT_BALANCE_INTERVAL", "300ms")]);
+    cluster.start_all().await;
+    create_topic(&cluster, 8).await;
+    let leaders = async || {
+        let status = cluster.client().admin().replication_status().await.ok()?;
+        (status.leaderless_partitions == 0).then(|| status.nodes[3].leaders)
+    };
+    eventually("node 4 leads", async || leaders().await > Some(0)).await;
+    cluster.links.cut(3, 4);
+    let series = "imprint_node_sick{node=\"4\",cause=\"partly_cut\"} 1";
+    eventually(series, async || cluster.metrics(1).contains(series)).await;
+    eventually("node 4 gives way", async || leaders().await == Some(0)).await;
+    let created = cluster.imprint_at(1, &["topic", "create", "new", "-p", "4"]);
+    assert!(created.status.success(), "{created:?}");
+    let topic = cluster
+        .client()
+        .admin()
+        .get_topic("new")
+        .await
+        .expect("it exists");
+    let mut replicas = topic.partitions.iter().flat_map(|one| &one.replicas);
+    assert!(replicas.all(|one| one.node_id != 4), "{topic:?}");
+
+    // A node looks at itself once a second.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    cluster.links.heal();
+    eventually("node 4 is well", async || {
+        !cluster.metrics(1).contains(series)
+    })
+    .await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(leaders().await, Some(0), "the quiet period has not passed");
 }

@@ -535,6 +535,22 @@ pub trait Peers: Send + Sync {
     fn is_sidelined(&self) -> bool {
         false
     }
+    /// Whether something is or just was wrong with this node or its links, so that it should get no leaders for a while.
+    fn is_unsteady(&self) -> bool {
+        false
+    }
+    /// The peer that relays calls to `node`, if `node` is up and this node's link to it is cut.
+    fn relay_to(&self, _node: NodeId) -> Option<NodeId> {
+        None
+    }
+    /// Whether this node or one of its peers relays calls around a cut link.
+    fn knows_cut_link(&self) -> bool {
+        false
+    }
+    /// Whether one node is alive for another, if that is known here.
+    fn has_link(&self, _from: NodeId, _to: NodeId) -> Option<bool> {
+        None
+    }
     /// How long a peer may be silent.
     fn liveness_timeout(&self) -> Duration {
         Duration::from_secs(1)

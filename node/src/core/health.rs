@@ -141,7 +141,7 @@ impl Health {
                         .client_address(NodeId(node.node_id), listener)
                         .unwrap_or_default(),
                     peer_address: node.peer_address.clone(),
-                    alive: self.node.is_alive(NodeId(node.node_id)),
+                    alive: self.node.reaches(NodeId(node.node_id)),
                     version: node.version.clone(),
                     disk: Some(self.disks.disk_status(NodeId(node.node_id))),
                 })
@@ -274,6 +274,11 @@ impl Health {
     /// A node that is down, or has a slow disk, is named by its status.
     fn link_problem(&self, node: NodeId) -> Option<String> {
         let (own, sickness) = (self.node.node_id(), self.node.peers.sickness(node)?);
+        if let Some(relay) = self.node.peers.relay_to(node) {
+            return Some(format!(
+                "node {own} reaches node {node} only through node {relay} (check the firewall)"
+            ));
+        }
         let is_named = matches!(sickness, Sickness::Down | Sickness::SlowDisk);
         (!is_named).then(|| format!("node {node} {sickness}, as seen from node {own}"))
     }
@@ -350,7 +355,7 @@ impl Health {
         let nodes = self.node.cluster.controller_nodes();
         let alive = nodes
             .iter()
-            .filter(|node| self.node.is_alive(**node))
+            .filter(|node| self.node.reaches(**node))
             .count();
         if alive <= nodes.len() / 2 {
             let all = nodes.len();
@@ -358,7 +363,7 @@ impl Health {
         }
         match controller.leader() {
             None => return Err("the controller has no leader".into()),
-            Some(leader) if !self.node.is_alive(leader) => {
+            Some(leader) if !self.node.reaches(leader) => {
                 return Err(format!(
                     "the controller's leader, node {leader}, is unreachable"
                 ));
@@ -393,6 +398,10 @@ impl Health {
         if !self.has_opened.load(Ordering::Relaxed) {
             let (open, all) = (self.node.replicas.open_groups().len(), own.count());
             return Err(format!("only {open} of {all} replicas are open"));
+        }
+        // The local replicas may be cut off from their leaders, to which requests are relayed.
+        if state.nodes.keys().any(|node| self.node.is_cut_from(*node)) {
+            return Ok(());
         }
         // A partition that lost its quorum to other nodes' failures says nothing about this node.
         let replicas = own.filter_map(|one| self.node.replica(GroupId(one.partition_id)));

@@ -14,6 +14,26 @@ use std::time::Duration;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 impl LocalNode {
+    /// Whether calls get to a node, directly or through a relay.
+    pub(crate) fn reaches(&self, node: NodeId) -> bool {
+        self.is_alive(node) || self.is_cut_from(node)
+    }
+
+    /// Whether a node is up, and only relayed calls get to it.
+    pub(crate) fn is_cut_from(&self, node: NodeId) -> bool {
+        self.peers.relay_to(node).is_some()
+    }
+
+    pub(crate) fn knows_cut_link(&self) -> bool {
+        self.peers.knows_cut_link()
+    }
+
+    /// Whether `leader` is known to reach `witness` and most of `nodes`. Both would then have heard of a successor.
+    pub(crate) fn is_well_linked(&self, leader: NodeId, witness: NodeId, nodes: &[NodeId]) -> bool {
+        let has_link = |node: &&NodeId| self.peers.has_link(leader, **node) == Some(true);
+        has_link(&&witness) && nodes.iter().filter(has_link).count() > nodes.len() / 2
+    }
+
     /// Whether most of a partition's voters are up.
     pub(crate) fn reaches_majority_of(
         &self,
@@ -87,7 +107,7 @@ impl LocalNode {
                 others.find(|node| self.is_alive(*node))
             }
             Some(_) => None,
-            None => others.find(|node| self.peers.cannot_dial_us(*node)),
+            None => others.find(|node| self.peers.cannot_dial_us(*node) || self.is_cut_from(*node)),
         }
     }
 
@@ -114,7 +134,7 @@ impl LocalNode {
 
     fn reaches_most(&self, nodes: impl Iterator<Item = NodeId>) -> bool {
         let lead: i64 = nodes
-            .map(|node| if self.is_alive(node) { 1 } else { -1 })
+            .map(|node| if self.reaches(node) { 1 } else { -1 })
             .sum();
         lead > 0
     }

@@ -12,8 +12,6 @@
 //!
 //! The decisions here are pure functions; `tasks::disk_monitor` measures the disk and acts on them.
 
-pub(crate) mod latency;
-
 use crate::cluster_time::{ClusterClock, Reading};
 use crate::config::{StorageConfig, format_size};
 use crate::failure::{Failure, Reason};
@@ -24,7 +22,6 @@ use imprint_raft::{
     disk::{LEFT_BYTES, Space, SpaceLevel},
     rpc::PingHook,
 };
-use latency::Speed;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -215,7 +212,6 @@ pub struct RoomBoard {
     hard_bytes: Mutex<u64>,
     waiting: AtomicU64,
     controller_waits: AtomicBool,
-    is_recovering: AtomicBool,
     peers: Mutex<BTreeMap<NodeId, NodeRoom>>,
 }
 
@@ -320,15 +316,8 @@ impl RoomBoard {
         self.own.lock().level = level;
     }
 
-    pub(crate) fn set_speed(&self, speed: Speed) {
-        self.own.lock().slow = speed == Speed::Slow;
-        self.is_recovering
-            .store(speed == Speed::Recovering, Ordering::Relaxed);
-    }
-
-    /// Whether this node's disk is in the quiet period after it was slow.
-    pub(crate) fn is_recovering(&self) -> bool {
-        self.is_recovering.load(Ordering::Relaxed)
+    pub(crate) fn set_slow(&self, slow: bool) {
+        self.own.lock().slow = slow;
     }
 
     /// Notes what another node says.

@@ -10,7 +10,8 @@
 use super::{Formation, FormationError, FormationRecord, FoundingMember, hex};
 use crate::controller::Volumes;
 use imprint_proto::ids::NodeId;
-use std::sync::atomic::Ordering;
+use imprint_raft::rpc::VolumeSource;
+use std::sync::{Arc, atomic::Ordering};
 
 /// How a volume that says it is some node's stands in a record.
 #[derive(Debug, PartialEq, Eq)]
@@ -113,6 +114,16 @@ impl Formation {
             Standing::Stranger => Access::Asking,
             Standing::Retired | Standing::Other { .. } => Access::Nothing,
         }
+    }
+
+    /// The recorded volumes, for relayed calls. Those pass no hello of their destination.
+    pub(crate) fn volume_source(&self) -> VolumeSource {
+        let records = self.record.subscribe();
+        Arc::new(move |node| {
+            let record = records.borrow();
+            let member = record.as_ref()?.member(node.0)?;
+            (!member.awaits_volume).then_some(member.storage_id)
+        })
     }
 
     pub(super) fn own_retirement(&self) -> FormationError {

@@ -264,6 +264,7 @@ impl Node {
         prepare_logins(&core, &config, &seams.io)?;
         register_metrics(&core, &groups, &peers, &clock, &tls, &seams.io);
         core.health.tls.get_or_init(|| tls.clone());
+        peers.set_volume_source(formation.volume_source());
         let dispatcher = dispatch::NodeDispatcher {
             raft: RaftDispatcher::new(Arc::clone(&groups)),
             formation: Arc::clone(&formation),

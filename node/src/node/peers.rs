@@ -42,12 +42,13 @@ impl Peers for RaftPeers {
         request: Vec<Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, PeerError> {
-        let Some(peer) = self.table.get(node) else {
+        let relay = self.table.relay_to(node);
+        let Some(peer) = self.table.get(relay.unwrap_or(node)) else {
             let detail = "the node's address is unknown".to_string();
             return Err(PeerError::NotSent { node, detail });
         };
         // A paused node still accepts connections, and the call would wait for its hello.
-        if self.table.answered(node).is_some() && !self.is_alive(node) {
+        if relay.is_none() && self.table.answered(node).is_some() && !self.is_alive(node) {
             let detail = "the node does not answer pings".to_owned();
             return Err(PeerError::NotSent { node, detail });
         }
@@ -62,7 +63,14 @@ impl Peers for RaftPeers {
             class: Class::Bulk,
             compress: false,
         };
-        let answer = peer.call(methods::FORWARD, request.into(), options).await;
+        let answer = match relay {
+            Some(_) => {
+                self.table
+                    .start_relayed(node, methods::FORWARD, &request, &options)
+                    .await
+            }
+            None => peer.call(methods::FORWARD, request.into(), options).await,
+        };
         answer.map_err(|error: RpcError| {
             let detail = match &error {
                 RpcError::Unreachable { reason, .. } => reason.clone(),
@@ -95,6 +103,22 @@ impl Peers for RaftPeers {
 
     fn is_sidelined(&self) -> bool {
         self.table.is_sidelined()
+    }
+
+    fn is_unsteady(&self) -> bool {
+        self.table.is_unsteady()
+    }
+
+    fn relay_to(&self, node: NodeId) -> Option<NodeId> {
+        self.table.relay_to(node)
+    }
+
+    fn knows_cut_link(&self) -> bool {
+        self.table.knows_cut_link()
+    }
+
+    fn has_link(&self, from: NodeId, to: NodeId) -> Option<bool> {
+        self.table.has_link(from, to)
     }
 
     fn liveness_timeout(&self) -> Duration {

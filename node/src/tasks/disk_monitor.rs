@@ -11,10 +11,7 @@ use crate::{
     backend::Replica,
     config::{format_duration, format_size},
     core::{CONTROLLER, Core},
-    disk_space::{
-        Floors, RoomBoard, Verdict,
-        latency::{Latency, Speed},
-    },
+    disk_space::{Floors, RoomBoard, Verdict},
     support::fan_out::join_all,
 };
 use imprint_proto::ids::NodeId;
@@ -32,6 +29,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LOOK_SOON: Duration = Duration::from_millis(20);
 /// How often syncs under way are looked at.
 const SYNCS_EVERY: Duration = Duration::from_millis(100);
+/// A disk stays slow for this long after a late operation, which bridges the pauses between slow syncs.
+const SLOW_FOR: Duration = Duration::from_secs(5);
 
 /// Name of the reserve file in the data directory.
 pub(crate) const RESERVE: &str = "reserve";
@@ -173,13 +172,16 @@ impl Monitor {
     }
 
     async fn watch_latency(&self) {
-        let (mut latency, mut before) = (Latency::default(), Speed::Normal);
+        let (mut last_late, mut was_slow) = (None, false);
         loop {
             tokio::time::sleep(SYNCS_EVERY).await;
             let slowest = self.io.watch.slowest();
             let late = slowest.filter(|op| op.pending >= self.slow_sync);
-            let speed = latency.observe(tokio::time::Instant::now(), late.is_some());
-            if speed == before {
+            if late.is_some() {
+                last_late = Some(tokio::time::Instant::now());
+            }
+            let is_slow = last_late.is_some_and(|at| at.elapsed() < SLOW_FOR);
+            if is_slow == was_slow {
                 continue;
             }
             if let Some(late) = late {
@@ -187,12 +189,12 @@ impl Monitor {
                 let limit = format_duration(self.slow_sync);
                 tracing::warn!(%path, what, pending = ?late.pending, %limit, "the disk is slow");
                 self.core.metrics().slow_disk();
-            } else if before == Speed::Slow {
+            } else {
                 tracing::info!("disk latency has recovered");
             }
-            before = speed;
-            self.board().set_speed(speed);
-            self.core.parts.peers.set_slow_disk(speed == Speed::Slow);
+            was_slow = is_slow;
+            self.board().set_slow(is_slow);
+            self.core.parts.peers.set_slow_disk(is_slow);
         }
     }
 }

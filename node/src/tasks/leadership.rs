@@ -8,7 +8,7 @@ use crate::{
     version::PLACEMENT,
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// The longest round of transfers; later ones would rest on an outdated survey.
 const ROUND: Duration = Duration::from_secs(5);
@@ -38,7 +38,13 @@ fn context() -> CallContext {
 
 async fn sample(core: &Core) {
     loop {
+        let (peers, before) = (&core.parts.peers, Instant::now());
         sleep(SAMPLE_EVERY).await;
+        // A process that stood still has noticed nothing, while its peers replaced its leaders.
+        let stood_still = before.elapsed() > SAMPLE_EVERY + peers.liveness_timeout() * 2;
+        if stood_still || peers.is_unsteady() {
+            core.operations.quiet.lock().note_trouble(Instant::now());
+        }
         core.operations.tracker.sample().await;
         let state = core.controller();
         core.metrics()

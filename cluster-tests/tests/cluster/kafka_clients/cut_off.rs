@@ -9,9 +9,23 @@ use imprint_cluster_tests::cluster::{Cluster, eventually};
 use super::support::{Process, describe, java, kcat, run};
 
 /// A kcat that produces what the test writes, for as long as the test runs.
-struct Producer(Child);
+pub(super) struct Producer(Child);
 
 impl Producer {
+    /// Writes to the topic `t`. With these timeouts, only a node can make the producer leave it.
+    pub(super) fn start(bootstrap: &str) -> Self {
+        let mut kcat = kcat(bootstrap);
+        kcat.args([
+            "-P",
+            "-E",
+            "-t",
+            "t",
+            "-Xrequest.timeout.ms=300000",
+            "-Xsocket.timeout.ms=300000",
+        ]);
+        Self(kcat.stdin(Stdio::piped()).spawn().expect("installed"))
+    }
+
     /// kcat reads its input in blocks, so short lines would wait for later ones.
     fn send(&mut self, word: &str) {
         let input = self.0.stdin.as_mut().expect("piped");
@@ -27,7 +41,7 @@ impl Drop for Producer {
     }
 }
 
-async fn pass(word: &str, producer: &mut Producer, consumer: &Process) {
+pub(super) async fn pass(word: &str, producer: &mut Producer, consumer: &Process) {
     eventually(word, async || {
         producer.send(word);
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -49,17 +63,7 @@ async fn a_java_consumer_and_a_librdkafka_producer_leave_a_leader_that_is_cut_of
     let mut consumer = java();
     consumer.args(["Client", "consume", &bootstrap, "t", "g", "1000000"]);
     let consumer = Process::spawn(&mut consumer, "");
-    // With these timeouts, only the node can make the producer leave it.
-    let mut producer = kcat(&bootstrap);
-    producer.args([
-        "-P",
-        "-E",
-        "-t",
-        "t",
-        "-Xrequest.timeout.ms=300000",
-        "-Xsocket.timeout.ms=300000",
-    ]);
-    let mut producer = Producer(producer.stdin(Stdio::piped()).spawn().expect("installed"));
+    let mut producer = Producer::start(&bootstrap);
     pass("before", &mut producer, &consumer).await;
 
     cluster.links.isolate(node);

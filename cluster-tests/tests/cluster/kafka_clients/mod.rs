@@ -10,6 +10,7 @@ mod copiers;
 mod cut_off;
 mod epochs;
 mod failover;
+pub mod five_nodes;
 mod flink;
 mod iceberg;
 mod idempotence;

@@ -331,7 +331,7 @@ impl UserAdmin {
     }
 
     async fn wait_applied_on(&self, node: NodeId, commit: u64, context: &CallContext) {
-        while node != self.node.node_id() && self.node.is_alive(node) {
+        while node != self.node.node_id() && self.node.reaches(node) {
             let query = replica_query(CONTROLLER, 0, false);
             let call = forwarded::describe(&query);
             match self.router.query(node, call, context).await {

@@ -166,7 +166,7 @@ impl Admin {
     pub(super) fn check_some_alive(&self, assignments: &Assignments) -> Result<(), Failure> {
         let state = self.node.controller();
         let is_down = |node: &u64| {
-            state.nodes.contains_key(&NodeId(*node)) && !self.node.is_alive(NodeId(*node))
+            state.nodes.contains_key(&NodeId(*node)) && !self.node.reaches(NodeId(*node))
         };
         let mut all = assignments.iter();
         match all.find(|nodes| !nodes.is_empty() && nodes.iter().all(is_down)) {

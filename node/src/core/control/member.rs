@@ -130,7 +130,7 @@ impl Control {
     }
 
     fn check_not_alive(&self, node: NodeId) -> Result<(), Failure> {
-        if node != self.node.node_id() && !self.node.is_alive(node) {
+        if !self.node.reaches(node) {
             return Ok(());
         }
         let message = format!(

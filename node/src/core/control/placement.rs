@@ -3,7 +3,9 @@
 use super::Control;
 use crate::{
     config::keys,
-    controller::{ControllerState, assignment::PinLeaders, maintenance::SetDownNodes},
+    controller::{
+        ControllerState, DEFAULT_REPLICATION, assignment::PinLeaders, maintenance::SetDownNodes,
+    },
     failure::Failure,
     request::context::CallContext,
     version::{KAFKA_ADMIN, PLACEMENT},
@@ -47,13 +49,74 @@ impl Control {
         Ok(())
     }
 
+    /// The nodes that get new replicas last.
     pub(crate) fn down_nodes(&self) -> SetDownNodes {
         let state = self.node.controller();
-        let down = state
-            .nodes
-            .keys()
-            .filter(|node| !self.node.is_alive(**node));
-        let nodes = down.map(|node| node.0).collect();
+        let condition = |node| match self.node.reaches(node) {
+            false => Condition::Down,
+            true if self.node.is_fit(node) => Condition::Fit,
+            true => Condition::Sick,
+        };
+        let nodes = state.nodes.keys().map(|node| Candidate {
+            node: node.0,
+            condition: condition(*node),
+            rack: state.rack(*node),
+            takes_replicas: !state.is_drained(*node) && !state.is_leaving(*node),
+        });
+        let nodes = avoided(&Vec::from_iter(nodes));
         SetDownNodes { nodes }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Condition {
+    Fit,
+    Sick,
+    Down,
+}
+
+struct Candidate<'a> {
+    node: u64,
+    condition: Condition,
+    rack: Option<&'a str>,
+    takes_replicas: bool,
+}
+
+/// The controller ranks all avoided nodes alike, and before racks. So a sick node is among them only if the fit ones can hold a
+/// partition, and one of them is in its rack.
+fn avoided(nodes: &[Candidate<'_>]) -> BTreeSet<u64> {
+    let fit = || {
+        nodes
+            .iter()
+            .filter(|one| one.condition == Condition::Fit && one.takes_replicas)
+    };
+    let are_enough = fit().count() >= DEFAULT_REPLICATION;
+    let avoided = nodes.iter().filter(|one| match one.condition {
+        Condition::Fit => false,
+        Condition::Sick => are_enough && fit().any(|other| other.rack == one.rack),
+        Condition::Down => true,
+    });
+    avoided.map(|one| one.node).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Condition::*, *};
+
+    #[test]
+    fn a_sick_node_is_avoided_unless_that_costs_a_replica_or_a_rack() {
+        for (conditions, racks, expected) in [
+            ([Fit, Fit, Fit, Sick, Down], "aaaaa", vec![3, 4]),
+            ([Fit, Fit, Sick, Sick, Down], "aaaaa", vec![4]),
+            ([Fit, Fit, Fit, Sick, Sick], "aabbc", vec![3]),
+        ] {
+            let nodes = [0, 1, 2, 3, 4].map(|index| Candidate {
+                node: index as u64,
+                condition: conditions[index],
+                rack: racks.get(index..=index),
+                takes_replicas: true,
+            });
+            assert_eq!(Vec::from_iter(avoided(&nodes)), expected);
+        }
     }
 }

@@ -89,7 +89,7 @@ impl Fetch {
         let mut tries = 0;
         let mut damage = Damage::default();
         let mut until = context.deadline;
-        let mut target = self.router.read_target(found, tries);
+        let mut target = self.router.find_read_target(found, tries, context).await;
         loop {
             let result = match target {
                 Some(node) => tokio::select! {
@@ -129,7 +129,7 @@ impl Fetch {
             tokio::time::sleep(PAUSE).await;
             target = match damage.found {
                 Some(_) => damage.next(found, tries),
-                None => self.router.read_target(found, tries),
+                None => self.router.find_read_target(found, tries, context).await,
             };
         }
     }

@@ -97,7 +97,7 @@ impl Membership {
                     node_id,
                     peer_address,
                     state: stage.to_owned(),
-                    alive: self.node.is_alive(node),
+                    alive: self.node.reaches(node),
                     controller_voter,
                     replicas: replicas as u64,
                     waiting_for,

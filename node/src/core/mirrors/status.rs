@@ -27,7 +27,7 @@ impl Mirrors {
         let others = state
             .nodes
             .keys()
-            .filter(|node| **node != self.node.node_id() && self.node.is_alive(**node));
+            .filter(|node| **node != self.node.node_id() && self.node.reaches(**node));
         let reports = ask_each(others.map(|node| {
             self.router
                 .query(*node, forwarded::mirror_report(&()), &context)

@@ -141,7 +141,7 @@ impl Core {
     /// Asks every live node. Works without a controller leader, and wakes no Raft group.
     pub(crate) async fn snapshot(&self, context: &CallContext) -> Snapshot {
         let state = self.controller();
-        let alive = state.nodes.keys().filter(|node| self.node.is_alive(**node));
+        let alive = state.nodes.keys().filter(|node| self.node.reaches(**node));
         let asked: Vec<_> = alive.map(|node| self.activity_of(*node, context)).collect();
         let mut nodes = btree::map(join_all(asked).await.into_iter().flatten());
         let visible = |resource: Resource<'_>| self.may(context, Right::Describe, resource);

@@ -118,7 +118,7 @@ impl Operations {
         if node == self.node.node_id() {
             return Some(state_of(self.node.replica(CONTROLLER)?.as_ref()).end);
         }
-        self.node.is_alive(node).then_some(())?;
+        self.node.reaches(node).then_some(())?;
         let query = replica_query(CONTROLLER, 0, false);
         let state = self.router.describe_at(node, query, context).await;
         Some(state.ok()?.end)

@@ -27,7 +27,7 @@ impl Operations {
     /// The live replicas that keep up with `leader`. Without its report, those that no move is adding.
     pub(crate) async fn in_sync_nodes(&self, found: &Found, leader: Option<NodeId>) -> Vec<NodeId> {
         let mut nodes = found.nodes();
-        nodes.retain(|node| self.node.is_alive(*node));
+        nodes.retain(|node| self.node.reaches(*node));
         let report = match leader.filter(|_| nodes.len() > 1) {
             Some(leader) => Some(self.sync_report_of(leader).await),
             None => None,

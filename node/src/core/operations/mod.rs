@@ -10,6 +10,7 @@ mod even;
 mod in_sync;
 mod leaders;
 mod maintenance;
+mod quiet;
 mod rebalance;
 pub(crate) mod survey;
 pub(crate) mod tracker;
@@ -30,6 +31,7 @@ pub(crate) struct Operations {
     pub(super) stalls: parking_lot::Mutex<Vec<String>>,
     disks: Arc<RoomBoard>,
     pub(crate) tracker: tracker::Tracker,
+    pub(crate) quiet: parking_lot::Mutex<quiet::QuietPeriod>,
     sync_reports: in_sync::SyncReports,
     /// The node's effective settings, from its start.
     pub(crate) settings: OnceLock<Vec<v1::NodeSetting>>,
@@ -45,6 +47,7 @@ impl Operations {
             stalls: parking_lot::Mutex::default(),
             disks: Arc::clone(&base.parts.room),
             tracker: tracker::Tracker::new(base.node),
+            quiet: parking_lot::Mutex::default(),
             sync_reports: in_sync::SyncReports::default(),
             settings: OnceLock::new(),
         }

@@ -51,7 +51,7 @@ envelope! {
         /// The Raft groups whose replica there lacks history files. It is not in sync, whatever its log has.
         #[since(2)]
         lacks_history: BTreeSet<u64> = BTreeSet::new(),
-        /// Its disk was slow lately, so leader balance passes it over. An old reader gives it leaders at once.
+        /// It is in its quiet period, so leader balance passes it over. An old reader gives it leaders at once.
         #[since(3)]
         is_recovering: bool = false,
     }
@@ -157,7 +157,7 @@ impl Operations {
             warnings,
             stalls: self.stalls.lock().clone(),
             lacks_history: BTreeSet::new(),
-            is_recovering: self.router.room.is_recovering(),
+            is_recovering: self.quiet.lock().lasts(Instant::now()),
         };
         report.warnings.extend(self.health.capacity_warnings());
         let delays = &self.node.runtime_delays;
@@ -198,7 +198,7 @@ impl Operations {
     pub(super) async fn survey(&self, context: &CallContext) -> Survey {
         let state = self.node.controller();
         let mut nodes: Vec<NodeId> = state.nodes.keys().copied().collect();
-        nodes.retain(|node| self.node.is_alive(*node));
+        nodes.retain(|node| self.node.reaches(*node));
         let asked: Vec<_> = nodes
             .iter()
             .map(|node| self.report_of(*node, context))

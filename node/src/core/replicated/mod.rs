@@ -21,7 +21,6 @@ use crate::{
     consumer_groups::Shards,
     controller::{TopicRecord, settings},
     failure::{Failure, Reason},
-    forward::calls::Op,
     replicated::{Creation, Log, NotProposed, Shard, StateMachine},
     request::context::CallContext,
 };
@@ -195,18 +194,5 @@ impl<S: StateMachine> Leader<S> {
             Ok(Err(_)) => Err(Failure::outcome_unknown("the node is stopping")),
             Err(_) => Err(unknown_outcome("the deadline passed".into(), true)),
         }
-    }
-}
-
-impl Router {
-    /// Asks the partition's replicas until one says that it leads.
-    pub(super) async fn find_leader(
-        &self,
-        partition: &Found,
-        context: &CallContext,
-    ) -> Result<NodeId, Failure> {
-        let nodes = partition.nodes();
-        let state = self.describe_at_leader(partition.group(), &nodes, context, Op::Describe);
-        Ok(NodeId(Box::pin(state).await?.leader))
     }
 }

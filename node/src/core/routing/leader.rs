@@ -3,7 +3,7 @@
 //! An attempt that failed without effect is retried at the hinted leader, or at the next replica after a backoff. Any
 //! other failure is returned. `Reason::is_safe_to_retry` tells them apart.
 
-use super::{FORWARDS_PER_NODE, Router, lookup::Found};
+use super::{FORWARDS_PER_NODE, Router, lookup::Found, query::questions};
 use crate::{
     backend::{LinearizeError, PeerError, ProducerRefusal, ProposeError, ReadError, Replica},
     core::forwarded::Call,
@@ -26,6 +26,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How long a node looks for a leader if the majority works without it, or may do so. Its client then tries another node.
 const SIDELINED_TIMEOUT: Duration = Duration::from_millis(200);
 pub(crate) const LEFT_OUT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a read looks for the leader before it takes any replica.
+const FIND_LEADER_TIMEOUT: Duration = Duration::from_millis(300);
 /// Pause before a request with an unknown outcome is repeated.
 const REPEAT_AFTER: Duration = Duration::from_millis(50);
 
@@ -180,8 +182,7 @@ impl Router {
         local
             .or_else(|| self.hints.lock().get(&group).copied())
             .or_else(|| {
-                let alive =
-                    |node: &&NodeId| **node == self.node.node_id() || self.peers.is_alive(**node);
+                let alive = |node: &&NodeId| self.node.reaches(**node);
                 let alive: Vec<NodeId> = nodes.iter().filter(alive).copied().collect();
                 alive.get(tries % alive.len().max(1)).copied()
             })
@@ -273,6 +274,23 @@ impl Router {
                 format!("too many forwarded requests are in flight to node {node}"),
             )),
         }
+    }
+
+    /// As [`Router::read_target`]. While a link is cut, any replica that knows no leader may be stale, so the leader is looked up.
+    pub(crate) async fn find_read_target(
+        &self,
+        found: &Found,
+        tries: usize,
+        context: &CallContext,
+    ) -> Option<NodeId> {
+        let local_leader = || self.node.replica(found.group())?.leader();
+        if self.node.knows_cut_link() && local_leader().is_none() {
+            let context = questions(context).within(FIND_LEADER_TIMEOUT.min(context.left() / 2));
+            if let Ok(leader) = Box::pin(self.find_leader(found, &context)).await {
+                return Some(leader);
+            }
+        }
+        self.read_target(found, tries)
     }
 
     /// Where to read a partition from: here if hosted, else its leader as far as known, else any

@@ -32,6 +32,8 @@ pub(crate) const QUESTIONS_AT_A_TIME: usize = 32;
 
 /// The pause between queries for a remote partition's leader.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
+/// One wait for the local replica to learn of its first leader.
+const LOCAL_WAIT: Duration = Duration::from_millis(250);
 /// Partitions of a new topic whose leaders are awaited together.
 const AWAITED_AT_A_TIME: usize = 64;
 
@@ -55,6 +57,21 @@ impl Router {
         let local = |replica: Arc<dyn Replica>| self.leader_state(replica, op, context.deadline);
         let leader = self.leader_among(group, nodes.into(), Effect::Reads, context);
         leader.call(call, local).await
+    }
+
+    /// Asks the partition's replicas until one says that it leads. One without a majority does not count.
+    pub(crate) async fn find_leader(
+        &self,
+        found: &Found,
+        context: &CallContext,
+    ) -> Result<NodeId, Failure> {
+        let (node, nodes) = (&self.node, found.nodes());
+        let state = self.describe_at_leader(found.group(), &nodes, context, Op::Describe);
+        let leader = NodeId(Box::pin(state).await?.leader);
+        match node.reaches_majority_of(&node.controller(), found.partition()) {
+            true => Ok(leader),
+            false => Err(Failure::no_leader(node.label(found.group()))),
+        }
     }
 
     /// The leader's side of [`Router::describe_at_leader`].
@@ -221,10 +238,16 @@ impl Router {
         let mut tries = 0;
         loop {
             let replica = self.node.replica(found.group());
-            if let Some(replica) = replica {
-                return replica.wait_leader(context.deadline).await.is_some();
+            // The wait is short, since the replica may be reopened or be cut off from its leader.
+            let until = context.deadline.min(Instant::now() + LOCAL_WAIT);
+            if let Some(replica) = replica
+                && replica.wait_leader(until).await.is_some()
+            {
+                return true;
             }
-            if !hosted && let Some(node) = nodes.get(tries % nodes.len().max(1)) {
+            if (!hosted || self.node.knows_cut_link())
+                && let Some(node) = nodes.get(tries % nodes.len().max(1))
+            {
                 let context = context.within(ASK_TIMEOUT);
                 if let Ok(state) = self.state_at(found, *node, &context).await
                     && state.leader != 0

@@ -132,7 +132,7 @@ pub(super) fn brokers(call: &Call) -> Vec<MetadataResponseBroker> {
     let live = state
         .nodes
         .keys()
-        .filter(|node| lists_all || call.core.node.is_alive(**node));
+        .filter(|node| lists_all || call.core.node.reaches(**node));
     live.filter_map(|node| broker(call, *node)).collect()
 }
 
@@ -304,14 +304,13 @@ pub(super) async fn describe_partition(
         .with_leader_epoch(leader.map_or(-1, |leader| leader.epoch));
     for node in found.nodes() {
         partition.replica_nodes.push(broker_id(node));
-        if !call.core.node.is_alive(node) {
+        if !call.core.node.reaches(node) {
             partition.offline_replicas.push(broker_id(node));
         }
     }
     let node = &call.core.node;
     let leader = leader.filter(|leader| {
-        node.is_alive(leader.node)
-            && node.reaches_majority_of(&node.controller(), found.partition())
+        node.reaches(leader.node) && node.reaches_majority_of(&node.controller(), found.partition())
     });
     let leader = leader.map(|leader| leader.node);
     let in_sync = call.core.operations.in_sync_nodes(&found, leader).await;

@@ -1,4 +1,4 @@
-//! Sends clients away from a node that is cut off from most of the cluster.
+//! Sends clients away from a node that is cut off from most of the cluster, even through relays.
 //!
 //! Clients keep asking the broker that they are connected to, and forget every broker that its Metadata omits. Only a closed connection
 //! makes them try another. So a node closes its connections when it is cut off, which also ends requests that wait for a quorum. After
@@ -42,10 +42,12 @@ pub(super) async fn next(core: &Core) {
     }
 }
 
-/// Whether the request is one that clients send to any broker, and that this one cannot answer. Metadata decides by its topics.
+/// Whether the request is one that clients send to any broker, and that this one cannot answer. In a minority, Metadata and
+/// FindCoordinator decide by what they find.
 pub(super) async fn refuses(core: &Core, key: ApiKey) -> bool {
-    matches!(
-        key,
-        ApiKey::FindCoordinator | ApiKey::InitProducerId | ApiKey::DescribeCluster
-    ) && knows_too_little(core).await
+    match key {
+        ApiKey::FindCoordinator => core.node.is_sidelined(),
+        ApiKey::InitProducerId | ApiKey::DescribeCluster => knows_too_little(core).await,
+        _ => false,
+    }
 }

@@ -9,6 +9,7 @@ use crate::{
     request::context::CallContext,
 };
 use imprint_proto::ids::{GroupId, NodeId};
+use imprint_raft::planted::Bug;
 use kafka_protocol::{ResponseError, messages::metadata_response::MetadataResponseBroker};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use std::{
@@ -72,7 +73,7 @@ impl Leaders {
         });
         if seen.is_none() {
             let is_hosted = found.nodes().contains(&core.node_id());
-            let fresh_for = if is_hosted {
+            let fresh_for = if is_hosted && !core.node.knows_cut_link() {
                 FRESH_WITH_REPLICA
             } else {
                 FRESH_FOR
@@ -152,17 +153,25 @@ fn local(core: &Core, found: &Found) -> Option<(NodeId, u64)> {
     (replica.epoch() == term).then_some((leader, term))
 }
 
+/// The leader of the highest term that the other replicas know. The first answer is enough if no cut link can have outdated it.
 async fn remote(core: &Core, found: &Found, context: &CallContext) -> Option<(NodeId, u64)> {
-    for node in found.nodes() {
+    let (nodes, mut latest) = (found.nodes(), None);
+    for &node in &nodes {
         if node != core.node_id()
-            && core.node.is_alive(node)
+            && core.node.reaches(node)
             && let Ok(state) = core.replica_state(found, node, context).await
             && state.leader != 0
         {
-            return Some((NodeId(state.leader), state.epoch));
+            let leader = NodeId(state.leader);
+            latest = latest.max(Some((state.epoch, leader)));
+            if core.node.is_well_linked(leader, node, &nodes)
+                || Bug::DeposedLeaderIsNamed.is_planted()
+            {
+                break;
+            }
         }
     }
-    None
+    latest.map(|(term, leader)| (leader, term))
 }
 
 #[cfg(test)]

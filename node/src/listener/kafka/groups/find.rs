@@ -68,6 +68,9 @@ async fn find(call: &Call, key_type: i8, key: StrBytes, context: &CallContext) -
             let code = errors::coordinator_code(&failure);
             let is_retriable =
                 ResponseError::try_from_code(code).is_some_and(|error| error.is_retriable());
+            if is_retriable && call.core.node.is_in_minority() {
+                call.disconnect();
+            }
             let code = if is_retriable {
                 ResponseError::CoordinatorNotAvailable.code()
             } else {

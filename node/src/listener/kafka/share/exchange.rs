@@ -186,7 +186,7 @@ impl Exchange<'_> {
             {
                 let leader = call.server().leaders.of(core, found, &context).await;
                 answer.remote_leader =
-                    leader.filter(|one| one.node != core.node_id() && core.node.is_alive(one.node));
+                    leader.filter(|one| one.node != core.node_id() && core.node.reaches(one.node));
             }
         }
     }

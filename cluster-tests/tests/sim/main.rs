@@ -73,6 +73,12 @@ fn a_queue_seed_redelivers_and_has_one_history() {
 }
 
 #[test]
+fn a_seed_with_cut_links_serves_its_probes_and_has_one_history() {
+    let history = repeatable_history(&["--seed", "1", "--lasting", "--cuts"]);
+    assert!(history.contains("cut [(n"), "{history}");
+}
+
+#[test]
 fn different_seeds_give_different_histories() {
     let one = sim(&["--seed", "11", "--lean"]);
     let two = sim(&["--seed", "12", "--lean"]);

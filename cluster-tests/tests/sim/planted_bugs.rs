@@ -95,6 +95,17 @@ fn a_write_that_fails_its_transaction_at_a_new_leader_is_caught() {
     );
 }
 
+#[test]
+#[ignore = "slow: the stage planted-bugs runs it"]
+fn a_quorum_that_does_not_serve_is_caught() {
+    for (bug, seed) in [
+        ("deposed-leader-is-named", 0),
+        ("voters-await-first-entry", 0),
+    ] {
+        assert_caught(bug, "I43", seed, &["--lasting", "--cuts"]);
+    }
+}
+
 /// These bugs need no bucket.
 macro_rules! planted_bugs {
     (#[$attribute:meta] $($test:ident: $bug:literal by $invariant:literal from seed $seed:literal $(with $flag:literal)?,)+) => {$(

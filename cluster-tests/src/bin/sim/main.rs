@@ -50,7 +50,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 60] = [
+const BUGS: [(&str, Bug); 62] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -97,6 +97,8 @@ const BUGS: [(&str, Bug); 60] = [
     ("deposed-leader-waits", Bug::DeposedLeaderWaitsForDisk),
     ("small-pings-prove-link", Bug::SmallPingsProveLink),
     ("blocked-leader-vouched-for", Bug::BlockedLeaderIsVouchedFor),
+    ("deposed-leader-is-named", Bug::DeposedLeaderIsNamed),
+    ("voters-await-first-entry", Bug::VotersAwaitFirstEntry),
     ("end-keeps-epoch", Bug::EndKeepsEpoch),
     ("sweep-without-proof", Bug::SweepWithoutProof),
     ("missing-without-proof", Bug::MissingWithoutProof),
@@ -161,6 +163,9 @@ struct Variant {
     /// Keep one node sick until the end, while clients must be served; implies --lean
     #[arg(long, conflicts_with_all = ["compaction", "queues", "flip_bit"])]
     lasting: bool,
+    /// With --lasting, cut any links among five or seven nodes and kill one, in place of the sick node
+    #[arg(long, requires = "lasting", conflicts_with_all = ["break_sync", "transactions", "kafka", "consumer_protocol"])]
+    cuts: bool,
     /// Start a copy of a tiered cluster's disks on the same bucket, in place of the usual workload
     #[arg(long, conflicts_with_all = ["break_sync", "flip_bit", "transactions", "kafka", "consumer_protocol", "compaction", "lean", "queues", "lasting"])]
     clones: bool,
@@ -192,6 +197,7 @@ impl Variant {
         arguments.extend(self.lean.then(|| "--lean".to_owned()));
         arguments.extend(self.queues.then(|| "--queues".to_owned()));
         arguments.extend(self.lasting.then(|| "--lasting".to_owned()));
+        arguments.extend(self.cuts.then(|| "--cuts".to_owned()));
         arguments.extend(self.clones.then(|| "--clones".to_owned()));
         arguments.extend(self.mirror.then(|| "--mirror".to_owned()));
         arguments.extend(self.changes.then(|| "--changes".to_owned()));
@@ -225,6 +231,7 @@ fn main() -> ExitCode {
     let run = move || {
         world::make_deterministic(seed);
         match cli.variant {
+            Variant { cuts: true, .. } => scenario::cuts::run(seed),
             Variant { clones: true, .. } => clones::run(seed),
             Variant { changes: true, .. } => mirror::run_changes(seed),
             Variant { mirror: true, .. } => mirror::run(seed),

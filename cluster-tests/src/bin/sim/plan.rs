@@ -18,7 +18,7 @@ use crate::world::drive::Stall;
 use crate::world::{Host, Millis, Rng, Stop};
 
 /// Long enough for Raft groups to go to sleep.
-const IDLE: Millis = 7500;
+pub const IDLE: Millis = 7500;
 /// Long enough for the first pass, so that faults meet a partition with history.
 const BEFORE_FAULTS: Millis = 2000;
 const DELETE_RETENTIONS: [Millis; 2] = [1500, 3000];
@@ -134,7 +134,7 @@ const FAULTS: &[DrawFault] = &[
 ];
 
 /// Longer than any run.
-const FOR_EVER: Millis = 3_600_000;
+pub const FOR_EVER: Millis = 3_600_000;
 
 /// Each with the time within which clients must be served. Only silence shows a lost connection, and a slow link is silent too.
 const LASTING_FAULTS: &[(DrawFault, Millis)] = &[
@@ -384,15 +384,22 @@ impl Plan {
             (Operation::CreateTopic, Target::Controller),
         ]);
         let mut targets = vec![its_state, its_state, Target::Controller];
-        for operation in [Operation::WriteAndRead, second] {
-            for is_kafka in [false, true] {
+        // With three partitions, several nodes lead one.
+        for (operation, partitions, names) in [
+            (Operation::WriteAndRead, 3, ["native-log", "kafka-log"]),
+            (second, 1, ["native-probe", "kafka-probe"]),
+        ] {
+            for (name, is_kafka) in names.into_iter().zip([false, true]) {
                 let probe = Probe {
+                    name,
+                    partitions,
+                    replication: 3,
                     operation,
                     is_kafka,
                     within,
                 };
                 self.roles.push(Role::Probe(probe));
-                targets.push(Target::LeaderOf(probe.name()));
+                targets.push(Target::LeaderOf(name));
             }
         }
         self.topics.truncate(1);

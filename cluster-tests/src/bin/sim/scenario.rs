@@ -1,5 +1,7 @@
 //! The phases of a run: set-up, workload under faults, liveness, audit.
 
+pub mod cuts;
+
 use std::rc::Rc;
 
 use tokio::task::JoinHandle;

@@ -14,6 +14,7 @@ pub mod objects;
 mod placement;
 mod producers;
 pub mod queue;
+pub mod quorums;
 pub mod records;
 pub mod replicas;
 pub mod transactions;
@@ -59,6 +60,7 @@ pub enum Invariant {
     QueueProgress,
     QueueTrims,
     Availability,
+    QuorumServes,
     Custody,
     MirrorRecords,
     MirrorKeeps,
@@ -107,6 +109,7 @@ impl fmt::Display for Invariant {
             Self::QueueProgress => "I41 (due messages are delivered)",
             Self::QueueTrims => "I42 (trimmed jobs are counted)",
             Self::Availability => "I26 (availability)",
+            Self::QuorumServes => "I43 (whatever has a quorum serves)",
             Self::Custody => "I27 (custody of the bucket)",
             Self::MirrorRecords => "I28 (a mirror has its source's records)",
             Self::MirrorKeeps => "I29 (a mirror loses nothing)",
@@ -135,6 +138,7 @@ pub struct Model {
     pub group: groups::KafkaGroup,
     pub queue: queue::Queue,
     pub errors: errors::Errors,
+    pub quorums: quorums::Quorums,
     /// The machines that an operator has seen as members, and those whose removal was requested.
     pub admitted: BTreeSet<Host>,
     pub asked_to_leave: BTreeSet<Host>,

@@ -159,6 +159,8 @@ pub struct Actor {
     pub slowness: u64,
     client: Client,
     nodes: Vec<Host>,
+    /// Set if its probes bootstrap from this node alone.
+    known: Option<Host>,
     rng: Rng,
     shared: Rc<Shared>,
     network: Arc<Mutex<Network>>,
@@ -201,10 +203,17 @@ impl Actor {
             slowness: 1,
             client: connect(&world.nodes(), &world.network, options, &rng),
             nodes: world.nodes(),
+            known: None,
             rng,
             shared: Rc::clone(shared),
             network: Arc::clone(&world.network),
         }
+    }
+
+    pub fn knowing_only(mut self, node: Host) -> Self {
+        (self.nodes, self.known) = (vec![node], Some(node));
+        self.client = self.client_with(self.client.options().clone());
+        self
     }
 
     fn client_with(&self, options: ClientOptions) -> Client {

@@ -1,4 +1,5 @@
-//! Clients with default settings, each of whose operations must succeed in time although one node is sick (I26).
+//! Clients with default settings, each of whose operations must succeed in time although one node is sick (I26) or links are
+//! cut (I43).
 //!
 //! They use topics of their own. The other clients run beside them, and check safety.
 
@@ -6,10 +7,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use imprint_client::{
-    BatchBuilder, BatchLimits, Client, ClientOptions, ConsumerOptions, Message, NewMessage,
-    NewTopic, Position, ProducerOptions, SendOptions, TransactionOptions, TrimTopic, WorkerOptions,
-    v1,
+    AckError, BatchBuilder, BatchLimits, Client, ClientOptions, ConsumeError, ConsumerOptions,
+    GroupOptions, Message, NewMessage, NewTopic, Position, ProduceError, ProducerOptions,
+    SendOptions, TransactionOptions, TrimTopic, WorkerOptions, v1,
 };
+use imprint_proto::batch::ProducerBatch;
+use kafka_protocol::ResponseError;
 
 use super::{Actor, admin, kafka};
 use crate::check::Invariant::{Availability, Liveness};
@@ -18,8 +21,6 @@ use crate::world::{Millis, now};
 
 /// Larger than a jumbo frame.
 pub const PAYLOAD: &[u8] = &[0; 12_000];
-/// Of the topics that are written and read, so that several nodes lead one.
-pub const PARTITIONS: u32 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
@@ -30,31 +31,51 @@ pub enum Operation {
     /// Writes a message, and receives and accepts one.
     Queue,
     CreateTopic,
+    /// A native member receives a message and commits. A Kafka member joins and leaves.
+    GroupMember,
+    /// Kafka's protocol has no such request.
+    RegisterSchema,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Probe {
+    /// Of its topic, and of its group or transactional id.
+    pub name: &'static str,
+    pub partitions: u32,
+    pub replication: u32,
     pub operation: Operation,
     pub is_kafka: bool,
     pub within: Millis,
 }
 
 impl Probe {
-    /// Of its topic, and of its group or transactional id.
-    pub fn name(self) -> &'static str {
-        match (self.operation, self.is_kafka) {
-            (Operation::WriteAndRead, false) => "native-log",
-            (Operation::WriteAndRead, true) => "kafka-log",
-            (_, false) => "native-probe",
-            (_, true) => "kafka-probe",
+    fn topic(self, name: String) -> NewTopic {
+        NewTopic {
+            name,
+            partitions: self.partitions,
+            replication: self.replication,
+            settings: admin::settings(None),
         }
     }
 
+    /// As [`Probe::set_up`], during the faults.
+    pub async fn create_topic(self, actor: &Actor) {
+        let create = async || match actor
+            .client
+            .admin()
+            .create_topic(self.topic(self.name.into()))
+            .await
+        {
+            Err(error) if error.reason() != Some("TOPIC_EXISTS") => Err(error.into()),
+            _ => Ok(()),
+        };
+        self.complete(actor, create).await;
+    }
+
     pub async fn set_up(self, actor: Actor) {
-        let mut topic = new_topic(self.name().into());
-        match self.operation {
-            Operation::WriteAndRead => topic.partitions = PARTITIONS,
-            _ => drop(topic.settings.insert("transactions".into(), "true".into())),
+        let mut topic = self.topic(self.name.into());
+        if self.operation != Operation::WriteAndRead {
+            topic.settings.insert("transactions".into(), "true".into());
         }
         if let Err(error) = actor.client.admin().create_topic(topic).await {
             violated!(Liveness, "a healthy cluster creates no topic: {error}");
@@ -65,7 +86,7 @@ impl Probe {
         if self.is_kafka {
             return Box::pin(kafka::probes::run(self, actor)).await;
         }
-        let (client, name) = (&actor.client_with(ClientOptions::default()), self.name());
+        let (client, name) = (&actor.client_with(ClientOptions::default()), self.name);
         match self.operation {
             Operation::WriteAndRead => self.write_and_read(actor, client).await,
             Operation::CommitOffset => {
@@ -76,10 +97,17 @@ impl Probe {
                 self.repeat(actor, async || transact(client, name).await)
                     .await
             }
+            Operation::GroupMember => Box::pin(self.consume_in_group(actor, client)).await,
+            Operation::RegisterSchema => {
+                self.repeat(actor, async || register(client, name).await)
+                    .await
+            }
             Operation::Queue => self.work(actor, client).await,
             Operation::CreateTopic => {
                 let create = async || {
-                    let topic = new_topic(format!("{name}-{}", now()));
+                    let topic = self.topic(format!("{name}-{}", now()));
+                    // It gives up sooner on a topic that was placed across a cut.
+                    let client = actor.known.map_or(client, |_| &actor.client);
                     Ok(client.admin().create_topic(topic).await.map(drop)?)
                 };
                 self.repeat(actor, create).await;
@@ -96,35 +124,51 @@ impl Probe {
         let mut longest = 0;
         while actor.next_turn(pause.clone()).await {
             let began = now();
-            let operation = async {
-                while let Err(error) = attempt().await {
-                    note!("{actor} tries again: {error}");
-                    super::sleep(actor.rng.within(20..180)).await;
-                }
-            };
-            let within = Duration::from_millis(self.within);
-            if tokio::time::timeout(within, operation).await.is_err() {
-                violated!(
-                    Availability,
-                    "{actor} is not served since {began} ms: {self:?}"
-                );
-            }
+            self.complete(actor, &mut attempt).await;
             longest = longest.max(now() - began);
         }
         note!("{actor} waited for at most {longest} ms: {self:?}");
     }
 
+    /// Attempts one operation until it succeeds.
+    async fn complete<T>(self, actor: &Actor, mut attempt: impl AsyncFnMut() -> Attempt<T>) -> T {
+        let began = now();
+        actor.model().quorums.waiting.insert(self.name, began);
+        let operation = async {
+            loop {
+                let error = match attempt().await {
+                    Ok(value) => return value,
+                    Err(error) => error,
+                };
+                note!("{actor} tries again: {error}");
+                if actor.known.is_some() {
+                    check_retriable(actor, self.name, &*error);
+                }
+                super::sleep(actor.rng.within(20..180)).await;
+            }
+        };
+        let within = Duration::from_millis(self.within);
+        let Ok(value) = tokio::time::timeout(within, operation).await else {
+            violated!(
+                Availability,
+                "{actor} is not served since {began} ms: {self:?}"
+            );
+        };
+        actor.model().quorums.waiting.remove(self.name);
+        value
+    }
+
     async fn write_and_read(self, actor: &Actor, client: &Client) {
-        let name = self.name();
+        let name = self.name;
         let options = ConsumerOptions {
             from: Position::First,
             ..ConsumerOptions::default()
         };
-        let producer = client.producer(name, ProducerOptions::default()).await;
-        let (Ok(producer), Ok(mut consumer)) = (producer, client.consumer(name, options).await)
-        else {
-            violated!(Liveness, "a healthy cluster serves no client");
+        let connect = async || {
+            let producer = client.producer(name, ProducerOptions::default()).await?;
+            Ok((producer, client.consumer(name, options.clone()).await?))
         };
+        let (producer, mut consumer) = self.complete(actor, connect).await;
         let write = async |partition| -> Result<u64, Box<dyn std::error::Error>> {
             let message = NewMessage {
                 partition: Some(partition),
@@ -134,11 +178,11 @@ impl Probe {
             let stored = producer.send(message).await?.wait().await?;
             Ok(stored.offset.ok_or("the offset is unknown")?)
         };
-        let mut read = [0; PARTITIONS as usize];
+        let mut read = vec![0; self.partitions as usize];
         let attempt = async || {
-            let written = join_all((0..PARTITIONS).map(&write)).await;
+            let written = join_all((0..self.partitions).map(&write)).await;
             let written = Result::<Vec<_>, _>::from_iter(written)?;
-            while written.iter().zip(read).any(|(at, next)| next <= *at) {
+            while written.iter().zip(&read).any(|(at, next)| next <= at) {
                 let fetched = consumer.next().await.ok_or("the consumer has ended")??;
                 read[fetched.partition as usize] = fetched.next_offset;
             }
@@ -150,18 +194,28 @@ impl Probe {
         self.repeat(actor, attempt).await;
     }
 
+    async fn consume_in_group(self, actor: &Actor, client: &Client) {
+        let (name, batch) = (self.name, batch());
+        let join = async || {
+            Ok(client
+                .group_consumer(name, &[name], GroupOptions::default())
+                .await?)
+        };
+        let mut member = self.complete(actor, join).await;
+        let attempt = async || {
+            client.send(name, 0, &batch, SendOptions::default()).await?;
+            member.next_batch(10).await?;
+            Ok(member.commit().await?)
+        };
+        self.repeat(actor, attempt).await;
+    }
+
     async fn work(self, actor: &Actor, client: &Client) {
-        let name = self.name();
+        let name = self.name;
         let Ok(mut worker) = client.worker(name, &[name], WorkerOptions::default()).await else {
             violated!(Liveness, "a healthy cluster serves no worker");
         };
-        let mut builder = BatchBuilder::new(BatchLimits::default());
-        let message = Message {
-            payload: PAYLOAD,
-            ..Message::default()
-        };
-        builder.push(message).expect("within the limits");
-        let batch = builder.build().expect("it has a message");
+        let batch = batch();
         let attempt = async || {
             client.send(name, 0, &batch, SendOptions::default()).await?;
             let jobs = worker
@@ -174,15 +228,51 @@ impl Probe {
     }
 }
 
-pub(super) type Attempt = Result<(), Box<dyn std::error::Error>>;
+pub(super) type Attempt<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
-fn new_topic(name: String) -> NewTopic {
-    NewTopic {
-        name,
-        partitions: 1,
-        replication: 3,
-        settings: admin::settings(None),
+/// Other errors than these are the probes' own, such as an empty poll.
+fn check_retriable(actor: &Actor, name: &str, error: &(dyn std::error::Error + 'static)) {
+    if let Some(error) = error.downcast_ref::<ResponseError>()
+        && !error.is_retriable()
+    {
+        actor.unexplained(name, error);
     }
+    let native = match (
+        error.downcast_ref(),
+        error.downcast_ref(),
+        error.downcast_ref(),
+    ) {
+        (Some(ProduceError::Call(error)), ..)
+        | (_, Some(ConsumeError::Call(error)), _)
+        | (.., Some(AckError::Failed(error) | AckError::Unknown(error))) => Some(error),
+        _ => error.downcast_ref(),
+    };
+    if let Some(error) = native {
+        actor.check_retriable(name, error, &[]);
+    }
+}
+
+fn batch() -> ProducerBatch {
+    let mut builder = BatchBuilder::new(BatchLimits::default());
+    let message = Message {
+        payload: PAYLOAD,
+        ..Message::default()
+    };
+    builder.push(message).expect("within the limits");
+    builder.build().expect("it has a message")
+}
+
+async fn register(client: &Client, name: &str) -> Attempt {
+    let schema = v1::Schema {
+        text: r#""long""#.into(),
+        ..Default::default()
+    };
+    let request = v1::RegisterSchemaRequest {
+        subject: format!("{name}-{}", now()),
+        schema: Some(schema),
+        ..Default::default()
+    };
+    Ok(client.schemas().register(request).await.map(drop)?)
 }
 
 fn trim_before(topic: &str, offsets: Vec<u64>) -> TrimTopic {

@@ -47,6 +47,8 @@ pub struct Client<'a> {
     pub connections: Connections<'a>,
     /// From the last Metadata response.
     brokers: Vec<Host>,
+    /// The broker that a client with one bootstrap server asks.
+    favourite: Option<Host>,
     /// By partition id.
     routes: BTreeMap<u64, Route>,
     highest_epochs: BTreeMap<u64, i32>,
@@ -65,6 +67,7 @@ impl<'a> Client<'a> {
             actor,
             connections: Connections::new(actor),
             brokers: actor.nodes.clone(),
+            favourite: None,
             routes: BTreeMap::new(),
             highest_epochs: BTreeMap::new(),
             coordinators: BTreeMap::new(),
@@ -76,11 +79,29 @@ impl<'a> Client<'a> {
         sleep(self.actor.rng.within(20..180)).await;
     }
 
+    /// A client with one bootstrap server stays with one listed broker until that connection fails, as real ones do. It avoids those
+    /// beyond a complete split, which take its side to be down.
+    fn any_broker(&mut self) -> Host {
+        let Some(known) = self.actor.known else {
+            return self.actor.rng.pick(&self.brokers);
+        };
+        let mut usable = self.actor.model().quorums.side_of(known);
+        usable.retain(|node| self.brokers.contains(node));
+        if usable.len() < 2 {
+            return usable.pop().unwrap_or(known);
+        }
+        self.favourite.take_if(|node| !usable.contains(node));
+        *self
+            .favourite
+            .get_or_insert_with(|| self.actor.rng.pick(&usable))
+    }
+
     /// After a failure it starts again from the bootstrap servers, and like a real client tries another one first.
     pub async fn ask_any<R: Api>(&mut self, request: &R) -> Option<R::Response> {
-        let node = self.actor.rng.pick(&self.brokers);
+        let node = self.any_broker();
         let response = self.connections.call(node, request).await;
         if response.is_none() {
+            self.favourite = None;
             self.brokers.clone_from(&self.actor.nodes);
             self.brokers
                 .retain(|other| *other != node || self.actor.nodes.len() == 1);

@@ -15,9 +15,9 @@ use kafka_protocol::messages::share_acknowledge_request::{
     AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch,
 };
 use kafka_protocol::messages::{
-    AddPartitionsToTxnRequest, CreateTopicsRequest, EndTxnRequest, FetchRequest, GroupId,
-    InitProducerIdRequest, OffsetCommitRequest, ProduceRequest, ShareAcknowledgeRequest,
-    ShareFetchRequest, TransactionalId, share_fetch_request,
+    AddPartitionsToTxnRequest, ConsumerGroupHeartbeatRequest, CreateTopicsRequest, EndTxnRequest,
+    FetchRequest, GroupId, InitProducerIdRequest, OffsetCommitRequest, ProduceRequest,
+    ShareAcknowledgeRequest, ShareFetchRequest, TransactionalId, share_fetch_request,
 };
 use kafka_protocol::records::Compression;
 
@@ -27,12 +27,10 @@ use super::wire::Api;
 use super::{text, topic_name};
 use crate::check::Partition;
 use crate::workload::Actor;
-use crate::workload::probes::{Attempt, Operation, PARTITIONS, PAYLOAD, Probe};
+use crate::workload::probes::{Attempt, Operation, PAYLOAD, Probe};
 use crate::world::now;
 
 const TIMEOUT_MS: i32 = 30_000;
-
-type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
 /// A client of one partition.
 struct Prober<'a> {
@@ -42,13 +40,8 @@ struct Prober<'a> {
 }
 
 pub async fn run(probe: Probe, actor: &Actor) {
-    let count = match probe.operation {
-        Operation::WriteAndRead => PARTITIONS,
-        _ => 1,
-    };
     let run_on = async |index| {
-        let (mut client, name) = (Client::new(actor), probe.name());
-        client.connections.wait_like_java();
+        let (client, name) = (connect(actor), probe.name);
         // The id only keys this client's routes.
         let (topic, id) = (name.into(), 0);
         let partition = Partition { topic, index, id };
@@ -57,16 +50,31 @@ pub async fn run(probe: Probe, actor: &Actor) {
             name,
             partition,
         };
-        let attempt = async || match probe.operation {
-            Operation::WriteAndRead => prober.write_and_read().await,
-            Operation::CommitOffset => prober.commit().await,
-            Operation::Transaction => prober.transact().await,
-            Operation::Queue => prober.work().await,
-            Operation::CreateTopic => prober.create_topic().await,
+        let attempt = async || {
+            let outcome = match probe.operation {
+                Operation::WriteAndRead => prober.write_and_read().await,
+                Operation::CommitOffset => prober.commit().await,
+                Operation::Transaction => prober.transact().await,
+                Operation::GroupMember => prober.join_and_leave().await,
+                Operation::RegisterSchema => unreachable!("only native probes register"),
+                Operation::Queue => prober.work().await,
+                Operation::CreateTopic => prober.create_topic(probe.replication).await,
+            };
+            // The application restarts, and so bootstraps during the faults.
+            if outcome.is_ok() && actor.known.is_some() && actor.rng.one_in(4) {
+                prober.client = connect(actor);
+            }
+            outcome
         };
         probe.repeat(actor, attempt).await;
     };
-    join_all((0..count).map(&run_on)).await;
+    join_all((0..probe.partitions).map(&run_on)).await;
+}
+
+fn connect(actor: &Actor) -> Client<'_> {
+    let mut client = Client::new(actor);
+    client.connections.wait_like_java();
+    client
 }
 
 fn check(code: i16) -> Attempt {
@@ -74,7 +82,7 @@ fn check(code: i16) -> Attempt {
 }
 
 impl Prober<'_> {
-    async fn route(&mut self) -> Outcome<Route> {
+    async fn route(&mut self) -> Attempt<Route> {
         let route = self.client.route(&self.partition).await;
         Ok(route.ok_or("Metadata names no leader")?)
     }
@@ -83,7 +91,7 @@ impl Prober<'_> {
         &mut self,
         request: &R,
         code: impl Fn(&R::Response) -> i16,
-    ) -> Outcome<R::Response> {
+    ) -> Attempt<R::Response> {
         let leader = self.route().await?.leader;
         let response = self.client.connections.call(leader, request).await;
         if response.as_ref().is_none_or(|response| code(response) != 0) {
@@ -99,7 +107,7 @@ impl Prober<'_> {
         key: Key,
         request: R,
         code: impl Fn(&R::Response) -> i16,
-    ) -> Outcome<R::Response> {
+    ) -> Attempt<R::Response> {
         let answer = self.client.ask_coordinator(key, &request, code).await;
         answer
             .error
@@ -107,7 +115,7 @@ impl Prober<'_> {
     }
 
     /// Returns the record's offset.
-    async fn produce(&mut self, transaction: Option<Identity>) -> Outcome<i64> {
+    async fn produce(&mut self, transaction: Option<Identity>) -> Attempt<i64> {
         let mut record = kafka_batches::record(0, 1, PAYLOAD);
         if let Some(Identity { id, epoch }) = transaction {
             (record.transactional, record.sequence) = (true, 0);
@@ -166,6 +174,30 @@ impl Prober<'_> {
         self.ask_coordinator(key, request, |one| one.topics[0].partitions[0].error_code)
             .await
             .map(drop)
+    }
+
+    async fn join_and_leave(&mut self) -> Attempt {
+        let member = ConsumerGroupHeartbeatRequest::default()
+            .with_group_id(GroupId(text(self.name)))
+            .with_member_id(text(self.name));
+        let join = member
+            .clone()
+            .with_rebalance_timeout_ms(TIMEOUT_MS)
+            .with_subscribed_topic_names(Some(vec![topic_name(self.name)]))
+            .with_topic_partitions(Some(Vec::new()));
+        let (key, leave) = (Key::Group(self.name), member.with_member_epoch(-1));
+        self.ask_coordinator(key, join, |one| one.error_code)
+            .await?;
+        match self
+            .client
+            .ask_coordinator(key, &leave, |one| one.error_code)
+            .await
+            .error
+        {
+            // An earlier attempt, or the session's timeout, may have removed the member.
+            None | Some(ResponseError::UnknownMemberId) => Ok(()),
+            Some(error) => Err(error.into()),
+        }
     }
 
     async fn transact(&mut self) -> Attempt {
@@ -262,11 +294,11 @@ impl Prober<'_> {
         .map(drop)
     }
 
-    async fn create_topic(&mut self) -> Attempt {
+    async fn create_topic(&mut self, replication: u32) -> Attempt {
         let topic = CreatableTopic::default()
             .with_name(topic_name(&format!("{}-{}", self.name, now())))
             .with_num_partitions(1)
-            .with_replication_factor(3);
+            .with_replication_factor(replication as i16);
         let request = CreateTopicsRequest::default()
             .with_timeout_ms(TIMEOUT_MS)
             .with_topics(vec![topic]);

@@ -45,6 +45,7 @@ fn messages() -> Vec<Kind> {
         Kind::of::<hello::ErrorReply>(),
         Kind::of::<liveness::PingMessage>(),
         Kind::of::<relay::RelayMessage>(),
+        Kind::of::<relay::RelayReply>(),
         Kind::of::<codec::VoteWire>(),
         Kind::of::<codec::LogIdWire>(),
         Kind::of::<codec::EntryWire>(),

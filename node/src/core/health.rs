@@ -330,7 +330,7 @@ impl Health {
         let dead: Vec<String> = state
             .nodes
             .keys()
-            .filter(|node| !self.node.is_alive(**node))
+            .filter(|node| !self.node.reaches(**node))
             .map(ToString::to_string)
             .collect();
         (!dead.is_empty()).then(|| format!("no heartbeat from node {}", dead.join(", ")))

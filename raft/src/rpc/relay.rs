@@ -12,7 +12,7 @@ use imprint_proto::{envelope, ids::NodeId};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::routes::MAX_ROUTE_LINKS;
-use super::{CallOptions, Class, PeerTable, Replier, RpcError, methods, status};
+use super::{CallOptions, Class, Hello, PeerTable, Replier, RpcError, methods, status};
 
 /// Their handlers do not depend on which member's connection brings the call.
 const RELAYED: [u32; 3] = [methods::FORWARD, methods::APPEND_ENTRIES, methods::SNAPSHOT];
@@ -21,7 +21,7 @@ const RELAYED: [u32; 3] = [methods::FORWARD, methods::APPEND_ENTRIES, methods::S
 pub type VolumeSource = Arc<dyn Fn(NodeId) -> Option<[u8; 16]> + Send + Sync>;
 
 envelope! {
-    /// A call for another node. The reply is that node's.
+    /// A call for another node. The reply is a [`RelayReply`].
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct RelayMessage: version 0, compat 0 {
         to: u64,
@@ -33,6 +33,15 @@ envelope! {
         is_urgent: bool,
         timeout_ms: u32,
         payload: Bytes,
+    }
+}
+
+envelope! {
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub(crate) struct RelayReply: version 0, compat 0 {
+        /// Of the process that answered. Only the caller may know that it runs on an older copy of its volume.
+        hello: Hello,
+        answer: Bytes,
     }
 }
 
@@ -71,7 +80,18 @@ impl PeerTable {
                 payload: parts.concat().into(),
             }),
         };
-        Box::pin(async { started?.await })
+        let check = Arc::clone(&self.context.check);
+        // The destination has acted, so the outcome is unknown.
+        let discarded = move |reason: String| RpcError::Disconnected {
+            peer: format!("node {to}"),
+            reason,
+        };
+        Box::pin(async move {
+            let reply = envelope::decode::<RelayReply>(started?.await?);
+            let reply = reply.map_err(|error| discarded(error.to_string()))?;
+            check(&reply.hello).map_err(|refusal| discarded(refusal.0))?;
+            Ok(reply.answer)
+        })
     }
 
     /// Handles [`methods::RELAY`]. The status tells the caller whether the destination may have acted.
@@ -119,19 +139,27 @@ impl PeerTable {
             Class::Bulk
         };
         let options = CallOptions::plain(class, Duration::from_millis(message.timeout_ms.into()));
-        let call = if next != to {
-            peer.start(methods::RELAY, envelope::encode(&message).into(), options)
-        } else if peer
-            .hello()
-            .is_some_and(|hello| hello.storage_id == message.storage_id)
-        {
-            peer.start(message.method, message.payload.into(), options)
+        let (call, hello) = if next != to {
+            (
+                peer.start(methods::RELAY, envelope::encode(&message).into(), options),
+                None,
+            )
         } else {
-            return Err(not_sent(to, "it runs on another volume"));
+            let hello = peer
+                .hello()
+                .filter(|hello| hello.storage_id == message.storage_id);
+            let hello = hello.ok_or_else(|| not_sent(to, "it runs on another volume"))?;
+            (
+                peer.start(message.method, message.payload.into(), options),
+                Some(hello),
+            )
         };
         Ok(Box::pin(async move {
-            let _permit = permit;
-            call.await
+            let (_permit, answer) = (permit, call.await?);
+            Ok(match hello {
+                Some(hello) => envelope::encode(&RelayReply { hello, answer }),
+                None => answer,
+            })
         }))
     }
 

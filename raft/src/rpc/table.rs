@@ -40,7 +40,7 @@ pub struct TableParts {
 /// This node's peers, each with its RPC client and its liveness from pings.
 pub struct PeerTable {
     own: NodeId,
-    context: Arc<Context>,
+    pub(super) context: Arc<Context>,
     pub(super) board: Arc<Board>,
     pub(super) reports: Arc<Reports>,
     pub(super) volumes: OnceLock<super::VolumeSource>,

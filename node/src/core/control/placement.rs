@@ -68,6 +68,8 @@ impl Control {
     }
 }
 
+const WIDE_REPLICATION: usize = 5;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Fit,
@@ -90,7 +92,15 @@ fn avoided(nodes: &[Candidate<'_>]) -> BTreeSet<u64> {
             .iter()
             .filter(|one| one.condition == Condition::Fit && one.takes_replicas)
     };
-    let are_enough = fit().count() >= DEFAULT_REPLICATION;
+    // A partition with five replicas must not get a dead node in place of a sick one.
+    let could_get_dead =
+        nodes.len() > WIDE_REPLICATION && nodes.iter().any(|one| one.condition == Condition::Down);
+    let are_enough = fit().count()
+        >= if could_get_dead {
+            WIDE_REPLICATION
+        } else {
+            DEFAULT_REPLICATION
+        };
     let avoided = nodes.iter().filter(|one| match one.condition {
         Condition::Fit => false,
         Condition::Sick => are_enough && fit().any(|other| other.rack == one.rack),
@@ -106,17 +116,18 @@ mod tests {
     #[test]
     fn a_sick_node_is_avoided_unless_that_costs_a_replica_or_a_rack() {
         for (conditions, racks, expected) in [
-            ([Fit, Fit, Fit, Sick, Down], "aaaaa", vec![3, 4]),
-            ([Fit, Fit, Sick, Sick, Down], "aaaaa", vec![4]),
-            ([Fit, Fit, Fit, Sick, Sick], "aabbc", vec![3]),
+            (vec![Fit, Fit, Fit, Sick, Down], "aaaaa", vec![3, 4]),
+            (vec![Fit, Fit, Sick, Sick, Down], "aaaaa", vec![4]),
+            (vec![Fit, Fit, Fit, Sick, Sick], "aabbc", vec![3]),
+            (vec![Fit, Fit, Fit, Fit, Sick, Down], "aaaaaa", vec![5]),
         ] {
-            let nodes = [0, 1, 2, 3, 4].map(|index| Candidate {
+            let nodes = (0..conditions.len()).map(|index| Candidate {
                 node: index as u64,
                 condition: conditions[index],
                 rack: racks.get(index..=index),
                 takes_replicas: true,
             });
-            assert_eq!(Vec::from_iter(avoided(&nodes)), expected);
+            assert_eq!(Vec::from_iter(avoided(&Vec::from_iter(nodes))), expected);
         }
     }
 }

@@ -135,7 +135,7 @@ impl Coordinator {
                 .ask_group(&place, GroupCall::Heartbeat(request), context)
                 .await;
         }
-        if let Ok(_waits_there) = self.router.remote_waits.try_acquire() {
+        if let Some(_waits_there) = self.router.remote_wait() {
             return self
                 .ask_group(&place, GroupCall::Heartbeat(request), context)
                 .await;

@@ -184,7 +184,7 @@ impl Fetch {
         if request.max_wait_ms == 0 {
             return self.ask_poll(node, &request, context).await;
         }
-        if let Ok(_waits_there) = self.router.remote_waits.try_acquire() {
+        if let Some(_waits_there) = self.router.remote_wait() {
             return self.ask_poll(node, &request, context).await;
         }
         let until = self.wanted(&request, context).until;

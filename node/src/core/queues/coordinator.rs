@@ -115,10 +115,10 @@ impl Queues {
         let reply = async {
             let place = self.place_or_create(&watch.group, &context).await?;
             let permit = match self.host.leading_replica(place.group()) {
-                Ok(_) => Ok(None),
-                Err(_) => self.router.remote_waits.try_acquire().map(Some),
+                Ok(_) => Some(None),
+                Err(_) => self.router.remote_wait().map(Some),
             };
-            if permit.is_ok() {
+            if permit.is_some() {
                 watch.wait_ms = WATCH_WAIT.as_millis() as u32;
             }
             self.ask(&place, CoordinatorRequest::Watch(watch), &context)

@@ -35,7 +35,7 @@ pub(crate) struct Router {
     /// Bounds the requests in flight to each node: they share a connection with replication.
     forwards: Mutex<HashMap<NodeId, Arc<Semaphore>>>,
     /// Bounds the long polls that wait on another node.
-    pub(super) remote_waits: Semaphore,
+    remote_waits: Semaphore,
     /// Allows one metadata refresh at a time.
     refreshing: tokio::sync::Mutex<()>,
     /// Whether this node has caught up with the controller since it started.
@@ -43,6 +43,12 @@ pub(crate) struct Router {
 }
 
 impl Router {
+    /// Lets a request wait on another node. While a link is cut few may, since all nodes share a relay's places with their writes.
+    pub(super) fn remote_wait(&self) -> Option<tokio::sync::SemaphorePermit<'_>> {
+        let places = if self.node.knows_cut_link() { 8 } else { 1 };
+        self.remote_waits.try_acquire_many(places).ok()
+    }
+
     pub(super) fn new(parts: &CoreParts, node: &Arc<LocalNode>) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(node),

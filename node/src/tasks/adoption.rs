@@ -56,7 +56,11 @@ impl Adoption {
             }
         };
         if is_roll_due && is_wanted() {
-            expiry::close_active_segment(replica, settings).await?;
+            let roll = expiry::close_active_segment(replica, settings);
+            core.node
+                .mirrors
+                .between_appends(history.local_journal().group(), roll)
+                .await?;
         }
         // A pass over a part of the backlog would keep records that the next one must read and copy again.
         let end = replica.offsets().commit;

@@ -10,11 +10,14 @@ use crate::{
     retention::format::size,
 };
 use imprint_proto::batch::StampedBatch;
+use imprint_raft::journal::history::MIN_SAVING_PERCENT;
 use std::collections::BTreeMap;
 
 /// The block length and zstd level of a compressed history file.
 const BLOCK_BYTES: usize = 64 << 10;
 const LEVEL: i32 = 3;
+/// The logical version from which all nodes do.
+const COMPRESSES_WHILE_FILLING: u32 = 6;
 
 /// Whether the nodes may compress the topic while it is restored.
 pub fn is_compressible(topic: &Topic) -> bool {
@@ -46,7 +49,9 @@ impl Space {
             uploads: tiering_warning(context, manifest).await?.is_none(),
             compressed: BTreeMap::new(),
         };
-        if space.check(manifest).is_err() {
+        if space.check(manifest).is_err()
+            && context.admin().features().await?.active_version >= COMPRESSES_WHILE_FILLING
+        {
             let partitions = manifest.partitions();
             let measured =
                 partitions.filter(|(topic, ..)| is_compressible(topic) && space.counts(topic));
@@ -64,16 +69,19 @@ impl Space {
         let Some(total) = self.compressed.get_mut(&partition_id) else {
             return;
         };
-        let mut block = Vec::new();
+        let (mut block, mut compressed) = (Vec::new(), 0);
         for (count, batch) in (1..).zip(batches) {
             block.extend_from_slice(batch.parts().0);
             block.extend_from_slice(batch.parts().1);
             if block.len() >= BLOCK_BYTES || count == batches.len() {
                 let frame = zstd::bulk::compress(&block, LEVEL);
-                *total += frame.map_or(block.len(), |frame| frame.len()) as u64;
+                compressed += frame.map_or(block.len(), |frame| frame.len()) as u64;
                 block.clear();
             }
         }
+        let plain: u64 = batches.iter().map(StampedBatch::len).sum();
+        let pays = compressed * 100 <= plain * (100 - MIN_SAVING_PERCENT);
+        *total += if pays { compressed } else { plain };
     }
 
     /// Batches that are still to be measured count as nothing.

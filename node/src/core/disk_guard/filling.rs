@@ -12,6 +12,7 @@ use crate::{
     retention::expiry::close_active_segment,
     tiering::{wants_uploads, writable_prefix},
 };
+use imprint_raft::disk::SpaceLevel;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -65,7 +66,11 @@ impl DiskGuard {
         let is_tight = self.is_tight_after(replica, unreported);
         // Many partitions at once could fill the disk, and then nothing could be compressed.
         let is_taken = disk.spare_bytes().is_some_and(|spare| spare < unreported);
-        if is_taken || is_tight && self.has_backlog(topic, replica, history) {
+        if is_taken
+            || is_tight
+                && (self.has_backlog(topic, replica, history)
+                    || self.awaits_evictions(topic, replica))
+        {
             return Ok(Allowance::Wait);
         }
         self.check_room(replica)?;
@@ -74,10 +79,26 @@ impl DiskGuard {
             MIN_SEGMENT_BYTES.max(disk.soft_bytes / 8).max(spare / 128)
         });
         if open_bytes(history) >= most {
-            let closed = close_active_segment(replica, &topic.settings).await;
-            closed.map_err(propose_failure)?;
+            // Each batch that is appended during a roll begins a segment.
+            let roll = close_active_segment(replica, &topic.settings);
+            let closed = self
+                .node
+                .mirrors
+                .between_appends(history.local_journal().group(), roll);
+            closed.await.map_err(propose_failure)?;
         }
         Ok(Allowance::UpTo(if is_tight { most / 2 } else { u64::MAX }))
+    }
+
+    /// A follower may evict later than its leader, and a majority with room would go on to fill its disk.
+    fn awaits_evictions(&self, topic: &TopicRecord, replica: &dyn Replica) -> bool {
+        let is_short = |node| {
+            self.node.is_alive(node)
+                && self.room.of(self.node.node_id(), node).level != SpaceLevel::Enough
+        };
+        self.is_uploaded(topic)
+            && self.node.controller().sections.restore.is_filling(topic)
+            && replica.voter_nodes().into_iter().any(is_short)
     }
 
     /// Counts an append of a restore or a mirror until the reports of free space show it.

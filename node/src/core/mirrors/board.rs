@@ -149,6 +149,18 @@ impl Board {
         Arc::clone(self.slots.lock().entry(partition_id).or_default())
     }
 
+    /// Runs `work` between two appends, if a mirror writes the partition.
+    pub async fn between_appends<T>(&self, partition_id: u64, work: impl Future<Output = T>) -> T {
+        let slot = self
+            .slots
+            .lock()
+            .get(&partition_id)
+            .cloned()
+            .unwrap_or_default();
+        let _no_appends = slot.appending.lock().await;
+        work.await
+    }
+
     /// A slot stays while it is referenced, so that a partition never has two.
     pub(super) fn drop_unused_slots(&self) {
         self.slots

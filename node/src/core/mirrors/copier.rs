@@ -44,6 +44,8 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(86_400);
 const BUDGET_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause while compression or uploads free disk space.
 const SHRINK_PAUSE: Duration = Duration::from_millis(100);
+/// A longer wait for disk space is the mirror's problem, in its status and in health.
+const MAX_SHRINK_WAIT: Duration = Duration::from_secs(30);
 /// After this many checksum failures in a row, the batch counts as corrupt on the source's disk.
 const MAX_CORRUPT_FETCHES: u32 = 3;
 /// Limit on the batches that are searched backwards for the last record.
@@ -102,6 +104,8 @@ struct Fetcher {
     verified_session: Option<u64>,
     corrupt_fetches: u32,
     suspected_at: Option<Instant>,
+    /// Since when.
+    waits_for_disk: Option<Instant>,
 }
 
 /// A fetch result that can be handled only once the earlier batches are committed.
@@ -158,6 +162,7 @@ impl Copier<'_> {
             verified_session: None,
             corrupt_fetches: 0,
             suspected_at: None,
+            waits_for_disk: None,
         };
         let (mut pending, mut goal, mut pause) = (PendingAppend::default(), None, RETRY.delay);
         let mut state = self.mirrors.node.controller.clone();
@@ -341,9 +346,20 @@ impl Copier<'_> {
         };
         let (_, reader) = fetcher.client.get_or_insert_with(new);
         if self.pace().await? == Allowance::Wait {
+            if fetcher
+                .waits_for_disk
+                .get_or_insert_with(Instant::now)
+                .elapsed()
+                > MAX_SHRINK_WAIT
+            {
+                let message =
+                    "a replica's disk is nearly full, and compression or uploads have not freed it";
+                return Err(Failure::new(Reason::DiskLow, message).into());
+            }
             sleep(SHRINK_PAUSE).await;
             return Ok(PendingAppend::default());
         }
+        fetcher.waits_for_disk = None;
         let skipped_to = mirror.partitions[self.found.index as usize].skipped_to;
         if fetcher.next < skipped_to {
             return Err(FetchEvent::Trimmed(skipped_to));

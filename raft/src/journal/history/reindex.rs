@@ -65,7 +65,14 @@ impl IndexDraft {
                 continue;
             }
             let read = log.read(self.next_offset, u64::MAX, READ_CHUNK_BYTES);
-            let batches = read.await?.batches;
+            let batches = match read.await {
+                // The marker may be after the damage.
+                Err(ReadError::Corrupt(bad)) if bad.to_offset > self.next_offset => {
+                    self.next_offset = bad.to_offset;
+                    continue;
+                }
+                read => read?.batches,
+            };
             if batches.is_empty() {
                 break;
             }

@@ -16,7 +16,7 @@ pub async fn work(client: Client, stop: impl Future) -> Result<(), Box<dyn Error
             // Another attempt would not help: it goes to the dead-letter topic.
             None => job.reject().await,
             Some(address) if send_email(address).await.is_ok() => job.accept().await,
-            // It comes again after the queue's backoff.
+            // It comes again after the queue's backoff, or at once if there is none.
             Some(_) => job.release().await,
         };
         if let Err(error) = acknowledged {

@@ -241,7 +241,28 @@ impl Queues {
         &self,
         request: v1::ConfigureQueueRequest,
     ) -> Result<v1::QueueSettings, ClientError> {
-        self.client.ask(request).await
+        let waits = |settings: &v1::QueueSettings| {
+            settings.delay_ms() > 0
+                || settings
+                    .backoff
+                    .as_ref()
+                    .is_some_and(|backoff| !backoff.pauses_ms.is_empty())
+        };
+        let is_to_wait = request.settings.as_ref().is_some_and(waits);
+        let settings: v1::QueueSettings = self.client.ask(request).await?;
+        // An older server ignores the fields that it does not know.
+        if is_to_wait && settings.delay_ms.is_none() && settings.backoff.is_none() {
+            let message = "a backoff or a delay needs logical version 6: upgrade every node; the other settings were applied";
+            let code = tonic::Code::FailedPrecondition;
+            return Err(ClientError::local(
+                code,
+                "FEATURE_INACTIVE",
+                message.to_owned(),
+                Outcome::Refused,
+                "",
+            ));
+        }
+        Ok(settings)
     }
 
     fn policy(&self) -> Policy {

@@ -105,7 +105,7 @@ pub enum CliError {
     )]
     Dropped(u64),
     #[error(
-        "{0} unfinished message(s) of the queue were removed by retention or a trim; `imprint group reset` clears this count"
+        "{0} unfinished message(s) of the queue were removed by retention or a trim; `imprint group reset` clears this count, and also forgets which later messages are finished"
     )]
     Trimmed(u64),
     /// A server refused one item of a call.

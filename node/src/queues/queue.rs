@@ -262,6 +262,16 @@ impl Queue {
         self.normalize();
     }
 
+    pub fn shorten_pauses(&mut self, by_us: u64) {
+        for span in self
+            .spans
+            .iter_mut()
+            .filter(|span| span.phase == Phase::Waiting)
+        {
+            span.expires_us = span.expires_us.saturating_sub(by_us);
+        }
+    }
+
     /// Applies a change within the queue. Creating and deleting it is the state's business.
     pub fn apply(&mut self, change: &QueueChange, rules: &QueueRules, now_us: u64) -> EditOutcome {
         let mut outcome = EditOutcome::default();

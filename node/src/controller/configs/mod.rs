@@ -44,6 +44,13 @@ envelope! {
     }
 }
 
+impl ChangeConfigs {
+    pub(crate) fn sets_queue_delays(&self) -> bool {
+        let mut names = self.groups.values().flat_map(BTreeMap::keys);
+        names.any(|name| name == SHARE_BACKOFF.name || name == SHARE_DELAY.name)
+    }
+}
+
 impl Mutation for ChangeConfigs {
     const KIND: u32 = 85;
     const FEATURE: &'static str = KAFKA_CONFIGS;

@@ -202,10 +202,18 @@ impl Queues {
     ) -> Result<(), Failure> {
         self.check_queue_group(Right::Read, group, context)?;
         let (configs, mut edits) = (self.node.share_configs(group), Vec::new());
-        for (found, start) in offsets {
+        for (found, _) in offsets {
             self.check_queue_topic(found, context)?;
             configs.check_topic(&found.topic.name)?;
-            let put = self.put_change(found, *start, true);
+        }
+        let logs = Vec::from_iter(
+            offsets
+                .iter()
+                .map(|(found, _)| self.log_bounds(found, context)),
+        );
+        for ((found, start), log) in offsets.iter().zip(ask_each(logs).await) {
+            // Offsets before the log's start would count as lost.
+            let put = self.put_change(found, log.map_or(0, |log| log.0).max(*start), true);
             edits.push(QueueEdit::of(found.group().0, put));
         }
         self.put(group, &edits, context).await

@@ -26,7 +26,14 @@ impl Queues {
             queues: true,
         };
         if let Some(place) = places.get(partition as usize) {
-            let groups = self.inspect(place, None, context).await?.groups;
+            let reply = self.inspect(place, None, context).await?;
+            // The locks' clock stays ahead for good after a coordinator with a fast clock.
+            let ahead_us =
+                reply.now_us.saturating_sub(self.clock.now_micros()) / 1_000_000 * 1_000_000;
+            let mut groups = reply.groups;
+            for queue in groups.values_mut().flat_map(BTreeMap::values_mut) {
+                queue.shorten_pauses(ahead_us);
+            }
             self.router.catch_up_with_controller(context).await?;
             let state = self.node.controller();
             response

@@ -139,6 +139,10 @@ impl BatchHeader {
 /// The position and value of the first nonzero reserved byte. The caller has checked that `bytes` holds a whole header.
 pub(super) fn first_nonzero_reserved_byte(bytes: &[u8]) -> Option<(usize, u8)> {
     let reserved = bytes.get(RESERVED_POS..HEADER_LEN)?;
+    // Many times faster than the search, and every read checks every header.
+    if reserved == [0; HEADER_LEN - RESERVED_POS] {
+        return None;
+    }
     let at = reserved.iter().position(|&byte| byte != 0)?;
     Some((RESERVED_POS + at, reserved[at]))
 }

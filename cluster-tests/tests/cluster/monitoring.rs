@@ -43,7 +43,7 @@ fn between<'a>(text: &'a str, open: &'a str, close: &'a str) -> impl Iterator<It
 
 /// The metrics and labels in a PromQL expression.
 fn names_in(query: &str) -> impl Iterator<Item = &str> {
-    const KEYWORDS: [&str; 9] = [
+    const KEYWORDS: [&str; 10] = [
         "and",
         "by",
         "count",
@@ -53,6 +53,7 @@ fn names_in(query: &str) -> impl Iterator<Item = &str> {
         "on",
         "or",
         "sum",
+        "unless",
     ];
     let ends_word = |c: char| !c.is_alphanumeric() && c != '_';
     let unquoted = query.split('"').step_by(2);

@@ -234,8 +234,8 @@ fn random_change(rng: &mut StdRng, model: &Model) -> QueueChange {
             } else {
                 holder
             };
-            let pause_ms =
-                (model.has_delays && rng.random_bool(0.2)).then(|| rng.random_range(0..3) * 4000);
+            let pause_ms = (model.has_delays && rng.random_bool(0.2))
+                .then(|| rng.random_range(0..3_u32) * 4000);
             QueueChange::Acknowledge(Acknowledge {
                 holder,
                 runs,

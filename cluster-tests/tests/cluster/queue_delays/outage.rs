@@ -13,7 +13,8 @@ use crate::kafka_clients::support::{Process, java};
 use crate::mirror::ok;
 
 const MANUAL: &str = include_str!("../../../../docs/queues.md");
-const FINISH_WITHIN: Duration = Duration::from_secs(900);
+/// Twice a lock and the longest pause.
+const PROGRESS_WITHIN: Duration = Duration::from_secs(180);
 
 /// Starts a worker whose jobs fail while the first file exists, and otherwise append their offset to the second.
 type Spawn = fn(&Cluster, &Path, &Path) -> Process;
@@ -60,6 +61,7 @@ async fn ride_out(spawn: Spawn, jobs: u64, outage: Duration, more_flags: &str) {
     }
     sleep(outage.saturating_sub(began.elapsed())).await;
     std::fs::remove_file(down).unwrap();
+    let (mut accepted, mut progressed_at) = (0, Instant::now());
     let state = loop {
         let described = member.client.queues().describe(NAME).await;
         let state = described
@@ -70,7 +72,10 @@ async fn ride_out(spawn: Spawn, jobs: u64, outage: Duration, more_flags: &str) {
         if state.backlog == Some(0) {
             break state;
         }
-        assert!(began.elapsed() < FINISH_WITHIN, "{state:?}");
+        if state.accepted > accepted {
+            (accepted, progressed_at) = (state.accepted, Instant::now());
+        }
+        assert!(progressed_at.elapsed() < PROGRESS_WITHIN, "{state:?}");
         sleep(Duration::from_millis(500)).await;
     };
     eprintln!(

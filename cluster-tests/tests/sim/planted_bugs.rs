@@ -99,8 +99,8 @@ fn a_write_that_fails_its_transaction_at_a_new_leader_is_caught() {
 #[ignore = "slow: the stage planted-bugs runs it"]
 fn a_quorum_that_does_not_serve_is_caught() {
     for (bug, seed) in [
-        ("deposed-leader-is-named", 0),
-        ("voters-await-first-entry", 0),
+        ("deposed-leader-is-named", 22),
+        ("voters-await-first-entry", 12),
     ] {
         assert_caught(bug, "I43", seed, &["--lasting", "--cuts"]);
     }

@@ -113,11 +113,12 @@ fn needs_of(probe: Probe) -> Vec<Need> {
     match probe.operation {
         Operation::WriteAndRead if probe.name == LATE => vec![of(LATE), Need::Controller],
         Operation::WriteAndRead => vec![of(probe.name)],
-        Operation::CommitOffset => vec![of("@groups")],
+        Operation::CommitOffset | Operation::GroupMember if probe.is_kafka => vec![of("@groups")],
+        // A native commit is checked against the high watermark.
+        Operation::CommitOffset | Operation::GroupMember => vec![of(probe.name), of("@groups")],
         // Each of its transactions starts a producer.
         Operation::Transaction => vec![of(probe.name), of("@transactions"), Need::Controller],
         Operation::Queue => vec![of(probe.name), of("@queues")],
-        Operation::GroupMember => vec![of(probe.name), of("@groups")],
         Operation::RegisterSchema => vec![of("@schemas")],
         Operation::CreateTopic => vec![Need::Controller],
     }

@@ -118,7 +118,9 @@ fn needs_of(probe: Probe) -> Vec<Need> {
         Operation::CommitOffset | Operation::GroupMember => vec![of(probe.name), of("@groups")],
         // Each of its transactions starts a producer.
         Operation::Transaction => vec![of(probe.name), of("@transactions"), Need::Controller],
-        Operation::Queue => vec![of(probe.name), of("@queues")],
+        // The Kafka probe opens share sessions without joining its group.
+        Operation::Queue if probe.is_kafka => vec![of(probe.name), of("@queues")],
+        Operation::Queue => vec![of(probe.name), of("@queues"), of("@groups")],
         Operation::RegisterSchema => vec![of("@schemas")],
         Operation::CreateTopic => vec![Need::Controller],
     }

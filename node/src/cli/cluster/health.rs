@@ -6,7 +6,10 @@ use crate::cli::exit::CliError;
 use crate::cli::{dial, output};
 use crate::core::replicated::InternalTopic;
 use crate::support::escape;
-use futures_util::{StreamExt, future::join_all, stream};
+use futures_util::{
+    StreamExt,
+    stream::{self, FuturesUnordered},
+};
 use imprint_client::{Admin, ClientError, Code, v1};
 use serde_json::json;
 use std::collections::HashMap;
@@ -72,7 +75,8 @@ pub(super) async fn run(context: &Context) -> Result<(), CliError> {
     }
 }
 
-/// The given server that reaches the most nodes, and its status. A node that is cut off takes all others to be down.
+/// The given server that reaches the most nodes, and its status. A node that is cut off takes all others to be down, so the
+/// returned client knows only that server, and a retry cannot take it to another.
 async fn widest_view(context: &Context) -> Result<(Admin, v1::GetStatusResponse), CliError> {
     let rank = |status: &v1::GetStatusResponse| {
         let alive = status.nodes.iter().filter(|node| node.alive).count();
@@ -83,7 +87,7 @@ async fn widest_view(context: &Context) -> Result<(Admin, v1::GetStatusResponse)
         )
     };
     let first = (context.admin(), context.admin().status().await?);
-    if matches!(rank(&first.1), (true, true, _)) {
+    if context.client.servers().count() == 1 {
         return Ok(first);
     }
     let ask = async |server: &str| {
@@ -94,14 +98,18 @@ async fn widest_view(context: &Context) -> Result<(Admin, v1::GetStatusResponse)
         let status = timeout(VIEW_TIMEOUT, admin.status()).await.ok()?.ok()?;
         Some((admin, status))
     };
-    let views = join_all(context.client.servers().map(&ask)).await;
-    let better = views
-        .into_iter()
-        .flatten()
-        .filter(|(_, status)| rank(status) > rank(&first.1));
-    Ok(better
-        .max_by_key(|(_, status)| rank(status))
-        .unwrap_or(first))
+    let mut replies = FuturesUnordered::from_iter(context.client.servers().map(&ask));
+    let mut views = vec![first];
+    while let Some(view) = replies.next().await {
+        match view {
+            Some(view) if rank(&view.1) >= rank(&views[0].1).max((true, true, 0)) => {
+                return Ok(view);
+            }
+            view => views.extend(view),
+        }
+    }
+    let widest = views.into_iter().max_by_key(|(_, status)| rank(status));
+    Ok(widest.expect("it has the first view"))
 }
 
 /// A user who may not look has learned nothing about the cluster's health.

@@ -27,9 +27,9 @@ envelope_enum! {
 }
 
 envelope! {
-    /// Consecutive offsets in the same state. They begin where the span before ends.
+    /// Consecutive offsets in the same state. They begin where the span before ends. Version 1 may be waiting.
     #[derive(Debug, Clone, Copy, PartialEq)]
-    pub(crate) struct Span: version 0, compat 0 {
+    pub(crate) struct Span: version 1, compat 0 {
         end: u64,
         phase: Phase,
         deliveries: u16,

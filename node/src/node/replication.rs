@@ -331,6 +331,20 @@ impl Replica for RaftReplica {
         read.map(in_pieces).map_err(read_error)
     }
 
+    fn try_read(&self, offset: u64, below: u64, max_bytes: u64) -> Option<ReadBatches> {
+        self.try_batches(offset..below, max_bytes).map(in_pieces)
+    }
+
+    async fn read_at_most(
+        &self,
+        offset: u64,
+        below: u64,
+        max_bytes: u64,
+    ) -> Result<Result<ReadBatches, u64>, ReadError> {
+        let read = self.batches_at_most(offset..below, max_bytes).await?;
+        Ok(read.map(in_pieces))
+    }
+
     fn tail_batches(&self, offsets: Range<u64>, max_bytes: u64) -> Option<journal::StampedRead> {
         let journal = self.journal();
         (offsets.start >= journal.manifest().end()).then_some(())?;

@@ -84,12 +84,13 @@ async fn a_java_consumer_and_a_librdkafka_producer_leave_a_leader_that_is_cut_of
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs kcat"]
-async fn a_node_that_is_cut_off_answers_only_for_partitions_that_work_on_its_side() {
+async fn a_node_that_is_cut_off_serves_its_own_partitions_and_sends_new_clients_to_the_others() {
     let cluster = Cluster::start_kafka(&[]).await;
     cluster.create_topic("shared", &[]).await;
     cluster.imprint_ok(&["topic", "create", "own", "-r", "1"]);
     let node = cluster.leader_of("own").await;
     let bootstrap = cluster.kafka_address(node);
+    run(kcat(&bootstrap).args(["-P", "-t", "shared"]), "early\n").await;
     cluster.links.isolate(node);
     eventually("the node notices", async || {
         cluster
@@ -97,13 +98,17 @@ async fn a_node_that_is_cut_off_answers_only_for_partitions_that_work_on_its_sid
             .contains("closing its Kafka connections")
     })
     .await;
-    let mut refused = Process::spawn(kcat(&bootstrap).args(["-L", "-t", "shared", "-m", "3"]), "");
+    let mut refused = Process::spawn(kcat(&bootstrap).args(["-L", "-m", "1"]), "");
     assert!(!refused.wait().await.success(), "{}", refused.stdout());
+    for _ in 0..3 {
+        let read = run(kcat(&bootstrap).args(["-C", "-e", "-t", "shared"]), "").await;
+        assert_eq!(read.trim(), "early");
+    }
     // kcat's first Metadata request may name no topic, which closes the connection. Without -E it then exits.
     run(kcat(&bootstrap).args(["-P", "-E", "-t", "own"]), "stored\n").await;
     cluster.links.heal();
     eventually("the node answers again", async || {
-        let mut listing = Process::spawn(kcat(&bootstrap).args(["-L", "-t", "shared"]), "");
+        let mut listing = Process::spawn(kcat(&bootstrap).arg("-L"), "");
         listing.wait().await.success() && listing.stdout().contains("3 brokers")
     })
     .await;

@@ -46,6 +46,7 @@ const KAFKA_INTERNAL_TOPICS: [&str; 3] = [
 type Resolved = Result<Arc<TopicRecord>, MetadataResponseTopic>;
 
 pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse {
+    let names_topics = request.topics.as_ref().is_some_and(|all| !all.is_empty());
     let resolved = match request.topics {
         // Version 0 has no null array.
         Some(wanted) if call.version > 0 || !wanted.is_empty() => {
@@ -55,7 +56,7 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
         }
         _ => all_topics(call).await,
     };
-    let knows_too_little = cut_off::knows_too_little(&call.core).await;
+    let knows_too_little = cut_off::knows_too_little(call.server()).await;
     let (brokers, context) = (brokers(call), call.context_for(ASK_TIMEOUT));
     let mut topics = Vec::new();
     for topic in resolved {
@@ -70,7 +71,11 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
         });
     }
     if knows_too_little && !names_all_leaders(&topics) {
-        call.disconnect();
+        // An outdated list of topics, or a topic's error, would unsubscribe or stop a client. Without a leader it asks again.
+        match names_topics && topics.iter().all(|topic| topic.error_code == 0) {
+            true => cut_off::close_after_answering(call),
+            false => call.disconnect(),
+        }
     }
     let asked = request.include_cluster_authorized_operations;
     MetadataResponse::default()

@@ -173,7 +173,7 @@ impl Reader {
         };
         let (key, version) = (checked.key, checked.version);
         self.connection.check_login(key).await?;
-        if cut_off::refuses(&server.core, key).await {
+        if cut_off::refuses(server, key).await {
             return Err(Closed::CutOff);
         }
         let decoded_bytes = (checked.elements * ELEMENT_BYTES) as u64;

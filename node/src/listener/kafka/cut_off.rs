@@ -6,7 +6,7 @@
 //!
 //! A sidelined node, which is sick while the majority works, also closes a connection that asks what it cannot know.
 
-use crate::core::Core;
+use super::{Call, Server};
 use kafka_protocol::messages::ApiKey;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -14,17 +14,26 @@ use tokio::time::{Instant, sleep};
 /// A shorter loss of the majority disturbs no client.
 const GRACE: Duration = Duration::from_secs(1);
 const CHECK_EVERY: Duration = Duration::from_millis(200);
+/// Enough for the requests that a client sent together, and less than its backoff before the next one.
+const CLOSE_AFTER: Duration = Duration::from_millis(50);
 
 /// Whether other nodes know more of the cluster than this one.
-pub(super) async fn knows_too_little(core: &Core) -> bool {
-    core.node.is_sidelined() || is_cut_off(core).await
+pub(super) async fn knows_too_little(server: &Server) -> bool {
+    server.core.node.is_sidelined() || is_cut_off(server).await
 }
 
-/// Whether this node is in a minority, and stays there for [`GRACE`].
-async fn is_cut_off(core: &Core) -> bool {
-    let until = Instant::now() + GRACE;
-    while core.node.is_in_minority() {
-        if Instant::now() >= until {
+/// How long this node has been in a minority. [`next`] asks often enough to keep it current.
+fn time_in_minority(server: &Server) -> Option<Duration> {
+    let is_in_minority = server.core.node.is_in_minority();
+    let mut since = server.in_minority_since.lock();
+    *since = is_in_minority.then(|| since.unwrap_or_else(Instant::now));
+    since.map(|since| since.elapsed())
+}
+
+/// Whether this node is in a minority, and stays there until [`GRACE`] is over.
+async fn is_cut_off(server: &Server) -> bool {
+    while let Some(time) = time_in_minority(server) {
+        if time >= GRACE {
             return true;
         }
         sleep(CHECK_EVERY).await;
@@ -33,21 +42,30 @@ async fn is_cut_off(core: &Core) -> bool {
 }
 
 /// Completes when this node has been part of a majority, and is then cut off.
-pub(super) async fn next(core: &Core) {
-    while core.node.is_in_minority() {
+pub(super) async fn next(server: &Server) {
+    while time_in_minority(server).is_some() {
         sleep(CHECK_EVERY).await;
     }
-    while !is_cut_off(core).await {
+    while !is_cut_off(server).await {
         sleep(CHECK_EVERY).await;
     }
 }
 
+/// Closes the connection soon after this request's response. librdkafka repeats an unanswered Metadata request only at the same broker.
+pub(super) fn close_after_answering(call: &Call) {
+    let closing = call.connection.closing.clone();
+    tokio::spawn(async move {
+        sleep(CLOSE_AFTER).await;
+        closing.cancel();
+    });
+}
+
 /// Whether the request is one that clients send to any broker, and that this one cannot answer. In a minority, Metadata and
 /// FindCoordinator decide by what they find.
-pub(super) async fn refuses(core: &Core, key: ApiKey) -> bool {
+pub(super) async fn refuses(server: &Server, key: ApiKey) -> bool {
     match key {
-        ApiKey::FindCoordinator => core.node.is_sidelined(),
-        ApiKey::InitProducerId | ApiKey::DescribeCluster => knows_too_little(core).await,
+        ApiKey::FindCoordinator => server.core.node.is_sidelined(),
+        ApiKey::InitProducerId | ApiKey::DescribeCluster => knows_too_little(server).await,
         _ => false,
     }
 }

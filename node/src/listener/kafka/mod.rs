@@ -78,6 +78,7 @@ pub(crate) struct Server {
     log_dir: String,
     next_connection: AtomicU64,
     warned: Mutex<Option<Instant>>,
+    in_minority_since: Mutex<Option<Instant>>,
     fetch_sessions: Arc<fetch_sessions::Sessions>,
     inbox: inbox::Inbox,
     leaders: leaders::Leaders,
@@ -95,6 +96,7 @@ impl Server {
             log_dir: log_dir.display().to_string(),
             next_connection: AtomicU64::new(1),
             warned: Mutex::default(),
+            in_minority_since: Mutex::default(),
             fetch_sessions: fetch_sessions::Sessions::new(core),
             inbox: inbox::Inbox::new(core),
             leaders: Default::default(),
@@ -132,7 +134,7 @@ impl Server {
             stopping.clone(),
         ));
         let mut open = JoinSet::new();
-        let mut cut = Box::pin(cut_off::next(&self.core));
+        let mut cut = Box::pin(cut_off::next(&self));
         let mut sweeps = tokio::time::interval(fetch_sessions::SWEEP_EVERY);
         loop {
             tokio::select! {
@@ -142,7 +144,7 @@ impl Server {
                 () = &mut cut => {
                     tracing::warn!(listener = %name, connections = open.len(), "this node reaches no majority: closing its Kafka connections");
                     open.abort_all();
-                    cut.set(cut_off::next(&self.core));
+                    cut.set(cut_off::next(&self));
                 }
                 _ = sweeps.tick() => self.fetch_sessions.sweep(),
                 Some(Ok(mut stream)) = accepted.next() => {

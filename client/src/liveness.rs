@@ -9,7 +9,7 @@
 //! server, and one check per server serves all such calls.
 
 use crate::error::ClientError;
-use crate::pool::Pool;
+use crate::pool::{Channel, Pool};
 use imprint_proto::v1::{self, admin_service_client::AdminServiceClient};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -100,9 +100,7 @@ impl Liveness {
     /// Completes when the server replies, whatever it says.
     async fn probe(&self, address: &Arc<str>) {
         if let Ok(channel) = self.pool.channel(address) {
-            let reply = HealthClient::new(channel)
-                .check(HealthCheckRequest::default())
-                .await;
+            let reply = ask_health(channel).await;
             if !reply.is_err_and(|status| ClientError::from_status(&status, address).is_silence()) {
                 return;
             }
@@ -134,6 +132,12 @@ impl Liveness {
         let status = timeout(ASK_TIMEOUT, admin.get_status(v1::GetStatusRequest {})).await;
         Some(status.ok()?.ok()?.into_inner().nodes)
     }
+}
+
+/// A call without effect, which needs no rights.
+pub(crate) async fn ask_health(channel: Channel) -> Result<(), tonic::Status> {
+    let mut health = HealthClient::new(channel);
+    health.check(HealthCheckRequest::default()).await.map(drop)
 }
 
 /// An address that no node advertises is an alias, and may belong to any node that is dead.

@@ -9,6 +9,7 @@
 
 use super::{Client, Shared};
 use crate::error::{ClientError, Outcome, TLS_FAILED, UNREACHABLE};
+use crate::liveness;
 use crate::options::RetryUnknown;
 use crate::pool::Channel;
 use crate::retry::{self, Next, Repeat};
@@ -118,11 +119,15 @@ impl Client {
             routes, options, ..
         } = &*self.shared;
         let (address, channel) = self.reach(&plan.want, progress)?;
-        let left = deadline.saturating_duration_since(Instant::now());
-        let mut budget = left.min(options.attempt_timeout.saturating_add(plan.wait));
         let repeatable =
             plan.wait != ALL_THE_TIME && plan.repeat != Repeat::Writes(RetryUnknown::No);
-        if repeatable && routes.has_others(&progress.tried, &address) {
+        let has_others = routes.has_others(&progress.tried, &address);
+        if !repeatable && has_others {
+            Box::pin(self.check_responds(&address, channel.clone(), deadline)).await?;
+        }
+        let left = deadline.saturating_duration_since(Instant::now());
+        let mut budget = left.min(options.attempt_timeout.saturating_add(plan.wait));
+        if repeatable && has_others {
             // One that is silent must not take the time in which another one would answer.
             budget = budget.min(plan.wait + left.saturating_sub(plan.wait) / 2);
         }
@@ -135,6 +140,29 @@ impl Client {
         };
         routes.reached(&address);
         Ok((reply.into_inner(), address))
+    }
+
+    /// Probes a server that has not been heard lately. A frozen one accepts connections, and the outcome of a request would be unknown.
+    async fn check_responds(
+        &self,
+        server: &Arc<str>,
+        channel: Channel,
+        deadline: Instant,
+    ) -> Result<(), ClientError> {
+        let activity = self.shared.pool.activity(server);
+        let heard = activity.and_then(|activity| activity.last_read());
+        if heard.is_some_and(|at| at.elapsed() < NEWS_FOR) {
+            return Ok(());
+        }
+        let left = deadline.saturating_duration_since(Instant::now());
+        let budget = self.shared.options.attempt_timeout.min(left / 2);
+        match self
+            .reply_from(server, budget, liveness::ask_health(channel))
+            .await
+        {
+            Err(error) if error.is_silence() => Err(error.about(1, Outcome::NotSent)),
+            _ => Ok(()),
+        }
     }
 
     /// Completes when `server`, whose reply has been awaited `since`, is found to be down.

@@ -241,3 +241,31 @@ async fn writers_and_readers_leave_a_node_that_is_frozen_killed_or_cut_off() {
         cluster.wait_ready().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_call_that_cannot_be_repeated_avoids_a_frozen_bootstrap_server() {
+    let cluster = Cluster::start().await;
+    cluster.pause(2);
+    // Each new client begins at a random server.
+    let creations = (0..15).map(async |n| {
+        let client = cluster.client_with(ClientOptions {
+            deadline: PATIENCE,
+            ..ClientOptions::default()
+        });
+        let topic = NewTopic {
+            name: format!("t{n}"),
+            partitions: 1,
+            replication: 3,
+            settings: Default::default(),
+        };
+        client.admin().create_topic(topic).await.expect("created");
+    });
+    eventually("the others miss the node", async || {
+        let status = cluster.client().admin().status().await;
+        status.is_ok_and(|status| {
+            status.controller_leader != 2 && status.nodes.iter().any(|node| !node.alive)
+        })
+    })
+    .await;
+    futures_util::future::join_all(creations).await;
+}

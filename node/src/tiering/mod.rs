@@ -16,6 +16,7 @@ use crate::{
     config::{Settings as NodeSettings, keys},
     controller::{
         ControllerState, TopicRecord,
+        configs::COPY_DISABLED,
         settings::{Settings, TIERED},
     },
     object_stores::{FORMS, Location},
@@ -83,7 +84,15 @@ pub(crate) fn writable_prefix<'a>(
 
 /// Whether the topic's closed segments belong in the bucket.
 pub(crate) fn wants_uploads(topic: &TopicRecord) -> bool {
-    let is_disabled =
-        crate::controller::configs::COPY_DISABLED.stored(&topic.settings) == Some("true");
-    TIERED.of(&topic.settings) == "true" && !is_disabled
+    allows_uploads(&topic.settings)
+}
+
+pub(crate) fn allows_uploads(settings: &Settings) -> bool {
+    TIERED.of(settings) == "true" && COPY_DISABLED.stored(settings) != Some("true")
+}
+
+/// Undoes both ways to stop a topic's uploads.
+pub(crate) fn allow_uploads(settings: &mut Settings) {
+    settings.insert(TIERED.name.to_owned(), true.to_string());
+    settings.remove(&COPY_DISABLED.key());
 }

@@ -18,9 +18,9 @@ use crate::{
         output::{self, Table},
         time, units,
     },
-    controller::settings::TopicSettings,
     failure::Reason,
     retention::{Retention, format::size},
+    tiering,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Args;
@@ -52,6 +52,9 @@ pub struct RestoreArgs {
     /// Leave out retention_ms and retention_bytes, so that the messages of an old backup do not expire at once
     #[arg(long)]
     no_retention: bool,
+    /// Turn on uploads for this topic of the backup, so that it need not fit on the disks; repeatable
+    #[arg(long, value_name = "TOPIC")]
+    tiered: Vec<String>,
     /// Leave out users, with their tokens, rights and quotas
     #[arg(long)]
     no_users: bool,
@@ -84,6 +87,9 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
     }
 
     adjust(&mut manifest, &args);
+    for name in &args.tiered {
+        tier(&mut manifest, name)?;
+    }
     if let Some(topic) = &args.one.topic {
         if let Some(schemas) = &schemas
             && let Some(warning) = schemas.warning_for(&context.client, topic).await
@@ -301,7 +307,18 @@ async fn check_takes_packed(backups: &Backups, backup_id: &str) -> Result<(), Cl
 }
 
 pub(super) fn is_tiered(topic: &Topic) -> bool {
-    TopicSettings::of(&topic.settings).tiered
+    tiering::allows_uploads(&topic.settings)
+}
+
+fn tier(manifest: &mut Manifest, name: &str) -> Result<(), CliError> {
+    let topic = manifest.topics.iter_mut().find(|topic| topic.name == name);
+    let unknown = || {
+        CliError::Unusable(format!(
+            "--tiered {name:?} names no topic that is restored; nothing was changed"
+        ))
+    };
+    tiering::allow_uploads(&mut topic.ok_or_else(unknown)?.settings);
+    Ok(())
 }
 
 /// A warning if the backup has tiered topics, and the cluster would not upload them.

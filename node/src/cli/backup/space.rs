@@ -6,17 +6,15 @@ use super::{
 };
 use crate::{
     cli::{context::Context, exit::CliError},
-    controller::settings::COMPRESS_HISTORY,
+    controller::settings::{COMPRESS_HISTORY, TIERED},
     retention::format::size,
+    tiering::may_have_objects,
 };
 use imprint_proto::batch::StampedBatch;
-use imprint_raft::journal::history::MIN_SAVING_PERCENT;
+use imprint_raft::journal::history::Sample;
 use std::collections::BTreeMap;
 
-/// The block length and zstd level of a compressed history file.
-const BLOCK_BYTES: usize = 64 << 10;
-const LEVEL: i32 = 3;
-/// The logical version from which all nodes do.
+/// The logical version from which all nodes compress a topic while it is restored.
 const COMPRESSES_WHILE_FILLING: u32 = 6;
 
 /// Whether the nodes may compress the topic while it is restored.
@@ -28,7 +26,7 @@ pub fn is_compressible(topic: &Topic) -> bool {
 #[derive(Debug, Default)]
 pub struct Space {
     /// Each node's bytes above its soft floor; `None` unless all are known.
-    spare: Option<Vec<u64>>,
+    spare: Option<BTreeMap<u64, u64>>,
     nodes: u32,
     /// Whether tiered topics are uploaded while they fill, and so do not count.
     uploads: bool,
@@ -41,7 +39,10 @@ impl Space {
         let status = context.admin().status().await?;
         let spare = status.nodes.into_iter().map(|node| {
             let disk = node.disk.filter(|disk| disk.total_bytes > 0)?;
-            Some(disk.free_bytes.saturating_sub(disk.soft_floor_bytes))
+            Some((
+                node.node_id,
+                disk.free_bytes.saturating_sub(disk.soft_floor_bytes),
+            ))
         });
         let mut space = Self {
             spare: spare.collect(),
@@ -49,6 +50,9 @@ impl Space {
             uploads: tiering_warning(context, manifest).await?.is_none(),
             compressed: BTreeMap::new(),
         };
+        if space.check(manifest).is_err() {
+            space.add_evictable(context).await?;
+        }
         if space.check(manifest).is_err()
             && context.admin().features().await?.active_version >= COMPRESSES_WHILE_FILLING
         {
@@ -60,6 +64,31 @@ impl Space {
         Ok(space)
     }
 
+    /// Counts the local copies of uploaded segments as spare, since a replica drops them when its disk gets low.
+    async fn add_evictable(&mut self, context: &Context) -> Result<(), CliError> {
+        let admin = context.admin();
+        let mut topics = admin.list_topics().await?;
+        topics.retain(|topic| topic.settings.contains_key(TIERED.name));
+        if topics.is_empty() || admin.tiering().await?.paused {
+            return Ok(());
+        }
+        for topic in topics {
+            let partitions = admin.describe_partitions(&topic.name).await?;
+            for replica in partitions.into_iter().flat_map(|one| one.replicas) {
+                let spare = self
+                    .spare
+                    .as_mut()
+                    .and_then(|all| all.get_mut(&replica.node_id));
+                if let Some((spare, history)) = spare.zip(replica.history) {
+                    *spare += replica
+                        .bytes
+                        .min(history.remote_bytes + history.upload_lag_bytes);
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn counts(&self, topic: &Topic) -> bool {
         !(self.uploads && is_tiered(topic))
     }
@@ -69,19 +98,8 @@ impl Space {
         let Some(total) = self.compressed.get_mut(&partition_id) else {
             return;
         };
-        let (mut block, mut compressed) = (Vec::new(), 0);
-        for (count, batch) in (1..).zip(batches) {
-            block.extend_from_slice(batch.parts().0);
-            block.extend_from_slice(batch.parts().1);
-            if block.len() >= BLOCK_BYTES || count == batches.len() {
-                let frame = zstd::bulk::compress(&block, LEVEL);
-                compressed += frame.map_or(block.len(), |frame| frame.len()) as u64;
-                block.clear();
-            }
-        }
-        let plain: u64 = batches.iter().map(StampedBatch::len).sum();
-        let pays = compressed * 100 <= plain * (100 - MIN_SAVING_PERCENT);
-        *total += if pays { compressed } else { plain };
+        // A failed measurement refuses nothing.
+        *total += Sample::of(batches).map_or(0, Sample::stored_bytes);
     }
 
     /// Batches that are still to be measured count as nothing.
@@ -99,14 +117,31 @@ impl Space {
             needed += bytes * u64::from(topic.replication.min(self.nodes));
         }
         // A node has at most one replica of each partition.
-        let usable = |spare: &Vec<u64>| spare.iter().map(|bytes| one_copy.min(*bytes)).sum::<u64>();
+        let usable = |spare: &BTreeMap<_, u64>| {
+            spare
+                .values()
+                .map(|bytes| one_copy.min(*bytes))
+                .sum::<u64>()
+        };
         match self.spare.as_ref().map(usable) {
             Some(free) if free < needed => Err(CliError::Unusable(format!(
-                "the replicas need {}, and the nodes have {} of disk space for them; nothing was changed",
+                "the replicas need {}, and the nodes have {} of disk space for them; nothing was changed{}",
                 size(needed),
-                size(free)
+                size(free),
+                hint_at_bucket(manifest).unwrap_or_default()
             ))),
             _ => Ok(()),
         }
     }
+}
+
+/// Names the largest topic whose uploads were stopped. Only the user may decide that all of it goes to the bucket.
+fn hint_at_bucket(manifest: &Manifest) -> Option<String> {
+    let topics = manifest.topics.iter();
+    let stopped = topics.filter(|topic| may_have_objects(&topic.settings) && !is_tiered(topic));
+    let bytes = |topic: &&Topic| topic.partitions.iter().map(|one| one.bytes()).sum::<u64>();
+    let name = &stopped.max_by_key(bytes)?.name;
+    Some(format!(
+        ". The uploads of topic {name:?} are turned off: if its data was in the bucket, restore it with --tiered"
+    ))
 }

@@ -1,6 +1,9 @@
 //! Estimates what compression would save, from a few blocks.
 
+use std::io;
 use std::ops::Range;
+
+use imprint_proto::batch::StampedBatch;
 
 use super::LogReader;
 use super::blocks::{compressor, put_block};
@@ -21,6 +24,31 @@ pub struct Sample {
 }
 
 impl Sample {
+    /// Compresses consecutive batches into blocks, as a history file has them.
+    pub fn of(batches: &[StampedBatch]) -> io::Result<Self> {
+        let (mut sample, mut compressor, mut plain) = (Self::default(), compressor()?, Vec::new());
+        for (count, batch) in (1..).zip(batches) {
+            plain.extend_from_slice(batch.parts().0);
+            plain.extend_from_slice(batch.parts().1);
+            if plain.len() as u64 >= INDEX_STEP || count == batches.len() {
+                let mut block = Vec::new();
+                put_block(&mut compressor, &plain, &mut block)?;
+                sample.plain_bytes += plain.len() as u64;
+                sample.compressed_bytes += block.len() as u64;
+                plain.clear();
+            }
+        }
+        Ok(sample)
+    }
+
+    /// What these batches take in history, which stays plain if compression saves too little.
+    pub fn stored_bytes(self) -> u64 {
+        match self.is_worth_compressing() {
+            true => self.compressed_bytes,
+            false => self.plain_bytes,
+        }
+    }
+
     pub(crate) fn is_worth_compressing(self) -> bool {
         self.compressed_bytes * 100 <= self.plain_bytes * (100 - MIN_SAVING_PERCENT)
     }
@@ -44,18 +72,10 @@ impl LogReader<'_> {
                 Err(_) => continue,
             };
             next = read.next_offset;
-            let compress = move |_: &Journal| {
-                let parts = read
-                    .batches
-                    .iter()
-                    .flat_map(|batch| [&batch.parts().0[..], &batch.parts().1[..]]);
-                let (plain, mut block) = (parts.collect::<Vec<_>>().concat(), Vec::new());
-                put_block(&mut compressor()?, &plain, &mut block)?;
-                Ok::<_, ReadError>((plain.len() as u64, block.len() as u64))
-            };
-            let (plain, compressed) = self.blocking(compress).await?;
-            sample.plain_bytes += plain;
-            sample.compressed_bytes += compressed;
+            let compress = move |_: &Journal| Sample::of(&read.batches);
+            let block = self.blocking(compress).await?;
+            sample.plain_bytes += block.plain_bytes;
+            sample.compressed_bytes += block.compressed_bytes;
         }
         Ok(sample)
     }

@@ -120,6 +120,8 @@ pub struct Deliveries {
     delivery_limit: u32,
     /// The least pauses after failed deliveries; the last one repeats.
     backoff_ms: Vec<u64>,
+    /// The locks and pauses of deliveries that were asked for before this time may end early.
+    steady_since: u64,
     messages: BTreeMap<u64, Message>,
     acks: Vec<Ack>,
     /// Members whose locks may end at any time.
@@ -136,6 +138,7 @@ impl Deliveries {
             lock_ms,
             delivery_limit,
             backoff_ms: Vec::new(),
+            steady_since: 0,
             messages: BTreeMap::new(),
             acks: Vec::new(),
             leaving: BTreeSet::new(),
@@ -144,6 +147,15 @@ impl Deliveries {
 
     pub fn with_backoff(self, backoff_ms: Vec<u64>) -> Self {
         Self { backoff_ms, ..self }
+    }
+
+    /// The clock of locks and pauses may jump at any time before `until`.
+    pub fn clock_may_jump(&mut self, until: u64) {
+        self.steady_since = until;
+    }
+
+    fn is_timed(&self, delivery: &Delivery) -> bool {
+        delivery.asked_at >= self.steady_since && !self.leaving.contains(&delivery.member)
     }
 
     fn message(&mut self, offset: u64) -> &mut Message {
@@ -185,7 +197,7 @@ impl Deliveries {
                 until = until.max(ack.began_at + self.lock_ms);
             }
         }
-        (time < until && !self.leaving.contains(&last.member)).then_some(last)
+        (time < until && self.is_timed(last)).then_some(last)
     }
 
     /// The earliest end of the pause after a delivery. A member that leaves causes none.
@@ -200,7 +212,7 @@ impl Deliveries {
         let failed_at = releases
             .map(|ack| ack.began_at.max(failed.asked_at))
             .fold(failed.asked_at + self.lock_ms, u64::min);
-        (!self.leaving.contains(&failed.member)).then_some(failed_at + pause)
+        self.is_timed(failed).then_some(failed_at + pause)
     }
 
     pub fn delivered(&mut self, offset: u64, new: Delivery) -> Result<(), Violation> {

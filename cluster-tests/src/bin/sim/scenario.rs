@@ -165,6 +165,11 @@ impl Scenario {
         let until = now() + OBSERVE_EVERY;
         while now() < until {
             self.world.step();
+            self.shared
+                .model
+                .borrow_mut()
+                .queue
+                .follow_coordinator(&self.world);
         }
         self.shared
             .model

@@ -8,9 +8,10 @@ use imprint_cluster_tests::deliveries::{
 };
 
 use super::Invariant::{QueueDeliveries, QueueLocks, QueueOutcomes, QueueTiming, QueueTrims};
+use super::quorums::Need;
 use super::{Model, Partition};
 use crate::history::{note, require, violated};
-use crate::world::{EPOCH_US, Millis, now};
+use crate::world::{EPOCH_US, Millis, World, now};
 
 pub const GROUP: &str = "workers";
 /// A client's clock stands still during a step, and a node's timers are as coarse.
@@ -52,6 +53,8 @@ pub struct Queue {
     settings: Option<Settings>,
     /// The partition id and offset of the message that a worker has tried to park.
     parked: Option<(u64, u64)>,
+    /// The highest term of the coordinator's Raft group, and whether that has a leader.
+    coordinator: Option<(u64, bool)>,
 }
 
 fn check(partition: &Partition, result: Result<(), Violation>) {
@@ -81,6 +84,32 @@ impl Queue {
     fn source(&mut self, partition: &Partition) -> &mut Source {
         let source = self.sources.get_mut(&partition.id);
         source.expect("the queue takes from all partitions")
+    }
+
+    /// A coordinator reads its wall clock only once, so a wrong one matters only after a failover. Call this after each step.
+    pub fn follow_coordinator(&mut self, world: &World) {
+        if !self
+            .settings
+            .is_some_and(|settings| settings.has_wrong_clock)
+        {
+            return;
+        }
+        let need = Need::Partition {
+            topic: "@queues",
+            key: GROUP,
+        };
+        let terms = world.started().filter_map(|(_, node)| {
+            let replica = node
+                .groups
+                .get(need.partition_in(&node.core.controller())?.0)?;
+            Some((replica.epoch(), replica.is_leader()))
+        });
+        let coordinator = terms.max();
+        if std::mem::replace(&mut self.coordinator, coordinator) != coordinator {
+            for source in self.sources.values_mut() {
+                source.deliveries.clock_may_jump(now());
+            }
+        }
     }
 
     pub fn has_backoff(&self) -> bool {
@@ -129,14 +158,7 @@ impl Queue {
 
 impl Model {
     pub fn add_queue(&mut self, settings: Settings) {
-        let lock = match settings.has_wrong_clock {
-            true => 0,
-            false => settings.lock - LOCK_SLACK,
-        };
-        let pauses = settings
-            .backoff
-            .iter()
-            .filter(|_| !settings.has_wrong_clock);
+        let (lock, pauses) = (settings.lock - LOCK_SLACK, settings.backoff.iter());
         let backoff = Vec::from_iter(pauses.map(|pause| Millis::from(*pause) - LOCK_SLACK));
         self.queue.settings = Some(settings);
         let source = || Source {

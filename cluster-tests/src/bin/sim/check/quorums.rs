@@ -28,6 +28,10 @@ pub struct Quorums {
     pub changed_at: Millis,
     /// Since when each probe has waited for its current operation.
     pub waiting: BTreeMap<&'static str, Millis>,
+    /// By client, when it last got a retriable error.
+    pub refused_at: BTreeMap<usize, Millis>,
+    /// By Kafka client, the brokers that it knows: those of its last Metadata response.
+    pub brokers: BTreeMap<usize, Vec<Host>>,
 }
 
 impl Quorums {
@@ -53,8 +57,14 @@ impl Quorums {
         })
     }
 
+    /// Whether a Kafka client has asked beyond a complete split, and so knows no node on the side of its bootstrap server any more.
+    pub fn has_left(&self, client: usize, bootstrap: Host) -> bool {
+        let (side, brokers) = (self.side_of(bootstrap), self.brokers.get(&client));
+        brokers.is_some_and(|brokers| !brokers.iter().any(|node| side.contains(node)))
+    }
+
     /// The nodes to which some chain of links leads from `known`.
-    pub fn side_of(&self, known: Host) -> Vec<Host> {
+    fn side_of(&self, known: Host) -> Vec<Host> {
         let mut side = vec![known];
         while let Some(next) = self.nodes.iter().find(|node| {
             !side.contains(node) && side.iter().any(|near| self.has_link(*near, **node))
@@ -83,7 +93,7 @@ impl Need {
             })
     }
 
-    fn partition_in(self, state: &ControllerState) -> Option<(u64, Vec<Host>)> {
+    pub fn partition_in(self, state: &ControllerState) -> Option<(u64, Vec<Host>)> {
         let Self::Partition { topic, key } = self else {
             return None;
         };

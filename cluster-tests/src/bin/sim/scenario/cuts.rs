@@ -1,6 +1,7 @@
 //! Five or seven nodes with lasting cuts between them, and often one node down. Each probe knows one node (I43).
 //!
-//! The faults last until every probe that has its quorums was served. The other probes must finish after healing.
+//! The faults last until every probe that has its quorums was served, and every other has had a retriable error. Those must
+//! finish after healing.
 
 use std::rc::Rc;
 
@@ -17,6 +18,8 @@ use crate::world::{Host, Link, Millis, Rng, Stop, World, now};
 
 /// From the start of an operation, or of the last fault if that is later.
 const SERVED_WITHIN: Millis = 10_000;
+/// As [`SERVED_WITHIN`], for an error. A transactional producer reports one after its delivery timeout of 30 s.
+const REFUSED_WITHIN: Millis = 35_000;
 /// Operations begin for this long after the last fault. By then every node has reacted to it.
 const PROBED_FOR: Millis = 5000;
 const CHECK_EVERY: Millis = 200;
@@ -25,6 +28,7 @@ const LATE: &str = "late";
 
 struct Prober {
     name: &'static str,
+    client: usize,
     known: Host,
     needs: Vec<Need>,
 }
@@ -157,7 +161,12 @@ impl Run {
         let known = self.rng.pick(&self.scenario.world.nodes());
         let actor = self.scenario.actor().knowing_only(known);
         note!("{actor} knows {known}: {probe:?}");
-        self.probers.push(Prober { name, known, needs });
+        self.probers.push(Prober {
+            name,
+            client: actor.id,
+            known,
+            needs,
+        });
         self.clients
             .push(self.scenario.world.spawn_client(async move {
                 if name == LATE {
@@ -284,16 +293,21 @@ impl Run {
         }
     }
 
-    /// Returns how many probes wait although they have their quorums.
+    /// Returns how many probes are still owed a result or an error.
     fn check(&self) -> usize {
         let quorums = &self.scenario.shared.model.borrow().quorums;
-        let owed = self.probers.iter().filter_map(|Prober { name, known, needs }| {
+        let owed = self.probers.iter().filter_map(|Prober { name, client, known, needs }| {
             let since = *quorums.waiting.get(name)?;
             let (ids, voters): (Vec<_>, Vec<_>) = needs.iter().map(|need| need.resolve(&self.scenario.world)).unzip();
-            let set = quorums.serving_set(*known, &voters)?;
+            let owed_from = since.max(quorums.changed_at);
+            let Some(set) = quorums.serving_set(*known, &voters).filter(|_| !quorums.has_left(*client, *known)) else {
+                (quorums.refused_at.get(client) < Some(&owed_from)).then_some(())?;
+                require!(QuorumServes, now() < owed_from + REFUSED_WITHIN, "{name} has had no result and no error since {since} ms");
+                return Some(());
+            };
             require!(
                 QuorumServes,
-                now() < since.max(quorums.changed_at) + SERVED_WITHIN,
+                now() < owed_from + SERVED_WITHIN,
                 "{name} knows {known} and is not served since {since} ms, although {set:?} hold quorums of Raft groups {ids:?} on {voters:?}"
             );
             Some(())

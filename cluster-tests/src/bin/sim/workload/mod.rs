@@ -152,7 +152,7 @@ pub struct Shared {
 }
 
 pub struct Actor {
-    id: usize,
+    pub id: usize,
     /// It uses only the compacted topics, or only the others.
     is_compacted: bool,
     /// Its pauses are this many times as long.
@@ -254,6 +254,11 @@ impl Actor {
         self.model()
             .errors
             .unexplained(format!("{self} gets {error:?} for {request}"));
+    }
+
+    /// Notes a retriable error (I43).
+    fn refused(&self) {
+        self.model().quorums.refused_at.insert(self.id, now());
     }
 
     /// A native call fails only transiently, or for one of the `explained` reasons (I38).

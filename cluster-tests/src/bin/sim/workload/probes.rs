@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use imprint_client::{
     AckError, BatchBuilder, BatchLimits, Client, ClientOptions, ConsumeError, ConsumerOptions,
-    GroupOptions, Message, NewMessage, NewTopic, Position, ProduceError, ProducerOptions,
-    SendOptions, TransactionOptions, TrimTopic, WorkerOptions, v1,
+    GroupError, GroupOptions, Message, NewMessage, NewTopic, Position, ProduceError,
+    ProducerOptions, SendOptions, TransactionOptions, TrimTopic, WorkerOptions, v1,
 };
 use imprint_proto::batch::ProducerBatch;
 use kafka_protocol::ResponseError;
@@ -31,7 +31,7 @@ pub enum Operation {
     /// Writes a message, and receives and accepts one.
     Queue,
     CreateTopic,
-    /// A native member receives a message and commits. A Kafka member joins and leaves.
+    /// A native member receives a message and commits. A Kafka member of either protocol joins, gets the partition and leaves.
     GroupMember,
     /// Kafka's protocol has no such request.
     RegisterSchema,
@@ -165,7 +165,12 @@ impl Probe {
             ..ConsumerOptions::default()
         };
         let connect = async || {
-            let producer = client.producer(name, ProducerOptions::default()).await?;
+            let mut producing = ProducerOptions::default();
+            if actor.known.is_some() {
+                // A run lasts until a producer without a quorum has failed.
+                producing.delivery_timeout = client.options().deadline;
+            }
+            let producer = client.producer(name, producing).await?;
             Ok((producer, client.consumer(name, options.clone()).await?))
         };
         let (producer, mut consumer) = self.complete(actor, connect).await;
@@ -230,26 +235,25 @@ impl Probe {
 
 pub(super) type Attempt<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
-/// Other errors than these are the probes' own, such as an empty poll.
+/// Errors of other types are the probes' own, such as an empty poll.
 fn check_retriable(actor: &Actor, name: &str, error: &(dyn std::error::Error + 'static)) {
-    if let Some(error) = error.downcast_ref::<ResponseError>()
-        && !error.is_retriable()
-    {
-        actor.unexplained(name, error);
-    }
-    let native = match (
-        error.downcast_ref(),
-        error.downcast_ref(),
-        error.downcast_ref(),
-    ) {
-        (Some(ProduceError::Call(error)), ..)
-        | (_, Some(ConsumeError::Call(error)), _)
-        | (.., Some(AckError::Failed(error) | AckError::Unknown(error))) => Some(error),
+    let call = match (error.downcast_ref(), error.downcast_ref()) {
+        (Some(ProduceError::Call(error)), _)
+        | (_, Some(AckError::Failed(error) | AckError::Unknown(error))) => Some(error),
         _ => error.downcast_ref(),
     };
-    if let Some(error) = native {
-        actor.check_retriable(name, error, &[]);
+    let verdicts = [
+        error.downcast_ref().map(ResponseError::is_retriable),
+        error.downcast_ref().map(ConsumeError::is_transient),
+        error.downcast_ref().map(GroupError::is_transient),
+        error.is::<ProduceError>().then_some(false),
+    ];
+    match call {
+        Some(error) => actor.check_retriable(name, error, &[]),
+        None if verdicts.contains(&Some(false)) => actor.unexplained(name, error),
+        None => {}
     }
+    actor.refused();
 }
 
 fn batch() -> ProducerBatch {

@@ -8,7 +8,7 @@ use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka_protocol::messages::offset_fetch_response::OffsetFetchResponsePartition;
 use kafka_protocol::messages::{
     BrokerId, FindCoordinatorRequest, GroupId, InitProducerIdRequest, MetadataRequest,
-    OffsetFetchRequest,
+    MetadataResponse, OffsetFetchRequest,
 };
 
 use super::sender::Identity;
@@ -63,6 +63,7 @@ fn host(broker: &BrokerId) -> Host {
 
 impl<'a> Client<'a> {
     pub fn new(actor: &'a Actor) -> Self {
+        actor.model().quorums.brokers.remove(&actor.id);
         Self {
             actor,
             connections: Connections::new(actor),
@@ -79,21 +80,25 @@ impl<'a> Client<'a> {
         sleep(self.actor.rng.within(20..180)).await;
     }
 
-    /// A client with one bootstrap server stays with one listed broker until that connection fails, as real ones do. It avoids those
-    /// beyond a complete split, which take its side to be down.
+    /// A client with one bootstrap server stays with one listed broker until that connection fails, as real ones do.
     fn any_broker(&mut self) -> Host {
-        let Some(known) = self.actor.known else {
-            return self.actor.rng.pick(&self.brokers);
-        };
-        let mut usable = self.actor.model().quorums.side_of(known);
-        usable.retain(|node| self.brokers.contains(node));
-        if usable.len() < 2 {
-            return usable.pop().unwrap_or(known);
-        }
-        self.favourite.take_if(|node| !usable.contains(node));
-        *self
+        let stays = |node: &Host| self.actor.known.is_some() && self.brokers.contains(node);
+        let node = self
             .favourite
-            .get_or_insert_with(|| self.actor.rng.pick(&usable))
+            .filter(stays)
+            .unwrap_or_else(|| self.actor.rng.pick(&self.brokers));
+        // The connection to the bootstrap server is not one to a listed broker.
+        self.favourite = (self.brokers.len() > 1).then_some(node);
+        node
+    }
+
+    fn set_brokers(&mut self, brokers: Vec<Host>) {
+        self.actor
+            .model()
+            .quorums
+            .brokers
+            .insert(self.actor.id, brokers.clone());
+        self.brokers = brokers;
     }
 
     /// After a failure it starts again from the bootstrap servers, and like a real client tries another one first.
@@ -101,12 +106,25 @@ impl<'a> Client<'a> {
         let node = self.any_broker();
         let response = self.connections.call(node, request).await;
         if response.is_none() {
+            let mut servers = self.actor.nodes.clone();
+            servers.retain(|other| *other != node || self.actor.nodes.len() == 1);
             self.favourite = None;
-            self.brokers.clone_from(&self.actor.nodes);
-            self.brokers
-                .retain(|other| *other != node || self.actor.nodes.len() == 1);
+            self.set_brokers(servers);
         }
         response
+    }
+
+    /// Also learns the brokers.
+    async fn metadata(&mut self, topics: Vec<MetadataRequestTopic>) -> Option<MetadataResponse> {
+        let request = MetadataRequest::default()
+            .with_topics(Some(topics))
+            .with_allow_auto_topic_creation(false);
+        let response = self.ask_any(&request).await?;
+        if !response.brokers.is_empty() {
+            let brokers = response.brokers.iter();
+            self.set_brokers(brokers.map(|broker| host(&broker.node_id)).collect());
+        }
+        Some(response)
     }
 
     pub fn forget_route(&mut self, partition: &Partition) {
@@ -124,14 +142,7 @@ impl<'a> Client<'a> {
     /// Metadata with a lower leader epoch than an earlier one is ignored.
     async fn look_up(&mut self, partition: &Partition) -> Option<Route> {
         let topic = MetadataRequestTopic::default().with_name(Some(topic_name(&partition.topic)));
-        let request = MetadataRequest::default()
-            .with_topics(Some(vec![topic]))
-            .with_allow_auto_topic_creation(false);
-        let response = self.ask_any(&request).await?;
-        if !response.brokers.is_empty() {
-            let brokers = response.brokers.iter();
-            self.brokers = brokers.map(|broker| host(&broker.node_id)).collect();
-        }
+        let response = self.metadata(vec![topic]).await?;
         let topic = response.topics.first()?;
         self.check_retriable("Metadata", topic.error_code)?;
         let mut partitions = topic.partitions.iter();
@@ -180,6 +191,10 @@ impl<'a> Client<'a> {
         let response = self.ask_any(&request).await?;
         match ResponseError::try_from_code(response.error_code) {
             None => Some(host(&response.node_id)),
+            // Java's clients refresh their metadata after this error.
+            Some(CoordinatorNotAvailable) if self.actor.known.is_some() => {
+                self.metadata(Vec::new()).await.and(None)
+            }
             Some(CoordinatorNotAvailable) => None,
             Some(error) => unexpected(self.actor, "FindCoordinator", error),
         }
@@ -237,6 +252,7 @@ impl<'a> Client<'a> {
                 }
             }
             request = retry;
+            self.actor.refused();
             self.back_off().await;
         }
     }

@@ -118,7 +118,7 @@ async fn consume(actor: &Actor, protocol: Protocol) {
 }
 
 /// Version 0 of a message of the consumer protocol.
-fn encode(message: &impl Encodable) -> Bytes {
+pub(super) fn encode(message: &impl Encodable) -> Bytes {
     let mut bytes = vec![0_u8, 0];
     message.encode(&mut bytes, 0).expect("fields of version 0");
     bytes.into()

@@ -1,5 +1,7 @@
 //! The Kafka side of [`crate::workload::probes`]. Requests time out only after 30 s, as Java's do.
 
+mod member;
+
 use futures_util::future::join_all;
 use imprint_cluster_tests::kafka_batches;
 use imprint_proto::kafka::share::V2;
@@ -15,9 +17,9 @@ use kafka_protocol::messages::share_acknowledge_request::{
     AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch,
 };
 use kafka_protocol::messages::{
-    AddPartitionsToTxnRequest, ConsumerGroupHeartbeatRequest, CreateTopicsRequest, EndTxnRequest,
-    FetchRequest, GroupId, InitProducerIdRequest, OffsetCommitRequest, ProduceRequest,
-    ShareAcknowledgeRequest, ShareFetchRequest, TransactionalId, share_fetch_request,
+    AddPartitionsToTxnRequest, CreateTopicsRequest, EndTxnRequest, FetchRequest, GroupId,
+    InitProducerIdRequest, OffsetCommitRequest, ProduceRequest, ShareAcknowledgeRequest,
+    ShareFetchRequest, TransactionalId, share_fetch_request,
 };
 use kafka_protocol::records::Compression;
 
@@ -40,6 +42,7 @@ struct Prober<'a> {
 }
 
 pub async fn run(probe: Probe, actor: &Actor) {
+    let is_classic = probe.operation == Operation::GroupMember && actor.rng.one_in(2);
     let run_on = async |index| {
         let (client, name) = (connect(actor), probe.name);
         // The id only keys this client's routes.
@@ -55,7 +58,8 @@ pub async fn run(probe: Probe, actor: &Actor) {
                 Operation::WriteAndRead => prober.write_and_read().await,
                 Operation::CommitOffset => prober.commit().await,
                 Operation::Transaction => prober.transact().await,
-                Operation::GroupMember => prober.join_and_leave().await,
+                Operation::GroupMember if is_classic => prober.join_classic_group().await,
+                Operation::GroupMember => prober.join_consumer_group().await,
                 Operation::RegisterSchema => unreachable!("only native probes register"),
                 Operation::Queue => prober.work().await,
                 Operation::CreateTopic => prober.create_topic(probe.replication).await,
@@ -174,30 +178,6 @@ impl Prober<'_> {
         self.ask_coordinator(key, request, |one| one.topics[0].partitions[0].error_code)
             .await
             .map(drop)
-    }
-
-    async fn join_and_leave(&mut self) -> Attempt {
-        let member = ConsumerGroupHeartbeatRequest::default()
-            .with_group_id(GroupId(text(self.name)))
-            .with_member_id(text(self.name));
-        let join = member
-            .clone()
-            .with_rebalance_timeout_ms(TIMEOUT_MS)
-            .with_subscribed_topic_names(Some(vec![topic_name(self.name)]))
-            .with_topic_partitions(Some(Vec::new()));
-        let (key, leave) = (Key::Group(self.name), member.with_member_epoch(-1));
-        self.ask_coordinator(key, join, |one| one.error_code)
-            .await?;
-        match self
-            .client
-            .ask_coordinator(key, &leave, |one| one.error_code)
-            .await
-            .error
-        {
-            // An earlier attempt, or the session's timeout, may have removed the member.
-            None | Some(ResponseError::UnknownMemberId) => Ok(()),
-            Some(error) => Err(error.into()),
-        }
     }
 
     async fn transact(&mut self) -> Attempt {

@@ -13,7 +13,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::check::Invariant::KafkaErrors;
+use crate::check::Invariant::{KafkaErrors, QuorumServes};
 use crate::history::{note, require, violated};
 use crate::workload::Actor;
 use crate::world::{Host, Interface, KAFKA_PORT};
@@ -173,6 +173,12 @@ impl<'a> Connections<'a> {
     fn close_on_error<T>(&mut self, node: Host, request: &str, result: io::Result<T>) -> Option<T> {
         if let Err(error) = &result {
             note!("{} {request} to {node}: {error}", self.actor);
+            require!(
+                QuorumServes,
+                self.actor.known.is_none() || error.kind() != io::ErrorKind::TimedOut,
+                "{node} neither answers the {request} of {} nor closes the connection",
+                self.actor
+            );
             self.open.remove(&node);
             // A node that stops takes its requests with it.
             let gave_up = matches!(

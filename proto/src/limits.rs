@@ -81,6 +81,9 @@ pub const DEFAULT_COMPRESS_MIN_BYTES: usize = 1024;
 /// The nesting depth of envelopes. Our deepest type has four levels; the limit keeps a recursive type from overflowing the stack.
 pub const MAX_ENVELOPE_DEPTH: u32 = 32;
 
+/// The longest pause before a queue's retry that a server keeps: 12 hours.
+pub const MAX_RETRY_PAUSE_MS: u32 = 12 * 3_600_000;
+
 const _: () = {
     assert!(DEFAULT_MAX_BATCH_BYTES <= CEILING_MAX_BATCH_BYTES);
     assert!(FLOOR_MAX_BATCH_BYTES <= DEFAULT_MAX_BATCH_BYTES);

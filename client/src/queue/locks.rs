@@ -23,9 +23,6 @@ const SINGLE_CALLS_AT_ONCE: usize = 32;
 /// Longer times are cut to this, so that adding them to an instant cannot overflow.
 const FOREVER: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-/// The longest pause that a server keeps.
-const MAX_PAUSE: Duration = Duration::from_secs(12 * 3600);
-
 /// What an acknowledgement asks for.
 #[derive(Clone, Copy)]
 struct Action {
@@ -135,7 +132,7 @@ impl Locks {
 
     /// Releases the message in the background, and has the server keep its pause.
     pub fn pause(self: &Arc<Self>, claim: &Claim, pause: Duration) {
-        if pause > MAX_PAUSE {
+        if pause.as_millis() > imprint_proto::limits::MAX_RETRY_PAUSE_MS.into() {
             return self.abandon(claim, pause);
         }
         if !self.remove(claim) {

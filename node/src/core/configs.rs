@@ -12,8 +12,8 @@ use crate::{
         configs::{
             ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, Definition,
             GROUP, HEARTBEAT_INTERVAL, ISOLATION_LEVEL, LOCK_DURATION, MAX_IN_FLIGHT, RENEW,
-            SESSION_TIMEOUT, SHARE_BACKOFF, SHARE_DELAY, SHARE_HEARTBEAT_INTERVAL,
-            SHARE_SESSION_TIMEOUT, SHARE_START, SHARE_TOPICS, ShareStart, items,
+            SESSION_TIMEOUT, SHARE_BACKOFF, SHARE_HEARTBEAT_INTERVAL, SHARE_SESSION_TIMEOUT,
+            SHARE_START, SHARE_TOPICS, ShareStart, items,
         },
     },
     failure::{Failure, Subreason},
@@ -40,7 +40,6 @@ pub(crate) struct ShareConfigs {
     pub topics: Vec<String>,
     /// The pauses after failed deliveries; the last one repeats.
     pub backoff_ms: Vec<u32>,
-    pub delay: Duration,
 }
 
 /// One group's own configs, and the node's defaults for the others.
@@ -153,7 +152,6 @@ impl ShareConfigs {
             backoff_ms: Vec::from_iter(
                 items(configs.text(&SHARE_BACKOFF)).flat_map(str::parse::<u32>),
             ),
-            delay: configs.duration(&SHARE_DELAY),
         }
     }
 

@@ -187,7 +187,7 @@ impl Health {
             || local.is_some_and(|replica| {
                 replica
                     .leader()
-                    .is_none_or(|leader| !self.node.is_alive(leader))
+                    .is_none_or(|leader| !self.node.reaches(leader))
             })
     }
 

@@ -126,6 +126,36 @@ async fn a_delay_a_release_and_an_expired_lock_each_take_their_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compacted_offsets_are_not_due_before_the_message_after_them() {
+    let cluster = start_one_node(None).await;
+    let member = queue_with(&cluster, "--delay 1h");
+    ok(
+        &cluster,
+        &format!("topic alter {NAME} --set cleanup_policy=compact"),
+    );
+    let producer = cluster
+        .client()
+        .producer(NAME, Default::default())
+        .await
+        .unwrap();
+    for _ in 0..4 {
+        let message = imprint_client::NewMessage {
+            key: Some(b"k"),
+            payload: b"v",
+            ..Default::default()
+        };
+        producer.send(message).await.unwrap().wait().await.unwrap();
+    }
+    assert_eq!(member.poll(1).await, []);
+    ok(&cluster, &format!("topic compact {NAME} --wait"));
+    member
+        .wait_for("nothing is due", |state| {
+            state.delayed > Some(0) && state.delayed == state.backlog
+        })
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_server_refuses_bad_durations_with_their_limits() {
     let cluster = start_one_node(None).await;
     let queues = cluster.client().queues();

@@ -114,17 +114,13 @@ impl Session<'_> {
         out: &mut impl Write,
     ) -> Result<(), CliError> {
         let mut left = self.args.count.unwrap_or(u64::MAX);
-        let wait = if ends.is_some() {
-            SHORT_POLL
-        } else {
-            LONG_POLL
-        };
         while left > 0 {
             let most = if handler.is_some() {
                 1
             } else {
                 left.min(AT_ONCE)
             };
+            let wait = ends.as_ref().map_or(LONG_POLL, |ends| ends.next_check);
             let jobs = self.receive(most as usize, wait).await?;
             if let Err(error) = self.check_trimmed(self.worker.trimmed()) {
                 // If this fails, closing the worker releases them.
@@ -150,14 +146,20 @@ impl Session<'_> {
             if let Some(ends) = ends.as_mut().filter(|_| may_be_done)
                 && self.stop.or(ends.are_reached()).await??
             {
-                self.check_trimmed(ends.trimmed)?;
-                return ends.check_nothing_dropped();
+                return self.check_nothing_lost(ends);
             }
         }
         let Some(ends) = &mut ends else { return Ok(()) };
         self.stop.or(ends.are_reached()).await??;
+        self.check_nothing_lost(ends)
+    }
+
+    fn check_nothing_lost(&mut self, ends: &Ends<'_>) -> Result<(), CliError> {
         self.check_trimmed(ends.trimmed)?;
-        ends.check_nothing_dropped()
+        match ends.dropped.1.saturating_sub(ends.dropped.0) {
+            0 => Ok(()),
+            count => Err(CliError::Dropped(count)),
+        }
     }
 
     fn check_trimmed(&mut self, count: u64) -> Result<(), CliError> {
@@ -300,6 +302,8 @@ struct Ends<'a> {
     dropped: (u64, u64),
     /// The trimmed messages of these topics at the last look.
     trimmed: u64,
+    /// How long to wait for messages before the next look.
+    next_check: Duration,
 }
 
 impl<'a> Ends<'a> {
@@ -324,6 +328,7 @@ impl<'a> Ends<'a> {
             queue,
             has_warned: false,
             dropped: (0, 0),
+            next_check: SHORT_POLL,
             trimmed: 0,
         };
         match ends.queues.describe(queue).await {
@@ -343,13 +348,6 @@ impl<'a> Ends<'a> {
         own.map(of).sum()
     }
 
-    fn check_nothing_dropped(&self) -> Result<(), CliError> {
-        match self.dropped.1.saturating_sub(self.dropped.0) {
-            0 => Ok(()),
-            count => Err(CliError::Dropped(count)),
-        }
-    }
-
     fn is_last_or_later(&self, message: &Received) -> bool {
         let end = self.offsets.get(&message.partition);
         end.is_none_or(|end| message.offset + 1 >= *end)
@@ -363,6 +361,13 @@ impl<'a> Ends<'a> {
         };
         self.dropped.1 = self.total(&partitions, |one| one.dropped);
         self.trimmed = self.total(&partitions, |one| one.trimmed);
+        // While nothing is in flight, no message is finished before the next one is due.
+        let idle = partitions.iter().filter(|one| one.backlog != Some(0));
+        let idle_ms = idle
+            .map(|one| one.next_due_ms.filter(|_| one.in_flight == 0))
+            .min();
+        self.next_check =
+            Duration::from_millis(idle_ms.flatten().unwrap_or(0) / 2).clamp(SHORT_POLL, LONG_POLL);
         let mut reached = 0;
         for one in &partitions {
             let Some(end) = self

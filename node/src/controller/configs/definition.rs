@@ -8,8 +8,7 @@ use crate::{
 
 /// Kafka's limit too.
 const MAX_VALUE_BYTES: usize = i16::MAX as usize;
-/// The longest pause before a queue's retry: 12 hours.
-pub(crate) const MAX_PAUSE_MS: u32 = 12 * 3_600_000;
+pub(crate) const MAX_PAUSE_MS: u32 = imprint_proto::limits::MAX_RETRY_PAUSE_MS;
 /// One between each two deliveries, at the highest delivery limit.
 const MAX_PAUSES: usize = 24;
 /// The longest delay of a queue: 365 days.

@@ -46,8 +46,10 @@ envelope! {
 
 impl ChangeConfigs {
     pub(crate) fn sets_queue_delays(&self) -> bool {
-        let mut names = self.groups.values().flat_map(BTreeMap::keys);
-        names.any(|name| name == SHARE_BACKOFF.name || name == SHARE_DELAY.name)
+        let mut edits = self.groups.values().flatten();
+        edits.any(|(name, value)| {
+            value.is_some() && (name == SHARE_BACKOFF.name || name == SHARE_DELAY.name)
+        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! Describes, sets, releases and deletes a group's queues.
 
 use super::{
-    QueueStatus, Queues,
+    QueueDetail, QueueStatus, Queues,
     calls::{CoordinatorReply, CoordinatorRequest, InspectQueues},
     partition_of_queue,
 };
@@ -156,6 +156,7 @@ impl Queues {
     pub(crate) async fn describe_queues(
         &self,
         group: &str,
+        detail: QueueDetail,
         context: &CallContext,
     ) -> Result<Vec<QueueStatus>, Failure> {
         self.check_queue_group(Right::Describe, group, context)?;
@@ -171,19 +172,18 @@ impl Queues {
                 && access.may(context, Right::Describe, Resource::Topic(&queue.topic))
             {
                 asks.push(async move {
-                    let outlook = match self.log_at_leader(&found, context).await {
-                        Some(log) => {
-                            let known = Outlook {
-                                log,
-                                ..Outlook::default()
-                            };
-                            Some(
-                                self.outlook(group, &found, queue.start, known, context)
-                                    .await,
-                            )
-                        }
-                        None => None,
+                    let log = match detail {
+                        QueueDetail::State => None,
+                        _ => self.log_at_leader(&found, context).await,
                     };
+                    let mut outlook = log.map(|log| Outlook {
+                        log,
+                        ..Outlook::default()
+                    });
+                    if let (Some(known), QueueDetail::Outlook) = (outlook, detail) {
+                        let window = queue.start..queue.end();
+                        outlook = Some(self.outlook(group, &found, window, known, context).await);
+                    }
                     self.status(group, queue, outlook, now_us, errors.get(id).cloned())
                 });
             }

@@ -3,12 +3,11 @@
 //! Dead letters copy messages from one topic to another, long after someone asked for that. So the configs that direct them record
 //! who set them, and each copy needs that user's rights at that moment.
 
-use super::Queues;
+use super::{QueueDetail, Queues};
 use crate::{
     access::{Principal, Resource, Right},
     controller::configs::{
-        ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition, SHARE_BACKOFF,
-        SHARE_DELAY, SHARE_TOPICS,
+        ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition, SHARE_TOPICS,
     },
     core::local::LocalNode,
     failure::Failure,
@@ -97,19 +96,19 @@ impl Queues {
         change: &mut ChangeConfigs,
         context: &CallContext,
     ) -> Result<(), Failure> {
+        if change.sets_queue_delays() {
+            self.control.need_feature(QUEUE_DELAYS, context).await?;
+        }
         for (group, edits) in &mut change.groups {
-            for (name, feature) in [
-                (SHARE_TOPICS.name, QUEUE_SAFEGUARDS),
-                (SHARE_BACKOFF.name, QUEUE_DELAYS),
-                (SHARE_DELAY.name, QUEUE_DELAYS),
-            ] {
-                if edits.get(name).is_some_and(Option::is_some) {
-                    self.control.need_feature(feature, context).await?;
-                }
+            if edits.get(SHARE_TOPICS.name).is_some_and(Option::is_some) {
+                self.control.need_feature(QUEUE_SAFEGUARDS, context).await?;
             }
             if directs_dead_letters(edits) {
                 let as_node = &CallContext::node(context.left());
-                for queue in self.describe_queues(group, as_node).await? {
+                for queue in self
+                    .describe_queues(group, QueueDetail::State, as_node)
+                    .await?
+                {
                     self.authorize(context, Right::Read, Resource::Topic(&queue.topic))?;
                 }
             }

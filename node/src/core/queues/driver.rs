@@ -14,6 +14,7 @@ use crate::{
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     time::Duration,
 };
 use tokio::{
@@ -126,7 +127,7 @@ async fn survey(queues: &Queues, coordinator: &Coordinator) -> Result<(), Failur
         for (group, id, queue) in state.queues() {
             let key = (group.to_owned(), id);
             match partition_of_queue(&controller, id, queue) {
-                Some(found) => live.push((key, found, queue.start)),
+                Some(found) => live.push((key, found, queue.start..queue.end())),
                 // A higher id is of a topic that this node has not heard of yet.
                 None if id < controller.next_partition_id() => {
                     changes.push((key, QueueChange::Delete(DeleteQueue::ANY)))
@@ -163,11 +164,11 @@ async fn survey(queues: &Queues, coordinator: &Coordinator) -> Result<(), Failur
     ask_each(commits).await.into_iter().collect()
 }
 
-/// `live` has each queue's partition and start offset. Leaves out the queues whose log is unavailable.
+/// `live` has each queue's partition and window. Leaves out the queues whose log is unavailable.
 async fn outlooks(
     queues: &Queues,
     coordinator: &Coordinator,
-    live: Vec<(QueueKey, Found, u64)>,
+    live: Vec<(QueueKey, Found, Range<u64>)>,
 ) -> BTreeMap<QueueKey, Outlook> {
     let (context, mut remote) = (&CallContext::node(ATTEMPT), BTreeMap::new());
     for ((_, id), found, _) in &live {
@@ -183,7 +184,7 @@ async fn outlooks(
     .await;
     let remote = btree::map(remote.into_keys().zip(logs));
     let (context, mut asks) = (&CallContext::node(ATTEMPT), Vec::new());
-    for (key, found, start) in live {
+    for (key, found, window) in live {
         let Some(log) = queues.local_log(&found).or_else(|| *remote.get(&key.1)?) else {
             continue;
         };
@@ -193,7 +194,7 @@ async fn outlooks(
             ..earlier.unwrap_or_default()
         };
         asks.push(async move {
-            let outlook = Box::pin(queues.outlook(&key.0, &found, start, known, context)).await;
+            let outlook = Box::pin(queues.outlook(&key.0, &found, window, known, context)).await;
             (key, outlook)
         });
     }

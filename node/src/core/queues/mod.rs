@@ -29,7 +29,7 @@ mod slot;
 mod status;
 
 pub(crate) use exchange::{Delivery, QueueFetch, QueueRequest};
-pub(crate) use status::QueueStatus;
+pub(crate) use status::{QueueDetail, QueueStatus};
 
 use super::{
     Base, Found,

@@ -8,6 +8,7 @@ use crate::{
     retention::Retention,
 };
 use imprint_proto::v1::{self, position::At};
+use std::ops::Range;
 
 const SHORT_RETENTION: &str = "the topic's retention_ms is shorter than the queue's delay and backoff, so messages can expire while they wait";
 const NEAR_RETENTION_MS: &str =
@@ -29,18 +30,19 @@ fn bytes_from(log: LogExtent, offset: u64) -> u64 {
 }
 
 impl Queues {
+    /// `window` is from the queue's start to its first undelivered offset.
     /// `known` has the current log, and perhaps an earlier `oldest`, which saves a read while the queue stands still.
     pub(super) async fn outlook(
         &self,
         group: &str,
         found: &Found,
-        queue_start: u64,
+        window: Range<u64>,
         known: Outlook,
         context: &CallContext,
     ) -> Outlook {
         let (log, delay_us) = (known.log, self.delay_us(group));
         let (first, retention) = (
-            queue_start.max(log.start),
+            window.start.max(log.start),
             Retention::of(&found.topic.settings),
         );
         let mut outlook = Outlook {
@@ -48,9 +50,16 @@ impl Queues {
             due_end: Some(log.end),
             ..Outlook::default()
         };
-        if first < log.end && delay_us > 0 {
+        let undelivered = window.end.max(first);
+        if undelivered < log.end && delay_us > 0 {
             let since_us = self.clock.now_micros().saturating_sub(delay_us) + 1;
-            let place = self.locate(found, At::TimestampUs(since_us), context).await;
+            // Offsets that compaction has emptied are due only with the message after them.
+            let place = match self.locate(found, At::Offset(undelivered), context).await {
+                Some((_, Some(stamp_us))) if stamp_us >= since_us => {
+                    Some((undelivered, Some(stamp_us)))
+                }
+                _ => self.locate(found, At::TimestampUs(since_us), context).await,
+            };
             outlook.due_end = place.map(|(offset, _)| offset);
             outlook.next_due_us = place.and_then(|(_, stamp_us)| stamp_us?.checked_add(delay_us));
         }

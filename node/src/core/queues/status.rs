@@ -4,6 +4,17 @@ use super::Queues;
 use crate::queues::{Outlook, Phase, Queue, Span};
 use std::time::Duration;
 
+/// How much a description asks of the partitions' leaders.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum QueueDetail {
+    /// Nothing.
+    State,
+    /// Where their logs start and end.
+    Backlog,
+    /// Also what is due, and what retention threatens.
+    Outlook,
+}
+
 /// One group's progress in one partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct QueueStatus {

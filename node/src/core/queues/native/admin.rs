@@ -3,6 +3,7 @@
 use super::Queues;
 use crate::{
     access::{Resource, Right},
+    core::queues::QueueDetail,
     core::{ask_each, coordinator::Seek, queues::QueueStatus},
     failure::{Failure, Reason},
     request::context::CallContext,
@@ -29,7 +30,9 @@ impl Queues {
             partition: one.partition,
             ..Default::default()
         });
-        let read = self.describe_queues(&name, context).await?;
+        let read = self
+            .describe_queues(&name, QueueDetail::Outlook, context)
+            .await?;
         let mut partitions = BTreeMap::new();
         for one in unread.chain(read.into_iter().map(partition)) {
             partitions.insert((one.topic.clone(), one.partition), one);
@@ -62,7 +65,10 @@ impl Queues {
         let places = partitions.iter();
         let places = Vec::from_iter(places.map(|found| self.groups.seek_place(found, &seek)));
         let places = ask_each(places).await;
-        let before = self.describe_queues(group, context).await?.into_iter();
+        let before = self
+            .describe_queues(group, QueueDetail::Backlog, context)
+            .await?
+            .into_iter();
         let before = before.filter(|one| one.topic == *topic);
         let before = btree::map(before.map(|one| (one.partition, one.start_offset)));
         let (mut results, mut offsets) = (Vec::new(), Vec::new());

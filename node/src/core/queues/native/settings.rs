@@ -8,6 +8,7 @@ use crate::{
         ShareStart,
     },
     controller::mutation::Mutation,
+    core::queues::QueueDetail,
     core::{access::rules::named, configs::GroupConfigs, coordinator::any_group},
     failure::Failure,
     request::context::CallContext,
@@ -26,7 +27,11 @@ impl Queues {
         if let Some(topic) = named(settings.dead_letter_topic()) {
             check_takes_dead_letters(&*self.router.find_topic(topic, context).await?)?;
             let read = self
-                .describe_queues(&group, &CallContext::node(context.left()))
+                .describe_queues(
+                    &group,
+                    QueueDetail::State,
+                    &CallContext::node(context.left()),
+                )
                 .await?;
             if read.iter().any(|one| one.topic == topic) {
                 let problem = format!("the queue reads {topic:?}, so dead letters would loop");
@@ -69,7 +74,7 @@ impl Queues {
             }),
             delay_ms: group
                 .own(&SHARE_DELAY)
-                .map(|_| configs.delay.as_millis() as u64),
+                .map(|_| group.duration(&SHARE_DELAY).as_millis() as u64),
             start: group.own(&SHARE_START).map(|_| match configs.start {
                 ShareStart::Earliest => Start::Earliest(true),
                 ShareStart::Latest => Start::Latest(true),

@@ -6,6 +6,7 @@ use crate::{
     consumer_groups::GroupsState,
     controller::TopicRecord,
     core::Found,
+    core::queues::QueueDetail,
     failure::{Failure, Reason},
     listener::kafka::{
         Call,
@@ -69,7 +70,12 @@ async fn describe_group(
     lags: &mut Vec<i64>,
     context: &CallContext,
 ) -> Result<Vec<DescribedTopic>, Failure> {
-    let queues = Box::pin(call.core.queues.describe_queues(&request.group_id, context)).await?;
+    let queues = Box::pin(call.core.queues.describe_queues(
+        &request.group_id,
+        QueueDetail::Backlog,
+        context,
+    ))
+    .await?;
     let queues = queues.iter();
     let queues = queues.map(|one| ((one.topic.as_str(), one.partition.cast_signed()), one));
     let queues = btree::map(queues);

@@ -142,9 +142,23 @@ func (c cluster) cpu() (total time.Duration) {
 	return total
 }
 
+var meeting = make(chan struct{})
+
+// meet waits for the other cluster's workload under -together.
+func meet() {
+	if *together {
+		select {
+		case meeting <- struct{}{}:
+		case <-meeting:
+		}
+	}
+}
+
 // measure adds the rate and the servers' CPU time of work, which returns its number of records, to f.
 // The CPU time per record also covers settle.
 func (c cluster) measure(f figures, prefix string, work func() int, settle time.Duration) {
+	meet()
+	defer meet()
 	defer c.startProfiler(cmp.Or(strings.TrimSuffix(prefix, ": "), "load"))()
 	before, began := c.cpu(), time.Now()
 	records := float64(work())

@@ -13,11 +13,12 @@ import (
 )
 
 var (
-	rounds = flag.Int("rounds", 3, "measured rounds")
-	length = flag.Duration("length", 4*time.Second, "least duration of a timed workload, and of reading; steady-* and beside-* take twice that, and many 8 times")
-	scale  = flag.Float64("scale", 1, "factor on the records that a bulk, queue or compaction workload writes, and on the partitions of many")
-	warmUp = flag.Duration("warm-up", 10*time.Minute, "longest warm-up of Kafka; 0 for none")
-	synced = flag.Bool("synced", false, "create topics with flush.messages=1")
+	rounds   = flag.Int("rounds", 3, "measured rounds")
+	length   = flag.Duration("length", 4*time.Second, "least duration of a timed workload, and of reading; steady-* and beside-* take twice that, and many 8 times")
+	scale    = flag.Float64("scale", 1, "factor on the records that a bulk, queue or compaction workload writes, and on the partitions of many")
+	warmUp   = flag.Duration("warm-up", 10*time.Minute, "longest warm-up of Kafka; 0 for none")
+	together = flag.Bool("together", false, "with -baseline: load both clusters at the same time, so that the machine's speed cancels out of the CPU ratios")
+	synced   = flag.Bool("synced", false, "create topics with flush.messages=1")
 
 	partitions = flag.Int("partitions", 1, "partitions of the topic that a compaction workload compacts")
 	rest       = flag.Duration("rest", time.Minute, "time from deleting the topics until memory and many read the resident memory")
@@ -58,6 +59,9 @@ func main() {
 	}
 	if *binaryPath == "" || *workDir == "" || *baseline != "" && *kafka != "" {
 		log.Fatal("needs -imprint, -dir, and at most one of -baseline and -kafka")
+	}
+	if *together && (*baseline == "" || slices.Contains(names, "java-defaults") || slices.Contains(names, "beside-mirror")) {
+		log.Fatal("-together needs -baseline, and cannot run java-defaults or beside-mirror")
 	}
 	if *rounds < 1 || *length < time.Second || *scale <= 0 || *partitions < 1 {
 		log.Fatal("needs -rounds of at least 1, -length of at least 1s and a positive -scale and -partitions")
@@ -100,9 +104,13 @@ func compare(clusters []cluster, names []string) map[string][][]figures {
 		log.Printf("round %d", round+1)
 		for _, name := range names {
 			each := make([]figures, len(clusters))
-			for turn := range clusters {
-				i := (round + turn) % len(clusters)
-				each[i] = run(clusters[i], name, *scale)
+			runOn := func(i int) { each[i] = run(clusters[i], name, *scale) }
+			if *together {
+				inParallel(len(clusters), runOn)
+			} else {
+				for turn := range clusters {
+					runOn((round + turn) % len(clusters))
+				}
 			}
 			results[name] = append(results[name], each)
 		}

@@ -86,6 +86,26 @@ func steady(partitions, rate int) workload {
 	}
 }
 
+// fanOut is light-12 with 16 consumers, each on all partitions. One of them is timed.
+func fanOut(c cluster, _ float64) figures {
+	topic, drop := c.topic(smallPartitions)
+	defer drop()
+	for range 15 {
+		reader := c.client(kgo.ConsumeTopics(topic), kgo.FetchMaxWait(500*time.Millisecond))
+		defer reader.Close()
+		poll(reader)
+		go func() {
+			for fetches := reader.PollFetches(ctx); !fetches.IsClientClosed(); fetches = reader.PollFetches(ctx) {
+				must(fetches.Err())
+			}
+		}()
+	}
+	s, f := c.openStream(topic, smallPartitions), figures{}
+	defer s.close()
+	c.measureStream(f, s, 300, 2**length)
+	return f
+}
+
 // curve is a steady load over 12 partitions at rising rates. A figure starts with its offered rate.
 func curve(c cluster, _ float64) figures {
 	const partitions = 12

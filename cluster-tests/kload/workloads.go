@@ -29,12 +29,17 @@ var workloads = map[string]workload{
 	"steady-1000": steady(1000, 500),
 	"curve":       curve,
 
-	"light-12":      steady(12, 300),
-	"light-100":     steady(100, 1000),
-	"closed-events": closedEvents,
-	"used-replicas": usedReplicas,
-	"java-defaults": javaDefaults,
-	"transactions":  transactions,
+	"slow-12":         steady(12, 6),
+	"fan-out":         fanOut,
+	"batches-16k":     fixedBatches(1e5, 16<<10),
+	"closing":         fixedBatches(3e5, fullBatch, "segment_bytes=16MiB"),
+	"closing-history": fixedBatches(3e5, fullBatch, "segment_bytes=16MiB", "cleanup_policy=compact", "min_compaction_lag_ms=1d"),
+	"light-12":        steady(12, 300),
+	"light-100":       steady(100, 1000),
+	"closed-events":   closedEvents,
+	"used-replicas":   usedReplicas,
+	"java-defaults":   javaDefaults,
+	"transactions":    transactions,
 
 	"many":   many,
 	"memory": memory,
@@ -174,6 +179,40 @@ func bulk(records float64, values func() [][]byte, codec kgo.CompressionCodec) w
 		var fetched traffic
 		total := c.readRepeatedly(f, "read: ", topic, n+partitions, kgo.WithHooks(&fetched))
 		f["read: fetched bytes/record"] = float64(fetched.bytesRead.Load()) / float64(total)
+		return f
+	}
+}
+
+// fixedBatches writes 1 KiB records to three partitions, one full batch in each request, and reads them back. A slower server gets
+// the same requests. The settings apply only to Imprint.
+func fixedBatches(records float64, batchBytes int, settings ...string) workload {
+	return func(c cluster, scale float64) figures {
+		topic, drop := c.topic(replicas)
+		defer drop()
+		for _, setting := range settings {
+			if c.imprint != nil {
+				c.imprint.run("topic", "alter", topic, "--set", setting)
+			}
+		}
+		perBatch, keys, values, f := batchBytes/1060, random(8), random(1024), figures{}
+		batches := max(int(records*scale)/perBatch/replicas, 1)
+		n := batches * perBatch * replicas
+		// Closed segments are checked, and adopted, in the background.
+		c.measure(f, "write: ", func() int {
+			inParallel(replicas, func(p int) {
+				writer := c.client(kgo.ManualFlushing(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+				defer writer.Close()
+				for i := range batches * perBatch {
+					writer.Produce(ctx, &kgo.Record{Topic: topic, Partition: int32(p), Key: keys[i%len(keys)], Value: values[i%len(values)]}, mustDeliver)
+					if (i+1)%perBatch == 0 {
+						must(writer.Flush(ctx))
+					}
+				}
+			})
+			return n
+		}, time.Duration(1+2*len(settings))*time.Second)
+		c.readRepeatedly(f, "read: ", topic, n+replicas)
+		f["both: "+cpuPerRecord] = f["write: "+cpuPerRecord] + f["read: "+cpuPerRecord]
 		return f
 	}
 }

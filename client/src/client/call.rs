@@ -121,13 +121,12 @@ impl Client {
         let (address, channel) = self.reach(&plan.want, progress)?;
         let repeatable =
             plan.wait != ALL_THE_TIME && plan.repeat != Repeat::Writes(RetryUnknown::No);
-        let has_others = routes.has_others(&progress.tried, &address);
-        if !repeatable && has_others {
+        if !repeatable && routes.has_others(&[], &address) {
             Box::pin(self.check_responds(&address, channel.clone(), deadline)).await?;
         }
         let left = deadline.saturating_duration_since(Instant::now());
         let mut budget = left.min(options.attempt_timeout.saturating_add(plan.wait));
-        if repeatable && has_others {
+        if repeatable && routes.has_others(&progress.tried, &address) {
             // One that is silent must not take the time in which another one would answer.
             budget = budget.min(plan.wait + left.saturating_sub(plan.wait) / 2);
         }

@@ -6,8 +6,9 @@ use super::{
 };
 use crate::{
     cli::{context::Context, exit::CliError},
-    controller::settings::{COMPRESS_HISTORY, TIERED},
+    controller::settings::COMPRESS_HISTORY,
     retention::format::size,
+    support::btree,
     tiering::may_have_objects,
 };
 use imprint_proto::batch::StampedBatch;
@@ -68,21 +69,23 @@ impl Space {
     async fn add_evictable(&mut self, context: &Context) -> Result<(), CliError> {
         let admin = context.admin();
         let mut topics = admin.list_topics().await?;
-        topics.retain(|topic| topic.settings.contains_key(TIERED.name));
+        topics.retain(|topic| may_have_objects(&btree::map(topic.settings.clone())));
         if topics.is_empty() || admin.tiering().await?.paused {
             return Ok(());
         }
         for topic in topics {
-            let partitions = admin.describe_partitions(&topic.name).await?;
+            // A topic that was just deleted, or that the user may not see, adds nothing.
+            let partitions = admin
+                .describe_partitions(&topic.name)
+                .await
+                .unwrap_or_default();
             for replica in partitions.into_iter().flat_map(|one| one.replicas) {
                 let spare = self
                     .spare
                     .as_mut()
                     .and_then(|all| all.get_mut(&replica.node_id));
                 if let Some((spare, history)) = spare.zip(replica.history) {
-                    *spare += replica
-                        .bytes
-                        .min(history.remote_bytes + history.upload_lag_bytes);
+                    *spare += history.evictable_bytes + history.upload_lag_bytes;
                 }
             }
         }

@@ -120,7 +120,9 @@ impl Session<'_> {
             } else {
                 left.min(AT_ONCE)
             };
-            let wait = ends.as_ref().map_or(LONG_POLL, |ends| ends.next_check);
+            let wait = ends.as_mut().map_or(LONG_POLL, |ends| {
+                std::mem::replace(&mut ends.next_check, SHORT_POLL)
+            });
             let jobs = self.receive(most as usize, wait).await?;
             if let Err(error) = self.check_trimmed(self.worker.trimmed()) {
                 // If this fails, closing the worker releases them.

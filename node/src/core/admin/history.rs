@@ -98,6 +98,7 @@ impl Admin {
                 .map(lost_file)
                 .collect(),
             remote_bytes: tier.remote_bytes,
+            evictable_bytes: tier.evictable_bytes,
             remote_end_offset: tier.remote_end,
             local_start_offset: replica.local_start(),
             upload_lag_bytes: if uploads { tier.lag_bytes } else { 0 },

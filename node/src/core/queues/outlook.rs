@@ -2,6 +2,7 @@
 
 use super::{Queues, admin::ASK_WITHIN};
 use crate::{
+    controller::settings::{COMPACTION, TopicSettings},
     core::Found,
     queues::{LogExtent, Outlook},
     request::context::CallContext,
@@ -54,7 +55,13 @@ impl Queues {
         if undelivered < log.end && delay_us > 0 {
             let since_us = self.clock.now_micros().saturating_sub(delay_us) + 1;
             // Offsets that compaction has emptied are due only with the message after them.
-            let place = match self.locate(found, At::Offset(undelivered), context).await {
+            let next = match found.topic.settings.contains_key(COMPACTION.name)
+                && !TopicSettings::of(&found.topic.settings).tiered
+            {
+                true => self.locate(found, At::Offset(undelivered), context).await,
+                false => None,
+            };
+            let place = match next {
                 Some((_, Some(stamp_us))) if stamp_us >= since_us => {
                     Some((undelivered, Some(stamp_us)))
                 }

@@ -30,8 +30,12 @@ pub struct Quorums {
     pub waiting: BTreeMap<&'static str, Millis>,
     /// By client, when it last got a retriable error.
     pub refused_at: BTreeMap<usize, Millis>,
-    /// By Kafka client, the brokers that it knows: those of its last Metadata response.
-    pub brokers: BTreeMap<usize, Vec<Host>>,
+    /// By Kafka client, the broker whose Metadata it goes by, and since when.
+    pub informants: BTreeMap<usize, (Host, Millis)>,
+}
+
+fn has_most(set: &[Host], all: &[Host]) -> bool {
+    all.iter().filter(|one| set.contains(one)).count() > all.len() / 2
 }
 
 impl Quorums {
@@ -46,21 +50,27 @@ impl Quorums {
             Vec::from_iter(nodes.filter(|node| (bits >> (node.0 - 1)) & 1 == 1))
         });
         sets.find(|set| {
-            let holds = |all: &Vec<Host>| {
-                all.iter().filter(|one| set.contains(one)).count() > all.len() / 2
-            };
             set.contains(&known)
-                && voters.iter().all(holds)
+                && voters.iter().all(|all| has_most(set, all))
                 && set
                     .iter()
                     .all(|a| set.iter().all(|b| self.has_link(*a, *b)))
         })
     }
 
-    /// Whether a Kafka client has asked beyond a complete split, and so knows no node on the side of its bootstrap server any more.
-    pub fn has_left(&self, client: usize, bootstrap: Host) -> bool {
-        let (side, brokers) = (self.side_of(bootstrap), self.brokers.get(&client));
-        brokers.is_some_and(|brokers| !brokers.iter().any(|node| side.contains(node)))
+    /// The node that a client knows, and since when. A Kafka client forgets its bootstrap server's side once it has Metadata
+    /// from the majority beyond a complete split.
+    pub fn known_to(&self, client: usize, bootstrap: Host, controller: &[Host]) -> (Host, Millis) {
+        let has_left = |(informant, _): &(Host, Millis)| {
+            let side = self.side_of(*informant);
+            !side.contains(&bootstrap)
+                && (has_most(&side, &self.nodes) || has_most(&side, controller))
+        };
+        self.informants
+            .get(&client)
+            .copied()
+            .filter(has_left)
+            .unwrap_or((bootstrap, 0))
     }
 
     /// The nodes to which some chain of links leads from `known`.

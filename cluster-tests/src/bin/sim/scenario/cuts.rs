@@ -299,15 +299,16 @@ impl Run {
         let owed = self.probers.iter().filter_map(|Prober { name, client, known, needs }| {
             let since = *quorums.waiting.get(name)?;
             let (ids, voters): (Vec<_>, Vec<_>) = needs.iter().map(|need| need.resolve(&self.scenario.world)).unzip();
+            let (known, known_since) = quorums.known_to(*client, *known, &Need::Controller.resolve(&self.scenario.world).1);
             let owed_from = since.max(quorums.changed_at);
-            let Some(set) = quorums.serving_set(*known, &voters).filter(|_| !quorums.has_left(*client, *known)) else {
+            let Some(set) = quorums.serving_set(known, &voters) else {
                 (quorums.refused_at.get(client) < Some(&owed_from)).then_some(())?;
                 require!(QuorumServes, now() < owed_from + REFUSED_WITHIN, "{name} has had no result and no error since {since} ms");
                 return Some(());
             };
             require!(
                 QuorumServes,
-                now() < owed_from + SERVED_WITHIN,
+                now() < owed_from.max(known_since) + SERVED_WITHIN,
                 "{name} knows {known} and is not served since {since} ms, although {set:?} hold quorums of Raft groups {ids:?} on {voters:?}"
             );
             Some(())

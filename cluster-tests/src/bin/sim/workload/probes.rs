@@ -21,6 +21,8 @@ use crate::world::{Millis, now};
 
 /// Larger than a jumbo frame.
 pub const PAYLOAD: &[u8] = &[0; 12_000];
+/// Fails an attempt, and is no error that the client has got.
+pub(super) const EMPTY_POLL: &str = "no job has come";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
@@ -227,7 +229,7 @@ impl Probe {
                 .next_batch_within(10, Duration::from_millis(300))
                 .await?;
             let accepted = join_all(jobs.into_iter().map(|job| job.accept())).await;
-            Ok(accepted.into_iter().next().ok_or("no job has come")??)
+            Ok(accepted.into_iter().next().ok_or(EMPTY_POLL)??)
         };
         self.repeat(actor, attempt).await;
     }
@@ -253,7 +255,9 @@ fn check_retriable(actor: &Actor, name: &str, error: &(dyn std::error::Error + '
         None if verdicts.contains(&Some(false)) => actor.unexplained(name, error),
         None => {}
     }
-    actor.refused();
+    if error.to_string() != EMPTY_POLL {
+        actor.refused();
+    }
 }
 
 fn batch() -> ProducerBatch {

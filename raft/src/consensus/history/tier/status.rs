@@ -18,6 +18,8 @@ pub struct TierStatus {
     pub local_bytes: u64,
     /// The uploaded history files.
     pub remote_bytes: u64,
+    /// Those of them that are still on this disk.
+    pub evictable_bytes: u64,
     /// The history files and sealed segments that are not uploaded.
     pub lag_bytes: u64,
     /// The last server time of the oldest history file that is not uploaded.
@@ -55,6 +57,10 @@ impl History<'_> {
             read_failure: failure.map(|(why, _)| why),
             local_bytes: self.local_bytes(),
             remote_bytes: bytes(&uploaded),
+            evictable_bytes: uploaded
+                .iter()
+                .map(|row| self.state.directory.local_bytes(row))
+                .sum(),
             lag_bytes: bytes(&waiting) + sealed.map(|segment| segment.bytes).sum::<u64>(),
             lag_since_us: waiting.first().map(|row| row.last_stamp_us),
             local_start: last_evicted.map_or(self.journal.log_start(), |row| row.to),

@@ -17,7 +17,7 @@ use super::{text, topic_name, unexpected};
 use crate::check::Partition;
 use crate::history::note;
 use crate::workload::{Actor, sleep};
-use crate::world::Host;
+use crate::world::{Host, now};
 
 #[derive(Clone)]
 pub struct Route {
@@ -63,7 +63,7 @@ fn host(broker: &BrokerId) -> Host {
 
 impl<'a> Client<'a> {
     pub fn new(actor: &'a Actor) -> Self {
-        actor.model().quorums.brokers.remove(&actor.id);
+        actor.model().quorums.informants.remove(&actor.id);
         Self {
             actor,
             connections: Connections::new(actor),
@@ -92,15 +92,6 @@ impl<'a> Client<'a> {
         node
     }
 
-    fn set_brokers(&mut self, brokers: Vec<Host>) {
-        self.actor
-            .model()
-            .quorums
-            .brokers
-            .insert(self.actor.id, brokers.clone());
-        self.brokers = brokers;
-    }
-
     /// After a failure it starts again from the bootstrap servers, and like a real client tries another one first.
     pub async fn ask_any<R: Api>(&mut self, request: &R) -> Option<R::Response> {
         let node = self.any_broker();
@@ -109,7 +100,8 @@ impl<'a> Client<'a> {
             let mut servers = self.actor.nodes.clone();
             servers.retain(|other| *other != node || self.actor.nodes.len() == 1);
             self.favourite = None;
-            self.set_brokers(servers);
+            self.brokers = servers;
+            self.actor.model().quorums.informants.remove(&self.actor.id);
         }
         response
     }
@@ -122,7 +114,15 @@ impl<'a> Client<'a> {
         let response = self.ask_any(&request).await?;
         if !response.brokers.is_empty() {
             let brokers = response.brokers.iter();
-            self.set_brokers(brokers.map(|broker| host(&broker.node_id)).collect());
+            self.brokers = brokers.map(|broker| host(&broker.node_id)).collect();
+            let informants = &mut self.actor.model().quorums.informants;
+            if let Some(node) = self.favourite
+                && informants
+                    .get(&self.actor.id)
+                    .is_none_or(|(known, _)| *known != node)
+            {
+                informants.insert(self.actor.id, (node, now()));
+            }
         }
         Some(response)
     }

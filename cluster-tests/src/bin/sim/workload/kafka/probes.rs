@@ -29,7 +29,7 @@ use super::wire::Api;
 use super::{text, topic_name};
 use crate::check::Partition;
 use crate::workload::Actor;
-use crate::workload::probes::{Attempt, Operation, PAYLOAD, Probe};
+use crate::workload::probes::{Attempt, EMPTY_POLL, Operation, PAYLOAD, Probe};
 use crate::world::now;
 
 const TIMEOUT_MS: i32 = 30_000;
@@ -253,7 +253,7 @@ impl Prober<'_> {
                 .with_acknowledge_types(vec![1])
         }));
         if accepts.is_empty() {
-            return Err("no record has come".into());
+            return Err(EMPTY_POLL.into());
         }
         let partition = AcknowledgePartition::default().with_acknowledgement_batches(accepts);
         let topic = AcknowledgeTopic::default()

@@ -44,6 +44,7 @@ impl BatchHeader {
     ///
     /// # Errors
     /// [`BatchError::TooShort`] if there are fewer than 256 bytes.
+    #[inline]
     pub fn decode(bytes: &[u8]) -> Result<Self, BatchError> {
         if bytes.len() < HEADER_LEN {
             return Err(BatchError::TooShort { len: bytes.len() });
@@ -65,6 +66,7 @@ impl BatchHeader {
     ///
     /// # Errors
     /// The first of these checks that fails.
+    #[inline]
     pub fn decode_checked(bytes: &[u8]) -> Result<Self, BatchError> {
         let header = Self::decode(bytes)?;
         if header.batch_length < HEADER_LEN as u64 {
@@ -122,6 +124,14 @@ impl BatchHeader {
     /// Bytes of frames after the header.
     pub fn blob_length(&self) -> u64 {
         self.batch_length.saturating_sub(HEADER_LEN as u64)
+    }
+
+    /// The batch checksum for one frame, which needs no [`ChecksumInput`].
+    pub(super) fn checksum_with(&self, frame_checksum: u64) -> u64 {
+        let mut input = [0; CHECKSUMMED_FIELDS_LEN + 8];
+        input[..CHECKSUMMED_FIELDS_LEN].copy_from_slice(&self.checksummed_fields());
+        input[CHECKSUMMED_FIELDS_LEN..].copy_from_slice(&frame_checksum.to_le_bytes());
+        xxh3_64(&input)
     }
 
     fn checksummed_fields(&self) -> [u8; CHECKSUMMED_FIELDS_LEN] {

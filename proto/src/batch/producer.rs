@@ -8,9 +8,9 @@
 //! at [`sequence_after`].
 
 use super::frame::FrameIter;
-use super::{HeaderValue, PRODUCER_HEADER_KEY, UserHeader, user_headers};
+use super::{HeaderValue, PRODUCER_HEADER_KEY, UserHeader, UserHeaderView, user_headers};
 use crate::envelope::{self, EnvelopeError};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 /// The highest epoch of a producer.
 pub const MAX_PRODUCER_EPOCH: u16 = 32_767;
@@ -39,6 +39,23 @@ crate::envelope! {
 
 /// The length of the producer header's value. It is fixed, so that a builder can reserve the space.
 pub(super) const VALUE_LEN: usize = 6 + 8 + 2 + 4 + 1;
+
+impl ProducerRecord {
+    /// Reads version 0 without the copy that the general decoder needs. Every append and every Kafka read does this.
+    fn in_place(value: &[u8]) -> Option<Self> {
+        const ENVELOPE: [u8; envelope::HEADER_LEN] =
+            [0, 0, (VALUE_LEN - envelope::HEADER_LEN) as u8, 0, 0, 0];
+        let mut fields = value
+            .strip_prefix(&ENVELOPE)
+            .filter(|_| value.len() == VALUE_LEN)?;
+        Some(Self {
+            producer_id: fields.get_u64_le(),
+            epoch: fields.get_u16_le(),
+            first_sequence: fields.get_u32_le(),
+            flags: fields.get_u8(),
+        })
+    }
+}
 
 /// An idempotent producer's id and epoch, and the sequence number of a batch's first message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,8 +118,11 @@ impl ProducerStamp {
     }
 
     fn decode_with_flags(value: &[u8], allowed: u8) -> Result<StampWithFlags, ProducerHeaderError> {
-        let record: ProducerRecord = envelope::decode(Bytes::copy_from_slice(value))
-            .map_err(ProducerHeaderError::Envelope)?;
+        let record = match ProducerRecord::in_place(value) {
+            Some(record) => record,
+            None => envelope::decode(Bytes::copy_from_slice(value))
+                .map_err(ProducerHeaderError::Envelope)?,
+        };
         let ProducerRecord {
             producer_id,
             epoch,
@@ -146,17 +166,21 @@ impl ProducerStamp {
         block: &[u8],
         allowed: u8,
     ) -> Result<Option<StampWithFlags>, ProducerHeaderError> {
-        if block.is_empty() {
-            return Ok(None);
-        }
-        let Some(header) = user_headers::find(block, PRODUCER_HEADER_KEY) else {
-            return Ok(None);
-        };
+        let header = user_headers::find(block, PRODUCER_HEADER_KEY);
+        header
+            .map(|header| Self::from_header(header, allowed))
+            .transpose()
+    }
+
+    pub(crate) fn from_header(
+        header: UserHeaderView<'_>,
+        allowed: u8,
+    ) -> Result<StampWithFlags, ProducerHeaderError> {
         if header.value_kind != user_headers::HeaderKind::RAW {
             let kind = header.value_kind.0;
             return Err(ProducerHeaderError::Kind { kind });
         }
-        Self::decode_with_flags(header.value, allowed).map(Some)
+        Self::decode_with_flags(header.value, allowed)
     }
 }
 

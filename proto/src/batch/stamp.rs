@@ -113,9 +113,18 @@ impl StampedBatch {
     ///
     /// # Errors
     /// The first check that fails.
+    #[inline]
     pub fn verify_unbound(bytes: Bytes) -> Result<Self, BatchError> {
-        let (header, _) = verify_batch(&bytes)?;
-        Ok(Self::from_checked(header, bytes))
+        let prefix = decode_prefix_and_check_length(&bytes)?;
+        let (header, blob) = (prefix.header(), &bytes[HEADER_LEN..]);
+        if header.message_count == 1 {
+            let mut of_frame = 0;
+            verify_frames(&prefix, blob, |checksum| of_frame = checksum)?;
+            compare_checksum(header, header.checksum_with(of_frame))?;
+        } else {
+            verify_blob(&prefix, blob)?;
+        }
+        Ok(Self::from_checked(prefix, bytes))
     }
 
     /// Parses bytes that were verified earlier, such as cached ones. Checks the header and the frame structure, but no
@@ -124,16 +133,17 @@ impl StampedBatch {
     /// # Errors
     /// The first check that fails.
     pub fn from_contiguous(bytes: Bytes) -> Result<Self, BatchError> {
-        let header = *decode_prefix_and_check_length(&bytes)?.header();
-        for frame in Frames::new(&bytes[HEADER_LEN..], header.message_count) {
+        let prefix = decode_prefix_and_check_length(&bytes)?;
+        for frame in Frames::new(&bytes[HEADER_LEN..], prefix.header().message_count) {
             frame?;
         }
-        Ok(Self::from_checked(header, bytes))
+        Ok(Self::from_checked(prefix, bytes))
     }
 
-    fn from_checked(header: BatchHeader, bytes: Bytes) -> Self {
+    #[inline]
+    fn from_checked(prefix: BatchPrefix, bytes: Bytes) -> Self {
         Self {
-            prefix: BatchPrefix::of(header, &bytes[HEADER_LEN..]),
+            prefix,
             header_bytes: bytes.slice(..HEADER_LEN),
             blob: bytes.slice(HEADER_LEN..),
             contiguous_bytes: Some(bytes),
@@ -278,6 +288,7 @@ impl BatchHeader {
 }
 
 /// Decodes and validates the header and the span, and checks that `bytes` has exactly the batch's length.
+#[inline]
 fn decode_prefix_and_check_length(bytes: &[u8]) -> Result<BatchPrefix, BatchError> {
     let header = BatchHeader::decode_checked(bytes)?;
     let given = bytes.len() as u64;
@@ -293,22 +304,34 @@ fn decode_prefix_and_check_length(bytes: &[u8]) -> Result<BatchPrefix, BatchErro
 /// Verifies the header, the frame structure, and the frame and batch checksums.
 pub(super) fn verify_batch(bytes: &[u8]) -> Result<(BatchHeader, ChecksumInput), BatchError> {
     let prefix = decode_prefix_and_check_length(bytes)?;
-    let header = *prefix.header();
-    let mut checksum_input = verify_frames(&prefix, &bytes[HEADER_LEN..])?;
-    let computed = checksum_input.checksum(&header);
-    if computed != header.batch_checksum {
-        return Err(BatchError::BatchChecksum {
-            stored: header.batch_checksum,
-            computed,
-        });
-    }
-    Ok((header, checksum_input))
+    Ok((
+        *prefix.header(),
+        verify_blob(&prefix, &bytes[HEADER_LEN..])?,
+    ))
 }
 
-fn verify_frames(prefix: &BatchPrefix, blob: &[u8]) -> Result<ChecksumInput, BatchError> {
+fn verify_blob(prefix: &BatchPrefix, blob: &[u8]) -> Result<ChecksumInput, BatchError> {
     let header = prefix.header();
-    let mut checksum_input = ChecksumInput::for_frames(header.message_count, blob.len());
-    for (index, frame) in (0..).zip(Frames::new(blob, header.message_count)) {
+    let mut input = ChecksumInput::for_frames(header.message_count, blob.len());
+    verify_frames(prefix, blob, |checksum| input.push(checksum))?;
+    compare_checksum(header, input.checksum(header))?;
+    Ok(input)
+}
+
+fn compare_checksum(header: &BatchHeader, computed: u64) -> Result<(), BatchError> {
+    match header.batch_checksum {
+        stored if stored == computed => Ok(()),
+        stored => Err(BatchError::BatchChecksum { stored, computed }),
+    }
+}
+
+/// Calls `verified` with each frame's checksum.
+fn verify_frames(
+    prefix: &BatchPrefix,
+    blob: &[u8],
+    mut verified: impl FnMut(u64),
+) -> Result<(), BatchError> {
+    for (index, frame) in (0..).zip(Frames::new(blob, prefix.header().message_count)) {
         let frame = frame?;
         if frame.offset_delta != index && !prefix.is_packed() {
             let found = frame.offset_delta;
@@ -322,9 +345,9 @@ fn verify_frames(prefix: &BatchPrefix, blob: &[u8]) -> Result<ChecksumInput, Bat
                 computed,
             });
         }
-        checksum_input.push(stored);
+        verified(stored);
     }
-    Ok(checksum_input)
+    Ok(())
 }
 
 /// The length of the batch at the start of `bytes`, which must hold at least its header.

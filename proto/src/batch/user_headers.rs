@@ -261,6 +261,11 @@ pub struct UserHeaderView<'a> {
 }
 
 impl<'a> UserHeaderView<'a> {
+    #[inline]
+    pub(crate) fn has_key(&self, key: &str) -> bool {
+        self.key_kind == HeaderKind::STRING && self.key == key.as_bytes()
+    }
+
     /// The key if it is a string.
     pub fn key_str(&self) -> Option<&'a str> {
         match self.decoded().key {
@@ -288,7 +293,7 @@ pub fn iter(block: &[u8]) -> UserHeaderIter<'_> {
 pub fn find<'a>(block: &'a [u8], key: &str) -> Option<UserHeaderView<'a>> {
     iter(block)
         .map_while(Result::ok)
-        .find(|header| header.key_kind == HeaderKind::STRING && header.key == key.as_bytes())
+        .find(|header| header.has_key(key))
 }
 
 /// Checks a block: the length of the whole, and then every field in order.
@@ -317,6 +322,7 @@ pub struct UserHeaderIter<'a> {
 }
 
 impl<'a> UserHeaderIter<'a> {
+    #[inline(always)]
     fn read_key_value(&mut self, field_limit: u32) -> Result<UserHeaderView<'a>, HeadersError> {
         let key_at = self.position as u64;
         let (key_kind, key) = self.read_field(field_limit)?;
@@ -332,6 +338,7 @@ impl<'a> UserHeaderIter<'a> {
         })
     }
 
+    #[inline(always)]
     fn read_field(&mut self, limit: u32) -> Result<(HeaderKind, &'a [u8]), HeadersError> {
         let at = self.position as u64;
         let rest = &self.block[self.position..];
@@ -351,6 +358,7 @@ impl<'a> UserHeaderIter<'a> {
     }
 }
 
+#[inline(always)]
 fn check_field(at: u64, kind: HeaderKind, len: u32, limit: u32) -> Result<(), HeadersError> {
     if kind.0 == 0 {
         return Err(HeadersError::KindZero { at });
@@ -371,6 +379,7 @@ fn check_field(at: u64, kind: HeaderKind, len: u32, limit: u32) -> Result<(), He
 impl<'a> Iterator for UserHeaderIter<'a> {
     type Item = Result<UserHeaderView<'a>, HeadersError>;
 
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.position >= self.block.len() {
             return None;

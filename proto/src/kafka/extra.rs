@@ -64,7 +64,10 @@ crate::envelope! {
 impl KafkaExtra {
     /// The extra in a block of user headers. `None` also for a user's header of the same name.
     pub(super) fn find(block: &[u8]) -> Option<Self> {
-        let value = user_headers::find(block, EXTRA_HEADER)?.value;
+        Self::decode(user_headers::find(block, EXTRA_HEADER)?.value)
+    }
+
+    pub(super) fn decode(value: &[u8]) -> Option<Self> {
         envelope::decode_checked(Bytes::copy_from_slice(value)).ok()
     }
 

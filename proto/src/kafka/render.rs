@@ -8,21 +8,30 @@ use super::{
     CONTROL, CRC_COVERS, KEY_HEADER, LENGTH_COVERS, LOG_APPEND_TIME, MAGIC, RECORDS_AT,
     TRANSACTIONAL,
 };
-use crate::batch::{FrameIter, FrameView, HeaderKind, Marker, PRODUCER_HEADER_KEY, StampedBatch};
+use crate::batch::producer::{CONTROL_FLAG, StampWithFlags, TRANSACTIONAL_FLAG};
+use crate::batch::{
+    FrameIter, FrameView, Marker, PRODUCER_HEADER_KEY, ProducerStamp, StampedBatch,
+};
 use bytes::BufMut;
 
 /// Appends a plain `batch` to `out` as a record batch. For a packed one, see [`verbatim`](super::verbatim()).
 pub fn render(batch: &StampedBatch, leader_epoch: i32, out: &mut Vec<u8>) {
     let start = out.len();
     out.resize(start + RECORDS_AT, 0);
-    let producer = batch.producer();
-    let (mut first_time, mut max_time) = (None, i64::MIN);
-    let (mut headers, marker) = (Headers::default(), batch.marker());
-    let no_headers = Headers::default();
+    let (mut first_time, mut max_time, mut append_time) = (None, i64::MIN, None);
+    let (mut headers, mut producer, mut marker) = (Headers::default(), None, None);
     for frame in batch.frames() {
-        let is_plain = frame.user_headers.is_empty();
-        let extra = if is_plain { None } else { extra_of(&frame) };
-        let extra = extra.as_ref();
+        let reserved = Reserved::of(&frame);
+        let extra = reserved.extra.as_ref();
+        if first_time.is_none() {
+            producer = reserved.producer;
+            marker = producer
+                .filter(|(_, flags)| flags & CONTROL_FLAG != 0)
+                .and_then(|_| batch.marker());
+            append_time = extra
+                .filter(|extra| extra.log_append_time)
+                .map(|_| server_time(batch));
+        }
         let time = create_time(batch.header().origin_timestamp, &frame, extra);
         let time_delta = time.wrapping_sub(*first_time.get_or_insert(time));
         max_time = max_time.max(time);
@@ -30,12 +39,10 @@ pub fn render(batch: &StampedBatch, leader_epoch: i32, out: &mut Vec<u8>) {
             put_control_record(out, marker);
             continue;
         }
-        let (key, headers) = if is_plain {
-            (None, &no_headers)
-        } else {
-            let has_producer = producer.is_some() && frame.offset_delta == 0;
-            (headers.collect(&frame, extra, has_producer), &headers)
-        };
+        headers.collect(&frame, &reserved);
+        let key = reserved
+            .key
+            .or(extra.filter(|extra| extra.empty_key).map(|_| &[][..]));
         let is_null = extra.is_some_and(|extra| extra.nulls(frame.payload));
         let value = (!is_null).then_some(frame.payload);
         put_record(
@@ -44,16 +51,15 @@ pub fn render(batch: &StampedBatch, leader_epoch: i32, out: &mut Vec<u8>) {
             frame.offset_delta.into(),
             key,
             value,
-            headers,
+            &headers,
         );
     }
-    let append_time = log_append_time(batch);
+
     let mut header = &mut out[start + CRC_COVERS..];
-    let transactional = if batch.is_transactional() {
-        TRANSACTIONAL
-    } else {
-        0
-    };
+    let transactional = producer
+        .filter(|(_, flags)| *flags != 0)
+        .map_or(0, |_| TRANSACTIONAL);
+    let producer = producer.map(|(stamp, _)| stamp);
     header.put_i16(
         append_time.map_or(0, |_| LOG_APPEND_TIME) | transactional | marker.map_or(0, |_| CONTROL),
     );
@@ -168,6 +174,43 @@ pub(crate) fn create_time(
         .unwrap_or(stored as i64)
 }
 
+/// The user headers that a consumer does not see as headers. Only the first of each name counts, and only if it is valid.
+struct Reserved<'a> {
+    key: Option<&'a [u8]>,
+    extra: Option<KafkaExtra>,
+    producer: Option<StampWithFlags>,
+    /// Whether the frame has further headers.
+    has_others: bool,
+}
+
+impl<'a> Reserved<'a> {
+    #[inline]
+    fn of(frame: &FrameView<'a>) -> Self {
+        let (mut key, mut extra, mut producer, mut count) = (None, None, None, 0);
+        for header in frame.headers().map_while(Result::ok) {
+            count += 1;
+            if header.has_key(KEY_HEADER) {
+                key.get_or_insert(header.value);
+            } else if header.has_key(EXTRA_HEADER) {
+                extra.get_or_insert(header.value);
+            } else if header.has_key(PRODUCER_HEADER_KEY) && frame.offset_delta == 0 {
+                producer.get_or_insert(header);
+            }
+        }
+        let extra = extra.and_then(KafkaExtra::decode);
+        let producer = producer.and_then(|header| {
+            ProducerStamp::from_header(header, TRANSACTIONAL_FLAG | CONTROL_FLAG).ok()
+        });
+        let has_others = count > key.iter().len() + extra.iter().len() + producer.iter().len();
+        Self {
+            key,
+            extra,
+            producer,
+            has_others,
+        }
+    }
+}
+
 /// One record's headers in Kafka's encoding. The buffer is reused for the next record.
 #[derive(Default)]
 struct Headers {
@@ -176,27 +219,26 @@ struct Headers {
 }
 
 impl Headers {
-    /// Encodes the headers that a consumer sees, and returns the key.
-    fn collect<'a>(
-        &mut self,
-        frame: &FrameView<'a>,
-        extra: Option<&KafkaExtra>,
-        mut has_producer: bool,
-    ) -> Option<&'a [u8]> {
+    /// Encodes the headers that a consumer sees.
+    #[inline]
+    fn collect(&mut self, frame: &FrameView<'_>, reserved: &Reserved<'_>) {
         self.count = 0;
         self.bytes.clear();
+        let extra = reserved.extra.as_ref();
+        if !reserved.has_others && extra.is_none() {
+            return;
+        }
         let mut displaced = Reader(extra.map(|extra| &extra.headers[..]).unwrap_or_default());
-        let (mut key, mut has_extra) = (None, extra.is_some());
+        let mut hidden = [
+            reserved.key.map(|_| KEY_HEADER),
+            extra.map(|_| EXTRA_HEADER),
+            reserved.producer.map(|_| PRODUCER_HEADER_KEY),
+        ];
         for header in frame.headers().flatten() {
-            let is =
-                |name: &str| header.key_kind == HeaderKind::STRING && header.key == name.as_bytes();
-            if key.is_none() && is(KEY_HEADER) {
-                key = Some(header.value);
-            } else if has_extra && is(EXTRA_HEADER) {
-                has_extra = false;
-            } else if has_producer && is(PRODUCER_HEADER_KEY) {
-                has_producer = false;
-            } else {
+            if !hidden
+                .iter_mut()
+                .any(|name| name.take_if(|name| header.has_key(name)).is_some())
+            {
                 while self.restore(&mut displaced, self.count).is_some() {}
                 // Some clients fail the whole fetch on a name that is not UTF-8.
                 self.push(
@@ -206,7 +248,6 @@ impl Headers {
             }
         }
         while self.restore(&mut displaced, i64::MAX).is_some() {}
-        key.or(extra.filter(|extra| extra.empty_key).map(|_| &[][..]))
     }
 
     /// Adds the extra's next header, unless its position is after `upto`.

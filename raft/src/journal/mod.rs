@@ -171,6 +171,7 @@ pub struct Journal {
     history_indexes: history::index::IndexCache,
     hashed_files: history::HashedFiles,
     aborted_index_cache: transactions::AbortedIndexCache,
+    last_read_end: Mutex<Option<page_cache::ReadEnd>>,
     unsynced_bytes_freed: Notify,
     manifest_store: history::ManifestStore,
 }

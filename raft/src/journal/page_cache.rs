@@ -5,10 +5,18 @@ use imprint_proto::batch::{BatchPrefix, PREFIX_LEN, StampedBatch};
 use super::Journal;
 use super::lookup::LocatedBatch;
 use super::read::{ReadBudget, SegmentRead};
-use super::segment::{INDEX_STEP, Seek};
+use super::segment::{INDEX_STEP, Seek, SegmentName};
 
 /// The largest non-blocking read. Copying and verifying more would hold up other tasks for over a millisecond.
 pub(super) const MAX_NONBLOCKING_READ_BYTES: u64 = 4 << 20;
+
+/// Where the last read ended. A reader that continues there need not search from an entry of the sparse index.
+#[derive(Clone, Copy)]
+pub(super) struct ReadEnd {
+    /// The segment, the log's truncation count, and the offset.
+    key: (SegmentName, u64, u64),
+    pos: u64,
+}
 
 impl Journal {
     /// As [`Journal::read_offsets`], if the segment is open and indexed, and its bytes are cached and valid.
@@ -16,6 +24,7 @@ impl Journal {
         &self,
         run: &SegmentRead,
         offset: u64,
+        truncations: u64,
         budget: &ReadBudget,
     ) -> Option<Vec<StampedBatch>> {
         if self.is_damaged() {
@@ -24,10 +33,18 @@ impl Journal {
         let (file, sealed) = run
             .segment
             .with(|body| Some((body.file.clone()?, body.sealed)))?;
-        let spot = run
+        let mut spot = run
             .segment
             .index_entry_before(Seek::Offset(offset))
             .ok()??;
+        let key = |offset| (run.segment.name, truncations, offset);
+        if let Some(end) = self
+            .last_read_end
+            .lock()
+            .filter(|end| end.key == key(offset))
+        {
+            (spot.offset, spot.pos) = (offset, end.pos);
+        }
         let ahead = if spot.offset == offset {
             0
         } else {
@@ -54,7 +71,13 @@ impl Journal {
         if sealed {
             self.touch_lru(&run.segment);
         }
-        self.split_and_verify(&run, run.end_offset, &first, bytes)
-            .ok()
+        let batches = self
+            .split_and_verify(&run, run.end_offset, &first, bytes)
+            .ok()?;
+        *self.last_read_end.lock() = Some(ReadEnd {
+            key: key(batches.last()?.next_offset()),
+            pos: first.pos + batches.iter().map(StampedBatch::len).sum::<u64>(),
+        });
+        Some(batches)
     }
 }

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use imprint_proto::batch::{BatchError, HEADER_LEN, StampedBatch, peek_length};
+use imprint_proto::batch::{BatchError, BatchHeader, HEADER_LEN, StampedBatch, peek_length};
 
 use super::config::ReadError;
 use super::log_metadata::LogMetadata;
@@ -448,10 +448,10 @@ impl Journal {
             let read = match source {
                 ReadSource::Disk => self.read_offsets(&run, at, &budget),
                 ReadSource::PageCache => Ok(self
-                    .read_from_page_cache(&run, at, &budget)
+                    .read_from_page_cache(&run, at, cuts, &budget)
                     .ok_or(io::Error::from(io::ErrorKind::WouldBlock))?),
             };
-            let more = match read {
+            let mut more = match read {
                 Err(_) if self.inner.lock().metadata.truncation_count != cuts => continue,
                 result => match self.mark_damage_on_error(&run.segment, cuts, result) {
                     // Return the valid batches before the damage. The next read gets the error.
@@ -463,14 +463,15 @@ impl Journal {
                     judged => judged?,
                 },
             };
-            let mut full = more.is_empty();
-            for batch in more {
-                full = batch.next_offset() > below || !budget.take(batch.len());
-                if full {
-                    break;
-                }
-                at = batch.next_offset();
-                batches.push(batch);
+            let fits =
+                |batch: &&StampedBatch| batch.next_offset() <= below && budget.take(batch.len());
+            let taken = more.iter().take_while(fits).count();
+            let full = more.is_empty() || taken < more.len();
+            more.truncate(taken);
+            at = more.last().map_or(at, StampedBatch::next_offset);
+            match batches.is_empty() {
+                true => batches = more,
+                false => batches.append(&mut more),
             }
             if full {
                 break;
@@ -561,7 +562,7 @@ impl Journal {
     ) -> Result<Vec<StampedBatch>, ReadError> {
         let mut whole = whole_batches(bytes);
         let segment = &run.segment;
-        let mut batches = Vec::new();
+        let mut batches = Vec::with_capacity(whole.size_hint().0);
         let (mut pos, mut offset, mut stamp) = (first.pos, first.header.base_offset, 0);
         while offset < below
             && (batches.len() as u64) < run.max_batches
@@ -590,23 +591,28 @@ impl Journal {
 /// Splits `bytes` into whole batches, not yet verified; an invalid header is the last item. Frees a trailing partial batch, which
 /// the whole ones would keep in memory outside any budget.
 pub(super) fn whole_batches(mut bytes: Vec<u8>) -> impl Iterator<Item = Result<Bytes, BatchError>> {
-    let (mut lengths, mut end, mut invalid) = (Vec::new(), 0, None);
-    while invalid.is_none() && bytes.len() - end >= HEADER_LEN {
-        match peek_length(&bytes[end..]) {
-            Ok(len) if len > (bytes.len() - end) as u64 => break,
-            Ok(len) => {
-                lengths.push(len as usize);
-                end += len as usize;
-            }
-            Err(error) => invalid = Some(error),
-        }
+    // The verification of each batch checks the rest of its header.
+    let whole_length = |rest: &[u8]| {
+        let length = usize::try_from(BatchHeader::decode(rest).ok()?.batch_length).ok()?;
+        (HEADER_LEN..=rest.len())
+            .contains(&length)
+            .then_some(length)
+    };
+    let (mut count, mut end) = (0, 0);
+    while let Some(length) = whole_length(&bytes[end..]) {
+        (count, end) = (count + 1, end + length);
     }
+    let invalid = bytes
+        .get(end..end + HEADER_LEN)
+        .and_then(|header| peek_length(header).err());
     bytes.truncate(end);
     let mut rest = Bytes::from(bytes.into_boxed_slice());
-    let batches = lengths.into_iter().map(move |len| Ok(rest.split_to(len)));
+    let batches =
+        (0..count).map(move |_| Ok(rest.split_to(whole_length(&rest).expect("it was counted"))));
     batches.chain(invalid.map(Err))
 }
 
+#[inline]
 pub(super) fn verify_batch(
     bytes: Bytes,
     group: u64,

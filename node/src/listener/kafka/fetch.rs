@@ -102,7 +102,7 @@ impl Sink for Records {
     }
 
     fn reserve(&mut self, stored_bytes: usize) {
-        self.out.tail.reserve(stored_bytes);
+        self.out.reserve(stored_bytes);
     }
 
     fn push(

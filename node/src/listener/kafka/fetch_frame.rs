@@ -34,11 +34,19 @@ impl Pieces {
         self.closed_bytes + self.tail.len()
     }
 
+    /// Starts a new piece instead of moving a long tail.
+    pub fn reserve(&mut self, bytes: usize) {
+        if self.tail.len() >= MIN_PIECE_BYTES && self.tail.capacity() - self.tail.len() < bytes {
+            self.close_tail();
+        }
+        self.tail.reserve(bytes);
+    }
+
     pub fn push(&mut self, piece: Bytes) {
         if piece.len() < MIN_PIECE_BYTES {
             return self.tail.extend_from_slice(&piece);
         }
-        self.closed_bytes += self.tail.len() + piece.len();
+        self.closed_bytes += piece.len();
         self.close_tail();
         self.closed.push(piece);
     }
@@ -58,6 +66,7 @@ impl Pieces {
         // Without spare capacity, which the read budget does not count.
         let tail = take(&mut self.tail).into_boxed_slice();
         if !tail.is_empty() {
+            self.closed_bytes += tail.len();
             self.closed.push(tail.into());
         }
     }

@@ -8,11 +8,12 @@
 //! frame, so a damaged block never reaches the decoder. The blocks are those of the file's index, which has their positions in
 //! this file. A block has less than [`MAX_SHARED_BYTES`] of batches, or else only one.
 
+use std::cell::RefCell;
 use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
-use imprint_proto::batch::{StampedBatch, split_batches};
+use imprint_proto::batch::{PREFIX_LEN, StampedBatch, split_batches};
 use imprint_proto::limits::CEILING_MAX_BATCH_BYTES;
 use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -32,6 +33,11 @@ pub(crate) const BLOCK_HEADER_LEN: usize = 24;
 const LEVEL: i32 = 3;
 /// A block with several batches expands to less than this.
 pub(super) const MAX_SHARED_BYTES: u64 = 2 * INDEX_STEP;
+
+thread_local! {
+    /// Making one queries the processor's features, which is slow in a virtual machine.
+    static DECOMPRESSOR: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default();
+}
 
 /// Appends `plain` to `out` as one block.
 pub(super) fn put_block(
@@ -108,7 +114,7 @@ impl<'a> StoredBlock<'a> {
     pub fn expand(self) -> io::Result<Vec<u8>> {
         let mut plain = Vec::with_capacity(self.plain_bytes as usize);
         let expanded =
-            zstd::bulk::Decompressor::new()?.decompress_to_buffer(self.frame, &mut plain);
+            DECOMPRESSOR.with_borrow_mut(|zstd| zstd.decompress_to_buffer(self.frame, &mut plain));
         match expanded.map_err(|error| invalid(format!("a block can't be expanded: {error}")))? {
             length if length as u64 == self.plain_bytes => Ok(plain),
             length => Err(invalid(format!(
@@ -125,7 +131,8 @@ impl<'a> StoredBlock<'a> {
         group: u64,
         row: &Row,
     ) -> io::Result<Vec<StampedBatch>> {
-        let (mut batches, mut at) = (Vec::new(), *next);
+        let most = self.plain_bytes.min(MAX_SHARED_BYTES) as usize / PREFIX_LEN;
+        let (mut batches, mut at) = (Vec::with_capacity(most), *next);
         for bytes in split_batches(self.expand()?.into()) {
             let batch = bytes.and_then(|bytes| verify_batch(bytes, group, at.offset, at.stamp_us));
             let batch = batch.map_err(|error| at.fault(error))?;

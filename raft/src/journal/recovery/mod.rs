@@ -240,6 +240,7 @@ impl Journal {
             history_indexes: Default::default(),
             hashed_files: Default::default(),
             aborted_index_cache: Mutex::default(),
+            last_read_end: Mutex::default(),
             unsynced_bytes_freed: Notify::new(),
             manifest_store,
         });

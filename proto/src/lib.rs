@@ -30,6 +30,8 @@ pub mod paging;
 #[doc(hidden)]
 pub mod unary;
 mod wire;
+#[doc(hidden)]
+pub mod xxh3;
 
 /// Generated gRPC messages, clients and servers of package `imprint.v1`.
 pub mod v1 {

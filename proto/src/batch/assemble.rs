@@ -12,7 +12,7 @@ use super::{
     StampedBatch,
 };
 use crate::wire::wire_len;
-use xxhash_rust::xxh3::xxh3_64;
+use crate::xxh3::xxh3_64;
 
 /// Receives the parts of frames, to write them or only to count their bytes.
 pub(crate) trait FrameSink {

@@ -15,8 +15,8 @@ use super::producer::{self, ProducerStamp};
 use super::user_headers::{self, HeadersError, UserHeader};
 use super::{FRAME_HEADER_LEN, HEADER_LEN};
 use crate::limits::BatchLimits;
+use crate::xxh3::xxh3_64;
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64;
 
 /// A message to put into a batch.
 #[derive(Clone, Copy, Debug, Default)]

@@ -5,7 +5,7 @@
 
 use super::{FRAME_HEADER_LEN, user_headers};
 use crate::wire::{u32_at, u64_at, u128_at};
-use xxhash_rust::xxh3::xxh3_64;
+use crate::xxh3::xxh3_64;
 
 pub(super) const CHECKSUM_POS: usize = 0;
 /// A frame's checksum covers its bytes from this position on.

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use imprint_proto::batch::StampedBatch;
-use xxhash_rust::xxh3::Xxh3;
+use imprint_proto::xxh3;
 
 use crate::disk::{DiskFile, scan_len};
 use crate::journal::integrity::damage::{BadRange, DamageKind};
@@ -109,7 +109,7 @@ pub(crate) fn scan_segment_throttled<E: From<io::Error>>(
             ..whole
         })
     };
-    let (mut pieces, mut hash) = (Vec::new(), Xxh3::new());
+    let (mut pieces, mut hash) = (Vec::new(), xxh3::hasher());
     let (mut pos, mut offset, mut paced) = (0, order.offsets.start, 0);
     loop {
         while paced <= pos && paced < file_len {
@@ -122,8 +122,8 @@ pub(crate) fn scan_segment_throttled<E: From<io::Error>>(
         }
         (pos, offset) = match reader.next_batch()? {
             Ok(batch) => {
-                hash.update(batch.parts().0);
-                hash.update(batch.parts().1);
+                hash.write(batch.parts().0);
+                hash.write(batch.parts().1);
                 visit(pos, &batch);
                 push_valid_batch(&mut pieces, pos, &batch);
                 (reader.position(), batch.next_offset())
@@ -143,7 +143,7 @@ pub(crate) fn scan_segment_throttled<E: From<io::Error>>(
     }
     Ok(SegmentScan {
         pieces,
-        xxh3: hash.digest(),
+        xxh3: hash.finish(),
         file_len,
     })
 }

@@ -331,6 +331,11 @@ impl<S: Sink> Cursor<S> {
         self.sink.bytes() > 0 || self.failure.is_some()
     }
 
+    /// The end at the last look, if everything before it was read.
+    pub fn reached_end(&self) -> Option<u64> {
+        (self.seen_end == self.offset && self.failure.is_none()).then_some(self.offset)
+    }
+
     /// Whether the client was at the end already at the last look.
     pub fn is_idle(&self) -> bool {
         self.seen_end == self.offset && !self.has_result()

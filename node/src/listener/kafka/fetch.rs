@@ -1,6 +1,7 @@
 //! Fetch: a read of several partitions, as record batches. A packed Kafka batch is sent as its producer wrote it, and any other is rendered.
 //!
-//! A fetch opens only the partitions that are due (see [`super::fetch_partitions`]), and checks the right to each of those itself.
+//! A fetch opens only the partitions that are due (see [`super::fetch_partitions`]). It checks the right when it looks one up, and
+//! again before it answers.
 
 use super::{
     Call,
@@ -162,8 +163,12 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> Fetched {
     for mut slot in slots.into_values() {
         let id = slot.id;
         if has_session {
-            match slot.cursor().filter(|cursor| cursor.is_idle()) {
-                Some(cursor) => partitions.watch(id, cursor),
+            match slot
+                .cursor()
+                .and_then(|cursor| Some((cursor.reached_end()?, cursor)))
+            {
+                Some((_, cursor)) if cursor.is_idle() => partitions.watch(id, cursor),
+                Some((end, cursor)) => partitions.watch_after_delivery(id, cursor, end),
                 None => partitions.mark_due(id),
             }
         }
@@ -279,10 +284,11 @@ async fn open_due(
             Some(Some(_)) => true,
         };
         let sibling = allowed.as_ref().filter(|(known, _)| known == topic);
-        let found = match sibling.and_then(|(_, found)| sibling_of(found, index)) {
+        let known = wanted.found.take();
+        let found = match known.or_else(|| sibling_of(&sibling?.1, index)) {
             Some(found) => Ok(found),
             None => {
-                let found = topic.partition(call, Right::Read, index, &context).await;
+                let found = Box::pin(topic.partition(call, Right::Read, index, &context)).await;
                 found.inspect(|found| allowed = Some((topic.clone(), found.clone())))
             }
         };
@@ -295,6 +301,7 @@ async fn open_due(
                 cursor,
                 redirect: None,
             }) => {
+                wanted.found = found.as_ref().ok().cloned();
                 if cursor.is_idle() && wanted.told.is_some_and(|told| told == offsets(cursor)) {
                     partitions.watch(id, cursor);
                     slots.remove(&turn);

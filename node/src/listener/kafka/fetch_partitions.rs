@@ -4,17 +4,18 @@
 //!
 //! | cause | due |
 //! |---|---|
-//! | a request names it; its high watermark or log start moves; its replica is closed | that partition, at once |
+//! | a request names it, other than to continue after its last records; its high watermark or log start moves; its replica is closed | that partition, at once |
 //! | the controller's state changes: rights, deletions, moves | all, when a fetch starts or wakes |
 //! | anything else: leader epochs, staleness, a follower to redirect to | all, every 0.5 to 1.5 s while a fetch runs |
 //!
-//! An idle partition holds at most a subscription to its high watermark, and neither the replica nor a right. Only opening it counts
-//! as reading the replica, so a session that nobody uses is no reader.
+//! An idle partition holds a subscription to its high watermark and, until all are due, the result of its lookup. It does not hold the
+//! replica, and the right to it is checked for every response. Only opening it counts as reading the replica, so a session that nobody
+//! uses is no reader.
 
 use super::topic_ids::TopicRef;
 use crate::{
     controller::ControllerState,
-    core::{Core, Cursor, Sink},
+    core::{Core, Cursor, Found, Sink},
 };
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use std::{
@@ -29,7 +30,7 @@ const CHECK_ALL_EVERY: Duration = Duration::from_millis(500);
 /// Below the two seconds for which a follower remembers a reader.
 const CHECK_ALL_AT_LEAST_EVERY: Duration = Duration::from_millis(1500);
 /// Its entries in half-empty tree nodes and its subscription, without the topic's name.
-const PARTITION_BYTES: usize = 640;
+const PARTITION_BYTES: usize = 704;
 
 /// Stands for a partition until it is forgotten, and is not reused.
 pub(super) type Id = u64;
@@ -55,6 +56,10 @@ pub(super) struct Wanted {
     pub turn: u64,
     /// What the client knows; `None` before the first answer, and after an error or a redirect.
     pub told: Option<Offsets>,
+    /// From a lookup in the controller's current state.
+    pub found: Option<Found>,
+    /// The end of the last response's records, while nothing else has changed.
+    delivered_to: Option<i64>,
     is_watched: bool,
 }
 
@@ -109,6 +114,8 @@ impl Partitions {
             position,
             turn: self.counter,
             told: None,
+            found: None,
+            delivered_to: None,
             is_watched: false,
         };
         self.by_id.insert(self.counter, wanted);
@@ -123,10 +130,15 @@ impl Partitions {
             self.ids.insert(key, id);
             id
         });
-        if let Some(wanted) = self.get(id) {
-            wanted.position = position;
-        }
-        self.mark_due(id);
+        let is_idle = self.get(id).is_some_and(|wanted| {
+            let before = std::mem::replace(&mut wanted.position, position);
+            wanted.delivered_to.take() == Some(position.offset)
+                && before.leader_epoch == position.leader_epoch
+        });
+        match is_idle {
+            true => self.due.remove(&id),
+            false => self.due.insert(id),
+        };
     }
 
     pub fn forget(&mut self, key: &Key) {
@@ -150,7 +162,20 @@ impl Partitions {
     }
 
     pub fn mark_due(&mut self, id: Id) {
-        self.due.insert(id);
+        if let Some(wanted) = self.get(id) {
+            wanted.delivered_to = None;
+            self.due.insert(id);
+        }
+    }
+
+    /// For a partition whose client is getting all its records. It is due unless the next request continues after them.
+    pub fn watch_after_delivery(&mut self, id: Id, cursor: &Cursor<impl Sink + 'static>, end: u64) {
+        self.watch(id, cursor);
+        if self.due.insert(id)
+            && let Some(wanted) = self.get(id)
+        {
+            wanted.delivered_to = Some(end as i64);
+        }
     }
 
     /// Makes a partition due once it has changed since the cursor looked at it.
@@ -168,24 +193,32 @@ impl Partitions {
         let (state, now) = (core.controller(), Instant::now());
         if now < self.check_all_at && self.checked_in.as_ptr() == Arc::as_ptr(&state) {
             self.collect_changes();
+            for id in &self.due {
+                self.by_id
+                    .entry(*id)
+                    .and_modify(|wanted| wanted.delivered_to = None);
+            }
             return std::mem::take(&mut self.due);
         }
         let pause = CHECK_ALL_EVERY * (1 + self.count() / 100) as u32;
         self.checked_in = Arc::downgrade(&state);
         self.check_all_at = now + pause.min(CHECK_ALL_AT_LEAST_EVERY);
-        self.watches.clear();
+        self.close_all();
         self.due.clear();
-        for wanted in self.by_id.values_mut() {
-            wanted.is_watched = false;
-        }
         self.by_id.keys().copied().collect()
     }
 
-    /// Drops the subscriptions if all partitions are due anyway. They would keep the memory of deleted partitions resident.
-    /// The next [`Self::take_due`] resets `is_watched`.
+    fn close_all(&mut self) {
+        self.watches.clear();
+        for wanted in self.by_id.values_mut() {
+            (wanted.is_watched, wanted.found, wanted.delivered_to) = (false, None, None);
+        }
+    }
+
+    /// Drops the subscriptions and lookups if all partitions are due anyway. They would keep the memory of deleted partitions resident.
     pub fn drop_expired_watches(&mut self) {
-        if !self.watches.is_empty() && self.check_all_at <= Instant::now() {
-            self.watches.clear();
+        if self.check_all_at <= Instant::now() {
+            self.close_all();
         }
     }
 

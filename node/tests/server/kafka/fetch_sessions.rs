@@ -224,6 +224,25 @@ async fn a_waiting_fetch_collects_from_idle_partitions_and_reports_a_deletion() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_partition_that_stays_open_is_read_from_the_clients_offset() {
+    let broker = Broker::start().await;
+    broker.create_topic("t", 1).await;
+    let wire = &mut broker.connect().await;
+    let mut session = idle_session(wire, 1, 0).await;
+    // Several times, since the periodic check of all partitions may hide a miss.
+    for end in (2..=10).step_by(2) {
+        write(wire, 0).await;
+        assert_eq!(session.fetch(wire, &[]).await, Ok(vec![(0, 1)]));
+        // The client has dropped that response.
+        assert_eq!(session.fetch(wire, &[]).await, Ok(vec![(0, 1)]));
+        assert_eq!(session.fetch(wire, &[(0, end - 2)]).await, Ok(vec![(0, 1)]));
+        write(wire, 0).await;
+        assert_eq!(session.fetch(wire, &[(0, end - 1)]).await, Ok(vec![(0, 1)]));
+        assert_eq!(session.fetch(wire, &[(0, end)]).await, Ok(vec![]));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_idle_partition_reports_a_trim() {
     let broker = Broker::start().await;
     broker.create_topic("t", 2).await;

@@ -126,7 +126,7 @@ impl Group {
         let leads =
             self.leads(&metrics) && is_of_term(metrics.last_applied.as_ref(), metrics.current_term);
         let asleep = self.is_asleep();
-        // On a crowded node the lease runs out, and the node's heartbeats take its place.
+        // An idle partition's lease runs out, and the node's heartbeats take its place.
         let followed = || {
             let followers = &self.followers.node_heartbeats;
             quorum_time(&metrics, now, |id| followers.latest(id))

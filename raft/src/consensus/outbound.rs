@@ -41,14 +41,11 @@ const SMALL_APPEND_BYTES: u64 = 64 << 10;
 /// A follower counts as near once it replies this fast, sync included, and until a reply takes [`HIGH_LATENCY`] or longer.
 const LOW_LATENCY: Duration = Duration::from_millis(1);
 const HIGH_LATENCY: Duration = Duration::from_millis(20);
-/// On a crowded node, a commit may wait this long for the work of other partitions before the standby is needed.
-const CROWDED_MARGIN: Duration = Duration::from_millis(10);
 /// A standby that is always needed still tries to linger once in this many appends.
 const MAX_PROMPT_APPENDS: u32 = 255;
 
 /// What a leader tells its replication streams.
 pub(crate) struct Pacing {
-    /// On a crowded node requests linger even if their own stream is not busy.
     crowd: Arc<Crowd>,
     linger: Duration,
     /// The same for all Raft groups of the node.
@@ -262,7 +259,8 @@ impl<S: Stream> CoalescingStream<S> {
         let held = self.held.as_ref().filter(|_| follower.has_no_readers)?;
         let mut pacing = self.pacing.state.lock();
         pacing.hurry_until.take_if(|until| *until <= Instant::now());
-        if !(self.is_busy() || self.pacing.crowd.is_crowded()) || pacing.hurry_until.is_some() {
+        let pace = self.pacing.crowd.pace();
+        if !(self.is_busy() || pace.always_lingers) || pacing.hurry_until.is_some() {
             return None;
         }
         let until = held.linger_end;
@@ -280,11 +278,7 @@ impl<S: Stream> CoalescingStream<S> {
         {
             pacing.lingering = Some(waker.clone());
         }
-        let margin = match self.pacing.crowd.is_crowded() {
-            true => CROWDED_MARGIN,
-            false => LOW_LATENCY,
-        };
-        let patience = follower.reply_time * 2 + margin;
+        let patience = follower.reply_time * 2 + pace.commit_margin;
         let needed_at = held.uncommitted.map(|(_, since)| since + patience);
         Some(needed_at.map_or(until, |at| at.min(until)))
     }

@@ -16,7 +16,7 @@
 //! | no leader heard since it opened, and it may not campaign | any | asks the members for the group's state |
 //! | asked for the group's state | leader | wakes and sends a heartbeat |
 //!
-//! A crowded node ([`Crowd`]) puts its Raft groups to sleep sooner, and does not wait for followers on dead nodes.
+//! The node's pace decides how soon a Raft group sleeps, and whether it waits for followers on dead nodes.
 //!
 //! A replica may be closed or lost just after it agreed to sleep. Its successor campaigns or, if it may not, asks;
 //! either wakes the leader.
@@ -35,7 +35,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::codec::{LogIdWire, QuiesceItem, QuiesceMessage, QuiesceReply, VoteWire};
 use super::group::Group;
 use super::groups::Groups;
-use super::leadership::{Crowd, HeartbeatSchedule, SickChecks};
+use super::leadership::{HeartbeatSchedule, SickChecks};
 use super::peer_query::ask_group_states;
 use crate::rpc::{CallOptions, Class, PeerEvent, PeerTable, RpcError, RpcPeer, methods};
 
@@ -175,25 +175,22 @@ impl Groups {
     }
 
     async fn quiesce_idle_groups(&self) {
-        let (awake, crowded) = (self.awake(), self.crowd.is_crowded());
-        let after = match crowded {
-            true => self.config.quiesce_after.min(Crowd::IDLE_AFTER),
-            false => self.config.quiesce_after,
-        };
+        let (awake, pace) = (self.awake(), self.crowd.pace());
+        let (after, skip_dead) = (pace.sleep_after, pace.sleeps_without_dead);
         let idle: Vec<(Arc<Group>, QuiesceItem)> = awake
             .into_iter()
             .filter(|group| group.quiescence.idle_for() >= after)
-            .filter_map(|group| group.quiesce_request(crowded).map(|item| (group, item)))
+            .filter_map(|group| group.quiesce_request(skip_dead).map(|item| (group, item)))
             .take(GROUPS_PER_MESSAGE)
             .collect();
         if idle.is_empty() {
             return;
         }
-        let refused = self.ask_followers_to_quiesce(&idle, crowded).await;
+        let refused = self.ask_followers_to_quiesce(&idle, skip_dead).await;
         for (group, item) in &idle {
             // Check again: a write may have arrived while the followers were being asked.
             let unchanged = group
-                .quiesce_request(crowded)
+                .quiesce_request(skip_dead)
                 .is_some_and(|now| now.last == item.last);
             if !refused.contains(&group.id) && unchanged {
                 group.quiesce_if_idle(after);

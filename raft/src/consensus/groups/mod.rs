@@ -127,7 +127,7 @@ impl Groups {
         let repair_stats = Arc::<RepairStats>::default();
         let groups = Arc::new(Groups {
             catch_up_limit: catch_up,
-            crowd: Arc::new(Crowd::new()),
+            crowd: Arc::new(Crowd::new(&config)),
             created_at: Instant::now(),
             bootstrap_limit: BootstrapLimit::new(),
             stranded: Stranded::default(),

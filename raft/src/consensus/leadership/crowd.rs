@@ -1,24 +1,19 @@
-//! Which replicas of a node are awake, and whether it is crowded: it leads many of those, or a few that are in steady use.
+//! Which replicas of a node are awake, and the [`Pace`] that follows from those that it leads.
 //!
 //! The node's frequent timers visit only the replicas that are awake, so a replica that sleeps costs them nothing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::consensus::{Group, Groups};
+use super::pace::{AWAKE_LEADERS_PER_BUSY_LEADER, BUSY_FOR, Load, Pace};
+use crate::consensus::{Group, Groups, GroupsConfig};
 
 /// The heartbeats of this many Raft groups take a noticeable share of a core.
 const DEFAULT_MAX_AWAKE_LEADERS: usize = 32;
-/// The limit on busy partitions is this many times lower. Unless the node is crowded, their commit notices and heartbeats take more
-/// requests than their appends.
-const AWAKE_LEADERS_PER_BUSY_LEADER: usize = 16;
-/// Busy partitions crowd a node only after this long, so that a short burst reaches all followers at once.
-const MIN_BUSY_TIME: Duration = Duration::from_secs(1);
 /// The loops that visit every replica pause once more for each so many.
 const REPLICAS_PER_PAUSE: usize = 500;
 
@@ -28,19 +23,16 @@ pub(crate) struct Crowd {
     max_awake_leaders: AtomicUsize,
     /// Since when the node has led more busy partitions than the limit.
     busy_since: Mutex<Option<Instant>>,
-    is_crowded: AtomicBool,
+    pace: Mutex<Pace>,
 }
 
 impl Crowd {
-    /// A Raft group is busy for this long after a write or linearizable read. Then a crowded node puts it to sleep.
-    pub(crate) const IDLE_AFTER: Duration = Duration::from_millis(300);
-
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(config: &GroupsConfig) -> Self {
         Self {
             woken: Mutex::default(),
             max_awake_leaders: AtomicUsize::new(DEFAULT_MAX_AWAKE_LEADERS),
             busy_since: Mutex::default(),
-            is_crowded: AtomicBool::new(false),
+            pace: Mutex::new(Pace::of(Load::default(), config)),
         }
     }
 
@@ -50,8 +42,8 @@ impl Crowd {
     }
 
     /// As of the last [`Groups::count_crowd`].
-    pub(crate) fn is_crowded(&self) -> bool {
-        self.is_crowded.load(Relaxed)
+    pub(crate) fn pace(&self) -> Pace {
+        *self.pace.lock()
     }
 }
 
@@ -73,21 +65,24 @@ impl Groups {
         awake
     }
 
-    /// Decides whether the node is crowded, given the replicas that are awake.
+    /// Sets the pace, given the replicas that are awake.
     pub(crate) fn count_crowd(&self, awake: &[Arc<Group>]) {
         let limit = self.crowd.max_awake_leaders.load(Relaxed);
         let mut led = awake.iter().filter(|group| group.is_leader());
-        let mut busy = led.clone().filter(|group| {
-            !group.has_state_machine && group.quiescence.idle_for() < Crowd::IDLE_AFTER
-        });
+        let mut busy = led
+            .clone()
+            .filter(|group| !group.has_state_machine && group.quiescence.idle_for() < BUSY_FOR);
         let has_many_busy = busy.nth(limit / AWAKE_LEADERS_PER_BUSY_LEADER).is_some();
         let has_many_awake = led.nth(limit).is_some();
 
         let mut busy_since = self.crowd.busy_since.lock();
         *busy_since = has_many_busy.then(|| busy_since.unwrap_or_else(Instant::now));
-        let stays_busy = busy_since.is_some_and(|since| since.elapsed() >= MIN_BUSY_TIME);
-        let is_crowded = has_many_awake || stays_busy;
-        self.crowd.is_crowded.store(is_crowded, Relaxed);
+        let many_busy_for = busy_since.map(|since| since.elapsed());
+        let load = Load {
+            has_many_awake,
+            many_busy_for,
+        };
+        *self.crowd.pace.lock() = Pace::of(load, &self.config);
     }
 
     /// The factor on the pause of a loop that visits every replica. It keeps such a loop's share of a core small.

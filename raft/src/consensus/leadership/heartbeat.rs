@@ -6,7 +6,7 @@
 //! A leader that cannot reach a quorum sends none. Otherwise it would keep the followers that it does reach from voting, and in
 //! a partial partition the connected majority may need their votes. Pings tell it when to resume.
 //!
-//! No heartbeat is sent while all followers acknowledge appends. A crowded node sends [`NodeHeartbeats`] instead.
+//! No heartbeat is sent while all followers acknowledge appends. Partitions share [`NodeHeartbeats`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::{Metrics, is_quorum, node_heartbeat::NodeHeartbeats};
 use crate::consensus::{Group, Groups, outbound::Pacing};
 
-/// What a crowded node remembers between two heartbeat intervals.
+/// What a node remembers between two heartbeat intervals.
 #[derive(Default)]
 pub(crate) struct HeartbeatSchedule {
     visited_all_at: Option<Instant>,
@@ -27,10 +27,10 @@ pub(crate) struct HeartbeatSchedule {
 }
 
 impl Groups {
-    /// The replicas that are awake. A crowded node visits its partitions only once in a quarter of a lease.
+    /// The replicas that are awake. Partitions are left out if the pace says so.
     pub(crate) fn due_for_heartbeats(&self, schedule: &mut HeartbeatSchedule) -> Vec<Arc<Group>> {
-        let is_recent = |at: Instant| at.elapsed() < self.config.election_timeout_max / 4;
-        if self.crowd.is_crowded() && schedule.visited_all_at.is_some_and(is_recent) {
+        let is_recent = |at: Instant| at.elapsed() < self.crowd.pace().min_visit_gap;
+        if schedule.visited_all_at.is_some_and(is_recent) {
             let machines = schedule.machines.iter().filter_map(|id| self.get(*id));
             return machines.filter(|group| !group.is_asleep()).collect();
         }
@@ -47,12 +47,8 @@ impl Groups {
     /// Sends a heartbeat in each of these groups that this node leads and whose followers have not answered recently, and resumes
     /// the election timers of woken replicas. Called once per heartbeat interval.
     pub(crate) fn send_heartbeats(&self, awake: &[Arc<Group>]) {
-        let is_crowded = self.crowd.is_crowded();
         let linger = Pacing::linger(self.config.election_timeout_min);
-        let recently = match is_crowded {
-            true => self.config.election_timeout_max / 4,
-            false => self.config.heartbeat_interval / 2,
-        };
+        let recently = self.crowd.pace().heartbeat_after;
         let mut together = NodeHeartbeats::default();
         for group in awake {
             group.resume_election_timer();
@@ -64,7 +60,7 @@ impl Groups {
                 true => recently.max(self.config.heartbeat_interval / 2 + linger),
                 false => recently,
             };
-            if !(group.was_acknowledged_within(age) || is_crowded && together.add(group)) {
+            if !(group.was_acknowledged_within(age) || together.add(group)) {
                 group.send_heartbeat();
             }
         }

@@ -1,7 +1,7 @@
 //! The leader's lease. Without it openraft rejects proposals; while a follower keeps it, that follower refuses votes.
 //!
-//! The lease runs out in sleep and on a crowded node, and the next write renews it with a round of heartbeats. That round costs more than
-//! the write, so a crowded node answers it itself if pings show a quorum. The write still needs a quorum to commit, and
+//! The lease runs out while a partition is idle, and the next write renews it with a round of heartbeats. That round costs more than
+//! the write, so the node answers it itself if pings show a quorum. The write still needs a quorum to commit, and
 //! [`super::Confirmations`] counts only real replies, so no linearizable read rests on such an answer.
 
 use std::collections::BTreeMap;
@@ -100,8 +100,7 @@ impl Group {
     fn followers_to_assume(&self, m: &Metrics) -> BTreeMap<u64, Instant> {
         let now = Instant::now();
         let is_recent = |heard: Instant| now - heard < self.lease_duration() / 4;
-        let may_assume = self.crowd.is_crowded()
-            && !self.has_state_machine
+        let may_assume = !self.has_state_machine
             && m.state == ServerState::Leader
             && m.cluster_committed.map(|id| id.index) == m.last_log_index
             && last_quorum_contact(m, &self.peers, now).is_some_and(is_recent);

@@ -12,6 +12,7 @@ mod heartbeat;
 mod latest_term;
 mod lease;
 mod node_heartbeat;
+mod pace;
 mod progress;
 mod sick;
 mod sleep;

@@ -1,7 +1,7 @@
-//! One heartbeat from node to node, for all partitions of a crowded leader.
+//! One heartbeat from node to node, for all partitions of a leader.
 //!
 //! A heartbeat through openraft costs nearly as much as an append. With thousands of partitions awake they would saturate the
-//! processors, time out, and cause elections. So a crowded node lists its partitions in one call to each peer, and a follower that
+//! processors, time out, and cause elections. So a node lists its partitions in one call to each peer, and a follower that
 //! still has that leader postpones its election timer, as when it wakes. openraft takes no part, so the leader's lease runs out,
 //! and the next write renews it ([`super::lease`]).
 //!

@@ -7,7 +7,7 @@
 
 use crate::{
     config::{Limits, Settings, keys},
-    controller::settings::{self, TopicSettings},
+    controller::settings::TopicSettings,
     failure::{Failure, Reason},
 };
 use imprint_proto::limits::{CEILING_MAX_BATCH_BYTES, DEFAULT_MAX_BATCH_BYTES};
@@ -70,8 +70,8 @@ impl BatchSizes {
     }
 
     /// The limit on a batch as its producer sends it.
-    pub fn of_topic(&self, topic: &settings::Settings) -> SizeLimit {
-        match TopicSettings::of(topic).max_batch_bytes {
+    pub fn of_topic(&self, topic: &TopicSettings) -> SizeLimit {
+        match topic.max_batch_bytes {
             None => self.default,
             Some(bytes) if bytes > self.ceiling.bytes => self.ceiling,
             Some(bytes) => SizeLimit {
@@ -82,7 +82,7 @@ impl BatchSizes {
     }
 
     /// The same, under the name that Kafka users know.
-    pub fn of_kafka_topic(&self, topic: &settings::Settings) -> SizeLimit {
+    pub fn of_kafka_topic(&self, topic: &TopicSettings) -> SizeLimit {
         let mut limit = self.of_topic(topic);
         if limit.setting == TOPICS_OWN {
             limit.setting = "the topic's max.message.bytes";
@@ -92,7 +92,7 @@ impl BatchSizes {
 
     /// The limit on a Kafka batch in the stored layout, and on each record of a packed one. It exceeds the default only where the topic's
     /// limit does, so that other topics stay readable by every gRPC client.
-    pub fn stored(&self, topic: &settings::Settings) -> SizeLimit {
+    pub fn stored(&self, topic: &TopicSettings) -> SizeLimit {
         match self.of_topic(topic).bytes > self.default.bytes {
             true => self.ceiling,
             false => self.default,

@@ -16,6 +16,7 @@ use super::{
 use crate::{
     access::{Resource, Right},
     backend::LogOffsets,
+    controller::settings::TopicSettings,
     core::{Hosted, access::Direction},
     failure::{Failure, Reason, Subreason},
     permits::{Budget, Permit},
@@ -181,7 +182,10 @@ impl MultiRead<'_> {
         // Never wait for the budget while holding a part of it. The ceiling saves parsing the topic's settings.
         let may_wait = |batch: u64| !budget.has_room(batch.max(wanted));
         let topic = &cursor.hosted.found.topic.settings;
-        if total > 0 && may_wait(sizes.ceiling.bytes) && may_wait(sizes.stored(topic).bytes) {
+        if total > 0
+            && may_wait(sizes.ceiling.bytes)
+            && may_wait(sizes.stored(&TopicSettings::of(topic)).bytes)
+        {
             return false;
         }
         let may_waste = match left < cursor.max_bytes {

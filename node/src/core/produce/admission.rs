@@ -34,7 +34,7 @@ impl Produce {
         sizes.ceiling.check("batch", length)?;
         let look = |state: &ControllerState| {
             let found = partition_in(state, topic, partition)?;
-            let limit = sizes.of_topic(&found.topic.settings);
+            let limit = sizes.of_topic(&TopicSettings::of(&found.topic.settings));
             limit.check("batch", length)?;
             Ok((found, self.node.batch_limits_up_to(limit.bytes)))
         };
@@ -53,7 +53,11 @@ impl Produce {
     ) -> Result<AdmittedBatch, Failure> {
         let batch = AdmittedBatch::admit_transactional(batch.clone(), found.group().0, limits)
             .map_err(|(error, _)| admission_failure(&error))?;
-        let Some(codec) = self.compression(found).and_then(Compression::codec) else {
+        let settings = TopicSettings::of(&found.topic.settings);
+        let Some(codec) = self
+            .compression(found, &settings)
+            .and_then(Compression::codec)
+        else {
             return Ok(batch);
         };
         let bytes = batch.batch_length();
@@ -84,10 +88,13 @@ impl Produce {
     }
 
     /// The topic's setting, or `None` if nothing may be packed there.
-    pub(super) fn compression(&self, found: &Found) -> Option<Compression> {
+    pub(super) fn compression(
+        &self,
+        found: &Found,
+        settings: &TopicSettings,
+    ) -> Option<Compression> {
         let is_active = self.node.controller().versions.is_on(PACKED_BATCHES);
-        (is_active && !is_internal(&found.topic.name))
-            .then(|| TopicSettings::of(&found.topic.settings).compression)
+        (is_active && !is_internal(&found.topic.name)).then_some(settings.compression)
     }
 
     /// Waits until the byte budgets allow a batch.

@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     backend::{Lane, Proposed, Replica},
+    controller::settings::TopicSettings,
     core::routing::lookup::Found,
     failure::Failure,
     permits::AppendPermit,
@@ -79,9 +80,12 @@ impl Pipeline {
     ) -> Result<Submission, Failure> {
         let records = RecordBatch::parse(records).map_err(|error| Refused::from(error).failure)?;
         let produce = Arc::clone(&self.produce);
-        let (stamp, policy) = (records.producer(), produce.policy(found));
+        let settings = TopicSettings::of(&found.topic.settings);
+        let (stamp, policy) = (records.producer(), produce.policy(found, &settings));
         let key = PartitionKey::of(topic, found.index);
-        let admitted = produce.admit_records(found, records, policy, context).await;
+        let admitted = produce
+            .admit_records(found, &settings, records, policy, context)
+            .await;
         let (mut batch, permit) = match admitted {
             Ok(admitted) => admitted,
             Err(refused) => return Ok(self.refused(key, stamp, refused)),

@@ -69,8 +69,7 @@ impl From<RecordError> for Refused {
 
 impl Produce {
     /// What the topic demands of records.
-    pub(super) fn policy(&self, found: &Found) -> ImportOptions {
-        let settings = TopicSettings::of(&found.topic.settings);
+    pub(super) fn policy(&self, found: &Found, settings: &TopicSettings) -> ImportOptions {
         let mut options = ImportOptions::new(found.group().0, self.node.batch_limits());
         options.log_append_time = settings.timestamp_type == TimestampType::LogAppendTime;
         options.require_keys = settings.cleanup_policy.compacts();
@@ -108,19 +107,19 @@ impl Produce {
     pub(super) async fn admit_records(
         &self,
         found: &Found,
+        topic: &TopicSettings,
         records: RecordBatch,
         mut options: ImportOptions,
         context: &CallContext,
     ) -> Result<(AdmittedBatch, AppendPermit), Refused> {
-        let (node, topic) = (&self.node, &found.topic.settings);
-        let sizes = node.batch_sizes;
+        let (node, sizes) = (&self.node, self.node.batch_sizes);
         sizes
             .of_kafka_topic(topic)
             .check("batch", records.sent_bytes())?;
         if records.is_compressed() && options.max_decompressed_record_bytes.is_none() {
             options.max_decompressed_record_bytes = self.default_record_limit();
         }
-        let (stored, compression) = (sizes.stored(topic), self.compression(found));
+        let (stored, compression) = (sizes.stored(topic), self.compression(found, topic));
         // A compressed batch reserves its limit. The ceiling would fill a partition's budget, so only batches that need it get it.
         let mut limit = match records.is_compressed() && records.sent_bytes() < sizes.default.bytes
         {

@@ -10,6 +10,7 @@ use super::{
     reader::{Read, ReadMode, ReadRequest},
 };
 use crate::{
+    controller::settings::TopicSettings,
     controller::{ControllerState, TopicRecord, configs::TAKES_DEAD_LETTERS},
     core::{Form, Found, configs::ShareConfigs, routing::lookup::partition_in},
     failure::{Failure, Reason},
@@ -123,7 +124,10 @@ impl Queues {
             let source = source.ok_or_else(|| Failure::topic_not_found(&queue.topic))?;
             originals = self.originals(&source, &mut pending).await?;
         }
-        let limit = self.node.batch_sizes.of_topic(&target.topic.settings);
+        let limit = self
+            .node
+            .batch_sizes
+            .of_topic(&TopicSettings::of(&target.topic.settings));
         let mut letters = Letters {
             group,
             queue,

@@ -184,7 +184,11 @@ impl<'a> Translation<'a> {
         match row.kafka_values.iter().find(|(own, _)| *own == stored) {
             Some((_, kafkas)) => kafkas.to_string(),
             None if row.name == MAX_BATCH_BYTES.name => {
-                let limit = self.core.node.batch_sizes.of_topic(settings);
+                let limit = self
+                    .core
+                    .node
+                    .batch_sizes
+                    .of_topic(&TopicSettings::of(settings));
                 limit.bytes.to_string()
             }
             None if row.name == SEGMENT_BYTES.name => {

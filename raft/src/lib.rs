@@ -10,6 +10,8 @@ pub mod datadir;
 pub mod disk;
 #[doc(hidden)]
 pub mod envelopes;
+#[doc(hidden)]
+pub mod idle;
 pub mod journal;
 pub mod meta;
 pub mod offline;

@@ -322,13 +322,15 @@ impl Metrics {
 
     /// A call that was answered. `method` is bounded by the caller to those that exist.
     pub fn answered(&self, method: &str, code: &str, took: Duration) {
+        self.latency_of(method, code).observe(took.as_secs_f64());
+    }
+
+    pub(crate) fn latency_of(&self, method: &str, code: &str) -> Histogram {
         let call = Call {
             method: method.to_string(),
             code: code.to_string(),
         };
-        self.latencies
-            .get_or_create(&call)
-            .observe(took.as_secs_f64());
+        self.latencies.get_or_create(&call).clone()
     }
 
     /// The page for a scraper.

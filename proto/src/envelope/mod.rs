@@ -83,6 +83,8 @@ pub const HEADER_LEN: usize = 6;
 
 /// Bytes of a checksummed envelope's header.
 pub const CHECKED_HEADER_LEN: usize = 10;
+/// Holds the envelopes of an append and its reply, which would otherwise be moved several times while they grow.
+const USUAL_LEN: usize = 104;
 
 /// A value that can be a field of an envelope.
 pub trait Field: Sized {
@@ -151,14 +153,14 @@ pub fn encode<T: Envelope>(value: &T) -> Bytes {
 
 /// Encodes the value as a writer of `version` would, without later fields. Nested envelopes keep their current version.
 pub fn encode_as<T: Envelope>(value: &T, version: u8) -> Bytes {
-    let mut out = Vec::new();
+    let mut out = Vec::with_capacity(USUAL_LEN);
     put_envelope(value, version, Header::Plain, &mut out);
     Bytes::from(out)
 }
 
 /// Encodes the value in a checksummed envelope, for data on disk.
 pub fn encode_checked<T: Envelope>(value: &T) -> Bytes {
-    let mut out = Vec::new();
+    let mut out = Vec::with_capacity(USUAL_LEN);
     put_envelope(value, spoken::<T>(), Header::Checked, &mut out);
     Bytes::from(out)
 }

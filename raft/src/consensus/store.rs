@@ -338,9 +338,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (from, to) = bounds(&range);
-        let store = self.clone();
+        let store = &*self;
         let pieces = futures_util::stream::unfold(Some(from), move |from| {
-            let store = store.clone();
             async move {
                 let from = from.filter(|from| *from < to)?;
                 let piece = store.read(from, to, APPLY_READ_MAX_BYTES).await;

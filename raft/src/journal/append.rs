@@ -208,7 +208,14 @@ impl Journal {
     /// # Errors
     /// No entry was appended. `done` is then called only if the journal had already failed or is closed.
     pub fn append(self: &Arc<Self>, entries: Vec<NewEntry>, done: Done) -> Result<(), AppendError> {
-        let now_us = self.io.clock.now_micros();
+        let are_stamped = entries
+            .iter()
+            .all(|entry| matches!(entry, NewEntry::Data { .. }));
+        let now_us = if are_stamped {
+            0
+        } else {
+            self.io.clock.now_micros()
+        };
         let refused = {
             let mut inner = self.inner.lock();
             if let Some(reason) = inner.failure_reason.clone() {

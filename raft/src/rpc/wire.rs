@@ -19,7 +19,6 @@ use imprint_proto::frame::{
     Compression, FRAME_HEADER_LEN, FRAME_VERSION, FrameError, FrameHeader, payload_checksum_parts,
 };
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader, ReadBuf};
-use tokio::time::timeout_at;
 
 use super::config::RpcConfig;
 use super::write::Pace;
@@ -150,8 +149,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             return Ok(None);
         }
         let mut bytes = [0; FRAME_HEADER_LEN];
-        let pace = Pace::new(self.stall);
-        match timeout_at(pace.until, self.stream.read_exact(&mut bytes)).await {
+        let mut pace = Pace::new(self.stall);
+        match pace.within(self.stream.read_exact(&mut bytes)).await {
             Ok(read) => read?,
             Err(_) => return Err(pace.stalled("stalled inside a frame header").into()),
         };
@@ -191,7 +190,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub(crate) async fn skip(&mut self, mut bytes: u64) -> Result<(), WireError> {
         let mut pace = Pace::new(self.stall);
         while bytes > 0 {
-            let buffered = match timeout_at(pace.until, self.stream.fill_buf()).await {
+            let buffered = match pace.within(self.stream.fill_buf()).await {
                 Ok(buffered) => buffered?.len(),
                 Err(_) => return Err(pace.stalled("stalled inside a frame").into()),
             };
@@ -212,7 +211,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         while buffer.len() < wanted {
             let missing = wanted - buffer.len();
             let mut room = (&mut *buffer).limit(missing);
-            match timeout_at(pace.until, self.stream.read_buf(&mut room)).await {
+            match pace.within(self.stream.read_buf(&mut room)).await {
                 Ok(Ok(0)) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
                 Ok(read) => pace.moved(read?),
                 Err(_) => return Err(pace.stalled("stalled inside a frame").into()),

@@ -6,11 +6,12 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, error::Elapsed, timeout_at};
 
 use super::config::STALL_BYTES;
 
@@ -42,6 +43,8 @@ impl<T> WriteBatch<T> {
 
     /// Appends one frame.
     pub(crate) fn push(&mut self, header: &[u8], parts: &[Bytes], owner: T) {
+        let short = parts.iter().map(Bytes::len).filter(|len| *len < COPY_BELOW);
+        self.copied.reserve(header.len() + short.sum::<usize>());
         self.copied.put_slice(header);
         self.end += header.len() as u64;
         for part in parts {
@@ -92,7 +95,7 @@ impl<T> WriteBatch<T> {
             let taken = {
                 let mut slices = [IoSlice::new(&[]); MAX_SLICES];
                 let count = self.slices(&mut slices);
-                timeout_at(pace.until, stream.write_vectored(&slices[..count])).await
+                pace.within(stream.write_vectored(&slices[..count])).await
             };
             match taken {
                 Ok(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
@@ -104,7 +107,7 @@ impl<T> WriteBatch<T> {
                 Err(_) => return Err(pace.stalled("the peer is not reading")),
             }
         }
-        match timeout_at(pace.until, stream.flush()).await {
+        match pace.within(stream.flush()).await {
             Ok(flushed) => flushed,
             Err(_) => Err(pace.stalled("the peer is not reading")),
         }
@@ -153,8 +156,8 @@ impl<T> WriteBatch<T> {
 pub(super) struct Pace {
     window: Duration,
     moved: usize,
-    /// When the window ends.
-    pub(super) until: Instant,
+    /// When the window ends. It begins with the first wait.
+    until: Option<Instant>,
 }
 
 impl Pace {
@@ -162,8 +165,20 @@ impl Pace {
         Pace {
             window,
             moved: 0,
-            until: Instant::now() + window,
+            until: None,
         }
+    }
+
+    /// Runs `io` until the window ends. Most I/O is ready at once, and needs neither the clock nor a timer.
+    pub(super) async fn within<T>(&mut self, io: impl Future<Output = T>) -> Result<T, Elapsed> {
+        let mut io = std::pin::pin!(io);
+        if let Poll::Ready(done) = futures_util::poll!(io.as_mut()) {
+            return Ok(done);
+        }
+        let until = self
+            .until
+            .get_or_insert_with(|| Instant::now() + self.window);
+        timeout_at(*until, io).await
     }
 
     /// Bytes went through.

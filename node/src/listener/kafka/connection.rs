@@ -17,6 +17,7 @@ use crate::{
 };
 use bytes::Bytes;
 use imprint_proto::kafka::requests::{self, RequestError};
+use imprint_raft::idle::IdleTimer;
 use kafka_protocol::{
     messages::{ApiKey, RequestHeader},
     protocol::{Decodable, StrBytes},
@@ -25,6 +26,7 @@ use std::{
     collections::VecDeque,
     io::{self, IoSlice},
     sync::Arc,
+    task::Poll,
     time::Duration,
 };
 use tokio::{
@@ -76,7 +78,7 @@ pub(super) async fn serve(connection: Arc<Connection>, stream: Accepted) {
         input: BufReader::new(input),
         pipeline: core.pipeline(),
         turn: Arc::default(),
-        idle_timeout: idle_timeout(core),
+        idle: IdleTimer::new(idle_timeout(core)),
     };
     let reading = async {
         let read = connection
@@ -122,7 +124,7 @@ struct Reader {
     pipeline: Pipeline,
     /// Held by the request that is taking effect.
     turn: Arc<Mutex<()>>,
-    idle_timeout: Duration,
+    idle: IdleTimer,
 }
 
 impl Reader {
@@ -146,11 +148,11 @@ impl Reader {
     async fn wait_for_request(&mut self) -> Result<(), Closed> {
         loop {
             let was_busy = self.turn.try_lock().is_err();
-            match timeout(self.idle_timeout, self.input.fill_buf()).await {
-                Ok(Ok([])) => return Err(Closed::ByClient),
-                Ok(read) => return read.map(drop).map_err(Closed::Io),
-                Err(_) if was_busy => {}
-                Err(elapsed) => return Err(elapsed.into()),
+            match self.idle.wait(self.input.fill_buf()).await {
+                Some(Ok([])) => return Err(Closed::ByClient),
+                Some(read) => return read.map(drop).map_err(Closed::Io),
+                None if was_busy => {}
+                None => return Err(Closed::Io(io::ErrorKind::TimedOut.into())),
             }
         }
     }
@@ -254,8 +256,12 @@ async fn unless_stalled<T>(
     core: &Core,
     progress: impl Future<Output = io::Result<T>>,
 ) -> Result<T, Closed> {
+    let mut progress = std::pin::pin!(progress);
+    if let Poll::Ready(written) = futures_util::poll!(progress.as_mut()) {
+        return Ok(written?);
+    }
     let (budget, started) = (core.read_budget(), Instant::now());
-    let (mut progress, mut since) = (std::pin::pin!(progress), started);
+    let mut since = started;
     loop {
         tokio::select! {
             biased;

@@ -13,6 +13,9 @@ const FLEXIBLE: i16 = 12;
 /// Fewer bytes of records are cheaper to copy than to write as a piece of their own.
 const MIN_PIECE_BYTES: usize = 4096;
 
+/// About the fields of a response, a topic or a partition.
+const LEVEL_BYTES: usize = 48;
+
 /// A response, with its records apart from it.
 pub(super) struct Fetched<R = FetchResponse> {
     pub response: R,
@@ -80,7 +83,14 @@ pub(super) fn encode(
     version: i16,
     correlation_id: i32,
 ) -> Result<Frame, Closed> {
-    let (mut pieces, mut records) = (Pieces::default(), records.into_iter());
+    let copied = records
+        .iter()
+        .flatten()
+        .map(Bytes::len)
+        .filter(|len| *len < MIN_PIECE_BYTES);
+    let mut pieces = Pieces::default();
+    pieces.reserve(copied.sum::<usize>() + (2 + records.len()) * LEVEL_BYTES);
+    let mut records = records.into_iter();
     pieces.tail.put_i32(correlation_id);
     let mut out = Encoder { version, pieces };
     out.close();

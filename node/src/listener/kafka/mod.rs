@@ -41,7 +41,9 @@ use crate::{config::HostPort, core::Core};
 use futures_util::StreamExt;
 use imprint_raft::{panics, seams::Listener};
 use parking_lot::Mutex;
+use prometheus_client::metrics::histogram::Histogram;
 use std::{
+    collections::BTreeMap,
     path::Path,
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
@@ -81,6 +83,8 @@ pub(crate) struct Server {
     in_minority_since: Mutex<Option<Instant>>,
     fetch_sessions: Arc<fetch_sessions::Sessions>,
     inbox: inbox::Inbox,
+    /// By API key, the latencies of successful requests. A lookup by their labels would format and hash those.
+    latencies: Mutex<BTreeMap<i16, Histogram>>,
     leaders: leaders::Leaders,
     share_sessions: share::Sessions,
     topic_ids: topic_ids::Index,
@@ -99,6 +103,7 @@ impl Server {
             in_minority_since: Mutex::default(),
             fetch_sessions: fetch_sessions::Sessions::new(core),
             inbox: inbox::Inbox::new(core),
+            latencies: Mutex::default(),
             leaders: Default::default(),
             share_sessions: share::Sessions::new(core),
             topic_ids: Default::default(),

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::call::{Failure, Outcome, Received};
 use super::lane::{PeerChannel, Sending};
 use super::{CallOptions, Class, PeerShared};
+use crate::idle::IdleTimer;
 use crate::planted::Bug;
 use crate::rpc::config::{MAX_HELLO_BYTES, REPLY_CHARGED_FROM};
 use crate::rpc::error::Phase;
@@ -298,11 +299,11 @@ async fn is_silent(lane: &Arc<PeerChannel>, peer: &PeerShared) -> bool {
 }
 
 async fn write_calls(lane: &Arc<PeerChannel>, writer: &mut WriteHalf<BoxStream>) -> End {
+    let mut idle = IdleTimer::new(lane.config.idle_timeout);
     loop {
         let batch = lane.take_batch();
         if batch.frames() == 0 {
-            let waited = timeout(lane.config.idle_timeout, lane.work.notified()).await;
-            if waited.is_err() && lane.is_idle() {
+            if idle.wait(lane.work.notified()).await.is_none() && lane.is_idle() {
                 return End::Idle;
             }
             continue;

@@ -25,6 +25,7 @@ use super::budget::{self, Allowance};
 use super::outbox::Outbox;
 use super::reply::{Answering, Hold, Replier};
 use super::{ConnInfo, ServerShared};
+use crate::idle::IdleTimer;
 use crate::rpc::client::Class;
 use crate::rpc::config::MAX_HELLO_BYTES;
 use crate::rpc::hello::{self, Hello, HelloRequest, Refusal, error_payload};
@@ -327,12 +328,13 @@ impl Conn {
 
     async fn read_requests(&self, reader: &mut Reader) -> Result<(), WireError> {
         let mut heard = Instant::now();
+        let mut idle = IdleTimer::new(self.server.config().server_idle_timeout);
         loop {
             // Never closed.
             let Ok(place) = Arc::clone(&self.in_flight).acquire_owned().await else {
                 return Ok(());
             };
-            if !self.readable(reader).await? {
+            if !self.readable(reader, &mut idle).await? {
                 return Ok(());
             }
             let Some(head) = reader.head().await? else {
@@ -360,13 +362,12 @@ impl Conn {
 
     /// Waits for the next request; false at the end of the stream. A connection that is silent for long, with nothing in
     /// flight, is taken for a dead one.
-    async fn readable(&self, reader: &mut Reader) -> Result<bool, WireError> {
-        let idle = self.server.config().server_idle_timeout;
+    async fn readable(&self, reader: &mut Reader, idle: &mut IdleTimer) -> Result<bool, WireError> {
         loop {
-            match timeout(idle, reader.readable()).await {
-                Ok(readable) => return Ok(readable?),
-                Err(_) if self.nothing_in_flight() => return Ok(false),
-                Err(_) => {}
+            match idle.wait(reader.readable()).await {
+                Some(readable) => return Ok(readable?),
+                None if self.nothing_in_flight() => return Ok(false),
+                None => {}
             }
         }
     }
@@ -432,8 +433,12 @@ impl Conn {
 
     /// Waits for bytes of the budget. The socket isn't read meanwhile.
     async fn reserve(&self, bytes: u64) -> Option<budget::Bytes> {
+        let mut taking = std::pin::pin!(self.requests.take(bytes));
+        if let Poll::Ready(taken) = futures_util::poll!(taking.as_mut()) {
+            return taken;
+        }
         let begun = Instant::now();
-        let taken = self.requests.take(bytes).await;
+        let taken = taking.await;
         self.server
             .stats()
             .server

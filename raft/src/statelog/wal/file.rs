@@ -26,9 +26,7 @@ pub(super) struct Frame(Vec<u8>);
 
 impl Frame {
     pub fn new() -> Self {
-        let mut bytes = Vec::with_capacity(16 << 10);
-        bytes.resize(FRAME_HEADER_LEN, 0);
-        Self(bytes)
+        Self(vec![0; FRAME_HEADER_LEN])
     }
 
     pub fn len(&self) -> u64 {
@@ -38,11 +36,12 @@ impl Frame {
     /// Adds a write to the frame. Returns `None` if its path is not inside the data directory `data`, or is not UTF-8.
     pub fn push(&mut self, data: &Path, write: &UnsyncedWrite) -> Option<()> {
         let path = write.path.strip_prefix(data).ok()?.to_str()?;
+        let length: usize = write.parts.iter().map(Bytes::len).sum();
+        self.0.reserve(8 + 4 + path.len() + 4 + length);
         self.0.put_u64_le(write.pos);
         self.0.put_u32_le(path.len() as u32);
         self.0.put_slice(path.as_bytes());
-        self.0
-            .put_u32_le(write.parts.iter().map(|part| part.len() as u32).sum());
+        self.0.put_u32_le(length as u32);
         write.parts.iter().for_each(|part| self.0.put_slice(part));
         Some(())
     }

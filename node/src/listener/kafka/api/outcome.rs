@@ -13,8 +13,17 @@ pub(super) fn count(call: &Call, key: ApiKey, error: Option<ResponseError>, star
     {
         metrics.error(Reason::GroupLimit.name());
     }
-    let code = error.map_or_else(|| "Ok".to_owned(), |error| format!("{error:?}"));
-    metrics.answered(&format!("kafka.{key:?}"), &code, started.elapsed());
+    let (method, took) = (|| format!("kafka.{key:?}"), started.elapsed());
+    match error {
+        Some(error) => metrics.answered(&method(), &format!("{error:?}"), took),
+        None => {
+            let mut all = call.server().latencies.lock();
+            let of_api = all
+                .entry(key as i16)
+                .or_insert_with(|| metrics.latency_of(&method(), "Ok"));
+            of_api.observe(took.as_secs_f64());
+        }
+    }
 }
 
 /// A response, whose error codes may be at any depth.

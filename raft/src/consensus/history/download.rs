@@ -10,14 +10,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imprint_proto::batch::{HEADER_LEN, StampedBatch, peek_length, split_batches};
 use imprint_proto::ids::NodeId;
-use sha2::{Digest, Sha256};
 
 use super::copier::CopyError;
 use super::directory::{Directory, find_file};
 use super::rpc::{MAX_READ_BYTES, Purpose, ReadFileError};
 use super::{History, Scratch};
 use crate::disk::{DiskFile, OpenMode, SpaceLevel};
-use crate::journal::history::{BLOCK_HEADER_LEN, FileHash, FileRef, StoredBlock};
+use crate::journal::history::{BLOCK_HEADER_LEN, FileHash, FileHasher, FileRef, StoredBlock};
 
 /// Fetches `file` and installs it as `name`.
 pub(super) async fn download(
@@ -238,7 +237,7 @@ impl Download<'_> {
 struct Output {
     scratch: Scratch,
     file: Arc<dyn DiskFile>,
-    hasher: Sha256,
+    hasher: FileHasher,
     len: u64,
 }
 
@@ -249,7 +248,7 @@ impl Output {
             Ok(Self {
                 file: directory.create(&scratch.segment_path())?,
                 scratch,
-                hasher: Sha256::new(),
+                hasher: FileHasher::new(),
                 len: 0,
             })
         };
@@ -272,7 +271,7 @@ impl Output {
         directory: &Arc<Directory>,
         hash: FileHash,
     ) -> io::Result<Option<Scratch>> {
-        if FileHash(self.hasher.finalize().into()) != hash {
+        if self.hasher.finish() != hash {
             return Ok(None);
         }
         let file = self.file;

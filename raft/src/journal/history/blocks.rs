@@ -15,12 +15,11 @@ use std::ops::Range;
 use bytes::Bytes;
 use imprint_proto::batch::{PREFIX_LEN, StampedBatch, split_batches};
 use imprint_proto::limits::CEILING_MAX_BATCH_BYTES;
-use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::file::{BatchStart, invalid, read_range};
 use super::index::FileIndex;
-use super::{Built, FileBuilder, FileHash, FileRef, Row};
+use super::{Built, FileBuilder, FileHasher, FileRef, Row};
 use crate::disk::DiskFile;
 use crate::journal::AbortedRange;
 use crate::journal::read::{READ_CHUNK_BYTES, verify_batch};
@@ -250,7 +249,7 @@ pub(crate) struct CompressedBuilder {
     block: Vec<u8>,
     /// The positions of the finished blocks.
     starts: Vec<u64>,
-    hash: Sha256,
+    hash: FileHasher,
     bytes: u64,
 }
 
@@ -261,7 +260,7 @@ impl CompressedBuilder {
             compressor: compressor()?,
             block: Vec::new(),
             starts: Vec::new(),
-            hash: Sha256::new(),
+            hash: FileHasher::new(),
             bytes: 0,
         })
     }
@@ -305,7 +304,7 @@ impl CompressedBuilder {
         };
         let (mut row, mut index) = self.plain.describe(aborted)?;
         let stored = FileRef {
-            hash: FileHash(self.hash.finalize().into()),
+            hash: self.hash.finish(),
             bytes: self.bytes,
         };
         let plain = std::mem::replace(&mut row.segment, stored);
@@ -326,7 +325,7 @@ pub(crate) fn prove_expansion(
     group: u64,
     plain: FileRef,
 ) -> io::Result<()> {
-    let (index, mut hash, mut bytes) = (FileIndex::decode(row, index)?, Sha256::new(), 0);
+    let (index, mut hash, mut bytes) = (FileIndex::decode(row, index)?, FileHasher::new(), 0);
     for block in index.blocks_from(row, 0) {
         let (stored, mut next) = (
             read_range(file, block.bytes.clone())?,
@@ -341,7 +340,7 @@ pub(crate) fn prove_expansion(
             return Err(next.fault("a block does not end where the index says"));
         }
     }
-    let hash = FileHash(hash.finalize().into());
+    let hash = hash.finish();
     match (FileRef { hash, bytes }) == plain {
         true => Ok(()),
         false => Err(invalid("the compressed file does not expand to its input")),

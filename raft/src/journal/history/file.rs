@@ -14,11 +14,10 @@ use bytes::Bytes;
 use imprint_proto::batch::{BatchPrefix, PREFIX_LEN, StampedBatch};
 use imprint_proto::envelope;
 use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::index::{FileIndex, TransactionalBatches};
-use super::{FileHash, FileRef, Row, StoredBlock};
+use super::{FileHash, FileHasher, FileRef, Row, StoredBlock};
 use crate::disk::{DiskFile, OpenMode, read_file, read_in_chunks};
 use crate::journal::read::{READ_CHUNK_BYTES, verify_batch, whole_batches};
 use crate::journal::scan::reader::SegmentReader;
@@ -35,7 +34,7 @@ impl FileRef {
     /// The hash and length of a file with this content.
     pub fn of(content: &[u8]) -> Self {
         Self {
-            hash: FileHash(Sha256::digest(content).into()),
+            hash: FileHasher::new().with(content).finish(),
             bytes: content.len() as u64,
         }
     }
@@ -45,7 +44,7 @@ impl FileRef {
         if open.len()? != self.bytes {
             return Ok(false);
         }
-        let mut hasher = Sha256::new();
+        let mut hasher = FileHasher::new();
         read_in_chunks(open, 0..self.bytes, |chunk, _| {
             hasher.update(chunk);
             match pace(chunk.len() as u64) {
@@ -53,7 +52,7 @@ impl FileRef {
                 false => Err(io::ErrorKind::Interrupted.into()),
             }
         })?;
-        Ok(FileHash(hasher.finalize().into()) == self.hash)
+        Ok(hasher.finish() == self.hash)
     }
 }
 
@@ -77,7 +76,7 @@ impl Built {
 pub struct FileBuilder {
     group: u64,
     row: Row,
-    hash: Sha256,
+    hash: FileHasher,
     times: TimeBlocks,
     /// The producers with a transactional batch that no marker has followed yet.
     pub(super) open_producers: BTreeSet<u64>,
@@ -95,7 +94,7 @@ impl FileBuilder {
                 to: from_offset,
                 ..Row::default()
             },
-            hash: Sha256::new(),
+            hash: FileHasher::new(),
             times: TimeBlocks::default(),
             open_producers: BTreeSet::new(),
             transactional_batches: TransactionalBatches::default(),
@@ -181,7 +180,7 @@ impl FileBuilder {
         self.aborted
             .sort_unstable_by_key(|range| (range.producer_id, range.marker_offset));
         self.aborted.dedup();
-        self.row.segment.hash = FileHash(self.hash.finalize().into());
+        self.row.segment.hash = self.hash.finish();
         self.row.max_time_ms = self.times.max_time_ms();
         let index = FileIndex {
             segment: self.row.segment.hash,
@@ -393,7 +392,7 @@ impl HashedFiles {
     fn check_for(&self, row: &Row) -> FileCheck {
         match self.0.lock().get(&row.to) {
             Some((hash, headers)) if *hash == row.segment.hash => FileCheck::Headers(*headers),
-            _ => FileCheck::Hash(Sha256::new()),
+            _ => FileCheck::Hash(Box::new(FileHasher::new())),
         }
     }
 }
@@ -406,7 +405,7 @@ fn with_header(digest: u64, batch: &StampedBatch) -> u64 {
 /// How a [`RowReader`] finds out that it has read the right file.
 #[derive(Debug)]
 enum FileCheck {
-    Hash(Sha256),
+    Hash(Box<FileHasher>),
     Headers(u64),
 }
 
@@ -448,7 +447,7 @@ impl RowReader {
         let (row, next) = (&self.row, &mut self.next);
         if next.offset == row.to {
             let is_right = match check {
-                FileCheck::Hash(hash) => FileHash(hash.finalize().into()) == row.segment.hash,
+                FileCheck::Hash(hash) => hash.finish() == row.segment.hash,
                 FileCheck::Headers(expected) => self.headers == expected,
             };
             if !is_right {

@@ -23,6 +23,7 @@
 mod blocks;
 mod catalog;
 mod file;
+mod hasher;
 pub(crate) mod index;
 mod lost_mark;
 mod manifest;
@@ -39,6 +40,7 @@ mod tests;
 pub use catalog::Catalog;
 pub(super) use file::HashedFiles;
 pub use file::{Built, FileBuilder, RowReader};
+pub(crate) use hasher::FileHasher;
 pub use index::TransactionalBatches;
 pub use manifest::{FileHash, FileRef, MAX_ROWS, Manifest, ManifestError, Pending, Row};
 pub use object::{MAX_PREFIX_BYTES, ObjectId};

@@ -10,7 +10,6 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use imprint_proto::paging::all_pages;
 use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
 use super::cache::Cache;
@@ -19,7 +18,7 @@ use crate::bucket::{Body, Bucket, BucketError};
 use crate::consensus::catchup::CatchUpLimit;
 use crate::disk::{DiskFile, Io, offloaded};
 use crate::journal::LogPos;
-use crate::journal::history::{FileHash, FileRef, ObjectId, Row};
+use crate::journal::history::{FileHash, FileHasher, FileRef, ObjectId, Row};
 
 const PUT_CHUNK_BYTES: u64 = 1 << 20;
 /// The requests in flight while an object is read whole.
@@ -192,11 +191,11 @@ impl Store {
 
     /// Reads the whole object, and compares its hash.
     pub async fn verify(&self, io: &Io, object: &Object) -> Result<(), TierError> {
-        let (mut hasher, mut ranges) = (Sha256::new(), self.download(object));
+        let (mut hasher, mut ranges) = (FileHasher::new(), self.download(object));
         while let Some(bytes) = ranges.try_next().await? {
-            hasher = offloaded(io, move || hasher.chain_update(&bytes)).await?;
+            hasher = offloaded(io, move || hasher.with(&bytes)).await?;
         }
-        match FileHash(hasher.finalize().into()) == object.file.hash {
+        match hasher.finish() == object.file.hash {
             true => Ok(()),
             false => Err(object.altered()),
         }

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use bytes::{Bytes, BytesMut};
+
 use super::DiskFile;
 
 /// Bytes read at a time by a sequential scan.
@@ -13,7 +15,10 @@ const SKIP_BLOCK_BYTES: usize = 4096;
 pub(crate) struct ReadAheadBuffer<'a> {
     /// `None` if `buf` is the whole content.
     file: Option<&'a dyn DiskFile>,
-    buf: Vec<u8>,
+    /// Reused without zeroing, unless a caller still shares it.
+    buf: Bytes,
+    /// The bytes of `buf` that are the file's.
+    filled: usize,
     buf_start: u64,
     /// If set, unreadable blocks read as zeros instead of failing.
     pub skips_unreadable: bool,
@@ -31,7 +36,8 @@ impl<'a> ReadAheadBuffer<'a> {
     /// A window on bytes in memory. Its reads never fail.
     pub fn in_memory(buf: Vec<u8>) -> Self {
         Self {
-            buf,
+            filled: buf.len(),
+            buf: buf.into(),
             ..Self::default()
         }
     }
@@ -42,42 +48,63 @@ impl<'a> ReadAheadBuffer<'a> {
         Ok(&bytes[..bytes.len().min(len)])
     }
 
-    /// Everything buffered from `pos` on, after a read if that was less than `len`.
-    fn fill_at_least(&mut self, pos: u64, len: usize, read_ahead: usize) -> io::Result<&[u8]> {
+    /// As [`Self::get`], in a form that keeps the whole buffer alive.
+    pub fn share(&mut self, pos: u64, len: usize, read_ahead: usize) -> io::Result<Bytes> {
+        let len = self.get(pos, len, read_ahead)?.len();
+        let skip = self.index_of(pos);
+        Ok(self.buf.slice(skip..skip + len))
+    }
+
+    /// `filled` unless the buffer has that position.
+    fn index_of(&self, pos: u64) -> usize {
         let skip = pos
             .checked_sub(self.buf_start)
             .and_then(|n| usize::try_from(n).ok());
-        let skip = skip.unwrap_or(usize::MAX).min(self.buf.len());
-        let kept = self.buf.len() - skip;
-        let Some(file) = self.file.filter(|_| kept < len) else {
-            return Ok(&self.buf[skip..]);
+        skip.unwrap_or(usize::MAX).min(self.filled)
+    }
+
+    /// Everything buffered from `pos` on, after a read if that was less than `len`.
+    fn fill_at_least(&mut self, pos: u64, len: usize, read_ahead: usize) -> io::Result<&[u8]> {
+        let kept = self.index_of(pos)..self.filled;
+        let Some(file) = self.file.filter(|_| kept.len() < len) else {
+            return Ok(&self.buf[kept]);
         };
-        self.buf.drain(..skip);
-        self.buf_start = pos;
-        self.buf.resize(len.max(read_ahead), 0);
-        let read = match file.read_at(&mut self.buf[kept..], pos + kept as u64) {
+        let mut buf = match std::mem::take(&mut self.buf).try_into_mut() {
+            Ok(mut own) => {
+                own.copy_within(kept.clone(), 0);
+                own
+            }
+            Err(shared) => BytesMut::from(&shared[kept.clone()]),
+        };
+        let (kept, wanted) = (kept.len(), len.max(read_ahead));
+        buf.resize(buf.len().max(wanted), 0);
+        let (room, from) = (&mut buf[kept..wanted], pos + kept as u64);
+        let read = match file.read_at(room, from) {
             Err(error) if self.skips_unreadable && is_media_error(&error) => {
-                self.read_blocks(file, kept)
+                self.read_blocks(file, room, from)
             }
             read => read,
         };
-        self.buf
-            .truncate(kept + read.as_ref().map_or(0, |read| *read));
-        read?;
-        Ok(&self.buf)
+        (self.buf, self.buf_start, self.filled) = (buf.freeze(), pos, kept);
+        self.filled += read?;
+        Ok(&self.buf[..self.filled])
     }
 
-    /// Fills the buffer after its first `kept` bytes, block by block. Returns the bytes filled.
-    fn read_blocks(&mut self, file: &dyn DiskFile, kept: usize) -> io::Result<usize> {
-        let from = self.buf_start + kept as u64;
+    /// Fills `room` block by block. Returns the bytes filled.
+    fn read_blocks(
+        &mut self,
+        file: &dyn DiskFile,
+        room: &mut [u8],
+        from: u64,
+    ) -> io::Result<usize> {
         let left = usize::try_from(file.len()?.saturating_sub(from)).unwrap_or(usize::MAX);
-        self.buf.truncate(kept.saturating_add(left));
-        for (block, at) in self.buf[kept..]
+        let len = room.len().min(left);
+        for (block, at) in room[..len]
             .chunks_mut(SKIP_BLOCK_BYTES)
             .zip((from..).step_by(SKIP_BLOCK_BYTES))
         {
             match file.read_at(block, at) {
-                Ok(_) => {}
+                Ok(read) => block[read..].fill(0),
                 Err(error) if is_media_error(&error) => {
                     block.fill(0);
                     self.first_skipped_error
@@ -86,7 +113,7 @@ impl<'a> ReadAheadBuffer<'a> {
                 Err(error) => return Err(error),
             }
         }
-        Ok(self.buf.len() - kept)
+        Ok(len)
     }
 
     /// The first position at or after `at` whose next `width` bytes match.

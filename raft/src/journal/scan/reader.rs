@@ -6,7 +6,6 @@
 use std::io;
 use std::ops::Range;
 
-use bytes::Bytes;
 use imprint_proto::batch::{BatchHeader, BatchPrefix, HEADER_LEN, PREFIX_LEN, StampedBatch};
 
 use crate::disk::{DiskFile, ReadAheadBuffer, SCAN_CHUNK_BYTES, scan_len};
@@ -241,8 +240,11 @@ impl<'a> SegmentReader<'a> {
     }
 
     fn bytes_at(&mut self, pos: u64, len: usize) -> io::Result<&[u8]> {
-        let ahead = scan_len(pos, self.file_len).min(self.read_ahead);
-        self.window.get(pos, len, ahead)
+        self.window.get(pos, len, self.read_ahead_at(pos))
+    }
+
+    fn read_ahead_at(&self, pos: u64) -> usize {
+        scan_len(pos, self.file_len).min(self.read_ahead)
     }
 
     fn header_at(&mut self, pos: u64, expected: ExpectedBatch) -> ScanResult<BatchPrefix> {
@@ -272,7 +274,7 @@ impl<'a> SegmentReader<'a> {
             }
             Err(found) => return Ok(Err(found)),
         };
-        let bytes = Bytes::copy_from_slice(self.bytes_at(pos, len)?);
+        let bytes = self.window.share(pos, len, self.read_ahead_at(pos))?;
         Ok(StampedBatch::verify_unbound(bytes).map_err(|error| error.to_string()))
     }
 

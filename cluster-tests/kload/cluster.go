@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -26,8 +27,10 @@ const (
 var ctx = context.Background()
 
 type cluster struct {
-	name    string
-	brokers []string
+	name                string
+	brokers, tlsBrokers []string
+	// options are those of all its clients.
+	options []kgo.Opt
 	// pids changes in place when Imprint's nodes are replaced.
 	pids []int
 	// dir holds the data directories of all servers, and nothing else.
@@ -37,12 +40,12 @@ type cluster struct {
 }
 
 func parseKafka(text string) (cluster, error) {
-	fields := strings.SplitN(text, " ", 3)
-	if len(fields) != 3 {
-		return cluster{}, errors.New("needs three fields")
+	fields := strings.SplitN(text, " ", 4)
+	if len(fields) != 4 {
+		return cluster{}, errors.New("needs four fields")
 	}
-	c := cluster{name: "Kafka", brokers: strings.Split(fields[0], ","), dir: fields[2]}
-	for field := range strings.SplitSeq(fields[1], ",") {
+	c := cluster{name: "Kafka", brokers: strings.Split(fields[0], ","), tlsBrokers: strings.Split(fields[1], ","), dir: fields[3]}
+	for field := range strings.SplitSeq(fields[2], ",") {
 		pid, err := strconv.Atoi(field)
 		if err != nil {
 			return cluster{}, err
@@ -58,7 +61,7 @@ func (c cluster) client(opts ...kgo.Opt) *kgo.Client {
 		kgo.ProducerBatchCompression(kgo.NoCompression()),
 		kgo.MetadataMinAge(200 * time.Millisecond),
 	}
-	client, err := kgo.NewClient(append(base, opts...)...)
+	client, err := kgo.NewClient(slices.Concat(base, c.options, opts)...)
 	must(err)
 	return client
 }
@@ -159,7 +162,7 @@ func meet() {
 func (c cluster) measure(f figures, prefix string, work func() int, settle time.Duration) {
 	meet()
 	defer meet()
-	defer c.startProfiler(cmp.Or(strings.TrimSuffix(prefix, ": "), "load"))()
+	defer c.startProfiler(cmp.Or(strings.ReplaceAll(strings.TrimSuffix(prefix, ": "), " ", "-"), "load"))()
 	before, began := c.cpu(), time.Now()
 	records := float64(work())
 	took := time.Since(began).Seconds()

@@ -36,6 +36,7 @@ type nodes struct {
 func startImprint(name, binary string, basePort int) cluster {
 	n := &nodes{binary: binary, basePort: basePort}
 	c := cluster{name: name, brokers: n.addresses(kafkaPort), pids: make([]int, replicas), dir: filepath.Join(*workDir, name), imprint: n}
+	c.tlsBrokers = c.brokers
 	c.startNodes()
 	return c
 }
@@ -68,6 +69,7 @@ func (c cluster) startNode(i int) {
 		"--seeds", strings.Join(n.addresses(peerPort), ","), "--listen-client", n.addresses(clientPort)[i],
 		"--listen-peer", n.addresses(peerPort)[i], "--listen-http", n.addresses(httpPort)[i],
 		"--set", "kafka.listeners="+n.addresses(kafkaPort)[i])
+	command.Args = append(command.Args, tlsFlags(id)...)
 	// Linux may divide the CPU time among sessions, and each of Kafka's brokers has its own.
 	command.Stderr, command.SysProcAttr = output, &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
 	must(command.Start())

@@ -30,8 +30,9 @@ var (
 
 	binaryPath  = flag.String("imprint", "", "the `binary` to measure")
 	baseline    = flag.String("baseline", "", "another Imprint `binary` to compare it with")
-	kafka       = flag.String("kafka", "", "`'BROKERS PIDS DATA_DIR'` of a running Kafka to compare it with")
+	kafka       = flag.String("kafka", "", "`'BROKERS TLS_BROKERS PIDS DATA_DIR'` of a running Kafka to compare it with")
 	workDir     = flag.String("dir", "", "the `directory` for the data and logs of Imprint's nodes")
+	tlsDir      = flag.String("tls", "", "a `directory` from imprint tls init, which the tls-* workloads need")
 	sourceDir   = flag.String("source", "", "the path of the cluster-tests `directory`, which java-defaults needs")
 	lightClient = flag.String("light-client", "", "`'TOPIC BROKER...'`: run only as the light client of a beside-* workload")
 	basePort    = flag.Int("port", 31500, "the nodes use ports from 10 to 63 above this")

@@ -41,6 +41,9 @@ var workloads = map[string]workload{
 	"java-defaults":   javaDefaults,
 	"transactions":    transactions,
 
+	"tls-light-12":    overTLS(steady(12, 300)),
+	"tls-batches-16k": overTLS(fixedBatches(1e5, 16<<10)),
+
 	"many":   many,
 	"memory": memory,
 

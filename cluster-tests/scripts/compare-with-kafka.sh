@@ -6,7 +6,7 @@
 #
 # AGAINST    kafka (the default), none, or the path of another Imprint binary.
 # KAFKA_DIR  Keeps the brokers, paused, in this directory. A later run resumes them, and has no warm-up unless -warm-up asks for one.
-# PORT       The servers use ports PORT+10 to PORT+63; 31500 by default. Their data is under TMPDIR.
+# PORT       The servers use ports PORT+10 to PORT+64; 31500 by default. Their data is under TMPDIR.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
@@ -43,19 +43,23 @@ find_brokers() {
 remove_brokers() {
   kill -KILL "${brokers[@]}" 2>/dev/null || true
   brokers=()
-  until_true 30 rm -rf "$kafka"/{brokers,pids,addresses,broker-[123].{properties,log}}
+  until_true 30 rm -rf "$kafka"/{brokers,pids,addresses,broker-[123].{properties,pem,log}}
 }
 
 # A topic's files are deleted promptly, so that this does not fall into a later round, and the idle cleaner looks for work often.
 # A broker's session outlasts a pause. The JVM options are those of Kafka's start script.
 start_broker() {
   local files=$kafka/broker-$1
+  cat "$kafka/tls/node-$1".{key,crt} >"$files.pem"
   cat >"$files.properties" <<END
 process.roles=broker,controller
 node.id=$1
 controller.quorum.voters=1@$(address 1 5),2@$(address 2 5),3@$(address 3 5)
 controller.listener.names=CONTROLLER
-listeners=PLAINTEXT://$(address "$1" 4),CONTROLLER://$(address "$1" 5)
+listeners=PLAINTEXT://$(address "$1" 4),CONTROLLER://$(address "$1" 5),SSL://$(address $(($1 + 3)) 4)
+listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SSL:SSL
+ssl.keystore.type=PEM
+ssl.keystore.location=$files.pem
 log.dirs=$kafka/brokers/$1
 min.insync.replicas=2
 log.segment.delete.delay.ms=500
@@ -81,7 +85,7 @@ use_kafka() {
   else
     remove_brokers
     jars=$("$ROOT/cluster-tests/scripts/kafka-jars.sh")
-    commas "$(address 1 4)" "$(address 2 4)" "$(address 3 4)" >"$kafka/addresses"
+    echo "$(address 1 4),$(address 2 4),$(address 3 4) $(address 4 4),$(address 5 4),$(address 6 4)" >"$kafka/addresses"
     for n in 1 2 3; do start_broker "$n"; done
   fi
   flags+=(-kafka "$(<"$kafka/addresses") $(commas "${brokers[@]}") $kafka/brokers")
@@ -99,7 +103,9 @@ fi
 mkdir "$work/bin"
 cp "$1" "$work/bin/imprint"
 shift
-flags=(-imprint "$work/bin/imprint" -dir "$work" -source "$ROOT/cluster-tests" -port "$port")
+mkdir -p "$kafka"
+quietly "$work/bin/imprint" tls init "$kafka/tls" --node 1 --node 2 --node 3 --if-not-exists
+flags=(-imprint "$work/bin/imprint" -tls "$kafka/tls" -dir "$work" -source "$ROOT/cluster-tests" -port "$port")
 go build -C "$ROOT/cluster-tests/kload" -buildvcs=false -o "$work/bin/kload" .
 case ${AGAINST:-kafka} in
   kafka) use_kafka ;;

@@ -5,6 +5,7 @@ use std::cell::Cell;
 
 thread_local! {
     static LIVE: Cell<isize> = const { Cell::new(0) };
+    static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
     static PEAK: Cell<isize> = const { Cell::new(0) };
 }
 
@@ -16,6 +17,7 @@ fn add(bytes: usize) {
     // A thread that ends allocates when its counters are gone already: nobody measures it.
     let _ = LIVE.try_with(|live| {
         live.set(live.get().saturating_add_unsigned(bytes));
+        let _ = ALLOCATIONS.try_with(|count| count.set(count.get() + 1));
         let _ = PEAK.try_with(|peak| peak.set(peak.get().max(live.get())));
     });
 }
@@ -57,4 +59,9 @@ pub fn peak_of<R>(run: impl FnOnce() -> R) -> (R, usize) {
     PEAK.set(before);
     let result = run();
     (result, usize::try_from(PEAK.get() - before).unwrap_or(0))
+}
+
+/// How often this thread has allocated or reallocated. 0 where [`Counting`] is not the allocator.
+pub fn allocations() -> u64 {
+    ALLOCATIONS.get()
 }

@@ -7,6 +7,7 @@ pub mod capacity;
 mod cluster;
 mod codecs;
 mod configs;
+mod cost;
 mod epochs;
 pub mod fetch_sessions;
 mod gaps;

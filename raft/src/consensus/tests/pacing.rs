@@ -158,6 +158,37 @@ async fn a_few_partitions_in_steady_use_crowd_a_node_and_a_burst_does_not() {
     assert!(groups.all(|group| group.epoch() == 1));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_record_of_a_slow_topic_takes_few_calls() {
+    const RECORDS: u64 = 48;
+    let cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;
+    let all = join_all((1..=12).map(|id| cluster.open_group(id))).await;
+    let calls = || {
+        let peers = [2, 3].map(|node| cluster.nodes[&1].peers.get(NodeId(node)).expect("a peer"));
+        let others = methods::ALL.iter().filter(|(id, _)| *id != methods::PING);
+        let counts = others.flat_map(|(id, _)| {
+            peers
+                .iter()
+                .map(|peer| peer.stats().method(*id).calls.get())
+        });
+        counts.sum::<u64>()
+    };
+    sleep(ms(1000)).await;
+    let before = calls();
+    for replicas in all.iter().cycle().take(RECORDS as usize) {
+        tokio::join!(write(&replicas[&1]), sleep(ms(167)));
+    }
+    // An append and a commit notice for each follower, and a share of the node's heartbeats.
+    let calls = calls() - before;
+    println!("{calls} calls for {RECORDS} records");
+    assert!((2 * RECORDS..=8 * RECORDS).contains(&calls), "{calls}");
+    assert!(
+        all.iter()
+            .flat_map(Replicas::values)
+            .all(|group| group.epoch() == 1)
+    );
+}
+
 /// Node 1 is crowded, and has written to Raft group 5.
 async fn crowded_leader() -> (TestCluster, Arc<Group>) {
     let cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;

@@ -10,8 +10,6 @@ pub mod datadir;
 pub mod disk;
 #[doc(hidden)]
 pub mod envelopes;
-#[doc(hidden)]
-pub mod idle;
 pub mod journal;
 pub mod meta;
 pub mod offline;
@@ -22,6 +20,8 @@ pub mod planted;
 pub mod rpc;
 pub mod seams;
 pub mod statelog;
+#[doc(hidden)]
+pub mod timers;
 
 // Paths of earlier releases.
 #[doc(hidden)]

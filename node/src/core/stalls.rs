@@ -17,6 +17,7 @@ use crate::{
     transactions::ProducerEpoch,
 };
 use imprint_proto::{batch::StampedBatch, ids::GroupId};
+use imprint_raft::timers;
 use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -56,7 +57,7 @@ pub(crate) async fn watch(core: Arc<Core>) {
     };
     let (mut held, mut pause) = (BTreeMap::new(), MIN_PAUSE);
     loop {
-        tokio::time::sleep(pause).await;
+        timers::pause(pause).await;
         let began = Instant::now();
         let mut found = Box::pin(detector.stuck_transactions(&mut held)).await;
         found.extend(Box::pin(detector.groups_beyond_the_end()).await);

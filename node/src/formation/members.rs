@@ -13,6 +13,7 @@ use super::{
 use crate::controller::ControllerState;
 use crate::support::btree;
 use imprint_proto::ids::NodeId;
+use imprint_raft::timers;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::sync::watch;
 
@@ -149,7 +150,8 @@ impl Formation {
             if let Some(error) = record.and_then(|record| self.exclusion(&record)) {
                 return error;
             }
-            if tokio::time::timeout(DISCOVERY_INTERVAL, excluded_by.changed())
+            let next = timers::next_run(tokio::time::Instant::now(), DISCOVERY_INTERVAL);
+            if tokio::time::timeout_at(next, excluded_by.changed())
                 .await
                 .is_ok()
             {

@@ -6,6 +6,7 @@
 use super::Formation;
 use crate::support::btree;
 use imprint_proto::ids::NodeId;
+use imprint_raft::timers;
 use std::{convert::Infallible, time::Duration};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
@@ -18,7 +19,7 @@ impl Formation {
     ) -> Infallible {
         let peers = &self.parts.peers;
         loop {
-            tokio::time::sleep(PROBE_INTERVAL).await;
+            timers::pause(PROBE_INTERVAL).await;
             for node in peers.nodes() {
                 let Some(peer) = peers.get(node).filter(|_| !peers.is_alive(node)) else {
                     continue;

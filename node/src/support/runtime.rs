@@ -12,6 +12,7 @@ pub(crate) fn default_workers() -> usize {
 
 /// A node's runtime, with [`default_workers`] if `workers` is 0.
 pub(crate) fn for_node(workers: u64) -> io::Result<Runtime> {
+    imprint_raft::timers::start_ticks();
     match NonZero::new(workers as usize).map_or_else(default_workers, NonZero::get) {
         // It runs tasks first in, first out, so more of them share each socket write. Tasks that a finished sync wakes come
         // from the global queue, and should not wait for a whole round of the others.

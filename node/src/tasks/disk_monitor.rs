@@ -16,6 +16,7 @@ use crate::{
 };
 use imprint_proto::ids::NodeId;
 use imprint_raft::disk::{Io, OpenMode, SpaceLevel, offloaded};
+use imprint_raft::timers;
 use std::{
     io,
     path::{Path, PathBuf},
@@ -96,7 +97,7 @@ impl Monitor {
                 tracing::warn!(%error, "could not query free disk space");
             }
             tokio::select! {
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = timers::pause(LOOK_EVERY) => {}
                 () = self.io.space.news() => tokio::time::sleep(LOOK_SOON).await,
             }
         }
@@ -174,7 +175,7 @@ impl Monitor {
     async fn watch_latency(&self) {
         let (mut last_late, mut was_slow) = (None, false);
         loop {
-            tokio::time::sleep(SYNCS_EVERY).await;
+            timers::pause(SYNCS_EVERY).await;
             let slowest = self.io.watch.slowest();
             let late = slowest.filter(|op| op.pending >= self.slow_sync);
             if late.is_some() {

@@ -7,6 +7,7 @@ use crate::{
     request::context::CallContext,
     version::PLACEMENT,
 };
+use imprint_raft::timers;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
@@ -39,7 +40,7 @@ fn context() -> CallContext {
 async fn sample(core: &Core) {
     loop {
         let (peers, before) = (&core.parts.peers, Instant::now());
-        sleep(SAMPLE_EVERY).await;
+        timers::pause(SAMPLE_EVERY).await;
         // A process that stood still has noticed nothing, while its peers replaced its leaders.
         let stood_still = before.elapsed() > SAMPLE_EVERY + peers.liveness_timeout() * 2;
         if stood_still || peers.is_unsteady() {

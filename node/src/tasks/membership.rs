@@ -18,6 +18,7 @@ use crate::{
     version::MEMBERSHIP,
 };
 use imprint_proto::{ids::NodeId, v1};
+use imprint_raft::timers;
 use imprint_raft::{
     consensus::{Goal, Group, Groups, Reconfigured, ReplicaNode},
     disk::SpaceLevel,
@@ -103,7 +104,7 @@ impl Driver<'_> {
         tokio::select! {
             biased;
             Ok(()) = states.changed() => {}
-            () = tokio::time::sleep(ROUND_EVERY) => {}
+            () = timers::pause(ROUND_EVERY) => {}
         }
     }
 

@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use imprint_proto::{ids::GroupId, pacing::Backoff};
 use imprint_raft::consensus::history::{StepError, TierError};
+use imprint_raft::timers;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
@@ -180,7 +181,7 @@ pub(super) async fn patrol<D: Duty>(core: &Core) {
             () = tokio::time::sleep_until(next) => {
                 let visits = visits::<D>(core, &core.controller());
                 // Each thousand partitions lengthen the pause between rounds.
-                next = Instant::now() + VISIT_EVERY * visits.len().div_ceil(1000).max(1) as u32;
+                next = timers::next_run(Instant::now(), VISIT_EVERY * visits.len().div_ceil(1000).max(1) as u32);
                 let is_gone = |group: &GroupId, memory: &mut Option<_>| memory.is_some() && !visits.contains_key(group);
                 for (group, _) in memories.extract_if(.., is_gone) {
                     core.node.duties.note(D::WORK, group, None);

@@ -11,6 +11,7 @@ use crate::{
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::{batch::HEADER_LEN, ids::GroupId};
+use imprint_raft::timers;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -38,7 +39,7 @@ pub async fn run(core: Arc<Core>, every: Duration) {
         let changed = tokio::select! {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => return,
-            () = tokio::time::sleep_until(next.min(Instant::now() + BEGUN_EVERY)) => false,
+            () = tokio::time::sleep_until(next.min(timers::next_run(Instant::now(), BEGUN_EVERY))) => false,
             changed = states.changed() => match changed {
                 Ok(()) => true,
                 Err(_) => return,

@@ -11,6 +11,7 @@ use crate::{
     version::FIRST,
 };
 use imprint_proto::ids::NodeId;
+use imprint_raft::timers;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// Between two looks; the state's changes, and what other nodes say anew, are looked at at once.
@@ -36,7 +37,7 @@ pub async fn run(core: Arc<Core>) {
             _ = stopping.wait_for(|stopping| *stopping) => return,
             changed = states.changed() => if changed.is_err() { return },
             () = core.parts.versions.news.notified() => {}
-            () = tokio::time::sleep(pause) => {}
+            () = timers::pause(pause) => {}
         }
     }
 }

@@ -26,6 +26,7 @@ use crate::config::{NodeConfig, Settings, keys};
 pub(crate) use expiry::{expired_certificate, unusable_files};
 pub(crate) use files::{FileSetting, LoadError};
 use imprint_proto::ids::NodeId;
+use imprint_raft::timers;
 use imprint_raft::{
     disk::Io,
     rpc::Notices,
@@ -228,7 +229,7 @@ impl NodeTls {
         let (mut failed_before, mut notices) = (false, Notices::new(1));
         let mut logged = Vec::new();
         loop {
-            tokio::time::sleep(RELOAD_EVERY).await;
+            timers::pause(RELOAD_EVERY).await;
             let error = tls.reload().await.err();
             // A single failure may be a look between the writes of the certificate and the key.
             let lasting = error.as_ref().filter(|_| failed_before);

@@ -76,7 +76,7 @@ pub(super) fn answer_heartbeat(group: Arc<Group>, request: Request, reply: Repli
 }
 
 /// Runs `work` until it first waits, and the rest in a task. Tasks alone would start in any order.
-fn start_now(work: impl Future<Output = ()> + Send + 'static) {
+pub(super) fn start_now(work: impl Future<Output = ()> + Send + 'static) {
     let mut work = Box::pin(work);
     if work.as_mut().now_or_never().is_none() {
         tokio::spawn(work);

@@ -38,6 +38,7 @@ use super::groups::Groups;
 use super::leadership::{HeartbeatSchedule, SickChecks};
 use super::peer_query::ask_group_states;
 use crate::rpc::{CallOptions, Class, PeerEvent, PeerTable, RpcError, RpcPeer, methods};
+use crate::timers;
 
 /// The interval of the periodic sweep, which quiesces idle groups among other upkeep.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
@@ -52,15 +53,11 @@ impl Groups {
     pub async fn run(self: Arc<Self>) {
         let mut events = self.peers.subscribe();
         let mut asking = tokio::task::JoinSet::new();
-        let mut sweep = tokio::time::interval(SWEEP_INTERVAL);
-        sweep.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut marks = tokio::time::interval(CHECKPOINT_FLUSH_INTERVAL);
-        marks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut sweep = timers::every(SWEEP_INTERVAL);
+        let mut marks = timers::every(CHECKPOINT_FLUSH_INTERVAL);
         let mut heartbeats =
-            tokio::time::interval(self.config.heartbeat_interval.max(Duration::from_millis(1)));
-        heartbeats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut elections = tokio::time::interval(self.config.election_timeout_min / 2);
-        elections.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+            timers::every(self.config.heartbeat_interval.max(Duration::from_millis(1)));
+        let mut elections = timers::every(self.config.election_timeout_min / 2);
         let (mut schedule, mut sick) = (HeartbeatSchedule::default(), SickChecks::default());
         let (mut round, mut sweeps, mut must_ask_about_all) = (0_usize, 0_u32, false);
         let (mut was_cut, mut reopening) = (false, tokio::task::JoinSet::new());

@@ -18,6 +18,7 @@
 //! Events are differences between two looks at the same board, so a slow subscriber costs nothing and never misses that
 //! something has changed: it may see several changes of one node as one death and one return.
 
+use crate::timers;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -387,7 +388,7 @@ pub(crate) async fn watch_peer(
     loop {
         let begun = Instant::now();
         watcher.round().await;
-        let next = begun + watcher.config.ping_interval;
+        let next = timers::next_run(begun, watcher.config.ping_interval);
         tokio::select! {
             biased;
             () = watcher.peer.news() => {}

@@ -15,6 +15,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
+use imprint_raft::timers;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -43,7 +44,7 @@ pub async fn run(service: Arc<Coordinator>, forget_after: Duration) {
 async fn run_clock(service: &Coordinator) {
     loop {
         service.shards.clock.tick();
-        tokio::time::sleep(TICK).await;
+        timers::pause(TICK).await;
     }
 }
 
@@ -82,7 +83,7 @@ async fn lead(
                 done.topics = None;
             }
         }
-        tokio::time::sleep(TICK).await;
+        timers::pause(TICK).await;
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::metrics::latency::Latency;
 use imprint_proto::ids::NodeId;
+use imprint_raft::timers;
 use parking_lot::Mutex;
 use std::{collections::VecDeque, time::Duration};
 use tokio::time::Instant;
@@ -21,7 +22,7 @@ impl RuntimeDelays {
     /// Runs until it is dropped.
     pub async fn sample(&self, histogram: &Latency) {
         loop {
-            let due = Instant::now() + SAMPLE_EVERY;
+            let due = timers::next_run(Instant::now(), SAMPLE_EVERY);
             tokio::time::sleep_until(due).await;
             let delay = due.elapsed();
             histogram.observe(delay);

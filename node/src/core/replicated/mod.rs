@@ -28,8 +28,9 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use imprint_proto::ids::{GroupId, NodeId};
 use imprint_raft::seams::Clock;
+use imprint_raft::timers;
 use std::{collections::BTreeMap, sync::Arc};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 /// Snapshots keep the logs short, and only whole segments are deleted.
 const SEGMENT_BYTES: u64 = 8 << 20;
@@ -171,7 +172,7 @@ impl Host {
                 lead(leader).await;
             }
             self.shards.hosted.of::<S>(log).resign();
-            sleep(S::TICK).await;
+            timers::pause(S::TICK).await;
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::core::Core;
 use imprint_proto::v1::{admin_service_server, group_service_server, log_service_server};
+use imprint_raft::timers;
 use std::{sync::Arc, time::Duration};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic_health::{ServingStatus, server::HealthReporter};
@@ -40,7 +41,8 @@ pub(super) async fn follow(
             } else {
                 LOOK_EVERY_UNREADY
             };
-            let _ = tokio::time::timeout(pause, core.node.stopped()).await;
+            let next = timers::next_run(tokio::time::Instant::now(), pause);
+            let _ = tokio::time::timeout_at(next, core.node.stopped()).await;
             let stopping = core.is_stopping();
             is_ready = report(&core, &reporter, Some(is_ready)).await;
             if stopping {

@@ -17,7 +17,7 @@ use crate::{
 };
 use bytes::Bytes;
 use imprint_proto::kafka::requests::{self, RequestError};
-use imprint_raft::idle::IdleTimer;
+use imprint_raft::timers::IdleTimer;
 use kafka_protocol::{
     messages::{ApiKey, RequestHeader},
     protocol::{Decodable, StrBytes},

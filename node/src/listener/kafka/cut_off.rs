@@ -7,6 +7,7 @@
 //! A sidelined node, which is sick while the majority works, also closes a connection that asks what it cannot know.
 
 use super::{Call, Server};
+use imprint_raft::timers;
 use kafka_protocol::messages::ApiKey;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -36,7 +37,7 @@ async fn is_cut_off(server: &Server) -> bool {
         if time >= GRACE {
             return true;
         }
-        sleep(CHECK_EVERY).await;
+        timers::pause(CHECK_EVERY).await;
     }
     false
 }
@@ -44,10 +45,10 @@ async fn is_cut_off(server: &Server) -> bool {
 /// Completes when this node has been part of a majority, and is then cut off.
 pub(super) async fn next(server: &Server) {
     while time_in_minority(server).is_some() {
-        sleep(CHECK_EVERY).await;
+        timers::pause(CHECK_EVERY).await;
     }
     while !is_cut_off(server).await {
-        sleep(CHECK_EVERY).await;
+        timers::pause(CHECK_EVERY).await;
     }
 }
 

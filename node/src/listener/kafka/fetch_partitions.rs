@@ -18,6 +18,7 @@ use crate::{
     core::{Core, Cursor, Found, Sink},
 };
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use imprint_raft::timers;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
@@ -202,7 +203,7 @@ impl Partitions {
         }
         let pause = CHECK_ALL_EVERY * (1 + self.count() / 100) as u32;
         self.checked_in = Arc::downgrade(&state);
-        self.check_all_at = now + pause.min(CHECK_ALL_AT_LEAST_EVERY);
+        self.check_all_at = timers::next_run(now, pause.min(CHECK_ALL_AT_LEAST_EVERY));
         self.close_all();
         self.due.clear();
         self.by_id.keys().copied().collect()

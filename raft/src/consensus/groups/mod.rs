@@ -37,6 +37,7 @@ use super::settings::{GroupsConfig, raft_config};
 use crate::disk::{Io, offloaded};
 use crate::rpc::PeerTable;
 use crate::statelog::{Record, StateLog};
+use crate::timers;
 
 pub use open::{GroupSpec, OpenGroupError};
 
@@ -128,7 +129,7 @@ impl Groups {
         let groups = Arc::new(Groups {
             catch_up_limit: catch_up,
             crowd: Arc::new(Crowd::new(&config)),
-            created_at: Instant::now(),
+            created_at: timers::latest_tick(),
             bootstrap_limit: BootstrapLimit::new(),
             stranded: Stranded::default(),
             pre_vote_permits: Arc::new(Semaphore::new(MAX_PRE_VOTES_IN_FLIGHT)),

@@ -19,6 +19,7 @@ use crate::disk::offloaded;
 use crate::journal::history::Row;
 use crate::journal::{Journal, SegmentDigest, SegmentInfo, SegmentName};
 use crate::meta::MetaStore;
+use crate::timers;
 
 const CURSOR_KEY: &[u8] = b"scrub/cursor";
 /// The pause when no segment is left to scrub in this round, and between rounds.
@@ -173,7 +174,7 @@ impl Groups {
                         offset: 0,
                         round_began_us: self.io().clock.now_micros(),
                     };
-                    tokio::time::sleep(IDLE_PAUSE.min(config.interval)).await;
+                    timers::pause(IDLE_PAUSE.min(config.interval)).await;
                 }
                 None => {
                     let pause = IDLE_PAUSE * self.pause_factor();

@@ -14,6 +14,7 @@ use imprint_proto::ids::NodeId;
 use tokio::time::Instant;
 
 use crate::consensus::codec::{LogIdWire, QuiesceItem, QuiesceMessage, QuiesceReply, VoteWire};
+use crate::consensus::inbound::start_now;
 use crate::consensus::quiesce::ask_about_groups;
 use crate::consensus::{Group, Groups};
 use crate::rpc::{PeerTable, RpcError, methods};
@@ -56,7 +57,8 @@ impl NodeHeartbeats {
 
     pub(super) fn send(self, peers: &Arc<PeerTable>) {
         for (node, items) in self.0.into_iter().filter(|(node, _)| peers.is_alive(*node)) {
-            tokio::spawn(send(Arc::clone(peers), node, items));
+            // In time to share a socket write with the ping of this tick.
+            start_now(send(Arc::clone(peers), node, items));
         }
     }
 }

@@ -50,6 +50,7 @@ use super::integrity::eligibility::IneligibleReason;
 use crate::causes::with_causes;
 use crate::disk::offloaded;
 use crate::journal::{Mend, MendError};
+use crate::timers;
 use fetch::{FetchOutcome, fetch_damaged_range};
 use sources::RepairReadMode;
 
@@ -110,7 +111,7 @@ impl Groups {
             }
             let is_idle = running.is_empty() && holed.is_empty();
             let factor = if is_idle { self.pause_factor() } else { 1 };
-            tokio::time::sleep(REPAIR_CHECK_INTERVAL * factor).await;
+            timers::pause(REPAIR_CHECK_INTERVAL * factor).await;
         }
     }
 

@@ -20,7 +20,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::call::{Failure, Outcome, Received};
 use super::lane::{PeerChannel, Sending};
 use super::{CallOptions, Class, PeerShared};
-use crate::idle::IdleTimer;
 use crate::planted::Bug;
 use crate::rpc::config::{MAX_HELLO_BYTES, REPLY_CHARGED_FROM};
 use crate::rpc::error::Phase;
@@ -31,6 +30,7 @@ use crate::rpc::wire::{Encoded, FrameReader, Head, WireError};
 use crate::rpc::write::WriteBatch;
 use crate::rpc::{methods, status};
 use crate::seams::BoxStream;
+use crate::timers::{self, IdleTimer};
 
 /// A ping on a connection that seems dead.
 const LONGEST_PING: Duration = Duration::from_secs(3600);
@@ -247,7 +247,7 @@ async fn watch_silence(lane: &Arc<PeerChannel>, peer: &PeerShared) -> End {
     let limit = lane.config.silence_timeout;
     loop {
         let before = lane.received();
-        sleep(limit / 4).await;
+        timers::pause(limit / 4).await;
         if lane.received() == before && lane.in_flight() > 0 && is_silent(lane, peer).await {
             return End::Silent(limit);
         }

@@ -25,7 +25,6 @@ use super::budget::{self, Allowance};
 use super::outbox::Outbox;
 use super::reply::{Answering, Hold, Replier};
 use super::{ConnInfo, ServerShared};
-use crate::idle::IdleTimer;
 use crate::rpc::client::Class;
 use crate::rpc::config::MAX_HELLO_BYTES;
 use crate::rpc::hello::{self, Hello, HelloRequest, Refusal, error_payload};
@@ -34,6 +33,7 @@ use crate::rpc::wire::{Encoded, FrameReader, Head, WireError};
 use crate::rpc::write::WriteBatch;
 use crate::rpc::{methods, status};
 use crate::seams::BoxStream;
+use crate::timers::IdleTimer;
 
 /// Replies put into one write at most.
 const REPLIES_PER_WRITE: usize = 64;

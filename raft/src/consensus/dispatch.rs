@@ -157,7 +157,11 @@ impl RaftDispatcher {
         tokio::spawn(async move {
             let response = if pre_vote {
                 group.end_startup_lease().await;
-                group.raft().pre_vote(request).await
+                let response = group.raft().pre_vote(request.clone()).await;
+                if let Ok(answer) = &response {
+                    group.take_over_campaign(&request, answer).await;
+                }
+                response
             } else {
                 let response = group.raft().vote(request.clone()).await;
                 if let Ok(answer) = &response {

@@ -55,7 +55,7 @@ keys! {
     RAFT_ELECTION_TIMEOUT_MAX: Duration = "raft.election_timeout_max", duration(50 * MS, 120 * SECOND), "1000ms",
         "Maximum election timeout; the random spread avoids split votes. Also the leader lease and, from 1s, the silence after which a peer counts as dead.";
     RAFT_MAX_AWAKE_LEADERS: u64 = "raft.max_awake_leaders", integer(0, 1_000_000), "32",
-        "A node is crowded while it leads more awake partitions than this, or over a sixteenth as many busy ones. It then sends one heartbeat for all, delays requests that no commit needs by up to 100 ms, and puts idle partitions to sleep after 300 ms.";
+        "A node is crowded while it leads more awake partitions than this, or over a sixteenth as many busy ones. It then sends fewer heartbeats, delays requests that no commit needs by up to 100 ms, and puts idle partitions to sleep after 300 ms.";
 
     PEER_PING_INTERVAL: Duration = "peer.ping_interval", duration(10 * MS, 10 * SECOND), "100ms",
         "Interval between liveness pings to each peer.";

@@ -4,7 +4,7 @@
 //! majority that suspects the leader can replace it. No new message is needed; a peer without fast failover just grants later.
 //!
 //! All followers notice a crash at the same moment, so they campaign in turns to avoid a split vote. The order rotates with the
-//! group id, which spreads the dead node's leaderships. If no turn succeeds, the ordinary election timer takes over.
+//! group id, which spreads the leaderships of Raft groups whose followers have equal logs. If no turn succeeds, the ordinary election timer takes over.
 //!
 //! Only a few elections run at a time, because one that waits for the CPU misses its turn. Raft groups that are awake go first.
 
@@ -122,20 +122,43 @@ impl Group {
         let is_split = answer.vote == Vote::new(candidate.term, self.replica);
         let goes_first =
             (answer.last_log_id, self.replica) > (rival.last_log_id, candidate.voted_for);
-        let is_needed = self.with_metrics(|m| {
+        if is_split && goes_first && self.is_only_rival(candidate.voted_for) && self.may_lead() {
+            // An error means that the core has stopped, so there is nothing to do.
+            let _ = self.raft.trigger().elect(true).await;
+        }
+    }
+
+    /// Campaigns at once after refusing a pre-vote for its shorter log, if this replica has given up its leader too. Otherwise the turn
+    /// of a delayed follower would be lost.
+    pub(crate) async fn take_over_campaign(
+        &self,
+        rival: &VoteRequest<TypeConfig>,
+        answer: &VoteResponse<TypeConfig>,
+    ) {
+        let is_ahead = answer.vote.committed && answer.last_log_id > rival.last_log_id;
+        if is_ahead
+            && !self.has_seen_leader()
+            && !self.is_leader()
+            && self.is_only_rival(rival.vote.leader_id.voted_for)
+            && self.may_lead()
+        {
+            // An error means that the core has stopped.
+            let _ = self.raft.trigger().elect(true).await;
+        }
+    }
+
+    /// Whether no third voter is reachable and well.
+    fn is_only_rival(&self, rival: u64) -> bool {
+        self.with_metrics(|m| {
             let membership = m.membership_config.membership();
             // A deposed leader that is sick still answers, but its longer log refuses both candidates.
-            let is_well = |id: &u64| *id == candidate.voted_for || is_fit(m, &self.peers, *id);
+            let is_well = |id: &u64| *id == rival || is_fit(m, &self.peers, *id);
             let others = membership
                 .voter_ids()
                 .filter(|id| *id != self.replica && self.is_reachable(m, *id));
             // With more voters reachable, the rival may be winning with their votes, and a new term would depose it.
             others.filter(is_well).count() == 1
-        });
-        if is_split && goes_first && is_needed && self.may_lead() {
-            // An error means that the core has stopped, so there is nothing to do.
-            let _ = self.raft.trigger().elect(true).await;
-        }
+        })
     }
 
     /// How far the order of campaigns is rotated among this many candidates. Leaders are placed round robin, so the ids of one
@@ -144,8 +167,10 @@ impl Group {
         (self.id / (candidates as u64 + 1) % candidates as u64) as usize
     }
 
-    /// The follower whose appends may linger: the last to campaign, so that its shorter log delays no failover. `None` unless
-    /// all followers that vote are fit and one can be spared.
+    /// The follower whose appends may linger. `None` unless all followers that vote are fit and one can be spared.
+    ///
+    /// Of two followers it is that on the previous node, so that the appends of all partitions share the other's socket writes and
+    /// syncs. Of more it is the last to campaign, since [`Group::take_over_campaign`] would make several candidates.
     pub(crate) fn standby(&self) -> Option<u64> {
         self.with_metrics(|m| {
             let [voters] = &m.membership_config.membership().get_joint_config()[..] else {
@@ -156,7 +181,16 @@ impl Group {
             if count < 2 || !followers.clone().all(|id| is_fit(m, &self.peers, id)) {
                 return None;
             }
-            followers.nth_back(self.rotation(count))
+            let node = |id: &u64| {
+                m.membership_config
+                    .membership()
+                    .get_node(id)
+                    .map_or(0, |node| node.node_id)
+            };
+            match count {
+                2 => followers.max_by_key(|id| node(id).wrapping_sub(node(&self.replica))),
+                _ => followers.nth_back(self.rotation(count)),
+            }
         })
     }
 

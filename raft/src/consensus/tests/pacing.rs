@@ -54,7 +54,7 @@ async fn the_standby_gets_entries_together_and_at_once_when_it_is_needed() {
     let replicas = cluster.open_group(5).await;
     let group = &replicas[&1];
     let usual = write_many(group, 50).await;
-    let (standby, other) = (2, 3);
+    let (standby, other) = (3, 2);
     assert_eq!(group.standby(), Some(replicas[&standby].replica_id()));
     let counts = || [standby, other].map(|node| appends_to(&cluster, node));
 
@@ -187,6 +187,34 @@ async fn a_record_of_a_slow_topic_takes_few_calls() {
             .flat_map(Replicas::values)
             .all(|group| group.epoch() == 1)
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_delayed_followers_shorter_logs_cost_a_failover_no_turn() {
+    let links = Links::new(ms(2), 1000);
+    let cluster = links.cluster(3, timing()).await;
+    let all = join_all((1..=100).map(|id| cluster.open_group(id))).await;
+    let lags = |replicas: &Replicas| {
+        replicas[&3].journal().next_offset() < replicas[&2].journal().next_offset()
+    };
+    let until = deadline();
+    while !all.iter().all(lags) {
+        assert!(Instant::now() < until, "node 3 is not delayed");
+        join_all(all.iter().map(|replicas| write(&replicas[&1]))).await;
+        sleep(ms(10)).await;
+    }
+    links.cut(1, &[2, 3], Fault::Refuse);
+    let elected = || {
+        all.iter()
+            .filter(|replicas| replicas[&2].is_leader())
+            .count()
+    };
+    while elected() == 0 && Instant::now() < until {
+        sleep(ms(1)).await;
+    }
+    // A turn takes over 200 ms with so many elections.
+    sleep(ms(100)).await;
+    assert_eq!(elected(), all.len());
 }
 
 /// Node 1 is crowded, and has written to Raft group 5.

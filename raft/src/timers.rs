@@ -35,7 +35,11 @@ pub(crate) fn latest_tick() -> Instant {
 
 /// The pause of a periodic task. It may be up to a tick shorter than `period`.
 pub fn pause(period: Duration) -> Sleep {
-    sleep_until(next_run(Instant::now(), period))
+    let now = Instant::now();
+    match now.checked_add(period) {
+        Some(_) => sleep_until(next_run(now, period)),
+        None => sleep(period),
+    }
 }
 
 /// An interval that fires at once, and stays in step with the ticks if `period` is a multiple of theirs.

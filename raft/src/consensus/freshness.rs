@@ -117,6 +117,15 @@ impl Group {
         self.freshness_tracker.up_to_date_at(applied).is_some()
     }
 
+    /// When a quorum last accepted a node heartbeat of this leader.
+    pub(super) fn last_followed(
+        &self,
+        metrics: &RaftMetrics<TypeConfig>,
+        now: Instant,
+    ) -> Option<Instant> {
+        quorum_time(metrics, now, |id| self.followers.node_heartbeats.latest(id))
+    }
+
     /// How long ago this replica last knew that it was up to date. Zero only on a leader that reaches a quorum. `None` if
     /// unknown: the replica knows no leader, or has not been up to date since it was opened.
     pub fn staleness(&self, peers: &PeerTable) -> Option<Duration> {
@@ -127,10 +136,7 @@ impl Group {
             self.leads(&metrics) && is_of_term(metrics.last_applied.as_ref(), metrics.current_term);
         let asleep = self.is_asleep();
         // An idle partition's lease runs out, and the node's heartbeats take its place.
-        let followed = || {
-            let followers = &self.followers.node_heartbeats;
-            quorum_time(&metrics, now, |id| followers.latest(id))
-        };
+        let followed = || self.last_followed(&metrics, now);
         let is_followed = || followed().is_some_and(|at| age(at) < self.usable_lease());
         if leads
             && (asleep || self.has_lease(&metrics) || is_followed())

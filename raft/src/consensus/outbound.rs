@@ -94,10 +94,6 @@ impl Pacing {
         now + self.linger - Duration::from_micros(since_step as u64)
     }
 
-    pub(super) fn standby(&self) -> Option<u64> {
-        self.state.lock().standby
-    }
-
     pub(super) fn is_hurried(&self) -> bool {
         self.state
             .lock()

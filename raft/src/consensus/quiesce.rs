@@ -58,6 +58,8 @@ impl Groups {
         let mut heartbeats =
             timers::every(self.config.heartbeat_interval.max(Duration::from_millis(1)));
         let mut elections = timers::every(self.config.election_timeout_min / 2);
+        // The checks for sick leaders are counted, so they must stay a period apart.
+        elections.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut schedule, mut sick) = (HeartbeatSchedule::default(), SickChecks::default());
         let (mut round, mut sweeps, mut must_ask_about_all) = (0_usize, 0_u32, false);
         let (mut was_cut, mut reopening) = (false, tokio::task::JoinSet::new());

@@ -195,7 +195,7 @@ keys! {
     KAFKA_CONSUMER_HEARTBEAT_INTERVAL: Duration = "kafka.consumer_heartbeat_interval", duration(100 * MS, 60 * SECOND), "5s",
         "How often such a member sends a heartbeat; at most half its session timeout. A partition changes hands within about two intervals.";
     KAFKA_FETCH_SESSION_BYTES: u64 = "kafka.fetch_session_bytes", size(0, 4096 * MIB), "64MiB",
-        "Memory for fetch sessions, at about 660 bytes per partition of each consumer. A consumer that finds no room sends full fetch requests; 0 turns sessions off.";
+        "Memory for fetch sessions, at about 720 bytes per partition of each consumer. A consumer that finds no room sends full fetch requests; 0 turns sessions off.";
     KAFKA_SHARE_SESSION_BYTES: u64 = "kafka.share_session_bytes", size(0, 4096 * MIB), "64MiB",
         "Memory for share sessions, at 1 KiB for each share consumer and 128 bytes for each of its partitions. New sessions are refused above three quarters of it.";
     KAFKA_MAX_SHARE_SESSIONS: u64 = "kafka.max_share_sessions", integer(0, 10_000_000), "0",

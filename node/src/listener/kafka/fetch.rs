@@ -1,6 +1,6 @@
 //! Fetch: a read of several partitions, as record batches. A packed Kafka batch is sent as its producer wrote it, and any other is rendered.
 //!
-//! A fetch opens only the partitions that are due (see [`super::fetch_partitions`]). It checks the right when it looks one up, and
+//! A fetch opens only the partitions that are due (see [`super::fetch_partitions`]). It checks the right when it opens one, and
 //! again before it answers.
 
 use super::{
@@ -16,7 +16,7 @@ use super::{
     topic_ids::{self, TopicRef},
 };
 use crate::{
-    access::Right,
+    access::{Resource, Right},
     core::{Cursor, Form, Found, ReadLimits, Sink, access::Direction},
     failure::Failure,
     permits::Permit,
@@ -284,7 +284,10 @@ async fn open_due(
             Some(Some(_)) => true,
         };
         let sibling = allowed.as_ref().filter(|(known, _)| known == topic);
-        let known = wanted.found.take();
+        let known = wanted.found.take().filter(|found| {
+            call.core
+                .may(&context, Right::Read, Resource::Topic(&found.topic.name))
+        });
         let found = match known.or_else(|| sibling_of(&sibling?.1, index)) {
             Some(found) => Ok(found),
             None => {

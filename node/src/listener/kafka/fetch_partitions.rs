@@ -6,7 +6,7 @@
 //! |---|---|
 //! | a request names it, other than to continue after its last records; its high watermark or log start moves; its replica is closed | that partition, at once |
 //! | the controller's state changes: rights, deletions, moves | all, when a fetch starts or wakes |
-//! | anything else: leader epochs, staleness, a follower to redirect to | all, every 0.5 to 1.5 s while a fetch runs |
+//! | anything else: leader epochs, staleness, a follower to redirect to | all, every 0.4 to 1.5 s while a fetch runs |
 //!
 //! An idle partition holds a subscription to its high watermark and, until all are due, the result of its lookup. It does not hold the
 //! replica, and the right to it is checked for every response. Only opening it counts as reading the replica, so a session that nobody
@@ -77,6 +77,8 @@ pub(super) struct Partitions {
     /// The controller's state when all were last due.
     checked_in: Weak<ControllerState>,
     check_all_at: Instant,
+    /// Whether a sweep has closed them since.
+    are_closed: bool,
 }
 
 impl Partitions {
@@ -90,6 +92,7 @@ impl Partitions {
             watches: FuturesUnordered::new(),
             checked_in: Weak::new(),
             check_all_at: Instant::now(),
+            are_closed: false,
         }
     }
 
@@ -202,7 +205,7 @@ impl Partitions {
             return std::mem::take(&mut self.due);
         }
         let pause = CHECK_ALL_EVERY * (1 + self.count() / 100) as u32;
-        self.checked_in = Arc::downgrade(&state);
+        (self.checked_in, self.are_closed) = (Arc::downgrade(&state), false);
         self.check_all_at = timers::next_run(now, pause.min(CHECK_ALL_AT_LEAST_EVERY));
         self.close_all();
         self.due.clear();
@@ -218,7 +221,7 @@ impl Partitions {
 
     /// Drops the subscriptions and lookups if all partitions are due anyway. They would keep the memory of deleted partitions resident.
     pub fn drop_expired_watches(&mut self) {
-        if self.check_all_at <= Instant::now() {
+        if self.check_all_at <= Instant::now() && !std::mem::replace(&mut self.are_closed, true) {
             self.close_all();
         }
     }

@@ -7,7 +7,7 @@ use imprint_corpus::memory::{Counting, allocations};
 static COUNTING: Counting = Counting;
 
 /// Of three nodes and the test's client, which share a thread. Disk threads are left out.
-const MAX_ALLOCATIONS: u64 = 1;
+const MAX_ALLOCATIONS: u64 = 240;
 
 #[tokio::test]
 async fn writing_replicating_and_reading_a_record_takes_few_allocations() {

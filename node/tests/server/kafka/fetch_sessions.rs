@@ -310,7 +310,7 @@ async fn partitions_take_turns_in_a_small_response() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_cache_declines_new_sessions_and_keeps_those_in_use() {
     // For one session of three partitions.
-    let broker = Broker::start_with(1, &[("kafka.fetch_session_bytes", "4200")]).await;
+    let broker = Broker::start_with(1, &[("kafka.fetch_session_bytes", "4400")]).await;
     broker.create_topic("t", 4).await;
     let (mut wire, mut other) = (broker.connect().await, broker.connect().await);
     let mut first = Session::new(&mut wire, "t", 18).await;

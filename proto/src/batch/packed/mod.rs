@@ -230,7 +230,7 @@ impl StampedBatch {
     /// # Errors
     /// The packed header is missing, or describes something that this release can't read.
     pub fn packed(&self) -> Result<Option<Packed>, PackedError> {
-        let Some(frame) = self.frames().next().filter(|_| self.is_packed()) else {
+        let Some(frame) = self.is_packed().then(|| self.frames().next()).flatten() else {
             return Ok(None);
         };
         let header = user_headers::find(frame.user_headers, PACKED_HEADER_KEY)

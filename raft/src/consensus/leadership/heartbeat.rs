@@ -47,20 +47,22 @@ impl Groups {
     /// Sends a heartbeat in each of these groups that this node leads and whose followers have not answered recently, and resumes
     /// the election timers of woken replicas. Called once per heartbeat interval.
     pub(crate) fn send_heartbeats(&self, awake: &[Arc<Group>]) {
-        let linger = Pacing::linger(self.config.election_timeout_min);
-        let recently = self.crowd.pace().heartbeat_after;
+        let pace = self.crowd.pace();
+        let after_lingering =
+            self.config.heartbeat_interval / 2 + Pacing::linger(self.config.election_timeout_min);
         let mut together = NodeHeartbeats::default();
         for group in awake {
             group.resume_election_timer();
             if !group.is_leader() {
                 continue;
             }
-            let standby = group.followers.pacing.standby();
-            let age = |id| match standby == Some(id) {
-                true => recently.max(self.config.heartbeat_interval / 2 + linger),
-                false => recently,
+            // A partition's commit notice may still linger, and a follower that lacks it would decline a node heartbeat.
+            let recently = if group.has_state_machine {
+                pace.heartbeat_after
+            } else {
+                pace.heartbeat_after.max(after_lingering)
             };
-            if !(group.was_acknowledged_within(age) || together.add(group)) {
+            if !(group.was_acknowledged_within(recently) || together.add(group)) {
                 group.send_heartbeat();
             }
         }
@@ -69,14 +71,13 @@ impl Groups {
 }
 
 impl Group {
-    /// Whether a quorum, and every reachable follower, has acknowledged a request sent within its `age`.
-    fn was_acknowledged_within(&self, age: impl Fn(u64) -> Duration) -> bool {
+    /// Whether a quorum, and every reachable follower, has acknowledged a request sent within `age`.
+    fn was_acknowledged_within(&self, age: Duration) -> bool {
         self.with_metrics(|m| {
-            m.last_quorum_acked
-                .is_some_and(|sent| sent.elapsed() < age(self.replica))
+            m.last_quorum_acked.is_some_and(|sent| sent.elapsed() < age)
                 && m.heartbeat.iter().flatten().all(|(id, sent)| {
                     *id == self.replica
-                        || sent.is_some_and(|sent| sent.elapsed() < age(*id))
+                        || sent.is_some_and(|sent| sent.elapsed() < age)
                         || !self.is_reachable(m, *id)
                 })
         })

@@ -1,7 +1,7 @@
 //! The leader's lease. Without it openraft rejects proposals; while a follower keeps it, that follower refuses votes.
 //!
 //! The lease runs out while a partition is idle, and the next write renews it with a round of heartbeats. That round costs more than
-//! the write, so the node answers it itself if pings show a quorum. The write still needs a quorum to commit, and
+//! the write, so the node answers it itself if pings or node heartbeats show a quorum. The write still needs a quorum to commit, and
 //! [`super::Confirmations`] counts only real replies, so no linearizable read rests on such an answer.
 
 use std::collections::BTreeMap;
@@ -103,7 +103,9 @@ impl Group {
         let may_assume = !self.has_state_machine
             && m.state == ServerState::Leader
             && m.cluster_committed.map(|id| id.index) == m.last_log_index
-            && last_quorum_contact(m, &self.peers, now).is_some_and(is_recent);
+            && last_quorum_contact(m, &self.peers, now)
+                .max(self.last_followed(m, now))
+                .is_some_and(is_recent);
         let voters = m.membership_config.membership().voter_ids();
         voters
             .filter(|id| may_assume && *id != self.replica && self.is_reachable(m, *id))

@@ -37,7 +37,7 @@ struct QuiescenceState {
 #[derive(Debug, Clone, Copy)]
 enum Phase {
     Awake,
-    /// Awake, with the election timer off for one lease.
+    /// Awake, with the election timer off until one lease after `since`, which may be in the future.
     Waking {
         since: Instant,
     },
@@ -124,7 +124,8 @@ impl Group {
         }
     }
 
-    /// Notes that the leader works. A replica that is awake keeps its election timer off for one lease.
+    /// Notes that the leader works. A replica that is awake keeps its election timer off for a lease and an election timeout, which
+    /// is how long openraft waits after an append.
     pub(super) fn postpone_elections(&self) {
         let (mut state, now) = (self.quiescence.0.lock(), Instant::now());
         state.leader_seen_at = Some(now);
@@ -133,7 +134,13 @@ impl Group {
             Phase::Waking { .. } | Phase::AwaitingFailover => {}
             Phase::Awake => self.switch_timer(&mut state, false),
         }
-        state.phase = Phase::Waking { since: now };
+        let config = self.raft.config();
+        let (min, max) = (config.election_timeout_min, config.election_timeout_max);
+        // The replicas of a Raft group mostly have consecutive ids, which this spreads over the range.
+        let timeout = Duration::from_millis(min + (max - min) * (self.replica % 8 * 3 % 8) / 8);
+        state.phase = Phase::Waking {
+            since: now + timeout,
+        };
     }
 
     /// Wakes for a vote request, and wakes the leader too: the candidate may be unable to reach it.

@@ -48,6 +48,8 @@ const TICK: Duration = Duration::from_millis(250);
 const PAUSE: Duration = Duration::from_millis(100);
 /// A fetch that would wait less gives its partitions this long for a first look.
 const FIRST_LOOK: Duration = Duration::from_secs(1);
+/// Once the coordinator has been unavailable for this long, a fetch that gets nothing says so. A failover is shorter.
+const OUTAGE_REPORTED_AFTER: Duration = Duration::from_secs(3);
 
 pub(super) type Inbox = mpsc::UnboundedSender<Order>;
 
@@ -172,6 +174,8 @@ struct Dispatcher {
     waiters: VecDeque<Waiter>,
     exchange: Option<Exchange>,
     watch: Option<Job>,
+    /// Since when the watch has failed without any answer from the coordinator, and the last failure.
+    outage: Option<(Instant, Failure)>,
     /// An aborted task yields `None`.
     tasks: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
     /// Each fetch begins with another of its partitions.
@@ -197,6 +201,7 @@ impl Queues {
             waiters: VecDeque::new(),
             exchange: None,
             watch: None,
+            outage: None,
             tasks: FuturesUnordered::new(),
             turn: 0,
         };
@@ -274,6 +279,11 @@ impl Dispatcher {
                 match reply {
                     Ok(reply) => self.adopt(reply.revision, reply.views),
                     Err(failure) => {
+                        let since = self
+                            .outage
+                            .take()
+                            .map_or_else(Instant::now, |(since, _)| since);
+                        self.outage = Some((since, failure.clone()));
                         for id in Vec::from_iter(self.slots.keys().copied()) {
                             if self
                                 .slots
@@ -302,6 +312,7 @@ impl Dispatcher {
     }
 
     fn adopt(&mut self, revision: u64, views: BTreeMap<u64, Option<Queue>>) {
+        self.outage = None;
         for (id, queue) in views {
             if let Some(slot) = self.slots.get_mut(&id) {
                 if matches!(slot.view, View::Absent) {
@@ -329,6 +340,8 @@ impl Dispatcher {
     /// Ends the fetches that have a failure to report, or have waited long enough.
     fn answer_waiters(&mut self) {
         let (now, is_stopping) = (Instant::now(), self.queues.node.is_stopping());
+        let outage = self.outage.as_ref();
+        let outage = outage.filter(|(since, _)| now - *since >= OUTAGE_REPORTED_AFTER);
         for mut waiter in std::mem::take(&mut self.waiters) {
             let [wait_ends, look_ends] = waiter.deadlines();
             let is_settled = |id| self.slots.get(&id).is_some_and(Slot::is_settled);
@@ -336,8 +349,13 @@ impl Dispatcher {
             if is_stopping
                 || now >= look_ends
                 || waiter.was_planned && !waiter.fetched.is_empty()
-                || now >= wait_ends && was_looked_at()
+                || now >= wait_ends && (outage.is_some() || was_looked_at())
             {
+                if let Some((_, failure)) = outage {
+                    for found in waiter.fetch.partitions.clone() {
+                        waiter.fail(&found, failure);
+                    }
+                }
                 self.answer(waiter);
             } else {
                 waiter.was_planned = false;

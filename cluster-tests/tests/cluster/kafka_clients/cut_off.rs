@@ -104,7 +104,7 @@ async fn a_node_that_is_cut_off_serves_its_own_partitions_and_sends_new_clients_
         let read = run(kcat(&bootstrap).args(["-C", "-e", "-t", "shared"]), "").await;
         assert_eq!(read.trim(), "early");
     }
-    // kcat's first Metadata request may name no topic, which closes the connection. Without -E it then exits.
+    // kcat's first Metadata request may name no topic, which closes the connection. Without -E that can make it exit.
     run(kcat(&bootstrap).args(["-P", "-E", "-t", "own"]), "stored\n").await;
     cluster.links.heal();
     eventually("the node answers again", async || {

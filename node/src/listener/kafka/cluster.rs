@@ -46,15 +46,18 @@ const KAFKA_INTERNAL_TOPICS: [&str; 3] = [
 type Resolved = Result<Arc<TopicRecord>, MetadataResponseTopic>;
 
 pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse {
-    let names_topics = request.topics.as_ref().is_some_and(|all| !all.is_empty());
-    let resolved = match request.topics {
-        // Version 0 has no null array.
-        Some(wanted) if call.version > 0 || !wanted.is_empty() => {
+    // Version 0 has no null array.
+    let wanted = request
+        .topics
+        .filter(|wanted| call.version > 0 || !wanted.is_empty());
+    let names_topics = wanted.is_some();
+    let resolved = match wanted {
+        Some(wanted) => {
             let auto_create = request.allow_auto_topic_creation
                 && call.core.node.settings.get(keys::KAFKA_AUTO_CREATE_TOPICS);
             named_topics(call, wanted, auto_create).await
         }
-        _ => all_topics(call).await,
+        None => all_topics(call).await,
     };
     let knows_too_little = cut_off::knows_too_little(call.server()).await;
     let (brokers, context) = (brokers(call), call.context_for(ASK_TIMEOUT));
@@ -77,11 +80,16 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
             false => call.disconnect(),
         }
     }
+    let controller = match controller(call, &brokers) {
+        // An admin client then asks again, instead of sending its requests here.
+        own if knows_too_little && own == broker_id(call.core.node_id()) => BrokerId(-1),
+        controller => controller,
+    };
     let asked = request.include_cluster_authorized_operations;
     MetadataResponse::default()
         .with_cluster_authorized_operations(call.operations(asked, Resource::Cluster))
         .with_cluster_id(Some(cluster_id(&call.core)))
-        .with_controller_id(controller(call, &brokers))
+        .with_controller_id(controller)
         .with_brokers(brokers)
         .with_topics(topics)
 }

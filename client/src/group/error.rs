@@ -72,9 +72,20 @@ impl GroupError {
                 }
                 _ => false,
             },
-            GroupError::Fenced { .. }
-            | GroupError::NotCommitted { .. }
-            | GroupError::CountsNeedCommits => false,
+            // The coordinator checks an offset with its partition's leader.
+            GroupError::NotCommitted { reason, .. } => matches!(
+                reason.as_str(),
+                "NO_LEADER"
+                    | "NOT_LEADER"
+                    | "LEADERSHIP_NOT_CONFIRMED"
+                    | "NOT_READY"
+                    | "REPLICA_NOT_OPEN"
+                    | "SHUTTING_DOWN"
+                    | "PEER_UNREACHABLE"
+                    | "DEADLINE_EXCEEDED"
+                    | "OUTCOME_UNKNOWN"
+            ),
+            GroupError::Fenced { .. } | GroupError::CountsNeedCommits => false,
         }
     }
 }

@@ -100,6 +100,15 @@ fn two_transactional_ids_start_at_once_on_one_node() {
     assert!(run.status.success(), "{}", text(&run.stderr));
 }
 
+/// In these seeds a queue's coordinator, and the partition of a commit, lose their quorum.
+#[test]
+fn workers_and_group_members_get_retriable_errors_without_a_quorum() {
+    for seed in ["8151", "8169"] {
+        let run = sim(&["--seed", seed, "--lasting", "--cuts"]);
+        assert!(run.status.success(), "{}", text(&run.stderr));
+    }
+}
+
 #[test]
 fn the_runner_counts_failures_and_prints_commands_that_replay_them() {
     let run = sim(&["--seeds", "4..6", "--jobs", "2", "--break-sync"]);

@@ -3,16 +3,17 @@
 //!
 //! They use topics of their own. The other clients run beside them, and check safety.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use imprint_client::{
     AckError, BatchBuilder, BatchLimits, Client, ClientOptions, ConsumeError, ConsumerOptions,
-    GroupError, GroupOptions, Message, NewMessage, NewTopic, Position, ProduceError,
+    GroupError, GroupEvents, GroupOptions, Message, NewMessage, NewTopic, Position, ProduceError,
     ProducerOptions, SendOptions, TransactionOptions, TrimTopic, WorkerOptions, v1,
 };
 use imprint_proto::batch::ProducerBatch;
 use kafka_protocol::ResponseError;
+use tokio::sync::mpsc;
 
 use super::{Actor, admin, kafka};
 use crate::check::Invariant::{Availability, Liveness};
@@ -203,15 +204,22 @@ impl Probe {
 
     async fn consume_in_group(self, actor: &Actor, client: &Client) {
         let (name, batch) = (self.name, batch());
+        let (sender, mut errors) = mpsc::channel(1);
         let join = async || {
-            Ok(client
-                .group_consumer(name, &[name], GroupOptions::default())
-                .await?)
+            let options = GroupOptions {
+                events: Arc::new(TransientErrors(sender.clone())),
+                ..GroupOptions::default()
+            };
+            Ok(client.group_consumer(name, &[name], options).await?)
         };
         let mut member = self.complete(actor, join).await;
         let attempt = async || {
             client.send(name, 0, &batch, SendOptions::default()).await?;
-            member.next_batch(10).await?;
+            tokio::select! {
+                biased;
+                received = member.next_batch(10) => received?,
+                Some(error) = errors.recv() => return Err(error.into()),
+            };
             Ok(member.commit().await?)
         };
         self.repeat(actor, attempt).await;
@@ -232,6 +240,17 @@ impl Probe {
             Ok(accepted.into_iter().next().ok_or(EMPTY_POLL)??)
         };
         self.repeat(actor, attempt).await;
+    }
+}
+
+/// A group member retries these itself, and tells its application through a callback.
+struct TransientErrors(mpsc::Sender<GroupError>);
+
+impl GroupEvents for TransientErrors {
+    fn trouble(&self, error: &GroupError) {
+        if error.is_transient() {
+            let _ = self.0.try_send(error.clone());
+        }
     }
 }
 

@@ -258,6 +258,17 @@ impl<S: Sites> Move<'_, S> {
                 self.script.topics.contains_key(&at.1) && (self.has_moved || *at != moved)
             });
         }
+        // A promoted queue follows the log start at once, and Kafka's at its next fetch. `check_records` finds a wrong start.
+        for (at @ (group, topic, index), offset) in &mut there {
+            let is_ahead = |ours: &&u64| group.ends_with("queue") && **ours > *offset;
+            if let Some(&ours) = here.get(at).filter(is_ahead) {
+                let logs =
+                    retry(async || self.client.offsets(topic, &[*index], None).await).await?;
+                if ours <= logs[0].start_offset {
+                    *offset = ours;
+                }
+            }
+        }
         match there == here {
             true => Ok(()),
             false => Err(format!("the groups are at {here:?}, not at {there:?}")),

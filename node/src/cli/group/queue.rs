@@ -7,10 +7,11 @@ use crate::cli::exit::CliError;
 use crate::cli::output::{self, or_dash, table};
 use crate::cli::time::{StartAt, TimeSpec};
 use crate::cli::units;
-use crate::controller::configs::{MAX_DELAY_MS, MAX_PAUSE_MS, items};
+use crate::controller::configs::{MAX_DELAY_MS, items};
 use crate::support::{escape, units::format_duration};
 use clap::Args;
 use imprint_client::v1::{self, queue_settings::Start};
+use imprint_proto::limits::MAX_RETRY_PAUSE_MS;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -66,7 +67,7 @@ fn millis_up_to(text: &str, max_ms: u64) -> Result<u64, String> {
 }
 
 fn backoff(text: &str) -> Result<v1::QueueBackoff, String> {
-    let pause = |item| Ok(millis_up_to(item, MAX_PAUSE_MS.into())? as u32);
+    let pause = |item| Ok(millis_up_to(item, MAX_RETRY_PAUSE_MS.into())? as u32);
     let pauses_ms = items(text).map(pause).collect::<Result<_, String>>()?;
     Ok(v1::QueueBackoff { pauses_ms })
 }

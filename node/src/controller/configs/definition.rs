@@ -5,10 +5,10 @@ use crate::{
     controller::settings::{Row, Settings, check_name},
     failure::Failure,
 };
+use imprint_proto::limits::MAX_RETRY_PAUSE_MS;
 
 /// Kafka's limit too.
 const MAX_VALUE_BYTES: usize = i16::MAX as usize;
-pub(crate) const MAX_PAUSE_MS: u32 = imprint_proto::limits::MAX_RETRY_PAUSE_MS;
 /// One between each two deliveries, at the highest delivery limit.
 const MAX_PAUSES: usize = 24;
 /// The longest delay of a queue: 365 days.
@@ -114,7 +114,7 @@ pub(crate) enum Values {
     Topic,
     /// A list of topics' names.
     Topics,
-    /// A list of milliseconds, each up to [`MAX_PAUSE_MS`].
+    /// A list of milliseconds, each up to [`MAX_RETRY_PAUSE_MS`].
     Pauses,
     /// Milliseconds up to [`MAX_DELAY_MS`].
     Delay,
@@ -175,7 +175,7 @@ impl Values {
                 are_topics.then(|| listed.join(","))
             }
             Self::Pauses => {
-                let pause = |item| Self::Int(0, MAX_PAUSE_MS as i32).parse(item);
+                let pause = |item| Self::Int(0, MAX_RETRY_PAUSE_MS as i32).parse(item);
                 let listed: Vec<_> = items(value).map(pause).collect::<Option<_>>()?;
                 (listed.len() <= MAX_PAUSES).then(|| listed.join(","))
             }
@@ -206,7 +206,7 @@ impl Values {
             Self::Topic => "a topic name that does not start with __, or none".to_owned(),
             Self::Topics => "a list of topic names".to_owned(),
             Self::Pauses => format!(
-                "a list of up to {MAX_PAUSES} pauses, each 0 to {MAX_PAUSE_MS} ms (12 hours)"
+                "a list of up to {MAX_PAUSES} pauses, each 0 to {MAX_RETRY_PAUSE_MS} ms (12 hours)"
             ),
             Self::Delay => format!("0 to {MAX_DELAY_MS} ms (365 days)"),
             Self::Replicas => "* or a list of PARTITION:BROKER".to_owned(),

@@ -9,7 +9,7 @@ mod definition;
 mod share_start;
 mod table;
 
-pub(crate) use definition::{Definition, MAX_DELAY_MS, MAX_PAUSE_MS, PREFIX, Values, items};
+pub(crate) use definition::{Definition, MAX_DELAY_MS, PREFIX, Values, items};
 pub(crate) use share_start::ShareStart;
 pub(crate) use table::*;
 

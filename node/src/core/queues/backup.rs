@@ -2,12 +2,13 @@
 
 use super::{Queues, partition_of_queue};
 use crate::{
-    controller::{ControllerState, TopicRecord, configs::MAX_PAUSE_MS},
+    controller::{ControllerState, TopicRecord},
     core::{all_partitions, coordinator::check_restored},
     failure::Failure,
     queues::{PutQueue, Queue, QueueChange, QueueEdit, QueuesState},
     request::context::CallContext,
 };
+use imprint_proto::limits::MAX_RETRY_PAUSE_MS;
 use imprint_proto::{envelope, v1};
 use std::collections::BTreeMap;
 
@@ -95,7 +96,7 @@ impl Queues {
             }
             if self.has_delays() {
                 // The other cluster's clock may have been far ahead.
-                queue.resume_pauses(self.clock.now_micros() + u64::from(MAX_PAUSE_MS) * 1000);
+                queue.resume_pauses(self.clock.now_micros() + u64::from(MAX_RETRY_PAUSE_MS) * 1000);
             } else {
                 queue.resume_pauses(0);
                 queue.trimmed = 0;

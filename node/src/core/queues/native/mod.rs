@@ -8,7 +8,6 @@ mod settings;
 
 use super::{Delivery, QueueFetch, QueueRequest, Queues};
 use crate::{
-    controller::configs::MAX_PAUSE_MS,
     core::{Form, Found, coordinator::ShareWorker},
     failure::{Failure, Subreason},
     queues::{Ack, AckKind, QueueChange, UndoClaim, holder_of},
@@ -17,6 +16,7 @@ use crate::{
 };
 use bytes::Bytes;
 use imprint_client::KEY_HEADER;
+use imprint_proto::limits::MAX_RETRY_PAUSE_MS;
 use imprint_proto::{
     batch::{FrameView, PRODUCER_HEADER_KEY, StampedBatch},
     v1::{self, QueueAction},
@@ -210,8 +210,8 @@ fn delivered_messages(found: &Found, delivery: &Delivery) -> Vec<v1::QueueMessag
 fn check_pause(request: &v1::AcknowledgeRequest, pause_ms: u32) -> Result<(), Failure> {
     let problem = if request.action() != QueueAction::Release || request.undo_delivery > 0 {
         "needs the action release, without undo_delivery".to_owned()
-    } else if pause_ms > MAX_PAUSE_MS {
-        format!("{pause_ms} is invalid; allowed: 0 to {MAX_PAUSE_MS} (12 hours)")
+    } else if pause_ms > MAX_RETRY_PAUSE_MS {
+        format!("{pause_ms} is invalid; allowed: 0 to {MAX_RETRY_PAUSE_MS} (12 hours)")
     } else {
         return Ok(());
     };

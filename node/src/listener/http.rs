@@ -44,6 +44,7 @@ fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
 }
 
 /// The path of every page.
+#[cfg_attr(not(debug_assertions), inline)]
 pub fn paths() -> Vec<&'static str> {
     routes()
         .into_iter()
@@ -53,6 +54,7 @@ pub fn paths() -> Vec<&'static str> {
 }
 
 /// The pages of one node.
+#[cfg_attr(not(debug_assertions), inline)]
 pub fn pages(core: Arc<Core>) -> Router {
     let mut routes = routes();
     if console::is_enabled(&core) {

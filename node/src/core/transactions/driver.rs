@@ -149,6 +149,7 @@ impl Driver<'_> {
     }
 
     /// A job that fails is found again.
+    #[cfg_attr(not(debug_assertions), inline)]
     fn work(&self, id: String, job: Job) -> BoxFuture<'_, (String, Job)> {
         Box::pin(async move {
             let done = match job {

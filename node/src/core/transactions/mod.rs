@@ -77,6 +77,7 @@ impl Transactions {
     }
 
     /// Has a partition's leader serve a request.
+    #[cfg_attr(not(debug_assertions), inline)]
     fn ask<'a>(
         &'a self,
         place: &'a Found,
@@ -100,6 +101,7 @@ impl Transactions {
     }
 
     /// Serves a request at this node's replica.
+    #[cfg_attr(not(debug_assertions), inline)]
     pub(super) fn serve<'a>(
         &'a self,
         call: &'a TransactionCall,

@@ -87,6 +87,7 @@ enum Endpoint {
     Revoke,
 }
 
+#[cfg_attr(not(debug_assertions), inline)]
 pub(super) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
     let endpoints = [
         ("/console/api/session", Endpoint::Session),

@@ -66,6 +66,7 @@ impl Draft {
 }
 
 impl Dispatcher {
+    #[cfg_attr(not(debug_assertions), inline)]
     pub(super) fn start_exchange(&mut self, rules: &QueueRules) {
         if self.exchange.is_some() {
             return;

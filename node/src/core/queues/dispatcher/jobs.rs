@@ -36,6 +36,7 @@ impl Dispatcher {
     }
 
     /// Starts the reads and searches that the waiters need, and the watch.
+    #[cfg_attr(not(debug_assertions), inline)]
     pub(super) fn start_jobs(&mut self, rules: &QueueRules) {
         if self.queues.node.is_stopping() {
             return;

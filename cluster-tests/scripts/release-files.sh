@@ -12,7 +12,7 @@ cd "$ROOT"
 binary=$WORK/release-files/imprint
 image=$TARGET/dist/imprint-$(version)-image-$(uname -m).tar.gz
 mkdir -p "${binary%/*}" "${image%/*}"
-docker compose build >&2
+BUILD_PROFILE=lto docker compose build >&2
 copy_from_image "$binary"
 cluster-tests/scripts/release-archive.sh "$binary"
 cluster-tests/scripts/debian-package.sh "$binary"

@@ -95,24 +95,31 @@ async fn a_restore_takes_the_space_of_other_topics_uploaded_segments() {
     }
     let vault = cluster.dir().join("vault").display().to_string();
     run(&cluster, &format!("backup {vault}"));
+    let each_disk_has_room = async |expected: bool| {
+        let status = client.admin().status().await.expect("a status");
+        status.nodes.iter().all(|node| {
+            node.disk.as_ref().is_some_and(|disk| {
+                (disk.free_bytes >= disk.soft_floor_bytes + (HALF << 20)) == expected
+            })
+        })
+    };
+    eventually("the topic takes the space", async || {
+        each_disk_has_room(false).await
+    })
+    .await;
     run(&cluster, "topic delete plain --yes");
     run(
         &cluster,
         &format!("topic alter {TOPIC} --set segment_bytes=1MiB"),
     );
+    // A deleted topic's files stay open for up to 2 s. Writes in that time would fill the disks, and be evicted.
+    eventually("the deleted topic's space is free", async || {
+        each_disk_has_room(true).await
+    })
+    .await;
     write(&client, 0..HALF).await;
     eventually("the free space alone is too little", async || {
-        let mut nodes = client
-            .admin()
-            .status()
-            .await
-            .expect("a status")
-            .nodes
-            .into_iter();
-        nodes.all(|node| {
-            node.disk
-                .is_some_and(|disk| disk.free_bytes < disk.soft_floor_bytes + (HALF << 20))
-        })
+        each_disk_has_room(false).await
     })
     .await;
     run(&cluster, &format!("restore {vault} --topic plain"));

@@ -16,7 +16,7 @@ var (
 	rounds   = flag.Int("rounds", 3, "measured rounds")
 	length   = flag.Duration("length", 4*time.Second, "least duration of a timed workload, and of reading; steady-* and beside-* take twice that, and many 8 times")
 	scale    = flag.Float64("scale", 1, "factor on the records that a bulk, queue or compaction workload writes, and on the partitions of many")
-	warmUp   = flag.Duration("warm-up", 10*time.Minute, "longest warm-up of Kafka; 0 for none")
+	warmUp   = flag.Duration("warm-up", time.Hour, "longest warm-up of Kafka; 0 for none")
 	together = flag.Bool("together", false, "with -baseline: load both clusters at the same time, so that the machine's speed cancels out of the CPU ratios")
 	synced   = flag.Bool("synced", false, "create topics with flush.messages=1")
 

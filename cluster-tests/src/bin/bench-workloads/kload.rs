@@ -20,12 +20,13 @@ pub struct Results(Vec<Value>);
 pub struct Rounds(pub Vec<f64>);
 
 impl Results {
-    /// `against` is `kafka`, `none` or another binary. The nodes get the environment variables `settings`.
+    /// `against` is `kafka`, `none` or another binary. The nodes get the environment variables `settings`. `arguments` are kload's
+    /// flags and workloads.
     pub fn measure(
         against: &str,
         settings: &[(&str, &str)],
         rounds: u32,
-        workloads: &[&str],
+        arguments: &[&str],
     ) -> Result<Self, Box<dyn Error>> {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/compare-with-kafka.sh");
         let file = tempfile::NamedTempFile::new()?;
@@ -33,7 +34,7 @@ impl Results {
         command.envs(settings.iter().copied());
         command.env("AGAINST", against).arg(cluster::binary());
         command.args(["-rounds", &rounds.to_string(), "-json"]);
-        let status = command.arg(file.path()).args(workloads).status()?;
+        let status = command.arg(file.path()).args(arguments).status()?;
         if !status.success() {
             return Err(format!("{script} ended with {status}").into());
         }

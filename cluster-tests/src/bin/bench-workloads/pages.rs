@@ -15,6 +15,16 @@ const WITH_KAFKA: &[Row] = &[
     ("single", "p50 ms"),
     ("singles-1", "records/s"),
     ("singles-16", "records/s"),
+    ("slow-12", "server cores"),
+    ("light-12", "p50 ms"),
+    ("light-12", "p99 ms"),
+    ("light-12", "server cores"),
+    ("tls-light-12", "p99 ms"),
+    ("tls-light-12", "server cores"),
+    ("fan-out", "p99 ms"),
+    ("fan-out", "server cores"),
+    ("light-100", "p99 ms"),
+    ("light-100", "server cores"),
     ("steady-100", "p50 ms"),
     ("steady-100", "p99 ms"),
     ("steady-100", "server cores"),
@@ -34,31 +44,48 @@ const WITH_KAFKA: &[Row] = &[
     ("json-zstd", "disk: allocated bytes/record"),
     ("closed-events", "disk: allocated bytes/record"),
     ("closed-events", "read: records/s"),
+    ("closed-events", "read: server µs/record"),
+    ("batches-16k", "write: server µs/record"),
+    ("batches-16k", "read: server µs/record"),
+    ("tls-batches-16k", "write: server µs/record"),
+    ("tls-batches-16k", "read: server µs/record"),
     ("java-defaults", "write: records/s"),
     ("java-defaults", "write: server µs/record"),
     ("java-defaults", "read: records/s"),
     ("java-defaults", "read: server µs/record"),
     ("transactions", "p50 ms"),
     ("transactions", "server µs/record"),
+    ("beside-nothing", "p99 ms"),
+    ("beside-30", "p99 ms"),
+    ("beside-30", "neighbour: records/s"),
 ];
 
-const CPU: &[Row] = &[
+const WRITES: &[Row] = &[
+    ("slow-12", "server µs/record"),
     ("light-12", "server µs/record"),
     ("light-100", "server µs/record"),
-    ("large", "write: server µs/record"),
-    ("large", "read: server µs/record"),
+    ("fan-out", "server µs/record"),
+    ("batches-16k", "both: server µs/record"),
+    ("closing", "write: server µs/record"),
 ];
 
-const REPLICA_MEMORY: &[Row] = &[
+const THREADED: &[Row] = &[
+    ("light-12", "server µs/record"),
+    ("batches-16k", "both: server µs/record"),
+];
+
+const UNCACHED: &[Row] = &[
+    ("closed-events", "read plain: server µs/record"),
+    ("closed-events", "read: server µs/record"),
     ("used-replicas", "memory: KiB/new replica"),
     ("used-replicas", "memory: KiB/used replica"),
 ];
 
 /// The runs beside the last release: a setting, its value and the rows.
 const WITH_RELEASE: &[(&str, &str, &[Row])] = &[
-    ("worker_threads", "1", CPU),
-    ("worker_threads", "4", CPU),
-    ("storage.tail_cache_total_bytes", "4MiB", REPLICA_MEMORY),
+    ("worker_threads", "1", WRITES),
+    ("worker_threads", "4", THREADED),
+    ("storage.tail_cache_total_bytes", "4MiB", UNCACHED),
 ];
 
 /// Omits the peak memory of `many`, whose partitions get too few messages to reach their working size.
@@ -79,33 +106,36 @@ const ALONE: &[Row] = &[
 /// The README's rows: a description, the workload and its figure.
 const HEADLINES: &[[&str; 3]] = &[
     ["one 1 KiB record at a time: p50, ms", "single", "p50 ms"],
-    ["16 such producers: records/s", "singles-1", "records/s"],
     [
-        "5,000 records/s over 100 partitions, to a consumer: p50, ms",
-        "steady-100",
-        "p50 ms",
+        "300 records/s over 12 partitions, to a consumer: p99, ms",
+        "light-12",
+        "p99 ms",
+    ],
+    ["the same: server cores", "light-12", "server cores"],
+    [
+        "the same over TLS: server cores",
+        "tls-light-12",
+        "server cores",
     ],
     [
-        "500 records/s over 1,000 partitions: p50, ms",
-        "steady-1000",
-        "p50 ms",
-    ],
-    ["the same: server cores", "steady-1000", "server cores"],
-    [
-        "100-byte records in batches: records/s",
-        "small",
-        "write: records/s",
+        "the same to 16 consumers: server cores",
+        "fan-out",
+        "server cores",
     ],
     [
-        "1 KiB records in batches: records/s",
-        "large",
-        "write: records/s",
+        "writing 16 KiB batches: server CPU per record, µs",
+        "batches-16k",
+        "write: server µs/record",
     ],
-    ["reading those: records/s", "large", "read: records/s"],
     [
-        "reading one-record batches: records/s",
+        "reading those: server CPU per record, µs",
+        "batches-16k",
+        "read: server µs/record",
+    ],
+    [
+        "reading compressed one-record batches: server CPU per record, µs",
         "closed-events",
-        "read: records/s",
+        "read: server µs/record",
     ],
 ];
 
@@ -159,7 +189,8 @@ fn released_table(binary: &str, rounds: u32) -> Result<String, Box<dyn Error>> {
     );
     for (key, value, rows) in WITH_RELEASE {
         let variable = format!("IMPRINT_{}", key.to_uppercase().replace('.', "_"));
-        let results = Results::measure(binary, &[(&variable, value)], rounds, &workloads_of(rows))?;
+        let arguments = [vec!["-together", "-scale=0.5"], workloads_of(rows)].concat();
+        let results = Results::measure(binary, &[(&variable, value)], rounds, &arguments)?;
         for row in *rows {
             _ = write!(
                 table,

@@ -8,7 +8,7 @@ use kafka_protocol::messages::{ProduceRequest, TopicName};
 
 use super::log::{Batch, Record};
 use super::observe::PROBE;
-use super::{LINK, OUTPUT, Run, TABLE};
+use super::{INPUT, LINK, OUTPUT, Run, TABLE};
 use crate::check::Invariant::{MirrorPromotion, MirrorReadOnly, MirrorTable, MirrorWrites};
 use crate::history::{note, require};
 use crate::workload::kafka::Client;
@@ -107,11 +107,30 @@ impl Run {
         topics
     }
 
+    /// Puts the source many fetches ahead of its mirror.
+    fn write_backlog(&self) {
+        let mut source = self.source.borrow_mut();
+        let log = &mut source.topics.get_mut(INPUT).expect("it stays").logs[0];
+        for _ in 0..200 {
+            let record = Record {
+                key: "backlog".into(),
+                value: Some(format!("{:01000}", log.end)),
+                time_ms: crate::world::now().cast_signed(),
+            };
+            log.append(vec![record], None, false, &self.actor.rng);
+        }
+    }
+
     /// The table may miss a tombstone meanwhile, and is then left out.
     async fn promote(&self, mut topics: Vec<&'static str>) -> Vec<&'static str> {
+        // A backlog makes a verification outlast its call, and the next one puts the source beyond the verified ends.
+        let mut backlogs = 0..self.actor.rng.pick(&[0, 4]);
         // From before the earliest call that may yet promote.
         let mut least = None;
         self.in_time("the promotion", async || {
+            if backlogs.next().is_some() {
+                self.write_backlog();
+            }
             let ends =
                 BTreeMap::from_iter(topics.iter().map(|topic| (*topic, self.source_ends(topic))));
             let request = v1::PromoteMirrorsRequest {

@@ -121,12 +121,25 @@ impl Run {
         }
     }
 
+    /// Whether a refusal is about a transaction that the source has indeed not committed.
+    fn names_aborted_transaction(&self, refusal: &str) -> bool {
+        let source = self.source.borrow();
+        let mut logs = source.topics[INPUT].logs.iter().enumerate();
+        logs.any(|(index, log)| {
+            refusal
+                .split_once(&format!("{INPUT}/{index} from offset "))
+                .and_then(|(_, rest)| rest.split_once(',')?.0.parse().ok())
+                .is_some_and(|offset| !log.committed.contains_key(&offset))
+        })
+    }
+
     /// The table may miss a tombstone meanwhile, and is then left out.
     async fn promote(&self, mut topics: Vec<&'static str>) -> Vec<&'static str> {
         // A backlog makes a verification outlast its call, and the next one puts the source beyond the verified ends.
         let mut backlogs = 0..self.actor.rng.pick(&[0, 4]);
         // From before the earliest call that may yet promote.
         let mut least = None;
+        let mut accept_aborted = false;
         self.in_time("the promotion", async || {
             if backlogs.next().is_some() {
                 self.write_backlog();
@@ -135,12 +148,17 @@ impl Run {
                 BTreeMap::from_iter(topics.iter().map(|topic| (*topic, self.source_ends(topic))));
             let request = v1::PromoteMirrorsRequest {
                 mirrors: Self::selection(&topics),
+                accept_aborted,
                 ..Default::default()
             };
             let (began, result) = (
                 crate::world::now(),
                 self.actor.client.mirrors().promote(request).await,
             );
+            if let Err(error) = &result {
+                note!("the promotion fails: {error}");
+                accept_aborted |= self.names_aborted_transaction(&error.to_string());
+            }
             let is_done = result.as_ref().is_ok_and(|promoted| promoted.done);
             if is_done
                 || result.is_err()

@@ -118,9 +118,14 @@ const HEADLINES: &[[&str; 3]] = &[
         "server cores",
     ],
     [
-        "the same to 16 consumers: server cores",
+        "the same in plaintext to 16 consumers: server cores",
         "fan-out",
         "server cores",
+    ],
+    [
+        "writing 1 KiB records in large batches: records/s",
+        "large",
+        "write: records/s",
     ],
     [
         "writing 16 KiB batches: server CPU per record, µs",
@@ -133,7 +138,7 @@ const HEADLINES: &[[&str; 3]] = &[
         "read: server µs/record",
     ],
     [
-        "reading compressed one-record batches: server CPU per record, µs",
+        "reading old one-record batches: server CPU per record, µs",
         "closed-events",
         "read: server µs/record",
     ],

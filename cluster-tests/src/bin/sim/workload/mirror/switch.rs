@@ -129,7 +129,9 @@ impl Run {
             refusal
                 .split_once(&format!("{INPUT}/{index} from offset "))
                 .and_then(|(_, rest)| rest.split_once(',')?.0.parse().ok())
-                .is_some_and(|offset| !log.committed.contains_key(&offset))
+                .is_some_and(|offset: u64| {
+                    offset < log.stable() && !log.committed.contains_key(&offset)
+                })
         })
     }
 

@@ -40,6 +40,8 @@ async fn assert_half_stays_free(groups: i32) {
             (request.added, request.v1.max_wait_ms) = (RECORD_LIMIT, 20_000);
             let records = delivered(&worker.exchange(&request).await[0]);
             assert_eq!(numbers(&records), [(offset, 1)]);
+            // A response holds its share until after it is sent, but not until the next one.
+            id_of(&mut worker.wire, "t").await;
             let used = broker.cluster.nodes[0].core().read_bytes_in_flight();
             assert!(used <= BUDGET / 2, "{used} bytes at partition {partition}");
         }

@@ -46,7 +46,9 @@ impl Cluster {
             let partition = self.partition().await;
             let is_evicted = |replica: &v1::ReplicaDescription| {
                 let history = replica.history.as_ref();
-                history.is_some_and(|at| at.local_start_offset == partition.end_offset)
+                // A description reads the sizes before the histories, so an eviction can show in the latter alone.
+                replica.bytes == 0
+                    && history.is_some_and(|at| at.local_start_offset == partition.end_offset)
             };
             partition
                 .replicas

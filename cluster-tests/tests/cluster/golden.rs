@@ -109,8 +109,11 @@ async fn golden_batches_come_back_from_each_node_and_stand_in_the_segments() {
             reply.is_ok_and(|reply| reply.into_inner().batches == expected)
         })
         .await;
-        let segments = disk::segments(&node.data_dir, partition_id).expect("sound segments");
-        let stored: Vec<u8> = segments.iter().flat_map(|s| s.batches.clone()).collect();
-        assert_eq!(stored, expected, "node {}", node.id);
+        // A replica serves from memory what the others have committed, possibly before its own write.
+        eventually("the node's segments hold the same bytes", async || {
+            let segments = disk::segments(&node.data_dir, partition_id);
+            segments.is_ok_and(|all| all.iter().flat_map(|s| &s.batches).eq(&expected))
+        })
+        .await;
     }
 }

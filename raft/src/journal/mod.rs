@@ -22,6 +22,7 @@
 //! not know openraft, gRPC, or what messages mean apart from their times.
 
 mod append;
+mod background_jobs;
 mod config;
 mod files;
 #[doc(hidden)]
@@ -168,6 +169,8 @@ pub struct Journal {
     inner: Mutex<JournalState>,
     damage: DamageMap,
     unverified_segments: UnverifiedSegments,
+    /// Each unfinished background job holds a receiver.
+    background_jobs: tokio::sync::watch::Sender<()>,
     history_indexes: history::index::IndexCache,
     hashed_files: history::HashedFiles,
     aborted_index_cache: transactions::AbortedIndexCache,

@@ -83,25 +83,25 @@ impl Journal {
         self.enqueue_and_wait(Vec::new()).await
     }
 
-    /// Refuses further appends, waits for earlier ones, and records a clean shutdown, which lets the next start skip verifying
-    /// the active segment's checksums.
+    /// Refuses further appends, waits for earlier ones and for background jobs, and records a clean shutdown, which lets the
+    /// next start skip verifying the active segment's checksums.
     pub async fn close(self: &Arc<Self>) -> io::Result<()> {
         self.inner.lock().closed = true;
         let plan = Work::Plan(Box::new(|journal| {
             journal.state_log.wal.checkpoint_group(journal.group)?;
             Ok(journal.plan_close())
         }));
-        self.enqueue_and_wait(vec![Self::relink_work(), plan]).await
+        let closed = self.enqueue_and_wait(vec![Self::relink_work(), plan]).await;
+        self.background_jobs.closed().await;
+        closed
     }
 
     /// Deletes the replica: first its state in the state log, then its directory. After a crash between the two, the next start
     /// quarantines the directory.
     pub async fn drop_group(self: &Arc<Self>) -> io::Result<()> {
-        {
-            let mut inner = self.inner.lock();
-            (inner.closed, inner.is_being_deleted) = (true, true);
-        }
+        self.inner.lock().is_being_deleted = true;
         self.stop_waiting();
+        self.finish_work().await;
         let records = vec![Record::Dropped { group: self.group }];
         let remove = |journal: &Self| {
             let disk = journal.io.disk.as_ref();

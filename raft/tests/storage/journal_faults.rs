@@ -2,10 +2,12 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
 
 use crate::journal_support::history::{History, Op};
 use crate::journal_support::*;
+use futures_util::FutureExt;
 use imprint_raft::disk::sim::{Call, Loss, SimDisk};
 use imprint_raft::disk::{Disk, WarmFiles};
 use imprint_raft::journal::{AppendError, Journal, JournalConfig, VoteRecord};
@@ -395,4 +397,50 @@ fn a_disk_that_lies_is_noticed() {
         history.crash(1, Loss::DropAll);
     }));
     assert!(lost.is_err());
+}
+
+/// Delays each job in turn, as a busy machine may.
+#[test]
+fn no_late_job_changes_the_files_of_a_closed_journal() {
+    let mut outlived = Vec::new();
+    for late in 0.. {
+        let disk = SimDisk::new();
+        let (offload, storage) = manual(&disk, small());
+        let (mut started, mut delayed) = (0, None);
+        let mut run_others = || {
+            while let Some(job) = offload.take_next() {
+                match started == late {
+                    true => delayed = Some(job),
+                    false => job(),
+                }
+                started += 1;
+            }
+        };
+        append(&storage.journal, vec![blank(1, 0)]).unwrap();
+        for index in 1..8 {
+            append(&storage.journal, vec![admit(1, index, 2)]).unwrap();
+            run_others();
+        }
+        let mut close = pin!(storage.journal.close());
+        assert!(close.as_mut().now_or_never().is_none());
+        run_others();
+        let Some(job) = delayed else {
+            assert!(storage.journal.known_digest(0).is_some());
+            break;
+        };
+        let dir = group_dir(&data());
+        let files = || {
+            let names = disk.list(&dir).unwrap().into_iter();
+            Vec::from_iter(names.map(|name| (disk.contents(&dir.join(&name)).unwrap(), name)))
+        };
+        let (closed, before) = (close.as_mut().now_or_never(), files());
+        job();
+        offload.run_all();
+        let changed = files().into_iter().filter(|file| !before.contains(file));
+        if closed.is_some() {
+            outlived.extend(changed.map(|(_, name)| name));
+        }
+        closed.unwrap_or_else(|| now(close)).unwrap();
+    }
+    assert_eq!(outlived, [""; 0]);
 }

@@ -72,6 +72,28 @@ fn a_clean_stop_gives_the_name_back_too() {
 }
 
 #[test]
+fn a_late_check_does_not_restore_a_deleted_replica() {
+    let disk = SimDisk::new();
+    let storage = filled(&disk);
+    now(storage.journal.drop_group()).expect("deleted");
+    assert!(storage.journal.writes_without_name().expect("looked"));
+    now(storage.journal.name_again()).expect("nothing to do");
+    assert!(!disk.exists(&group_dir(&data())).expect("looked"));
+}
+
+#[test]
+fn a_closed_journal_rewrites_no_batch() {
+    let disk = SimDisk::new();
+    let storage = filled(&disk);
+    let (path, journal) = (active(&storage), &storage.journal);
+    now(journal.close()).expect("closed");
+    disk.rewrite(&path, |bytes| bytes.fill(0)).expect("there");
+    let before = disk.contents(&path).expect("there");
+    assert!(journal.digest(journal.synced_offset()).is_err());
+    assert!(disk.contents(&path).expect("there") == before);
+}
+
+#[test]
 fn what_was_put_in_its_place_is_set_aside() {
     let disk = SimDisk::new();
     let storage = filled(&disk);

@@ -129,12 +129,13 @@ impl Node {
 
     fn wait(&self, call: impl Future<Output = io::Result<()>>) -> Option<()> {
         let mut call = std::pin::pin!(call);
-        let early = call.as_mut().now_or_never();
-        self.jobs.run_all();
-        early
-            .or_else(|| call.now_or_never())
-            .expect("all jobs have run")
-            .ok()
+        // A deletion waits for the writer twice.
+        let result = (0..3).find_map(|_| {
+            let result = call.as_mut().now_or_never();
+            self.jobs.run_all();
+            result
+        });
+        result.expect("all jobs have run").ok()
     }
 
     fn truncate(&mut self, group: usize, entries: usize) -> Option<()> {

@@ -120,7 +120,7 @@ impl Groups {
             // checks.
             let named = tokio::time::timeout(FILE_CHECK_INTERVAL, journal.name_again());
             if let Ok(Err(error)) = named.await {
-                // A failed write has ended the process, or the journal is closed.
+                // A failed write has ended the process.
                 tracing::debug!(group = journal.group(), %error, "could not restore the active segment's file");
             }
         }

@@ -95,7 +95,9 @@ impl Groups {
             }
             self.open_replicas.write().remove(&group.id);
             group.stop().await;
-            change(&group.journal).await
+            let changed = change(&group.journal).await;
+            group.journal.finish_work().await;
+            changed
         };
         match self.open_with_retry(spec).await {
             Ok(_) | Err(OpenGroupError::Damaged { .. }) => changed.map_err(|e| e.to_string()),

@@ -246,7 +246,10 @@ async fn a_state_that_can_not_be_had_is_refused_by_the_file_s_name() {
     cluster.start_node(1).await;
     let refused = cluster.open_replica(GROUP, 1, digest).await;
     let error = refused.expect_err("no state can be had");
-    assert!(matches!(error, OpenGroupError::Snapshot { .. }), "{error}");
+    assert!(
+        matches!(error, OpenGroupError::Snapshot { .. }),
+        "{error:?}"
+    );
     assert!(
         error.to_string().contains(&names[0].display().to_string()),
         "{error}"

@@ -206,8 +206,8 @@ impl Journal {
 
     /// Verifies a newly sealed segment and writes its digest, in the background.
     pub(in crate::journal) fn spawn_digest_job(self: &Arc<Self>, segment: &Arc<Segment>) {
-        let (journal, base) = (Arc::clone(self), segment.name.base_offset);
-        self.io.offload.run(Box::new(move || {
+        let base = segment.name.base_offset;
+        self.spawn_background_job(move |journal| {
             let checked = journal.sealed_segment(base).and_then(|sealed| {
                 journal.check_sealed_segment(CheckSource::PageCache, &sealed, &mut |_| true)
             });
@@ -215,7 +215,7 @@ impl Journal {
                 tracing::debug!(group = journal.group, base, %error, "no digest yet");
                 journal.unverified_segments.add(base);
             }
-        }));
+        });
     }
 
     /// Deletes the sidecars and in-memory damage marks of a segment that is being removed.

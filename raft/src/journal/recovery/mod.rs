@@ -237,6 +237,7 @@ impl Journal {
             inner,
             damage,
             unverified_segments: UnverifiedSegments::new(unproved),
+            background_jobs: tokio::sync::watch::Sender::default(),
             history_indexes: Default::default(),
             hashed_files: Default::default(),
             aborted_index_cache: Mutex::default(),

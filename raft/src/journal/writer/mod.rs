@@ -281,6 +281,16 @@ impl Journal {
         }
     }
 
+    /// Queues a repair of the active segment, unless the journal has failed or is closed: another one may own the files by now.
+    pub(super) fn enqueue_repair(self: &Arc<Self>, repair: Work) {
+        let mut inner = self.inner.lock();
+        if !inner.closed && inner.failure_reason.is_none() {
+            inner.write_queue.push(repair);
+            drop(inner);
+            self.start_writer();
+        }
+    }
+
     /// Queues work and waits until it is done.
     pub(super) async fn enqueue_and_wait(self: &Arc<Self>, mut work: Vec<Work>) -> io::Result<()> {
         let (tell, told) = tokio::sync::oneshot::channel();
@@ -414,6 +424,8 @@ impl Journal {
             false => file.sync_data(),
         };
         let segment = synced.is_ok().then(|| Arc::clone(&run.segment));
+        // The preallocation counts from before the callbacks, since one of them may go on to wait for it.
+        let _unfinished = self.background_jobs.subscribe();
         self.handle_sync_result(run, synced);
         if let Some(segment) = segment {
             self.preallocate_if_needed(&segment);

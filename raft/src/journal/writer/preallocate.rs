@@ -49,10 +49,8 @@ impl Journal {
             }
             extent.job_running = true;
         }
-        let (journal, segment) = (Arc::clone(self), Arc::clone(segment));
-        self.io
-            .offload
-            .run(Box::new(move || journal.write_zeros(&segment, step)));
+        let segment = Arc::clone(segment);
+        self.spawn_background_job(move |journal| journal.write_zeros(&segment, step));
     }
 
     fn write_zeros(self: &Arc<Self>, segment: &Segment, step: u64) {

@@ -259,12 +259,13 @@ impl Offload for ManualOffload {
 impl ManualOffload {
     /// Runs what is queued, and what that queues.
     pub fn run_all(&self) {
-        loop {
-            let Some(job) = self.0.lock().pop_front() else {
-                return;
-            };
+        while let Some(job) = self.take_next() {
             job();
         }
+    }
+
+    pub fn take_next(&self) -> Option<Job> {
+        self.0.lock().pop_front()
     }
 }
 

@@ -52,6 +52,12 @@ impl Pair {
         pair
     }
 
+    /// Either other server may serve: the fakes refuse the lookup that follows a new connection, which passes the turn.
+    async fn assert_left_first_server(&mut self) {
+        let node = self.pass_message().await;
+        assert!(matches!(node, 2 | 3), "served by node {node}");
+    }
+
     /// Writes and reads one message; returns the node that served the read.
     async fn pass_message(&mut self) -> u64 {
         let passing = async {
@@ -77,7 +83,7 @@ async fn a_frozen_server_is_left_once_the_cluster_reports_it_dead() {
         let mut pair = Pair::start(&servers, &log).await;
         let _frozen = servers[0].freeze();
         report(&log, &servers, [false, true, true]);
-        assert_eq!(pair.pass_message().await, 2);
+        pair.assert_left_first_server().await;
     }
 }
 
@@ -104,7 +110,7 @@ async fn a_killed_server_is_left_without_back_off() {
     let mut pair = Pair::start(&servers, &log).await;
     let [first, _others @ ..] = servers;
     drop(first);
-    assert_eq!(pair.pass_message().await, 2);
+    pair.assert_left_first_server().await;
 }
 
 #[tokio::test]
@@ -114,6 +120,6 @@ async fn readers_leave_a_replica_that_is_cut_off() {
         log.lock().unwrap().subscriptions.known = subscriptions;
         let mut pair = Pair::start(&servers, &log).await;
         log.lock().unwrap().cut_off = Some(1);
-        assert_eq!(pair.pass_message().await, 2);
+        pair.assert_left_first_server().await;
     }
 }

@@ -127,12 +127,32 @@ async fn a_server_that_is_gone_is_passed_over() {
 }
 
 #[tokio::test]
+async fn a_read_that_the_deadline_cuts_short_reports_the_failure_before_it() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let options = ClientOptions {
+        deadline: Duration::from_secs(1),
+        attempt_timeout: PATIENCE,
+        ..options()
+    };
+    let address = listener.local_addr().unwrap().to_string();
+    let client = Client::connect(&[&address], options).unwrap();
+    // The first connection is closed, and the next one gets no answer.
+    let close_first = async { drop(listener.accept().await) };
+    let (read, ()) = tokio::join!(client.offsets_for_time("t", &[], 0), close_first);
+    let error = read.unwrap_err();
+    assert_eq!((error.code(), error.attempts()), (Code::Unavailable, 2));
+}
+
+#[tokio::test]
 async fn nobody_there_is_unreachable_and_not_sent() {
     let ([gone], client, _) = fakes::<1>().await;
     let address = gone.address.clone();
     drop(gone);
     let mut options = options();
-    options.deadline = Duration::from_millis(200);
+    // One pause of 600 ms: an attempt just before the deadline could time out, with an unknown outcome.
+    options.deadline = Duration::from_secs(1);
+    options.backoff_first = Duration::from_millis(1200);
+    options.backoff_max = options.backoff_first;
     let error = Client::connect(&[&address], options).unwrap();
     let error = send(&error, RetryUnknown::No).await.unwrap_err();
     assert_eq!(error.code(), Code::Unavailable);

@@ -8,7 +8,7 @@
 //! reset, and a write that was sent may still be stored.
 
 use super::{Client, Shared};
-use crate::error::{ClientError, Outcome, TLS_FAILED, UNREACHABLE};
+use crate::error::{ClientError, NO_ANSWER, Outcome, TLS_FAILED, UNREACHABLE};
 use crate::liveness;
 use crate::options::RetryUnknown;
 use crate::pool::Channel;
@@ -77,6 +77,7 @@ impl Client {
         let deadline = Instant::now() + self.shared.options.deadline + plan.on_top();
         let mut progress = Progress::default();
         let mut only_tls_failures = true;
+        let mut late_failure: Option<ClientError> = None;
         loop {
             let error = match self.attempt(&plan, &progress, deadline, &attempt).await {
                 Ok(reply) => return Ok(reply),
@@ -95,8 +96,16 @@ impl Client {
             let misconfigured = only_tls_failures && progress.rounds > 0;
             // An attempt that can't be answered in time would only hide what is known already.
             if misconfigured || Instant::now() + pause + SHORTEST_ATTEMPT >= deadline {
-                let error = progress.in_the_end(error);
+                // A timeout of a short last attempt explains less than the same server's failure before it.
+                let cause = late_failure.filter(|cause| {
+                    error.reason() == Some(NO_ANSWER) && cause.server() == error.server()
+                });
+                let error = progress.in_the_end(cause.unwrap_or(error));
                 return Err(error.after(progress.attempts, progress.any_unknown));
+            }
+            // A write that is unsafe to repeat keeps its timeout, which says that it may have taken effect.
+            if plan.repeat == Repeat::Harmless && Instant::now() + pause + NEWS_FOR >= deadline {
+                late_failure = Some(error);
             }
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;

@@ -73,7 +73,7 @@ impl RunningNode {
     }
 
     async fn release(self) {
-        drop(self.rpc);
+        self.rpc.close().await;
         self.storage.close().await;
         tracing::info!("stopped");
     }

@@ -137,6 +137,17 @@ async fn what_one_node_takes_every_node_serves_also_after_a_restart() {
     cluster.shutdown().await;
 }
 
+/// On one thread, a task that was only told to end has not ended yet.
+#[tokio::test]
+async fn the_ports_are_free_when_a_shutdown_returns() {
+    let data = tempfile::tempdir().expect("dir");
+    let ports = ports(1, true).expect("ports");
+    start(data.path(), &ports).await.shutdown().await;
+    for port in [ports[0].client, ports[0].peer, ports[0].http] {
+        std::net::TcpListener::bind(("127.0.0.1", port)).expect("it is free");
+    }
+}
+
 /// Whoever leads, some node has replicated to another one, and every node has pinged.
 async fn calls_between_nodes_are_on_the_pages(ports: &[Ports]) {
     let mut pages = String::new();

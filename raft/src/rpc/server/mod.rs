@@ -242,7 +242,7 @@ impl Drop for Open {
 #[derive(Debug)]
 pub struct RpcServer {
     local_addr: Option<SocketAddr>,
-    _accept: AbortOnDropHandle<()>,
+    accept: AbortOnDropHandle<()>,
 }
 
 impl RpcServer {
@@ -266,13 +266,20 @@ impl RpcServer {
         let accept = tokio::spawn(accept(shared, listener));
         RpcServer {
             local_addr,
-            _accept: AbortOnDropHandle::new(accept),
+            accept: AbortOnDropHandle::new(accept),
         }
     }
 
     /// Where it listens.
     pub fn local_addr(&self) -> Option<SocketAddr> {
         self.local_addr
+    }
+
+    /// As dropping the server, but also waits until its address is free.
+    pub async fn close(self) {
+        self.accept.abort();
+        // The task ends only by being cancelled.
+        let _ = self.accept.await;
     }
 }
 

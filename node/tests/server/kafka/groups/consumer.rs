@@ -234,24 +234,25 @@ async fn a_stable_group_writes_nothing_and_survives_a_restart() {
     let broker = broker().await;
     let mut a = Consumer::new(&broker, "a").await;
     a.heartbeat().await;
-    let written = async || -> u64 {
+    let written = async || -> Vec<u64> {
         let partitions = broker
             .client
             .admin()
             .describe_partitions("@groups")
             .await
             .unwrap();
-        partitions.iter().map(|one| one.end_offset).sum()
+        partitions.iter().map(|one| one.end_offset).collect()
     };
-    // Each of its partitions also gets the limits, once.
-    eventually("the join is written", async || {
-        (written().await == 9).then_some(())
+    let joined = eventually("each partition has the limits", async || {
+        Some(written().await).filter(|ends| !ends.contains(&0))
     })
     .await;
+    // The join and the coordinator's tick may both write the limits of the group's partition.
+    assert!(matches!(joined.iter().sum(), 9_u64 | 10), "{joined:?}");
     for _ in 0..5 {
         assert_eq!((a.send(None).await, a.heartbeat().await), (0, vec![0, 1]));
     }
-    assert_eq!(written().await, 9);
+    assert_eq!(written().await, joined);
 
     let (broker, epoch) = (broker.restart().await, a.epoch);
     (a.wire, a.assigned) = (broker.connect().await, Vec::new());

@@ -479,7 +479,8 @@ async fn a_replica_goes_on_behind_a_hole_that_was_trimmed_while_it_was_down() {
         drop(opened);
         let end = leading.journal().next_offset();
         let journal = Arc::clone(until_back(&groups, end).await.journal());
-        assert_eq!(journal.start_offset(), start);
+        // The trim's entry follows the last batch.
+        until("the trim is applied", || journal.start_offset() == start).await;
     }
 }
 

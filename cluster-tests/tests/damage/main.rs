@@ -13,6 +13,7 @@ mod give_up;
 mod lost_producers;
 mod repair;
 mod retention;
+mod returned;
 mod running;
 mod small_files;
 mod torn_tails;

@@ -79,7 +79,7 @@ struct Inner {
     checkpoints: BTreeMap<u64, Marks>,
     /// Raft groups whose checkpoint has changed since the last flush.
     dirty_checkpoints: BTreeSet<u64>,
-    /// Raft groups dropped in this run. A late checkpoint must not recreate their state.
+    /// Raft groups dropped in this run, until they get a new replica here. A late checkpoint must not recreate their state.
     dropped_groups: BTreeSet<u64>,
     peers: peers::PeerStarts,
     /// The next flush must write `peers`.
@@ -139,10 +139,14 @@ fn failed_error(reason: &str) -> io::Error {
 impl Inner {
     fn discard_dropped_checkpoints(&mut self, records: &[Record]) {
         for record in records {
-            if let Record::Dropped { group } = record {
-                self.dropped_groups.insert(*group);
-                self.checkpoints.remove(group);
-                self.dirty_checkpoints.remove(group);
+            match record {
+                Record::Dropped { group } => {
+                    self.dropped_groups.insert(*group);
+                    self.checkpoints.remove(group);
+                    self.dirty_checkpoints.remove(group);
+                }
+                Record::Replica { group, .. } => drop(self.dropped_groups.remove(group)),
+                _ => {}
             }
         }
     }

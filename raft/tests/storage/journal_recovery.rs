@@ -483,3 +483,21 @@ fn ao_a_committed_trim_raises_the_log_start_offset() {
     let storage = reopen(&disk, storage).unwrap();
     assert_eq!(storage.journal.start_offset(), 6);
 }
+
+#[test]
+fn ap_a_start_records_the_synced_offset_that_it_finds() {
+    let disk = SimDisk::new();
+    let storage = open_sim(&disk, one_segment());
+    append_ok(&storage.journal, vec![blank(1, 0), admit(1, 1, 2)]);
+    let recorded = |storage: &Storage| storage.state.group(GROUP).unwrap().marks;
+    let storage = reopen(&disk, storage).unwrap();
+    assert_eq!(recorded(&storage).synced_offset, 0);
+    storage.state.flush_lazy();
+    assert_eq!(recorded(&storage).synced_offset, 3);
+    assert!(recorded(&storage).last_header.is_some());
+
+    let path = last(&storage.journal);
+    let storage = reopen(&disk, storage).expect("the recorded header is the last batch's");
+    lose_sector(&disk, &path, 0, 0);
+    assert!(matches!(reopen(&disk, storage), Err(OpenError::Corrupt(_))));
+}

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use crate::journal_support::*;
 use imprint_raft::disk::sim::{Call, Loss, SimDisk};
 use imprint_raft::disk::{Disk, Io};
+use imprint_raft::journal::Journal;
 use imprint_raft::statelog::{
     Control, ControlKind, LogPos, NodeState, Presence, Record, StateLog, StateLogError, VoteRecord,
 };
@@ -153,6 +154,23 @@ fn late_marks_do_not_bring_a_dropped_group_back() {
     assert_eq!(log.groups(), [2]);
     drop(log);
     assert_eq!(open(&disk).unwrap().groups(), [2]);
+}
+
+#[test]
+fn a_replica_that_returns_records_its_synced_offset_and_commit_position() {
+    let disk = SimDisk::new();
+    let storage = open_sim(&disk, one_segment());
+    fill(&storage.journal);
+    now(storage.journal.drop_group()).unwrap();
+
+    now(storage.state.set_replica_marker(GROUP, 2)).unwrap();
+    let (io, state) = (storage.io, Arc::clone(&storage.state));
+    let returned = Journal::open(io, group_dir(&data()), state, GROUP, one_segment()).unwrap();
+    append_ok(&returned, vec![blank(1, 0), admit(1, 1, 2)]);
+    returned.note_committed(at(1, 1));
+    storage.state.flush_lazy();
+    let marks = storage.state.group(GROUP).unwrap().marks;
+    assert_eq!((marks.synced_offset, marks.committed), (3, Some(at(1, 1))));
 }
 
 #[test]

@@ -53,6 +53,7 @@
 //! | am | a foreign file has a segment's name: renamed, copied, empty inside another segment's range, put back after the log's end, another log's, a directory, a dangling link | quarantined, if names or digests reveal it or the journal doesn't open with it; the other rows then apply to any missing data |
 //! | an | the active segment is valid but has another batch in place of the last synced one: an older copy, or another log's | quarantined, as am; its offsets are then missing, and are fetched |
 //! | ao | a committed trim entry above the log start offset | the log start offset rises to it, durably |
+//! | ap | the recorded synced offset is below `E` | good: it is raised to `E`, so that later damage can't pass for a torn tail |
 //!
 //! [`verdict`] decides the rows about the active segment, for `log check` too. `history::store` has the table for the manifest.
 //!
@@ -94,7 +95,7 @@ use super::writer::{Work, WriteQueue};
 use super::{Journal, JournalState, RollSettings};
 use crate::disk::{ClusterMark, Disk, Io};
 use crate::journal::recovery::active::TailSegment;
-use crate::journal::scan::valid_prefix::ScanDepth;
+use crate::journal::scan::valid_prefix::{ScanDepth, hash_of_header};
 use crate::journal::segment::Segment;
 use crate::statelog::{CleanStop, GroupState, Record, StateLog};
 
@@ -116,6 +117,8 @@ struct Recovered {
     metadata: LogMetadata,
     /// Whether the active segment has a batch of an idempotent producer. Always false if only headers were read.
     has_idempotent_batch: bool,
+    /// The hash of the last batch's header, if the log has a batch.
+    last_header: Option<u64>,
     /// The active segment's offsets, if only its headers were read.
     unverified_range: Option<Range<u64>>,
     /// Base offsets of the sealed segments without a digest.
@@ -193,6 +196,7 @@ impl Journal {
         let Recovered {
             metadata: mut shape,
             has_idempotent_batch: names_producer,
+            last_header,
             unverified_range: unread,
             unverified_segments: unproved,
         } = match opening.recover(cfg.initial_roll()) {
@@ -203,6 +207,9 @@ impl Journal {
             }
             recovered => recovered?,
         };
+        if kept.marks.synced_offset < shape.next_offset() && last_header.is_some() {
+            state.note_synced(group, shape.next_offset(), last_header);
+        }
         let copies = ManifestCopies::of(&io, &dir, group);
         let committed = shape.trims_and_voids(shape.pointers.committed());
         let manifest_store = ManifestStore::open(&copies, &state, &committed).map_err(wrap)?;
@@ -329,6 +336,7 @@ impl<'a> Recovery<'a> {
             .last()
             .filter(|found| found.valid_prefix.last.is_some());
         let names_producer = active.is_some_and(|active| active.valid_prefix.has_idempotent_batch);
+        let last_header = active.and_then(|active| active.valid_prefix.last_header);
         let unread = active.filter(|active| active.headers_only);
         let unread =
             unread.map(|active| active.segment.name.base_offset..active.valid_prefix.next_offset);
@@ -340,6 +348,7 @@ impl<'a> Recovery<'a> {
         Ok(Recovered {
             metadata: shape,
             has_idempotent_batch: names_producer,
+            last_header: last_header.map(|header| hash_of_header(&header.encode())),
             unverified_range: unread,
             unverified_segments: unproved,
         })

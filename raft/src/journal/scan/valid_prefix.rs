@@ -32,6 +32,8 @@ pub struct ValidPrefix {
     pub next_offset: u64,
     /// The last valid batch.
     pub last: Option<IndexEntry>,
+    /// The header of that batch.
+    pub last_header: Option<BatchHeader>,
     /// The sparse index of the valid batches.
     pub index: Vec<IndexEntry>,
     pub first_timestamp_us: Option<u64>,
@@ -196,6 +198,7 @@ fn extend_prefix(walked: &mut ValidPrefix, index: u64, prefix: &BatchPrefix) {
     walked.end_byte += header.batch_length;
     walked.next_offset = prefix.next_offset();
     walked.last = Some(spot);
+    walked.last_header = Some(*header);
     walked.batches += 1;
 }
 

@@ -21,9 +21,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{DirLock, Disk, DiskFile, FileId, OpenMode, Space};
 use changes::{ContentChange, NameChange, SplitMix, apply_change, surviving_changes};
@@ -76,10 +76,13 @@ impl Call {
 /// Decides whether a call fails.
 pub type FaultHook = Box<dyn FnMut(Call, &Path) -> Option<io::Error> + Send>;
 
+type CallObserver = Box<dyn Fn(Call, &Path) + Send + Sync>;
+
 /// An in-memory disk that loses unsynced changes in a simulated power cut. Clones share the same disk.
 #[derive(Clone, Default)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
+    observer: Arc<OnceLock<CallObserver>>,
 }
 
 impl fmt::Debug for SimDisk {
@@ -233,6 +236,26 @@ impl SimDisk {
         self.state.lock().fault_hook = hook;
     }
 
+    /// Calls `observer` before each call, also one that makes a directory. No lock is held, so it may block or inspect the disk.
+    /// Only the first observer counts.
+    #[doc(hidden)]
+    pub fn observe_calls(&self, observer: impl Fn(Call, &Path) + Send + Sync + 'static) {
+        let _ = self.observer.set(Box::new(observer));
+    }
+
+    fn announce(&self, call: Call, path: &Path) {
+        if let Some(observer) = self.observer.get() {
+            observer(call, path);
+        }
+    }
+
+    fn begin(&self, call: Call, path: &Path) -> io::Result<MutexGuard<'_, State>> {
+        self.announce(call, path);
+        let mut state = self.state.lock();
+        state.begin_call(call, path)?;
+        Ok(state)
+    }
+
     /// How often this file or directory was synced.
     pub fn syncs(&self, path: &Path) -> u64 {
         self.state
@@ -306,9 +329,8 @@ impl SimDisk {
 
 impl Disk for SimDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        let mut state = self.state.lock();
         let makes = matches!(mode, OpenMode::CreateNew | OpenMode::Truncate);
-        state.begin_call(if makes { Call::Create } else { Call::Open }, path)?;
+        let mut state = self.begin(if makes { Call::Create } else { Call::Open }, path)?;
         let there = state.inode_by_path.get(path).copied();
         let node = match (there, mode) {
             (Some(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
@@ -346,6 +368,7 @@ impl Disk for SimDisk {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.announce(Call::Create, path);
         let mut state = self.state.lock();
         let mut at = Some(path);
         while let Some(dir) = at {
@@ -356,6 +379,7 @@ impl Disk for SimDisk {
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
+        self.announce(Call::Create, path);
         let mut state = self.state.lock();
         let above = super::parent(path)?;
         if !state.dirs.contains(above) {
@@ -366,8 +390,7 @@ impl Disk for SimDisk {
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        let mut state = self.state.lock();
-        state.begin_call(Call::Open, path)?;
+        let state = self.begin(Call::Open, path)?;
         if !state.dirs.contains(path) {
             return Err(not_found(path));
         }
@@ -384,8 +407,7 @@ impl Disk for SimDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.state.lock();
-        state.begin_call(Call::Rename, from)?;
+        let mut state = self.begin(Call::Rename, from)?;
         if let Some(node) = state.inode_by_path.get(from).copied() {
             state.change_name(NameChange::Rename(from.to_owned(), to.to_owned()));
             state.inode_mut(node)?.path = to.to_owned();
@@ -400,8 +422,7 @@ impl Disk for SimDisk {
     }
 
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.state.lock();
-        state.begin_call(Call::Create, to)?;
+        let mut state = self.begin(Call::Create, to)?;
         let node = state.inode_by_path.get(from).copied();
         let node = node.ok_or_else(|| not_found(from))?;
         if state.inode_by_path.contains_key(to) {
@@ -415,8 +436,7 @@ impl Disk for SimDisk {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.state.lock();
-        state.begin_call(Call::Remove, path)?;
+        let mut state = self.begin(Call::Remove, path)?;
         if !state.inode_by_path.contains_key(path) {
             return Err(not_found(path));
         }
@@ -425,16 +445,14 @@ impl Disk for SimDisk {
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.state.lock();
-        state.begin_call(Call::Remove, path)?;
+        let mut state = self.begin(Call::Remove, path)?;
         state.change_name(NameChange::RemoveTree(path.to_owned()));
         state.dirs.retain(|dir| !dir.starts_with(path));
         Ok(())
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.state.lock();
-        state.begin_call(Call::SyncDir, path)?;
+        let mut state = self.begin(Call::SyncDir, path)?;
         *state.sync_counts.entry(path.to_owned()).or_default() += 1;
         if state.ignores_syncs {
             return Ok(());
@@ -450,14 +468,12 @@ impl Disk for SimDisk {
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        let mut state = self.state.lock();
-        state.begin_call(Call::Open, path)?;
+        let state = self.begin(Call::Open, path)?;
         Ok(state.inode_by_path.contains_key(path) || state.dirs.contains(path))
     }
 
     fn file_id(&self, path: &Path) -> io::Result<Option<FileId>> {
-        let mut state = self.state.lock();
-        state.begin_call(Call::Stat, path)?;
+        let state = self.begin(Call::Stat, path)?;
         let node = state.inode_by_path.get(path).copied();
         Ok(node.map(|node| FileId {
             device: 0,
@@ -466,8 +482,7 @@ impl Disk for SimDisk {
     }
 
     fn file_len(&self, path: &Path) -> io::Result<u64> {
-        let mut state = self.state.lock();
-        state.begin_call(Call::Stat, path)?;
+        let mut state = self.begin(Call::Stat, path)?;
         Ok(state.inode_at(path)?.contents.len() as u64)
     }
 
@@ -484,8 +499,7 @@ impl Disk for SimDisk {
     }
 
     fn space(&self, path: &Path) -> io::Result<Space> {
-        let mut state = self.state.lock();
-        state.begin_call(Call::Open, path)?;
+        let state = self.begin(Call::Open, path)?;
         Ok(state.space.unwrap_or(Space {
             free_bytes: 1 << 40,
             total_bytes: 1 << 40,

@@ -22,12 +22,14 @@ impl Drop for SimFile {
 
 impl SimFile {
     fn with_inode<T>(&self, call: Call, act: impl FnOnce(&mut Inode) -> T) -> io::Result<T> {
-        let mut state = self.disk.state.lock();
-        if state.boot_count != self.opened_in_boot {
-            return Err(io::Error::other("opened before the power cut"));
-        }
-        let path = state.inode_mut(self.inode)?.path.clone();
-        state.begin_call(call, &path)?;
+        let path = {
+            let mut state = self.disk.state.lock();
+            if state.boot_count != self.opened_in_boot {
+                return Err(io::Error::other("opened before the power cut"));
+            }
+            state.inode_mut(self.inode)?.path.clone()
+        };
+        let mut state = self.disk.begin(call, &path)?;
         if call == Call::Sync {
             *state.sync_counts.entry(path).or_default() += 1;
         }

@@ -1,6 +1,6 @@
 //! Storage and replication: the journal, the state log, Raft groups and the RPC between nodes.
 //!
-//! Each module uses only those before it: `seams`, `bucket`, `disk`, `datadir`, `meta`, `statelog`, `journal`, `rpc`, `consensus`, `offline`.
+//! Each module uses only those before it: `seams`, `bucket`, `disk`, `datadir`, `meta`, `statelog`, `owner`, `journal`, `rpc`, `consensus`, `offline`.
 
 #[doc(hidden)]
 pub mod bucket;
@@ -13,6 +13,7 @@ pub mod envelopes;
 pub mod journal;
 pub mod meta;
 pub mod offline;
+mod owner;
 #[doc(hidden)]
 pub mod panics;
 #[doc(hidden)]

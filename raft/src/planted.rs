@@ -131,6 +131,10 @@ pub enum Bug {
     DeposedLeaderIsNamed,
     /// Of more than three new replicas, those that have voted wait for their first entry although their candidate is dead.
     VotersAwaitFirstEntry,
+    /// The state log ignores the checkpoints of a Raft group that it has dropped, also once the group has returned.
+    ReturnedReplicaRecordsNothing,
+    /// Closing a replica neither refuses its disk jobs nor waits for them.
+    WorkOutlivesReplica,
 }
 
 #[cfg(debug_assertions)]

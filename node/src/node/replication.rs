@@ -61,7 +61,7 @@ impl RaftReplica {
         read: impl FnOnce(&Arc<Journal>) -> Result<T, journal::ReadError> + Send + 'static,
     ) -> Result<T, ReadError> {
         let journal = Arc::clone(self.journal());
-        offloaded(&self.io, move || read(&journal))
+        offloaded(self.journal().io(), move || read(&journal))
             .await
             .map_err(|error| ReadError::Io(error.to_string()))?
             .map_err(read_error)

@@ -17,7 +17,10 @@ use crate::{
     support::{btree, fan_out::join_all},
     version::MEMBERSHIP,
 };
-use imprint_proto::{ids::NodeId, v1};
+use imprint_proto::{
+    ids::{GroupId, NodeId},
+    v1,
+};
 use imprint_raft::timers;
 use imprint_raft::{
     consensus::{Goal, Group, Groups, Reconfigured, ReplicaNode},
@@ -233,7 +236,13 @@ impl Driver<'_> {
                 None if one.group.journal().is_damaged() => {
                     one.block("the leader's log is damaged".to_owned())
                 }
-                None => one.report.state = "copying".to_owned(),
+                None => {
+                    let (membership, group) = (&self.core.membership, GroupId(one.group.id()));
+                    match membership.why_closed_at(*node, group, &context()).await {
+                        Some(reason) => one.block(reason),
+                        None => one.report.state = "copying".to_owned(),
+                    }
+                }
             },
             Ok(_) => one.report.state = "switching".to_owned(),
             Err(error) => one.block(error.to_string()),

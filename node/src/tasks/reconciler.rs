@@ -10,25 +10,26 @@
 //!
 //! [`plan`] is a pure function; its actions are retried until they succeed.
 
+mod removals;
+
 use crate::{
     backend::{LogState, OpenReplica, ReplicaError, Replicas},
     controller::{ControllerState, PartitionRecord, TopicRecord},
-    core::{CONTROLLER, Core, LocalNode, replicated::InternalTopic},
+    core::{CONTROLLER, Core, replicated::InternalTopic},
     request::context::CallContext,
-    support::{btree, runtime::release_free_memory},
+    support::btree,
     version::{MEMBERSHIP, REPLICATION_COMPRESSION, feature},
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::ids::{GroupId, NodeId, ReplicaId};
 use imprint_proto::pacing::Backoff;
 use imprint_raft::consensus::{Machine, NoMachine};
+use removals::Removals;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// Replicas that are opened at a time: each reads the tail of its log.
 const OPENS_AT_A_TIME: usize = 8;
-/// Replicas that are removed at a time, and share syncs of the state log.
-const REMOVALS_AT_A_TIME: usize = 8;
 /// The pause after a pass that failed.
 const RETRY: Backoff = Backoff::from_millis(1_000, 60_000);
 /// A replica that was closed for a repair and then did not open is missed after this long.
@@ -39,8 +40,6 @@ const REPLAY_PATIENCE: Duration = Duration::from_secs(1);
 /// One attempt to catch up with the controller, and the pause before the next.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const CATCH_UP_AGAIN_AFTER: Duration = Duration::from_millis(100);
-/// Longer than idle replication streams and readers keep a deleted replica.
-const RELEASE_MEMORY_AFTER: Duration = Duration::from_secs(15);
 
 /// How a pass over the state ended.
 enum Pass {
@@ -128,7 +127,7 @@ pub async fn run(core: Arc<Core>, segment_bytes: u64) {
     wait_replayed(&core).await;
     let mut states = core.parts.controller.clone();
     let mut stopping = core.stopping();
-    let mut backoff = RETRY;
+    let (mut backoff, mut removals) = (RETRY, Removals::new(&core));
     // The revision of the moves from which states are current. No replica was removed before their logical version.
     let noted = core.parts.versions.own().noted;
     let mut current_from = feature(MEMBERSHIP)
@@ -138,8 +137,8 @@ pub async fn run(core: Arc<Core>, segment_bytes: u64) {
         let state = Arc::clone(&states.borrow_and_update());
         let revision = state.sections.moves.revision;
         current_from = current_from.map(|from: u64| from.max(revision));
-        let retry = match apply(&core, &state, segment_bytes, current_from == Some(revision)).await
-        {
+        let may_create = current_from == Some(revision);
+        let retry = match apply(&core, &state, &mut removals, segment_bytes, may_create).await {
             Pass::Done => {
                 backoff = RETRY;
                 LOOK_AGAIN_AFTER
@@ -160,6 +159,7 @@ pub async fn run(core: Arc<Core>, segment_bytes: u64) {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => return,
             changed = states.changed() => if changed.is_err() { return },
+            () = removals.late_success() => {}
             () = tokio::time::sleep(retry) => {}
         }
     }
@@ -176,7 +176,13 @@ async fn wait_replayed(core: &Core) {
     let _ = tokio::time::timeout_at(Instant::now() + REPLAY_PATIENCE, replayed).await;
 }
 
-async fn apply(core: &Core, state: &ControllerState, segment_bytes: u64, may_create: bool) -> Pass {
+async fn apply(
+    core: &Core,
+    state: &ControllerState,
+    removals: &mut Removals,
+    segment_bytes: u64,
+    may_create: bool,
+) -> Pass {
     // First of all: a replica that is opened below must not hear a volume that was retired before it was made.
     if let Err(error) = core.parts.cluster.follow_members(state).await {
         tracing::error!(%error, "could not persist the members and their volumes");
@@ -195,9 +201,8 @@ async fn apply(core: &Core, state: &ControllerState, segment_bytes: u64, may_cre
             .partitions()
             .map(|(topic, partition)| (partition.partition_id, (&**topic, partition))),
     );
-    let mut clean = true;
     // Groups whose stored replica is not the one in this state, which is older or could not remove it.
-    let mut occupied = BTreeSet::new();
+    let (mut occupied, mut moved_away) = (BTreeSet::new(), Vec::new());
     for (group, replica) in replicas.replica_ids() {
         let Some((_, partition)) = partitions.get(&group) else {
             continue;
@@ -208,11 +213,13 @@ async fn apply(core: &Core, state: &ControllerState, segment_bytes: u64, may_cre
             .any(|one| one.replica_id == replica)
         {
             reassign(replicas.as_ref(), partition);
-        } else if !state.was_moved_away(partition, replica) || !remove(core, GroupId(group)).await {
+        } else if state.was_moved_away(partition, replica) {
+            moved_away.push(GroupId(group));
+        } else {
             occupied.insert(GroupId(group));
-            clean = false;
         }
     }
+    occupied.extend(removals.remove(moved_away).await);
     let present = Present {
         node: core.node_id(),
         open: &replicas.open_groups(),
@@ -229,15 +236,7 @@ async fn apply(core: &Core, state: &ControllerState, segment_bytes: u64, may_cre
         plan.open.retain(|replica| stored.contains(&replica.group));
     }
     let is_deferred = plan.open.len() < wanted;
-    let removed: Vec<bool> = stream::iter(plan.remove)
-        .map(|group| remove(core, group))
-        .buffer_unordered(REMOVALS_AT_A_TIME)
-        .collect()
-        .await;
-    if removed.contains(&true) {
-        tokio::spawn(release_memory(Arc::clone(&core.node)));
-    }
-    clean &= removed.into_iter().all(|removed| removed);
+    let clean = removals.remove(plan.remove).await.is_empty() && occupied.is_empty();
     core.forget_remote(state.deleted_groups());
     let opens: Vec<_> = plan
         .open
@@ -255,17 +254,6 @@ async fn apply(core: &Core, state: &ControllerState, segment_bytes: u64, may_cre
     match clean && opened.into_iter().all(|opened| opened) {
         true => Pass::Done,
         false => Pass::Failed,
-    }
-}
-
-/// Gives the memory of deleted partitions back to the system, once their last readers have let go of it.
-async fn release_memory(node: Arc<LocalNode>) {
-    tokio::select! {
-        biased;
-        _ = node.stopped() => {}
-        () = tokio::time::sleep(RELEASE_MEMORY_AFTER) => {
-            _ = node.compute(u64::MAX, release_free_memory).await;
-        }
     }
 }
 
@@ -335,20 +323,6 @@ fn machine_of(
             topic.name
         ))),
         None => Ok(Box::new(NoMachine)),
-    }
-}
-
-async fn remove(core: &Core, group: GroupId) -> bool {
-    match core.parts.replicas.remove(group).await {
-        Ok(()) => {
-            core.forget(group);
-            tracing::info!(group = group.0, "removed a replica");
-            true
-        }
-        Err(error) => {
-            tracing::warn!(group = group.0, %error, "could not remove a replica");
-            false
-        }
     }
 }
 

@@ -31,15 +31,13 @@ use super::leadership::{Crowd, LatestTerm, Quiescence, is_quorum};
 use super::machine::GroupMachine;
 use super::membership::assignments::ReplicaAssignments;
 use super::network::Followers;
-use super::snapshot::SnapshotFiles;
-use super::snapshot_task::SnapshotTaskHandle;
 use super::store::{DamagedReadPolicy, SnapshotInstallLock};
 use super::types::{AppRecord, Applied, LogId, TypeConfig, log_pos};
-use crate::disk::offloaded;
 use crate::journal::{
     Journal, Judgement, ProducerRefusal, RollSettings, StoredBefore, TransactionRefusal,
     VoidOutcome,
 };
+use crate::owner::ReplicaOwner;
 use crate::rpc::PeerTable;
 
 pub(crate) type GroupRaft = Raft<TypeConfig, GroupMachine>;
@@ -128,8 +126,7 @@ pub struct Group {
     pub(super) install_lock: SnapshotInstallLock,
     /// True if the group has a state machine, so that snapshots compact its log instead of trims.
     pub(super) has_state_machine: bool,
-    pub(super) snapshot_files: Arc<SnapshotFiles>,
-    pub(super) snapshot_task: SnapshotTaskHandle,
+    pub(super) machine: GroupMachine,
     pub(super) history: ReplicaHistory,
     pub(super) assignments: Arc<ReplicaAssignments>,
     /// The reasons, if any, why this replica must not lead.
@@ -144,8 +141,8 @@ pub struct Group {
     pub(super) disputed_segments: parking_lot::Mutex<DisputedSegments>,
     /// Whether a log read that hits damage fails or waits for the repair.
     pub(crate) damaged_read_policy: watch::Sender<DamagedReadPolicy>,
-    /// The spec for reopening this replica. Taken by the task that closes it for a repair.
-    pub(crate) reopen_spec: parking_lot::Mutex<Option<super::groups::GroupSpec>>,
+    /// The spec for reopening this replica after a repair.
+    pub(crate) reopen_spec: super::groups::GroupSpec,
 }
 
 impl std::fmt::Debug for Group {
@@ -175,6 +172,10 @@ impl Group {
 
     pub fn journal(&self) -> &Arc<Journal> {
         &self.journal
+    }
+
+    pub(crate) fn owner(&self) -> &Arc<ReplicaOwner> {
+        self.journal.owner()
     }
 
     /// Whether openraft's core has stopped, normally because of a fatal error.
@@ -495,22 +496,22 @@ impl Group {
         }
     }
 
-    /// Stops the Raft tasks. Log reads that are waiting for a repair fail.
+    /// Stops Raft and the replica's other tasks, and waits for its disk jobs. Only the journal's writer still takes work.
     pub(crate) async fn stop(&self) {
         self.damaged_read_policy
             .send_replace(DamagedReadPolicy::ReplicaStopping);
         // A write that waits for disk space would block the shutdown of openraft's core.
         self.journal.stop_waiting();
-        self.history.stop().await;
         // A core that panicked has stopped too.
         let _ = self.raft.shutdown().await;
-        // A blocking thread may still be writing a snapshot or the manifest for a cancelled task. Wait for it.
-        let (files, journal) = (Arc::clone(&self.snapshot_files), Arc::clone(&self.journal));
-        let close = move || {
-            files.close();
-            journal.close_manifest();
-        };
-        let _ = offloaded(self.journal.io(), close).await;
+        self.machine.end_high_watermark();
+        self.owner().stop().await;
+    }
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        self.owner().cancel_tasks();
     }
 }
 

@@ -111,7 +111,8 @@ pub(crate) struct GroupMachine(Arc<MachineCore>);
 struct MachineCore {
     journal: Arc<Journal>,
     state: Mutex<MachineState>,
-    high_watermark: watch::Sender<u64>,
+    /// `None` once the replica has stopped.
+    high_watermark: Mutex<Option<watch::Sender<u64>>>,
     snapshot_files: Arc<SnapshotFiles>,
     newest_snapshot: watch::Sender<Option<LogPos>>,
     /// Wakes the snapshot task.
@@ -169,7 +170,7 @@ impl GroupMachine {
         let machine = GroupMachine(Arc::new(MachineCore {
             journal: Arc::clone(journal),
             state: Mutex::new(state),
-            high_watermark: commit,
+            high_watermark: Mutex::new(Some(commit)),
             snapshot_files: files,
             newest_snapshot: watch::Sender::new(newest),
             snapshot_due: Notify::new(),
@@ -213,7 +214,7 @@ impl GroupMachine {
             let membership = decode_membership(bytes).map_err(io::Error::other)?;
             state.membership = StoredMembership::new(Some(log_id(pos)), membership);
         }
-        self.0.high_watermark.send_replace(offset);
+        self.raise_high_watermark(offset);
         Ok(())
     }
 
@@ -256,7 +257,7 @@ impl GroupMachine {
             }
             (Some(_), why) => return Err(why.unwrap_or(ResumeError::Missing)),
         }
-        self.0.high_watermark.send_replace(journal.start_offset());
+        self.raise_high_watermark(journal.start_offset());
         Ok(())
     }
 
@@ -291,16 +292,29 @@ impl GroupMachine {
     }
 
     fn raise_high_watermark(&self, offset: u64) {
-        self.0.high_watermark.send_if_modified(|commit| {
+        self.update_high_watermark(|commit| {
             let rises = offset > *commit;
             *commit = offset.max(*commit);
             rises
         });
     }
 
+    /// Wakes the readers if `update` returns true.
+    fn update_high_watermark(&self, update: impl FnOnce(&mut u64) -> bool) {
+        if let Some(sender) = &*self.0.high_watermark.lock() {
+            sender.send_if_modified(update);
+        }
+    }
+
+    /// Tells the readers that wait for the high watermark that it will never move again.
+    pub(super) fn end_high_watermark(&self) {
+        self.0.high_watermark.lock().take();
+    }
+
     async fn write_snapshot(&self, snap: DecodedSnapshot) -> io::Result<()> {
         let files = Arc::clone(&self.0.snapshot_files);
-        self.write_retrying(move || files.write(&snap)).await?;
+        let owner = self.0.journal.owner();
+        owner.write_patiently(move || files.write(&snap)).await?;
         let newest = self.0.snapshot_files.newest().map(|place| place.pos);
         self.0.newest_snapshot.send_replace(newest);
         Ok(())
@@ -308,18 +322,8 @@ impl GroupMachine {
 
     async fn write_previous_snapshot(&self, snap: DecodedSnapshot) -> io::Result<()> {
         let files = Arc::clone(&self.0.snapshot_files);
-        self.write_retrying(move || files.write_previous(&snap))
-            .await
-    }
-
-    /// Runs a file write, waiting for disk space if needed, so that a full disk does not stop the replica.
-    async fn write_retrying(
-        &self,
-        write: impl Fn() -> io::Result<()> + Send + Sync + 'static,
-    ) -> io::Result<()> {
-        let journal = &self.0.journal;
-        let ends = || journal.fails_on_full_disk();
-        journal.io().patiently(journal.group(), write, ends).await
+        let write = move || files.write_previous(&snap);
+        self.0.journal.owner().write_patiently(write).await
     }
 
     /// Makes the trim durable before its proposer is answered, then wakes the snapshot task to purge.
@@ -330,7 +334,7 @@ impl GroupMachine {
         journal.apply_to_manifest(&entry).await?;
         journal.trim(upto).await?;
         // Those who follow the high watermark report the start offset too.
-        self.0.high_watermark.send_modify(|_| {});
+        self.update_high_watermark(|_| true);
         self.note_applied(id);
         self.0.snapshot_due.notify_one();
         Ok(Applied::Trimmed {
@@ -476,11 +480,6 @@ impl GroupMachine {
 
     pub(super) fn watch_newest_snapshot(&self) -> watch::Receiver<Option<LogPos>> {
         self.0.newest_snapshot.subscribe()
-    }
-
-    /// The snapshot files, which the caller must close when the replica stops.
-    pub(super) fn snapshot_files(&self) -> Arc<SnapshotFiles> {
-        Arc::clone(&self.0.snapshot_files)
     }
 
     pub(super) fn has_state_machine(&self) -> bool {

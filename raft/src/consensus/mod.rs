@@ -36,7 +36,6 @@ mod outbound;
 mod peer_query;
 mod quiesce;
 pub(crate) mod repair;
-mod replica_locks;
 mod runtime;
 mod settings;
 pub(crate) mod snapshot;

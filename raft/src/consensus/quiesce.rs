@@ -149,7 +149,7 @@ impl Groups {
                 && group.is_leader()
             {
                 group.wake_if_leader();
-                tokio::spawn(async move {
+                Arc::clone(group.owner()).spawn(async move {
                     group
                         .raft()
                         .trigger()

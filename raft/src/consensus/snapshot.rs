@@ -374,17 +374,6 @@ pub(crate) struct SnapshotFiles {
 struct ValidSnapshots {
     newest: Option<SnapshotPosition>,
     previous: Option<SnapshotPosition>,
-    /// The replica has stopped, and a reopened one may own the files now.
-    closed: bool,
-}
-
-impl ValidSnapshots {
-    fn check_open(&self) -> io::Result<()> {
-        match self.closed {
-            true => Err(io::Error::other("the replica has stopped")),
-            false => Ok(()),
-        }
-    }
 }
 
 impl SnapshotFiles {
@@ -447,7 +436,6 @@ impl SnapshotFiles {
     /// newer.
     pub(crate) fn write(&self, snap: &DecodedSnapshot) -> io::Result<()> {
         let mut kept = self.valid.lock();
-        kept.check_open()?;
         let at = snap.snapshot_position();
         if kept.newest.is_some_and(|newest| newest.pos >= at.pos) {
             return Ok(());
@@ -470,15 +458,9 @@ impl SnapshotFiles {
         Ok(())
     }
 
-    /// Waits for a write in flight, and makes later writes fail.
-    pub(crate) fn close(&self) {
-        self.valid.lock().closed = true;
-    }
-
     /// Writes `snap` as the previous snapshot too. An older one is useless once the log starts at `snap`.
     pub(crate) fn write_previous(&self, snap: &DecodedSnapshot) -> io::Result<()> {
         let mut kept = self.valid.lock();
-        kept.check_open()?;
         let before = self.dir.join(PREVIOUS_FILE_NAME);
         if kept.previous.is_none() {
             self.quarantine_file(&before, PREVIOUS_FILE_NAME)?;

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use openraft::errors::Fatal;
 use openraft::metrics::WaitError;
-use tokio::task::JoinHandle;
 
 use super::group::GroupRaft;
 use super::machine::GroupMachine;
@@ -25,36 +24,14 @@ const PURGE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The most snapshots in one run. More than one is needed only if the log grows as fast as they are written.
 const SNAPSHOTS_PER_RUN: usize = 4;
 
-/// The handle of a replica's snapshot task. Dropping it aborts the task.
-pub(super) struct SnapshotTaskHandle {
-    task: JoinHandle<()>,
-    machine: GroupMachine,
-}
-
-impl SnapshotTaskHandle {
-    /// Wakes the task, for example after the start offset has advanced.
-    pub(super) fn wake(&self) {
-        self.machine.wake_snapshot_task();
-    }
-}
-
-impl Drop for SnapshotTaskHandle {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
 /// Spawns the snapshot task, which runs once immediately.
-pub(super) fn spawn(raft: GroupRaft, machine: GroupMachine) -> SnapshotTaskHandle {
+pub(super) fn spawn(raft: GroupRaft, machine: &GroupMachine) {
     machine.wake_snapshot_task();
-    let keeper = SnapshotTask {
+    let task = SnapshotTask {
         raft,
         machine: machine.clone(),
     };
-    SnapshotTaskHandle {
-        task: tokio::spawn(keeper.run()),
-        machine,
-    }
+    machine.journal().owner().spawn(task.run());
 }
 
 struct SnapshotTask {

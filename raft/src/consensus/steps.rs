@@ -111,7 +111,7 @@ impl Group {
         }
         if upto > self.journal.start_offset() {
             self.journal.trim_and_wake_readers(upto).await?;
-            self.snapshot_task.wake();
+            self.machine.wake_snapshot_task();
         }
         Ok(())
     }

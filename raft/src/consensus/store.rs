@@ -425,7 +425,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         };
         if crate::planted::Bug::VoteNotSynced.is_planted() {
             let journal = Arc::clone(&self.journal);
-            tokio::spawn(async move { journal.save_vote(record).await });
+            self.journal
+                .owner()
+                .spawn(async move { journal.save_vote(record).await });
             return Ok(());
         }
         self.journal.save_vote(record).await

@@ -13,6 +13,8 @@
 
 mod cluster_mark;
 mod failure;
+pub(crate) mod gate;
+mod gated;
 mod offload;
 mod read_ahead;
 mod real;
@@ -31,6 +33,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 pub use cluster_mark::ClusterMark;
+pub(crate) use offload::offloaded_on;
 pub use offload::{InlineOffload, Offload, RealOffload, offloaded};
 pub(crate) use read_ahead::{
     ReadAheadBuffer, SCAN_CHUNK_BYTES, ignore_media_error, is_damage, is_media_error, scan_len,
@@ -222,6 +225,8 @@ pub struct Io {
     time_indexes: Arc<OnceLock<()>>,
     /// Whether a write or sync has failed, and the callback that records the failure.
     failure_state: Arc<FailureState>,
+    /// Set in the copy that belongs to one replica.
+    gating: Option<Arc<gated::Gating>>,
 }
 
 impl Io {
@@ -243,6 +248,7 @@ impl Io {
             cluster: Arc::default(),
             time_indexes: Arc::default(),
             failure_state: Arc::default(),
+            gating: None,
         }
     }
 
@@ -308,13 +314,17 @@ impl Io {
     /// callback with a timeout, then calls `on_fatal`. `group` is the Raft group that owns the failed file, if any. The caller
     /// must hold no locks.
     pub fn fatal(&self, group: Option<u64>, what: &str) {
+        // A closed replica's changes are refused, which says nothing about the disk.
+        if self.gating.as_ref().is_some_and(|it| it.gate.is_closed()) {
+            return;
+        }
         self.failure_state.mark_failed();
         tracing::error!(
             reason = what,
             "a write or sync failed: no more writes are accepted"
         );
         self.failure_state
-            .record_and_wait(self.offload.as_ref(), group, what);
+            .record_and_wait(self.node_offload(), group, what);
         (self.on_fatal)(what);
     }
 
@@ -339,17 +349,10 @@ impl Io {
     ) -> io::Result<()> {
         let write = Arc::new(write);
         loop {
-            let (tell, told) = tokio::sync::oneshot::channel();
             let (io, job) = (self.clone(), Arc::clone(&write));
-            self.offload.run(Box::new(move || {
-                let written = io.space.with_reserve(io.disk.as_ref(), || job());
-                // The receiver is gone if the waiting task was cancelled.
-                let _ = tell.send(written);
-            }));
-            let written = told.await;
-            let written = written.unwrap_or_else(|_| Err(io::Error::other("the job did not run")));
+            let attempt = move || io.space.with_reserve(io.disk.as_ref(), || job());
+            let written = offloaded(self, attempt).await?;
             let Err(error) = written else { return Ok(()) };
-            // A caller that is stopping has closed its files, so the error does not indicate a disk failure.
             if ends() {
                 return Err(error);
             }

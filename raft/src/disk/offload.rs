@@ -53,14 +53,21 @@ impl Offload for InlineOffload {
     }
 }
 
-/// Runs `work` as a blocking job and returns its result. Fails if the job panics or is dropped.
+/// Runs `work` as a blocking job and returns its result. Fails if the job panics or is dropped, as a closed replica's is.
 pub async fn offloaded<T: Send + 'static>(
     io: &Io,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
+    offloaded_on(io.offload.as_ref(), work).await
+}
+
+pub(crate) async fn offloaded_on<T: Send + 'static>(
+    offload: &dyn Offload,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
     let (tell, told) = tokio::sync::oneshot::channel();
     // The receiver is only gone when its task was cancelled.
-    io.offload.run(Box::new(move || drop(tell.send(work()))));
+    offload.run(Box::new(move || drop(tell.send(work()))));
     told.await
         .map_err(|_| io::Error::other("the blocking work did not finish"))
 }

@@ -16,6 +16,7 @@ use super::{
     AppendError, ControlKind, Done, Journal, JournalState, LogPos, NewEntry, StoredEntry, Turn,
     VoidOutcome, journal_failed_error,
 };
+use crate::disk::gate;
 use crate::statelog::{Control, Record};
 
 /// A validated entry, ready to be added to the log.
@@ -216,40 +217,29 @@ impl Journal {
         } else {
             self.io.clock.now_micros()
         };
-        let refused = {
-            let mut inner = self.inner.lock();
-            if let Some(reason) = inner.failure_reason.clone() {
-                Some((
-                    AppendError::Failed(reason.to_string()),
-                    journal_failed_error(&reason),
-                    done,
-                ))
-            } else if inner.closed {
-                Some((AppendError::Closed, journal_failed_error("closed"), done))
-            } else {
-                let inner = &mut *inner;
-                if inner.producer_persistence.is_incomplete()
-                    && entries.iter().any(NewEntry::has_producer)
-                {
-                    return Err(AppendError::ProducersUnknown);
-                }
-                let staged = stage_entries(&inner.metadata, &mut inner.producers, entries, now_us)?;
-                for entry in staged {
-                    self.append_staged(inner, entry);
-                }
-                let upto = inner.metadata.pointers.last();
-                let offset = inner.metadata.next_offset();
-                inner
-                    .write_queue
-                    .push(Work::Complete(Completion::Synced { upto, offset, done }));
-                None
+        let mut inner = self.inner.lock();
+        let admission = match self.admit_to_queue(&inner, gate::Work::Log) {
+            Ok(admission) => admission,
+            Err(refusal) => {
+                drop(inner);
+                done(Err(journal_failed_error(&refusal.reason())));
+                return Err(refusal);
             }
         };
-        if let Some((error, told, done)) = refused {
-            done(Err(told));
-            return Err(error);
+        let state = &mut *inner;
+        if state.producer_persistence.is_incomplete() && entries.iter().any(NewEntry::has_producer)
+        {
+            return Err(AppendError::ProducersUnknown);
         }
-        self.start_writer();
+        let staged = stage_entries(&state.metadata, &mut state.producers, entries, now_us)?;
+        for entry in staged {
+            self.append_staged(state, entry);
+        }
+        let (upto, offset) = (state.metadata.pointers.last(), state.metadata.next_offset());
+        state
+            .write_queue
+            .push(Work::Complete(Completion::Synced { upto, offset, done }));
+        self.start_writer(inner, admission);
         Ok(())
     }
 

@@ -121,6 +121,16 @@ pub enum AppendError {
     Closed,
 }
 
+impl AppendError {
+    /// The reason of a failed or closed journal, for the callbacks of refused work.
+    pub(super) fn reason(&self) -> String {
+        match self {
+            Self::Failed(reason) => reason.clone(),
+            _ => "closed".to_owned(),
+        }
+    }
+}
+
 /// Why a client's read can't be served.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {

@@ -8,7 +8,7 @@ use super::integrity::damage::BadRange;
 use super::scan::valid_prefix::{ScanDepth, walk_segment};
 use super::segment::Segment;
 use super::{Journal, JournalState};
-use crate::disk::{DiskFile, OpenMode};
+use crate::disk::{Cooling, DiskFile, OpenMode};
 
 /// The offset up to which a segment can be read from disk. `truncation_count` reveals a truncation since this was computed.
 struct ReadableEnd {
@@ -71,11 +71,16 @@ impl Journal {
         self.io.warm.touch(segment, bytes);
     }
 
-    /// Closes the files of a log that was dropped. Blocks, since the last close of a deleted file frees its blocks.
-    pub(crate) fn close_files(&self) {
+    /// Frees the open files, indexes and cached entries of a closed log. An idle stream may hold the journal for any time, and a
+    /// deleted file keeps its disk space while it is open. Blocks.
+    pub(super) fn release_files_and_caches(&self) {
+        // The write-ahead log syncs through the writer's handles. It reports a failure itself.
+        let _ = self.owner.wal().checkpoint_group(self.group);
+        self.evict_tail(0);
         let segments = self.inner.lock().metadata.segments.clone();
         for segment in segments {
             drop(segment.with(|body| body.file.take()));
+            segment.cool_down();
         }
     }
 

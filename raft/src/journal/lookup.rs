@@ -280,6 +280,7 @@ impl Journal {
         let mut buf = vec![0; 256 << 10];
         let mut pos = 0;
         while pos < len {
+            self.owner.check_wanted()?;
             let want = buf
                 .len()
                 .min(usize::try_from(len - pos).unwrap_or(buf.len()));

@@ -22,7 +22,6 @@
 //! not know openraft, gRPC, or what messages mean apart from their times.
 
 mod append;
-mod background_jobs;
 mod config;
 mod files;
 #[doc(hidden)]
@@ -79,12 +78,14 @@ pub use snapshot::Cut;
 pub use time_index::TimeStep;
 pub use transactions::AbortedRange;
 pub use turn::{Row, Turn};
+pub(crate) use unknown_groups::set_aside_leftovers;
 pub use unknown_groups::{group_dir, set_aside_unknown_groups};
 pub use void::VoidOutcome;
 
 pub use crate::statelog::{ControlKind, Done, LogPos, RollSettings, StateLog, VoteRecord};
 
 use crate::disk::Io;
+use crate::owner::ReplicaOwner;
 use integrity::damage::DamageMap;
 use integrity::unverified::UnverifiedSegments;
 use log_metadata::LogMetadata;
@@ -165,12 +166,10 @@ pub struct Journal {
     dir: Arc<Path>,
     group: u64,
     cfg: JournalConfig,
-    state_log: Arc<StateLog>,
+    owner: Arc<ReplicaOwner>,
     inner: Mutex<JournalState>,
     damage: DamageMap,
     unverified_segments: UnverifiedSegments,
-    /// Each unfinished background job holds a receiver.
-    background_jobs: tokio::sync::watch::Sender<()>,
     history_indexes: history::index::IndexCache,
     hashed_files: history::HashedFiles,
     aborted_index_cache: transactions::AbortedIndexCache,
@@ -188,11 +187,6 @@ struct JournalState {
     vote: Option<VoteRecord>,
 
     failure_reason: Option<Arc<str>>,
-    closed: bool,
-    /// The replica is being deleted, so a failed read is not marked as damage.
-    is_being_deleted: bool,
-    /// On a full disk, writes fail instead of waiting for space.
-    fails_on_full_disk: bool,
     /// Offsets in the active segment whose checksums recovery did not verify, because the shutdown was clean.
     unverified_range: Option<Range<u64>>,
 }
@@ -236,7 +230,7 @@ impl Journal {
             }
             inner.commit_producers(pos)
         };
-        self.state_log.note_committed(self.group, pos);
+        self.owner.note_committed(pos);
         if save {
             self.queue_producer_save();
         }
@@ -363,7 +357,11 @@ impl Journal {
         self.group
     }
 
-    /// The disk, clock and job runner that the journal uses.
+    pub(crate) fn owner(&self) -> &Arc<ReplicaOwner> {
+        &self.owner
+    }
+
+    /// The disk, clock and job runner that the journal uses. Once the journal is closed, they refuse jobs and changes.
     pub fn io(&self) -> &Io {
         &self.io
     }

@@ -320,8 +320,7 @@ impl Journal {
             (below.into_iter().chain(gone).collect(), noted)
         };
         self.damage.truncate_to(0);
-        self.state_log
-            .note_synced(self.group, cut.next_offset, None);
+        self.owner.note_synced(cut.next_offset, None);
         let whole = PendingCut {
             offset: cut.next_offset,
             whole: true,

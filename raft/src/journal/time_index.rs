@@ -303,7 +303,6 @@ impl Journal {
     /// Writes the index of a segment that was intact at `version`, unless the file has it already. A failure is only logged,
     /// since the index can be rebuilt.
     pub(super) fn save_time_index(&self, segment: &Segment, version: u32, index: &TimeBlocks) {
-        let _unfinished = self.background_jobs.subscribe();
         let current = segment.sidecar_lock.lock();
         let is_current = *current == version && self.has_segment(segment.name.base_offset);
         if !is_current || self.io.space.is_full() {

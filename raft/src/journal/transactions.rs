@@ -258,10 +258,8 @@ impl Journal {
 
     /// Saves the index as a sidecar. A failure is only logged, since the index can be rebuilt.
     fn save_aborted_index(&self, segment: &Segment, version: u32, index: &AbortedIndex) {
-        let _unfinished = self.background_jobs.subscribe();
         let current = segment.sidecar_lock.lock();
-        let closed = self.inner.lock().closed;
-        if *current != version || closed || self.io.space.is_full() {
+        if *current != version || self.io.space.is_full() {
             return;
         }
         let path = Sidecar::AbortedIndex.path(&segment.path());

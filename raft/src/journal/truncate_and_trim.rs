@@ -1,7 +1,7 @@
 //! Changes other than appends: votes, truncation, purge, trim, close and drop. Snapshots are in [`super::snapshot`].
 //!
-//! Each passes through the writer's queue, so everything before it is written and synced. Only the drop of a failed journal
-//! bypasses the queue.
+//! Each passes through the writer's queue, so everything before it is written and synced. Only a drop does not: it waits for
+//! the close instead.
 //!
 //! # Why is a truncation recorded before and after?
 //!
@@ -17,8 +17,8 @@ use imprint_proto::ids::Offset;
 
 use super::segment::Segment;
 use super::writer::Work;
-use super::{Journal, LogPos, VoteRecord, journal_failed_error};
-use crate::disk::{OpenMode, remove_if_there};
+use super::{Journal, LogPos, VoteRecord};
+use crate::disk::{OpenMode, gate, remove_if_there};
 use crate::statelog::{CleanStop, PendingCut, Record, drop_controls};
 
 impl Journal {
@@ -78,52 +78,28 @@ impl Journal {
             .try_for_each(|segment| self.remove_sidecars(segment))
     }
 
-    /// Waits until all earlier appends are synced.
-    pub async fn drain(self: &Arc<Self>) -> io::Result<()> {
-        self.enqueue_and_wait(Vec::new()).await
-    }
-
-    /// Refuses further appends, waits for earlier ones and for background jobs, and records a clean shutdown, which lets the
-    /// next start skip verifying the active segment's checksums.
+    /// Refuses further work, waits for earlier appends and for background jobs, and records a clean shutdown, which lets the
+    /// next start skip verifying the active segment's checksums. Does nothing more if the journal is closed already.
     pub async fn close(self: &Arc<Self>) -> io::Result<()> {
-        self.inner.lock().closed = true;
-        let plan = Work::Plan(Box::new(|journal| {
-            journal.state_log.wal.checkpoint_group(journal.group)?;
-            Ok(journal.plan_close())
-        }));
-        let closed = self.enqueue_and_wait(vec![Self::relink_work(), plan]).await;
-        self.background_jobs.closed().await;
+        let mut closed = Ok(());
+        if let Ok(_admission) = self.owner.admit(gate::Work::Log) {
+            self.owner.begin_close();
+            let plan = Work::Plan(Box::new(|journal| {
+                journal.owner.wal().checkpoint_group(journal.group)?;
+                Ok(journal.plan_close())
+            }));
+            let work = vec![Self::relink_work(), plan];
+            closed = self.enqueue_and_wait_as(gate::Work::Step, work).await;
+        }
+        self.owner.close().await;
         closed
     }
 
-    /// Deletes the replica: first its state in the state log, then its directory. After a crash between the two, the next start
-    /// quarantines the directory.
+    /// Closes the journal and deletes the replica: first its state in the state log, then its directory. After a crash between
+    /// the two, the next start quarantines the directory.
     pub async fn drop_group(self: &Arc<Self>) -> io::Result<()> {
-        self.inner.lock().is_being_deleted = true;
-        self.stop_waiting();
-        self.finish_work().await;
-        let records = vec![Record::Dropped { group: self.group }];
-        let remove = |journal: &Self| {
-            let disk = journal.io.disk.as_ref();
-            disk.remove_dir_all(&journal.dir)?;
-            journal.state_log.wal.erase_group(journal.group);
-            disk.sync_dir(crate::disk::parent(&journal.dir)?)
-        };
-        if self.inner.lock().failure_reason.is_none() {
-            let work = vec![
-                Work::AppendToStateLog(records),
-                Work::FileOp(Box::new(remove)),
-            ];
-            return self.enqueue_and_wait(work).await;
-        }
-        // A failed journal's writer runs no more work, so bypass its queue.
-        self.state_log.append_synced(records).await?;
-        let (tell, told) = tokio::sync::oneshot::channel();
-        let journal = Arc::clone(self);
-        let job = move || drop(tell.send(remove(&journal)));
-        self.io.offload.run(Box::new(job));
-        told.await
-            .unwrap_or_else(|_| Err(journal_failed_error("stopped")))
+        self.owner.close().await;
+        self.owner.successor().delete(self.dir.to_path_buf()).await
     }
 
     fn plan_truncate(self: &Arc<Self>, last: Option<u64>) -> io::Result<Vec<Work>> {
@@ -177,7 +153,7 @@ impl Journal {
 
             gone
         };
-        self.state_log.note_synced(self.group, end, None);
+        self.owner.note_synced(end, None);
         for base in self.damage.truncate_to(end) {
             tracing::info!(
                 group = self.group,
@@ -215,7 +191,7 @@ impl Journal {
         kept: Option<&Arc<Segment>>,
         len: u64,
     ) -> io::Result<()> {
-        self.state_log.wal.checkpoint_group(self.group)?;
+        self.owner.wal().checkpoint_group(self.group)?;
         for segment in gone.iter().rev() {
             segment.preallocation.lock().stopped = true;
             self.remove_sidecars(segment)?;
@@ -245,7 +221,7 @@ impl Journal {
             return Ok(());
         }
         if self.has_history() {
-            self.state_log.wal.erase_group(self.group);
+            self.owner.wal().erase_group(self.group);
         }
         self.io.disk.sync_dir(&self.dir)
     }

@@ -1,4 +1,4 @@
-//! Quarantines the directories of Raft groups that are not in the state log, before any replica opens.
+//! Quarantines the directories of Raft groups that are not in the state log, and the files that a new replica finds in its own.
 //!
 //! Without votes and control entries such segments can't be used, but they may be the only copy, so they are not deleted. They
 //! are left by a crash while a replica is removed, or by a manual copy.
@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 
 use crate::datadir::quarantine::Quarantine;
 use crate::disk::Io;
-use crate::statelog::StateLog;
+use crate::owner::ReplicaOwner;
+use crate::statelog::{Marks, StateLog};
 
 /// The directory of a group's segments.
 pub fn group_dir(data: &Path, group: u64) -> PathBuf {
@@ -50,4 +51,26 @@ pub fn set_aside_unknown_groups(
         moved.push(aside);
     }
     Ok(moved)
+}
+
+/// Moves the directory of a replica that has stored nothing to `quarantine/`, if it has files. A replica saves a vote or a control
+/// entry before any file, so these are an earlier replica's. Blocks.
+pub(crate) fn set_aside_leftovers(owner: &ReplicaOwner, data: &Path) -> io::Result<()> {
+    let is_new = owner.state().is_some_and(|state| {
+        let has_log = !state.controls.is_empty() || state.purged.is_some();
+        state.vote.is_none() && !has_log && state.marks == Marks::default()
+    });
+    let (io, group) = (owner.io(), owner.group());
+    let (disk, dir) = (io.disk.as_ref(), group_dir(data, group));
+    // Recovery reports a directory that can't be listed.
+    if !is_new || owner.has_history() || !disk.list(&dir).is_ok_and(|names| !names.is_empty()) {
+        return Ok(());
+    }
+    let quarantine = Quarantine::new(disk, data, io.clock.now_micros());
+    let aside = quarantine.set_aside(&dir, &format!("group-{group:020}-of-earlier-replica"))?;
+    tracing::warn!(
+        group, from = %dir.display(), to = %aside.display(),
+        "a new replica's directory had files of an earlier replica: it was moved to quarantine"
+    );
+    Ok(())
 }

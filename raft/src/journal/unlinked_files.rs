@@ -27,7 +27,7 @@ impl Journal {
     /// Rewrites the active segment from its open file if that was removed, moved or replaced. Runs in order with the appends.
     /// On a full disk it logs an error and changes nothing. A closed journal does nothing.
     pub async fn name_again(self: &Arc<Self>) -> io::Result<()> {
-        self.enqueue_repair(Self::relink_work());
+        self.enqueue(vec![Self::relink_work()]);
         self.drain().await
     }
 

@@ -4,8 +4,6 @@
 //! marks are kept beside the state. A mark lasts until its Raft group is dropped.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::sync::Arc;
 
 use super::{Record, StateLog};
 
@@ -25,24 +23,8 @@ impl StateLog {
         self.inner.lock().history_marks.contains(&group)
     }
 
-    /// Marks the Raft group as having history, and waits until that is durable.
-    pub(crate) async fn mark_history(self: &Arc<Self>, group: u64) -> io::Result<()> {
-        match self.queue_history_mark(group) {
-            true => self.append_synced(Vec::new()).await,
-            false => Ok(()),
-        }
-    }
-
-    /// As [`StateLog::mark_history`], but blocks.
-    pub(crate) fn mark_history_blocking(self: &Arc<Self>, group: u64) -> io::Result<()> {
-        match self.queue_history_mark(group) {
-            true => self.append_blocking(Vec::new()),
-            false => Ok(()),
-        }
-    }
-
     /// Adds a mark to the next flush. False if it is durable already.
-    fn queue_history_mark(&self, group: u64) -> bool {
+    pub(crate) fn queue_history_mark(&self, group: u64) -> bool {
         let mut inner = self.inner.lock();
         let is_new = !inner.history_marks.contains(&group);
         if is_new {

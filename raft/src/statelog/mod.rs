@@ -10,6 +10,7 @@
 //! * When most of the file is obsolete it is compacted. Both new copies are written under temporary names and synced, then
 //!   renamed one after the other. Copies of different generations can only mean a crash between the renames; the newer one is
 //!   complete.
+//! * The log can't tell a Raft group's replicas apart. Their records come through their owners, which refuse late ones.
 //! * A failed write or sync is final: every pending and later append gets the error.
 //! * A full disk is not a failure. The write waits at the [`crate::disk::SpaceGate`] and is retried when there may be space;
 //!   its records are durable once both copies have them. A compaction that finds the disk full is put off until the log has
@@ -49,6 +50,7 @@ pub use types::{
 };
 
 use crate::disk::{DiskFile, Io, is_no_space};
+use crate::planted::Bug;
 use crate::seams::Entropy;
 
 /// A completion callback. It is called once: with `Ok` when the write is durable, or with the error.
@@ -79,7 +81,7 @@ struct Inner {
     checkpoints: BTreeMap<u64, Marks>,
     /// Raft groups whose checkpoint has changed since the last flush.
     dirty_checkpoints: BTreeSet<u64>,
-    /// Raft groups dropped in this run, until they get a new replica here. A late checkpoint must not recreate their state.
+    /// Only for [`Bug::ReturnedReplicaRecordsNothing`].
     dropped_groups: BTreeSet<u64>,
     peers: peers::PeerStarts,
     /// The next flush must write `peers`.
@@ -139,14 +141,12 @@ fn failed_error(reason: &str) -> io::Error {
 impl Inner {
     fn discard_dropped_checkpoints(&mut self, records: &[Record]) {
         for record in records {
-            match record {
-                Record::Dropped { group } => {
+            if let Record::Dropped { group } = record {
+                self.checkpoints.remove(group);
+                self.dirty_checkpoints.remove(group);
+                if Bug::ReturnedReplicaRecordsNothing.is_planted() {
                     self.dropped_groups.insert(*group);
-                    self.checkpoints.remove(group);
-                    self.dirty_checkpoints.remove(group);
                 }
-                Record::Replica { group, .. } => drop(self.dropped_groups.remove(group)),
-                _ => {}
             }
         }
     }
@@ -454,6 +454,9 @@ impl StateLog {
             inner.history_marks.extend(&flight.history_marks);
             for record in &flight.records {
                 history::forget_if_dropped(&mut inner.history_marks, record);
+                if let Record::Dropped { group } = record {
+                    self.clean_shutdowns.lock().remove(group);
+                }
             }
             (
                 inner.files.compacted_len,

@@ -433,14 +433,20 @@ fn no_late_job_changes_the_files_of_a_closed_journal() {
             let names = disk.list(&dir).unwrap().into_iter();
             Vec::from_iter(names.map(|name| (disk.contents(&dir.join(&name)).unwrap(), name)))
         };
-        let (closed, before) = (close.as_mut().now_or_never(), files());
+        // The last step of a close is a job of its own.
+        let mut poll_close = || {
+            let first = close.as_mut().now_or_never();
+            offload.run_all();
+            first.or_else(|| close.as_mut().now_or_never())
+        };
+        let (closed, before) = (poll_close(), files());
         job();
         offload.run_all();
         let changed = files().into_iter().filter(|file| !before.contains(file));
         if closed.is_some() {
             outlived.extend(changed.map(|(_, name)| name));
         }
-        closed.unwrap_or_else(|| now(close)).unwrap();
+        closed.or_else(poll_close).expect("no job is left").unwrap();
     }
     assert_eq!(outlived, [""; 0]);
 }

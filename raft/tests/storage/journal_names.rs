@@ -76,7 +76,7 @@ fn a_late_check_does_not_restore_a_deleted_replica() {
     let disk = SimDisk::new();
     let storage = filled(&disk);
     now(storage.journal.drop_group()).expect("deleted");
-    assert!(storage.journal.writes_without_name().expect("looked"));
+    assert!(!storage.journal.writes_without_name().expect("looked"));
     now(storage.journal.name_again()).expect("nothing to do");
     assert!(!disk.exists(&group_dir(&data())).expect("looked"));
 }

@@ -144,15 +144,14 @@ fn marks_wait_for_the_next_sync_or_for_the_flush() {
 #[test]
 fn late_marks_do_not_bring_a_dropped_group_back() {
     let disk = SimDisk::new();
-    let log = five_votes(&disk);
-    log.note_synced(1, 10, None);
-    log.append_blocking(vec![Record::Dropped { group: 1 }])
-        .unwrap();
-    log.note_committed(1, LogPos { term: 1, index: 1 });
-    log.flush_lazy();
-    log.append_blocking(vec![vote(2, 1)]).unwrap();
-    assert_eq!(log.groups(), [2]);
-    drop(log);
+    let Storage { state, journal, .. } = open_sim(&disk, one_segment());
+    fill(&journal);
+    now(journal.drop_group()).unwrap();
+    journal.note_committed(at(1, 1));
+    state.flush_lazy();
+    state.append_blocking(vec![vote(2, 1)]).unwrap();
+    assert_eq!(state.groups(), [2]);
+    drop((state, journal));
     assert_eq!(open(&disk).unwrap().groups(), [2]);
 }
 

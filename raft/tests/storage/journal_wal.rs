@@ -129,8 +129,8 @@ impl Node {
 
     fn wait(&self, call: impl Future<Output = io::Result<()>>) -> Option<()> {
         let mut call = std::pin::pin!(call);
-        // A deletion waits for the writer twice.
-        let result = (0..3).find_map(|_| {
+        // A deletion waits for three jobs in turn: the release of its files, its record, and the removal.
+        let result = (0..4).find_map(|_| {
             let result = call.as_mut().now_or_never();
             self.jobs.run_all();
             result

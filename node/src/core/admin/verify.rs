@@ -216,7 +216,7 @@ impl Admin {
                 .take(Work::Backlog, BACKGROUND, TURN_BYTES)
                 .await;
             let read = replica.read(next, offsets.end, TURN_BYTES).await;
-            let read = read.map_err(read_failure)?;
+            let read = read.map_err(|error| read_failure(replica, error))?;
             if read.next_offset <= next {
                 break;
             }
@@ -245,7 +245,10 @@ impl Admin {
         while replica.offsets().synced < upto && Instant::now() + SYNC_LOOK < deadline {
             tokio::time::sleep(SYNC_LOOK).await;
         }
-        let digest = replica.digest(upto).await.map_err(read_failure)?;
+        let digest = replica
+            .digest(upto)
+            .await
+            .map_err(|error| read_failure(replica, error))?;
         check_history_files(replica).await?;
         let segments = digest.segments.iter().map(|segment| v1::SegmentDigest {
             base_offset: segment.base_offset,

@@ -11,7 +11,11 @@ mod status;
 use super::{
     control::Control,
     local::LocalNode,
-    routing::{Router, lookup::partition_in, query::questions},
+    routing::{
+        Router,
+        lookup::partition_in,
+        query::{questions, replica_query},
+    },
 };
 use crate::{
     config::HostPort,
@@ -28,7 +32,11 @@ use crate::{
     version::MEMBERSHIP,
 };
 use bytes::Bytes;
-use imprint_proto::{envelope, ids::NodeId, v1};
+use imprint_proto::{
+    envelope,
+    ids::{GroupId, NodeId},
+    v1,
+};
 use parking_lot::Mutex;
 use plan::Planner;
 use std::{collections::BTreeSet, sync::Arc};
@@ -82,6 +90,18 @@ impl Membership {
             control: Arc::clone(control),
             led: Mutex::default(),
         }
+    }
+
+    /// Why a move's new replica is not open, if its node says that it is not.
+    pub(crate) async fn why_closed_at(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        context: &CallContext,
+    ) -> Option<String> {
+        let query = replica_query(group, 0, false);
+        let failure = self.router.describe_at(node, query, context).await.err()?;
+        (failure.reason == Reason::ReplicaNotOpen).then_some(failure.message)
     }
 
     /// A linearizable read of the controller's state.

@@ -648,7 +648,7 @@ impl Copier<'_> {
                 .replica
                 .read(end - 1, end, 1)
                 .await
-                .map_err(read_failure)?;
+                .map_err(|error| read_failure(self.replica, error))?;
             let batches = batches_in(&read.pieces).map_err(Failure::internal)?;
             let batch = batches
                 .first()

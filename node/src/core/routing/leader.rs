@@ -434,13 +434,15 @@ pub(crate) fn linearize_failure(error: LinearizeError) -> Failure {
 }
 
 /// A damaged log is an error that says so, never an empty answer.
-pub(crate) fn read_failure(error: ReadError) -> Failure {
+pub(crate) fn read_failure(replica: &dyn Replica, error: ReadError) -> Failure {
     let message = error.to_string();
     match error {
         ReadError::BelowStart { start, .. } => {
             Failure::new(Reason::OffsetOutOfRange, message).with_range(start, start)
         }
         ReadError::Corrupt(_) => Failure::new(Reason::Corrupt, message),
+        // The replica was closed during the read.
+        ReadError::Io(_) if replica.has_stopped() => Failure::new(Reason::ReplicaNotOpen, message),
         ReadError::Io(_) => Failure::internal(message),
     }
 }
@@ -449,12 +451,12 @@ pub(crate) fn read_failure(error: ReadError) -> Failure {
 /// now calls for a retry.
 pub(crate) fn read_failure_at(replica: &dyn Replica, from: u64, error: ReadError) -> Failure {
     match error {
-        ReadError::Io(_) if from < replica.local_start() => {
+        ReadError::Io(_) if from < replica.local_start() && !replica.has_stopped() => {
             crate::failure::Subreason::BucketUnavailable.failure(error.to_string())
         }
         ReadError::Io(_) if replica.history_version().is_some() => {
             Failure::new(Reason::ReplicaNotOpen, error.to_string())
         }
-        error => read_failure(error),
+        error => read_failure(replica, error),
     }
 }

@@ -175,7 +175,10 @@ impl Router {
         let log = replica.offsets();
         let first = offset.max(log.start);
         let stamp_us = match first < log.commit {
-            true => replica.stamp_at(first).await.map_err(read_failure)?,
+            true => replica
+                .stamp_at(first)
+                .await
+                .map_err(|error| read_failure(replica, error))?,
             false => None,
         };
         Ok(PlaceState {

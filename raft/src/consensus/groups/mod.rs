@@ -4,14 +4,15 @@
 //! * A directory opens only under the replica id that its marker names. A replica on an empty disk
 //!   takes an old id only through volume replacement, which decides when it may vote again.
 //! * At most one replica of a group lives on a node.
-//! * Dropping a group stops its Raft tasks before its files go.
+//! * A replica's owner has closed before its files are deleted or opened again.
 
+mod close;
 mod open;
+mod slots;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use imprint_proto::ids::NodeId;
 use openraft::Config;
@@ -32,17 +33,19 @@ use super::membership::volume_replacement::VolumeReplacement;
 use super::repair::{
     DownGroup, MAX_CONCURRENT_REPAIR_READS, OfflineReplica, RepairCounts, RepairStats,
 };
-use super::replica_locks::ReplicaLocks;
 use super::settings::{GroupsConfig, raft_config};
-use crate::disk::{Io, offloaded};
+use crate::disk::Io;
 use crate::rpc::PeerTable;
-use crate::statelog::{Record, StateLog};
+use crate::statelog::StateLog;
 use crate::timers;
 
 pub use open::{GroupSpec, OpenGroupError};
+pub(super) use slots::SlotGuard;
 
-/// Reads of a deleted replica that are in flight get this long to finish.
-const DELETED_REPLICA_READ_GRACE: Duration = Duration::from_secs(2);
+use slots::ReplicaSlots;
+
+/// Replicas that are deleted at a time. They share syncs of the state log.
+const MAX_CONCURRENT_DELETIONS: usize = 8;
 
 /// Why [`Groups::new`] failed.
 #[derive(Debug, thiserror::Error)]
@@ -92,8 +95,8 @@ pub struct Groups {
     /// Limits how many repair requests from other nodes are served at once.
     pub(crate) repair_permits: Semaphore,
     pub(crate) repair_stats: Arc<RepairStats>,
-    /// Serializes opening, reopening and dropping a replica, each of which takes several steps.
-    pub(super) replica_locks: ReplicaLocks,
+    pub(super) slots: ReplicaSlots,
+    deletion_permits: Semaphore,
 }
 
 impl std::fmt::Debug for Groups {
@@ -154,7 +157,8 @@ impl Groups {
             repair_permits: Semaphore::new(MAX_CONCURRENT_REPAIR_READS),
             history: Arc::new(NodeHistory::new(Arc::clone(&repair_stats))),
             repair_stats,
-            replica_locks: ReplicaLocks::default(),
+            slots: ReplicaSlots::default(),
+            deletion_permits: Semaphore::new(MAX_CONCURRENT_DELETIONS),
         });
         let weak = Arc::downgrade(&groups);
         groups.io.set_last_words(move |group, failed| {
@@ -219,11 +223,7 @@ impl Groups {
         self.offline_replicas.read().values().cloned().collect()
     }
 
-    pub(crate) fn remove_offline(&self, group_id: u64) {
-        self.offline_replicas.write().remove(&group_id);
-    }
-
-    /// The replicas that are out of service: awaiting repair, recovering from a volume replacement, or unable to open.
+    /// The replicas that are out of service: awaiting repair, recovering from a volume replacement, unable to open, or slow to close.
     pub fn down_groups(&self) -> Vec<DownGroup> {
         let damaged = self.all_offline();
         let damaged = damaged.iter().map(|down| down.describe());
@@ -250,7 +250,13 @@ impl Groups {
             ranges: Vec::new(),
             state: reason.clone(),
         });
-        damaged
+        let closing = self.slots.slow_closes().into_iter().map(|slow| DownGroup {
+            group: slow.group,
+            ranges: Vec::new(),
+            state: slow.to_string(),
+        });
+        closing
+            .chain(damaged)
             .chain(renewing)
             .chain(brought_on)
             .chain(refused)
@@ -261,74 +267,7 @@ impl Groups {
         crate::journal::group_dir(&self.data_dir, group)
     }
 
-    /// Stops a replica and deletes its data.
-    pub async fn drop_group(&self, group_id: u64) -> Result<(), OpenGroupError> {
-        let _turn = self.replica_locks.lock_replica(group_id).await;
-        self.remove_offline(group_id);
-        self.open_errors.write().remove(&group_id);
-        self.volume_replacement.forget(group_id);
-        self.reopen_retries.forget(group_id);
-        self.first_offsets.write().remove(&group_id);
-        self.assignments.remove(group_id);
-        let Some(group) = self.open_replicas.write().remove(&group_id) else {
-            return self.delete_closed_replica(group_id).await;
-        };
-        group.stop().await;
-        let dropped = group.journal.drop_group().await;
-        // An idle stream may hold the replica for any time, and a deleted file keeps its disk space while it is open.
-        let journal = Arc::downgrade(&group.journal);
-        tokio::spawn(async move {
-            tokio::time::sleep(DELETED_REPLICA_READ_GRACE).await;
-            if let Some(journal) = journal.upgrade() {
-                let io = journal.io().clone();
-                let _ = offloaded(&io, move || journal.close_files()).await;
-            }
-        });
-        dropped.map_err(|source| OpenGroupError::Io {
-            group: group_id,
-            source,
-        })
-    }
-
-    /// Deletes a replica that is not open. The drop is recorded in the state log first, so that a partly deleted replica never
-    /// votes.
-    async fn delete_closed_replica(&self, group: u64) -> Result<(), OpenGroupError> {
-        let wrap = |source| OpenGroupError::Io { group, source };
-        if self.state_log.group(group).is_some() {
-            let dropped = self
-                .state_log
-                .append_synced(vec![Record::Dropped { group }]);
-            dropped.await.map_err(wrap)?;
-        }
-        let (disk, dir) = (Arc::clone(&self.io.disk), self.group_dir(group));
-        offloaded(&self.io, move || {
-            if !disk.exists(&dir)? {
-                return Ok(());
-            }
-            disk.remove_dir_all(&dir)?;
-            disk.sync_dir(crate::disk::parent(&dir)?)
-        })
-        .await
-        .and_then(|removed| removed)
-        .map_err(wrap)
-    }
-
     pub(crate) fn flush_checkpoints(&self) {
         self.state_log.flush_lazy();
-    }
-
-    /// Stops every replica; their files stay.
-    pub async fn shutdown(&self) {
-        let _turn = self.replica_locks.lock_all().await;
-        let groups = std::mem::take(&mut *self.open_replicas.write());
-        let stops = groups.values().map(|group| async {
-            group.stop().await;
-            group.journal.close().await
-        });
-        for result in futures_util::future::join_all(stops).await {
-            if let Err(error) = result {
-                tracing::warn!(%error, "a journal did not close cleanly; the next start re-checks it");
-            }
-        }
     }
 }

@@ -11,7 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Config, Raft};
 use tokio::sync::{Semaphore, watch};
 
-use super::Groups;
+use super::{Groups, SlotGuard};
 use crate::causes::with_causes;
 use crate::consensus::catchup::QuorumMonitor;
 use crate::consensus::freshness::Freshness;
@@ -30,7 +30,8 @@ use crate::consensus::snapshot::{SnapshotOwner, producer_tables};
 use crate::consensus::snapshot_task;
 use crate::consensus::store::{DamagedReadPolicy, LogStore, SnapshotInstallLock};
 use crate::disk::offloaded;
-use crate::journal::{BadRange, Journal, JournalConfig, OpenError, Rescue};
+use crate::journal::{BadRange, Journal, JournalConfig, OpenError, Rescue, set_aside_leftovers};
+use crate::owner::ReplicaOwner;
 use crate::statelog::Record;
 
 /// The parameters for opening one replica.
@@ -122,13 +123,25 @@ impl Groups {
     /// With [`OpenGroupError::Damaged`] the replica is repaired in the background and then opened; with
     /// [`OpenGroupError::Renewing`] it is opened once the other voters have answered.
     pub async fn open_group(&self, spec: GroupSpec) -> Result<Arc<Group>, OpenGroupError> {
-        let _turn = self.replica_locks.lock_replica(spec.group_id).await;
+        let mut slot = self.lock_to_open(spec.group_id).await?;
         self.assignments.insert(&spec);
-        self.open_locked(spec).await
+        self.open_locked(&mut slot, spec).await
+    }
+
+    pub(in crate::consensus) async fn lock_to_open(
+        &self,
+        group: u64,
+    ) -> Result<SlotGuard<'_>, OpenGroupError> {
+        let locked = self.slots.lock_unless_slow(group).await;
+        locked.map_err(|slow| OpenGroupError::Raft {
+            group,
+            reason: slow.to_string(),
+        })
     }
 
     pub(in crate::consensus) async fn open_locked(
         &self,
+        slot: &mut SlotGuard<'_>,
         spec: GroupSpec,
     ) -> Result<Arc<Group>, OpenGroupError> {
         if let Some(group) = self.get(spec.group_id) {
@@ -143,10 +156,13 @@ impl Groups {
         }
         let spec = self.defer_open_until_terms_known(spec)?;
         let id = spec.group_id;
-        let started = self.start_boxed(spec).await;
+        let owner = ReplicaOwner::new(&self.io, Arc::clone(&self.state_log), id, spec.replica_id);
+        slot.hand_over(&owner).await;
+        let started = self.start_boxed(&owner, spec).await;
         match &started {
             Err(error) if !matches!(error, OpenGroupError::Damaged { .. }) => {
                 self.open_errors.write().insert(id, with_causes(error));
+                slot.close_owner().await;
             }
             _ => drop(self.open_errors.write().remove(&id)),
         }
@@ -161,24 +177,39 @@ impl Groups {
 
     /// An `async fn` is compiled in the crate that awaits it. This plain function keeps openraft's core in this crate.
     #[inline(never)]
-    fn start_boxed(&self, spec: GroupSpec) -> BoxFuture<'_, Result<Arc<Group>, OpenGroupError>> {
-        Box::pin(self.start_replica(spec))
+    fn start_boxed<'a>(
+        &'a self,
+        owner: &'a Arc<ReplicaOwner>,
+        spec: GroupSpec,
+    ) -> BoxFuture<'a, Result<Arc<Group>, OpenGroupError>> {
+        Box::pin(async move {
+            let group = spec.group_id;
+            let started = owner.run(self.start_replica(owner, spec)).await;
+            started.map_err(|closed| OpenGroupError::Io {
+                group,
+                source: closed.into(),
+            })?
+        })
     }
 
-    async fn start_replica(&self, spec: GroupSpec) -> Result<Arc<Group>, OpenGroupError> {
+    async fn start_replica(
+        &self,
+        owner: &Arc<ReplicaOwner>,
+        spec: GroupSpec,
+    ) -> Result<Arc<Group>, OpenGroupError> {
         let id = spec.group_id;
         let again = spec.for_reopen();
-        self.check_replica_id(id, spec.replica_id).await?;
-        let journal = match self.open_journal(&spec).await {
+        self.check_replica_id(owner).await?;
+        let journal = match self.open_journal(owner, &spec).await {
             Err(OpenGroupError::Journal {
                 source: OpenError::Corrupt(bad),
                 ..
-            }) => return Err(self.take_offline(spec, bad).await),
+            }) => return Err(self.take_offline(owner, spec, bad).await),
             opened => opened?,
         };
         if journal.lacks_manifest() {
             let reason = "both copies of its manifest are lost or damaged".to_owned();
-            return Err(self.register_offline(again, DamagedLog::Opened(journal), reason));
+            return Err(self.register_offline(owner, again, DamagedLog::Opened(journal), reason));
         }
         let taken = self.save_fencing_vote(&journal).await;
         taken.map_err(|source| OpenGroupError::Io { group: id, source })?;
@@ -190,15 +221,20 @@ impl Groups {
             // The position at which the state machine resumes lies in a damaged range.
             Err(OpenGroupError::Io { source, .. }) if journal.is_damaged() => {
                 let reason = source.to_string();
-                return Err(self.register_offline(again, DamagedLog::Opened(journal), reason));
+                return Err(self.register_offline(
+                    owner,
+                    again,
+                    DamagedLog::Opened(journal),
+                    reason,
+                ));
             }
             resumed => resumed?,
         };
         if journal.lacks_producers() {
             let reason = "its producer state depends on a damaged range of its log".to_owned();
-            return Err(self.register_offline(again, DamagedLog::Opened(journal), reason));
+            return Err(self.register_offline(owner, again, DamagedLog::Opened(journal), reason));
         }
-        let (keeps_state, files) = (machine.has_state_machine(), machine.snapshot_files());
+        let keeps_state = machine.has_state_machine();
         let followers = Followers::new(Pacing::new(self));
         let network = GroupNetwork {
             followers: Arc::clone(&followers),
@@ -233,7 +269,12 @@ impl Groups {
             // An entry that openraft reads at start-up lies in a damaged range.
             Err(error) if journal.is_damaged() => {
                 let reason = error.to_string();
-                return Err(self.register_offline(again, DamagedLog::Opened(journal), reason));
+                return Err(self.register_offline(
+                    owner,
+                    again,
+                    DamagedLog::Opened(journal),
+                    reason,
+                ));
             }
             Err(error) => {
                 return Err(OpenGroupError::Raft {
@@ -254,7 +295,7 @@ impl Groups {
         // Until the core first publishes its metrics the membership looks empty, so a caller that queries all members would
         // query none. A core that has already stopped also ends this wait.
         let _ = raft.metrics().changed().await;
-        let keeper = snapshot_task::spawn(raft.clone(), machine);
+        snapshot_task::spawn(raft.clone(), &machine);
         let group = Arc::new_cyclic(|group| Group {
             id,
             replica: spec.replica_id,
@@ -271,9 +312,8 @@ impl Groups {
             freshness_tracker: Freshness::default(),
             install_lock: installing,
             has_state_machine: keeps_state,
-            snapshot_files: files,
             assignments: Arc::clone(&self.assignments),
-            snapshot_task: keeper,
+            machine,
             history: history.owned_by(group),
             leader_eligibility: LeaderEligibility::default(),
             has_diverged: AtomicBool::new(false),
@@ -281,7 +321,7 @@ impl Groups {
             replication_blocked_reason: parking_lot::Mutex::default(),
             disputed_segments: parking_lot::Mutex::default(),
             damaged_read_policy: on_damage,
-            reopen_spec: parking_lot::Mutex::new(Some(again)),
+            reopen_spec: again,
         });
         self.restrict_if_suspect(&group);
         self.restrict_if_replaced(&group);
@@ -298,7 +338,7 @@ impl Groups {
                 own_node: self.node_id,
                 stranded: Arc::clone(&self.stranded),
             };
-            tokio::spawn(bootstrap.run(delay));
+            owner.spawn(bootstrap.run(delay));
         }
         Ok(group)
     }
@@ -317,15 +357,19 @@ impl Groups {
     }
 
     /// Registers a replica whose journal is too damaged to open for repair, and returns the error to report.
-    async fn take_offline(&self, spec: GroupSpec, bad: BadRange) -> OpenGroupError {
+    async fn take_offline(
+        &self,
+        owner: &Arc<ReplicaOwner>,
+        spec: GroupSpec,
+        bad: BadRange,
+    ) -> OpenGroupError {
         let group = spec.group_id;
         let reason = OpenError::Corrupt(bad).to_string();
-        let (io, state) = (self.io.clone(), Arc::clone(&self.state_log));
-        let dir = self.group_dir(group);
-        let rescue = offloaded(&self.io, move || Rescue::open(io, dir, state, group)).await;
+        let (own, dir) = (Arc::clone(owner), self.group_dir(group));
+        let rescue = offloaded(owner.io(), move || Rescue::open_owned(own, dir)).await;
         match rescue {
             Ok(Ok(rescue)) => {
-                self.register_offline(spec, DamagedLog::Unopened(Arc::new(rescue)), reason)
+                self.register_offline(owner, spec, DamagedLog::Unopened(Arc::new(rescue)), reason)
             }
             Ok(Err(source)) => OpenGroupError::Journal { group, source },
             Err(source) => OpenGroupError::Io { group, source },
@@ -334,13 +378,14 @@ impl Groups {
 
     fn register_offline(
         &self,
+        owner: &Arc<ReplicaOwner>,
         spec: GroupSpec,
         patient: DamagedLog,
         reason: String,
     ) -> OpenGroupError {
         let group = spec.group_id;
         tracing::error!(group, %reason, "a damaged group stays down until it is repaired");
-        let down = OfflineReplica::new(spec, patient);
+        let down = OfflineReplica::new(Arc::clone(owner), spec, patient);
         self.offline_replicas.write().insert(group, down);
         OpenGroupError::Damaged { group, reason }
     }
@@ -366,8 +411,9 @@ impl Groups {
         })
     }
 
-    /// Checks that the stored replica id is `replica`. For a new replica, stores the id and the first offset.
-    async fn check_replica_id(&self, group: u64, replica: u64) -> Result<(), OpenGroupError> {
+    /// Checks that the stored replica id is the owner's. For a new replica, stores the id and the first offset.
+    async fn check_replica_id(&self, owner: &ReplicaOwner) -> Result<(), OpenGroupError> {
+        let (group, replica) = (owner.group(), owner.replica_id());
         match self.state_log.replica_marker(group) {
             Some(found) if found != replica => Err(OpenGroupError::ForeignReplica {
                 group,
@@ -386,13 +432,17 @@ impl Groups {
                 }));
                 // The marker comes last, so a crash cannot leave a replica without its first offset.
                 records.push(Record::Replica { group, replica });
-                let written = self.state_log.append_synced(records).await;
+                let written = owner.record_synced(records).await;
                 written.map_err(|source| OpenGroupError::Io { group, source })
             }
         }
     }
 
-    async fn open_journal(&self, spec: &GroupSpec) -> Result<Arc<Journal>, OpenGroupError> {
+    async fn open_journal(
+        &self,
+        owner: &Arc<ReplicaOwner>,
+        spec: &GroupSpec,
+    ) -> Result<Arc<Journal>, OpenGroupError> {
         let group = spec.group_id;
         let config = JournalConfig {
             segment_bytes: spec.segment_bytes,
@@ -401,15 +451,17 @@ impl Groups {
             ..JournalConfig::default()
         };
         let dir = self.group_dir(group);
-        let io = self.io.clone();
-        let state = Arc::clone(&self.state_log);
-        offloaded(&self.io, move || {
-            let cluster = io.cluster();
+        let (own, data_dir) = (Arc::clone(owner), self.data_dir.clone());
+        offloaded(owner.io(), move || {
+            let (io, cluster) = (own.io(), own.io().cluster());
             let tables =
                 || producer_tables(io.disk.as_ref(), &dir, SnapshotOwner { group, cluster });
             let open = || {
-                let (io, state) = (io.clone(), Arc::clone(&state));
-                Journal::open_with(io, dir.clone(), state, group, config, &tables)
+                set_aside_leftovers(&own, &data_dir).map_err(|source| OpenError::Io {
+                    path: dir.clone(),
+                    source,
+                })?;
+                Journal::open_owned(Arc::clone(&own), dir.clone(), config, &tables)
             };
             match open() {
                 // Recovery needs disk space to quarantine damaged data. Retry after freeing the reserve file.

@@ -30,9 +30,9 @@ const SYNC_EVERY_BYTES: u64 = 2 << 20;
 pub(in crate::consensus) struct Directory {
     journal: Arc<Journal>,
     inventory: Mutex<Inventory>,
-    /// Held while names change, so that none does after [`Directory::close`].
-    is_closed: Mutex<bool>,
-    /// Held while a file and its entry in the inventory change or are compared. Taken before `is_closed`.
+    /// Held while names change.
+    changing_names: Mutex<()>,
+    /// Held while a file and its entry in the inventory change or are compared. Taken before `changing_names`.
     comparing: Mutex<()>,
     pub copier_wake: Notify,
 }
@@ -135,7 +135,7 @@ impl Directory {
         Self {
             journal,
             inventory: Mutex::default(),
-            is_closed: Mutex::new(false),
+            changing_names: Mutex::default(),
             comparing: Mutex::default(),
             copier_wake: Notify::new(),
         }
@@ -311,19 +311,12 @@ impl Inventory {
 
 /// The methods that block.
 impl Directory {
-    pub(super) fn close(&self) {
-        *self.is_closed.lock() = true;
-    }
-
     pub(super) fn change_names<T>(
         &self,
         change: impl FnOnce(&dyn Disk) -> io::Result<T>,
     ) -> io::Result<T> {
-        let is_closed = self.is_closed.lock();
-        match *is_closed {
-            true => Err(io::Error::other("the replica has stopped")),
-            false => change(self.disk()),
-        }
+        let _changing = self.changing_names.lock();
+        change(self.disk())
     }
 
     fn sync_names(&self) -> io::Result<()> {
@@ -428,9 +421,10 @@ impl Directory {
         result
     }
 
-    /// False once the replica has stopped, or its manifest no longer has `row`.
+    /// False once the replica is closing, or its manifest no longer has `row`.
     pub fn keeps(&self, row: &Row) -> bool {
-        !*self.is_closed.lock() && self.journal.manifest().row_at(row.from) == Some(row)
+        self.journal.owner().check_wanted().is_ok()
+            && self.journal.manifest().row_at(row.from) == Some(row)
     }
 
     /// Hashes the files of `row`, and returns those that are not known to be intact, unless evicted. The copier checks a finding again.

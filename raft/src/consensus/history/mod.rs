@@ -37,12 +37,11 @@ mod writer;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tokio::task::AbortHandle;
 
 pub use directory::Scratch;
 pub use rpc::HistoryState;
@@ -53,7 +52,6 @@ pub use writer::FileWriter;
 pub(super) use directory::Directory;
 
 use super::repair::RepairStats;
-use crate::disk::offloaded;
 use crate::journal::history::{FileHash, Row};
 use crate::journal::{Journal, LogPos};
 use crate::rpc::PeerTable;
@@ -107,7 +105,7 @@ impl NodeHistory {
 pub(super) struct ReplicaHistory {
     pub node: Arc<NodeHistory>,
     pub directory: Arc<Directory>,
-    copier: Mutex<CopierTask>,
+    has_copier: AtomicBool,
     /// Held from before a Prepare until its manifest change has ended.
     change_lock: Arc<tokio::sync::Mutex<()>>,
     /// Held from counting copies until the Commit or membership entry that relies on the count is applied. Holds the last manifest
@@ -119,13 +117,7 @@ pub(super) struct ReplicaHistory {
     kept_plain: Mutex<BTreeMap<u64, FileHash>>,
     tier: tier::ReplicaTier,
     /// For background tasks, which must not keep the replica in memory.
-    owner: Weak<super::Group>,
-}
-
-enum CopierTask {
-    NotStarted,
-    Running(AbortHandle),
-    Stopped,
+    replica: Weak<super::Group>,
 }
 
 impl ReplicaHistory {
@@ -139,45 +131,20 @@ impl ReplicaHistory {
         Self {
             node: Arc::clone(node),
             directory,
-            copier: Mutex::new(CopierTask::NotStarted),
+            has_copier: AtomicBool::new(false),
             change_lock: Arc::default(),
             voters_lock: tokio::sync::Mutex::default(),
             copied_bytes: Mutex::default(),
             kept_plain: Mutex::default(),
             tier: tier::ReplicaTier::default(),
-            owner: Weak::new(),
+            replica: Weak::new(),
         }
     }
 
     /// Sets the replica that the background tasks work on.
     pub fn owned_by(mut self, group: &Weak<super::Group>) -> Self {
-        self.owner = group.clone();
+        self.replica = group.clone();
         self
-    }
-
-    /// Stops the copier, and waits until no file can be created, renamed or deleted any more.
-    pub async fn stop(&self) {
-        if self.abort_copier() || self.directory.journal().has_history() {
-            let directory = Arc::clone(&self.directory);
-            // The job fails only if the runtime is shutting down.
-            let _ = offloaded(self.directory.journal().io(), move || directory.close()).await;
-        }
-    }
-
-    /// True if the copier was running.
-    fn abort_copier(&self) -> bool {
-        let before = std::mem::replace(&mut *self.copier.lock(), CopierTask::Stopped);
-        let CopierTask::Running(task) = before else {
-            return false;
-        };
-        task.abort();
-        true
-    }
-}
-
-impl Drop for ReplicaHistory {
-    fn drop(&mut self) {
-        self.abort_copier();
     }
 }
 
@@ -203,12 +170,10 @@ impl History<'_> {
 
     /// Starts the copier if this replica has history and the copier never ran.
     pub fn start_copier(&self) {
-        let mut task = self.state.copier.lock();
-        if matches!(*task, CopierTask::NotStarted) && self.journal.has_history() {
-            let owner = &self.state.owner;
-            let (copier, repair) = (copier::run(owner.clone()), tier::repair(owner.clone()));
-            let running = tokio::spawn(futures_util::future::join(copier, repair));
-            *task = CopierTask::Running(running.abort_handle());
+        if self.journal.has_history() && !self.state.has_copier.swap(true, Ordering::AcqRel) {
+            let (replica, owner) = (&self.state.replica, self.journal.owner());
+            owner.spawn(copier::run(replica.clone()));
+            owner.spawn(tier::repair(replica.clone()));
         }
     }
 

@@ -25,7 +25,7 @@ impl History<'_> {
         let draft = directory.run(read).await;
         // If the check confirms damage, the history file itself counts as lost.
         let draft = draft.inspect_err(|_| self.report_damage(row.segment.hash))?;
-        let replica = self.state.owner.upgrade().ok_or(NotFound)?;
+        let replica = self.state.replica.upgrade().ok_or(NotFound)?;
         let is_local = |later: &Row| directory.has(later.segment.hash);
         let index = match draft
             .finish((self.journal.as_ref(), replica.log()), is_local)

@@ -270,10 +270,10 @@ impl History<'_> {
         let Ok(only_change) = Arc::clone(&self.state.change_lock).try_lock_owned() else {
             return;
         };
-        let Some(replica) = self.state.owner.upgrade() else {
+        let Some(replica) = self.state.replica.upgrade() else {
             return;
         };
-        tokio::spawn(async move {
+        self.journal.owner().spawn(async move {
             let History { group, raft, .. } = replica.history();
             if let Err(error) = raft.prepare(Step::cancel()).await {
                 tracing::debug!(group, %error, "a pending step is cancelled later");

@@ -63,7 +63,7 @@ impl Groups {
                 continue;
             }
             let journal = Arc::clone(group.journal());
-            let known = offloaded(self.io(), move || {
+            let known = offloaded(group.journal().io(), move || {
                 let known = disputed.iter().map(|base| journal.known_digest(*base));
                 known.flatten().collect::<Vec<_>>()
             });
@@ -130,7 +130,7 @@ impl Groups {
             self.repair_stats.record_damage_found();
         }
         let journal = Arc::clone(group.journal());
-        let noted = offloaded(self.io(), move || match same {
+        let noted = offloaded(group.journal().io(), move || match same {
             true => journal.set_proved(base).map_err(CheckError::from),
             false => journal.mark_foreign(base),
         });

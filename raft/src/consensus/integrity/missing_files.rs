@@ -17,6 +17,7 @@ use bytes::Bytes;
 
 use crate::consensus::groups::Groups;
 use crate::datadir::FORMATION;
+use crate::disk::gate::Work;
 use crate::disk::{Io, moved_away, offloaded, read_if_file};
 use crate::journal::Journal;
 use crate::{identity, version_mark};
@@ -99,6 +100,9 @@ impl Groups {
             state.keep_names();
             let mut nameless = Vec::new();
             for journal in journals {
+                let Ok(_admission) = journal.owner().admit(Work::Background) else {
+                    continue;
+                };
                 let lost = journal.writes_without_name();
                 let vanished = match lost {
                     // If the active segment was removed, sealed ones may have been too.

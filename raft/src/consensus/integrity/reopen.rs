@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::consensus::group::Group;
-use crate::consensus::groups::{GroupSpec, Groups, OpenGroupError};
+use crate::consensus::groups::{GroupSpec, Groups, OpenGroupError, SlotGuard};
 use crate::journal::Journal;
 
 /// The delay before a failed open is retried.
@@ -40,15 +40,23 @@ impl Groups {
         &self,
         spec: GroupSpec,
     ) -> Result<Arc<Group>, OpenGroupError> {
+        let mut slot = self.lock_to_open(spec.group_id).await?;
+        self.open_locked_with_retry(&mut slot, spec).await
+    }
+
+    pub(in crate::consensus) async fn open_locked_with_retry(
+        &self,
+        slot: &mut SlotGuard<'_>,
+        spec: GroupSpec,
+    ) -> Result<Arc<Group>, OpenGroupError> {
         let group = spec.group_id;
-        let _turn = self.replica_locks.lock_replica(group).await;
         // The replica was dropped meanwhile. Opening it would recreate it without its votes.
         if self.assignments.own_replica_id(group) != Some(spec.replica_id) {
             let reason = "the replica was removed".to_owned();
             return Err(OpenGroupError::Raft { group, reason });
         }
         let again = spec.for_reopen();
-        let opened = self.open_locked(spec).await;
+        let opened = self.open_locked(slot, spec).await;
         if let Err(error) = &opened
             && !error.is_retried_automatically()
         {
@@ -80,26 +88,25 @@ impl Groups {
     }
 
     /// Stops a replica, runs `change` on its journal, and reopens the replica even if `change` fails. A replica that turns out
-    /// to be damaged goes to repair, which is not an error.
+    /// to be damaged goes to repair, which is not an error. `change` can use the journal's writer, and must run other jobs with
+    /// [`ReplicaOwner::run_last_job`](crate::owner::ReplicaOwner::run_last_job).
     pub(crate) async fn reopen_after(
         &self,
         group: &Arc<Group>,
         change: impl AsyncFnOnce(&Arc<Journal>) -> std::io::Result<()>,
     ) -> Result<(), String> {
-        let spec = group.reopen_spec.lock().take();
-        let spec = spec.ok_or("the replica is already being closed")?;
-        let changed = {
-            let _turn = self.replica_locks.lock_replica(group.id).await;
-            if self.assignments.own_replica_id(group.id) != Some(group.replica) {
-                return Err("the replica was removed".to_owned());
-            }
-            self.open_replicas.write().remove(&group.id);
-            group.stop().await;
-            let changed = change(&group.journal).await;
-            group.journal.finish_work().await;
-            changed
-        };
-        match self.open_with_retry(spec).await {
+        let mut slot = self.slots.lock(group.id).await;
+        if !self
+            .get(group.id)
+            .is_some_and(|open| Arc::ptr_eq(&open, group))
+        {
+            return Err("the replica was closed".to_owned());
+        }
+        self.stop_replica(&slot).await;
+        let changed = change(&group.journal).await;
+        slot.close_owner().await;
+        let spec = group.reopen_spec.for_reopen();
+        match self.open_locked_with_retry(&mut slot, spec).await {
             Ok(_) | Err(OpenGroupError::Damaged { .. }) => changed.map_err(|e| e.to_string()),
             Err(error) => Err(error.to_string()),
         }

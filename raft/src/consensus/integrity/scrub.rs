@@ -191,12 +191,12 @@ impl Groups {
                 continue;
             };
             let mut at = unread.start;
-            while at < unread.end && self.get(group.id()).is_some() {
+            while at < unread.end {
                 let journal = Arc::clone(group.journal());
-                let read = offloaded(self.io(), move || {
+                let read = offloaded(group.journal().io(), move || {
                     journal.read_for_repair(at, TAIL_READ_BYTES)
                 });
-                // On an error, either the journal has marked the damage, or the offset was trimmed or truncated meanwhile.
+                // On an error, the journal has marked the damage, the offset was trimmed or truncated, or the replica has closed.
                 let Ok(Ok(batches)) = read.await else { break };
                 let Some(last) = batches.last() else { break };
                 at = last.batch.next_offset();
@@ -223,7 +223,10 @@ impl Groups {
                 Some(it) if it.sealed => self.scrub_segment(group, &it, self.check_rate()).await,
                 // The journal notes the outcome.
                 Some(it) => {
-                    _ = offloaded(self.io(), move || journal.verify_if_active(it.base_offset)).await
+                    _ = offloaded(group.journal().io(), move || {
+                        journal.verify_if_active(it.base_offset)
+                    })
+                    .await
                 }
                 None if path == journal.history_dir() => check_manifest_copies(&journal).await,
                 // The segment has left the log.
@@ -347,7 +350,7 @@ impl Groups {
         let offload = Arc::clone(&self.io().offload);
         let wanted = CancelOnDrop::default();
         let still = Arc::clone(&wanted.0);
-        let check = offloaded(self.io(), move || {
+        let check = offloaded(group.journal().io(), move || {
             // Stop if the segment is deleted: its file uses disk space for as long as it is open.
             let is_wanted = || still.load(Ordering::Relaxed) && journal.has_segment(base);
             let mut pace = |bytes| sleep_while(is_wanted, &offload, time_at_rate(bytes, rate));

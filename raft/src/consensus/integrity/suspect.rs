@@ -34,6 +34,7 @@ use crate::consensus::groups::Groups;
 use crate::consensus::peer_query::ask_group_state;
 use crate::disk::{Io, offloaded, read_if_there, replace_file};
 use crate::journal::LogPos;
+use crate::owner::ReplicaOwner;
 
 const MARKER_FILE_NAME: &str = "suspect";
 
@@ -79,7 +80,7 @@ pub(crate) struct SuspectReplicas {
     failure_description: String,
     recovery_targets: Mutex<BTreeMap<u64, RecoveryTarget>>,
     /// The log ends recorded after disk failures in this run. Locked while the marker is written, because several files may
-    /// fail at once.
+    /// fail at once, and several replicas may be cleared.
     log_ends_at_failure: Mutex<BTreeMap<u64, SuspectTail>>,
 }
 
@@ -133,6 +134,7 @@ impl SuspectReplicas {
             last_entry: UNKNOWN_POSITION,
             may_vote: false,
         };
+        let _writing = self.log_ends_at_failure.lock();
         let all = {
             let mut tails = self.recovery_targets.lock();
             tails.insert(group, tail);
@@ -154,6 +156,10 @@ impl SuspectReplicas {
 
     /// Removes a replica from the marker, and deletes the marker if none is left. Blocks.
     fn clear(&self, io: &Io, group: u64) -> io::Result<()> {
+        let at_failure = self.log_ends_at_failure.lock();
+        if !at_failure.is_empty() {
+            return Err(io::Error::other("the disk has failed again"));
+        }
         let left: Vec<SuspectTail> = {
             let mut tails = self.recovery_targets.lock();
             tails.remove(&group);
@@ -293,18 +299,24 @@ impl Groups {
     }
 
     async fn clear_suspect(&self, group: &Group) {
-        let (io, suspects, id) = (
-            self.io.clone(),
-            Arc::clone(&self.suspect_replicas),
-            group.id,
-        );
-        let cleared = offloaded(&self.io, move || suspects.clear(&io, id)).await;
+        // Through the owner, so that this can't clear a mark that the replica gets after it has closed.
+        self.forget_suspect(group.owner()).await;
+        group.set_ineligible(IneligibleReason::MayHaveLostEntries, false);
+        tracing::info!(group = group.id, "the suspect replica has caught up");
+    }
+
+    /// Removes the mark of a replica that has caught up or was deleted.
+    pub(crate) async fn forget_suspect(&self, owner: &ReplicaOwner) {
+        let group = owner.group();
+        if !self.suspect_replicas.is_suspect(group) {
+            return;
+        }
+        let (io, suspects) = (owner.io().clone(), Arc::clone(&self.suspect_replicas));
+        let cleared = offloaded(owner.io(), move || suspects.clear(&io, group)).await;
         if let Err(error) = cleared.and_then(|done| done) {
             // The replica will be suspect again after the next start, which only costs time.
             tracing::warn!(%error, "the marker of the failed disk could not be changed");
         }
-        group.set_ineligible(IneligibleReason::MayHaveLostEntries, false);
-        tracing::info!(group = id, "the suspect replica has caught up");
     }
 
     /// Whether most voters are suspect; in a joint configuration, most of either set.

@@ -53,7 +53,8 @@ impl Groups {
         let slot = INITIAL_CAMPAIGN_SLOT + CAMPAIGN_SLOT_PER_ELECTION * others as u32;
         for (vote, group) in led {
             group.assume_leader_failed();
-            tokio::spawn(group.replace_leader(vote, slot, Arc::clone(&permits)));
+            let campaign = Arc::clone(&group).replace_leader(vote, slot, Arc::clone(&permits));
+            group.owner().spawn(campaign);
         }
     }
 }

@@ -55,7 +55,7 @@ impl Group {
         }
         let replica = Arc::downgrade(self);
         let patience = Duration::from_millis(self.raft.config().election_timeout_min);
-        tokio::spawn(async move {
+        self.owner().spawn(async move {
             tokio::time::sleep(patience).await;
             if let Some(replica) = replica.upgrade() {
                 replica.end_startup_lease().await;

@@ -65,7 +65,9 @@ impl Groups {
             targets.sort_unstable();
             let first = turn % targets.len().max(1);
             targets.rotate_left(first);
-            tokio::spawn(transfer_to_any(group, targets));
+            group
+                .owner()
+                .spawn(transfer_to_any(Arc::clone(&group), targets));
         }
     }
 }

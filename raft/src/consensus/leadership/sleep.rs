@@ -150,7 +150,8 @@ impl Group {
         {
             self.send_heartbeat();
             let (peers, groups) = (Arc::clone(&self.peers), vec![self.id]);
-            tokio::spawn(async move { ask_group_state(&peers, leader, groups).await });
+            self.owner()
+                .spawn(async move { ask_group_state(&peers, leader, groups).await });
         }
     }
 

@@ -38,7 +38,7 @@ impl Group {
         if !fit || !caught_up || self.raft.trigger().transfer_leader(target).await.is_err() {
             return false;
         }
-        tokio::spawn(step_down_if_transfer_stalls(
+        self.owner().spawn(step_down_if_transfer_stalls(
             self.raft.clone(),
             self.id,
             (Vote::new_committed(term, self.replica), target),

@@ -50,8 +50,8 @@ impl BootstrapLimit {
             return;
         }
         let permit = Arc::clone(&self.0).acquire_owned().await;
-        let group = Arc::clone(group);
-        tokio::spawn(async move {
+        let (owner, group) = (group.owner(), Arc::clone(group));
+        owner.spawn(async move {
             group
                 .wait_leader(Instant::now() + BOOTSTRAP_SLOT_TIMEOUT)
                 .await;

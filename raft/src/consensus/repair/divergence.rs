@@ -12,7 +12,6 @@
 //! manifest it would take the offsets between for trimmed, and as a leader trim them everywhere. So it waits, with its files,
 //! until the leader has adopted them again.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -23,7 +22,7 @@ use super::sources::{RepairReadMode, RepairSources};
 use crate::consensus::group::Group;
 use crate::consensus::groups::Groups;
 use crate::disk::offloaded;
-use crate::journal::history::Replace;
+use crate::journal::history::{Catalog, Replace};
 use crate::journal::{LogPos, RepairBatch};
 
 impl Group {
@@ -65,6 +64,24 @@ impl Groups {
     }
 
     async fn truncate_at_divergence(&self, group: &Arc<Group>) -> Result<(), String> {
+        let found = group.owner().run(self.find_divergence(group)).await;
+        let (last, manifest) = found.map_err(format_error_chain)??;
+        self.reopen_after(group, async |journal| {
+            // These entries were acknowledged, so quarantine a copy before truncating them.
+            journal.drain().await?;
+            let (owner, log) = (journal.owner(), Arc::clone(journal));
+            owner
+                .run_last_job(move || log.quarantine_after(last))
+                .await?;
+            self.store_leader_manifest(owner, manifest, Replace::Always)
+                .await?;
+            journal.truncate_after(last).await
+        })
+        .await
+    }
+
+    /// The index of the last batch that the leader has too, and the leader's manifest.
+    async fn find_divergence(&self, group: &Group) -> Result<(Option<u64>, Catalog), String> {
         let sources = self.repair_sources(group);
         let (leader, start) = sources.find_leader().await?;
         let own_start = group.journal.start_offset();
@@ -79,20 +96,7 @@ impl Groups {
             group = group.id, leader = leader.0, last = ?last.map(|pos| pos.to_string()),
             "truncating the log after the last entry that matches the leader's"
         );
-        let last = last.map(|pos| pos.index);
-        self.reopen_after(group, async |journal| {
-            // These entries were acknowledged, so quarantine a copy before truncating them.
-            journal.drain().await?;
-            let log = Arc::clone(journal);
-            let aside = move || log.quarantine_after(last);
-            offloaded(self.io(), aside)
-                .await
-                .map_err(io::Error::other)??;
-            self.store_leader_manifest(group.id, start.manifest, Replace::Always)
-                .await?;
-            journal.truncate_after(last).await
-        })
-        .await
+        Ok((last.map(|pos| pos.index), start.manifest))
     }
 
     /// Finds by binary search the last batch that both logs share. By Raft's log matching property, all earlier entries match
@@ -131,7 +135,10 @@ impl Groups {
 
     async fn read_local_batch(&self, group: &Group, offset: u64) -> Result<RepairBatch, String> {
         let journal = Arc::clone(&group.journal);
-        let read = offloaded(self.io(), move || journal.read_for_repair(offset, 1)).await;
+        let read = offloaded(group.journal.io(), move || {
+            journal.read_for_repair(offset, 1)
+        })
+        .await;
         let read = read
             .map_err(format_error_chain)?
             .map_err(format_error_chain)?;

@@ -12,6 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::Attempt;
 use crate::consensus::group::Group;
 use crate::consensus::groups::Groups;
 use crate::disk::offloaded;
@@ -30,18 +31,21 @@ impl Group {
 }
 
 impl Groups {
-    /// Trims the log towards the leader's start offset. True if that made progress or should be retried at once.
-    pub(super) async fn free_space_by_trim(&self, group: &Arc<Group>) -> bool {
+    /// Trims the log towards the leader's start offset. It counts as done if that made progress, or should be retried at once.
+    pub(super) async fn free_space_by_trim(&self, group: &Arc<Group>) -> Attempt {
         let journal = Arc::clone(group.journal());
-        let forgotten = offloaded(self.io(), move || journal.remove_trimmed_sidecars()).await;
+        let forgotten = offloaded(group.journal().io(), move || {
+            journal.remove_trimmed_sidecars()
+        })
+        .await;
         if let Ok(Err(error)) = forgotten {
             tracing::warn!(group = group.id(), %error, "could not free space on a full disk");
         }
         let Some(leader) = group.leader().filter(|leader| *leader != self.node_id) else {
-            return false;
+            return Attempt::Failed;
         };
         let Some(answer) = self.repair_sources(group).leader_start(leader).await else {
-            return false;
+            return Attempt::Failed;
         };
         let journal = group.journal();
         let installed = journal.install_catalog(answer.manifest);
@@ -49,48 +53,37 @@ impl Groups {
             tokio::time::timeout(TRIM_TIMEOUT, installed).await,
             Ok(Ok(()))
         ) {
-            return false;
+            return Attempt::Failed;
         }
         if answer.start_offset <= journal.start_offset() {
-            return false;
+            return Attempt::Failed;
         }
         if journal.is_waiting_for_disk_space() {
-            return self.reopen_dropping_blocked_writes(group).await;
+            tracing::info!(
+                group = group.id(),
+                "the disk is full and its leader has trimmed the log: reopening the replica without its blocked writes"
+            );
+            return Attempt::NeedsReopen;
         }
         let upto = answer.start_offset.min(group.commit_offset());
         if upto <= journal.start_offset() {
-            return false;
+            return Attempt::Failed;
         }
         match tokio::time::timeout(TRIM_TIMEOUT, journal.trim(upto)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 tracing::warn!(group = group.id(), %error, "a log on a full disk could not be trimmed");
-                return false;
+                return Attempt::Failed;
             }
             // Probably queued after a write that waits for disk space. The next attempt detects that.
-            Err(_) => return true,
+            Err(_) => return Attempt::Done,
         }
         tracing::info!(
             group = group.id(),
             upto,
             "the disk is full: trimming to the leader's start offset"
         );
-        group.snapshot_task.wake();
-        true
-    }
-
-    /// Reopens the replica, dropping the writes that wait for disk space. True on success.
-    async fn reopen_dropping_blocked_writes(&self, group: &Arc<Group>) -> bool {
-        tracing::info!(
-            group = group.id(),
-            "the disk is full and its leader has trimmed the log: reopening the replica without its blocked writes"
-        );
-        match self.close_for_repair(group).await {
-            Ok(()) => true,
-            Err(reason) => {
-                tracing::warn!(group = group.id(), %reason, "a replica on a full disk did not open");
-                false
-            }
-        }
+        group.machine.wake_snapshot_task();
+        Attempt::Done
     }
 }

@@ -26,12 +26,12 @@ mod sources;
 mod stats;
 pub(crate) mod wire;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use imprint_proto::{ids::NodeId, pacing::Backoff};
-use tokio::task::JoinSet;
+use tokio::task::{self, JoinSet};
 use tokio::time::Instant;
 
 pub use offline_replica::DownGroup;
@@ -48,7 +48,8 @@ use super::group::Group;
 use super::groups::Groups;
 use super::integrity::eligibility::IneligibleReason;
 use crate::causes::with_causes;
-use crate::disk::offloaded;
+use crate::disk::gate::Closed;
+use crate::disk::{Io, offloaded};
 use crate::journal::{Mend, MendError};
 use crate::timers;
 use fetch::{FetchOutcome, fetch_damaged_range};
@@ -66,6 +67,17 @@ pub(super) const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// A replica with a damaged log campaigns anyway after this long without a leader: time for a few elections.
 const DAMAGED_REPLICA_CAMPAIGNS_AFTER: Duration = Duration::from_secs(3);
 
+/// A Raft group's id and the id of its replica.
+type ReplicaKey = (u64, u64);
+
+/// How an attempt on an open replica ended.
+enum Attempt {
+    Done,
+    Failed,
+    /// The replica must be reopened. That waits for its tasks, so it can't be done in one of them.
+    NeedsReopen,
+}
+
 /// Leadership tracking for an open replica with a damaged log.
 struct DamagedReplica {
     /// When this replica last knew the group to have a leader.
@@ -79,35 +91,39 @@ struct DamagedReplica {
 impl Groups {
     /// Repairs damaged groups until the node stops; spawn it once.
     pub async fn repair(self: Arc<Self>) {
-        let mut running: JoinSet<(u64, bool, Backoff)> = JoinSet::new();
-        let mut busy: BTreeMap<u64, Instant> = BTreeMap::new();
-        // When each Raft group's repair last failed, and the pause after that.
-        let mut retries: BTreeMap<u64, (Instant, Duration)> = BTreeMap::new();
+        let mut running: JoinSet<(bool, Backoff)> = JoinSet::new();
+        let mut busy: HashMap<task::Id, ReplicaKey> = HashMap::new();
+        // When each replica's repair last failed, and the pause after that.
+        let mut retries: BTreeMap<ReplicaKey, (Instant, Duration)> = BTreeMap::new();
         let mut holed: BTreeMap<u64, DamagedReplica> = BTreeMap::new();
         loop {
-            while let Some(done) = running.try_join_next() {
-                // A cancelled task reports no group, so its entry in `busy` stays until the node stops.
-                if let Ok((group, repaired, backoff)) = done {
-                    busy.remove(&group);
-                    let last = retries.remove(&group);
-                    if !repaired {
-                        let pause = last.map_or(backoff.delay, |(_, pause)| backoff.doubled(pause));
-                        retries.insert(group, (Instant::now(), pause));
-                    }
+            while let Some(done) = running.try_join_next_with_id() {
+                let (task, (repaired, backoff)) =
+                    done.unwrap_or_else(|panic| (panic.id(), (false, RETRY)));
+                let key = busy.remove(&task).expect("every repair is listed");
+                let last = retries.remove(&key);
+                if !repaired {
+                    let pause = last.map_or(backoff.delay, |(_, pause)| backoff.doubled(pause));
+                    retries.insert(key, (Instant::now(), pause));
                 }
             }
+            retries.retain(|(group, id), _| self.assignments.own_replica_id(*group) == Some(*id));
             self.update_leader_eligibility(&mut holed);
+            // A repair that waits for its replica to close must not keep others from starting.
+            let slow = self.slots.slow_closes();
+            let is_active = |(group, _): &&ReplicaKey| slow.iter().all(|it| it.group != *group);
             for work in self.pending_repair_tasks() {
-                let id = work.group();
+                let key = work.replica();
                 let due = retries
-                    .get(&id)
+                    .get(&key)
                     .is_none_or(|(failed_at, pause)| failed_at.elapsed() >= *pause);
-                if running.len() >= MAX_CONCURRENT_REPAIRS || busy.contains_key(&id) || !due {
+                let is_full = busy.values().filter(is_active).count() >= MAX_CONCURRENT_REPAIRS;
+                if is_full || busy.values().any(|other| *other == key) || !due {
                     continue;
                 }
-                busy.insert(id, Instant::now());
                 let (groups, backoff) = (Arc::clone(&self), work.backoff());
-                running.spawn(async move { (id, groups.run_repair_task(work).await, backoff) });
+                let repair = async move { (groups.run_repair_task(work).await, backoff) };
+                busy.insert(running.spawn(repair).id(), key);
             }
             let is_idle = running.is_empty() && holed.is_empty();
             let factor = if is_idle { self.pause_factor() } else { 1 };
@@ -158,8 +174,8 @@ impl Groups {
         let others = group.successors(&self.peers).into_iter();
         let others = others.take_while(|(_, reached)| *reached >= needed);
         let nodes: Vec<NodeId> = others.map(|(node, _)| node).collect();
-        let group = Arc::clone(group);
-        tokio::spawn(async move {
+        let (owner, group) = (group.owner(), Arc::clone(group));
+        owner.spawn(async move {
             for node in nodes {
                 if group.transfer_leader(node).await {
                     tracing::warn!(
@@ -199,10 +215,29 @@ impl Groups {
     async fn run_repair_task(&self, work: RepairTask) -> bool {
         match work {
             RepairTask::OfflineReplica(down) => self.repair_offline(&down).await,
-            RepairTask::DamagedSegments(group) => self.repair_segments(&group).await,
+            RepairTask::DamagedSegments(group) => {
+                self.attempt(&group, self.repair_segments(&group)).await
+            }
             RepairTask::DivergedLog(group) => self.repair_divergence(&group).await,
             RepairTask::StoppedReplica(group) => self.reopen_stopped_replica(&group).await,
-            RepairTask::FreeDiskSpace(group) => self.free_space_by_trim(&group).await,
+            RepairTask::FreeDiskSpace(group) => {
+                self.attempt(&group, self.free_space_by_trim(&group)).await
+            }
+        }
+    }
+
+    /// Runs a repair until it ends or the replica closes. False if it should be retried after a pause.
+    async fn attempt(&self, group: &Arc<Group>, repair: impl Future<Output = Attempt>) -> bool {
+        match group.owner().run(repair).await {
+            Ok(Attempt::Done) | Err(Closed) => true,
+            Ok(Attempt::Failed) => false,
+            Ok(Attempt::NeedsReopen) => match self.close_for_repair(group).await {
+                Ok(()) => true,
+                Err(reason) => {
+                    tracing::warn!(group = group.id, %reason, "a replica was not reopened for its repair");
+                    false
+                }
+            },
         }
     }
 
@@ -219,13 +254,13 @@ impl Groups {
         false
     }
 
-    /// Repairs every damaged segment of an open replica. True if all succeeded.
-    async fn repair_segments(&self, group: &Arc<Group>) -> bool {
+    /// Repairs every damaged segment of an open replica.
+    async fn repair_segments(&self, group: &Arc<Group>) -> Attempt {
         let followed = group.journal().follow_trims().await;
         if let Err(error) = followed {
             // The same error also stops the replica.
             tracing::warn!(group = group.id(), %error, "a damaged log could not be trimmed");
-            return false;
+            return Attempt::Failed;
         }
         let sources = self.repair_sources(group);
         let mut bases: Vec<u64> = group
@@ -235,7 +270,7 @@ impl Groups {
             .map(|bad| bad.segment_base)
             .collect();
         bases.dedup();
-        let mut all = true;
+        let mut outcome = Attempt::Done;
         for base in bases {
             match self.repair_segment(group, base, &sources).await {
                 Ok(bytes) => {
@@ -246,15 +281,16 @@ impl Groups {
                         "a damaged segment was repaired from other replicas"
                     );
                 }
+                Err(SegmentRepairError::Active) => return Attempt::NeedsReopen,
                 Err(reason) => {
                     self.repair_stats.record_failed_repair();
                     tracing::warn!(group = group.id(), segment = base, %reason, "a damaged segment could not be repaired yet");
-                    group.set_repair_error(reason);
-                    all = false;
+                    group.set_repair_error(reason.to_string());
+                    outcome = Attempt::Failed;
                 }
             }
         }
-        all
+        outcome
     }
 
     /// Repairs a segment from the other replicas, and returns the bytes fetched. If the result does not match the segment's
@@ -265,10 +301,10 @@ impl Groups {
         group: &Arc<Group>,
         base: u64,
         sources: &RepairSources,
-    ) -> Result<u64, String> {
+    ) -> Result<u64, SegmentRepairError> {
         match self.repair_segment_from(group, base, sources).await {
             Err(SegmentRepairError::DigestMismatch(_)) => {}
-            mended => return mended.map_err(|reason| reason.to_string()),
+            mended => return mended,
         }
         let (mut unlike, mut reason) = (Vec::new(), String::new());
         for node in sources.nodes_live_first() {
@@ -286,17 +322,15 @@ impl Groups {
         let all = sources.nodes.len() + 1;
         let same = |hash: u64| unlike.iter().filter(|(_, other)| *other == hash).count();
         let Some((node, _)) = unlike.iter().find(|(_, hash)| same(*hash) > all / 2) else {
-            return Err(reason);
+            return Err(reason.into());
         };
         let journal = Arc::clone(group.journal());
-        let disowned = offloaded(self.io(), move || journal.mark_foreign(base)).await;
+        let disowned = offloaded(group.journal().io(), move || journal.mark_foreign(base)).await;
         disowned
             .map_err(format_error_chain)?
             .map_err(format_error_chain)?;
-        let mended = self
-            .repair_segment_from(group, base, &sources.only_from(*node))
-            .await;
-        mended.map_err(|failure| failure.to_string())
+        self.repair_segment_from(group, base, &sources.only_from(*node))
+            .await
     }
 
     async fn repair_segment_from(
@@ -305,24 +339,25 @@ impl Groups {
         base: u64,
         sources: &RepairSources,
     ) -> Result<u64, SegmentRepairError> {
-        let journal = Arc::clone(group.journal());
-        let begun = offloaded(self.io(), move || journal.mend(base)).await;
+        let (io, journal) = (group.journal().io(), Arc::clone(group.journal()));
+        let begun = offloaded(io, move || journal.mend(base)).await;
         let mend = match begun.map_err(format_error_chain)? {
-            Err(MendError::Active(_)) => {
-                self.close_for_repair(group).await?;
-                return Ok(0);
-            }
+            Err(MendError::Active(_)) => return Err(SegmentRepairError::Active),
             begun => begun.map_err(format_error_chain)?,
         };
-        match fetch_damaged_range(self.io(), mend, sources, RepairReadMode::VerifiedOnly).await? {
-            (mend, FetchOutcome::Complete) => self.install_repaired_segment(mend).await,
+        match fetch_damaged_range(io, mend, sources, RepairReadMode::VerifiedOnly).await? {
+            (mend, FetchOutcome::Complete) => self.install_repaired_segment(io, mend).await,
             (_, FetchOutcome::Unavailable(stuck)) => Err(stuck.to_string().into()),
         }
     }
 
     /// Replaces the damaged segment with the repaired one, and returns the bytes fetched.
-    async fn install_repaired_segment(&self, mend: Mend) -> Result<u64, SegmentRepairError> {
-        let finished = offloaded(self.io(), move || mend.finish()).await;
+    async fn install_repaired_segment(
+        &self,
+        io: &Io,
+        mend: Mend,
+    ) -> Result<u64, SegmentRepairError> {
+        let finished = offloaded(io, move || mend.finish()).await;
         let mended = match finished.map_err(format_error_chain)? {
             Err(MendError::Unlike { found, .. }) => {
                 return Err(SegmentRepairError::DigestMismatch(found.xxh3));
@@ -352,6 +387,8 @@ enum SegmentRepairError {
     /// The rebuilt segment has this hash, which differs from the saved digest.
     #[error("its copy, with hash {0:016x}, does not match the sealed segment's digest")]
     DigestMismatch(u64),
+    #[error("the active segment is repaired only while its replica is closed")]
+    Active,
     #[error("{0}")]
     Other(String),
 }
@@ -360,7 +397,7 @@ impl SegmentRepairError {
     fn mismatched_hash(&self) -> Option<u64> {
         match self {
             Self::DigestMismatch(hash) => Some(*hash),
-            Self::Other(_) => None,
+            Self::Active | Self::Other(_) => None,
         }
     }
 }
@@ -380,13 +417,13 @@ enum RepairTask {
 }
 
 impl RepairTask {
-    fn group(&self) -> u64 {
+    fn replica(&self) -> ReplicaKey {
         match self {
-            Self::OfflineReplica(down) => down.group,
+            Self::OfflineReplica(down) => (down.group, down.owner.replica_id()),
             Self::DamagedSegments(group)
             | Self::DivergedLog(group)
             | Self::StoppedReplica(group)
-            | Self::FreeDiskSpace(group) => group.id(),
+            | Self::FreeDiskSpace(group) => (group.id, group.replica),
         }
     }
 

@@ -15,18 +15,21 @@ use super::format_error_chain;
 use super::sources::{RepairReadMode, RepairSources};
 use crate::consensus::groups::{GroupSpec, Groups};
 use crate::consensus::snapshot::{LogReset, NEWEST_FILE_NAME, decode_log_reset_point};
+use crate::disk::gate::Closed;
 use crate::disk::offloaded;
 use crate::disk::replace_file;
 use crate::journal::history::{Catalog, Replace, store_for_next_start};
 use crate::journal::{BadRange, Journal, Mend, RepairBatch, Rescue};
+use crate::owner::ReplicaOwner;
 use crate::statelog::Record;
 
 /// A replica that is offline until its damaged log is repaired.
 pub(crate) struct OfflineReplica {
+    pub owner: Arc<ReplicaOwner>,
     pub group: u64,
     pub damaged_log: DamagedLog,
-    /// The spec for reopening the replica. Taken when it is reopened.
-    spec: Mutex<Option<GroupSpec>>,
+    /// The spec for reopening the replica.
+    spec: GroupSpec,
     /// Why the replica is still offline, as shown to operators.
     status: Mutex<String>,
 }
@@ -114,11 +117,12 @@ pub struct DownGroup {
 }
 
 impl OfflineReplica {
-    pub(crate) fn new(spec: GroupSpec, patient: DamagedLog) -> Arc<Self> {
+    pub(crate) fn new(owner: Arc<ReplicaOwner>, spec: GroupSpec, patient: DamagedLog) -> Arc<Self> {
         Arc::new(Self {
+            owner,
             group: spec.group_id,
             damaged_log: patient,
-            spec: Mutex::new(Some(spec)),
+            spec,
             status: Mutex::new("the damaged data will be fetched from another replica".to_owned()),
         })
     }
@@ -129,6 +133,22 @@ impl OfflineReplica {
             ranges: self.damaged_log.damaged_ranges(),
             state: self.status.lock().clone(),
         }
+    }
+
+    /// Records the leader's start offset, which is past the damage. It takes effect at the next open.
+    async fn record_leader_start_offset(&self, start_offset: u64) -> Result<(), String> {
+        let group = self.group;
+        tracing::warn!(
+            group,
+            start_offset,
+            "the leader has trimmed the damaged range: trimming it here too"
+        );
+        let start = Record::Start {
+            group,
+            start_offset,
+        };
+        let recorded = self.owner.record_synced(vec![start]).await;
+        recorded.map_err(format_error_chain)
     }
 
     fn note_failed_repair(&self, reason: String) {
@@ -149,47 +169,47 @@ impl Groups {
     /// Makes one attempt to repair and reopen an offline replica. True if it opened or made progress, so that no back-off is
     /// needed.
     pub(crate) async fn repair_offline(&self, down: &Arc<OfflineReplica>) -> bool {
+        match down.owner.run(self.prepare_reopen(down)).await {
+            // Each open may find further damage. A repaired segment still counts as progress.
+            Ok(Ok(mended)) => self.reopen(down).await || mended > 0,
+            Ok(Err(reason)) => {
+                down.note_failed_repair(reason);
+                false
+            }
+            Err(Closed) => true,
+        }
+    }
+
+    /// Fetches what keeps the replica from opening, and returns how many segments were repaired in whole or in part.
+    async fn prepare_reopen(&self, down: &Arc<OfflineReplica>) -> Result<usize, String> {
         let sources = RepairSources {
             group: down.group,
             nodes: self.assignments.other_nodes(down.group),
             peers: Arc::clone(&self.peers),
         };
-        if let DamagedLog::Opened(journal) = &down.damaged_log
-            && journal.lacks_manifest()
-        {
-            return match self.fetch_leader_manifest(&sources).await {
-                Ok(()) => self.reopen(down).await,
-                Err(reason) => {
-                    let reason =
-                        format!("both copies of its manifest are lost or damaged, and {reason}");
-                    down.note_failed_repair(reason);
-                    false
+        match &down.damaged_log {
+            DamagedLog::Opened(journal) if journal.lacks_manifest() => {
+                match self.fetch_leader_manifest(down, &sources).await {
+                    Ok(()) => Ok(0),
+                    Err(reason) => Err(format!(
+                        "both copies of its manifest are lost or damaged, and {reason}"
+                    )),
                 }
-            };
-        }
-        if let DamagedLog::Opened(journal) = &down.damaged_log
-            && is_active_segment_damaged(journal)
-        {
+            }
             // Reopening runs recovery on the whole active segment, and sends the log to repair as one that failed to open.
-            if let Err(error) = journal.drain().await {
-                tracing::warn!(group = down.group, %error, "a damaged journal did not close");
-            }
-            return self.reopen(down).await;
-        }
-        match self.fetch_damaged_ranges(down, &sources).await {
-            // Each open may find further damage. A repaired segment still counts as progress.
-            Ok(mended) => self.reopen(down).await || mended > 0,
-            Err(reason) => {
-                down.note_failed_repair(reason);
-                false
-            }
+            DamagedLog::Opened(journal) if is_active_segment_damaged(journal) => Ok(0),
+            _ => self.fetch_damaged_ranges(down, &sources).await,
         }
     }
 
     /// Stores the current leader's manifest, which covers every committed entry.
-    async fn fetch_leader_manifest(&self, sources: &RepairSources) -> Result<(), String> {
+    async fn fetch_leader_manifest(
+        &self,
+        down: &OfflineReplica,
+        sources: &RepairSources,
+    ) -> Result<(), String> {
         let (_, answer) = sources.find_leader().await?;
-        self.store_leader_manifest(sources.group, answer.manifest, Replace::IfNewer)
+        self.store_leader_manifest(&down.owner, answer.manifest, Replace::IfNewer)
             .await
             .map_err(format_error_chain)
     }
@@ -197,12 +217,11 @@ impl Groups {
     /// Stores a leader's manifest for a replica that is not open.
     pub(super) async fn store_leader_manifest(
         &self,
-        group: u64,
+        owner: &ReplicaOwner,
         manifest: Catalog,
         replace: Replace,
     ) -> std::io::Result<()> {
-        let replica = (group, self.group_dir(group));
-        store_for_next_start(self.io(), &self.state_log, replica, manifest, replace).await
+        store_for_next_start(owner, self.group_dir(owner.group()), manifest, replace).await
     }
 
     /// Fetches the damaged ranges, and returns how many segments were repaired in whole or in part.
@@ -212,20 +231,22 @@ impl Groups {
         sources: &RepairSources,
     ) -> Result<usize, String> {
         let mut mended = 0;
-        let patient = down.damaged_log.clone();
-        let mends = offloaded(self.io(), move || patient.begin_repairs()).await;
+        let (io, patient) = (down.owner.io(), down.damaged_log.clone());
+        let mends = offloaded(io, move || patient.begin_repairs()).await;
         for mend in mends.map_err(format_error_chain)?? {
-            match fetch_damaged_range(self.io(), mend, sources, RepairReadMode::ConfirmLeader)
-                .await?
-            {
+            match fetch_damaged_range(io, mend, sources, RepairReadMode::ConfirmLeader).await? {
                 (mend, FetchOutcome::Complete) => {
-                    self.install_repaired_segment(mend)
+                    self.install_repaired_segment(io, mend)
                         .await
                         .map_err(format_error_chain)?;
                     mended += 1;
                 }
                 (mend, FetchOutcome::Unavailable(stuck)) => {
-                    if self.keep_partial_repair(mend).await? {
+                    let kept = offloaded(io, move || mend.keep_fetched()).await;
+                    if kept
+                        .map_err(format_error_chain)?
+                        .map_err(format_error_chain)?
+                    {
                         // Keep the partial repair and start over. This replica can now serve the others more, which may
                         // unblock their repairs and then its own. A log may also be truncated only where everything before is
                         // intact.
@@ -241,12 +262,6 @@ impl Groups {
         Ok(mended)
     }
 
-    async fn keep_partial_repair(&self, mend: Mend) -> Result<bool, String> {
-        let kept = offloaded(self.io(), move || mend.keep_fetched()).await;
-        kept.map_err(format_error_chain)?
-            .map_err(format_error_chain)
-    }
-
     /// Trims, truncates or resets the log as the leader's verdict allows. Without a verdict, returns why the repair is stuck.
     async fn apply_leader_verdict(
         &self,
@@ -260,9 +275,8 @@ impl Groups {
                 LeaderVerdict::Trimmed { start_offset, .. }
                     if start_offset <= journal.next_offset() =>
                 {
-                    self.fetch_leader_manifest(sources).await?;
-                    self.record_leader_start_offset(down.group, start_offset)
-                        .await?;
+                    self.fetch_leader_manifest(down, sources).await?;
+                    down.record_leader_start_offset(start_offset).await?;
                     return Ok(VerdictEffect::RangeTrimmed);
                 }
                 // No other replica has the range. Drain the journal before its files are reset or truncated below.
@@ -306,10 +320,10 @@ impl Groups {
                     file,
                     cut,
                 } = decode_log_reset_point(snapshot).map_err(format_error_chain)?;
-                self.store_leader_manifest(down.group, manifest, Replace::IfNewer)
+                self.store_leader_manifest(&down.owner, manifest, Replace::IfNewer)
                     .await
                     .map_err(format_error_chain)?;
-                let (io, dir) = (self.io().clone(), self.group_dir(down.group));
+                let (io, dir) = (down.owner.io().clone(), self.group_dir(down.group));
                 let (suspects, group) = (Arc::clone(&self.suspect_replicas), down.group);
                 self.with_rescue(down, move |rescue| {
                     let suspected = suspects.mark_suspect_before_reset(&io, group, end_offset);
@@ -326,52 +340,32 @@ impl Groups {
         }
     }
 
-    /// Records the leader's start offset, which is past the damage. It takes effect at the next open.
-    async fn record_leader_start_offset(
-        &self,
-        group: u64,
-        start_offset: u64,
-    ) -> Result<(), String> {
-        tracing::warn!(
-            group,
-            start_offset,
-            "the leader has trimmed the damaged range: trimming it here too"
-        );
-        let start = Record::Start {
-            group,
-            start_offset,
-        };
-        self.state_log
-            .append_synced(vec![start])
-            .await
-            .map_err(format_error_chain)
-    }
-
     /// Rescans an offline replica's files, and runs `change` on them in a blocking job.
     async fn with_rescue(
         &self,
         down: &OfflineReplica,
         change: impl FnOnce(Rescue) -> Result<(), String> + Send + 'static,
     ) -> Result<(), String> {
-        let (io, state, dir) = (
-            self.io().clone(),
-            Arc::clone(&self.state_log),
-            self.group_dir(down.group),
-        );
-        let group = down.group;
-        let changed = offloaded(self.io(), move || {
-            let rescue = Rescue::open(io, dir, state, group).map_err(format_error_chain)?;
+        let (owner, dir) = (Arc::clone(&down.owner), self.group_dir(down.group));
+        let changed = offloaded(down.owner.io(), move || {
+            let rescue = Rescue::open_owned(owner, dir).map_err(format_error_chain)?;
             change(rescue)
         });
         changed.await.map_err(format_error_chain)?
     }
 
     async fn reopen(&self, down: &Arc<OfflineReplica>) -> bool {
-        let Some(spec) = down.spec.lock().take() else {
+        let mut slot = self.slots.lock(down.group).await;
+        let current = self.offline_replica(down.group);
+        if !current.is_some_and(|current| Arc::ptr_eq(&current, down)) {
             return true;
-        };
-        self.remove_offline(down.group);
-        match self.open_with_retry(spec).await {
+        }
+        self.stop_replica(&slot).await;
+        slot.close_owner().await;
+        match self
+            .open_locked_with_retry(&mut slot, down.spec.for_reopen())
+            .await
+        {
             Ok(_) => {
                 tracing::info!(
                     group = down.group,

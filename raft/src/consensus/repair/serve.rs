@@ -69,7 +69,7 @@ async fn read_log_reply(groups: &Groups, message: ReadLogMessage) -> Result<Vec<
     let (from, max) = (message.from_offset, message.max_bytes.min(MAX_REPLY_BYTES));
     if let Some(down) = groups.offline_replica(message.group) {
         let patient = down.damaged_log.clone();
-        let read = offloaded(groups.io(), move || patient.read(from, max)).await;
+        let read = offloaded(down.owner.io(), move || patient.read(from, max)).await;
         let pieces = read.map_err(|e| e.to_string())??;
         let (start, end) = down.damaged_log.start_and_end_offset();
         return Ok(encode_repair_reply(start, end, false, &pieces, None));
@@ -86,7 +86,7 @@ async fn read_log_reply(groups: &Groups, message: ReadLogMessage) -> Result<Vec<
         group.journal().next_offset(),
     );
     let journal = Arc::clone(group.journal());
-    let read = offloaded(groups.io(), move || match message.unproved {
+    let read = offloaded(group.journal().io(), move || match message.unproved {
         true => journal.read_unverified(from, max),
         false => journal.read_for_repair(from, max),
     })
@@ -116,7 +116,10 @@ pub(crate) async fn serve_segment_digests(groups: Arc<Groups>, payload: Bytes, r
     };
     let journal = Arc::clone(group.journal());
     let from = message.from_offset;
-    let read = offloaded(groups.io(), move || journal.kept_digests(from, MAX_DIGESTS)).await;
+    let read = offloaded(group.journal().io(), move || {
+        journal.kept_digests(from, MAX_DIGESTS)
+    })
+    .await;
     match read {
         Ok(kept) => {
             let answer = DigestsReply {

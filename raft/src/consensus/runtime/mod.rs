@@ -65,7 +65,8 @@ impl AsyncRuntime for SeamRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        // openraft joins only its core at a shutdown. This way its other tasks end with the replica too.
+        crate::disk::gate::spawn_sibling(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -70,7 +70,6 @@ impl Links {
     }
 
     pub(super) async fn cluster(self: &Arc<Self>, nodes: u64, config: GroupsConfig) -> TestCluster {
-        seed_this_thread(Some(1));
         let io = |_| {
             Io::new(
                 Arc::new(SimDisk::new()),
@@ -78,6 +77,16 @@ impl Links {
                 Arc::new(SystemClock),
             )
         };
+        self.cluster_on(nodes, config, io).await
+    }
+
+    pub(super) async fn cluster_on(
+        self: &Arc<Self>,
+        nodes: u64,
+        config: GroupsConfig,
+        io: impl Fn(u64) -> Io,
+    ) -> TestCluster {
+        seed_this_thread(Some(1));
         TestCluster::start_over(nodes, config, io, |id| Arc::new(Host(id, Arc::clone(self)))).await
     }
 

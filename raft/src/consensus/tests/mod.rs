@@ -11,6 +11,7 @@ mod history_files;
 mod lane;
 mod leadership;
 mod links;
+mod lives;
 mod lost_ends;
 mod manifest;
 mod pacing;

@@ -25,7 +25,7 @@ use super::{Catalog, Expansions, Manifest, ManifestError};
 use crate::disk::{ClusterMark, Disk, Io, is_media_error, offloaded, read_if_file, replace_file};
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::{ControlKind, Journal, LogPos};
-use crate::statelog::StateLog;
+use crate::owner::ReplicaOwner;
 
 /// The directory of history files, in a Raft group's directory.
 pub const DIR_NAME: &str = "history";
@@ -167,13 +167,12 @@ impl<'a> ManifestCopies<'a> {
 
 /// Stores a leader's manifest for a replica that is not open.
 pub(crate) async fn store_for_next_start(
-    io: &Io,
-    state_log: &Arc<StateLog>,
-    (group, group_dir): (u64, PathBuf),
+    owner: &ReplicaOwner,
+    group_dir: PathBuf,
     manifest: Catalog,
     replace: Replace,
 ) -> io::Result<()> {
-    let is_marked = state_log.has_history(group);
+    let (io, group, is_marked) = (owner.io(), owner.group(), owner.has_history());
     if manifest.last.is_none() && !is_marked {
         return Ok(());
     }
@@ -187,8 +186,8 @@ pub(crate) async fn store_for_next_start(
             copies.repair(&found, own.unwrap_or(&manifest))
         })
     };
-    offloaded(io, store).await??;
-    state_log.mark_history(group).await
+    owner.run_last_job(store).await?;
+    owner.mark_history().await
 }
 
 pub(crate) struct ManifestStore {
@@ -200,16 +199,8 @@ pub(crate) struct ManifestStore {
     is_lost: bool,
     /// Held for a whole change.
     changing: tokio::sync::Mutex<()>,
-    /// Held by a job that writes the files. It may outlive a cancelled change.
-    writing: Mutex<WriteState>,
-}
-
-#[derive(Default)]
-struct WriteState {
-    /// The last manifest that was written in full.
-    written: Option<LogPos>,
-    /// The replica has stopped, and a reopened one may own the files now.
-    is_closed: bool,
+    /// The last manifest that was written in full. Held by a job that writes the files, which may outlive a cancelled change.
+    written: Mutex<Option<LogPos>>,
 }
 
 /// A committed control entry.
@@ -234,10 +225,10 @@ impl ManifestStore {
     /// Loads the manifest as the table above says, and applies `committed`, the log's committed control entries. Blocks.
     pub fn open(
         copies: &ManifestCopies<'_>,
-        state_log: &Arc<StateLog>,
+        owner: &ReplicaOwner,
         committed: &[Control],
     ) -> io::Result<Self> {
-        let is_marked = state_log.has_history(copies.group);
+        let is_marked = owner.has_history();
         let found = if is_marked { copies.read()? } else { vec![] };
         let stored = newest_copy(&found).cloned();
         let is_lost = is_marked && stored.is_none();
@@ -255,14 +246,14 @@ impl ManifestStore {
         }
         if !is_marked && manifest.last.is_some() {
             copies.write(&manifest)?;
-            state_log.mark_history_blocking(copies.group)?;
+            owner.mark_history_blocking()?;
         }
         Ok(Self {
             current: watch::Sender::new(Arc::clone(manifest.manifest())),
             catalog: Mutex::new(Arc::new(manifest)),
             is_lost,
             changing: tokio::sync::Mutex::default(),
-            writing: Mutex::default(),
+            written: Mutex::default(),
         })
     }
 }
@@ -349,7 +340,7 @@ impl Journal {
         };
         self.write_manifest(Arc::clone(&next), |copies, next| copies.write(next))
             .await?;
-        self.state_log.mark_history(self.group).await?;
+        self.owner.mark_history().await?;
         store.current.send_modify(|current| {
             *current = Arc::clone(next.manifest());
             *store.catalog.lock() = next;
@@ -389,23 +380,14 @@ impl Journal {
     ) -> io::Result<()> {
         let journal = Arc::clone(self);
         let job = move || {
-            let mut state = journal.manifest_store.writing.lock();
-            if state.is_closed {
-                return Err(io::Error::other("the replica has stopped"));
-            }
+            let mut written = journal.manifest_store.written.lock();
             // A cancelled change may have written a newer manifest, which covers this one.
-            if state.written <= manifest.last {
+            if *written <= manifest.last {
                 write(&journal.manifest_copies(), &manifest)?;
-                state.written = manifest.last;
+                *written = manifest.last;
             }
             Ok(())
         };
-        let ends = || self.fails_on_full_disk();
-        self.io.patiently(self.group, job, ends).await
-    }
-
-    /// Waits for a write of the manifest in flight, and makes later ones fail. Call [`Journal::stop_waiting`] first. Blocks.
-    pub(crate) fn close_manifest(&self) {
-        self.manifest_store.writing.lock().is_closed = true;
+        self.owner.write_patiently(job).await
     }
 }

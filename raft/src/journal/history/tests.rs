@@ -472,22 +472,15 @@ async fn without_a_valid_copy_nothing_changes_until_the_leaders_manifest_is_stor
     disk.rot(&copy_path("manifest.b"), 40).unwrap();
     disk.crash(0, Loss::DropAll);
 
-    let Replica { journal, state_log } = Replica::open(&disk);
+    let journal = Replica::open(&disk).journal;
     assert!(journal.lacks_manifest());
     assert!(journal.apply_to_manifest(&log.entries).await.is_err());
     assert_eq!(quarantined(&disk), 0);
 
     for sent in [&log.manifest, &log.manifests[1], &Catalog::default()] {
-        let replica = (GROUP, PathBuf::from(GROUP_DIR));
-        store_for_next_start(
-            journal.io(),
-            &state_log,
-            replica,
-            sent.clone(),
-            Replace::IfNewer,
-        )
-        .await
-        .unwrap();
+        let (dir, sent) = (PathBuf::from(GROUP_DIR), sent.clone());
+        let stored = store_for_next_start(journal.owner(), dir, sent, Replace::IfNewer);
+        stored.await.unwrap();
         let copies = super::ManifestCopies::of(journal.io(), journal.dir(), GROUP);
         assert_eq!(
             super::newest_copy(&copies.read().unwrap()),

@@ -6,6 +6,7 @@
 use std::io;
 use std::sync::Arc;
 
+use crate::disk::gate::Work;
 use crate::disk::{OpenMode, is_media_error};
 use crate::journal::config::ReadError;
 use crate::journal::integrity::damage::{BadRange, DamageKind, Sidecar, lost_segment_range};
@@ -49,7 +50,7 @@ pub enum CheckError {
     /// The segment is still the active one.
     #[error("the segment at offset {0} is not sealed")]
     NotSealed(u64),
-    /// The `pace` callback stopped the check, or the replica is being deleted.
+    /// The `pace` callback stopped the check, or the replica is closed.
     #[error("the check of the segment was stopped")]
     Stopped,
     /// An I/O error that does not indicate damage to the segment.
@@ -206,8 +207,12 @@ impl Journal {
 
     /// Verifies a newly sealed segment and writes its digest, in the background.
     pub(in crate::journal) fn spawn_digest_job(self: &Arc<Self>, segment: &Arc<Segment>) {
-        let base = segment.name.base_offset;
-        self.spawn_background_job(move |journal| {
+        let (journal, base) = (Arc::clone(self), segment.name.base_offset);
+        // The digest is a step of the roll, so a close waits for it.
+        let Ok(admission) = self.owner.admit(Work::Step) else {
+            return;
+        };
+        self.io.run_admitted(admission, move || {
             let checked = journal.sealed_segment(base).and_then(|sealed| {
                 journal.check_sealed_segment(CheckSource::PageCache, &sealed, &mut |_| true)
             });
@@ -238,21 +243,16 @@ impl Journal {
         self.io.disk.sync_dir(&self.dir)
     }
 
-    /// False once the segment is removed from the log, or the log is closed or deleted.
+    /// False once the segment is removed from the log, or the replica is closing.
     pub(crate) fn has_segment(&self, base_offset: u64) -> bool {
         let inner = self.inner.lock();
         let segment = inner.metadata.segment_by_offset(base_offset);
-        !inner.closed && segment.is_some_and(|segment| segment.name.base_offset == base_offset)
+        self.owner.check_wanted().is_ok()
+            && segment.is_some_and(|segment| segment.name.base_offset == base_offset)
     }
 
     fn sealed_segment(&self, base_offset: u64) -> Result<SealedSegment, CheckError> {
-        let there = {
-            let inner = self.inner.lock();
-            if inner.is_being_deleted {
-                return Err(CheckError::Stopped);
-            }
-            inner.metadata.segment_by_offset(base_offset)
-        };
+        let there = self.inner.lock().metadata.segment_by_offset(base_offset);
         let segment = there
             .filter(|segment| segment.name.base_offset == base_offset)
             .ok_or(CheckError::NoSegment(base_offset))?;
@@ -407,6 +407,9 @@ impl Journal {
     ) -> Result<(), CheckError> {
         let segment = &sealed.segment;
         let base_offset = segment.name.base_offset;
+        // After a close the file may be gone, or another replica's.
+        let admitted = self.owner.admit(Work::Step);
+        let _admission = admitted.map_err(|_| CheckError::Stopped)?;
         // Any change to the segment file takes this lock, so the sidecars written here still match it.
         let version = segment.sidecar_lock.lock();
         let there = {

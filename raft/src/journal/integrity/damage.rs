@@ -482,11 +482,15 @@ impl Journal {
             Ok(value) => return Ok(value),
             Err(error) => error,
         };
+        // After a close the file may be gone, or another replica's.
+        let Ok(_admission) = self.owner.admit(disk::gate::Work::Step) else {
+            return Err(error);
+        };
         let end_offset = {
             let inner = self.inner.lock();
             let shape = &inner.metadata;
             let there = shape.segments.iter().any(|s| Arc::ptr_eq(s, segment));
-            if shape.truncation_count != cuts || !there || inner.is_being_deleted {
+            if shape.truncation_count != cuts || !there {
                 return Err(error);
             }
             inner.end_offset_on_disk(segment)

@@ -92,7 +92,7 @@ impl JournalState {
         if due {
             self.producer_persistence.next_save_index = None;
         }
-        due && !self.closed
+        due
     }
 }
 

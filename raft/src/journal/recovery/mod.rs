@@ -97,6 +97,7 @@ use crate::disk::{ClusterMark, Disk, Io};
 use crate::journal::recovery::active::TailSegment;
 use crate::journal::scan::valid_prefix::{ScanDepth, hash_of_header};
 use crate::journal::segment::Segment;
+use crate::owner::ReplicaOwner;
 use crate::statelog::{CleanStop, GroupState, Record, StateLog};
 
 /// One Raft group's files, and what the state log says about them.
@@ -147,16 +148,27 @@ impl Journal {
         cfg: JournalConfig,
         spare: SpareTables<'_>,
     ) -> Result<Arc<Self>, OpenError> {
+        Self::open_owned(ReplicaOwner::of_stored(&io, state, group), dir, cfg, spare)
+    }
+
+    /// As [`Journal::open_with`], for the replica of `owner`.
+    pub(crate) fn open_owned(
+        owner: Arc<ReplicaOwner>,
+        dir: PathBuf,
+        cfg: JournalConfig,
+        spare: SpareTables<'_>,
+    ) -> Result<Arc<Self>, OpenError> {
+        let (io, group) = (owner.io().clone(), owner.group());
         let wrap = |source| OpenError::Io {
             path: dir.clone(),
             source,
         };
-        state.wal.checkpoint_group(group).map_err(wrap)?;
-        let known = state.group(group);
+        owner.wal().checkpoint_group(group).map_err(wrap)?;
+        let known = owner.state();
         let is_known = known.is_some();
         let kept = known.unwrap_or_default();
         let disk = Arc::clone(&io.disk);
-        let clean = state.take_clean_stop(group);
+        let clean = owner.take_clean_stop();
         let damage = DamageMap::default();
         let opening = Recovery {
             disk: disk.as_ref(),
@@ -177,8 +189,8 @@ impl Journal {
         disk.create_dir_all(&dir).map_err(wrap)?;
         if let Some(cut) = kept.cut {
             opening.finish_truncation(cut)?;
-            state
-                .append_blocking(vec![Record::CutDone { group }])
+            owner
+                .record_blocking(vec![Record::CutDone { group }])
                 .map_err(wrap)?;
         }
         if !is_known && !opening.list_segments()?.is_empty() {
@@ -188,7 +200,7 @@ impl Journal {
         if kept.clean.is_some() {
             // The journal was closed earlier in this process. Cancel that clean shutdown record, or the next start would trust
             // it.
-            state.append_blocking(vec![Record::Opened]).map_err(wrap)?;
+            owner.record_blocking(vec![Record::Opened]).map_err(wrap)?;
         }
         if opening.suspects_foreign_files().map_err(wrap)? {
             opening.quarantine_foreign_files().map_err(wrap)?;
@@ -208,18 +220,18 @@ impl Journal {
             recovered => recovered?,
         };
         if kept.marks.synced_offset < shape.next_offset() && last_header.is_some() {
-            state.note_synced(group, shape.next_offset(), last_header);
+            owner.note_synced(shape.next_offset(), last_header);
         }
         let copies = ManifestCopies::of(&io, &dir, group);
         let committed = shape.trims_and_voids(shape.pointers.committed());
-        let manifest_store = ManifestStore::open(&copies, &state, &committed).map_err(wrap)?;
+        let manifest_store = ManifestStore::open(&copies, &owner, &committed).map_err(wrap)?;
         if shape.apply_committed_trims(shape.pointers.committed()) {
             let start_offset = shape.start_offset();
             let start = Record::Start {
                 group,
                 start_offset,
             };
-            state.append_blocking(vec![start]).map_err(wrap)?;
+            owner.record_blocking(vec![start]).map_err(wrap)?;
         }
         let inner = JournalState {
             metadata: shape,
@@ -229,9 +241,6 @@ impl Journal {
             write_queue: WriteQueue::default(),
             vote: kept.vote,
             failure_reason: None,
-            closed: false,
-            is_being_deleted: false,
-            fails_on_full_disk: false,
             unverified_range: unread,
         };
         let inner = Mutex::new(inner);
@@ -240,17 +249,22 @@ impl Journal {
             dir: dir.into(),
             group,
             cfg,
-            state_log: state,
+            owner,
             inner,
             damage,
             unverified_segments: UnverifiedSegments::new(unproved),
-            background_jobs: tokio::sync::watch::Sender::default(),
             history_indexes: Default::default(),
             hashed_files: Default::default(),
             aborted_index_cache: Mutex::default(),
             last_read_end: Mutex::default(),
             unsynced_bytes_freed: Notify::new(),
             manifest_store,
+        });
+        let opened = Arc::downgrade(&journal);
+        journal.owner.release_with(move || {
+            if let Some(journal) = opened.upgrade() {
+                journal.release_files_and_caches();
+            }
         });
         journal.finish_trim()?;
         journal.restore_producers(kept.producers, names_producer, spare)?;
@@ -265,7 +279,7 @@ impl Journal {
         }
         for work in self.drop_trimmed_and_purged_segments() {
             let done = match work {
-                Work::AppendToStateLog(records) => self.state_log.append_blocking(records),
+                Work::AppendToStateLog(records) => self.owner.record_blocking(records),
                 Work::FileOp(act) => act(self),
                 _ => Ok(()),
             };

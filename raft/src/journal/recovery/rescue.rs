@@ -23,6 +23,7 @@ use crate::journal::repair::{Mend, MendError, RangeEnd, RepairBatch, RepairPlan}
 use crate::journal::scan::reader::SegmentReader;
 use crate::journal::segment::{Segment, SegmentName};
 use crate::journal::{LogPos, RollSettings};
+use crate::owner::ReplicaOwner;
 use crate::statelog::{Control, ControlKind, GroupState, PendingCut, Record, StateLog};
 
 /// Why a [`Rescue`] could not read or change the log.
@@ -90,7 +91,7 @@ struct VerifyCursor {
 pub struct Rescue {
     io: Io,
     dir: Arc<Path>,
-    state_log: Arc<StateLog>,
+    owner: Arc<ReplicaOwner>,
     group: u64,
     group_state: GroupState,
     damage: DamageMap,
@@ -112,11 +113,16 @@ impl std::fmt::Debug for Rescue {
 impl Rescue {
     /// Scans the files of a Raft group whose journal did not open. Blocks.
     pub fn open(io: Io, dir: PathBuf, state: Arc<StateLog>, group: u64) -> Result<Self, OpenError> {
-        let kept = state.group(group).unwrap_or_default();
+        Self::open_owned(ReplicaOwner::of_stored(&io, state, group), dir)
+    }
+
+    /// As [`Rescue::open`], for the replica of `owner`.
+    pub(crate) fn open_owned(owner: Arc<ReplicaOwner>, dir: PathBuf) -> Result<Self, OpenError> {
+        let (group, kept) = (owner.group(), owner.state().unwrap_or_default());
         let mut rescue = Self {
-            io,
+            io: owner.io().clone(),
             dir: dir.into(),
-            state_log: state,
+            owner,
             group,
             group_state: kept,
             damage: DamageMap::default(),
@@ -126,8 +132,8 @@ impl Rescue {
             cursor: Mutex::default(),
         };
         rescue
-            .state_log
-            .wal
+            .owner
+            .wal()
             .checkpoint_group(group)
             .map_err(|e| rescue.recovery().io_error(e))?;
         let segments = rescue.recovery().list_segments()?;
@@ -397,16 +403,16 @@ impl Rescue {
             whole: false,
         };
         let group = self.group;
-        self.state_log.append_blocking(vec![Record::CutBegin {
+        self.owner.record_blocking(vec![Record::CutBegin {
             group,
             from_index: index,
             cut,
             purged: None,
         }])?;
-        self.state_log.note_synced(group, offset, None);
+        self.owner.note_synced(offset, None);
         self.recovery().finish_truncation(cut)?;
-        self.state_log
-            .append_blocking(vec![Record::CutDone { group }])?;
+        self.owner
+            .record_blocking(vec![Record::CutDone { group }])?;
         Ok(())
     }
 
@@ -492,8 +498,8 @@ impl Rescue {
                 kind,
             },
         }));
-        self.state_log.append_blocking(records)?;
-        self.state_log.note_synced(group, cut.next_offset, None);
+        self.owner.record_blocking(records)?;
+        self.owner.note_synced(cut.next_offset, None);
         let disk = self.io.disk.as_ref();
         let quarantine = Quarantine::of(disk, &self.dir, group)?;
         for segment in self.segments.iter().rev() {
@@ -502,8 +508,8 @@ impl Rescue {
             quarantine.move_file(QuarantineReason::BelowLogStart, &path)?;
         }
         self.recovery().finish_truncation(whole)?;
-        self.state_log
-            .append_blocking(vec![Record::CutDone { group }])?;
+        self.owner
+            .record_blocking(vec![Record::CutDone { group }])?;
         Ok(())
     }
 }

@@ -45,7 +45,7 @@ impl Journal {
             return Ok(());
         };
         // Queue the rewrite before marking damage, so that the cached batches are on disk when the repair of the rest begins.
-        self.enqueue_repair(Self::rewrite_from_cache_work());
+        self.enqueue(vec![Self::rewrite_from_cache_work()]);
         let is_lost_here = bad.from_offset < in_memory;
         if !is_lost_here && bad.kind == DamageKind::Unreadable {
             // Only another check shows whether the rewrite helped.

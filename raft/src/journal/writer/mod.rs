@@ -19,10 +19,12 @@ use std::sync::Arc;
 
 use imprint_proto::batch::StampedBatch;
 use imprint_proto::ids::Offset;
+use parking_lot::MutexGuard;
 
 use super::scan::valid_prefix::hash_of_header;
 use super::segment::Segment;
-use super::{Done, Journal, JournalState, LogPos, journal_failed_error};
+use super::{AppendError, Done, Journal, JournalState, LogPos, journal_failed_error};
+use crate::disk::gate::{self, Admission};
 use crate::disk::{DiskFile, OpenMode};
 use crate::statelog::Record;
 
@@ -60,7 +62,8 @@ pub(super) struct WriteQueue {
     work: VecDeque<Work>,
     /// Bytes of batches that are not synced.
     pub unsynced_bytes: u64,
-    writer_running: bool,
+    /// Set while the writer job exists, so that a close waits for the whole queue.
+    writer: Option<Admission>,
     /// The step that found the disk full. It is retried before anything else.
     step_awaiting_space: Option<Step>,
     /// A moving average of the bytes per group commit.
@@ -147,7 +150,7 @@ impl JournalState {
             return Some(step);
         }
         let Some(work) = self.write_queue.work.pop_front() else {
-            self.write_queue.writer_running = false;
+            self.write_queue.writer = None;
             return None;
         };
         Some(match work {
@@ -228,16 +231,29 @@ impl JournalState {
 }
 
 impl Journal {
-    /// Starts the writer job unless it is running. The caller must hold no lock, because the job may run inline.
-    pub(super) fn start_writer(self: &Arc<Self>) {
-        {
-            let mut inner = self.inner.lock();
-            if inner.write_queue.writer_running {
-                return;
-            }
-            inner.write_queue.writer_running = true;
+    /// Admits work to the queue, unless the journal has failed or its owner refuses.
+    pub(super) fn admit_to_queue(
+        &self,
+        inner: &JournalState,
+        kind: gate::Work,
+    ) -> Result<Admission, AppendError> {
+        match &inner.failure_reason {
+            Some(reason) => Err(AppendError::Failed(reason.to_string())),
+            None => self.owner.admit(kind).map_err(|_| AppendError::Closed),
         }
-        self.spawn_writer();
+    }
+
+    /// Starts the writer job unless it is running. The caller must hold no other lock, because the job may run inline.
+    pub(super) fn start_writer(
+        self: &Arc<Self>,
+        mut inner: MutexGuard<'_, JournalState>,
+        admission: Admission,
+    ) {
+        if inner.write_queue.writer.is_none() {
+            inner.write_queue.writer = Some(admission);
+            drop(inner);
+            self.spawn_writer();
+        }
     }
 
     fn spawn_writer(self: &Arc<Self>) {
@@ -245,9 +261,9 @@ impl Journal {
             return;
         }
         let is_small = self.inner.lock().has_small_write_next();
-        let contender = is_small.then(|| self.state_log.wal.register_syncer());
+        let contender = is_small.then(|| self.owner.wal().register_syncer());
         let journal = Arc::clone(self);
-        self.io.offload.run(Box::new(move || {
+        self.io.node_offload().run(Box::new(move || {
             journal.run_writer();
             drop(contender);
         }));
@@ -256,52 +272,64 @@ impl Journal {
     /// Continues the job on another thread, or ends it if nothing is queued.
     fn resume_writer(self: &Arc<Self>) {
         let mut inner = self.inner.lock();
-        inner.write_queue.writer_running = !inner.write_queue.work.is_empty();
-        if inner.write_queue.writer_running {
+        if inner.write_queue.work.is_empty() {
+            inner.write_queue.writer = None;
+        } else {
             drop(inner);
             self.spawn_writer();
         }
     }
 
-    /// Queues work and starts the writer. If the journal has failed, the work's callbacks get the error instead.
+    /// Queues work and starts the writer. If the journal has failed or is closed, the work's callbacks get the error instead.
     pub(super) fn enqueue(self: &Arc<Self>, work: Vec<Work>) {
-        let refused = {
-            let mut inner = self.inner.lock();
-            match inner.failure_reason.clone() {
-                Some(reason) => Some((reason, work)),
-                None => {
-                    work.into_iter().for_each(|w| inner.write_queue.push(w));
-                    None
-                }
-            }
-        };
-        match refused {
-            None => self.start_writer(),
-            Some((reason, work)) => fail_work(work, &reason),
-        }
+        self.enqueue_as(gate::Work::Log, work);
     }
 
-    /// Queues a repair of the active segment, unless the journal has failed or is closed: another one may own the files by now.
-    pub(super) fn enqueue_repair(self: &Arc<Self>, repair: Work) {
+    fn enqueue_as(self: &Arc<Self>, kind: gate::Work, work: Vec<Work>) {
         let mut inner = self.inner.lock();
-        if !inner.closed && inner.failure_reason.is_none() {
-            inner.write_queue.push(repair);
-            drop(inner);
-            self.start_writer();
+        match self.admit_to_queue(&inner, kind) {
+            Ok(admission) => {
+                work.into_iter().for_each(|w| inner.write_queue.push(w));
+                self.start_writer(inner, admission);
+            }
+            Err(refusal) => {
+                drop(inner);
+                fail_work(work, &refusal.reason());
+            }
         }
     }
 
     /// Queues work and waits until it is done.
-    pub(super) async fn enqueue_and_wait(self: &Arc<Self>, mut work: Vec<Work>) -> io::Result<()> {
+    pub(super) async fn enqueue_and_wait(self: &Arc<Self>, work: Vec<Work>) -> io::Result<()> {
+        self.enqueue_and_wait_as(gate::Work::Log, work).await
+    }
+
+    pub(super) async fn enqueue_and_wait_as(
+        self: &Arc<Self>,
+        kind: gate::Work,
+        mut work: Vec<Work>,
+    ) -> io::Result<()> {
         let (tell, told) = tokio::sync::oneshot::channel();
         let done = Box::new(move |result| drop(tell.send(result)));
         work.push(Work::Complete(Completion::Callback(done)));
-        self.enqueue(work);
+        self.enqueue_as(kind, work);
         told.await
             .unwrap_or_else(|_| Err(journal_failed_error("stopped")))
     }
 
-    /// The writer job. While `writer_running` is set, exactly one exists: running, or waiting for the state log, the
+    /// Waits until all earlier appends are synced.
+    pub async fn drain(self: &Arc<Self>) -> io::Result<()> {
+        match self.owner.admit(gate::Work::Step) {
+            Ok(_admission) => self.enqueue_and_wait_as(gate::Work::Step, vec![]).await,
+            // The close has waited for them.
+            Err(_) => match &self.inner.lock().failure_reason {
+                Some(reason) => Err(journal_failed_error(reason)),
+                None => Ok(()),
+            },
+        }
+    }
+
+    /// The writer job. While `WriteQueue::writer` is set, exactly one exists: running, or waiting for the state log, the
     /// write-ahead log or disk space.
     fn run_writer(self: Arc<Self>) {
         while !self.submit_to_wal() {
@@ -354,17 +382,13 @@ impl Journal {
             }
             journal.spawn_writer();
         };
-        self.state_log.append(records, Box::new(then));
+        self.owner.record(records, Box::new(then));
     }
 
     /// Parks a step that found the disk full, and ends the job. The space gate restarts it when there may be space.
     fn wait_for_disk_space(self: &Arc<Self>, step: Step, error: &io::Error) {
-        let ends = {
-            let mut inner = self.inner.lock();
-            inner.write_queue.step_awaiting_space = Some(step);
-            inner.fails_on_full_disk || self.io.space.is_closed()
-        };
-        if ends {
+        self.inner.lock().write_queue.step_awaiting_space = Some(step);
+        if self.owner.fails_on_full_disk() || self.io.space.is_closed() {
             return self.fail_on_full_disk(error);
         }
         tracing::debug!(group = self.group, %error, "the journal is waiting for disk space");
@@ -373,7 +397,7 @@ impl Journal {
             .space
             .wait(self.group, move || journal.spawn_writer());
         // If `stop_waiting` was called since the check above, it found no waiter to wake, so wake this one now.
-        if self.inner.lock().fails_on_full_disk {
+        if self.owner.fails_on_full_disk() {
             self.io.space.retry_one(self.group);
         }
     }
@@ -382,25 +406,19 @@ impl Journal {
     fn fail_on_full_disk(self: &Arc<Self>, error: &io::Error) {
         let reason = format!("closed while waiting for disk space: {error}");
         let (_, parked, work) = self.mark_failed_and_drain(&reason);
-        self.inner.lock().write_queue.writer_running = false;
+        self.inner.lock().write_queue.writer = None;
         fail_completions(parked, &reason);
         fail_work(work, &reason);
     }
 
     /// Stops waiting for disk space: a write that is waiting fails now, and so do later ones that find the disk full.
     pub fn stop_waiting(self: &Arc<Self>) {
-        self.inner.lock().fails_on_full_disk = true;
-        self.io.space.retry_one(self.group);
+        self.owner.stop_waiting();
     }
 
     /// Whether the writer is waiting for disk space, which holds up all later appends.
     pub(crate) fn is_waiting_for_disk_space(&self) -> bool {
         self.inner.lock().write_queue.step_awaiting_space.is_some()
-    }
-
-    /// Whether [`Journal::stop_waiting`] was called.
-    pub(crate) fn fails_on_full_disk(&self) -> bool {
-        self.inner.lock().fails_on_full_disk
     }
 
     /// Writes a run without syncing it. `None` ends the job: the run is parked, or the journal has failed.
@@ -424,8 +442,6 @@ impl Journal {
             false => file.sync_data(),
         };
         let segment = synced.is_ok().then(|| Arc::clone(&run.segment));
-        // The preallocation counts from before the callbacks, since one of them may go on to wait for it.
-        let _unfinished = self.background_jobs.subscribe();
         self.handle_sync_result(run, synced);
         if let Some(segment) = segment {
             self.preallocate_if_needed(&segment);
@@ -507,7 +523,7 @@ impl Journal {
         if let Some(synced_offset) = risen {
             let last = written.filter(|batch| batch.next_offset() == synced_offset);
             let last = last.map(|batch| hash_of_header(batch.parts().0));
-            self.state_log.note_synced(self.group, synced_offset, last);
+            self.owner.note_synced(synced_offset, last);
         }
         self.unsynced_bytes_freed.notify_waiters();
         finished.into_iter().for_each(|f| f.call(Ok(())));

@@ -49,8 +49,9 @@ impl Journal {
             }
             extent.job_running = true;
         }
-        let segment = Arc::clone(segment);
-        self.spawn_background_job(move |journal| journal.write_zeros(&segment, step));
+        let (journal, segment) = (Arc::clone(self), Arc::clone(segment));
+        let job = move || journal.write_zeros(&segment, step);
+        self.io.offload.run(Box::new(job));
     }
 
     fn write_zeros(self: &Arc<Self>, segment: &Segment, step: u64) {

@@ -39,11 +39,11 @@ impl Journal {
     /// Hands the writer job to the write-ahead log if that is in use and the next step is a small write. Returns whether it
     /// did.
     pub(super) fn submit_to_wal(self: &Arc<Self>) -> bool {
-        let shares = self.state_log.wal.is_in_use() && self.inner.lock().has_small_write_next();
+        let shares = self.owner.wal().is_in_use() && self.inner.lock().has_small_write_next();
         if shares {
             let journal = Arc::clone(self);
-            self.state_log
-                .wal
+            self.owner
+                .wal()
                 .submit(Box::new(move || journal.write_unsynced()));
         }
         shares
@@ -70,9 +70,10 @@ impl Journal {
                     WalOutcome::Durable => Ok(()),
                     WalOutcome::Failed => Err(io::Error::other("the write-ahead log has failed")),
                     WalOutcome::Declined => {
-                        return Arc::clone(&self.io.offload).run(Box::new(move || {
-                            self.handle_sync_result(run, file.sync_data());
-                            self.run_writer();
+                        let journal = Arc::clone(&self);
+                        return self.io.node_offload().run(Box::new(move || {
+                            journal.handle_sync_result(run, file.sync_data());
+                            journal.run_writer();
                         }));
                     }
                 };

@@ -206,7 +206,7 @@ impl<'a> Reader<'a> {
     fn want(&self, row: &Row, key: Key, distance: usize) -> Option<Slot> {
         self.store.cache.want(key, self.wish(distance), || {
             let object = Object::of_file(self.history.group, row, key.file);
-            let owner = self.history.state.owner.clone();
+            let owner = self.history.state.replica.clone();
             load(owner, Arc::downgrade(&self.store), object, key).boxed()
         })
     }

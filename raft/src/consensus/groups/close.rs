@@ -1,0 +1,69 @@
+//! Closes replicas: to delete one, to reopen one, or to stop the node.
+
+use std::sync::Arc;
+
+use super::{Groups, OpenGroupError, SlotGuard};
+use crate::consensus::group::Group;
+use crate::owner::ReplicaOwner;
+
+impl Groups {
+    /// Stops a replica and deletes its data. Waits for as long as one of its disk jobs hangs.
+    pub async fn drop_group(&self, group_id: u64) -> Result<(), OpenGroupError> {
+        let mut slot = self.slots.lock(group_id).await;
+        self.forget(group_id);
+        self.stop_replica(&slot).await;
+        // The deletion has an owner too, for which the next replica waits even if this call is cancelled.
+        let owner = ReplicaOwner::of_stored(&self.io, Arc::clone(&self.state_log), group_id);
+        slot.hand_over(&owner).await;
+        let permit = self.deletion_permits.acquire().await;
+        let deleted = owner.delete(self.group_dir(group_id)).await;
+        drop(permit);
+        // A replica that is still stored must stay suspect.
+        if owner.state().is_none() {
+            self.forget_suspect(&owner).await;
+        }
+        slot.close_owner().await;
+        deleted.map_err(|source| OpenGroupError::Io {
+            group: group_id,
+            source,
+        })
+    }
+
+    /// Stops every replica; their files stay.
+    pub async fn shutdown(&self) {
+        let mut groups = self.slots.groups();
+        groups.extend(self.replica_ids().into_keys());
+        let closes = groups.into_iter().map(async |group_id| {
+            let mut slot = self.slots.lock(group_id).await;
+            self.forget(group_id);
+            if let Some(group) = self.stop_replica(&slot).await
+                && let Err(error) = group.journal.close().await
+            {
+                tracing::warn!(%error, "a journal did not close cleanly; the next start re-checks it");
+            }
+            slot.close_owner().await;
+        });
+        futures_util::future::join_all(closes).await;
+    }
+
+    /// Takes a replica out of service, and returns it if it was open. The caller then closes its owner.
+    pub(in crate::consensus) async fn stop_replica(
+        &self,
+        slot: &SlotGuard<'_>,
+    ) -> Option<Arc<Group>> {
+        slot.begin_closing();
+        self.offline_replicas.write().remove(&slot.group());
+        let group = self.open_replicas.write().remove(&slot.group())?;
+        group.stop().await;
+        Some(group)
+    }
+
+    /// Forgets what outlasts a replica's reopening, so that nothing opens it again.
+    fn forget(&self, group: u64) {
+        self.open_errors.write().remove(&group);
+        self.volume_replacement.forget(group);
+        self.reopen_retries.forget(group);
+        self.first_offsets.write().remove(&group);
+        self.assignments.remove(group);
+    }
+}

@@ -1,0 +1,129 @@
+//! Each Raft group's current owner on this node, and the lock under which owners change.
+//!
+//! Invariants:
+//! * A Raft group has at most one owner that is not closed.
+//! * Each Raft group has a lock of its own, so a close that hangs holds up no other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::Instant;
+
+use crate::owner::ReplicaOwner;
+
+/// A replica that has been closing for this long is reported, and nobody waits for its lock to open it.
+const SLOW_CLOSE: Duration = Duration::from_secs(3);
+const SLOW_CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+type Slot = Arc<tokio::sync::Mutex<Option<Arc<ReplicaOwner>>>>;
+
+#[derive(Default)]
+pub(in crate::consensus) struct ReplicaSlots {
+    /// A slot exists while it has an owner, or somebody wants its lock.
+    by_group: Mutex<BTreeMap<u64, Slot>>,
+    closing_since: Mutex<BTreeMap<u64, Instant>>,
+}
+
+/// Held while a replica is opened, closed or deleted.
+pub(in crate::consensus) struct SlotGuard<'a> {
+    owner: OwnedMutexGuard<Option<Arc<ReplicaOwner>>>,
+    /// Dropped after the lock.
+    user: SlotUser<'a>,
+}
+
+/// Removes an empty slot when its last user goes.
+struct SlotUser<'a> {
+    slots: &'a ReplicaSlots,
+    group: u64,
+}
+
+/// A replica whose close has been waiting for its work for too long.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+#[error("it has waited {} s for a disk job to end, and can't be opened or deleted until then", .waited.as_secs())]
+pub(in crate::consensus) struct SlowClose {
+    pub group: u64,
+    waited: Duration,
+}
+
+impl ReplicaSlots {
+    pub async fn lock(&self, group: u64) -> SlotGuard<'_> {
+        let user = SlotUser { slots: self, group };
+        let slot = Arc::clone(self.by_group.lock().entry(group).or_default());
+        let owner = slot.lock_owned().await;
+        SlotGuard { owner, user }
+    }
+
+    /// As [`ReplicaSlots::lock`], for callers that have other replicas to attend to.
+    pub async fn lock_unless_slow(&self, group: u64) -> Result<SlotGuard<'_>, SlowClose> {
+        let is_slow = async {
+            loop {
+                if let Some(slow) = self.slow_closes().into_iter().find(|it| it.group == group) {
+                    return slow;
+                }
+                tokio::time::sleep(SLOW_CLOSE_CHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            guard = self.lock(group) => Ok(guard),
+            slow = is_slow => Err(slow),
+        }
+    }
+
+    /// The Raft groups that have an owner, or are about to.
+    pub fn groups(&self) -> BTreeSet<u64> {
+        self.by_group.lock().keys().copied().collect()
+    }
+
+    pub fn slow_closes(&self) -> Vec<SlowClose> {
+        let closing = self.closing_since.lock();
+        let all = closing.iter().map(|(group, since)| SlowClose {
+            group: *group,
+            waited: since.elapsed(),
+        });
+        all.filter(|close| close.waited >= SLOW_CLOSE).collect()
+    }
+}
+
+impl SlotGuard<'_> {
+    pub fn group(&self) -> u64 {
+        self.user.group
+    }
+
+    /// Counts the replica as closing, until [`SlotGuard::close_owner`] has returned.
+    pub fn begin_closing(&self) {
+        let mut closing = self.user.slots.closing_since.lock();
+        closing.entry(self.group()).or_insert_with(Instant::now);
+    }
+
+    /// Closes the current owner, if there is one. If this is cancelled, the next holder of the lock finishes it.
+    pub async fn close_owner(&mut self) {
+        if let Some(owner) = &*self.owner {
+            self.begin_closing();
+            owner.close().await;
+        }
+        *self.owner = None;
+        self.user.slots.closing_since.lock().remove(&self.group());
+    }
+
+    /// Closes the current owner, and makes `next` the owner.
+    pub async fn hand_over(&mut self, next: &Arc<ReplicaOwner>) {
+        self.close_owner().await;
+        *self.owner = Some(Arc::clone(next));
+    }
+}
+
+impl Drop for SlotUser<'_> {
+    fn drop(&mut self) {
+        let mut slots = self.slots.by_group.lock();
+        let is_unused = |slot: &Slot| {
+            Arc::strong_count(slot) == 1 && slot.try_lock().is_ok_and(|owner| owner.is_none())
+        };
+        if slots.get(&self.group).is_some_and(is_unused) {
+            slots.remove(&self.group);
+        }
+    }
+}

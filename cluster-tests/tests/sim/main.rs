@@ -79,6 +79,12 @@ fn a_seed_with_cut_links_serves_its_probes_and_has_one_history() {
 }
 
 #[test]
+fn a_seed_with_a_past_and_pausing_jobs_has_one_history() {
+    let history = repeatable_history(&["--seed", "1", "--lean", "--past"]);
+    assert!(history.contains("loses its volume"), "{history}");
+}
+
+#[test]
 fn different_seeds_give_different_histories() {
     let one = sim(&["--seed", "11", "--lean"]);
     let two = sim(&["--seed", "12", "--lean"]);

@@ -125,6 +125,8 @@ planted_bugs! {
     a_superseding_aborted_record_is_caught: "aborted-supersedes" by "I17" from seed 2 with "--compaction",
     a_lost_dead_letter_is_caught: "archive-before-dead-letter" by "I25" from seed 2 with "--queues",
     a_member_dropped_by_a_failover_is_caught: "deposed-coordinator-drops-members" by "I38" from seed 0 with "--consumer-protocol",
+    a_returned_replica_that_records_nothing_is_caught: "returned-replica-records-nothing" by "I44" from seed 0 with "--past",
+    a_job_that_outlives_its_replica_is_caught: "work-outlives-replica" by "I45" from seed 0 with "--past",
 }
 
 planted_bugs! {

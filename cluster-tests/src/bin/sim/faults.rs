@@ -3,7 +3,7 @@
 use crate::check::Model;
 use crate::history::note;
 use crate::world::bucket::Trouble;
-use crate::world::drive::{CAPACITY_BYTES, Stall};
+use crate::world::drive::{CAPACITY_BYTES, Pauses, Stall};
 use crate::world::{Host, Link, Machine, Millis, Rng, Stop, World};
 
 #[derive(Debug, Clone, Copy)]
@@ -23,6 +23,10 @@ pub enum Fault {
         ms: i64,
     },
     SlowDisk {
+        ms: Millis,
+    },
+    /// Disk jobs pause between their calls, each time for up to this long.
+    PausingJobs {
         ms: Millis,
     },
     FullDisk {
@@ -189,6 +193,13 @@ impl Fault {
             Self::SlowDisk { ms } => {
                 world.machine(host).drive.set_extra_latency(ms);
                 later(|machine| machine.drive.set_extra_latency(0))
+            }
+            Self::PausingJobs { ms } => {
+                world
+                    .machine(host)
+                    .drive
+                    .set_pauses(Some(Pauses::new(ms, rng)));
+                later(|machine| machine.drive.set_pauses(None))
             }
             Self::FullDisk { free_bytes } => {
                 world.machine(host).drive.set_free_bytes(free_bytes);

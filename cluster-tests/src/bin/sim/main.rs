@@ -50,7 +50,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 62] = [
+const BUGS: [(&str, Bug); 64] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -99,6 +99,11 @@ const BUGS: [(&str, Bug); 62] = [
     ("blocked-leader-vouched-for", Bug::BlockedLeaderIsVouchedFor),
     ("deposed-leader-is-named", Bug::DeposedLeaderIsNamed),
     ("voters-await-first-entry", Bug::VotersAwaitFirstEntry),
+    (
+        "returned-replica-records-nothing",
+        Bug::ReturnedReplicaRecordsNothing,
+    ),
+    ("work-outlives-replica", Bug::WorkOutlivesReplica),
     ("end-keeps-epoch", Bug::EndKeepsEpoch),
     ("sweep-without-proof", Bug::SweepWithoutProof),
     ("missing-without-proof", Bug::MissingWithoutProof),
@@ -154,6 +159,9 @@ struct Variant {
     /// Compact the main topic in every seed, not only in every seventh
     #[arg(long)]
     compaction: bool,
+    /// Let replicas leave and return, and replace a node, before the faults; in every seed, not only in every fourth
+    #[arg(long, conflicts_with_all = ["lasting", "clones", "mirror", "schemas"])]
+    past: bool,
     /// Tier no topic and add no second kind of topic, so that a seed takes less time
     #[arg(long)]
     lean: bool,
@@ -194,6 +202,7 @@ impl Variant {
                 .then(|| "--consumer-protocol".to_owned()),
         );
         arguments.extend(self.compaction.then(|| "--compaction".to_owned()));
+        arguments.extend(self.past.then(|| "--past".to_owned()));
         arguments.extend(self.lean.then(|| "--lean".to_owned()));
         arguments.extend(self.queues.then(|| "--queues".to_owned()));
         arguments.extend(self.lasting.then(|| "--lasting".to_owned()));

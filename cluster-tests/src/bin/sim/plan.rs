@@ -532,6 +532,15 @@ impl Plan {
         }));
     }
 
+    /// The faults that follow a past: damage, and jobs that pause.
+    pub fn add_faults_after_past(&mut self, rng: &Rng) {
+        self.add(Fault::BitFlip, rng);
+        for _ in 0..rng.within(1..4) {
+            let ms = rng.pick(&[20, 200, 1500]);
+            self.add(Fault::PausingJobs { ms }, rng);
+        }
+    }
+
     /// Schedules a fault. Faults overlap freely, so a majority may be down for a while.
     pub fn add(&mut self, fault: Fault, rng: &Rng) {
         let target = match fault {

@@ -1,6 +1,7 @@
-//! The phases of a run: set-up, workload under faults, liveness, audit.
+//! The phases of a run: set-up, perhaps a past, workload under faults, liveness, audit.
 
 pub mod cuts;
+mod past;
 
 use std::rc::Rc;
 
@@ -8,10 +9,11 @@ use tokio::task::JoinHandle;
 
 use crate::Variant;
 use crate::check::Invariant::{
-    self, Atomicity, Bounds, ConsumerGroups, Convergence, HistorySettles, Liveness, QueueProgress,
+    self, Atomicity, Bounds, ClosedReplicas, ConsumerGroups, Convergence, HistorySettles, Liveness,
+    QueueProgress, RecordedOffsets,
 };
 use crate::check::replicas::Observer;
-use crate::check::{Log, Model, audit, manifests, objects};
+use crate::check::{Log, Model, audit, lives, manifests, objects};
 use crate::faults::{Fault, Undo};
 use crate::history::{note, require};
 use crate::plan::Plan;
@@ -48,6 +50,11 @@ pub fn run(seed: u64, variant: &Variant) {
     let mut plan = Plan::draw(&rng.fork());
     if variant.flip_bit {
         plan.add(Fault::BitFlip, &rng);
+    }
+    let past =
+        (variant.past || seed % 4 == 3 && !variant.lasting).then(|| Rng::new(seed ^ 1 << 63));
+    if let Some(rng) = &past {
+        plan.add_faults_after_past(rng);
     }
     let has_transactions = variant.transactions || seed % 10 == 7;
     let compacts = variant.compaction
@@ -112,10 +119,20 @@ pub fn run(seed: u64, variant: &Variant) {
     for machine in &scenario.world.machines {
         machine.drive.disk.ignore_syncs(variant.break_sync);
     }
-    let (endless, finite): (Vec<Role>, _) = plan.roles.iter().partition(|role| role.is_endless());
+    if let Some(rng) = &past {
+        scenario.move_during_repair(&plan, rng);
+    }
+    let (endless, mut finite): (Vec<Role>, Vec<Role>) =
+        plan.roles.iter().partition(|role| role.is_endless());
+    let is_held_back = |role: &mut Role| past.is_some() && matches!(role, Role::Operator(_));
+    let operator = Vec::from_iter(finite.extract_if(.., is_held_back));
     let endless = scenario.start_clients(&endless, compacts);
     let mut finite = scenario.start_clients(&finite, compacts);
     finite.extend(scenario.start_clients(&plan.side_roles, !compacts));
+    if let Some(rng) = &past {
+        scenario.live_through_changes(&plan, rng);
+        finite.extend(scenario.start_clients(&operator, compacts));
+    }
     scenario.inject_faults(&plan);
     scenario.set_bucket_outage(plan.tiering.and_then(|tiering| tiering.last_outage));
     scenario.recover(&finite);
@@ -403,6 +420,9 @@ impl Scenario {
         );
         self.wait(Bounds, now() + PATIENCE, audit::unmet_release);
         self.wait(Convergence, now() + PATIENCE, audit::unmet_convergence);
+        let recorded_by = now() + past::RECORDED_WITHIN;
+        self.wait(RecordedOffsets, recorded_by, lives::unmet_all_checkpoints);
+        self.wait(ClosedReplicas, now() + PATIENCE, lives::unmet_deletions);
         audit::audit_disks(&self.world, &self.shared.model.borrow(), &self.observer);
     }
 }

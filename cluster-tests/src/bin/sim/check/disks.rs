@@ -1,18 +1,18 @@
 //! Reads what a power loss would leave on a disk, without the node's recovery code.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use bytes::{Buf, Bytes};
 use imprint_proto::batch::peek_length;
 use imprint_raft::disk::SimDisk;
-use imprint_raft::statelog::{Record, VoteRecord, record};
+use imprint_raft::statelog::{NodeState, Record, VoteRecord, record};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::Invariant::DurableVotes;
-use crate::history::require;
+use super::Invariant::{ClosedReplicas, DurableVotes};
+use crate::history::{require, violated};
+use crate::world::Host;
 use crate::world::drive::{group_dir, state_dir};
-use crate::world::{Host, Machine};
 
 /// Magic, payload length and checksum of a state log record.
 const FRAME_HEADER_BYTES: usize = 12;
@@ -91,12 +91,14 @@ fn wal_writes(file: &[u8], mut visit: impl FnMut(&str, usize, &[u8])) -> Option<
     }
 }
 
-/// The votes in one node's state log (I12).
+/// The synced records of one node's state log. Reading them checks the votes (I12) and the order of replicas (I45).
 #[derive(Default)]
-pub struct Votes {
-    latest: BTreeMap<u64, VoteRecord>,
-    /// The bytes that `latest` was read from.
+pub struct StateRecords {
+    state: NodeState,
+    /// The bytes that `state` was read from.
     read: Vec<u8>,
+    /// The Raft groups that were dropped, until they have a new replica.
+    dropped: BTreeSet<u64>,
 }
 
 /// Whether a replica may save `next` after `before`. Within a term it may only learn who won.
@@ -105,18 +107,14 @@ pub fn may_follow(before: VoteRecord, next: VoteRecord) -> bool {
     next == before || next.term > before.term || learns_leader
 }
 
-impl Votes {
-    /// The node's last synced vote in a Raft group.
-    pub fn synced(&mut self, machine: &Machine, raft_group: u64) -> Option<VoteRecord> {
-        machine
-            .drive
-            .disk
-            .visit_durable(&state_dir(), |name, bytes| {
-                if name == "a.log" {
-                    self.read_new_records(machine.host, bytes);
-                }
-            });
-        self.latest.get(&raft_group).copied()
+impl StateRecords {
+    pub fn synced(&mut self, host: Host, disk: &SimDisk) -> &NodeState {
+        disk.visit_durable(&state_dir(), |name, bytes| {
+            if name == "a.log" {
+                self.read_new_records(host, bytes);
+            }
+        });
+        &self.state
     }
 
     fn read_new_records(&mut self, host: Host, bytes: &[u8]) {
@@ -126,16 +124,28 @@ impl Votes {
         }
         while let Some((frame, record)) = next_record(&bytes[self.read.len()..]) {
             self.read.extend_from_slice(frame);
-            if let Record::Dropped { group } = record {
-                self.latest.remove(&group);
+            match record {
+                Record::Dropped { group } => drop(self.dropped.insert(group)),
+                // A new replica's first offset comes before its id.
+                Record::Base { group, .. } | Record::Replica { group, .. } => {
+                    self.dropped.remove(&group);
+                }
+                Record::Vote { group, vote } => {
+                    let before = self.state.groups.get(&group).and_then(|it| it.vote);
+                    require!(
+                        DurableVotes,
+                        before.is_none_or(|before| may_follow(before, vote)),
+                        "{host} saved {vote:?} after {before:?} in Raft group {group}"
+                    );
+                }
+                _ => {}
             }
-            if let Record::Vote { group, vote } = record
-                && let Some(before) = self.latest.insert(group, vote)
-            {
-                require!(
-                    DurableVotes,
-                    may_follow(before, vote),
-                    "{host} saved {vote:?} after {before:?} in Raft group {group}"
+            self.state.apply(&record);
+            let is_back = |group: &&u64| self.state.groups.contains_key(*group);
+            if let Some(group) = self.dropped.iter().find(is_back) {
+                violated!(
+                    ClosedReplicas,
+                    "{host} saved {record:?} after it dropped Raft group {group}"
                 );
             }
         }
@@ -146,8 +156,8 @@ fn next_record(bytes: &[u8]) -> Option<(&[u8], Record)> {
     let len = u32::from_le_bytes(*bytes.get(4..)?.first_chunk()?) as usize;
     let frame = bytes.get(..FRAME_HEADER_BYTES + len)?;
     let record = record::decode(Bytes::copy_from_slice(&frame[FRAME_HEADER_BYTES..])).ok()?;
-    if matches!(record, Record::Vote { .. } | Record::Dropped { .. }) {
-        // Encoding it again checks the checksum: a torn record may still decode.
+    // Encoding it again checks the checksum: a torn record may still decode. These two keep only a part of their bytes.
+    if !matches!(record, Record::Head { .. } | Record::Flush { .. }) {
         let mut intact = bytes::BytesMut::new();
         record::encode_into(&record, &mut intact);
         (intact == frame).then_some(())?;

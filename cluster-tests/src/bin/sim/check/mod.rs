@@ -7,6 +7,7 @@ pub mod custody;
 mod disks;
 mod errors;
 pub mod groups;
+pub mod lives;
 mod log;
 pub mod manifests;
 mod messages;
@@ -74,6 +75,8 @@ pub enum Invariant {
     SchemaVersions,
     RetriableErrors,
     MirrorPromise,
+    RecordedOffsets,
+    ClosedReplicas,
 }
 
 impl fmt::Display for Invariant {
@@ -123,6 +126,8 @@ impl fmt::Display for Invariant {
             Self::SchemaVersions => "I37 (versions stay and are compatible)",
             Self::RetriableErrors => "I38 (retriable errors)",
             Self::MirrorPromise => "I39 (a move loses nothing)",
+            Self::RecordedOffsets => "I44 (synced offsets are recorded)",
+            Self::ClosedReplicas => "I45 (nothing writes for a closed replica)",
         })
     }
 }

@@ -7,7 +7,7 @@ use imprint_raft::consensus::Group;
 use imprint_raft::statelog::{LogPos, VoteRecord};
 
 use super::Invariant::{Bounds, CommittedOnly, DenseOffsets, DurableVotes, RaftSafety};
-use super::disks::{Votes, may_follow};
+use super::disks::{StateRecords, may_follow};
 use super::placement::fewest_voters;
 use super::{Model, manifests};
 use crate::history::{note, require};
@@ -64,10 +64,16 @@ pub struct Observer {
     /// By replica id, so that a replica that is removed and created again has to keep its vote.
     samples: BTreeMap<(Host, u64), (Weak<Group>, Sample)>,
     groups: BTreeMap<u64, GroupHistory>,
-    votes: BTreeMap<Host, Votes>,
+    state_logs: BTreeMap<Host, StateRecords>,
 }
 
 impl Observer {
+    /// The node has a new volume, on which its replicas keep their ids and begin again.
+    pub fn forget(&mut self, host: Host) {
+        self.samples.retain(|(of, _), _| *of != host);
+        self.state_logs.remove(&host);
+    }
+
     pub fn observe(&mut self, world: &World, model: &mut Model) {
         model.objects.observe(world);
         manifests::observe(world, model);
@@ -141,10 +147,9 @@ impl Observer {
     }
 
     fn synced_vote(&mut self, machine: &Machine, raft_group: u64) -> Option<VoteRecord> {
-        self.votes
-            .entry(machine.host)
-            .or_default()
-            .synced(machine, raft_group)
+        let records = self.state_logs.entry(machine.host).or_default();
+        let state = records.synced(machine.host, &machine.drive.disk);
+        state.groups.get(&raft_group)?.vote
     }
 
     fn check_leader(&mut self, world: &World, host: Host, replica: &Group, term: u64) {

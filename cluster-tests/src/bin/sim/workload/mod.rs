@@ -6,6 +6,7 @@ mod consumer_groups;
 pub mod kafka;
 pub mod mirror;
 pub mod operator;
+pub mod past;
 pub mod probes;
 pub mod queue;
 mod readers;

@@ -1,4 +1,4 @@
-//! A node's disk, with latency, limited space, and crashes between any two changes.
+//! A node's disk, with latency, limited space, jobs that pause between their calls, and crashes between any two changes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,11 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use imprint_raft::disk::sim::Call;
-use imprint_raft::disk::{DiskWatch, Offload, SimDisk, Space};
+use imprint_raft::disk::{Disk, DiskWatch, Offload, SimDisk, Space};
 use imprint_raft::journal::history::is_manifest_file;
 use parking_lot::Mutex;
 
+use super::job_thread::JobThread;
 use super::{Millis, Rng, now};
+use crate::check::lives::Lives;
 
 pub const DATA_DIR: &str = "/data";
 pub const CAPACITY_BYTES: u64 = 1 << 30;
@@ -20,6 +22,12 @@ type Job = Box<dyn FnOnce() + Send>;
 
 pub fn group_dir(raft_group: u64) -> PathBuf {
     format!("{DATA_DIR}/groups/{raft_group:020}").into()
+}
+
+/// The Raft group whose directory is, or holds, `path`.
+pub fn group_of(path: &Path) -> Option<u64> {
+    let below = path.to_str()?.strip_prefix(DATA_DIR)?;
+    below.strip_prefix("/groups/")?.get(..20)?.parse().ok()
 }
 
 pub fn state_dir() -> PathBuf {
@@ -32,6 +40,20 @@ pub struct Stall {
     pub ms: Millis,
     /// It begins once a snapshot is written, so that it hits the purge.
     pub awaits_snapshot: bool,
+}
+
+/// Some jobs pause before some of their calls.
+#[derive(Debug, Clone)]
+pub struct Pauses {
+    longest: Millis,
+    rng: Rng,
+}
+
+impl Pauses {
+    pub fn new(longest: Millis, rng: &Rng) -> Self {
+        let rng = rng.fork();
+        Self { longest, rng }
+    }
 }
 
 pub struct Drive {
@@ -58,9 +80,40 @@ struct State {
     /// The changes that still succeed, and what happens in place of the next.
     fuse: Option<(u64, Job)>,
     halted: bool,
+    pauses: Option<Pauses>,
+    /// The next job that makes this call pauses for so long.
+    awaited_call: Option<(Call, PathBuf, Millis)>,
+    /// The last job that got a thread. While it lives, no other can pause.
+    thread: Option<Arc<JobThread>>,
+    /// Whether that job has paused in the files of a Raft group, where no other job can be waiting for it.
+    is_paused_in_group: bool,
+    lives: Lives,
 }
 
 impl State {
+    fn paused_job(&self) -> Option<(Millis, &Arc<JobThread>)> {
+        let thread = self.thread.as_ref()?;
+        Some((thread.paused_until()?, thread))
+    }
+
+    fn gives_thread(&self) -> bool {
+        let is_free = self.thread.as_ref().is_none_or(|job| job.has_ended());
+        let is_drawn = || self.pauses.as_ref().is_some_and(|it| it.rng.one_in(8));
+        is_free && !self.halted && (self.awaited_call.is_some() || is_drawn())
+    }
+
+    fn pause_before(&mut self, call: Call, path: &Path) -> Option<Millis> {
+        let is_awaited = |it: &mut (Call, PathBuf, Millis)| it.0 == call && it.1 == path;
+        let awaited = self.awaited_call.take_if(is_awaited);
+        let time = awaited.map(|(.., time)| time).or_else(|| {
+            let Pauses { longest, rng } = self.pauses.as_ref()?;
+            rng.one_in(4).then(|| rng.within(0..*longest))
+        })?;
+        self.is_paused_in_group = group_of(path).is_some();
+        self.lives.job_pauses_before(call, path);
+        Some(time)
+    }
+
     fn fault(&mut self, call: Call, path: &Path) -> Option<io::Error> {
         if path.extension().is_some_and(|kind| kind == "wal") {
             self.replaying = matches!(call, Call::Open | Call::Stat | Call::Read)
@@ -104,7 +157,7 @@ impl State {
 impl Drive {
     /// Copies the files as a snapshot of a frozen file system has them.
     pub fn copy_to(&self, to: &Self) -> std::io::Result<()> {
-        use imprint_raft::disk::{Disk, OpenMode};
+        use imprint_raft::disk::OpenMode;
         for path in self.disk.files() {
             to.disk.create_dir_all(imprint_raft::disk::parent(&path)?)?;
             let file = to.disk.open(&path, OpenMode::CreateNew)?;
@@ -123,9 +176,47 @@ impl Drive {
         disk.set_fault(Some(Box::new(move |call, path| {
             hooked.lock().fault(call, path)
         })));
+        let (observed, own) = (Arc::clone(&state), disk.clone());
+        disk.observe_calls(move |call, path| {
+            if let Some(job) = JobThread::current().filter(|job| job.may_pause()) {
+                let time = observed.lock().pause_before(call, path);
+                time.into_iter().for_each(|time| job.pause(time));
+                observed.lock().lives.job_resumes();
+            }
+            observed.lock().lives.check_call(&own, call, path);
+        });
         let drive = Self { disk, rng, state };
         drive.set_free_bytes(CAPACITY_BYTES);
+        drive.erase();
         drive
+    }
+
+    /// Makes this a new volume.
+    pub fn erase(&self) {
+        let data = Path::new(DATA_DIR);
+        self.disk.remove_dir_all(data).expect("no process runs");
+        self.disk.sync_dir(Path::new("/")).expect("no process runs");
+        // The meta store is in memory. Without its directory, a restart would look like a restore from a backup.
+        let made = self.disk.create_dir_all(&data.join("meta"));
+        made.expect("no process runs");
+    }
+
+    /// `None` ends the pauses, also that of a job that waits.
+    pub fn set_pauses(&self, pauses: Option<Pauses>) {
+        let mut state = self.state.lock();
+        if let (None, Some(job)) = (&pauses, &state.thread) {
+            job.end_pause();
+        }
+        state.pauses = pauses;
+    }
+
+    /// Pauses the next job that is about to make this call.
+    pub fn pause_next(&self, call: Call, path: PathBuf, time: Millis) {
+        self.state.lock().awaited_call = Some((call, path, time));
+    }
+
+    pub fn has_paused_job(&self) -> bool {
+        self.state.lock().paused_job().is_some()
     }
 
     /// Each disk job takes up to this much longer.
@@ -178,27 +269,55 @@ impl Drive {
         self.state.lock().halted
     }
 
+    /// Runs the jobs that a process has left after its shutdown.
+    pub(super) fn finish_after_shutdown(&self) {
+        self.state.lock().lives.has_shut_down = true;
+        self.run_jobs(Millis::MAX);
+    }
+
+    /// Lets the paused job of a crashed process run into the disk's errors.
+    pub(super) fn finish_paused_job(&self) {
+        let thread = self.state.lock().thread.clone();
+        while let Some(job) = thread.as_ref().filter(|job| !job.has_ended()) {
+            job.resume(false);
+        }
+    }
+
     /// Drops the jobs of a dead process and gets ready for the next one.
     pub(super) fn reset(&self) {
         while self.take_job(Millis::MAX).is_some() {}
         let mut state = self.state.lock();
         (state.fuse, state.halted, state.dies_at) = (None, false, None);
+        state.lives = Lives::default();
     }
 
     pub(super) fn next_due(&self) -> Option<Millis> {
-        self.state
-            .lock()
-            .jobs
-            .first_key_value()
-            .map(|(key, _)| key.0)
+        let state = self.state.lock();
+        let queued = state.jobs.first_key_value().map(|(key, _)| key.0);
+        let paused = state.paused_job().map(|(until, _)| until);
+        queued.into_iter().chain(paused).min()
     }
 
     pub(super) fn run_jobs(&self, due_by: Millis) {
-        while let Some(job) = self.take_job(due_by) {
-            if catch_unwind(AssertUnwindSafe(job)).is_err() {
+        loop {
+            if let Some(job) = self.take_paused(|_, until| until <= due_by) {
+                job.resume(true);
+            } else if let Some(job) = self.take_job(due_by) {
+                if self.state.lock().gives_thread() {
+                    self.state.lock().thread = Some(JobThread::new(job));
+                } else if catch_unwind(AssertUnwindSafe(job)).is_err() {
+                    return;
+                }
+            } else {
                 return;
             }
         }
+    }
+
+    fn take_paused(&self, is_wanted: impl Fn(&State, Millis) -> bool) -> Option<Arc<JobThread>> {
+        let state = self.state.lock();
+        let (until, job) = state.paused_job()?;
+        is_wanted(&state, until).then(|| Arc::clone(job))
     }
 
     fn take_job(&self, due_by: Millis) -> Option<Job> {
@@ -231,6 +350,9 @@ impl Offload for Drive {
         if self.is_halted() {
             // The process is dead, and must not block the simulation while it handles the disk's errors.
             resume_unwind(Box::new(()));
+        }
+        if let Some(job) = self.take_paused(|state, _| !state.is_paused_in_group) {
+            job.resume(false);
         }
         while let Some(job) = self.take_job(Millis::MAX) {
             job();

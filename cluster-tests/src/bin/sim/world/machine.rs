@@ -1,6 +1,5 @@
 //! One machine: a disk and a clock that last, and the node process that comes and goes.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +10,8 @@ use imprint_node::node::{Node, NodeError, Seams};
 use imprint_proto::ids::NodeId;
 use imprint_raft::causes::with_causes;
 use imprint_raft::consensus::Groups;
+use imprint_raft::disk::Io;
 use imprint_raft::disk::sim::Loss;
-use imprint_raft::disk::{Disk, Io};
 use imprint_raft::meta::MemMeta;
 use imprint_raft::seams::Entropy;
 use tokio::sync::{Notify, oneshot};
@@ -169,9 +168,6 @@ impl Machine {
         rng: Rng,
     ) -> Self {
         let drive = Arc::new(Drive::new(rng.fork()));
-        // The meta store is in memory. Without its directory, a restart would look like a restore from a backup.
-        let meta = Path::new(DATA_DIR).join("meta");
-        drive.disk.create_dir_all(&meta).expect("a healthy disk");
         Self {
             host: interface.host,
             service: if seeds.contains(&interface.host) {
@@ -207,6 +203,13 @@ impl Machine {
     pub fn tasks(&self) -> usize {
         let tasks = |running: &Running| running.process.runtime.metrics().num_alive_tasks();
         self.running.as_ref().map_or(0, tasks)
+    }
+
+    /// The Raft groups whose replica the node reports as out of service.
+    pub fn down_groups(&self) -> Vec<u64> {
+        let _clock = self.running.as_ref().map(|it| it.process.runtime.enter());
+        let down = self.internals().map(|node| node.groups.down_groups());
+        down.iter().flatten().map(|down| down.group).collect()
     }
 
     pub fn open_files(&self) -> usize {
@@ -294,6 +297,10 @@ impl Machine {
         if let Some((how, by)) = running.stopping
             && (time >= by || self.drive.is_halted() || running.main.is_finished())
         {
+            if let Stop::Graceful = how {
+                let _runtime = running.process.runtime.enter();
+                self.drive.finish_after_shutdown();
+            }
             self.end_process(how);
         }
         set_running_host(Some(Host::CLIENTS));
@@ -343,6 +350,7 @@ impl Machine {
             Stop::PowerLoss(_) => self.interface.network.lock().power_off(self.host),
             Stop::Graceful | Stop::Kill => self.interface.network.lock().power_on(self.host),
         }
+        self.drive.finish_paused_job();
         self.running = None;
         self.drive.reset();
         match how {

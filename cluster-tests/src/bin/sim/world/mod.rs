@@ -1,10 +1,11 @@
-//! Machines, the clients' host and the network between them, all on one thread.
+//! Machines, the clients' host and the network between them, of which one runs at a time.
 //!
 //! Time moves in steps. In a step each process runs alone up to the step's end; packets move between steps. A step ends
 //! when the next packet or disk job is due, so idle time is cheap.
 
 pub mod bucket;
 pub mod drive;
+mod job_thread;
 mod machine;
 mod net;
 mod process;
@@ -161,6 +162,10 @@ impl World {
 
     pub fn machine(&mut self, host: Host) -> &mut Machine {
         &mut self.machines[host.0 as usize - 1]
+    }
+
+    pub fn machine_of(&self, host: Host) -> &Machine {
+        &self.machines[host.0 as usize - 1]
     }
 
     /// The nodes that have started.

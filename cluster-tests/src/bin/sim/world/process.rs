@@ -1,25 +1,24 @@
 //! A simulated process: a tokio runtime whose clock moves only when it is stepped.
 
-use std::cell::Cell;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
 use super::{Host, Millis, now};
 
-thread_local! {
-    static RUNNING: Cell<Option<Host>> = const { Cell::new(Some(Host::CLIENTS)) };
-}
+/// Shared with the threads of disk jobs.
+static RUNNING: Mutex<Option<Host>> = Mutex::new(Some(Host::CLIENTS));
 
 /// Whose code is running. `None` while a process that has crashed is wound up.
 pub fn running_host() -> Option<Host> {
-    RUNNING.get()
+    *RUNNING.lock()
 }
 
 pub(super) fn set_running_host(host: Option<Host>) {
-    RUNNING.set(host);
+    *RUNNING.lock() = host;
 }
 
 pub struct Process {

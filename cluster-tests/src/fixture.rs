@@ -33,6 +33,7 @@ pub mod queues;
 pub mod recreated;
 pub mod restored;
 pub mod restored_topic;
+pub mod returned;
 pub mod rights;
 pub mod safeguards;
 pub mod schemas;

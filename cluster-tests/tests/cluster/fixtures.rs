@@ -1,10 +1,11 @@
 //! Data directories of earlier versions stay readable, and life goes on in them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::fixture::{
-    self, Contents, Expected, TOPIC, clients, delays, kafka_parity, mirrored, moved, standby,
+    self, Contents, Expected, TOPIC, clients, delays, kafka_parity, mirrored, moved, returned,
+    standby,
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
@@ -62,10 +63,42 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_state_of_version_6_is_read_back_and_restored() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/node-v6");
+    check_version_6(&path_of("node-v6")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_state_of_release_0_1_6_is_read_back_and_restored() {
+    let dir = path_of("node-v6-0.1.6");
     if std::env::var_os("WRITE_NODE_FIXTURE").is_some() {
         write_version_6(&dir).await;
     }
+    check_version_6(&dir).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_returned_replicas_of_release_0_1_6_are_whole_and_record_their_synced_offsets() {
+    let dir = path_of("returned-0.1.6");
+    if std::env::var_os("WRITE_NODE_FIXTURE").is_some() {
+        write_returned(&dir).await;
+    }
+    let mut cluster = Cluster::prepare().await;
+    for node in &cluster.nodes {
+        copy_dir(&dir.join(format!("node-{}", node.id)), &node.data_dir);
+    }
+    // Node 1 kept its replica.
+    assert_eq!(returned::synced_offsets(&cluster, 1), [returned::END, 0, 0]);
+    cluster.start_all().await;
+    returned::check_synced(&cluster).await;
+    returned::check_records(&cluster).await;
+}
+
+fn path_of(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("fixtures")
+        .join(name)
+}
+
+async fn check_version_6(dir: &Path) {
     let cluster = start_one_node(Some(&dir.join("data"))).await;
     kafka_parity::check(&cluster).await;
     let id = std::fs::read_to_string(dir.join("kafka-cluster-id")).unwrap();
@@ -99,10 +132,7 @@ async fn write_version_6(dir: &Path) {
     kafka_parity::check(&cluster).await;
     delays::write(&cluster).await;
     standby::write(&cluster).await;
-    if dir.exists() {
-        std::fs::remove_dir_all(dir).unwrap();
-    }
-    std::fs::create_dir(dir).unwrap();
+    std::fs::create_dir(dir).expect("a released fixture never changes");
     std::fs::write(
         dir.join("kafka-cluster-id"),
         kafka_parity::cluster_id(&cluster),
@@ -111,4 +141,17 @@ async fn write_version_6(dir: &Path) {
     cluster.imprint_ok(&["backup", dir.join("backup").to_str().unwrap()]);
     assert_eq!(cluster.stop(1), Some(0));
     fixture::copy_data_dir(&cluster.node(1).data_dir, &dir.join("data"));
+}
+
+async fn write_returned(dir: &Path) {
+    std::fs::create_dir(dir).expect("a released fixture never changes");
+    let mut cluster = Cluster::start().await;
+    returned::write(&cluster).await;
+    cluster.kill(3);
+    for id in [2, 1] {
+        assert_eq!(cluster.stop(id), Some(0));
+    }
+    for node in &cluster.nodes {
+        fixture::copy_data_dir(&node.data_dir, &dir.join(format!("node-{}", node.id)));
+    }
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use imprint_cluster_tests::apache_kafka::ApacheKafka;
 use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
 use imprint_cluster_tests::fixture::{
-    self, Contents, clients, dead_letters, kafka_group, kafka_records, producers, queues, schemas,
-    tiered, transactions, users,
+    self, Contents, clients, dead_letters, delays, kafka_group, kafka_records, mirrored, producers,
+    queues, returned, schemas, standby, tiered, transactions, users,
 };
 use imprint_cluster_tests::hold::{hold_audit, served, verify_equal};
 use imprint_cluster_tests::load::{Load, Pace};
@@ -23,8 +23,9 @@ use crate::kafka_clients::sizes::{assert_stored, cluster_with_limit, produce_sim
 use crate::mirror::{QUICK, ok, says, wait_says, wait_state};
 use crate::mixed_versions::{TOPIC, refused_envelopes, restart_with, upgrade_to_version_6};
 
-/// The variables that name the binaries of the last release, and of the releases of logical versions 4, 3 and 2.
+/// The variables that name the binaries of the last release, and of the releases of logical versions 5 to 2.
 pub const LAST: &str = "CLUSTER_TESTS_RELEASED_BIN";
+pub const VERSION_5: &str = "CLUSTER_TESTS_VERSION_5_BIN";
 pub const VERSION_4: &str = "CLUSTER_TESTS_VERSION_4_BIN";
 pub const VERSION_3: &str = "CLUSTER_TESTS_VERSION_3_BIN";
 pub const VERSION_2: &str = "CLUSTER_TESTS_VERSION_2_BIN";
@@ -71,15 +72,40 @@ async fn a_rolling_upgrade_from_version_4_is_rolled_back_and_calls_are_forwarded
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn a_rolling_upgrade_from_the_last_release_is_rolled_back_and_calls_are_forwarded_both_ways()
-{
-    upgrade_with_features(binary_in(LAST), 5, Contents::Version5).await;
+async fn a_rolling_upgrade_from_version_5_is_rolled_back_and_calls_are_forwarded_both_ways() {
+    upgrade_with_features(binary_in(VERSION_5), 5, Contents::Version5).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn the_rules_of_version_6_wait_for_the_last_release_and_keep_its_kafka_id() {
-    upgrade_to_version_6(binary_in(LAST)).await;
+async fn a_rolling_upgrade_from_the_last_release_is_rolled_back_and_calls_are_forwarded_both_ways()
+{
+    upgrade_with_features(binary_in(LAST), 6, Contents::Version6).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
+async fn waiting_jobs_a_standby_and_returned_replicas_survive_an_upgrade_from_the_last_release() {
+    let (_pair, released) = (Cluster::lock_pair(), binary_in(LAST));
+    let mut cluster = Cluster::prepare().await;
+    (1..=3).for_each(|id| cluster.use_binary(id, released.clone()));
+    cluster.set(&[mirrored::SOURCES, ("IMPRINT_CLUSTER_MAX_VERSION", "6")]);
+    cluster.start_all().await;
+    clients::write(&cluster).await;
+    delays::write(&cluster).await;
+    standby::write(&cluster).await;
+    returned::write(&cluster).await;
+    let after_restart = async |cluster: &Cluster, _, _| delays::check(cluster).await;
+    upgrade_under_load(&mut cluster, released, 3, after_restart).await;
+    standby::check(&cluster);
+    returned::check_records(&cluster).await;
+    returned::check_synced(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
+async fn the_rules_of_version_6_wait_for_version_5_and_keep_its_kafka_id() {
+    upgrade_to_version_6(binary_in(VERSION_5)).await;
 }
 
 /// The logical version is held at the release's `version` until the last pass, so every node can go back.
@@ -114,7 +140,7 @@ async fn upgrade_with_features(released: PathBuf, version: u32, contents: Conten
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn the_last_releases_mirrors_of_kafka_keep_what_kafka_keeps() {
+async fn the_mirrors_of_version_5_keep_what_kafka_keeps() {
     let (kafka, mut cluster) = (
         ApacheKafka::start_with(brisk(1)),
         Cluster::prepare_growing(1, 0).await,
@@ -123,7 +149,7 @@ async fn the_last_releases_mirrors_of_kafka_keep_what_kafka_keeps() {
     let create = "create done 1 1; write done 5; create table 1 1 cleanup.policy=compact; batches table 0 30; commit app table 9; \
                   create small 1 1 retention.bytes=400000 segment.bytes=1048576; batches small 0 5000";
     steps(&source, create).await;
-    cluster.use_binary(1, binary_in(LAST));
+    cluster.use_binary(1, binary_in(VERSION_5));
     cluster.set(&[QUICK, ("IMPRINT_STORAGE_RETENTION_CHECK", "300ms")]);
     cluster.start_all().await;
     cluster.wait_version(5).await;
@@ -155,16 +181,26 @@ async fn the_last_releases_mirrors_of_kafka_keep_what_kafka_keeps() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
+async fn mirroring_compression_and_schemas_go_on_during_an_upgrade_from_version_5() {
+    upgrade_while_mirroring(binary_in(VERSION_5), 5).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
 async fn mirroring_compression_and_schemas_go_on_during_an_upgrade_from_the_last_release() {
-    let (_pair, released) = (Cluster::lock_pair(), binary_in(LAST));
+    upgrade_while_mirroring(binary_in(LAST), 6).await;
+}
+
+async fn upgrade_while_mirroring(released: PathBuf, version: u32) {
+    let _pair = Cluster::lock_pair();
     let mut source = Cluster::prepare_growing(1, 0).await;
     source.use_binary(1, released.clone());
     source.start_all().await;
     let mut cluster = Cluster::prepare().await;
     (1..=3).for_each(|id| cluster.use_binary(id, released.clone()));
-    cluster.set(&[QUICK, ("IMPRINT_CLUSTER_MAX_VERSION", "5")]);
+    cluster.set(&[QUICK, ("IMPRINT_CLUSTER_MAX_VERSION", &version.to_string())]);
     cluster.start_all().await;
-    cluster.wait_version(5).await;
+    cluster.wait_version(version).await;
     ok(&cluster, "leader balance off");
     clients::write(&cluster).await;
     schemas::write(&cluster);
@@ -241,6 +277,12 @@ async fn mirroring_compression_and_schemas_go_on_during_an_upgrade_from_the_last
 #[ignore = "needs the released binary"]
 async fn the_objects_of_version_4_are_read_and_expire() {
     read_and_expire_objects(&binary_in(VERSION_4)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
+async fn the_objects_of_version_5_are_read_and_expire() {
+    read_and_expire_objects(&binary_in(VERSION_5)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -22,7 +22,7 @@ impl Subject {
         match self {
             Subject::Imprint => "Imprint",
             // The release that `scripts/released-binary.sh` builds by default.
-            Subject::Released => "0.1.5",
+            Subject::Released => "0.1.6",
             Subject::SyncedKafka => "Kafka, synced",
             Subject::Kafka => "Kafka, default",
         }

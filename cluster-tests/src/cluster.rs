@@ -310,6 +310,18 @@ impl Cluster {
         self.dir.path()
     }
 
+    /// Compiles `preload/NAME.c`, and returns the value for `LD_PRELOAD`.
+    pub fn compile_preload(&self, name: &str) -> String {
+        let library = format!("{}/{name}.so", self.dir().display());
+        let compiled = Command::new("cc")
+            .args(["-O1", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC"])
+            .arg(format!("{}/preload/{name}.c", env!("CARGO_MANIFEST_DIR")))
+            .args(["-ldl", "-o", &library])
+            .status();
+        assert!(compiled.expect("a C compiler").success(), "{name}.c");
+        library
+    }
+
     /// Where others reach a node.
     fn peer_address(&self, id: u64) -> String {
         match self.is_direct {

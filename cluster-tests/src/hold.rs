@@ -132,7 +132,8 @@ pub async fn verify_equal(cluster: &Cluster, topic: &str) {
     }
 }
 
-fn no_panics(cluster: &Cluster) {
+/// No node has logged a panic.
+pub fn no_panics(cluster: &Cluster) {
     for node in &cluster.nodes {
         let log = cluster.log_of(node.id);
         assert!(!log.contains("panicked"), "node {}:\n{log}", node.id);

@@ -1,15 +1,33 @@
 //! `imprint audit`, and its history under an independent linearizability checker.
 
+use std::fs::File;
+use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
 use serde_json::Value;
 
-const TOPIC: &str = "audited";
+pub const TOPIC: &str = "audited";
 
 /// A running `audit run`, killed when dropped.
-struct Run(Child);
+pub struct Run(Child);
+
+impl Run {
+    /// Creates [`TOPIC`], and waits for the first appends and reads. Also returns the ledger's path.
+    pub async fn start(cluster: &Cluster, flags: &[&str]) -> (Run, PathBuf) {
+        let ledger = cluster.dir().join("ledger.jsonl");
+        let run = Command::new(binary())
+            .args(["audit", "run", TOPIC, "--duration=1h", "--ledger"])
+            .arg(&ledger)
+            .args(flags)
+            .env("IMPRINT_SERVER", cluster.servers().join(","))
+            .spawn();
+        let run = Run(run.expect("the binary runs"));
+        wait_for_progress(&ledger).await;
+        (run, ledger)
+    }
+}
 
 impl Drop for Run {
     fn drop(&mut self) {
@@ -18,31 +36,21 @@ impl Drop for Run {
     }
 }
 
-async fn wait_for_progress(ledger: &Path) {
+pub async fn wait_for_progress(ledger: &Path) {
+    eventually("the ledger exists", async || ledger.exists()).await;
+    let (mut file, mut added) = (File::open(ledger).expect("it exists"), String::new());
+    file.seek(SeekFrom::End(0)).expect("a file");
     for event in ["\"appended\"", "\"saw\""] {
-        let text = || std::fs::read_to_string(ledger).unwrap_or_default();
-        let goal = text().matches(event).count() + 50;
-        eventually(event, async || text().matches(event).count() >= goal).await;
+        eventually(event, async || {
+            file.read_to_string(&mut added).expect("text");
+            added.matches(event).count() >= 50
+        })
+        .await;
     }
 }
 
 async fn record_under_leader_kills(cluster: &mut Cluster, kills: usize) -> PathBuf {
-    let ledger = cluster.dir().join("ledger.jsonl");
-    let run = Command::new(binary())
-        .args([
-            "audit",
-            "run",
-            TOPIC,
-            "--duration=10m",
-            "--producers=3",
-            "--pause=2ms",
-            "--ledger",
-        ])
-        .arg(&ledger)
-        .env("IMPRINT_SERVER", cluster.servers().join(","))
-        .spawn();
-    let _run = Run(run.expect("the binary runs"));
-    wait_for_progress(&ledger).await;
+    let (_run, ledger) = Run::start(cluster, &["--producers=3", "--pause=2ms"]).await;
     for _ in 0..kills {
         let leader = cluster.leader_of(TOPIC).await;
         cluster.kill(leader);
@@ -54,7 +62,7 @@ async fn record_under_leader_kills(cluster: &mut Cluster, kills: usize) -> PathB
 }
 
 #[track_caller]
-fn verify(cluster: &Cluster, ledger: &Path, flags: &[&str], status: i32, says: &str) {
+pub fn verify(cluster: &Cluster, ledger: &Path, flags: &[&str], status: i32, says: &str) {
     let ledger = ledger.to_str().expect("UTF-8");
     let args = ["audit", "verify", "-o", "json", "--ledger", ledger];
     let output = cluster.imprint(&[&args, flags].concat());

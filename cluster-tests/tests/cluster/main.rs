@@ -32,6 +32,8 @@ mod monitoring;
 mod month;
 mod network;
 mod operations;
+#[cfg(target_os = "linux")]
+mod power_cuts;
 mod producing;
 mod queue_delays;
 mod queue_state;
@@ -45,6 +47,8 @@ mod schemas;
 mod sick;
 mod standby;
 mod terms;
+#[cfg(target_os = "linux")]
+mod thread_pauses;
 mod tiering;
 mod tls;
 mod tour;

@@ -13,7 +13,7 @@ use imprint_cluster_tests::load::{Load, Pace};
 
 const TOPIC: &str = "events";
 
-fn setting(name: &str, default: u64) -> u64 {
+pub fn setting(name: &str, default: u64) -> u64 {
     let text = std::env::var(name).ok();
     text.map_or(default, |text| text.parse().expect("a number"))
 }

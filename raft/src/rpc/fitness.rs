@@ -154,9 +154,17 @@ impl Reports {
         self.partly_cut.lock().observe(is_cut, needed);
     }
 
-    /// For a peer that is new in the table, or dead.
-    pub(super) fn clear(&self, node: NodeId, board: &Board) {
+    pub(super) fn add(&self, node: NodeId, board: &Board) {
         self.of_peers.lock().insert(node, Report::default());
+        self.clear(node, board);
+    }
+
+    /// For a peer that is dead. It may have been removed meanwhile.
+    pub(super) fn clear(&self, node: NodeId, board: &Board) {
+        match self.of_peers.lock().get_mut(&node) {
+            Some(report) => *report = Report::default(),
+            None => return,
+        }
         self.routes.clear(node, &board.alive());
         self.review_cuts(board);
     }

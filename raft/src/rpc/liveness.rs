@@ -177,7 +177,10 @@ impl Board {
     }
 
     pub(crate) fn round_trip(&self, node: NodeId) -> Option<Duration> {
-        self.look(|states| states.get(&node)?.round_trips.into_iter().min())
+        self.look(|states| {
+            let state = states.get(&node).filter(|state| state.answered.is_some())?;
+            state.round_trips.into_iter().min()
+        })
     }
 
     pub(crate) fn pinged_by(&self, node: NodeId) {
@@ -194,7 +197,9 @@ impl Board {
     /// Updates a peer without notifying subscribers.
     fn note(&self, node: NodeId, update: impl FnOnce(&mut PeerState)) {
         self.change(|states| {
-            update(states.entry(node).or_default());
+            if let Some(state) = states.get_mut(&node) {
+                update(state);
+            }
             false
         });
     }
@@ -227,6 +232,11 @@ impl Board {
         }
     }
 
+    /// Nothing else adds a peer, so a ping that ends after its removal does not bring it back.
+    pub(super) fn add(&self, node: NodeId) {
+        self.change(|states| states.insert(node, PeerState::default()).is_some());
+    }
+
     pub(crate) fn remove(&self, node: NodeId) {
         self.change(|states| states.remove(&node).is_some());
     }
@@ -248,7 +258,9 @@ impl Board {
     /// An answer came from the process `incarnation`; true if that is news.
     fn up(&self, node: NodeId, incarnation: u64) -> bool {
         self.change(|states| {
-            let state = states.entry(node).or_default();
+            let Some(state) = states.get_mut(&node) else {
+                return false;
+            };
             state.answered = Some(Instant::now());
             state.loses_large_messages = false;
             let before = *state;
@@ -535,9 +547,32 @@ mod tests {
 
     const A: NodeId = NodeId(1);
 
+    fn board_of_a() -> Board {
+        let board = Board::default();
+        board.add(A);
+        board
+    }
+
+    #[test]
+    fn a_late_ping_does_not_bring_a_removed_peer_back() {
+        let (board, reports) = (
+            board_of_a(),
+            Reports::new(NodeId(2), Duration::from_secs(1)),
+        );
+        reports.add(A, &board);
+        board.remove(A);
+        reports.remove(A, &board);
+        board.up(A, 7);
+        reports.clear(A, &board);
+        assert!(!board.is_alive(A));
+        let mut answer = PingMessage::default();
+        reports.write(NodeId(3), &mut answer, &board);
+        assert!(answer.reaches_majority, "it is the only member");
+    }
+
     #[tokio::test]
     async fn a_slow_subscriber_sees_death_and_return_as_two_events() {
-        let board = Board::default();
+        let board = board_of_a();
         let mut events = board.subscribe();
         board.up(A, 7);
         assert_eq!(
@@ -565,7 +600,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_new_process_shows_without_a_death() {
-        let board = Board::default();
+        let board = board_of_a();
         board.up(A, 7);
         let mut events = board.subscribe();
         board.up(A, 7);
@@ -581,7 +616,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_removed_peer_goes_down() {
-        let board = Board::default();
+        let board = board_of_a();
         board.up(A, 7);
         let mut events = board.subscribe();
         board.remove(A);
@@ -590,7 +625,7 @@ mod tests {
 
     #[test]
     fn a_peer_that_never_answered_has_no_events() {
-        let board = Board::default();
+        let board = board_of_a();
         assert!(!board.down(A));
         assert!(!board.is_alive(A));
         assert!(board.alive().is_empty());

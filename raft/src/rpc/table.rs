@@ -157,7 +157,8 @@ impl PeerTable {
                 addr,
             },
         );
-        self.reports.clear(node, &self.board);
+        self.board.add(node);
+        self.reports.add(node, &self.board);
         let watcher = watch_peer(
             node,
             Arc::clone(&peer),

@@ -493,13 +493,14 @@ impl VersionBoard {
 
     /// What another node says of itself, and what it wants noted if it leads the controller.
     pub fn heard(&self, node: NodeId, versions: NodeVersions, wanted: u32) {
+        self.given_up.lock().remove(&node);
         let said = (versions, wanted);
         if self.peers.lock().insert(node, said) != Some(said) {
             self.news.notify_one();
         }
     }
 
-    /// Nothing waits for that node any more while it is down. Only for registered nodes, so it is bounded by them.
+    /// Nothing waits for that node until it is heard again. Only for registered nodes, so it is bounded by them.
     pub(crate) fn give_up(&self, node: NodeId) {
         if self.given_up.lock().insert(node) {
             self.news.notify_one();
@@ -584,6 +585,16 @@ mod tests {
                 "{reason}"
             );
         }
+    }
+
+    #[test]
+    fn a_node_that_has_returned_is_waited_for_again() {
+        let (board, node) = (VersionBoard::new(Mark::default(), LATEST), NodeId(2));
+        board.give_up(node);
+        board.heard(NodeId(3), NodeVersions::default(), FIRST);
+        assert!(board.is_given_up(node));
+        board.heard(node, NodeVersions::default(), FIRST);
+        assert!(!board.is_given_up(node));
     }
 
     /// With UPDATE_DOCS set, the table is written instead of compared. Its last column is written by hand.

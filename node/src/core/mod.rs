@@ -239,9 +239,11 @@ impl Core {
         self.parts.shards.forget(group);
     }
 
-    /// Drops the budgets and leader hints of deleted partitions, which need not have had a replica here.
+    /// Drops the cached state of all deleted partitions: those without a replica here, and what a late task has put back.
     pub(crate) fn forget_remote(&self, was_deleted: impl Fn(GroupId) -> bool) {
         self.produce.budgets.retain(|id| !was_deleted(GroupId(id)));
+        self.fetch.times.retain(|group| !was_deleted(group));
+        self.retention.retain(|group| !was_deleted(group));
         self.router.retain_hints(|group| !was_deleted(group));
     }
 

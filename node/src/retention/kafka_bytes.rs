@@ -65,6 +65,10 @@ impl Counts {
         self.0.lock().remove(&group);
     }
 
+    pub fn retain(&self, keep: impl Fn(GroupId) -> bool) {
+        self.0.lock().retain(|group, _| keep(*group));
+    }
+
     fn get(&self, group: GroupId, segment: &SegmentSummary) -> Count {
         let all = self.0.lock();
         let count = all

@@ -73,6 +73,12 @@ impl RetentionState {
         self.kafka_bytes.forget(group);
     }
 
+    pub(crate) fn retain(&self, keep: impl Fn(GroupId) -> bool) {
+        self.active.lock().retain(|group, _| keep(*group));
+        self.oldest.lock().retain(|group, _| keep(*group));
+        self.kafka_bytes.retain(keep);
+    }
+
     /// What is to go of a replica's log, now and next.
     pub async fn look(
         &self,

@@ -63,6 +63,10 @@ impl TimeIndexes {
         self.0.lock().remove(&group);
     }
 
+    pub fn retain(&self, keep: impl Fn(GroupId) -> bool) {
+        self.0.lock().retain(|group, _| keep(*group));
+    }
+
     fn of(&self, group: GroupId) -> Arc<Mutex<Index>> {
         Arc::clone(self.0.lock().entry(group).or_default())
     }

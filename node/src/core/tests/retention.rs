@@ -148,3 +148,17 @@ async fn segments_end_as_the_topic_says() {
     set(&cluster, &[("segment_ms", "none".into())]).await;
     assert_eq!(roll().expect("roll").segment_span_us, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn what_a_late_check_notes_of_a_deleted_partition_is_dropped() {
+    let cluster = with_five_segments().await;
+    let core = cluster.core(1);
+    let noted = core.retention.active.lock().clone();
+    assert_eq!(noted.len(), 1);
+    let request = v1::DeleteTopicRequest { name: "t".into() };
+    core.delete_topic(request, &context()).await.expect("gone");
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    core.retention.active.lock().extend(noted);
+    tokio::time::sleep(EVERY).await;
+    assert!(core.retention.active.lock().is_empty());
+}

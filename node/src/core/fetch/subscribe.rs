@@ -1,10 +1,14 @@
 //! A subscription to one partition: consecutive long polls, each from where the last ended.
 //!
-//! Like a poll, it is served by the local replica, or by another if the local one is missing or damaged.
+//! Like a poll, it is served by the local replica, or by another if the local one is missing or damaged. It ends with its
+//! topic, since its position means nothing in a later one of that name.
 
 use super::{Fetch, poll::Polled};
 use crate::{
-    core::streams::{Answers, Items},
+    core::{
+        access::rules::to_poll,
+        streams::{Answers, Items},
+    },
     failure::Failure,
     metrics::StreamKind,
     request::context::Caller,
@@ -46,6 +50,14 @@ impl Fetch {
             given => Duration::from_millis(u64::from(given)).max(MIN_IDLE),
         };
         let idle = idle.min(self.node.limits().max_wait);
+        let context = caller.context(self.node.limits().default_deadline);
+        self.node
+            .access
+            .check(&context, &to_poll(&request.topic, false))?;
+        let found = self
+            .router
+            .find(&request.topic, request.partition, &context)
+            .await?;
         let mut poll = v1::PollRequest {
             topic: request.topic,
             partition: request.partition,
@@ -63,7 +75,11 @@ impl Fetch {
         loop {
             let slot = answers.slot().await?;
             let context = caller.context(idle + self.node.limits().default_deadline);
-            let polled = self.poll_for_client(poll.clone(), &context).await?;
+            let polled = tokio::select! {
+                biased;
+                () = self.router.deleted(&found) => return Err(Failure::topic_not_found(&poll.topic)),
+                polled = self.poll_for_client(poll.clone(), &context) => polled?,
+            };
             let next = At::Offset(polled.head.next_offset);
             poll.position = Some(v1::Position { at: Some(next) });
             slot.give(polled);

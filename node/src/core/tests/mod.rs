@@ -84,6 +84,14 @@ pub(super) async fn create(
     assert_eq!(topic.partitions.len() as u32, partitions);
 }
 
+/// Deletes the topic `t`, and creates it again with one partition.
+pub(super) async fn recreate(cluster: &FakeCluster, replication: u32) {
+    let request = v1::DeleteTopicRequest { name: "t".into() };
+    let deleted = cluster.core(1).delete_topic(request, &context()).await;
+    deleted.expect("deleted");
+    create(cluster, 1, "t", 1, replication).await;
+}
+
 pub(super) fn offsets(batches: Bytes) -> Vec<u64> {
     split_batches(batches)
         .map(|batch| StampedBatch::from_contiguous(batch.expect("whole")).expect("stamped"))

@@ -346,6 +346,30 @@ async fn a_subscription_ends_with_the_reason() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_slow_subscription_does_not_go_on_in_a_re_created_topic() {
+    let cluster = with_topic().await;
+    let core = cluster.core(1);
+    let fill = async || {
+        for _ in 0..8 {
+            core.send(send(batch(1)), &context()).await.expect("sent");
+        }
+    };
+    fill().await;
+    let request = v1::SubscribeRequest {
+        topic: "t".into(),
+        max_bytes: 1,
+        ..v1::SubscribeRequest::default()
+    };
+    let mut reading = subscribe_with(&core, request);
+    settled().await;
+    recreate(&cluster, 3).await;
+    fill().await;
+    assert_eq!(read(&mut reading).await, [0]);
+    let failure = reading.next().await.expect("an end").expect_err("deleted");
+    assert_eq!(failure.reason, Reason::TopicNotFound);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_reader_that_takes_nothing_holds_two_answers() {
     let cluster = with_topic().await;
     let core = cluster.core(1);

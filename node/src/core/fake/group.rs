@@ -98,6 +98,15 @@ impl FakeGroup {
         self.state.lock().end()
     }
 
+    /// Has a node's state machine start again, as when its replica is reopened, and lag after the first batch.
+    pub fn begin_replay(&self, node: u64) {
+        let state = &mut *self.state.lock();
+        let replayed = state.machines.get_mut(&node).expect("a machine");
+        (replayed.machine, replayed.applied) = (replayed.machine.fresh(), 0);
+        replayed.follow(&state.batches[..1]);
+        state.lagging.insert(node);
+    }
+
     /// Lets every lagging node catch up.
     pub fn heal(&self) {
         let mut state = self.state.lock();

@@ -7,7 +7,11 @@ use crate::{
     failure::{Failure, Reason},
     request::context::CallContext,
 };
-use imprint_proto::{batch::batches_in, ids::NodeId, v1};
+use imprint_proto::{
+    batch::{StampedBatch, batches_in},
+    ids::NodeId,
+    v1,
+};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -61,6 +65,11 @@ fn is_silence(failure: &Failure) -> bool {
             | Reason::NoLeader
             | Reason::DeadlineExceeded
     )
+}
+
+fn is_below(request: &v1::PollRequest, start: u64) -> bool {
+    let at = request.position.and_then(|position| position.at);
+    matches!(at, Some(v1::position::At::Offset(offset)) if offset < start)
 }
 
 pub(crate) fn at_offset(offset: u64) -> v1::Position {
@@ -123,7 +132,8 @@ impl Fetch {
                 failure.reason,
                 Reason::PeerUnreachable | Reason::ReplicaNotOpen | Reason::NoLeader
             );
-            if !elsewhere || Instant::now() + PAUSE >= until {
+            let is_gone = || found.current(&self.node.controller()).is_none();
+            if !elsewhere || is_gone() || Instant::now() + PAUSE >= until {
                 return Err(damage.answer(Some(failure)));
             }
             tokio::time::sleep(PAUSE).await;
@@ -134,7 +144,33 @@ impl Fetch {
         }
     }
 
+    /// A poll names its topic. A node that missed a deletion, or is ahead of this one, may answer from another topic of that name.
     pub(super) async fn poll_there(
+        &self,
+        found: &Found,
+        node: NodeId,
+        request: &v1::PollRequest,
+        context: &CallContext,
+    ) -> Result<PolledBatches, Failure> {
+        let polled = self.forward_poll(node, request, context).await;
+        let is_foreign = |batch: &StampedBatch| batch.partition_id() != found.group().0;
+        let is_other_topic = match polled.as_ref().map_err(|failure| failure.range) {
+            Ok(polled) => polled.batches.first().is_some_and(is_foreign),
+            Err(Some((start, _))) if is_below(request, start) => {
+                // This query names the Raft group, whose log start offset never falls.
+                let state = Box::pin(self.router.state_at(found, node, context)).await?;
+                state.start < start
+            }
+            Err(_) => false,
+        };
+        if is_other_topic {
+            let message = format!("node {node} has another topic named {:?}", request.topic);
+            return Err(Failure::new(Reason::ReplicaNotOpen, message));
+        }
+        polled
+    }
+
+    async fn forward_poll(
         &self,
         node: NodeId,
         request: &v1::PollRequest,

@@ -124,7 +124,7 @@ impl Fetch {
             if node == self.node.node_id() {
                 self.poll_here(found, request, form, context).await
             } else {
-                self.poll_there(node, request, context).await
+                self.poll_there(found, node, request, context).await
             }
         };
         if let Some(node) = request.at_node.map(NodeId) {

@@ -153,7 +153,8 @@ impl Router {
         let mut controller = self.node.controller.clone();
         let gone = controller.wait_for(|state| {
             let now = state.topics.get(name);
-            now.is_none_or(|topic| topic.topic_id != id)
+            // A replica of the controller that is reopened replays states from before the topic's creation.
+            now.is_none_or(|topic| topic.topic_id != id) && state.topic_was_deleted(id)
         });
         if gone.await.is_err() {
             // The controller's replica is closed: nothing more is heard of topics.

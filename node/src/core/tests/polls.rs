@@ -346,3 +346,53 @@ async fn a_read_that_hangs_moves_with_the_leadership() {
     });
     read(Duration::from_millis(1)).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_missed_a_deletion_does_not_answer_for_the_new_topic() {
+    let cluster = with_topic().await;
+    let core = cluster.core(1);
+    core.send(send(batch(2)), &context()).await.expect("sent");
+    cluster.group(0).state.lock().lagging.insert(3);
+    recreate(&cluster, 3).await;
+    core.send(send(batch(5)), &context()).await.expect("sent");
+    let poll_node_3 = async || {
+        let request = v1::PollRequest {
+            at_node: Some(3),
+            ..poll(At::Offset(0))
+        };
+        let answer = core.poll(request, &context()).await;
+        answer
+            .map(|answer| answer.next_offset)
+            .map_err(|failure| failure.reason)
+    };
+    assert_eq!(poll_node_3().await, Err(Reason::ReplicaNotOpen));
+    // A reader would skip to the old topic's log start offset.
+    cluster.group(1).state.lock().start = 2;
+    assert_eq!(poll_node_3().await, Err(Reason::ReplicaNotOpen));
+    cluster.group(0).heal();
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    assert_eq!(poll_node_3().await, Ok(5));
+    cluster.group(2).state.lock().start = 5;
+    assert_eq!(poll_node_3().await, Err(Reason::OffsetOutOfRange));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_poll_outlasts_a_replay_of_the_controller() {
+    let cluster = with_topic().await;
+    let core = cluster.core(2);
+    let waiting = v1::PollRequest {
+        max_wait_ms: 3000,
+        ..poll(At::Offset(0))
+    };
+    let context = context();
+    let replay = async {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        cluster.group(0).begin_replay(2);
+        assert!(core.controller().topics.is_empty());
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        cluster.group(0).heal();
+        core.send(send(batch(1)), &context).await.expect("sent");
+    };
+    let (answer, ()) = tokio::join!(core.poll(waiting, &context), replay);
+    assert_eq!(answer.expect("polled").next_offset, 1);
+}

@@ -265,6 +265,12 @@ impl ControllerState {
         topic_id < self.next_topic_id && !self.topics.values().any(|t| t.topic_id == topic_id)
     }
 
+    /// Whether a later topic has the name of the one with this id.
+    pub(crate) fn was_recreated(&self, name: &str, topic_id: u64) -> bool {
+        let now = self.topics.get(name);
+        now.is_some_and(|now| now.topic_id > topic_id)
+    }
+
     /// True when the group was given out and is in no topic any more. Ids are never reused, so this
     /// stays true, whatever is applied later.
     pub fn was_deleted(&self, group: GroupId) -> bool {

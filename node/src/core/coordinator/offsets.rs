@@ -199,9 +199,14 @@ impl Coordinator {
         // Whatever was acknowledged before is in the answer, whoever acknowledged it.
         confirm_leader(coordinator.log.replica.as_ref(), context.deadline).await?;
         coordinator.wait_stable(request, context).await?;
+        let controller = self.node.controller();
         let offsets = coordinator.shard.read(|state| {
             let group = state.group(&request.group)?;
             let committed = |(topic, partition): (&str, u32)| {
+                // The group learns only shortly afterwards that a topic was re-created.
+                if controller.was_recreated(topic, group.topics.get(topic)?.topic_id) {
+                    return None;
+                }
                 let committed = group.committed(topic, partition)?;
                 Some(v1::CommittedOffset {
                     topic: topic.to_owned(),

@@ -3,7 +3,7 @@
 use super::super::{
     CONTROLLER, Core,
     fake::{FakeCluster, context},
-    tests::{batch, create, send},
+    tests::{batch, create, recreate, send},
 };
 use crate::{
     consumer_groups::{GROUPS_TOPIC, classic::Identity, partition_of},
@@ -360,6 +360,21 @@ async fn topics_that_go_take_their_offsets_with_them() {
     let anew = beat(&core, "a", &without).await.expect("a member");
     assert_eq!(partitions(&anew), [0, 1, 2]);
     assert_ne!(anew.partitions[0].topic_id, a.partitions[0].topic_id);
+    assert_eq!(fetched(&core).await, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_re_created_topic_has_no_offsets_before_the_group_learns_of_it() {
+    let cluster = cluster(1).await;
+    let core = cluster.core(1);
+    core.send(send(batch(3)), &context()).await.expect("sent");
+    let a = join(&core, "a").await;
+    assert_eq!(committed(&core, commit("a", a.generation, 0, 3)).await, "");
+    let log = log_of_g(&cluster);
+    let leader = log.leader();
+    log.set_leader(None);
+    recreate(&cluster, 3).await;
+    log.set_leader(leader);
     assert_eq!(fetched(&core).await, []);
 }
 

@@ -287,11 +287,7 @@ fn committed(
         group.topics.get(topic)?.topic_id,
     );
     // The group learns only shortly afterwards that a topic was re-created.
-    if controller
-        .topics
-        .get(topic)
-        .is_some_and(|now| now.topic_id > topic_id)
-    {
+    if controller.was_recreated(topic, topic_id) {
         return None;
     }
     let offset = OffsetFetchResponsePartitions::default()

@@ -30,7 +30,7 @@ pub async fn run(service: Arc<Coordinator>, forget_after: Duration) {
     let (service, started) = (&*service, Instant::now());
     let beside = async {
         let partitions = service.host.wait_partitions::<GroupsState>().await;
-        let measure = partitions.iter().map(|one| lags::measure(service, one));
+        let measure = partitions.map(|index| lags::measure(service, index));
         tokio::join!(run_clock(service), join_all(measure));
     };
     let lead = |coordinator| lead(service, coordinator, started, forget_after);

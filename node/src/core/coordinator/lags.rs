@@ -4,7 +4,7 @@ use super::{Coordinator, inspect::LagSource, leader::GroupCoordinator};
 use crate::{
     config::keys,
     consumer_groups::{GroupsState, Lag},
-    core::routing::{lookup::Found, query::QUESTIONS_AT_A_TIME},
+    core::routing::query::QUESTIONS_AT_A_TIME,
     request::context::CallContext,
 };
 use futures_util::{StreamExt, stream};
@@ -30,11 +30,13 @@ struct Position {
 }
 
 /// Runs apart from the coordinator's other work, since it may have to ask other nodes and to read from disks.
-pub(super) async fn measure(service: &Coordinator, place: &Found) {
+pub(super) async fn measure(service: &Coordinator, index: usize) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        if let Some(replica) = service.node.replica(place.group()) {
-            let coordinator = service.host.at::<GroupsState>(place.group(), replica);
+        if let Some(log) = service.host.log_of::<GroupsState>(index)
+            && let Some(replica) = service.node.replica(log)
+        {
+            let coordinator = service.host.at::<GroupsState>(log, replica);
             if coordinator.is_warm() {
                 measure_once(service, &coordinator).await;
             }

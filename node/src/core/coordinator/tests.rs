@@ -7,7 +7,7 @@ use super::super::{
 };
 use crate::{
     consumer_groups::{GROUPS_TOPIC, classic::Identity, partition_of},
-    controller::{Command, MoveVersion, batch_for},
+    controller::{Command, MoveVersion, batch_for, members::RecoverFrom, mutation::Mutation},
     core::coordinator::driver,
     failure::{Failure, Reason},
     request::context::CallContext,
@@ -23,21 +23,7 @@ const SESSION: Duration = Duration::from_secs(10);
 async fn cluster(partitions: u32) -> Arc<FakeCluster> {
     let cluster = FakeCluster::start(3).await;
     create(&cluster, 1, "t", partitions, 3).await;
-    let step = Command::ActivateVersion(MoveVersion {
-        from: 1,
-        to: 2,
-        features: vec![crate::version::CONSUMER_GROUPS.to_owned()],
-    });
-    // Past the check whether every member's binary runs it: these have none.
-    let step = batch_for(step.encode(), 1).expect("a batch");
-    let controller = cluster
-        .core(1)
-        .parts
-        .replicas
-        .get(CONTROLLER)
-        .expect("open");
-    let activated = controller.propose(step, None, context().deadline).await;
-    activated.expect("version 2");
+    activate(&cluster, 2, crate::version::CONSUMER_GROUPS).await;
     for node in 1..=3 {
         tokio::spawn(driver::run(
             Arc::clone(&cluster.core(node).coordinator),
@@ -45,6 +31,23 @@ async fn cluster(partitions: u32) -> Arc<FakeCluster> {
         ));
     }
     cluster
+}
+
+/// Passes the check whether every member's binary runs that version: these have none.
+async fn activate(cluster: &FakeCluster, version: u32, feature: &str) {
+    let step = Command::ActivateVersion(MoveVersion {
+        from: version - 1,
+        to: version,
+        features: vec![feature.to_owned()],
+    });
+    commit_unchecked(cluster, step.encode()).await;
+}
+
+async fn commit_unchecked(cluster: &FakeCluster, command: bytes::Bytes) {
+    let batch = batch_for(command, 1).expect("a batch");
+    let controller = cluster.core(1).node.replica(CONTROLLER).expect("open");
+    let committed = controller.propose(batch, None, context().deadline).await;
+    committed.expect("committed");
 }
 
 async fn join(core: &Core, member: &str) -> v1::GroupAssignment {
@@ -318,6 +321,32 @@ async fn silence_costs_the_share_and_a_new_coordinator_is_patient() {
     assert_eq!(describe(&core).await.coordinator_node, new);
     let failure = beat(&core, "a", &a).await.expect_err("expired");
     assert_eq!(failure.reason, Reason::UnknownMember);
+}
+
+/// A node sees this order whenever it replays the controller's log across a forced recovery.
+#[tokio::test(start_paused = true)]
+async fn sessions_expire_in_a_partition_that_a_recovery_restarted() {
+    let cluster = cluster(1).await;
+    let core = cluster.core(1);
+    join(&core, "a").await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    activate(&cluster, 3, crate::version::MEMBERSHIP).await;
+    let recover = RecoverFrom {
+        node_id: 1,
+        replicas: Default::default(),
+        last_partition_id: 0,
+        last_replica_id: 0,
+    };
+    let before = log_of_g(&cluster).id;
+    commit_unchecked(&cluster, recover.to_command()).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_ne!(log_of_g(&cluster).id, before);
+    let b = join(&core, "b").await;
+    assert_eq!(committed(&core, commit("b", b.generation, 0, 0)).await, "");
+    assert_eq!(describe(&core).await.members.len(), 1);
+    tokio::time::sleep(SESSION * 2).await;
+    assert_eq!(describe(&core).await.members, []);
+    assert!(core.parts.shards.lags().iter().any(|lags| !lags.is_empty()));
 }
 
 #[tokio::test(start_paused = true)]

@@ -13,7 +13,6 @@ use super::{
     routing::{
         Router,
         leader::{propose_failure, unknown_outcome},
-        lookup::{Found, partitions_of},
     },
 };
 use crate::{
@@ -29,7 +28,7 @@ use futures_util::future::join_all;
 use imprint_proto::ids::{GroupId, NodeId};
 use imprint_raft::seams::Clock;
 use imprint_raft::timers;
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use tokio::time::{Instant, timeout_at};
 
 /// Snapshots keep the logs short, and only whole segments are deleted.
@@ -97,12 +96,20 @@ impl Host {
         }
     }
 
-    /// Waits for the topic's first use. Empty if the controller's replica closes first.
-    pub async fn wait_partitions<S: StateMachine>(&self) -> Vec<Found> {
+    /// Waits for the topic's first use, and returns its partition indexes. Empty if the controller's replica closes first.
+    pub async fn wait_partitions<S: StateMachine>(&self) -> Range<usize> {
         let mut states = self.node.controller.clone();
         let created = states.wait_for(|state| state.topics.contains_key(S::TOPIC));
         let state = created.await.ok();
-        state.map_or(Vec::new(), |state| partitions_of(&state, S::TOPIC))
+        0..state.map_or(0, |state| state.topics[S::TOPIC].partitions.len())
+    }
+
+    /// A partition's Raft group. It must not be kept: a forced recovery can give the partition another, and a node that replays the
+    /// controller's log sees the earlier one first.
+    pub fn log_of<S: StateMachine>(&self, index: usize) -> Option<GroupId> {
+        let state = self.node.controller();
+        let partition = state.topics.get(S::TOPIC)?.partitions.get(index)?;
+        Some(GroupId(partition.partition_id))
     }
 
     /// Does not check that the replica leads.
@@ -150,8 +157,8 @@ impl Host {
     ) {
         let work = async {
             let mut drivers = Vec::new();
-            for partition in self.wait_partitions::<S>().await {
-                drivers.push(Box::pin(self.drive_partition(partition.group(), &lead)));
+            for index in self.wait_partitions::<S>().await {
+                drivers.push(Box::pin(self.drive_partition(index, &lead)));
             }
             join_all(drivers).await;
         };
@@ -164,14 +171,16 @@ impl Host {
 
     async fn drive_partition<S: StateMachine, F: Future<Output = ()>>(
         &self,
-        log: GroupId,
+        index: usize,
         lead: &impl Fn(Leader<S>) -> F,
     ) {
         loop {
-            if let Ok(leader) = self.leader(log) {
-                lead(leader).await;
+            if let Some(log) = self.log_of::<S>(index) {
+                if let Ok(leader) = self.leader(log) {
+                    lead(leader).await;
+                }
+                self.shards.hosted.of::<S>(log).resign();
             }
-            self.shards.hosted.of::<S>(log).resign();
             timers::pause(S::TICK).await;
         }
     }

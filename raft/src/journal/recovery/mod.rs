@@ -220,7 +220,9 @@ impl Journal {
             recovered => recovered?,
         };
         if kept.marks.synced_offset < shape.next_offset() && last_header.is_some() {
-            owner.note_synced(shape.next_offset(), last_header);
+            // An unverified header may be damaged. Its hash would then make the repaired segment a foreign one.
+            let verified = last_header.filter(|_| unread.is_none());
+            owner.note_synced(shape.next_offset(), verified);
         }
         let copies = ManifestCopies::of(&io, &dir, group);
         let committed = shape.trims_and_voids(shape.pointers.committed());

@@ -21,6 +21,9 @@ use imprint_raft::{
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
+/// The fact that tells a replica that is out of service from one that is merely not open yet.
+pub(super) const REPLICA_IS_DOWN: &str = "replica_is_down";
+
 /// Compressing or expanding this many bytes takes about as long as handing the work to another thread.
 const MAX_INLINE_BYTES: u64 = 16 << 10;
 
@@ -230,14 +233,15 @@ impl LocalNode {
         self.replica(group).ok_or_else(|| {
             let node = self.node_id();
             let down = self.replicas.down();
-            let message = match down.iter().find(|down| down.group == group) {
-                Some(down) => format!(
-                    "node {node}'s replica of Raft group {group} is closed: {}",
-                    down.state
-                ),
-                None => format!("node {node} has no open replica of Raft group {group}"),
+            let Some(down) = down.iter().find(|down| down.group == group) else {
+                let message = format!("node {node} has no open replica of Raft group {group}");
+                return Failure::new(Reason::ReplicaNotOpen, message);
             };
-            Failure::new(Reason::ReplicaNotOpen, message)
+            let message = format!(
+                "node {node}'s replica of Raft group {group} is closed: {}",
+                down.state
+            );
+            Failure::new(Reason::ReplicaNotOpen, message).with_fact(REPLICA_IS_DOWN, true)
         })
     }
 

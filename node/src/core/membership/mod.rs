@@ -10,7 +10,7 @@ mod status;
 
 use super::{
     control::Control,
-    local::LocalNode,
+    local::{LocalNode, REPLICA_IS_DOWN},
     routing::{
         Router,
         lookup::partition_in,
@@ -92,7 +92,7 @@ impl Membership {
         }
     }
 
-    /// Why a move's new replica is not open, if its node says that it is not.
+    /// Why a move's new replica is out of service, if it is. One that only waits for its turn to open is not.
     pub(crate) async fn why_closed_at(
         &self,
         node: NodeId,
@@ -101,7 +101,11 @@ impl Membership {
     ) -> Option<String> {
         let query = replica_query(group, 0, false);
         let failure = self.router.describe_at(node, query, context).await.err()?;
-        (failure.reason == Reason::ReplicaNotOpen).then_some(failure.message)
+        let is_down = failure
+            .facts
+            .iter()
+            .any(|(name, _)| name == REPLICA_IS_DOWN);
+        is_down.then_some(failure.message)
     }
 
     /// A linearizable read of the controller's state.

@@ -22,6 +22,8 @@ pub(super) struct Removals {
     core: Arc<Core>,
     tasks: JoinSet<bool>,
     in_flight: HashMap<task::Id, GroupId>,
+    /// A removal has succeeded after [`Removals::remove`] returned it as in flight.
+    has_late_success: bool,
 }
 
 impl Removals {
@@ -30,6 +32,7 @@ impl Removals {
             core: Arc::clone(core),
             tasks: JoinSet::new(),
             in_flight: HashMap::new(),
+            has_late_success: false,
         }
     }
 
@@ -46,7 +49,7 @@ impl Removals {
         while !awaited.is_empty()
             && let Ok((group, is_removed)) = tokio::time::timeout(STALL_TIMEOUT, self.next()).await
         {
-            awaited.remove(&group);
+            self.has_late_success |= !awaited.remove(&group) && is_removed;
             has_freed_memory |= is_removed;
             left.extend((!is_removed).then_some(group));
         }
@@ -59,7 +62,10 @@ impl Removals {
 
     /// Waits until a removal that [`Removals::remove`] left in flight has succeeded.
     pub async fn late_success(&mut self) {
-        while !self.next().await.1 {}
+        while !std::mem::take(&mut self.has_late_success) {
+            self.has_late_success = self.next().await.1;
+        }
+        tokio::spawn(release_memory(Arc::clone(&self.core.node)));
     }
 
     async fn next(&mut self) -> (GroupId, bool) {

@@ -1,10 +1,17 @@
 //! Closes replicas: to delete one, to reopen one, or to stop the node.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::time::timeout;
 
 use super::{Groups, OpenGroupError, SlotGuard};
 use crate::consensus::group::Group;
 use crate::owner::ReplicaOwner;
+
+/// A shutdown stops waiting once no replica has closed for this long. Nothing else would end a process whose read hangs.
+const SHUTDOWN_STALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Groups {
     /// Stops a replica and deletes its data. Waits for as long as one of its disk jobs hangs.
@@ -15,7 +22,10 @@ impl Groups {
         // The deletion has an owner too, for which the next replica waits even if this call is cancelled.
         let owner = ReplicaOwner::of_stored(&self.io, Arc::clone(&self.state_log), group_id);
         slot.hand_over(&owner).await;
+        // Waiting for other deletions is no fault of this replica.
+        slot.end_closing();
         let permit = self.deletion_permits.acquire().await;
+        slot.begin_closing();
         let deleted = owner.delete(self.group_dir(group_id)).await;
         drop(permit);
         // A replica that is still stored must stay suspect.
@@ -29,7 +39,7 @@ impl Groups {
         })
     }
 
-    /// Stops every replica; their files stay.
+    /// Stops every replica; their files stay. Gives up on those whose disk jobs hang, which the next start then checks.
     pub async fn shutdown(&self) {
         let mut groups = self.slots.groups();
         groups.extend(self.replica_ids().into_keys());
@@ -43,7 +53,11 @@ impl Groups {
             }
             slot.close_owner().await;
         });
-        futures_util::future::join_all(closes).await;
+        let mut closes = FuturesUnordered::from_iter(closes);
+        while let Ok(Some(())) = timeout(SHUTDOWN_STALL_TIMEOUT, closes.next()).await {}
+        for slow in self.slots.slow_closes() {
+            tracing::warn!(group = slow.group, reason = %slow, "a replica was not closed");
+        }
     }
 
     /// Takes a replica out of service, and returns it if it was open. The caller then closes its owner.

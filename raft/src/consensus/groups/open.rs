@@ -133,9 +133,9 @@ impl Groups {
         group: u64,
     ) -> Result<SlotGuard<'_>, OpenGroupError> {
         let locked = self.slots.lock_unless_slow(group).await;
-        locked.map_err(|slow| OpenGroupError::Raft {
+        locked.map_err(|slow| OpenGroupError::Io {
             group,
-            reason: slow.to_string(),
+            source: std::io::Error::other(slow),
         })
     }
 
@@ -451,16 +451,21 @@ impl Groups {
             ..JournalConfig::default()
         };
         let dir = self.group_dir(group);
+        let joins = spec.bootstrap_delay.is_none();
         let (own, data_dir) = (Arc::clone(owner), self.data_dir.clone());
         offloaded(owner.io(), move || {
             let (io, cluster) = (own.io(), own.io().cluster());
             let tables =
                 || producer_tables(io.disk.as_ref(), &dir, SnapshotOwner { group, cluster });
             let open = || {
-                set_aside_leftovers(&own, &data_dir).map_err(|source| OpenError::Io {
-                    path: dir.clone(),
-                    source,
-                })?;
+                // A replica that may bootstrap is the first on its node. Any files are its own.
+                if joins {
+                    let aside = set_aside_leftovers(&own, &data_dir);
+                    aside.map_err(|source| OpenError::Io {
+                        path: dir.clone(),
+                        source,
+                    })?;
+                }
                 Journal::open_owned(Arc::clone(&own), dir.clone(), config, &tables)
             };
             match open() {

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::owner::ReplicaOwner;
 
-/// A replica that has been closing for this long is reported, and nobody waits for its lock to open it.
+/// A replica whose close, with the deletion or reopening after it, has taken this long is reported, and nobody waits for its lock to open it.
 const SLOW_CLOSE: Duration = Duration::from_secs(3);
 const SLOW_CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -40,9 +40,9 @@ struct SlotUser<'a> {
     group: u64,
 }
 
-/// A replica whose close has been waiting for its work for too long.
+/// A replica whose close, deletion or reopening has been waiting for too long.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
-#[error("it has waited {} s for a disk job to end, and can't be opened or deleted until then", .waited.as_secs())]
+#[error("it has waited {} s for a disk job to end, and stays closed until then", .waited.as_secs())]
 pub(in crate::consensus) struct SlowClose {
     pub group: u64,
     waited: Duration,
@@ -93,10 +93,14 @@ impl SlotGuard<'_> {
         self.user.group
     }
 
-    /// Counts the replica as closing, until [`SlotGuard::close_owner`] has returned.
+    /// Counts the replica as closing, until [`SlotGuard::end_closing`] or the end of this guard.
     pub fn begin_closing(&self) {
         let mut closing = self.user.slots.closing_since.lock();
         closing.entry(self.group()).or_insert_with(Instant::now);
+    }
+
+    pub fn end_closing(&self) {
+        self.user.slots.closing_since.lock().remove(&self.group());
     }
 
     /// Closes the current owner, if there is one. If this is cancelled, the next holder of the lock finishes it.
@@ -106,13 +110,18 @@ impl SlotGuard<'_> {
             owner.close().await;
         }
         *self.owner = None;
-        self.user.slots.closing_since.lock().remove(&self.group());
     }
 
     /// Closes the current owner, and makes `next` the owner.
     pub async fn hand_over(&mut self, next: &Arc<ReplicaOwner>) {
         self.close_owner().await;
         *self.owner = Some(Arc::clone(next));
+    }
+}
+
+impl Drop for SlotGuard<'_> {
+    fn drop(&mut self) {
+        self.end_closing();
     }
 }
 

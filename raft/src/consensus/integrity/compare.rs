@@ -49,27 +49,32 @@ impl Groups {
     /// Runs one round: hashes the segments without a digest, and compares them and the disputed ones with the other replicas.
     pub(crate) async fn verify_segments(&self) {
         for group in self.iter_open() {
-            self.repeat_failed_checks(&group).await;
-            let unproved = group.journal().unverified_segments();
-            for some in unproved.chunks(MAX_SEGMENTS_PER_COMPARISON) {
-                let mut digests = Vec::with_capacity(some.len());
-                for base in some {
-                    digests.extend(self.unverified_digest(&group, *base).await);
-                }
-                self.compare_with_replicas(&group, &digests).await;
-            }
-            let disputed = group.disputed();
-            if disputed.is_empty() {
-                continue;
-            }
-            let journal = Arc::clone(group.journal());
-            let known = offloaded(group.journal().io(), move || {
-                let known = disputed.iter().map(|base| journal.known_digest(*base));
-                known.flatten().collect::<Vec<_>>()
-            });
-            self.compare_with_replicas(&group, &known.await.unwrap_or_default())
-                .await;
+            // A replica that closes meanwhile is passed over, even if its read hangs.
+            let _ = group.owner().run(self.verify_segments_of(&group)).await;
         }
+    }
+
+    async fn verify_segments_of(&self, group: &Arc<Group>) {
+        self.repeat_failed_checks(group).await;
+        let unproved = group.journal().unverified_segments();
+        for some in unproved.chunks(MAX_SEGMENTS_PER_COMPARISON) {
+            let mut digests = Vec::with_capacity(some.len());
+            for base in some {
+                digests.extend(self.unverified_digest(group, *base).await);
+            }
+            self.compare_with_replicas(group, &digests).await;
+        }
+        let disputed = group.disputed();
+        if disputed.is_empty() {
+            return;
+        }
+        let journal = Arc::clone(group.journal());
+        let known = offloaded(group.journal().io(), move || {
+            let known = disputed.iter().map(|base| journal.known_digest(*base));
+            known.flatten().collect::<Vec<_>>()
+        });
+        self.compare_with_replicas(group, &known.await.unwrap_or_default())
+            .await;
     }
 
     /// The digest of an unverified segment, computed on first use. `None` if the segment is damaged or cannot be read.

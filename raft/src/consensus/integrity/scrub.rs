@@ -155,17 +155,18 @@ impl Groups {
                 Some((group, target)) => {
                     let rate = scrub_bytes_per_second(self.sealed_bytes(), &config);
                     cursor.group = group.id();
-                    cursor.offset = match target {
-                        ScrubTarget::Segment(segment) => {
-                            self.scrub_segment(&group, &segment, rate).await;
-                            segment.end_offset
-                        }
-                        ScrubTarget::Row(row) => {
-                            let end = row.to;
-                            self.scrub_row(&group, row, rate).await;
-                            end
+                    cursor.offset = match &target {
+                        ScrubTarget::Segment(segment) => segment.end_offset,
+                        ScrubTarget::Row(row) => row.to,
+                    };
+                    let scrub = async {
+                        match target {
+                            ScrubTarget::Segment(it) => self.scrub_segment(&group, &it, rate).await,
+                            ScrubTarget::Row(row) => self.scrub_row(&group, row, rate).await,
                         }
                     };
+                    // A replica that closes meanwhile is passed over, even if its read hangs.
+                    let _ = group.owner().run(scrub).await;
                     self.save_cursor(&progress, cursor).await;
                 }
                 None if self.round_is_over(&cursor, &config) => {
@@ -197,7 +198,9 @@ impl Groups {
                     journal.read_for_repair(at, TAIL_READ_BYTES)
                 });
                 // On an error, the journal has marked the damage, the offset was trimmed or truncated, or the replica has closed.
-                let Ok(Ok(batches)) = read.await else { break };
+                let Ok(Ok(Ok(batches))) = group.owner().run(read).await else {
+                    break;
+                };
                 let Some(last) = batches.last() else { break };
                 at = last.batch.next_offset();
                 let bytes = batches.iter().map(|placed| placed.batch.len()).sum();

@@ -58,6 +58,8 @@ use sources::RepairReadMode;
 const REPAIR_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The most concurrent repairs on a node. Each holds about 1 MiB of batches and writes a segment.
 const MAX_CONCURRENT_REPAIRS: usize = 2;
+/// So many more may wait for a slow close or reopening of their replica.
+const MAX_STALLED_REPAIRS: usize = 4;
 /// The wait after a failed repair.
 const RETRY: Backoff = Backoff::from_millis(1_000, 30_000);
 /// The back-off when freeing disk space. It is short because the leader may trim at any moment.
@@ -117,7 +119,8 @@ impl Groups {
                 let due = retries
                     .get(&key)
                     .is_none_or(|(failed_at, pause)| failed_at.elapsed() >= *pause);
-                let is_full = busy.values().filter(is_active).count() >= MAX_CONCURRENT_REPAIRS;
+                let is_full = busy.values().filter(is_active).count() >= MAX_CONCURRENT_REPAIRS
+                    || busy.len() >= MAX_CONCURRENT_REPAIRS + MAX_STALLED_REPAIRS;
                 if is_full || busy.values().any(|other| *other == key) || !due {
                     continue;
                 }

@@ -114,7 +114,7 @@ async fn a_hanging_job_holds_up_only_its_own_replica_which_is_reported() {
     );
     let began = Instant::now();
     let refused = node.groups.open_group(node.spec(GROUP, 2)).await;
-    assert!(matches!(refused, Err(OpenGroupError::Raft { .. })));
+    assert!(matches!(refused, Err(OpenGroupError::Io { .. })));
     assert_eq!(began.elapsed(), Duration::ZERO);
     for other in [GROUP + 1, GROUP + 64, GROUP + 256] {
         node.fill(other, 1).await;
@@ -129,6 +129,19 @@ async fn a_hanging_job_holds_up_only_its_own_replica_which_is_reported() {
         (node.files(GROUP), node.groups.down_groups()),
         (vec![], vec![])
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_closes_the_others_and_gives_up_on_a_replica_whose_job_hangs() {
+    let node = Node::start().await;
+    let replica = node.fill(GROUP, 1).await;
+    node.fill(GROUP + 1, 1).await;
+    *node.pool.holds_next.lock() = true;
+    let job = offloaded(replica.journal().io(), || ());
+    assert!(job.now_or_never().is_none());
+    node.groups.shutdown().await;
+    let is_clean = |id| node.groups.state_log.group(id).map(|it| it.clean.is_some());
+    assert_eq!([GROUP, GROUP + 1].map(is_clean), [Some(false), Some(true)]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -235,7 +248,12 @@ async fn a_new_replica_quarantines_the_files_that_an_earlier_one_left() {
             marked.await.expect("a healthy disk");
         }
 
-        assert_eq!(node.fill(GROUP, 2).await.journal().next_offset(), 4);
+        let joining = GroupSpec {
+            bootstrap_delay: None,
+            ..node.spec(GROUP, 2)
+        };
+        let replica = node.groups.open_group(joining).await.expect("it opens");
+        assert_eq!(replica.journal().next_offset(), 0);
         let mut kept = node.disk.files();
         kept.retain(|path| path.to_string_lossy().contains("of-earlier-replica"));
         assert_eq!(

@@ -206,8 +206,8 @@ impl<'a> Reader<'a> {
     fn want(&self, row: &Row, key: Key, distance: usize) -> Option<Slot> {
         self.store.cache.want(key, self.wish(distance), || {
             let object = Object::of_file(self.history.group, row, key.file);
-            let owner = self.history.state.replica.clone();
-            load(owner, Arc::downgrade(&self.store), object, key).boxed()
+            let replica = self.history.state.replica.clone();
+            load(replica, Arc::downgrade(&self.store), object, key).boxed()
         })
     }
 
@@ -268,17 +268,22 @@ impl<'a> Reader<'a> {
 }
 
 /// Does not hold the replica while it waits for the bucket.
-async fn load(owner: Weak<Group>, store: Weak<Store>, object: Option<Object>, key: Key) -> Outcome {
+async fn load(
+    replica: Weak<Group>,
+    store: Weak<Store>,
+    object: Option<Object>,
+    key: Key,
+) -> Outcome {
     let object = object.ok_or("the file is not uploaded")?;
     let store = store.upgrade().ok_or("the bucket has changed")?;
-    if let Some(held) = owner.upgrade()
+    if let Some(held) = replica.upgrade()
         && let Some((bytes, peer)) = held.history().range_from_peers(key).await
     {
         return Ok((bytes, Some(peer)));
     }
     let result = store.get_in_parts(&object, key.start..key.end).await;
     let error = result.as_ref().err().map(ToString::to_string);
-    if let Some(held) = owner.upgrade() {
+    if let Some(held) = replica.upgrade() {
         held.history().note_get(&object, result.as_ref().err());
         held.history().note_read_failure(error.as_deref());
     }

@@ -333,7 +333,16 @@ impl Health {
             .filter(|node| !self.node.reaches(**node))
             .map(ToString::to_string)
             .collect();
-        (!dead.is_empty()).then(|| format!("no heartbeat from node {}", dead.join(", ")))
+        let absent = || format!("no heartbeat from node {}", dead.join(", "));
+        (!dead.is_empty()).then(|| self.with_cause(absent()))
+    }
+
+    /// Adds what formation knows about absent nodes.
+    fn with_cause(&self, absent: String) -> String {
+        match self.node.cluster.waiting_for() {
+            cause if cause.is_empty() => absent,
+            cause => format!("{absent}; {cause}"),
+        }
     }
 
     /// Whether a write through this node would work now, else why not.
@@ -359,7 +368,8 @@ impl Health {
             .count();
         if alive <= nodes.len() / 2 {
             let all = nodes.len();
-            return Err(format!("no majority: {alive} of {all} nodes are reachable"));
+            let absent = format!("no majority: {alive} of {all} nodes are reachable");
+            return Err(self.with_cause(absent));
         }
         match controller.leader() {
             None => return Err("the controller has no leader".into()),

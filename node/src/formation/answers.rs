@@ -16,7 +16,7 @@ pub(super) type Answer = Result<WhoIsReply, Unanswered>;
 
 /// Why a seed said nothing of itself.
 pub(super) enum Unanswered {
-    /// Not there, not yet, or not understood: it is waited for.
+    /// Not there, not yet, not understood, or in no position to refuse this node: it is waited for.
     Silent(String),
     /// It doesn't talk to this node.
     Refused(String),
@@ -36,6 +36,18 @@ pub(super) fn refused_by_most(answers: &BTreeMap<String, Answer>) -> Option<Form
     (refusals.len() > answers.len() / 2).then(|| FormationError::Refused {
         seed: (*seed).clone(),
         reason: (*reason).clone(),
+    })
+}
+
+/// Why some seed has not said who it is. A refusal comes first, since it explains more than silence.
+pub(super) fn missing_answer(answers: &BTreeMap<String, Answer>) -> Option<String> {
+    let missing = answers
+        .iter()
+        .filter_map(|(seed, answer)| Some((seed, answer.as_ref().err()?)));
+    let (seed, why) = missing.min_by_key(|(_, why)| matches!(why, Unanswered::Silent(_)))?;
+    Some(match why {
+        Unanswered::Silent(reason) => format!("seed {seed} does not answer: {reason}"),
+        Unanswered::Refused(reason) => format!("seed {seed} refuses this node: {reason}"),
     })
 }
 

@@ -34,6 +34,11 @@ pub(crate) fn renew(entropy: &dyn Entropy, mut id: [u8; 16]) -> [u8; 16] {
     id
 }
 
+/// Whether two ids are equal, or differ only through forced recoveries.
+pub(super) fn have_one_origin(one: [u8; 16], other: [u8; 16]) -> bool {
+    one[..8] == other[..8]
+}
+
 pub(crate) fn for_kafka(id: [u8; 16]) -> String {
     match id.ends_with(&BASE64_TAG) {
         true => URL_SAFE_NO_PAD.encode(id),

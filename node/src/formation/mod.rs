@@ -19,6 +19,7 @@
 //! | no record; a seed's record names this node with another storage id | fails: wrong volume |
 //! | no record; a seed's record awaits a volume for this node: it was added or replaced | registers the volume with the controller, then adopts the record |
 //! | the volume was retired, or most seeds reject the running node for some seconds | exits: it was replaced |
+//! | own record; members answer with empty volumes, older copies or another cluster | stays up and reports it: see `losses` |
 //! | no record; most seeds reject this node for some seconds | fails with their reason: they know another volume |
 //! | no record; a seed's record does not name this node | fails after some seconds: not a member |
 //! | a seed has another seed list, or two seeds have one node id | waits and reports the conflict |
@@ -29,6 +30,7 @@
 
 mod answers;
 pub(crate) mod cluster_id;
+mod losses;
 mod members;
 mod moves;
 mod processes;
@@ -49,12 +51,13 @@ use imprint_proto::pacing::Backoff;
 use imprint_raft::disk::{Io, is_no_space};
 use imprint_raft::identity::{self, Identity, IdentityError};
 use imprint_raft::meta::MetaStore;
-use imprint_raft::rpc::{CallOptions, Class, Hello, PeerTable, RpcError, methods};
+use imprint_raft::rpc::{CallOptions, Class, Hello, PeerTable, Refusal, RpcError, methods};
 use imprint_raft::seams::Entropy;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use answers::{Answer, Refusals, Unanswered, refused_by_most};
+use answers::{Answer, Refusals, Unanswered, missing_answer, refused_by_most};
+use losses::{Loss, Losses};
 use processes::Processes;
 pub(crate) use record::WhoIsReply;
 pub use record::{FormationRecord, FoundingMember};
@@ -140,6 +143,7 @@ pub struct Formation {
     unknown_member: Mutex<Option<String>>,
     waiting_for: Mutex<String>,
     processes: Processes,
+    losses: Losses,
 }
 
 impl std::fmt::Debug for Formation {
@@ -171,6 +175,7 @@ impl Formation {
             unknown_member: Mutex::default(),
             waiting_for: Mutex::new("the seeds have not been contacted yet".to_string()),
             processes: Processes::default(),
+            losses: Losses::default(),
             parts,
         }))
     }
@@ -188,9 +193,10 @@ impl Formation {
             .map(|record| record.cluster_id)
     }
 
-    /// What formation waits for, as a sentence; empty when it's done, unless the seeds contradict the record.
+    /// What formation waits for, as a sentence; empty when it's done, unless the seeds or members contradict the record.
     pub fn waiting_for(&self) -> String {
-        self.waiting_for.lock().clone()
+        let finding = self.losses.finding();
+        finding.map_or_else(|| self.waiting_for.lock().clone(), |found| found.text)
     }
 
     /// Answers a seed that asks who this node is (method FORM).
@@ -318,7 +324,7 @@ impl Formation {
             .call_address(seed, methods::FORM, Vec::new().into(), options)
             .await
             .map_err(|error| match error {
-                RpcError::Refused { reason, .. } => Unanswered::Refused(reason),
+                RpcError::Refused { reason, .. } => self.weigh_refusal(seed, Refusal(reason)),
                 other => Unanswered::Silent(other.to_string()),
             })?;
         envelope::decode(reply).map_err(|e| Unanswered::Silent(e.to_string()))
@@ -419,17 +425,12 @@ impl Formation {
                 self.parts.seeds.join(",")
             ));
         }
+        if let Some(reason) = missing_answer(answers) {
+            return Step::Wait(reason);
+        }
         let mut by_node = BTreeMap::new();
         for (seed, answer) in answers {
-            let answer = match answer {
-                Ok(answer) => answer,
-                Err(Unanswered::Silent(e)) => {
-                    return Step::Wait(format!("seed {seed} does not answer: {e}"));
-                }
-                Err(Unanswered::Refused(e)) => {
-                    return Step::Wait(format!("seed {seed} refuses this node: {e}"));
-                }
-            };
+            let Ok(answer) = answer else { continue };
             if answer.seeds != self.parts.seeds {
                 return Step::Wait(format!(
                     "seed {seed} lists other seeds ({}) than this node ({})",
@@ -464,7 +465,8 @@ impl Formation {
                 tracing::warn!(path, "rebuilding the formation record of a cluster of one");
                 return Step::Write(record);
             }
-            let nobody = "the formation record is lost here and on every seed";
+            let nobody = "the formation record is lost here and on every seed. If the other nodes are empty, keep this directory \
+                          and see `imprint cluster recover`";
             let source = std::io::Error::new(std::io::ErrorKind::NotFound, nobody);
             return Step::Refuse(FormationError::Damaged { path, source });
         }
@@ -566,14 +568,30 @@ impl Formation {
             }
             // One without a cluster finds out by asking: see `Access::Asking`.
             Standing::Awaited | Standing::Stranger => Ok(()),
-            Standing::Retired => Err(format!(
-                "the volume {storage} of node {node} was retired and can never be used again"
-            )),
-            Standing::Other { known } => Err(format!(
-                "node {node} is known here with storage id {}, not {storage}: this is another disk. If the old one is \
-                 lost for good, `imprint member replace {node}` lets the node come back on an empty one",
-                hex(&known)
-            )),
+            Standing::Retired => {
+                self.losses.note(node, Loss::RetiredVolume);
+                Err(format!(
+                    "the volume {storage} of node {node} was retired and can never be used again"
+                ))
+            }
+            Standing::Other { known } => {
+                // An unknown volume that has joined this cluster is newer than the record.
+                if hello.cluster_id.is_none() {
+                    self.losses.note(node, Loss::EmptyVolume);
+                }
+                let advice = match self.losses.finding() {
+                    Some(found) if found.is_majority_lost => {
+                        format!("The majority is lost: {}", found.text)
+                    }
+                    _ => format!(
+                        "If the old one is lost for good, `imprint member replace {node}` lets the node come back on an empty one"
+                    ),
+                };
+                Err(format!(
+                    "node {node} is known here with storage id {}, not {storage}: this is another disk. {advice}",
+                    hex(&known)
+                ))
+            }
         }
     }
 }

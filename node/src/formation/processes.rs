@@ -8,7 +8,7 @@
 //!
 //! This history is kept in the state log. The meta store has a copy, because earlier releases read and write only that one.
 
-use super::{Formation, hex};
+use super::{Formation, hex, losses::Loss};
 use imprint_proto::ids::NodeId;
 use imprint_raft::{
     meta::MetaStore,
@@ -167,6 +167,7 @@ impl Formation {
                 Ok(()) => {}
                 Err(Refusal::Second(reason)) => return Err(reason),
                 Err(Refusal::Copy(reason)) => {
+                    self.losses.note(node.0, Loss::OlderCopy);
                     let refused = new.mark;
                     new = Seen { refused, ..known };
                     answer = Err(reason);

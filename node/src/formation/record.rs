@@ -1,6 +1,6 @@
 //! The formation record, and the file that it is kept in.
 
-use super::{FormationError, FormationParts};
+use super::{FormationError, FormationParts, cluster_id::have_one_origin};
 use imprint_proto::envelope;
 use imprint_raft::disk::{Disk, read_if_file};
 use imprint_raft::quarantine::Quarantine;
@@ -82,10 +82,9 @@ pub(super) fn read_record(
     };
     match envelope::decode_checked::<FormationRecord>(bytes) {
         Ok(record)
-            if parts
-                .identity
-                .cluster_id
-                .is_some_and(|id| id != record.cluster_id && id[..8] == record.cluster_id[..8]) =>
+            if parts.identity.cluster_id.is_some_and(|id| {
+                id != record.cluster_id && have_one_origin(id, record.cluster_id)
+            }) =>
         {
             let problem = "`imprint cluster recover` was interrupted and must be run again";
             Err(damaged(std::io::Error::other(problem)))

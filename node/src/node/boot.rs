@@ -51,12 +51,14 @@ impl Boot {
         let begun = self.groups.begin(lost_below).await;
         begun.map_err(|error| NodeError::Replication(error.to_string()))?;
         let registered = |node| self.core.controller().peer_address(node);
+        let voters = || self.core.parts.cluster.controller_nodes();
         tokio::select! {
             biased;
             never = self.follow_record() => match never {},
             ended = self.take_part(&record, machine) => ended,
             refused = self.formation.discover() => Err(refused.into()),
             never = self.formation.follow_moves(registered) => match never {},
+            never = self.formation.follow_losses(voters) => match never {},
         }
     }
 

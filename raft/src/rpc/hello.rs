@@ -62,6 +62,28 @@ pub(crate) const HELLO_CORRELATION: u32 = 1;
 #[error("{0}")]
 pub struct Refusal(pub String);
 
+/// Begins the reason of a refusal that the caller made itself.
+const BY_CALLER: &str = "this node refuses the peer: ";
+/// Precedes the refusing node's cluster id. Earlier releases use the same words, and a refused hello has no other reply.
+const BELONGS_TO: &str = " belongs to cluster ";
+
+impl Refusal {
+    /// Whether the caller refused the peer, which had accepted it.
+    pub fn is_by_caller(&self) -> bool {
+        self.0.starts_with(BY_CALLER)
+    }
+
+    /// The refusing node's cluster, if the reason is that the refused node belongs to another.
+    pub fn other_cluster(&self) -> Option<[u8; 16]> {
+        let (_, rest) = self.0.split_once(BELONGS_TO)?;
+        hex::FromHex::from_hex(rest.split_once(',')?.0).ok()
+    }
+
+    pub(crate) fn by_caller(self) -> Self {
+        Refusal(format!("{BY_CALLER}{self}"))
+    }
+}
+
 impl From<String> for Refusal {
     fn from(reason: String) -> Self {
         Refusal(reason)
@@ -94,7 +116,7 @@ pub fn check(own: &Hello, theirs: &Hello) -> Result<(), Refusal> {
         && ours != others
     {
         return Err(Refusal(format!(
-            "node {} belongs to cluster {}, node {} to cluster {}",
+            "node {}{BELONGS_TO}{}, node {} to cluster {}",
             own.node_id,
             hex::encode(ours),
             theirs.node_id,
@@ -182,6 +204,21 @@ mod tests {
             ..hello(2)
         };
         assert_eq!(check(&hello(1), &unformed), Ok(()));
+    }
+
+    #[test]
+    fn a_refusal_tells_who_made_it_and_names_another_cluster() {
+        let (own, other) = ("07".repeat(16), "08".repeat(16));
+        let released = format!("node 1 belongs to cluster {own}, node 2 to cluster {other}");
+        let stranger = Hello {
+            cluster_id: Some([8; 16]),
+            ..hello(2)
+        };
+        assert_eq!(refused(stranger), released);
+        assert_eq!(Refusal(released).other_cluster(), Some([7; 16]));
+        let plain = Refusal(refused(hello(1)));
+        assert_eq!((plain.other_cluster(), plain.is_by_caller()), (None, false));
+        assert!(plain.by_caller().is_by_caller());
     }
 
     #[test]

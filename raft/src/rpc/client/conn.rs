@@ -168,7 +168,7 @@ async fn dial(
     let theirs = receive_hello(&mut reader, &unreachable).await?;
     hello::check_certified(certified, &theirs)
         .and_then(|()| accept(peer, &own, &theirs))
-        .map_err(|refusal| Failure::Refused(refusal.0.into()))?;
+        .map_err(|refusal| Failure::Refused(refusal.by_caller().0.into()))?;
     peer.met(theirs);
     Ok((reader, writer))
 }

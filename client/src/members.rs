@@ -117,6 +117,21 @@ impl Admin {
             topic: topic.to_owned(),
             replication,
             dry_run,
+            restore_all: false,
+        };
+        self.client.ask_with(request, policy()).await
+    }
+
+    /// Starts to give all topics the replication factors that they had before a forced recovery.
+    ///
+    /// # Errors
+    /// `NOT_ENOUGH_NODES`, `QUORUM_AT_RISK`, or one of the [common errors](ClientError#common-errors). If the outcome is
+    /// unknown, the change may have started; repeating the call is safe.
+    pub async fn restore_replication(&self, dry_run: bool) -> Result<v1::MovesStatus, ClientError> {
+        let request = v1::SetReplicationRequest {
+            restore_all: true,
+            dry_run,
+            ..Default::default()
         };
         self.client.ask_with(request, policy()).await
     }

@@ -56,6 +56,7 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<crate::controller::members::SetLeaving>(),
         Kind::of::<crate::controller::members::FinishRemoval>(),
         Kind::of::<crate::controller::members::RecoverFrom>(),
+        Kind::of::<crate::controller::former_replication::FormerReplication>(),
         Kind::of::<crate::controller::roster::RosterRecord>(),
         Kind::of::<crate::controller::roster::AddedMember>(),
         Kind::of::<crate::controller::roster::MovesRecord>(),

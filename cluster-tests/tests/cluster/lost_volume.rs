@@ -26,7 +26,7 @@ const CATCH_UP: (&str, &str) = ("IMPRINT_STORAGE_CATCH_UP_BYTES_PER_SECOND", "8M
 const DEATHS: [u64; 5] = [0, 10, 50, 90, 99];
 
 /// Takes a stopped node's volume away; gives where it lies now.
-fn lose_volume(cluster: &Cluster, id: u64) -> PathBuf {
+pub(super) fn lose_volume(cluster: &Cluster, id: u64) -> PathBuf {
     let data = &cluster.node(id).data_dir;
     let lost = data.with_extension("lost");
     std::fs::rename(data, &lost).expect("a stopped node's directory");

@@ -20,6 +20,7 @@ mod groups;
 mod idempotence;
 mod kafka_clients;
 mod kafka_transactions;
+mod lost_majority;
 mod lost_volume;
 mod main_job;
 mod membership;

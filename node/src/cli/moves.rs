@@ -1,4 +1,4 @@
-//! `imprint topic move`, `topic set-replication`, `cluster moves` and `cluster rebalance`, and waiting for moves.
+//! `imprint topic move`, `topic set-replication`, `cluster moves`, `cluster rebalance` and `cluster restore-replication`, and waiting for moves.
 
 use super::args::PartitionArgs;
 use super::context::Context;
@@ -159,6 +159,11 @@ pub async fn rebalance(context: &Context, args: RebalanceArgs) -> Result<(), Cli
         output::say(&format!("skipped: {line}"));
     }
     let status = admin.apply_rebalance(plan, long.dry_run).await?;
+    finish(context, status, long).await
+}
+
+pub async fn restore(context: &Context, long: LongArgs) -> Result<(), CliError> {
+    let status = context.admin().restore_replication(long.dry_run).await?;
     finish(context, status, long).await
 }
 

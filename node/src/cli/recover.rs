@@ -56,7 +56,7 @@ pub async fn run(context: &Context, args: RecoverArgs) -> Result<(), CliError> {
     output::document(context.format, &value(&recovery, Some(&cluster)), || {
         format!(
             "node {node} is the only member of cluster {cluster}, and every topic has one replica\n\
-             start it, then use `imprint member add` and `imprint topic set-replication`\n"
+             start it, add nodes with `imprint member add`, then run `imprint cluster restore-replication`\n"
         )
     })
 }

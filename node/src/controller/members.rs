@@ -161,6 +161,7 @@ impl Mutation for RecoverFrom {
         state.restart_epochs(restarts);
         state.restart_restored(restarts);
         state.count_recovery();
+        state.remember_replication();
         let all = state
             .partitions()
             .map(|(_, partition)| partition.partition_id)

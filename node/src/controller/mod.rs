@@ -20,6 +20,7 @@ pub(crate) mod configs;
 pub(crate) mod custody;
 pub(crate) mod deletion;
 pub(crate) mod epochs;
+pub(crate) mod former_replication;
 pub(crate) mod kafka_access;
 mod machine;
 pub(crate) mod maintenance;

@@ -24,11 +24,15 @@ pub(crate) type Targets = BTreeMap<u64, Vec<u64>>;
 
 envelope! {
     /// Starts moves, or changes their targets. Deleted partitions are skipped.
-    #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct StartMoves: version 0, compat 0 {
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub(crate) struct StartMoves: version 1, compat 0 {
         targets: BTreeMap<u64, Vec<u64>>,
         /// Applied only at this revision of the moves, so that an automatic plan never overrides an operator's.
         at_revision: Option<u64>,
+        /// The id of the topic whose replication factor an operator sets with this. It only ends a warning, which an old
+        /// reader does not give.
+        #[since(1)]
+        factor_of: Option<u64> = None,
     }
 }
 
@@ -56,6 +60,7 @@ impl Mutation for StartMoves {
             .is_none_or(|at| at == state.sections.moves.revision)
         {
             state.set_targets(&self.targets)?;
+            state.follow_replication(self.factor_of);
         }
         Ok(Bytes::new())
     }
@@ -83,6 +88,7 @@ impl Mutation for FinishMoves {
                 moves.revision += 1;
             }
         });
+        state.follow_replication(None);
         Ok(Bytes::new())
     }
 }

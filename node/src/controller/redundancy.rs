@@ -4,7 +4,7 @@
 //! so here they are less available than one replica.
 
 use super::{
-    TopicRecord,
+    ControllerState, TopicRecord,
     configs::{MIN_INSYNC_REPLICAS, UNCLEAN_ELECTION},
 };
 
@@ -12,8 +12,13 @@ use super::{
 const MAX_WARNINGS: usize = 10;
 
 /// The warnings for these topics. Internal ones grow to three replicas by themselves.
-pub(crate) fn warnings<'a>(topics: impl Iterator<Item = &'a TopicRecord>) -> Vec<String> {
-    let topics = Vec::from_iter(topics.filter(|topic| !topic.is_internal()));
+pub(crate) fn warnings<'a>(
+    state: &ControllerState,
+    topics: impl Iterator<Item = &'a TopicRecord>,
+) -> Vec<String> {
+    let mut topics = Vec::from_iter(topics);
+    let reduced = reduced_by_recovery(state, &topics);
+    topics.retain(|topic| !topic.is_internal());
     let mut all = topics
         .iter()
         .filter_map(|topic| warning(&topic.name, topic.replication));
@@ -23,6 +28,7 @@ pub(crate) fn warnings<'a>(topics: impl Iterator<Item = &'a TopicRecord>) -> Vec
             "{more} more topic(s) have two replicas: see `imprint topic list`"
         ));
     }
+    listed.extend(reduced);
     listed.extend(unenforced(
         &topics,
         waits_for_more_than_a_majority,
@@ -34,6 +40,24 @@ pub(crate) fn warnings<'a>(topics: impl Iterator<Item = &'a TopicRecord>) -> Vec
         "unclean.leader.election.enable has no effect, since Raft elects no leader without a majority",
     ));
     listed
+}
+
+/// One warning for all the topics that lack replicas since a forced recovery.
+fn reduced_by_recovery(state: &ControllerState, topics: &[&TopicRecord]) -> Option<String> {
+    let mut reduced = topics
+        .iter()
+        .filter_map(|topic| Some((topic, state.former_replication(topic)?)));
+    let (first, former) = reduced.next()?;
+    let others = match reduced.count() {
+        0 => String::new(),
+        more => format!(", and {more} more topic(s) lack replicas too"),
+    };
+    Some(format!(
+        "topic {} has {} of its {former} replicas since `imprint cluster recover`{others}. Once there are enough nodes, run \
+         `imprint cluster restore-replication`; or choose another factor with `imprint topic set-replication`",
+        first.name,
+        state.fewest_replicas(first)
+    ))
 }
 
 /// As in Kafka, a minimum above the replication factor means all replicas.

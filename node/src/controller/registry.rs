@@ -121,4 +121,5 @@ sections! {
     mirrors: super::mirrors::MirrorsRecord,
     recoveries: super::Recoveries,
     standby: super::standby::StandbyRecord,
+    former_replication: super::former_replication::FormerReplication,
 }

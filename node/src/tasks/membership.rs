@@ -264,6 +264,7 @@ impl Driver<'_> {
                     StartMoves {
                         targets,
                         at_revision,
+                        factor_of: None,
                     },
                     &context(),
                 )

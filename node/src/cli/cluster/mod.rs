@@ -31,6 +31,8 @@ pub enum ClusterCommand {
     Moves(crate::cli::moves::MovesArgs),
     /// Make a stopped node a new cluster of one, after the majority is lost for good; may lose acknowledged messages
     Recover(crate::cli::recover::RecoverArgs),
+    /// Give all topics the replication factors that they had before `imprint cluster recover`
+    RestoreReplication(crate::cli::moves::LongArgs),
     /// Move replicas to even out nodes and racks; `imprint cluster moves` throttles and cancels
     Rebalance(crate::cli::moves::RebalanceArgs),
     /// Show or set the bucket in which tiered topics keep their older segments
@@ -52,6 +54,7 @@ pub async fn run(context: &Context, command: ClusterCommand) -> Result<(), CliEr
         }
         ClusterCommand::Moves(args) => super::moves::run_cluster(context, args).await,
         ClusterCommand::Recover(args) => super::recover::run(context, args).await,
+        ClusterCommand::RestoreReplication(long) => super::moves::restore(context, long).await,
         ClusterCommand::Rebalance(args) => super::moves::rebalance(context, args).await,
         ClusterCommand::Tiering(args) => tiering::run(context, args).await,
         ClusterCommand::Health => health::run(context).await,

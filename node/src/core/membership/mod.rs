@@ -247,7 +247,8 @@ impl Membership {
                 ));
             }
         }
-        self.start(&state, &|_| Ok(targets.clone()), request.dry_run, context)
+        let plan = |_: &Planner<'_>| Ok(targets.clone());
+        self.start(&state, &plan, None, request.dry_run, context)
             .await
     }
 
@@ -257,22 +258,34 @@ impl Membership {
         context: &CallContext,
     ) -> Result<v1::MovesStatus, Failure> {
         let state = self.state_to_change(context).await?;
+        let (size, dry_run) = (request.replication as usize, request.dry_run);
+        if request.restore_all {
+            if size > 0 || !request.topic.is_empty() {
+                let problem = "cannot be combined with a topic or a replication factor";
+                return Err(Failure::invalid("restore_all", problem));
+            }
+            let plan = |planner: &Planner<'_>| planner.restoration();
+            return self.start(&state, &plan, None, dry_run, context).await;
+        }
         let topic = partition_in(&state, &request.topic, 0)?.topic;
-        let size = request.replication as usize;
         let plan = |planner: &Planner<'_>| planner.replication(&topic, size);
-        self.start(&state, &plan, request.dry_run, context).await
+        self.start(&state, &plan, Some(topic.topic_id), dry_run, context)
+            .await
     }
 
+    /// `factor_of` is the topic whose replication factor the plan sets.
     async fn start(
         &self,
         state: &ControllerState,
         plan: &(dyn Fn(&Planner<'_>) -> Result<Targets, Failure> + Sync),
+        factor_of: Option<u64>,
         dry_run: bool,
         context: &CallContext,
     ) -> Result<v1::MovesStatus, Failure> {
         let start = StartMoves {
             targets: self.plan_within_space(state, plan, context).await?,
             at_revision: None,
+            factor_of,
         };
         let planned = status::planned(&preview(state, &start)?, &start.targets);
         if !dry_run {

@@ -85,6 +85,20 @@ impl Planner<'_> {
         Ok(targets)
     }
 
+    /// New targets for the topics that lack replicas since a forced recovery. No partition shrinks.
+    pub(super) fn restoration(&self) -> Result<Targets, Failure> {
+        let (mut placer, mut targets) = (self.placer(), Targets::new());
+        for (topic, partition) in self.state.partitions() {
+            if let Some(former) = self.state.former_replication(topic) {
+                let nodes = self.state.target_nodes(partition);
+                let size = nodes.len().max(former as usize);
+                let nodes = self.refit(&mut placer, topic, nodes, size)?;
+                targets.insert(partition.partition_id, nodes);
+            }
+        }
+        Ok(targets)
+    }
+
     /// New targets for the partitions that have a replica on a leaving `node`.
     pub(super) fn evacuation(&self, node: u64) -> Result<Targets, Failure> {
         let (mut placer, mut targets) = (self.placer(), Targets::new());

@@ -91,7 +91,7 @@ impl Membership {
         let partitions = targets.keys().copied().collect();
         let start = StartMoves {
             targets,
-            at_revision: None,
+            ..StartMoves::default()
         };
         let after = preview(state, &start)?;
         if let Some((_, refusal)) = Box::pin(self.short_node(state, &after, context)).await {
@@ -106,10 +106,9 @@ impl Membership {
             return Ok(());
         }
         let ids: Vec<u64> = targets.keys().copied().collect();
-        let at_revision = None;
         let revert = StartMoves {
             targets,
-            at_revision,
+            ..StartMoves::default()
         };
         self.control.mutate(revert, context).await?;
         let mut states = self.node.controller.clone();

@@ -37,7 +37,7 @@ impl Membership {
         loop {
             let start = StartMoves {
                 targets,
-                at_revision: None,
+                ..StartMoves::default()
             };
             let after = preview(state, &start)?;
             planner.check(&start.targets)?;

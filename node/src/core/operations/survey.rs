@@ -293,7 +293,7 @@ impl Operations {
                 .reports
                 .values()
                 .flat_map(|report| report.warnings.clone())
-                .chain(redundancy::warnings(visible))
+                .chain(redundancy::warnings(state, visible))
                 .collect(),
         })
     }

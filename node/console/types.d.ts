@@ -91,7 +91,7 @@ export interface ClusterNode {
   leaving: boolean;
   replicas: number;
   leaders: number;
-  disk: { state: "enough" | "low" | "full"; free: number; total: number; slow: boolean } | null;
+  disk: { state: "enough" | "low" | "full"; free: number; total: number; slow: boolean; cause: string } | null;
   activity: Activity | null;
 }
 

@@ -6,6 +6,7 @@
 mod compaction;
 mod deleting;
 mod moves;
+mod shortages;
 
 use std::fs::File;
 use std::io::Write;

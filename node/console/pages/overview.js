@@ -164,7 +164,9 @@ function* nodeFindings({ id, alive, activity, disk, drained, leaving }) {
   if (!activity) {
     yield ["warning", `Node ${id} reports no figures.`, "It is overloaded or runs an older release. The charts leave it out."];
   }
-  if (disk && disk.state !== "enough") {
+  if (disk?.cause) {
+    yield [DISK_TONES.full, `Node ${id} has a full disk: ${disk.cause}.`, "Delete files or raise the limit."];
+  } else if (disk && disk.state !== "enough") {
     const state = disk.state === "full" ? "out of" : "low on";
     yield [DISK_TONES[disk.state], `Node ${id} is ${state} disk space.`, "Add space, trim a topic or shorten its retention."];
   }

@@ -8,7 +8,7 @@ use super::{CoreParts, local::LocalNode, routing::lookup::Found};
 use crate::{
     backend::Replica,
     config::format_size,
-    disk_space::{RoomBoard, Verdict, judge},
+    disk_space::{RoomBoard, Verdict, judge, shortage::Shortage},
     failure::{Failure, Reason},
 };
 use imprint_proto::{ids::NodeId, v1};
@@ -98,11 +98,14 @@ impl DiskGuard {
         let worst = short.max_by_key(|(_, room)| (room.level, u64::MAX - room.free_bytes));
         let (node, room) = worst.unwrap_or((own, self.room.own()));
         let (free, floor) = (room.free_bytes, room.soft_bytes);
-        let message = format!(
-            "the disk of node {node} is {}: {free} bytes are free, writes need {floor} (storage.disk_soft_floor, {})",
-            room.level.name(),
-            format_size(floor),
-        );
+        let cause = match self.room.shortage(own, node) {
+            Some(shortage) => shortage.cause().to_owned(),
+            None => format!(
+                "{free} bytes are free, writes need {floor} (storage.disk_soft_floor, {})",
+                format_size(floor),
+            ),
+        };
+        let message = format!("the disk of node {node} is {}: {cause}", room.level.name());
         let mut failure = Failure::new(reason, message)
             .with_fact("node", node)
             .with_fact("free-bytes", free)
@@ -118,9 +121,10 @@ impl DiskGuard {
         if !self.room.controller_waits() {
             return Ok(());
         }
-        let free = self.room.own().free_bytes;
+        let own = self.node.node_id();
+        let space = self.room.space_text(own, own);
         Err(format!(
-            "the disk is full, {free} bytes are free: the controller's log is waiting for space"
+            "the disk is full, {space}: the controller's log is waiting for space"
         ))
     }
 
@@ -134,10 +138,8 @@ impl DiskGuard {
             .filter_map(|node| {
                 let room = self.room.of(own, *node);
                 if room.level != SpaceLevel::Enough {
-                    let (level, free) = (room.level.name(), room.free_bytes);
-                    Some(format!(
-                        "the disk of node {node} is {level}, {free} bytes are free"
-                    ))
+                    let (level, space) = (room.level.name(), self.room.space_text(own, *node));
+                    Some(format!("the disk of node {node} is {level}, {space}"))
                 } else {
                     room.slow
                         .then(|| format!("the disk of node {node} is slow"))
@@ -149,7 +151,9 @@ impl DiskGuard {
 
     pub(super) fn disk_status(&self, node: NodeId) -> v1::DiskStatus {
         let room = self.room.of(self.node.node_id(), node);
+        let shortage = self.room.shortage(self.node.node_id(), node);
         v1::DiskStatus {
+            cause: shortage.map_or("", Shortage::cause).to_owned(),
             state: room.level.name().to_owned(),
             free_bytes: room.free_bytes,
             total_bytes: room.total_bytes,

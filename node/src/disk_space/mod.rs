@@ -4,13 +4,15 @@
 //! |---|---|---|---|
 //! | enough | | accepts writes | appends |
 //! | low | the soft floor | transfers leadership, and refuses writes until then | appends, unless it is a learner |
-//! | full | the hard floor, or a write ran out of space | the same | refuses data; reads, trims and consumer groups continue |
+//! | full | the hard floor, or a write ran out of space, inodes or quota | the same | refuses data; reads, trims and consumer groups continue |
 //!
 //! Any leader refuses writes unless a majority of the replicas has enough space. A level is left only 10% above its
 //! floor, to avoid flapping. Nodes report their level in pings. The controller's Raft group is exempt: it is small, and
 //! deleting topics frees space.
 //!
 //! The decisions here are pure functions; `tasks::disk_monitor` measures the disk and acts on them.
+
+pub(crate) mod shortage;
 
 use crate::cluster_time::{ClusterClock, Reading};
 use crate::config::{StorageConfig, format_size};
@@ -23,6 +25,7 @@ use imprint_raft::{
     rpc::PingHook,
 };
 use parking_lot::Mutex;
+use shortage::Shortage;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -175,7 +178,7 @@ impl NodeRoom {
 envelope! {
     /// What a node says of its disk, and of the logical versions that it runs, with each ping.
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct RoomNote: version 2, compat 0 {
+    pub(crate) struct RoomNote: version 3, compat 0 {
         level: u8,
         free_bytes: u64,
         total_bytes: u64,
@@ -199,6 +202,9 @@ envelope! {
         /// The median of the clocks that the sender knows. `None`: it knows too few, or is an old node.
         #[since(2)]
         median_clock_us: Option<u64> = None,
+        /// Why the disk is full although bytes are free. 0: it is not, or the sender is an old node.
+        #[since(3)]
+        shortage: u8 = 0,
     }
 }
 
@@ -213,6 +219,8 @@ pub struct RoomBoard {
     waiting: AtomicU64,
     controller_waits: AtomicBool,
     peers: Mutex<BTreeMap<NodeId, NodeRoom>>,
+    own_shortage: Mutex<Option<Shortage>>,
+    peer_shortages: Mutex<BTreeMap<NodeId, Option<Shortage>>>,
 }
 
 impl RoomBoard {
@@ -285,11 +293,31 @@ impl RoomBoard {
                 let disk = format!("; the disk of node {node} is full");
                 // The node that a call was forwarded to may have named it.
                 if room.level == SpaceLevel::Full && !failure.message.contains(&disk) {
-                    failure.message += &format!("{disk}, {} bytes are free", room.free_bytes);
+                    failure.message += &format!("{disk}, {}", self.space_text(own, *node));
                 }
             }
         }
         failure
+    }
+
+    /// Why the disk of `node` is full although bytes are free, where `own_id` is this node.
+    pub(crate) fn shortage(&self, own_id: NodeId, node: NodeId) -> Option<Shortage> {
+        match node == own_id {
+            true => *self.own_shortage.lock(),
+            false => *self.peer_shortages.lock().get(&node)?,
+        }
+    }
+
+    pub(crate) fn set_shortage(&self, shortage: Option<Shortage>) {
+        *self.own_shortage.lock() = shortage;
+    }
+
+    /// A disk's shortage, or else its free bytes.
+    pub(crate) fn space_text(&self, own_id: NodeId, node: NodeId) -> String {
+        match self.shortage(own_id, node) {
+            Some(shortage) => shortage.cause().to_owned(),
+            None => format!("{} bytes are free", self.of(own_id, node).free_bytes),
+        }
     }
 
     /// What another node said last.
@@ -345,7 +373,9 @@ impl RoomBoard {
             .clock()
             .map(|clock| clock.reading())
             .unwrap_or_default();
+        let shortage = *self.own_shortage.lock();
         envelope::encode(&RoomNote {
+            shortage: shortage.map_or(0, |shortage| shortage as u8),
             clock_us: time.local_us,
             median_clock_us: time.median_us,
             level: own.level as u8,
@@ -390,6 +420,8 @@ impl RoomBoard {
             soft_bytes: note.soft_bytes,
             slow: note.slow,
         };
+        let shortage = Shortage::from_number(note.shortage);
+        self.peer_shortages.lock().insert(from, shortage);
         self.heard(from, room);
     }
 }
@@ -512,7 +544,9 @@ mod tests {
             total_bytes: 100,
         };
         a.found(Full, space, &Floors::default());
+        a.set_shortage(Some(Shortage::Quota));
         let answer = b.answer(NodeId(1), a.ping(NodeId(2)));
+        assert_eq!(b.shortage(NodeId(2), NodeId(1)), Some(Shortage::Quota));
         a.answered(NodeId(2), answer);
         assert_eq!(b.peer(NodeId(1)), Some(a.own()));
         assert_eq!(a.peer(NodeId(2)), Some(b.own()));

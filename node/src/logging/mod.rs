@@ -1,5 +1,6 @@
 //! Log lines on standard error, as text or as JSON. Logging never blocks and never fails: see [`queue`].
 
+mod full_disk;
 pub(crate) mod levels;
 mod panic_exit;
 mod queue;
@@ -67,7 +68,9 @@ fn with_audit(level: String) -> String {
 pub(crate) fn start(config: &LogConfig) -> io::Result<FlushOnDrop> {
     let level = LogLevel::parse(&config.level);
     let (levels, filter) = levels::Levels::new(with_audit(quiet(&level.directives)));
-    let filtered = tracing_subscriber::registry().with(filter);
+    let filtered = tracing_subscriber::registry()
+        .with(filter)
+        .with(full_disk::OncePerFullDisk::new());
     let lines = tracing_subscriber::fmt::layer()
         .log_internal_errors(false)
         .with_writer(&QUEUE);

@@ -57,7 +57,7 @@ pub enum StorageError {
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(
-        "{}: the disk is full, and startup needs a few KiB: free space outside the data directory, or enlarge the disk",
+        "{}: the disk is full, and startup needs a few KiB and inodes, within any quota: free space outside the data directory, or enlarge the disk",
         .0.display()
     )]
     NoRoom(PathBuf),

@@ -11,7 +11,10 @@ use crate::{
     backend::Replica,
     config::{format_duration, format_size},
     core::{CONTROLLER, Core},
-    disk_space::{Floors, RoomBoard, Verdict},
+    disk_space::{
+        Floors, RoomBoard, Verdict,
+        shortage::{Shortage, remove_probe},
+    },
     support::fan_out::join_all,
 };
 use imprint_proto::ids::NodeId;
@@ -23,6 +26,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use tokio::time::Instant;
 
 /// How often the room is looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -32,6 +36,11 @@ const LOOK_SOON: Duration = Duration::from_millis(20);
 const SYNCS_EVERY: Duration = Duration::from_millis(100);
 /// A disk stays slow for this long after a late operation, which bridges the pauses between slow syncs.
 const SLOW_FOR: Duration = Duration::from_secs(5);
+
+/// A quota must allow this much besides the reserve before writes resume.
+const PROBE_BYTES: u64 = 4 << 20;
+/// An attempt that fails takes all of a quota for a moment.
+const RETRY_RESERVE_AFTER: Duration = Duration::from_secs(60);
 
 /// Name of the reserve file in the data directory.
 pub(crate) const RESERVE: &str = "reserve";
@@ -52,6 +61,7 @@ pub(crate) fn keep_reserve(io: &Io, dir: &Path, floors: &Floors) {
 
 fn made_reserve(io: &Io, path: &Path, floors: &Floors) -> io::Result<bool> {
     let disk = io.disk.as_ref();
+    remove_probe(disk, imprint_raft::disk::parent(path)?)?;
     if disk.exists(path)? {
         let len = disk.open(path, OpenMode::Read)?.len()?;
         if len == floors.reserve_bytes && len > 0 {
@@ -78,6 +88,17 @@ pub(crate) struct Monitor {
     pub slow_sync: Duration,
 }
 
+/// What the monitor remembers from one look to the next.
+#[derive(Default)]
+struct LastLook {
+    level: SpaceLevel,
+    shortage: Option<Shortage>,
+    failed_writes: u64,
+    /// The reserve has fitted once. A quota may be too small for it.
+    had_reserve: bool,
+    reserve_failed_at: Option<Instant>,
+}
+
 impl Monitor {
     /// Watches until it is dropped.
     pub async fn run(self) {
@@ -92,8 +113,9 @@ impl Monitor {
     }
 
     async fn watch_room(&self) {
+        let mut last = LastLook::default();
         loop {
-            if let Err(error) = self.look().await {
+            if let Err(error) = self.look(&mut last).await {
                 tracing::warn!(%error, "could not query free disk space");
             }
             tokio::select! {
@@ -103,12 +125,17 @@ impl Monitor {
         }
     }
 
-    async fn look(&self) -> io::Result<()> {
+    async fn look(&self, last: &mut LastLook) -> io::Result<()> {
         let (disk, dir) = (Arc::clone(&self.io.disk), self.dir.clone());
         let space = offloaded(&self.io, move || disk.space(&dir)).await??;
-        let before = self.board().own().level;
-        let now = self.io.space.level().max(before);
-        let level = self.floors.next_level(now, space.free_bytes);
+        let now = self.io.space.level().max(self.board().own().level);
+        let (level, shortage) = match self.floors.next_level(now, space.free_bytes) {
+            SpaceLevel::Full => (SpaceLevel::Full, None),
+            level => match self.find_shortage(last, space.free_bytes).await {
+                None => (level, None),
+                shortage => (SpaceLevel::Full, shortage),
+            },
+        };
         let gate = &self.io.space;
         gate.set_exhausted(space.free_bytes < self.floors.last_bytes());
         gate.set_level(level);
@@ -116,26 +143,72 @@ impl Monitor {
         gate.wake_after(self.floors.measure_after(space.free_bytes));
         self.board()
             .set_controller_waits(gate.is_waiting(CONTROLLER.0));
+        self.board().set_shortage(shortage);
         self.board().found(level, space, &self.floors);
-        if level != before {
-            self.tell(before, level, space.free_bytes);
+        if (level, shortage) != (last.level, last.shortage) {
+            self.tell(last.level, level, shortage, space.free_bytes);
+            (last.level, last.shortage) = (level, shortage);
+            last.reserve_failed_at = None;
         }
         if self.io.space.waiting() > 0 {
             self.io.space.retry();
         }
         self.board().set_level(self.io.space.level());
         self.board().set_waiting(self.io.space.waiting());
-        if !self.io.space.has_reserve() && self.floors.has_room_for_reserve(space.free_bytes) {
-            let (io, dir, floors) = (self.io.clone(), self.dir.clone(), self.floors);
-            offloaded(&self.io, move || keep_reserve(&io, &dir, &floors)).await?;
+        if shortage.is_none() && self.floors.has_room_for_reserve(space.free_bytes) {
+            self.renew_reserve(last).await?;
         }
+        last.had_reserve |= gate.has_reserve();
         if level != SpaceLevel::Enough {
             self.hand_over_short().await;
         }
         Ok(())
     }
 
-    fn tell(&self, before: SpaceLevel, level: SpaceLevel, free_bytes: u64) {
+    /// Why a disk that is above its hard floor takes no writes, if it does not.
+    async fn find_shortage(&self, last: &mut LastLook, free_bytes: u64) -> Option<Shortage> {
+        let (gate, before) = (&self.io.space, last.shortage);
+        let failed_before = std::mem::replace(&mut last.failed_writes, gate.hits());
+        let probes = before.is_some() || failed_before != last.failed_writes;
+        // The freed reserve is for trims. If it counted as free space, messages would use it up.
+        let reserve = match last.had_reserve && !gate.has_reserve() {
+            true => self.floors.reserve_bytes,
+            false => 0,
+        };
+        let bytes = reserve.saturating_add(PROBE_BYTES).min(free_bytes / 2);
+        let (disk, dir) = (Arc::clone(&self.io.disk), self.dir.clone());
+        let find = move || match Shortage::of_inodes(disk.as_ref(), &dir, before)? {
+            None if probes => Shortage::probe(disk.as_ref(), &dir, bytes),
+            found => Ok(found),
+        };
+        // Any other error is for the waiting writes to find, which end the process.
+        let found = offloaded(&self.io, find).await.and_then(|found| found);
+        found
+            .inspect_err(|error| tracing::warn!(%error, "could not probe the disk"))
+            .unwrap_or_default()
+    }
+
+    async fn renew_reserve(&self, last: &mut LastLook) -> io::Result<()> {
+        let failed_at = last.reserve_failed_at;
+        let is_early = failed_at.is_some_and(|at| at.elapsed() < RETRY_RESERVE_AFTER);
+        if !self.io.space.has_reserve() && !is_early {
+            let (io, dir, floors) = (self.io.clone(), self.dir.clone(), self.floors);
+            offloaded(&self.io, move || keep_reserve(&io, &dir, &floors)).await?;
+            last.reserve_failed_at = (!self.io.space.has_reserve()).then(Instant::now);
+        }
+        Ok(())
+    }
+
+    fn tell(
+        &self,
+        before: SpaceLevel,
+        level: SpaceLevel,
+        shortage: Option<Shortage>,
+        free_bytes: u64,
+    ) {
+        if let Some(shortage) = shortage {
+            return tracing::warn!(free_bytes, "the disk is full: {}", shortage.cause());
+        }
         let (before, now) = (before.name(), level.name());
         let soft = format_size(self.floors.soft_bytes);
         let hard = format_size(self.floors.hard_bytes);
@@ -179,7 +252,7 @@ impl Monitor {
             let slowest = self.io.watch.slowest();
             let late = slowest.filter(|op| op.pending >= self.slow_sync);
             if late.is_some() {
-                last_late = Some(tokio::time::Instant::now());
+                last_late = Some(Instant::now());
             }
             let is_slow = last_late.is_some_and(|at| at.elapsed() < SLOW_FOR);
             if is_slow == was_slow {

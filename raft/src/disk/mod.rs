@@ -111,6 +111,10 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     }
     /// The free and total space of the file system that holds `path`.
     fn space(&self, path: &Path) -> io::Result<Space>;
+    /// How many more files the file system that holds `path` can create; `None` if it does not count them.
+    fn free_inodes(&self, _path: &Path) -> io::Result<Option<u64>> {
+        Ok(None)
+    }
 }
 
 /// One open file. All methods take `&self` and positions, so any number of threads may share it.

@@ -233,6 +233,11 @@ impl Disk for RealDisk {
             total_bytes: found.f_blocks.saturating_mul(found.f_frsize),
         })
     }
+
+    fn free_inodes(&self, path: &Path) -> io::Result<Option<u64>> {
+        let found = with_path(path, rustix::fs::statvfs(path).map_err(io::Error::from))?;
+        Ok((found.f_files > 0).then_some(found.f_favail))
+    }
 }
 
 /// The most buffers passed to one `pwritev` call.

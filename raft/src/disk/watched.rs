@@ -343,6 +343,10 @@ impl Disk for WatchedDisk {
     fn space(&self, path: &Path) -> io::Result<Space> {
         self.inner.space(path)
     }
+
+    fn free_inodes(&self, path: &Path) -> io::Result<Option<u64>> {
+        self.inner.free_inodes(path)
+    }
 }
 
 #[derive(Debug)]

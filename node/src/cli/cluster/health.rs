@@ -125,6 +125,7 @@ fn node_problems(status: &v1::GetStatusResponse) -> Vec<String> {
     for node in &status.nodes {
         let problem = match &node.disk {
             _ if !node.alive => "is down",
+            Some(disk) if !disk.cause.is_empty() => &format!("has a full disk: {}", disk.cause),
             Some(disk) if disk.state == "full" => "has a full disk",
             Some(disk) if disk.state == "low" => "is low on disk space",
             Some(disk) if disk.slow => "has a slow disk",

@@ -106,6 +106,7 @@ fn described(status: &v1::GetStatusResponse) -> String {
 /// A node's disk in a few words.
 fn disk_text(disk: Option<&v1::DiskStatus>) -> String {
     match disk {
+        Some(disk) if !disk.cause.is_empty() => format!("{}, {}", disk.state, disk.cause),
         Some(disk) if disk.total_bytes > 0 => {
             let slow = if disk.slow { ", slow" } else { "" };
             format!("{}{slow}, {} MiB free", disk.state, disk.free_bytes >> 20)
@@ -129,6 +130,7 @@ pub(super) fn status_value(status: &v1::GetStatusResponse) -> Value {
                     "total_bytes": disk.total_bytes,
                     "soft_floor_bytes": disk.soft_floor_bytes,
                     "slow": disk.slow,
+                    "cause": (!disk.cause.is_empty()).then_some(&disk.cause),
                 })),
                 "client_address": node.client_address,
                 "peer_address": node.peer_address,

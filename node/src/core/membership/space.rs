@@ -98,6 +98,10 @@ impl Membership {
     fn refusal(&self, node: u64, needed: u64) -> Option<Failure> {
         let disk = self.router.room.of(self.node.node_id(), NodeId(node));
         let spare = disk.spare_bytes()?;
+        if let Some(shortage) = self.router.room.shortage(self.node.node_id(), NodeId(node)) {
+            let message = format!("node {node} lacks disk space: {}", shortage.cause());
+            return Some(Subreason::NodeIneligible.failure(message));
+        }
         (needed > spare || disk.level != SpaceLevel::Enough).then(|| {
             Subreason::NodeIneligible.failure(format!(
                 "node {node} lacks disk space: it would receive {}, and has {} above its soft floor (storage.disk_soft_floor); \

@@ -89,7 +89,7 @@ fn node(
     let id = NodeId(status.node_id);
     let disk = status.disk.as_ref().filter(|disk| disk.total_bytes > 0);
     let disk = disk.map(|disk| {
-        json!({ "state": disk.state, "free": disk.free_bytes, "total": disk.total_bytes, "slow": disk.slow })
+        json!({ "state": disk.state, "free": disk.free_bytes, "total": disk.total_bytes, "slow": disk.slow, "cause": disk.cause })
     });
     let activity = activities.get(&id).map(|activity| {
         json!({

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use imprint_cluster_tests::cluster::Cluster;
+use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::fixture::{
     self, Contents, Expected, TOPIC, clients, delays, kafka_parity, mirrored, moved, returned,
     standby,
@@ -11,6 +11,8 @@ use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
 use imprint_cluster_tests::load::Load;
 use imprint_cluster_tests::tamper::copy_dir;
+
+use super::recovered::run;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_earlier_data_directory_is_read_back_and_appended_to() {
@@ -92,6 +94,18 @@ async fn the_returned_replicas_of_release_0_1_6_are_whole_and_record_their_synce
     returned::check_records(&cluster).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_state_of_version_7_is_read_back() {
+    let dir = path_of("node-v7");
+    if std::env::var_os("WRITE_NODE_FIXTURE").is_some() {
+        write_version_7(&dir).await;
+    }
+    let cluster = start_one_node(Some(&dir.join("data"))).await;
+    let warning = "topic reduced has 1 of its 3 replicas since `imprint cluster recover`. Once";
+    let health = String::from_utf8(cluster.imprint(&["cluster", "health"]).stdout).unwrap();
+    assert!(health.contains(warning), "{health}");
+}
+
 fn path_of(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("fixtures")
@@ -141,6 +155,27 @@ async fn write_version_6(dir: &Path) {
     cluster.imprint_ok(&["backup", dir.join("backup").to_str().unwrap()]);
     assert_eq!(cluster.stop(1), Some(0));
     fixture::copy_data_dir(&cluster.node(1).data_dir, &dir.join("data"));
+}
+
+async fn write_version_7(dir: &Path) {
+    std::fs::create_dir(dir).expect("a released fixture never changes");
+    let mut cluster = Cluster::start().await;
+    run(&cluster, "topic create chosen reduced -r 3");
+    cluster.wait_serves("reduced", 1).await;
+    cluster.kill_all();
+    let data = cluster.node(1).data_dir.clone();
+    run(
+        &cluster,
+        &format!("cluster recover {} --yes", data.display()),
+    );
+    cluster.start_node(1);
+    let chosen = ["topic", "set-replication", "chosen", "1"];
+    eventually("a factor is chosen", async || {
+        cluster.imprint_at(1, &chosen).status.success()
+    })
+    .await;
+    assert_eq!(cluster.stop(1), Some(0));
+    fixture::copy_data_dir(&data, &dir.join("data"));
 }
 
 async fn write_returned(dir: &Path) {

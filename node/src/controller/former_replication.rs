@@ -1,9 +1,7 @@
 //! The replication factors that a forced recovery took from topics, until they have them again.
-//!
-//! This section only feeds a warning and a plan. Earlier releases ignore it and drop it from their snapshots, so no other
-//! part of the state, and no command's result, may depend on it.
 
 use super::{ControllerState, DEFAULT_REPLICATION, TopicRecord};
+use crate::version::FORMER_REPLICATION;
 use imprint_proto::envelope;
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -32,6 +30,9 @@ impl ControllerState {
 
     /// Called before a recovery leaves every topic with one replica. A repeated recovery keeps the first one's factors.
     pub(super) fn remember_replication(&mut self) {
+        if !self.versions.is_on(FORMER_REPLICATION) {
+            return;
+        }
         self.set_former_replication(|state, topic| {
             let factor = state.former_replication(topic).unwrap_or(topic.replication);
             let regained = match topic.is_internal() {
@@ -74,16 +75,30 @@ impl ControllerState {
 mod tests {
     use super::*;
     use crate::controller::{
+        Command, MoveVersion,
         members::RecoverFrom,
         moves::{FinishMoves, StartMoves},
         mutation::Mutation,
         redundancy,
         tests::with_topic,
     };
+    use crate::version::FEATURES;
 
     /// Topic `t` had three replicas. The recovery ran twice, and the cluster has three nodes again.
     fn recovered() -> ControllerState {
+        recovered_at(7)
+    }
+
+    fn recovered_at(version: u32) -> ControllerState {
         let mut state = with_topic(2, 3);
+        for from in state.versions.active()..version {
+            let features = FEATURES.iter().filter(|one| one.since == from + 1);
+            state.apply(Command::ActivateVersion(MoveVersion {
+                from,
+                to: from + 1,
+                features: features.map(|one| one.name.to_owned()).collect(),
+            }));
+        }
         let nodes = state.nodes.clone();
         let recover = RecoverFrom {
             node_id: 1,
@@ -134,6 +149,11 @@ mod tests {
         start(&mut state, &[1, 2, 3], None);
         finish(&mut state);
         assert_eq!(former(&state), None);
+    }
+
+    #[test]
+    fn a_recovery_of_logical_version_6_replays_as_it_was_applied() {
+        assert_eq!(former(&recovered_at(6)), None);
     }
 
     #[test]

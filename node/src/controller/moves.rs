@@ -29,8 +29,8 @@ envelope! {
         targets: BTreeMap<u64, Vec<u64>>,
         /// Applied only at this revision of the moves, so that an automatic plan never overrides an operator's.
         at_revision: Option<u64>,
-        /// The id of the topic whose replication factor an operator sets with this. It only ends a warning, which an old
-        /// reader does not give.
+        /// The id of the topic whose replication factor an operator sets with this, in place of its former one. `None`
+        /// before logical version 7.
         #[since(1)]
         factor_of: Option<u64> = None,
     }

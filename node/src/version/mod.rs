@@ -144,6 +144,8 @@ pub(crate) const STANDBY: &str = "standby";
 pub(crate) const SCHEMA_IDENTITY: &str = "schema-identity";
 /// Queues have a backoff and a delay, limit only their unfinished messages, and count trimmed ones.
 pub(crate) const QUEUE_DELAYS: &str = "queue-delays";
+/// The controller remembers the replication factors that a forced recovery takes from topics.
+pub(crate) const FORMER_REPLICATION: &str = "former-replication";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -393,6 +395,12 @@ pub const FEATURES: &[Feature] = &[
         always: true,
         about: "queues have a backoff and a delay, deliver past a long job, and count trimmed messages",
     },
+    Feature {
+        name: FORMER_REPLICATION,
+        since: 7,
+        always: true,
+        about: "topics can get their replication factors back after a forced recovery",
+    },
 ];
 
 const fn newest(features: &[Feature]) -> u32 {
@@ -565,7 +573,7 @@ mod tests {
     #[test]
     fn a_released_version_gains_no_feature() {
         let count = |version| FEATURES.iter().filter(|one| one.since == version).count();
-        assert_eq!([2, 3, 4, 5].map(count), [4, 8, 16, 8]);
+        assert_eq!([2, 3, 4, 5, 6].map(count), [4, 8, 16, 8, 5]);
     }
 
     #[test]

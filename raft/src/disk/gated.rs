@@ -148,6 +148,10 @@ impl Disk for Gated<dyn Disk> {
         self.inner.file_len(path)
     }
 
+    fn free_inodes(&self, path: &Path) -> io::Result<Option<u64>> {
+        self.inner.free_inodes(path)
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>> {
         self.change(|disk| disk.lock(path))
     }

@@ -29,7 +29,7 @@ use crate::{
     failure::{Failure, Reason},
     request::context::CallContext,
     support::btree,
-    version::MEMBERSHIP,
+    version::{FORMER_REPLICATION, MEMBERSHIP},
 };
 use bytes::Bytes;
 use imprint_proto::{
@@ -264,13 +264,14 @@ impl Membership {
                 let problem = "cannot be combined with a topic or a replication factor";
                 return Err(Failure::invalid("restore_all", problem));
             }
+            Box::pin(self.control.need_feature(FORMER_REPLICATION, context)).await?;
             let plan = |planner: &Planner<'_>| planner.restoration();
             return self.start(&state, &plan, None, dry_run, context).await;
         }
         let topic = partition_in(&state, &request.topic, 0)?.topic;
         let plan = |planner: &Planner<'_>| planner.replication(&topic, size);
-        self.start(&state, &plan, Some(topic.topic_id), dry_run, context)
-            .await
+        let factor_of = state.former_replication(&topic).map(|_| topic.topic_id);
+        self.start(&state, &plan, factor_of, dry_run, context).await
     }
 
     /// `factor_of` is the topic whose replication factor the plan sets.

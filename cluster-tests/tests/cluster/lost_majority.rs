@@ -166,7 +166,7 @@ async fn the_survivor_outlasts_a_new_cluster_in_the_place_of_its_own() {
     all_stay_up(&mut cluster).await;
     wait_says(&cluster, 3, &advice("node 3")).await;
     for id in [1, 2] {
-        let fact = format!("node 3 has the data of cluster {old}");
+        let fact = format!("node 3 has the data of cluster {old}, perhaps its only copy");
         wait_says(&cluster, id, &fact).await;
     }
     mount(&mut cluster, 1, &lost[0]);
@@ -177,6 +177,26 @@ async fn the_survivor_outlasts_a_new_cluster_in_the_place_of_its_own() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_current_directory_outlasts_two_older_copies() {
+    outlast_older_copies(async |_| {}).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replaced_volume_outlasts_two_copies_that_do_not_know_it() {
+    outlast_older_copies(async |cluster| {
+        cluster.kill(3);
+        lose_volume(cluster, 3);
+        eventually("the volume is retired", async || {
+            let replace = ["member", "replace", "3", "--yes"];
+            cluster.imprint_at(1, &replace).status.success()
+        })
+        .await;
+        cluster.start_node(3);
+        wait_healthy(cluster, 3).await;
+    })
+    .await;
+}
+
+async fn outlast_older_copies(after_copying: impl AsyncFnOnce(&mut Cluster)) {
     let mut cluster = Cluster::start().await;
     cluster.kill_all();
     let copies = [1, 2].map(|id| {
@@ -185,6 +205,7 @@ async fn the_current_directory_outlasts_two_older_copies() {
         data.with_extension("copy")
     });
     cluster.start_all().await;
+    after_copying(&mut cluster).await;
     fill(&cluster).await;
     cluster.kill_all();
     mount(&mut cluster, 1, &copies[0]);

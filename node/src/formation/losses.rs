@@ -9,6 +9,9 @@ use imprint_raft::{rpc::Refusal, timers};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
+/// Precedes the storage id that a refusing node expects. Earlier releases use the same words.
+pub(super) const KNOWN_WITH: &str = "is known here with storage id";
+
 const ASSESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What a member was found with in place of its data.
@@ -17,6 +20,8 @@ pub(super) enum Loss {
     EmptyVolume,
     RetiredVolume,
     OlderCopy,
+    /// Its record is from before this node's volume joined. A member that was only down soon adopts a newer one.
+    OlderRecord,
     OtherCluster([u8; 16]),
 }
 
@@ -25,8 +30,13 @@ impl Loss {
         match self {
             Self::EmptyVolume => format!("node {node} has an empty volume"),
             Self::RetiredVolume => format!("node {node}'s volume was retired"),
-            Self::OlderCopy => format!("node {node} has an older copy of its data directory"),
-            Self::OtherCluster(id) => format!("node {node} has the data of cluster {}", hex(&id)),
+            Self::OlderCopy | Self::OlderRecord => {
+                format!("node {node} has an older copy of its data directory")
+            }
+            Self::OtherCluster(id) => format!(
+                "node {node} has the data of cluster {}, perhaps its only copy",
+                hex(&id)
+            ),
         }
     }
 }
@@ -79,23 +89,33 @@ fn assess(lost: &BTreeMap<u64, Loss>, intact: &[u64], voters: &[NodeId]) -> Find
 
 impl Formation {
     /// Decides whether a failed handshake with `address` counts against this node. It does not if this node was the one to
-    /// refuse, or if an unrelated cluster has taken a member's place.
+    /// refuse, if an unrelated cluster has taken a member's place, or if the member's record is older than this node's volume.
     pub(super) fn weigh_refusal(&self, address: &str, refusal: Refusal) -> Unanswered {
         if refusal.is_by_caller() {
             return Unanswered::Silent(refusal.0);
         }
-        if let (Some(cluster), Some(record)) = (refusal.other_cluster(), self.record())
-            && !cluster_id::have_one_origin(cluster, record.cluster_id)
-            && let Some(member) = record.joined().find(|member| {
-                let peer = self.parts.peers.get(NodeId(member.node_id));
-                peer.is_some_and(|peer| peer.address() == address)
-            })
-        {
-            let loss = Loss::OtherCluster(cluster);
-            self.losses.note(member.node_id, loss);
-            return Unanswered::Silent(refusal.0);
-        }
-        Unanswered::Refused(refusal.0)
+        let Some((node, loss)) = self.loss_behind(address, &refusal) else {
+            return Unanswered::Refused(refusal.0);
+        };
+        self.losses.note(node, loss);
+        Unanswered::Silent(refusal.0)
+    }
+
+    fn loss_behind(&self, address: &str, refusal: &Refusal) -> Option<(u64, Loss)> {
+        let record = self.record()?;
+        let loss = match refusal.other_cluster() {
+            Some(other) if !cluster_id::have_one_origin(other, record.cluster_id) => {
+                Loss::OtherCluster(other)
+            }
+            // A newer record would call this volume retired.
+            None if record.revision > 0 && refusal.0.contains(KNOWN_WITH) => Loss::OlderRecord,
+            _ => return None,
+        };
+        let member = record.joined().find(|member| {
+            let peer = self.parts.peers.get(NodeId(member.node_id));
+            peer.is_some_and(|peer| peer.address() == address)
+        })?;
+        Some((member.node_id, loss))
     }
 
     /// Keeps the finding current, and logs each new one, forever. `voters` gives the controller's.
@@ -136,7 +156,9 @@ impl Formation {
                 intact.push(member.node_id);
             }
         }
-        Some(assess(&lost, &intact, &voters()))
+        let found = assess(&lost, &intact, &voters());
+        let is_certain = lost.values().any(|loss| *loss != Loss::OlderRecord);
+        (is_certain || found.is_majority_lost).then_some(found)
     }
 }
 

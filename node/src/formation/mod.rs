@@ -57,7 +57,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use answers::{Answer, Refusals, Unanswered, missing_answer, refused_by_most};
-use losses::{Loss, Losses};
+use losses::{KNOWN_WITH, Loss, Losses};
 use processes::Processes;
 pub(crate) use record::WhoIsReply;
 pub use record::{FormationRecord, FoundingMember};
@@ -588,7 +588,7 @@ impl Formation {
                     ),
                 };
                 Err(format!(
-                    "node {node} is known here with storage id {}, not {storage}: this is another disk. {advice}",
+                    "node {node} {KNOWN_WITH} {}, not {storage}: this is another disk. {advice}",
                     hex(&known)
                 ))
             }

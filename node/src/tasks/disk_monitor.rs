@@ -39,6 +39,8 @@ const SLOW_FOR: Duration = Duration::from_secs(5);
 
 /// A quota must allow this much besides the reserve before writes resume.
 const PROBE_BYTES: u64 = 4 << 20;
+/// A probe that fails takes the rest of a quota for a moment, which trims and votes need.
+const RETRY_PROBE_AFTER: Duration = Duration::from_secs(10);
 /// An attempt that fails takes all of a quota for a moment.
 const RETRY_RESERVE_AFTER: Duration = Duration::from_secs(60);
 
@@ -97,6 +99,7 @@ struct LastLook {
     /// The reserve has fitted once. A quota may be too small for it.
     had_reserve: bool,
     reserve_failed_at: Option<Instant>,
+    probed_at: Option<Instant>,
 }
 
 impl Monitor {
@@ -170,6 +173,13 @@ impl Monitor {
         let (gate, before) = (&self.io.space, last.shortage);
         let failed_before = std::mem::replace(&mut last.failed_writes, gate.hits());
         let probes = before.is_some() || failed_before != last.failed_writes;
+        let was_probed = last
+            .probed_at
+            .is_some_and(|at| at.elapsed() < RETRY_PROBE_AFTER);
+        if was_probed && before.is_some_and(|shortage| shortage != Shortage::Inodes) {
+            return before;
+        }
+        last.probed_at = probes.then(Instant::now);
         // The freed reserve is for trims. If it counted as free space, messages would use it up.
         let reserve = match last.had_reserve && !gate.has_reserve() {
             true => self.floors.reserve_bytes,

@@ -13,14 +13,15 @@
 //! Work that was admitted runs to its end, so closing never leaves a half-done change. Afterwards every change is refused.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use parking_lot::Mutex;
 
 use crate::disk::gate::{Admission, Closed, Gate, Work};
-use crate::disk::{Io, offloaded, offloaded_on, parent};
+use crate::disk::{Disk, Io, offloaded, offloaded_on, parent, remove_if_there};
+use crate::journal::history;
 use crate::statelog::wal::Wal;
 use crate::statelog::{CleanStop, Done, GroupState, LogPos, Record, StateLog};
 
@@ -178,12 +179,26 @@ impl ReplicaOwner {
             if !disk.exists(&dir)? {
                 return Ok(());
             }
+            remove_files(disk, &dir.join(history::DIR_NAME))?;
+            remove_files(disk, &dir)?;
             disk.remove_dir_all(&dir)?;
             owner.wal().erase_group(group);
             disk.sync_dir(parent(&dir)?)
         };
         offloaded(&self.io, remove).await?
     }
+}
+
+/// Removes a directory's files one at a time. One call for all of a large replica would pass for a stuck disk.
+fn remove_files(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    if disk.exists(dir)? {
+        for path in disk.list(dir)?.iter().map(|name| dir.join(name)) {
+            if disk.is_file(&path)? {
+                remove_if_there(disk, &path)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The replica's part of the state log.

@@ -10,7 +10,7 @@ use super::{Groups, OpenGroupError, SlotGuard};
 use crate::consensus::group::Group;
 use crate::owner::ReplicaOwner;
 
-/// A shutdown stops waiting once no replica has closed for this long. Nothing else would end a process whose read hangs.
+/// A shutdown stops waiting once no replica has closed and no sync has ended for this long. Nothing else would end a process whose read hangs.
 const SHUTDOWN_STALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Groups {
@@ -25,7 +25,7 @@ impl Groups {
         // Waiting for other deletions is no fault of this replica.
         slot.end_closing();
         let permit = self.deletion_permits.acquire().await;
-        slot.begin_closing();
+        slot.begin_deleting();
         let deleted = owner.delete(self.group_dir(group_id)).await;
         drop(permit);
         // A replica that is still stored must stay suspect.
@@ -54,7 +54,17 @@ impl Groups {
             slot.close_owner().await;
         });
         let mut closes = FuturesUnordered::from_iter(closes);
-        while let Ok(Some(())) = timeout(SHUTDOWN_STALL_TIMEOUT, closes.next()).await {}
+        loop {
+            // All closes wait while the first one syncs every segment that has writes in the write-ahead log.
+            let syncs = self.io.watch.counts().syncs;
+            match timeout(SHUTDOWN_STALL_TIMEOUT, closes.next()).await {
+                Ok(Some(())) => {}
+                Err(_)
+                    if self.io.watch.counts().syncs > syncs && self.io.watch.oldest().is_some() => {
+                }
+                Ok(None) | Err(_) => break,
+            }
+        }
         for slow in self.slots.slow_closes() {
             tracing::warn!(group = slow.group, reason = %slow, "a replica was not closed");
         }

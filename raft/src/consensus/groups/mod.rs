@@ -250,11 +250,14 @@ impl Groups {
             ranges: Vec::new(),
             state: reason.clone(),
         });
-        let closing = self.slots.slow_closes().into_iter().map(|slow| DownGroup {
-            group: slow.group,
-            ranges: Vec::new(),
-            state: slow.to_string(),
-        });
+        let closing = self.slots.slow_closes().into_iter();
+        let closing = closing
+            .filter(|slow| slow.is_reported)
+            .map(|slow| DownGroup {
+                group: slow.group,
+                ranges: Vec::new(),
+                state: slow.to_string(),
+            });
         closing
             .chain(damaged)
             .chain(renewing)

@@ -14,8 +14,10 @@ use tokio::time::Instant;
 
 use crate::owner::ReplicaOwner;
 
-/// A replica whose close, with the deletion or reopening after it, has taken this long is reported, and nobody waits for its lock to open it.
+/// A replica whose close, with the deletion or reopening after it, has taken this long is slow: nobody waits for its lock to open it.
 const SLOW_CLOSE: Duration = Duration::from_secs(3);
+/// Deleting a large replica takes a while, and harms nobody who does not want to open its successor.
+const SLOW_DELETION: Duration = Duration::from_secs(60);
 const SLOW_CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 type Slot = Arc<tokio::sync::Mutex<Option<Arc<ReplicaOwner>>>>;
@@ -24,7 +26,8 @@ type Slot = Arc<tokio::sync::Mutex<Option<Arc<ReplicaOwner>>>>;
 pub(in crate::consensus) struct ReplicaSlots {
     /// A slot exists while it has an owner, or somebody wants its lock.
     by_group: Mutex<BTreeMap<u64, Slot>>,
-    closing_since: Mutex<BTreeMap<u64, Instant>>,
+    /// Since when, and after how long it is reported.
+    closing_since: Mutex<BTreeMap<u64, (Instant, Duration)>>,
 }
 
 /// Held while a replica is opened, closed or deleted.
@@ -46,6 +49,7 @@ struct SlotUser<'a> {
 pub(in crate::consensus) struct SlowClose {
     pub group: u64,
     waited: Duration,
+    pub is_reported: bool,
 }
 
 impl ReplicaSlots {
@@ -80,9 +84,10 @@ impl ReplicaSlots {
 
     pub fn slow_closes(&self) -> Vec<SlowClose> {
         let closing = self.closing_since.lock();
-        let all = closing.iter().map(|(group, since)| SlowClose {
+        let all = closing.iter().map(|(group, (since, limit))| SlowClose {
             group: *group,
             waited: since.elapsed(),
+            is_reported: since.elapsed() >= *limit,
         });
         all.filter(|close| close.waited >= SLOW_CLOSE).collect()
     }
@@ -95,8 +100,18 @@ impl SlotGuard<'_> {
 
     /// Counts the replica as closing, until [`SlotGuard::end_closing`] or the end of this guard.
     pub fn begin_closing(&self) {
+        self.begin(SLOW_CLOSE);
+    }
+
+    pub fn begin_deleting(&self) {
+        self.begin(SLOW_DELETION);
+    }
+
+    fn begin(&self, limit: Duration) {
         let mut closing = self.user.slots.closing_since.lock();
-        closing.entry(self.group()).or_insert_with(Instant::now);
+        closing
+            .entry(self.group())
+            .or_insert((Instant::now(), limit));
     }
 
     pub fn end_closing(&self) {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::super::{Group, GroupSpec, Groups, OpenGroupError};
 use super::cluster::{TestCluster, batch, deadline, until};
 use super::links::{Links, ms, timing};
-use crate::disk::{Disk, Io, Offload, OpenMode, SimDisk, offloaded};
+use crate::disk::{Disk, Io, Offload, OpenMode, SimDisk, offloaded, sim::Call};
 use crate::journal::{LogPos, VoteRecord};
 use crate::seams::SystemClock;
 
@@ -142,6 +142,45 @@ async fn a_shutdown_closes_the_others_and_gives_up_on_a_replica_whose_job_hangs(
     node.groups.shutdown().await;
     let is_clean = |id| node.groups.state_log.group(id).map(|it| it.clean.is_some());
     assert_eq!([GROUP, GROUP + 1].map(is_clean), [Some(false), Some(true)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_waits_while_the_disk_completes_syncs() {
+    let node = Node::start().await;
+    let replica = node.fill(GROUP, 1).await;
+    let (io, dir) = (&node.groups.io, replica.journal().dir());
+    *node.pool.holds_next.lock() = true;
+    let job = offloaded(replica.journal().io(), || ());
+    assert!(job.now_or_never().is_none());
+    let slow_disk = async {
+        for _ in 0..10 {
+            let end = io.watch.simulate_sync(dir);
+            sleep(Duration::from_secs(4)).await;
+            end();
+            io.disk.sync_dir(dir).expect("a healthy disk");
+        }
+        let held = node.pool.held.lock().take();
+        held.expect("the job was submitted")();
+    };
+    tokio::join!(node.groups.shutdown(), slow_disk);
+    let state = node.groups.state_log.group(GROUP);
+    assert!(state.is_some_and(|it| it.clean.is_some()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_gives_each_segment_its_own_time_limit() {
+    let node = Node::start().await;
+    let segments = node.fill(GROUP, 1).await.journal().segments();
+    let removed = Arc::<Mutex<Vec<_>>>::default();
+    let seen = Arc::clone(&removed);
+    node.disk.observe_calls(move |call, path| {
+        if call == Call::Remove {
+            seen.lock().push(path.to_owned());
+        }
+    });
+    node.groups.drop_group(GROUP).await.expect("it is deleted");
+    assert!(segments.len() > 1);
+    assert!(segments.iter().all(|it| removed.lock().contains(&it.path)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -80,7 +80,7 @@ fn a_seed_with_cut_links_serves_its_probes_and_has_one_history() {
 
 #[test]
 fn a_seed_with_a_past_and_pausing_jobs_has_one_history() {
-    let history = repeatable_history(&["--seed", "1", "--lean", "--past"]);
+    let history = repeatable_history(&["--seed", "0", "--lean", "--past"]);
     assert!(history.contains("loses its volume"), "{history}");
 }
 

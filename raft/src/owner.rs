@@ -21,9 +21,11 @@ use parking_lot::Mutex;
 
 use crate::disk::gate::{Admission, Closed, Gate, Work};
 use crate::disk::{Disk, Io, offloaded, offloaded_on, parent, remove_if_there};
-use crate::journal::history;
 use crate::statelog::wal::Wal;
 use crate::statelog::{CleanStop, Done, GroupState, LogPos, Record, StateLog};
+
+/// The only subdirectory of a replica's directory.
+pub(crate) const HISTORY_DIR: &str = "history";
 
 pub(crate) struct ReplicaOwner {
     group: u64,
@@ -179,7 +181,7 @@ impl ReplicaOwner {
             if !disk.exists(&dir)? {
                 return Ok(());
             }
-            remove_files(disk, &dir.join(history::DIR_NAME))?;
+            remove_files(disk, &dir.join(HISTORY_DIR))?;
             remove_files(disk, &dir)?;
             disk.remove_dir_all(&dir)?;
             owner.wal().erase_group(group);

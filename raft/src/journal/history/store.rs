@@ -28,7 +28,7 @@ use crate::journal::{ControlKind, Journal, LogPos};
 use crate::owner::ReplicaOwner;
 
 /// The directory of history files, in a Raft group's directory.
-pub const DIR_NAME: &str = "history";
+pub const DIR_NAME: &str = crate::owner::HISTORY_DIR;
 
 const COPY_NAMES: [&str; 2] = ["manifest.a", "manifest.b"];
 

@@ -215,4 +215,12 @@ async fn outlast_older_copies(after_copying: impl AsyncFnOnce(&mut Cluster)) {
     wait_says(&cluster, 3, &advice("node 3")).await;
     tokio::time::sleep(REFUSED_WITHIN).await;
     assert!(cluster.is_running(3), "{}", cluster.log_of(3));
+    // The copies serve clients, and must not lead the operator to give up node 3.
+    let warning = "Newer data is on node 3, which is running: do not erase it";
+    for id in [1, 2] {
+        eventually(warning, async || health(&cluster, id).contains(warning)).await;
+        let replace = cluster.imprint_at(id, &["member", "replace", "3", "--yes"]);
+        let refusal = String::from_utf8_lossy(&replace.stderr);
+        assert!(refusal.contains(warning), "{refusal}");
+    }
 }

@@ -572,6 +572,10 @@ pub trait ClusterView: Send + Sync {
     fn controller_nodes(&self) -> Vec<NodeId>;
     /// What formation waits for, as a sentence.
     fn waiting_for(&self) -> String;
+    /// Whether a member is running, and refuses this node as an older copy. [`ClusterView::waiting_for`] then says so.
+    fn has_newer_data(&self, _node: NodeId) -> bool {
+        false
+    }
     /// Notes durably which volumes speak for the members, and hears no other any more; the reason why not.
     async fn follow_volumes(&self, volumes: &Volumes) -> Result<(), String>;
     /// As [`ClusterView::follow_volumes`], and for the members themselves.

@@ -315,7 +315,11 @@ impl Health {
         match self.node.replicas.down().as_slice() {
             [] => None,
             [one] => Some(format!("{} is closed", self.named(one.group))),
-            more => Some(format!("{} replicas of this node are closed", more.len())),
+            more => Some(format!(
+                "{} replicas of node {} are closed",
+                more.len(),
+                self.node.node_id()
+            )),
         }
     }
 

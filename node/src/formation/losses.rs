@@ -3,7 +3,8 @@
 //! Such a member says nothing about this node, which may have the last copy. So this node stays up, and repeats its finding
 //! in its log, in its readiness, and to the empty nodes that it refuses.
 
-use super::{Formation, FormationRecord, answers::Unanswered, cluster_id, hex};
+use super::answers::{Answer, Unanswered};
+use super::{Formation, FormationRecord, cluster_id, hex};
 use imprint_proto::ids::NodeId;
 use imprint_raft::{rpc::Refusal, timers};
 use parking_lot::Mutex;
@@ -11,6 +12,8 @@ use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
 /// Precedes the storage id that a refusing node expects. Earlier releases use the same words.
 pub(super) const KNOWN_WITH: &str = "is known here with storage id";
+/// Follows the id of a node that is refused as an older copy, also in earlier releases.
+pub(super) const ON_OLDER_COPY: &str = "runs on an older copy of its data directory";
 
 const ASSESS_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -54,6 +57,8 @@ pub(super) struct Losses {
     /// By member, until it is alive again.
     seen: Mutex<BTreeMap<u64, Loss>>,
     finding: Mutex<Option<Finding>>,
+    /// The members that refused this node as an older copy when they were last asked.
+    newer: Mutex<Vec<NodeId>>,
 }
 
 impl Losses {
@@ -111,11 +116,41 @@ impl Formation {
             None if record.revision > 0 && refusal.0.contains(KNOWN_WITH) => Loss::OlderRecord,
             _ => return None,
         };
-        let member = record.joined().find(|member| {
-            let peer = self.parts.peers.get(NodeId(member.node_id));
-            peer.is_some_and(|peer| peer.address() == address)
-        })?;
-        Some((member.node_id, loss))
+        Some((self.member_at(address)?.0, loss))
+    }
+
+    fn member_at(&self, address: &str) -> Option<NodeId> {
+        let peers = &self.parts.peers;
+        let is_there = |node: &NodeId| peers.get(*node).is_some_and(|it| it.address() == address);
+        peers.nodes().into_iter().find(is_there)
+    }
+
+    /// Older copies that are a majority keep running, so they must not take the member with the current data for a dead one.
+    pub(super) fn note_newer_members(&self, answers: &BTreeMap<String, Answer>) {
+        let newer = answers.iter().filter_map(|(address, answer)| match answer {
+            Err(Unanswered::Refused(why)) if why.contains(ON_OLDER_COPY) => self.member_at(address),
+            _ => None,
+        });
+        *self.losses.newer.lock() = newer.collect();
+    }
+
+    /// The running members that refuse this node as an older copy.
+    pub(crate) fn newer_members(&self) -> Vec<NodeId> {
+        let mut newer = self.losses.newer.lock().clone();
+        newer.retain(|node| !self.parts.peers.is_alive(*node));
+        newer
+    }
+
+    /// What an operator must know about lost data, if any is.
+    pub(super) fn loss_advice(&self) -> Option<String> {
+        let Some(newer) = self.newer_members().first().copied() else {
+            return self.losses.finding().map(|found| found.text);
+        };
+        let own = self.parts.identity.node_id;
+        Some(format!(
+            "node {own} {ON_OLDER_COPY}. Newer data is on node {newer}, which is running: do not erase it. Stop the nodes on \
+             older copies, and see `imprint cluster health` on node {newer}"
+        ))
     }
 
     /// Keeps the finding current, and logs each new one, forever. `voters` gives the controller's.

@@ -204,6 +204,7 @@ impl Formation {
             tracing::debug!(%error, "a newer formation record was not adopted");
         }
         answers.retain(|address, _| members.contains(address));
+        self.note_newer_members(&answers);
         refused_by_most(&answers)
     }
 }

@@ -195,8 +195,8 @@ impl Formation {
 
     /// What formation waits for, as a sentence; empty when it's done, unless the seeds or members contradict the record.
     pub fn waiting_for(&self) -> String {
-        let finding = self.losses.finding();
-        finding.map_or_else(|| self.waiting_for.lock().clone(), |found| found.text)
+        let advice = self.loss_advice();
+        advice.unwrap_or_else(|| self.waiting_for.lock().clone())
     }
 
     /// Answers a seed that asks who this node is (method FORM).

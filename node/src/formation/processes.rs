@@ -8,7 +8,10 @@
 //!
 //! This history is kept in the state log. The meta store has a copy, because earlier releases read and write only that one.
 
-use super::{Formation, hex, losses::Loss};
+use super::{
+    Formation, hex,
+    losses::{Loss, ON_OLDER_COPY},
+};
 use imprint_proto::ids::NodeId;
 use imprint_raft::{
     meta::MetaStore,
@@ -107,7 +110,7 @@ fn judge(known: Seen, hello: &Hello, answers: bool) -> Result<(), Refusal> {
     let (old, now) = (known.incarnation, new.incarnation);
     if !known.is_past_of(hello) {
         return Err(Refusal::Copy(format!(
-            "node {node} runs on an older copy of its data directory (volume {volume}): this is start {now} of it, and start {old} of \
+            "node {node} {ON_OLDER_COPY} (volume {volume}): this is start {now} of it, and start {old} of \
              another copy was seen already. Put the current directory back; if that is lost, start with an empty one and `imprint \
              member replace {node}`. To restore a whole cluster, create the file `restored` in every data directory"
         )));

@@ -130,6 +130,10 @@ impl Control {
     }
 
     fn check_not_alive(&self, node: NodeId) -> Result<(), Failure> {
+        let cluster = &self.node.cluster;
+        if cluster.has_newer_data(node) {
+            return Err(Failure::new(Reason::NodeAlive, cluster.waiting_for()));
+        }
         if !self.node.reaches(node) {
             return Ok(());
         }

@@ -56,6 +56,10 @@ impl ClusterView for Formed {
         self.formation.waiting_for()
     }
 
+    fn has_newer_data(&self, node: NodeId) -> bool {
+        self.formation.newer_members().contains(&node)
+    }
+
     async fn note_versions(&self, active: u32, noted: u32) -> Result<(), String> {
         mark::note(&self.io, &self.data_dir, &self.versions, active, noted).await
     }

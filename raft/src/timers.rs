@@ -12,7 +12,7 @@ const TICK: Duration = Duration::from_millis(100);
 
 static FIRST_TICK: OnceLock<Instant> = OnceLock::new();
 
-/// Starts the ticks of this process. A simulation has a clock for each node, and so has no ticks.
+/// Starts the ticks of this process. Runtimes with paused clocks each reach them by their own clock.
 pub fn start_ticks() {
     FIRST_TICK.get_or_init(Instant::now);
 }

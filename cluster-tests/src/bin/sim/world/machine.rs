@@ -31,6 +31,9 @@ const HTTP_PORT: u16 = 7462;
 /// How long a crash waits for the disk change that it is meant to interrupt.
 const CRASH_WITHIN: Millis = 150;
 
+/// The time between the shared ticks of a node's timers.
+const TICK: Millis = 100;
+
 const STARVED_RUN: Millis = 50;
 const STARVED_PERIOD: Millis = 400;
 
@@ -321,7 +324,8 @@ impl Machine {
             entropy: Arc::new(self.rng.fork()),
             open_meta: |_| Ok(Arc::new(MemMeta::default())),
         };
-        let (process, sigterm) = (Process::new(), Arc::new(Notify::new()));
+        let process = Process::new(self.rng.within(0..TICK));
+        let sigterm = Arc::new(Notify::new());
         let (tell_started, started) = oneshot::channel();
         let main = serve(
             self.config.clone(),

@@ -130,7 +130,7 @@ impl World {
             machines: hosts.iter().map(machine).collect(),
             network,
             bucket,
-            clients: Process::new(),
+            clients: Process::new(0),
         }
     }
 

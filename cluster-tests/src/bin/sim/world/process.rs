@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use imprint_raft::timers;
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::LocalSet;
@@ -37,11 +38,14 @@ impl Drop for Process {
 }
 
 impl Process {
-    pub fn new() -> Self {
+    /// Its clock is `ahead` of the simulated time. A node's periodic timers fire on the ticks of that clock, so this sets their phase.
+    pub fn new(ahead: Millis) -> Self {
+        // The system clock stands still, so the first tick is where the clock of every runtime starts.
+        timers::start_ticks();
         let mut builder = Builder::new_current_thread();
         let runtime = builder.enable_time().start_paused(true).build();
         let runtime = runtime.expect("a runtime without I/O needs no resources");
-        let zero = runtime.block_on(async { Instant::now() });
+        let zero = runtime.block_on(async { Instant::now() }) + Duration::from_millis(ahead);
         let process = Self {
             tasks: LocalSet::new(),
             runtime,

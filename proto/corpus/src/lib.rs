@@ -7,11 +7,13 @@
 //! * [`target`]: what the fuzzers do with their input, and what has to hold.
 //! * [`mutate`]: the same without a fuzzer: damaged copies of good inputs, the same ones each time.
 //! * [`memory`]: what a decoder allocates.
+//! * [`eventually!`]: retries an assertion until it holds, for the tests of every crate.
 //!
 //! What this crate must not know: any one type.
 
 pub mod compat;
 mod declared;
+pub mod eventually;
 mod file;
 pub mod memory;
 mod messages;

@@ -1,8 +1,8 @@
-//! A few nodes in one process, each with its own directory and its own sockets.
+//! A few nodes in one process, each with its own directory and its own connections.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,20 +15,53 @@ use tokio::time::Instant;
 use super::super::{
     Group, GroupSpec, Groups, GroupsConfig, Machine, NoMachine, OpenGroupError, RaftDispatcher,
 };
-use crate::disk::{Io, RealDisk, RealOffload};
+use super::links::{Links, Replicas, ms};
+use crate::disk::{Disk, InlineOffload, Io, RealDisk, RealOffload, SimDisk};
 use crate::rpc::{
     ConnInfo, Dispatcher, Hello, PeerTable, Refusal, Replier, RpcConfig, RpcServer, TableParts,
     status,
 };
-use crate::seams::{Net, SystemClock, TcpNet};
+use crate::seams::{Clock, Net, SystemClock, TcpNet};
 use crate::statelog::StateLog;
 
 /// Small, so that a few messages of some kilobytes fill one.
 pub(super) const SEGMENT_BYTES: u64 = 64 << 10;
 
-pub(super) fn real_io() -> Io {
+/// A wall clock that follows tokio's paused one.
+#[derive(Debug)]
+struct PausedClock;
+
+impl Clock for PausedClock {
+    fn now_micros(&self) -> u64 {
+        static BASE: LazyLock<Instant> = LazyLock::new(Instant::now);
+        // Each test has a clock of its own, which may be on either side of the base.
+        let (now, date) = (Instant::now(), Duration::from_secs(1_800_000_000));
+        (date + (now - *BASE) - (*BASE - now)).as_micros() as u64
+    }
+}
+
+/// For paused time: jobs run inline.
+pub(super) fn io_on(disk: &(impl Disk + Clone)) -> Io {
+    Io::new(
+        Arc::new(disk.clone()),
+        Arc::new(InlineOffload),
+        Arc::new(PausedClock),
+    )
+}
+
+/// For real time: jobs run on other threads.
+pub(super) fn threaded_io(disk: &(impl Disk + Clone)) -> Io {
     let offload = RealOffload::new(tokio::runtime::Handle::current());
-    Io::new(Arc::new(RealDisk), Arc::new(offload), Arc::new(SystemClock))
+    Io::new(
+        Arc::new(disk.clone()),
+        Arc::new(offload),
+        Arc::new(SystemClock),
+    )
+}
+
+/// Empty disks for nodes 1 to 3.
+pub(super) fn disks() -> BTreeMap<u64, SimDisk> {
+    (1..=3).map(|id| (id, SimDisk::new())).collect()
 }
 
 pub(super) fn deadline() -> Instant {
@@ -158,9 +191,14 @@ pub(super) struct TestCluster {
 pub(super) type MakeMachine = fn(u64) -> Box<dyn Machine>;
 
 impl TestCluster {
+    /// Needs paused time. The disks are simulated, and the links fast.
     pub(super) async fn start(n: u64, config: GroupsConfig) -> TestCluster {
-        let io = |_| real_io();
-        Self::start_on(n, config, io).await
+        Self::start_on(n, config, |_| io_on(&SimDisk::new())).await
+    }
+
+    /// As [`TestCluster::start`], on real files.
+    pub(super) async fn start_on_files(n: u64, config: GroupsConfig) -> TestCluster {
+        Self::start_on(n, config, |_| io_on(&RealDisk)).await
     }
 
     /// As [`TestCluster::start`], each node with the I/O that `io` gives for its id.
@@ -169,7 +207,16 @@ impl TestCluster {
         config: GroupsConfig,
         io: impl Fn(u64) -> Io,
     ) -> TestCluster {
-        Self::start_over(n, config, io, |_| Arc::new(TcpNet)).await
+        Links::new(ms(2), 1000).cluster_on(n, config, io).await
+    }
+
+    /// Needs real time. Disk jobs run on other threads, and the nodes talk over loopback sockets.
+    pub(super) async fn start_threaded<D: Disk + Clone>(
+        n: u64,
+        config: GroupsConfig,
+        disk: impl Fn(u64) -> D,
+    ) -> TestCluster {
+        Self::start_over(n, config, |id| threaded_io(&disk(id)), |_| Arc::new(TcpNet)).await
     }
 
     /// As [`TestCluster::start_on`], each node on the network that `net` gives for its id.
@@ -237,7 +284,7 @@ impl TestCluster {
         }
     }
 
-    /// Ends a node's replicas and starts the node anew, at another address, on the same directory with the I/O given.
+    /// Ends a node's replicas and starts the node anew, on the same directory with the I/O given.
     pub(super) async fn restart(&mut self, id: u64, config: GroupsConfig, io: Io) {
         self.ios.insert(id, io);
         self.config = config;
@@ -351,16 +398,37 @@ impl TestCluster {
     }
 }
 
-/// Waits, with the time that a test has, until something is so.
-pub(super) async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let waiting = async {
-        while !is_so() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
+/// Waits until one of the replicas leads.
+pub(super) async fn elected(replicas: &Replicas) -> Arc<Group> {
+    eventually!(
+        "a replica leads",
+        replicas.values().find(|group| group.is_leader()).cloned()
+    )
+    .await
+}
+
+/// Asks whoever leads for a transfer, until only `node` leads.
+pub(super) async fn hand_over(replicas: &Replicas, node: u64) {
+    let leaders = || replicas.iter().filter(|(_, group)| group.is_leader());
+    let asked = async || {
+        if let Some((_, group)) = leaders().find(|(id, _)| **id != node) {
+            group.transfer_leader(NodeId(node)).await;
         }
+        Vec::from_iter(leaders().map(|(id, _)| *id))
     };
-    tokio::time::timeout(Duration::from_secs(20), waiting)
-        .await
-        .unwrap_or_else(|_| panic!("never: {what}"));
+    eventually!(format!("only node {node} leads"), asked().await, |ids| {
+        *ids == [node]
+    })
+    .await;
+}
+
+/// Waits until every replica's high watermark is `end`.
+pub(super) async fn all_commit(replicas: &Replicas, end: u64) {
+    let ends = || Vec::from_iter(replicas.values().map(|group| group.commit_offset()));
+    eventually!(format!("all commit up to {end}"), ends(), |ends| {
+        ends.iter().all(|it| *it == end)
+    })
+    .await;
 }
 
 /// The replica that leads.

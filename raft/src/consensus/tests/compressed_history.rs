@@ -9,16 +9,15 @@ use rand::{RngCore, SeedableRng, rngs::StdRng};
 
 use super::super::history::{FileWriter, StepError};
 use super::super::{Group, GroupsConfig, ReplicaNode, Survivor};
-use super::cluster::{SEGMENT_BYTES, TestCluster, batch, deadline, leader, real_io, until};
+use super::cluster::{SEGMENT_BYTES, TestCluster, batch, deadline, io_on, leader};
 use super::history_files::{
     GROUP, Replicas, adopt, first_row, flip_bit, follower, path, term, until_equal, write,
 };
 use super::repair::Fixture;
 use crate::disk::sim::{Call, SimDisk};
-use crate::disk::{InlineOffload, Io, RealDisk, SpaceLevel};
+use crate::disk::{RealDisk, SpaceLevel};
 use crate::journal::RollSettings;
 use crate::journal::history::{Catalog, Expansions, FileRef, Row, Step};
-use crate::seams::SystemClock;
 use crate::statelog::StateLog;
 
 const EIO: i32 = 5;
@@ -27,7 +26,7 @@ const LARGE_PAYLOADS: [usize; 5] = [40_000, 65_000, 66_000, 130_000, 200_000];
 
 /// Three replicas with one adopted file of many blocks.
 async fn with_payloads(payloads: impl Iterator<Item = Vec<u8>>) -> (TestCluster, Replicas) {
-    let cluster = TestCluster::start(3, GroupsConfig::default()).await;
+    let cluster = TestCluster::start_on_files(3, GroupsConfig::default()).await;
     let replicas = cluster.open_group(GROUP).await;
     let leading = leader(&replicas);
     let roll = |segment_bytes| RollSettings {
@@ -132,7 +131,7 @@ async fn answers(group: &Arc<Group>) -> Vec<String> {
     answers
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn every_replica_answers_as_before_also_one_that_missed_the_change() {
     let (mut cluster, mut replicas) = with_text().await;
     let (plain, before) = (first_row(&replicas[&1]), answers(&replicas[&1]).await);
@@ -163,7 +162,7 @@ async fn every_replica_answers_as_before_also_one_that_missed_the_change() {
     write(&replicas, 28).await;
     assert!(adopt(&replicas).await > 0);
     until_equal(&replicas).await;
-    cluster.revive(absent, real_io()).await;
+    cluster.revive(absent, io_on(&RealDisk)).await;
     replicas.insert(absent, cluster.open_on(absent, GROUP).await);
     until_equal(&replicas).await;
     for group in replicas.values() {
@@ -172,7 +171,7 @@ async fn every_replica_answers_as_before_also_one_that_missed_the_change() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_corrupt_block_is_read_from_a_peer_and_repaired_even_if_every_copy_has_one() {
     let (_cluster, replicas) = with_text().await;
     let before = answers(&replicas[&1]).await;
@@ -198,7 +197,7 @@ async fn a_corrupt_block_is_read_from_a_peer_and_repaired_even_if_every_copy_has
     assert!(answers(&replicas[&2]).await == before);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_file_that_would_shrink_little_stays_as_it_is() {
     let mut rng = StdRng::seed_from_u64(1);
     let noise = |_| {
@@ -212,7 +211,7 @@ async fn a_file_that_would_shrink_little_stays_as_it_is() {
     assert_eq!(leader(&replicas).journal().catalog(), before);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_file_that_does_not_expand_to_its_input_replaces_nothing() {
     let (_cluster, replicas) = with_text().await;
     let (leading, row) = (leader(&replicas), first_row(&replicas[&1]));
@@ -239,14 +238,15 @@ async fn a_file_that_does_not_expand_to_its_input_replaces_nothing() {
         .await
         .expect_err("damaged");
     until_equal(&replicas).await;
-    until("the file is due again", || {
+    eventually!(
+        "the file is due again",
         !leading.files_to_compress().is_empty()
-    })
+    )
     .await;
     assert!(compress(&replicas).await > 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_kept_the_plain_file_makes_the_compressed_one_if_the_others_lost_it() {
     let (mut cluster, mut replicas) = with_text().await;
     let before = answers(&replicas[&1]).await;
@@ -258,13 +258,13 @@ async fn a_replica_that_kept_the_plain_file_makes_the_compressed_one_if_the_othe
     for group in replicas.values() {
         std::fs::remove_file(path(group, first_row(group).segment_name())).expect("it exists");
     }
-    cluster.revive(absent, real_io()).await;
+    cluster.revive(absent, io_on(&RealDisk)).await;
     replicas.insert(absent, cluster.open_on(absent, GROUP).await);
     until_equal(&replicas).await;
     assert!(answers(&leader(&replicas)).await == before);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_survivor_that_is_low_on_space_keeps_the_plain_file_and_compresses_it() {
     let (mut cluster, replicas) = with_text().await;
     let (id, last) = follower(&replicas);
@@ -306,8 +306,7 @@ async fn a_survivor_that_is_low_on_space_keeps_the_plain_file_and_compresses_it(
 
 fn open_survivor(cluster: &TestCluster, id: u64) -> Survivor {
     let data = cluster.path_of(id);
-    let (offload, clock) = (Arc::new(InlineOffload), Arc::new(SystemClock));
-    let io = Io::new(Arc::new(RealDisk), offload, clock);
+    let io = io_on(&RealDisk);
     let state = StateLog::open(io.clone(), &data.join("state")).expect("intact");
     let roll = RollSettings {
         segment_bytes: SEGMENT_BYTES,
@@ -334,8 +333,14 @@ async fn take_over(cluster: &mut TestCluster, id: u64, survivor: Survivor) {
 async fn adopt_without_one(cluster: &TestCluster, replicas: &Replicas) -> (u64, Arc<Group>) {
     write(replicas, 12).await;
     let (id, away) = follower(replicas);
-    until("it has the first segment", || away.commit_offset() == 12).await;
-    until("it has synced", || away.journal().synced_offset() == 12).await;
+    eventually!("it has the first segment", away.commit_offset(), |it| {
+        *it == 12
+    })
+    .await;
+    eventually!("it has synced", away.journal().synced_offset(), |it| {
+        *it == 12
+    })
+    .await;
     cluster.cut_off(id);
     assert_eq!(adopt(replicas).await, 1);
     (id, away)
@@ -363,7 +368,7 @@ impl Rebuild {
         let replicas = cluster.open_group(GROUP).await;
         let (id, replica) = adopt_without_one(&cluster, &replicas).await;
         let is_due = || !leader(&replicas).files_to_compress().is_empty();
-        until("the leader has the plain file", is_due).await;
+        eventually!("the leader has the plain file", is_due()).await;
         let learn = async || {
             let catalog = Catalog::clone(&leader(&replicas).journal().catalog());
             let installed = replica.journal().install_catalog(catalog).await;
@@ -373,7 +378,7 @@ impl Rebuild {
         if input == Input::PlainFile {
             learn().await;
             let is_released = || !replica.journal().has_segment(0);
-            until("the follower has only the plain file", is_released).await;
+            eventually!("the follower has only the plain file", is_released()).await;
             source = path(&replica, first_row(&replica).segment_name());
         }
         assert!(compress(&replicas).await > 0);
@@ -403,7 +408,7 @@ impl Rebuild {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_rebuild_is_repeated_after_a_passing_error() {
     // The input is verified, and then read again. The segment scanner repeats a failed read once, and `exists` counts as an open.
     let faults = [
@@ -421,31 +426,31 @@ async fn a_rebuild_is_repeated_after_a_passing_error() {
     for (input, kind, failing) in faults {
         let rebuild = Rebuild::start(input, kind, failing.clone()).await;
         let what = format!("rebuilt from a {input:?} after {kind:?} {failing:?} failed");
-        until(&what, || rebuild.is_done()).await;
+        eventually!(what, rebuild.is_done()).await;
         assert!(rebuild.calls.load(Relaxed) > failing.end, "{what}");
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_input_that_stays_unreadable_counts_as_no_copy() {
     for input in [Input::Segment, Input::PlainFile] {
         let rebuild = Rebuild::start(input, Call::Open, 0..usize::MAX).await;
         let error = || rebuild.replica.history_status().error;
         let is_reported = || error().contains("no replica gave");
-        until(&format!("the {input:?} counts as no copy"), is_reported).await;
+        eventually!(format!("the {input:?} counts as no copy"), is_reported()).await;
         // The file is only out of reach. A copy in the quarantine would outlast the erasure of its values.
         let mut files = rebuild.disk.files().into_iter();
         assert!(!files.any(|path| path.iter().any(|part| part == "quarantine")));
         if input == Input::PlainFile {
             rebuild.disk.set_fault(None);
-            until("rebuilt once it is readable", || rebuild.is_done()).await;
+            eventually!("rebuilt once it is readable", rebuild.is_done()).await;
         }
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_segment_that_compresses_to_other_bytes_outlasts_giving_up_its_file() {
-    let mut cluster = TestCluster::start(3, GroupsConfig::default()).await;
+    let mut cluster = TestCluster::start_on_files(3, GroupsConfig::default()).await;
     let replicas = cluster.open_group(GROUP).await;
     let (id, away) = adopt_without_one(&cluster, &replicas).await;
 
@@ -465,7 +470,7 @@ async fn a_segment_that_compresses_to_other_bytes_outlasts_giving_up_its_file() 
     cluster.nodes.retain(|node, _| *node == id);
     let alone = cluster.open_on(id, GROUP).await;
     let is_lost = || alone.leader_term().is_some() && !alone.history_status().lost.is_empty();
-    until("the file counts as lost", is_lost).await;
+    eventually!("the file counts as lost", is_lost()).await;
 
     // The segment stays for as long as the quarantine can't take it.
     let quarantine = cluster.path_of(id).join("quarantine");
@@ -475,14 +480,11 @@ async fn a_segment_that_compresses_to_other_bytes_outlasts_giving_up_its_file() 
         Ok(())
     );
     let is_reported = || alone.history_status().error.contains("quarantine");
-    until("the quarantine's error is reported", is_reported).await;
+    eventually!("the quarantine's error is reported", is_reported()).await;
     assert!(alone.journal().has_segment(0));
 
     std::fs::remove_file(&quarantine).expect("it exists");
-    until("the segment is released", || {
-        !alone.journal().has_segment(0)
-    })
-    .await;
+    eventually!("the segment is released", !alone.journal().has_segment(0)).await;
     let kept = std::fs::read_dir(quarantine).expect("it exists").flatten();
     let kept = kept.map(|file| FileRef::of(&std::fs::read(file.path()).expect("readable")));
     assert_eq!(Vec::from_iter(kept), [plain]);

@@ -2,7 +2,6 @@
 
 use super::super::GroupsConfig;
 use super::cluster::{TestCluster, batch, deadline, leader};
-use super::suspect::until;
 use crate::rpc::methods;
 
 const GROUP: u64 = 5;
@@ -27,7 +26,7 @@ async fn bytes_sent(compress: bool) -> u64 {
             group.commit_offset() == BATCHES && group.journal().synced_offset() == BATCHES
         })
     };
-    until("all have it", all_have).await;
+    eventually!("all have it", all_have()).await;
     let digest = |id: &u64| {
         replicas[id]
             .journal()
@@ -43,7 +42,7 @@ async fn bytes_sent(compress: bool) -> u64 {
     sent.sum()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn failure_3_of_5_compression_is_asked_for_where_the_cluster_says_so() {
     let raw = bytes_sent(false).await;
     assert!(raw > 2 * BATCHES * PAYLOAD as u64, "{raw}");

@@ -12,7 +12,8 @@ use super::super::catchup::CatchUpLimit;
 use super::super::machine::{GroupMachine, SnapshotThreshold};
 use super::super::store::{DamagedReadPolicy, LogStore, SnapshotInstallLock};
 use super::super::types::TypeConfig;
-use super::cluster::real_io;
+use super::cluster::threaded_io;
+use crate::disk::RealDisk;
 use crate::journal::{Journal, JournalConfig};
 use crate::statelog::StateLog;
 
@@ -43,7 +44,7 @@ impl StoreBuilder<TypeConfig, LogStore, GroupMachine, TempDir> for RealFiles {
     async fn build(&self) -> Result<(TempDir, LogStore, GroupMachine), StorageError<TypeConfig>> {
         let dir = TempDir::new().expect("a temporary directory");
         let path = dir.path().to_owned();
-        let io = real_io();
+        let io = threaded_io(&RealDisk);
         let open_io = io.clone();
         let journal = tokio::task::spawn_blocking(move || {
             let state = StateLog::open(open_io.clone(), &path.join("state")).expect("state log");

@@ -7,7 +7,6 @@ use openraft::raft::VoteRequest;
 use tokio::time::{Instant, sleep};
 
 use super::super::types::{Vote, log_id};
-use super::cluster::until;
 use super::links::{Fault, Links, ms, timing, write};
 use crate::journal::LogPos;
 
@@ -23,10 +22,12 @@ async fn replicas_that_voted_for_a_dead_first_candidate_elect_another() {
     }
     let voted = Instant::now();
     let replicas = || (2..=5).filter_map(|node| cluster.nodes[&node].groups.get(1));
-    let leader = || replicas().find(|group| group.is_leader());
-    until("a replica leads", || leader().is_some()).await;
+    let leader = eventually!(
+        "a replica leads",
+        replicas().find(|group| group.is_leader())
+    )
+    .await;
     assert!(voted.elapsed() < ms(7000), "{:?}", voted.elapsed());
-    let leader = leader().expect("just seen");
     assert!(leader.epoch() > 1, "the votes of term 1 stand");
     assert_eq!(leader.members().len(), 5);
     write(&leader).await;
@@ -34,7 +35,10 @@ async fn replicas_that_voted_for_a_dead_first_candidate_elect_another() {
     // The candidate writes the same first entry.
     let first = cluster.open_on(1, 1).await;
     links.heal();
-    until("the candidate follows", || first.commit_offset() == 1).await;
+    eventually!("the candidate follows", first.commit_offset(), |it| {
+        *it == 1
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -51,11 +55,12 @@ async fn a_leader_without_links_to_a_quorum_is_named_by_no_replica() {
     sleep(ms(4000)).await;
     assert!(replicas.values().all(|group| group.leader().is_none()));
     links.heal();
-    until("the doubt ends", || {
+    eventually!(
+        "the doubt ends",
         replicas
             .values()
             .all(|group| group.leader() == Some(NodeId(1)))
-    })
+    )
     .await;
     write(&replicas[&1]).await;
 }
@@ -73,7 +78,12 @@ async fn the_controllers_log_is_relayed_only_to_the_expected_volume() {
     links.cut(4, &[1], Fault::Freeze);
     links.cut(5, &[1, 2, 3], Fault::Freeze);
     write(&replicas[&1]).await;
-    until("node 5 has the entry", || replicas[&5].commit_offset() == 1).await;
+    eventually!(
+        "node 5 has the entry",
+        replicas[&5].commit_offset(),
+        |it| *it == 1
+    )
+    .await;
     sleep(ms(3000)).await;
     assert_eq!(replicas[&4].commit_offset(), 0);
 }

@@ -10,24 +10,15 @@ use parking_lot::{Condvar, Mutex};
 use tokio::time::Instant;
 
 use super::super::{GroupsConfig, ProposeError};
-use super::cluster::{TestCluster, batch, deadline, leader};
+use super::cluster::{TestCluster, batch, deadline, disks, leader};
+use crate::disk::SimDisk;
 use crate::disk::sim::Call;
-use crate::disk::{Io, RealOffload, SimDisk};
-use crate::seams::SystemClock;
 
 const GROUP: u64 = 5;
 
-fn disks() -> BTreeMap<u64, SimDisk> {
-    (1..=3).map(|id| (id, SimDisk::new())).collect()
-}
-
+/// A sync that runs inline would be over before any acknowledgement, and shared with no other append.
 async fn cluster_on(disks: &BTreeMap<u64, SimDisk>) -> TestCluster {
-    TestCluster::start_on(3, GroupsConfig::default(), |id| {
-        let offload = RealOffload::new(tokio::runtime::Handle::current());
-        let disk = Arc::new(disks[&id].clone());
-        Io::new(disk, Arc::new(offload), Arc::new(SystemClock))
-    })
-    .await
+    TestCluster::start_threaded(3, GroupsConfig::default(), |id| disks[&id].clone()).await
 }
 
 fn is_segment(path: &Path) -> bool {
@@ -165,10 +156,9 @@ async fn nothing_is_acknowledged_while_only_one_disk_syncs() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn marks_become_durable_without_a_stop() {
-    let disks = disks();
-    let cluster = cluster_on(&disks).await;
+    let cluster = TestCluster::start(3, GroupsConfig::default()).await;
     let replicas = cluster.open_group(GROUP).await;
     let proposed = leader(&replicas)
         .propose(batch(GROUP, b"marked"), None, deadline())
@@ -182,11 +172,10 @@ async fn marks_become_durable_without_a_stop() {
                 && kept.marks.committed == replicas[&node].journal().last()
         })
     };
-    tokio::time::timeout(Duration::from_secs(20), async {
-        while !(1..=3).all(durable) {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await
-    .expect("synced and committed marks reach the disk by themselves");
+    eventually!(
+        "synced and committed marks reach the disk",
+        [1, 2, 3].map(durable),
+        |all| *all == [true; 3]
+    )
+    .await;
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use imprint_proto::ids::{NodeId, StorageId};
 
 use super::super::{Group, OpenGroupError};
-use super::cluster::{batch, deadline, leader};
+use super::cluster::{batch, deadline, elected, leader};
 use super::repair::{Fixture, caught_up, check, until_whole, write, write_batches};
 use crate::identity::{self, Identity};
 use crate::offline::check::{Options, Verdict, locate};
@@ -50,23 +50,18 @@ impl Fixture {
         for group in replicas.values() {
             let journal = group.journal();
             let base = journal.segments()[NTH].base_offset;
-            while journal.known_digest(base).is_none() {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
+            eventually!("it has the digest", journal.known_digest(base)).await;
         }
         (fixture, right)
     }
 
     /// Holds a node's segments against the others', as soon as those answer, until the one of interest is right.
     async fn prove_until_right(&self, node: u64, right: &[u8]) {
-        let proved = async {
-            while self.contents(node, NTH) != right {
-                self.cluster.nodes[&node].groups.verify_segments().await;
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        let proved = tokio::time::timeout(Duration::from_secs(20), proved).await;
-        proved.expect("nobody has looked");
+        eventually!(format!("node {node} has the right bytes"), {
+            self.cluster.nodes[&node].groups.verify_segments().await;
+            self.contents(node, NTH) == right
+        })
+        .await;
     }
 
     /// Puts other bytes into a segment's file while its node is down.
@@ -104,18 +99,16 @@ impl Fixture {
     }
 
     async fn until_right(&self, node: u64, right: &[u8]) {
-        let is_right = async {
-            while self.contents(node, NTH) != right {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        let is_right = tokio::time::timeout(Duration::from_secs(30), is_right).await;
-        assert!(is_right.is_ok(), "node {node} keeps other bytes");
+        eventually!(
+            format!("node {node} has the right bytes"),
+            self.contents(node, NTH) == right
+        )
+        .await;
     }
 }
 
 /// Also where one bit of them is flipped: what is good of them is no better for that.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn another_clusters_batches_are_never_served_and_never_kept_by_a_repair() {
     let foreign = foreign_segment().await;
     for flipped in [false, true] {
@@ -124,11 +117,10 @@ async fn another_clusters_batches_are_never_served_and_never_kept_by_a_repair() 
         let mut bytes = foreign.clone();
         bytes[40_000] ^= u8::from(flipped);
         let group = fixture.replace(2, &bytes, true).await;
-        let journal = Arc::clone(group.journal());
+        let journal = group.journal();
         let base = journal.segments()[NTH].base_offset;
-        let read = tokio::task::spawn_blocking(move || journal.read_stamped(base, u64::MAX, 0));
-        // It may be mended by now.
-        if let Ok(read) = read.await.expect("no panic") {
+        // It may be repaired by now.
+        if let Ok(read) = journal.read_stamped(base, u64::MAX, 0) {
             let first = read.batches[0].to_contiguous();
             assert!(right.starts_with(&first), "another log's batch was served");
         }
@@ -138,7 +130,7 @@ async fn another_clusters_batches_are_never_served_and_never_kept_by_a_repair() 
 }
 
 /// What is written last has no digest, and a leader would hand it on.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn another_clusters_last_segment_is_replaced_before_anybody_hears_of_it() {
     let (other, _) = Fixture::filled().await;
     let (mut fixture, _) = Fixture::filled().await;
@@ -158,7 +150,7 @@ async fn another_clusters_last_segment_is_replaced_before_anybody_hears_of_it() 
 }
 
 /// They are good in themselves, and younger than what the others can give for the last one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn all_segments_of_a_younger_cluster_are_replaced_by_what_the_others_have() {
     let (mut fixture, _) = Fixture::filled().await;
     let (other, _) = Fixture::filled().await;
@@ -175,7 +167,7 @@ async fn all_segments_of_a_younger_cluster_are_replaced_by_what_the_others_have(
     fixture.until_equal(&[1, 2, 3]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn without_its_digest_a_segment_is_held_against_the_others_at_once() {
     let foreign = foreign_segment().await;
     let (mut fixture, right) = Fixture::filled().await;
@@ -193,18 +185,18 @@ async fn without_its_digest_a_segment_is_held_against_the_others_at_once() {
 }
 
 /// As a restored backup may bring it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_foreign_segment_that_brings_its_digest_is_found_too() {
     let (other, _) = Fixture::filled_in(2).await;
     let (mut fixture, right) = Fixture::filled_in(1).await;
     let group = fixture.put(3, other.with_digest(1)).await;
     let base = group.journal().segments()[NTH].base_offset;
-    check(group.journal(), base).await;
+    check(group.journal(), base);
     fixture.prove_until_right(3, &right).await;
 }
 
 /// A start would refuse it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn another_nodes_state_log_is_told_offline() {
     let (mut fixture, _) = Fixture::filled().await;
     for node in 1..=3 {
@@ -249,7 +241,7 @@ async fn another_nodes_state_log_is_told_offline() {
 }
 
 /// Who seemed to be alone would take what it has for right. On one thread nothing else runs before this looks.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_replica_knows_the_others_from_the_moment_it_is_open() {
     let (mut fixture, _) = Fixture::filled().await;
     fixture.cluster.kill(2).await;
@@ -259,7 +251,7 @@ async fn a_replica_knows_the_others_from_the_moment_it_is_open() {
 }
 
 /// Nothing tells which of them is right, but whoever runs the cluster has to hear of it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn replicas_that_all_differ_say_so_until_most_agree() {
     let (mut fixture, right) = Fixture::filled().await;
     for node in [2, 3] {
@@ -270,26 +262,22 @@ async fn replicas_that_all_differ_say_so_until_most_agree() {
     let group = groups.get(GROUP).expect("it is open");
     let base = group.journal().segments()[NTH].base_offset;
     let digest = group.journal().known_digest(base).expect("it is sealed");
-    let disputed = async {
-        while group.disputed() != [base] {
-            groups.compare_with_replicas(&group, &[digest]).await;
-        }
+    let compared = async || {
+        groups.compare_with_replicas(&group, &[digest]).await;
+        group.disputed()
     };
-    let disputed = tokio::time::timeout(Duration::from_secs(20), disputed).await;
-    disputed.expect("nobody has looked");
+    eventually!("it is disputed", compared().await, |it| *it == [base]).await;
     fixture.put(3, fixture.with_digest(1)).await;
-    let settled = async {
-        while !group.disputed().is_empty() {
-            groups.verify_segments().await;
-        }
+    let verified = async || {
+        groups.verify_segments().await;
+        group.disputed()
     };
-    let settled = tokio::time::timeout(Duration::from_secs(20), settled).await;
-    settled.expect("two of three agree");
+    eventually!("two of three agree", verified().await, Vec::is_empty).await;
     assert!(fixture.contents(1, NTH) == right);
 }
 
 /// The first one asked holds a foreign copy that nobody has noticed.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_repair_doesnt_take_a_foreign_copy_from_another_replica() {
     let foreign = foreign_segment().await;
     let (mut fixture, right) = Fixture::filled().await;
@@ -298,12 +286,12 @@ async fn a_repair_doesnt_take_a_foreign_copy_from_another_replica() {
     let groups = &fixture.cluster.nodes[&3].groups;
     let group = groups.get(GROUP).expect("it is open");
     let base = group.journal().segments()[NTH].base_offset;
-    check(group.journal(), base).await;
+    check(group.journal(), base);
     until_whole(group.journal()).await;
     fixture.until_right(3, &right).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_digest_that_is_another_clusters_doesnt_keep_a_segment_from_being_read() {
     let (mut fixture, right) = Fixture::filled().await;
     let digest = {
@@ -318,14 +306,14 @@ async fn a_digest_that_is_another_clusters_doesnt_keep_a_segment_from_being_read
     fixture.revive(2).await;
     let group = fixture.open(2).await.expect("its end is whole");
     let base = group.journal().segments()[NTH].base_offset;
-    check(group.journal(), base).await;
+    check(group.journal(), base);
     assert!(group.journal().is_damaged());
     until_whole(group.journal()).await;
     fixture.until_right(2, &right).await;
 }
 
 /// Nobody can repair it, and writes don't need it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn what_is_bad_everywhere_doesnt_keep_a_log_from_being_written() {
     let (mut fixture, _) = Fixture::filled().await;
     for node in 1..=3 {
@@ -336,7 +324,7 @@ async fn what_is_bad_everywhere_doesnt_keep_a_log_from_being_written() {
         groups.flush_checkpoints();
         let group = groups.get(GROUP).expect("it is open");
         let base = group.journal().segments()[NTH].base_offset;
-        check(group.journal(), base).await;
+        check(group.journal(), base);
         assert!(group.journal().is_damaged());
     }
     for node in 1..=3 {
@@ -349,22 +337,14 @@ async fn what_is_bad_everywhere_doesnt_keep_a_log_from_being_written() {
     for node in 1..=3 {
         replicas.insert(node, fixture.open(node).await.expect("its end is whole"));
     }
-    let led = async {
-        while !replicas.values().any(|group| group.is_leader()) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let led = tokio::time::timeout(Duration::from_secs(20), led).await;
-    led.expect("one of them leads");
-    write_batches(&leader(&replicas), 3, 100).await;
-    let told = async {
-        while replicas.values().any(|group| group.unrepaired().is_empty()) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let told = tokio::time::timeout(Duration::from_secs(40), told).await;
-    told.expect("each says that nobody could give it");
-    assert!(replicas[&1].unrepaired().contains("no replica gave"));
+    write_batches(&elected(&replicas).await, 3, 100).await;
+    eventually!(
+        within = Duration::from_secs(40),
+        "each says that nobody could give it",
+        [1, 2, 3].map(|node| replicas[&node].unrepaired()),
+        |said| said[0].contains("no replica gave") && !said.iter().any(String::is_empty)
+    )
+    .await;
     let leading = leader(&replicas);
     let stored = leading.propose(batch(GROUP, b"on"), None, deadline());
     stored.await.expect("it still leads");

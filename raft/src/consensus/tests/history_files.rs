@@ -12,8 +12,8 @@ use sha2::{Digest, Sha256};
 
 use super::super::history::{Scratch, StepError};
 use super::super::{Goal, Group, GroupsConfig, Reconfigured, ReplicaNode, ScrubConfig};
-use super::cluster::{TestCluster, batch, deadline, leader, real_io, until};
-use crate::disk::SpaceLevel;
+use super::cluster::{TestCluster, batch, deadline, elected, hand_over, io_on, leader};
+use crate::disk::{RealDisk, SpaceLevel};
 use crate::journal::RollSettings;
 use crate::journal::history::{FileBuilder, FileHash, Row, Step, is_manifest_file};
 use crate::meta::MemMeta;
@@ -38,9 +38,11 @@ pub(super) fn term(group: &Group) -> u64 {
 pub(super) async fn adopt(replicas: &Replicas) -> usize {
     let leading = leader(replicas);
     let journal = leading.journal();
-    until("the leader has synced its log", || {
-        journal.synced_offset() == journal.next_offset()
-    })
+    eventually!(
+        "the leader has synced its log",
+        journal.synced_offset(),
+        |it| *it == journal.next_offset()
+    )
     .await;
     let adopted = leading.adopt(term(&leading), || true).await;
     adopted.expect("a majority is up")
@@ -48,7 +50,7 @@ pub(super) async fn adopt(replicas: &Replicas) -> usize {
 
 /// Three replicas with three rows of history.
 pub(super) async fn with_history(config: GroupsConfig) -> (TestCluster, Replicas) {
-    let cluster = TestCluster::start(3, config).await;
+    let cluster = TestCluster::start_on_files(3, config).await;
     let replicas = cluster.open_group(GROUP).await;
     write(&replicas, 28).await;
     assert_eq!(adopt(&replicas).await, 3);
@@ -58,7 +60,7 @@ pub(super) async fn with_history(config: GroupsConfig) -> (TestCluster, Replicas
 
 /// Three voters, and a fourth replica that is not a member yet.
 pub(super) async fn with_spare_replica() -> (TestCluster, Replicas) {
-    let cluster = TestCluster::start(4, GroupsConfig::default()).await;
+    let cluster = TestCluster::start_on_files(4, GroupsConfig::default()).await;
     let mut replicas = Replicas::new();
     for id in 1..=4 {
         let mut spec = cluster.spec(GROUP, id);
@@ -70,7 +72,7 @@ pub(super) async fn with_spare_replica() -> (TestCluster, Replicas) {
         replicas.insert(id, opened.expect("a new replica"));
     }
     replicas[&1].wait_leader(deadline()).await.expect("elected");
-    until("one leads", || replicas.values().any(|g| g.is_leader())).await;
+    elected(&replicas).await;
     (cluster, replicas)
 }
 
@@ -121,19 +123,25 @@ pub(super) fn files(group: &Group) -> BTreeMap<String, FileHash> {
 
 /// Waits until all have one manifest with nothing pending, exactly its files, and no segments below it.
 pub(super) async fn until_equal(replicas: &Replicas) {
-    until("all replicas have the same history", || {
+    eventually!("all replicas have the same history", {
         let manifests = replicas.values().map(|group| group.journal().manifest());
         let newest = manifests.max_by_key(|m| m.last).expect("replicas");
+        for (id, group) in replicas {
+            let (manifest, status) = (group.journal().manifest(), group.history_status());
+            let segments = group.journal().segments();
+            let is_settled = manifest == newest
+                && manifest.pending.is_none()
+                && status == Default::default()
+                && segments.iter().all(|s| s.base_offset >= newest.end());
+            if !is_settled {
+                return Err(format!("node {id}: {manifest:?} {status:?} {segments:?}"));
+            }
+        }
         let named = newest.rows.iter().flat_map(Row::files);
         let named: BTreeMap<_, _> = named.map(|(name, file)| (name, file.hash)).collect();
-        newest.pending.is_none()
-            && replicas.values().all(|group| {
-                let segments = group.journal().segments();
-                group.journal().manifest() == newest
-                    && group.history_status() == Default::default()
-                    && files(group) == named
-                    && segments.iter().all(|s| s.base_offset >= newest.end())
-            })
+        let mut all = replicas.iter().map(|(id, group)| (id, files(group)));
+        let other = all.find(|(_, files)| *files != named);
+        other.map_or(Ok(()), |(id, files)| Err(format!("node {id}: {files:?}")))
     })
     .await;
 }
@@ -162,22 +170,23 @@ fn quarantined(cluster: &TestCluster, node: u64) -> usize {
     std::fs::read_dir(cluster.path_of(node).join("quarantine")).map_or(0, Iterator::count)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn each_replica_links_its_own_segments_and_then_sleeps() {
     let config = GroupsConfig {
         quiesce_after: Duration::from_millis(200),
         ..GroupsConfig::default()
     };
-    let cluster = TestCluster::start(3, config).await;
+    let cluster = TestCluster::start_on_files(3, config).await;
     let replicas = cluster.open_group(GROUP).await;
     write(&replicas, 4).await;
     assert_eq!(adopt(&replicas).await, 0);
     assert!(!leader(&replicas).journal().history_dir().exists());
 
     write(&replicas, 24).await;
-    until("all have the log", || {
+    eventually!(
+        "all have the log",
         replicas.values().all(|g| g.journal().synced_offset() == 28)
-    })
+    )
     .await;
     let first_segment =
         |group: &Arc<Group>| std::fs::File::open(&group.journal().segments()[0].path);
@@ -191,7 +200,7 @@ async fn each_replica_links_its_own_segments_and_then_sleeps() {
         assert_eq!(group.journal().log_start(), 0);
     }
 
-    until("all sleep", || replicas.values().all(|g| g.is_asleep())).await;
+    eventually!("all sleep", replicas.values().all(|g| g.is_asleep())).await;
     let last = leader(&replicas).journal().last();
     assert_eq!(adopt(&replicas).await, 0);
     assert_eq!(leader(&replicas).journal().last(), last);
@@ -210,7 +219,7 @@ async fn close_by_roll_entry(leading: &Group) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn damage_in_the_leaders_last_segment_is_repaired_without_a_further_write() {
     for (tail_cache_bytes, needs_peer) in [(1 << 20, false), (1_500, true)] {
         let config = GroupsConfig {
@@ -230,28 +239,21 @@ async fn damage_in_the_leaders_last_segment_is_repaired_without_a_further_write(
             let open = nodes.filter_map(|(id, node)| Some((*id, node.groups.get(GROUP)?)));
             Replicas::from_iter(open.filter(|(_, group)| !group.journal().is_damaged()))
         };
-        let keep_adopting = async {
-            loop {
-                for group in open().values() {
-                    if let Some(term) = group.leader_term() {
-                        // It fails before the repair, and when leadership moves.
-                        let _ = group.adopt(term, || true).await;
-                    }
+        let adopted = async || {
+            for group in open().values() {
+                if let Some(term) = group.leader_term() {
+                    // It fails before the repair, and when leadership moves.
+                    let _ = group.adopt(term, || true).await;
                 }
-                tokio::time::sleep(Duration::from_millis(10)).await;
             }
+            Vec::from_iter(open().values().map(|it| it.journal().manifest().end()))
         };
-        let has_adopted = |group: &Arc<Group>| group.journal().manifest().end() == 28;
-        let is_done = || open().into_values().filter(has_adopted).count() == 3;
-        tokio::select! {
-            () = until("all have adopted it", is_done) => {}
-            _ = keep_adopting => {}
-        }
+        eventually!("all adopt it", adopted().await, |ends| *ends == [28; 3]).await;
         until_equal(&open()).await;
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_segment_that_a_roll_entry_closes_is_adopted_without_its_zeros() {
     let (_cluster, replicas) = with_history(GroupsConfig::default()).await;
     let leading = leader(&replicas);
@@ -264,7 +266,7 @@ async fn a_segment_that_a_roll_entry_closes_is_adopted_without_its_zeros() {
     until_equal(&replicas).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_follower_that_was_down_during_steps_copies_the_result() {
     let (mut cluster, mut replicas) = with_history(GroupsConfig::default()).await;
     let (away, _) = follower(&replicas);
@@ -277,27 +279,25 @@ async fn a_follower_that_was_down_during_steps_copies_the_result() {
     assert_eq!(adopt(&replicas).await, 1);
     until_equal(&replicas).await;
 
-    cluster.revive(away, real_io()).await;
+    cluster.revive(away, io_on(&RealDisk)).await;
     replicas.insert(away, cluster.open_on(away, GROUP).await);
     until_equal(&replicas).await;
     assert_eq!(files(&replicas[&away]).len(), 4);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_new_leader_cancels_the_step_that_the_old_one_prepared() {
     let (_cluster, replicas) = with_history(GroupsConfig::default()).await;
     let (old, (next, successor)) = (leader(&replicas), follower(&replicas));
     let rows = old.journal().manifest().rows.clone();
     let no_commit = old.history.voters_lock.lock().await;
     let (outcome, ()) = tokio::join!(run_merge(&old), async {
-        until("all have the output", || {
+        eventually!(
+            "all have the output",
             replicas.values().all(|group| files(group).len() == 8)
-        })
+        )
         .await;
-        while !successor.is_leader() {
-            old.transfer_leader(NodeId(next)).await;
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        hand_over(&replicas, next).await;
         drop(no_commit);
     });
     assert_eq!(outcome, Err(StepError::NotLeader));
@@ -309,7 +309,7 @@ async fn a_new_leader_cancels_the_step_that_the_old_one_prepared() {
     assert_eq!(old.journal().manifest().rows.len(), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_step_changes_nothing_if_it_is_no_longer_wanted_or_its_files_are_wrong() {
     let (_cluster, replicas) = with_history(GroupsConfig::default()).await;
     let leading = leader(&replicas);
@@ -330,9 +330,10 @@ async fn a_step_changes_nothing_if_it_is_no_longer_wanted_or_its_files_are_wrong
     assert_eq!(leading.journal().manifest().rows, rows);
 }
 
+/// The copier does not pause until the step is cancelled, so paused time would never advance.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_does_not_report_an_adoption_that_its_segment_contradicts() {
-    let cluster = TestCluster::start(3, GroupsConfig::default()).await;
+    let cluster = TestCluster::start_threaded(3, GroupsConfig::default(), |_| RealDisk).await;
     let replicas = cluster.open_group(GROUP).await;
     write(&replicas, 12).await;
     let leading = leader(&replicas);
@@ -348,15 +349,17 @@ async fn a_replica_does_not_report_an_adoption_that_its_segment_contradicts() {
     until_equal(&replicas).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_learner_is_promoted_only_once_it_has_the_files() {
     let (cluster, mut replicas) = with_spare_replica().await;
     write(&replicas, 28).await;
     assert_eq!(adopt(&replicas).await, 3);
     let (leading, (gone, _)) = (leader(&replicas), follower(&replicas));
-    until("the leader has purged its log", || {
-        leading.journal().segments()[0].base_offset == 24
-    })
+    eventually!(
+        "the leader has purged its log",
+        leading.journal().segments()[0].base_offset,
+        |it| *it == 24
+    )
     .await;
     replicas.remove(&gone);
     let goal = voters(&replicas);
@@ -371,7 +374,10 @@ async fn a_learner_is_promoted_only_once_it_has_the_files() {
     let all = u32::try_from(permits.available_permits()).expect("a few");
     let no_copies = permits.acquire_many(all).await;
     let _ = leading.reconfigure(term(&leading), &goal).await;
-    until("the learner has the log", || learner.commit_offset() == 28).await;
+    eventually!("the learner has the log", learner.commit_offset(), |it| {
+        *it == 28
+    })
+    .await;
     let outcome = leading.reconfigure(term(&leading), &goal).await;
     assert_eq!(
         outcome.expect("a quorum"),
@@ -382,7 +388,7 @@ async fn a_learner_is_promoted_only_once_it_has_the_files() {
     // The first read uses up this limit.
     set_throttle(1);
     drop(no_copies);
-    until("the first part is copied", || !files(learner).is_empty()).await;
+    eventually!("the first part is copied", !files(learner).is_empty()).await;
     let outcome = leading.reconfigure(term(&leading), &goal).await;
     assert_eq!(
         outcome.expect("a quorum"),
@@ -395,7 +401,7 @@ async fn a_learner_is_promoted_only_once_it_has_the_files() {
     assert_eq!(outcome.expect("a quorum"), Reconfigured::Done);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_scrub_finds_a_flipped_bit_and_the_file_is_fetched_again() {
     let config = GroupsConfig {
         scrub: ScrubConfig {
@@ -409,9 +415,11 @@ async fn the_scrub_finds_a_flipped_bit_and_the_file_is_fetched_again() {
     flip_bit(path(&group, first_row(&group).segment_name()), 20_000);
     let groups = &cluster.nodes[&id].groups;
     let scrub = tokio::spawn(Arc::clone(groups).scrub(Arc::new(MemMeta::default())));
-    until("it is repaired", || {
-        groups.repair_counts().segments_repaired == 1
-    })
+    eventually!(
+        "it is repaired",
+        groups.repair_counts().segments_repaired,
+        |it| *it == 1
+    )
     .await;
     scrub.abort();
     until_equal(&replicas).await;
@@ -424,7 +432,7 @@ async fn the_scrub_finds_a_flipped_bit_and_the_file_is_fetched_again() {
     until_equal(&replicas).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_file_that_is_damaged_everywhere_is_pieced_together() {
     let (_cluster, replicas) = with_history(GroupsConfig::default()).await;
     let row = first_row(&replicas[&1]);
@@ -437,7 +445,7 @@ async fn a_file_that_is_damaged_everywhere_is_pieced_together() {
     until_equal(&replicas).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_step_needs_disk_space_on_a_majority_and_the_others_follow() {
     let (cluster, replicas) = with_history(GroupsConfig::default()).await;
     let leading = leader(&replicas);
@@ -456,7 +464,7 @@ async fn a_step_needs_disk_space_on_a_majority_and_the_others_follow() {
     set_level(&followers[0], SpaceLevel::Low);
     run_merge(&leading).await.expect("two have space");
     let full = &replicas[&followers[1]];
-    until("the full replica says what it lacks", || {
+    eventually!("the full replica says what it lacks", {
         let status = full.history_status();
         status.missing.len() == 2 && status.error.contains("the disk is full")
     })

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::{Group, GroupsConfig, Lane, ProposeError, Submitted};
-use super::cluster::{TestCluster, batch, deadline, leader};
+use super::cluster::{TestCluster, batch, deadline, hand_over, leader};
 
 async fn submit(lane: &mut Lane, n: u64) -> Submitted {
     let batch = batch(5, &n.to_le_bytes());
@@ -23,7 +23,7 @@ fn payloads(group: &Group) -> Vec<u64> {
     batches.iter().map(first).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn what_is_submitted_without_waiting_is_stored_in_that_order() {
     let cluster = TestCluster::start(3, GroupsConfig::default()).await;
     let leading = leader(&cluster.open_group(5).await);
@@ -38,7 +38,7 @@ async fn what_is_submitted_without_waiting_is_stored_in_that_order() {
     assert_eq!(payloads(&leading), (0..300).collect::<Vec<u64>>());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn nothing_is_stored_behind_a_batch_that_was_refused() {
     let cluster = TestCluster::start(3, GroupsConfig::default()).await;
     let leading = leader(&cluster.open_group(5).await);
@@ -61,15 +61,15 @@ async fn nothing_is_stored_behind_a_batch_that_was_refused() {
     assert_eq!(payloads(&leading), [0, 3]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_lane_ends_with_its_leadership_also_when_the_replica_leads_again() {
     let cluster = TestCluster::start(3, GroupsConfig::default()).await;
     let replicas = cluster.open_group(5).await;
     let old = leader(&replicas);
     let mut lane = old.lane().expect("it leads");
     submit(&mut lane, 0).await.outcome().await.expect("stored");
-    let (other, heir) = replicas.iter().find(|(_, g)| !g.is_leader()).expect("one");
-    hand_over(&old, heir, *other).await;
+    let (other, _) = replicas.iter().find(|(_, g)| !g.is_leader()).expect("one");
+    hand_over(&replicas, *other).await;
     assert!(!lane.is_open());
     let refused = lane.submit(batch(5, &[1; 8]), None, deadline()).await;
     assert!(matches!(refused, Err(ProposeError::NotLeader { .. })));
@@ -78,7 +78,7 @@ async fn a_lane_ends_with_its_leadership_also_when_the_replica_leads_again() {
         .find(|(_, g)| Arc::ptr_eq(g, &old))
         .expect("it")
         .0;
-    hand_over(heir, &old, home).await;
+    hand_over(&replicas, home).await;
     assert!(!lane.is_open(), "another term");
     let refused = lane.submit(batch(5, &[1; 8]), None, deadline()).await;
     assert!(matches!(
@@ -87,20 +87,7 @@ async fn a_lane_ends_with_its_leadership_also_when_the_replica_leads_again() {
     ));
 }
 
-async fn hand_over(from: &Group, to: &Group, node: u64) {
-    for _ in 0..200 {
-        from.transfer_leader(imprint_proto::ids::NodeId(node)).await;
-        for _ in 0..20 {
-            if to.is_leader() && !from.is_leader() {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    }
-    panic!("leadership did not move");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_group_that_slept_takes_a_row_at_once() {
     let config = GroupsConfig {
         quiesce_after: Duration::from_millis(200),
@@ -111,9 +98,7 @@ async fn a_group_that_slept_takes_a_row_at_once() {
     let leading = leader(&cluster.open_group(5).await);
     let mut lane = leading.lane().expect("it leads");
     submit(&mut lane, 0).await.outcome().await.expect("stored");
-    while !leading.is_asleep() {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    eventually!("it sleeps", leading.is_asleep()).await;
     tokio::time::sleep(lease).await;
     let under_way = [submit(&mut lane, 1).await, submit(&mut lane, 2).await];
     for submitted in under_way {
@@ -153,7 +138,7 @@ impl Trouble {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn what_is_stored_of_a_row_is_its_beginning() {
     let config = GroupsConfig::default();
     let lease = config.election_timeout_max;
@@ -205,14 +190,14 @@ async fn settled_leader(
     replicas: &std::collections::BTreeMap<u64, Arc<Group>>,
     marker: &[u8],
 ) -> Arc<Group> {
-    for _ in 0..1000 {
+    eventually!("a leader stores the marker", {
         for group in replicas.values().filter(|group| group.is_leader()) {
             let soon = tokio::time::Instant::now() + Duration::from_secs(2);
             if group.propose(batch(5, marker), None, soon).await.is_ok() {
-                return Arc::clone(group);
+                return Some(Arc::clone(group));
             }
         }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("nobody leads");
+        None
+    })
+    .await
 }

@@ -7,7 +7,7 @@ use imprint_proto::ids::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::super::integrity::eligibility::IneligibleReason;
-use super::cluster::{batch, deadline, until};
+use super::cluster::{batch, deadline};
 use super::links::{Fault, Links, Replicas, ms, timing, write};
 
 /// Idle times that leave a group awake, and asleep with its lease expired.
@@ -16,8 +16,7 @@ const AWAKE_AND_ASLEEP: [Duration; 2] = [ms(500), ms(8000)];
 /// Waits for a leader other than node 1, writes there, and gives its node.
 async fn successor(replicas: &Replicas) -> u64 {
     let found = || replicas.range(2..).find(|(_, group)| group.is_leader());
-    until("another replica leads", || found().is_some()).await;
-    let (node, group) = found().expect("just seen");
+    let (node, group) = eventually!("another replica leads", found()).await;
     write(group).await;
     *node
 }
@@ -219,7 +218,7 @@ async fn a_failed_transfer_ends_even_if_only_the_old_leader_can_lead() {
     assert!(old.transfer_leader(NodeId(2)).await);
     links.cut(2, &[1, 3], Fault::Refuse);
     let failed = Instant::now();
-    until("it leads again", || old.is_leader() && old.epoch() > 1).await;
+    eventually!("it leads again", old.is_leader() && old.epoch() > 1).await;
     write(old).await;
     assert!(failed.elapsed() < ms(2500), "{:?}", failed.elapsed());
 }

@@ -13,9 +13,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::super::{Group, GroupsConfig, seed_this_thread};
-use super::cluster::{TestCluster, batch};
-use crate::disk::{InlineOffload, Io, SimDisk};
-use crate::seams::{BoxStream, Listener, Net, SystemClock};
+use super::cluster::{TestCluster, batch, io_on};
+use crate::disk::{Io, SimDisk};
+use crate::seams::{BoxStream, Listener, Net};
 
 pub(super) type Replicas = BTreeMap<u64, Arc<Group>>;
 
@@ -70,14 +70,8 @@ impl Links {
     }
 
     pub(super) async fn cluster(self: &Arc<Self>, nodes: u64, config: GroupsConfig) -> TestCluster {
-        let io = |_| {
-            Io::new(
-                Arc::new(SimDisk::new()),
-                Arc::new(InlineOffload),
-                Arc::new(SystemClock),
-            )
-        };
-        self.cluster_on(nodes, config, io).await
+        self.cluster_on(nodes, config, |_| io_on(&SimDisk::new()))
+            .await
     }
 
     pub(super) async fn cluster_on(

@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
 use super::super::{Group, GroupSpec, Groups, OpenGroupError};
-use super::cluster::{TestCluster, batch, deadline, until};
+use super::cluster::{TestCluster, batch, deadline};
 use super::links::{Links, ms, timing};
 use crate::disk::{Disk, Io, Offload, OpenMode, SimDisk, offloaded, sim::Call};
 use crate::journal::{LogPos, VoteRecord};
@@ -71,7 +71,7 @@ impl Node {
     async fn fill(&self, group: u64, replica_id: u64) -> Arc<Group> {
         let opened = self.groups.open_group(self.spec(group, replica_id)).await;
         let replica = opened.expect("it opens");
-        until("it leads", || replica.is_leader()).await;
+        eventually!("it leads", replica.is_leader()).await;
         for _ in 0..4 {
             let written = replica.propose(batch(group, &[7; 30 << 10]), None, deadline());
             written.await.expect("it is the only voter");

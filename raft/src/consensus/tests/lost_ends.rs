@@ -6,10 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::{Group, OpenGroupError};
-use super::cluster::{batch, deadline, leader};
-use super::repair::{
-    Fixture, caught_up, check, follower, io_on, until_whole, write, write_batches,
-};
+use super::cluster::{batch, deadline, elected, io_on, leader};
+use super::repair::{Fixture, caught_up, check, follower, until_whole, write, write_batches};
 use super::snapshots::Digest;
 use crate::consensus::repair::TRANSFER_RETRY_INTERVAL;
 use crate::disk::Disk;
@@ -50,59 +48,39 @@ impl Fixture {
     }
 
     /// Takes everything from an offset on out of the files of a node that is down, as if its disk had never kept it.
-    async fn forget_from(&self, node: u64, offset: u64) {
+    fn forget_from(&self, node: u64, offset: u64) {
         let (io, dir) = (io_on(&self.disks[&node]), self.cluster.path_of(node));
-        let forgotten = tokio::task::spawn_blocking(move || {
-            let state = StateLog::open(io.clone(), &dir.join("state")).expect("a state log");
-            let rescue = Rescue::open(io, group_dir(&dir, GROUP), state, GROUP);
-            rescue.expect("a healthy log").cut_tail(offset)
-        });
-        forgotten
-            .await
-            .expect("no panic")
-            .expect("a batch ends there");
+        let state = StateLog::open(io.clone(), &dir.join("state")).expect("a state log");
+        let rescue = Rescue::open(io, group_dir(&dir, GROUP), state, GROUP);
+        let forgotten = rescue.expect("a healthy log").cut_tail(offset);
+        forgotten.expect("a batch ends there");
     }
 
     pub(super) async fn until_equal(&self, nodes: &[u64]) {
-        let all = || -> Vec<Arc<Group>> {
-            let groups = nodes.iter().map(|node| &self.cluster.nodes[node].groups);
-            groups.filter_map(|groups| groups.get(GROUP)).collect()
+        let groups = |node: &u64| &self.cluster.nodes[node].groups;
+        let log = |node| {
+            let group = groups(node).get(GROUP)?;
+            let (start, end) = (group.journal().start_offset(), group.commit_offset());
+            let read = group.journal().read_bytes(start, end, u64::MAX).ok()?;
+            Some((start, end, read.batches))
         };
-        let equal = async {
-            loop {
-                let logs = all().into_iter().map(|group| {
-                    let journal = group.journal();
-                    let (start, end) = (journal.start_offset(), group.commit_offset());
-                    let read = journal.read_bytes(start, end, u64::MAX);
-                    (start, end, read.map(|read| read.batches).ok())
-                });
-                let logs: Vec<_> = logs.collect();
-                let whole = logs.len() == nodes.len() && logs[0].2.is_some();
-                if whole && logs.iter().all(|log| *log == logs[0]) {
-                    return;
-                }
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
+        let state = |node| {
+            let open = groups(node).get(GROUP).map(|group| {
+                let journal = group.journal();
+                let log = (journal.last(), journal.committed(), group.commit_offset());
+                (log, group.leader(), journal.vote())
+            });
+            (node, open, groups(node).down_groups())
         };
-        let equal = tokio::time::timeout(Duration::from_secs(20), equal).await;
-        if equal.is_err() {
-            for node in nodes {
-                let groups = &self.cluster.nodes[node].groups;
-                let group = groups.get(GROUP);
-                let stands = group.map(|group| {
-                    let journal = group.journal();
-                    (
-                        journal.last(),
-                        journal.committed(),
-                        group.commit_offset(),
-                        group.leader(),
-                        journal.vote(),
-                    )
-                });
-                eprintln!("node {node}: {stands:?}, down: {:?}", groups.down_groups());
+        eventually!(
+            "the replicas are equal",
+            Vec::from_iter(nodes.iter().map(state)),
+            |_| {
+                let first = log(&nodes[0]);
+                first.is_some() && nodes[1..].iter().all(|node| log(node) == first)
             }
-            panic!("the replicas are not equal");
-        }
+        )
+        .await;
     }
 }
 
@@ -113,7 +91,7 @@ fn others(replicas: &BTreeMap<u64, Arc<Group>>, node: u64) -> Vec<u64> {
 
 /// One copy is damaged, one is good, and the third replica was away: nothing is lost, since the damaged one knows that it lacks
 /// something and waits for the good one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn what_rots_right_after_it_was_acknowledged_is_fetched_and_not_forgotten() {
     let mut fixture = Fixture::start().await;
     let replicas = fixture.cluster.open_group(GROUP).await;
@@ -154,7 +132,7 @@ async fn what_rots_right_after_it_was_acknowledged_is_fetched_and_not_forgotten(
     fixture.until_equal(&[1, 2, 3]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_lost_log_of_which_the_others_trimmed_a_part_begins_where_theirs_do() {
     let mut fixture = Fixture::start().await;
     let replicas = fixture.cluster.open_group(GROUP).await;
@@ -166,13 +144,12 @@ async fn a_lost_log_of_which_the_others_trimmed_a_part_begins_where_theirs_do() 
     let leading = leader(&replicas);
     let upto = leading.journal().next_offset() / 2;
     leading.trim(upto, deadline()).await.expect("committed");
-    let trimmed = async {
-        while leading.journal().segments()[0].base_offset == 0 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    let trimmed = tokio::time::timeout(Duration::from_secs(20), trimmed).await;
-    trimmed.expect("segments below the start go");
+    eventually!(
+        "segments below the start go",
+        leading.journal().segments()[0].base_offset,
+        |it| *it > 0
+    )
+    .await;
     for path in fixture.segments(node) {
         fixture.lose(node, &path);
     }
@@ -186,17 +163,11 @@ async fn a_lost_log_of_which_the_others_trimmed_a_part_begins_where_theirs_do() 
     fixture.until_equal(&[1, 2, 3]).await;
     assert_eq!(group.journal().start_offset(), upto);
     // It lacked what it had acknowledged; now it may vote and lead again.
-    let fit = async {
-        while !group.may_lead() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    let fit = tokio::time::timeout(Duration::from_secs(20), fit).await;
-    fit.expect("fit to lead again");
+    eventually!("it is fit to lead again", group.may_lead()).await;
 }
 
 /// The log begins in the middle of a segment, whose file is lost: what is fetched begins with the segment.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_lost_segment_that_was_trimmed_in_its_middle_is_fetched_as_a_whole() {
     let mut fixture = Fixture::start().await;
     let replicas = fixture.cluster.open_group(GROUP).await;
@@ -224,7 +195,7 @@ async fn a_lost_segment_that_was_trimmed_in_its_middle_is_fetched_as_a_whole() {
 }
 
 /// Two of three disks lost the end of the log. The third still has it when those two go on without.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_has_other_entries_committed_than_its_leader_is_cut_back() {
     let mut fixture = Fixture::start().await;
     let replicas = fixture.cluster.open_group(GROUP).await;
@@ -239,7 +210,7 @@ async fn a_replica_that_has_other_entries_committed_than_its_leader_is_cut_back(
         fixture.cluster.kill(node).await;
     }
     for node in &losers {
-        fixture.forget_from(*node, end - 7).await;
+        fixture.forget_from(*node, end - 7);
     }
     for node in &losers {
         fixture.revive(*node).await;
@@ -249,14 +220,7 @@ async fn a_replica_that_has_other_entries_committed_than_its_leader_is_cut_back(
         open.insert(*node, fixture.open(*node).await.expect("a whole log"));
     }
     // One that is down counts as the leader until somebody is elected.
-    let elected = async {
-        while !open.values().any(|group| group.is_leader()) {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    let elected = tokio::time::timeout(Duration::from_secs(20), elected).await;
-    elected.expect("two of three elect");
-    write_batches(&leader(&open), 12, 900).await;
+    write_batches(&elected(&open).await, 12, 900).await;
     let had = fixture.contents(kept, fixture.segments(kept).len() - 1);
     fixture.revive(kept).await;
     fixture.open(kept).await.expect("a whole log");
@@ -274,7 +238,7 @@ async fn a_replica_that_has_other_entries_committed_than_its_leader_is_cut_back(
 }
 
 /// The third can't get what it lacks, and must not be handed the lead: each try would stop the writes for an election.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_leader_keeps_the_lead_if_who_has_no_hole_lacks_what_the_others_have_in_theirs() {
     let fixture = Fixture::start().await;
     let replicas = fixture.cluster.open_group(GROUP).await;
@@ -293,7 +257,7 @@ async fn a_leader_keeps_the_lead_if_who_has_no_hole_lacks_what_the_others_have_i
         let nth = segments.iter().position(is_new).expect("some are new");
         let base = segments[nth].base_offset;
         fixture.rot(*node, nth, 1_000);
-        check(journal, base).await;
+        check(journal, base);
     }
     fixture.cluster.heal(away);
     let write = || async {
@@ -310,7 +274,7 @@ async fn a_leader_keeps_the_lead_if_who_has_no_hole_lacks_what_the_others_have_i
 }
 
 /// A start after a clean stop doesn't look at the batches that were written last.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn what_rots_behind_a_clean_stop_is_repaired_without_a_reader() {
     for keeps_state in [false, true] {
         let mut fixture = Fixture::start().await;

@@ -3,18 +3,16 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
-
-use tokio::time::Instant;
 
 use super::super::{
     Group, GroupsConfig, NoMachine, OpenGroupError, ProposeError, ReplicaNode, Survivor,
 };
-use super::cluster::{SEGMENT_BYTES, TestCluster, batch, deadline, leader, until};
-use crate::disk::{InlineOffload, Io, RealDisk, SpaceLevel};
+use super::cluster::{
+    SEGMENT_BYTES, TestCluster, all_commit, batch, deadline, elected, io_on, leader,
+};
+use crate::disk::{RealDisk, SpaceLevel};
 use crate::journal::history::Step;
 use crate::journal::{RollSettings, SegmentName};
-use crate::seams::SystemClock;
 use crate::statelog::StateLog;
 
 const GROUP: u64 = 5;
@@ -33,43 +31,47 @@ async fn write(leading: &Group, count: u64) {
 }
 
 async fn cluster_of(nodes: u64, messages: u64) -> (TestCluster, Replicas) {
-    let cluster = TestCluster::start(nodes, GroupsConfig::default()).await;
+    let cluster = TestCluster::start_on_files(nodes, GroupsConfig::default()).await;
     let replicas = cluster.open_group(GROUP).await;
     write(&leader(&replicas), messages).await;
-    until("all have the messages", || {
-        replicas.values().all(|it| it.commit_offset() == messages)
-    })
-    .await;
+    all_commit(&replicas, messages).await;
     (cluster, replicas)
 }
 
 /// Adopts every closed segment, and returns the history end.
 async fn adopt(leading: &Arc<Group>) -> u64 {
-    let (journal, give_up) = (leading.journal(), deadline());
-    while journal.manifest().end() < journal.closed_end() {
-        assert!(Instant::now() < give_up, "the segments are never proved");
+    let journal = leading.journal();
+    let adopted = async || {
         leading.adopt(leading.epoch(), || true).await.unwrap();
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    journal.manifest().end()
+        journal.manifest().end()
+    };
+    eventually!(
+        "the closed segments are adopted",
+        adopted().await,
+        |end| *end >= journal.closed_end()
+    )
+    .await
 }
 
 async fn until_released(group: &Group, end: u64) {
-    until("its adopted segments are deleted", || {
-        let segments = group.journal().segments();
-        segments.iter().all(|it| it.base_offset >= end)
-    })
+    eventually!(
+        "its adopted segments are deleted",
+        group.journal().segments(),
+        |segments| segments.iter().all(|it| it.base_offset >= end)
+    )
     .await;
 }
 
 async fn until_equal(group: &Group, leading: &Group) {
-    until("the replica equals the leader", || {
-        let state = |it: &Group| {
-            let journal = it.journal();
-            (journal.manifest(), journal.log_start(), it.commit_offset())
-        };
-        state(group) == state(leading)
-    })
+    let state = |it: &Group| {
+        let journal = it.journal();
+        (journal.manifest(), journal.log_start(), it.commit_offset())
+    };
+    eventually!(
+        "the replica equals the leader",
+        (state(group), state(leading)),
+        |(own, leaders)| own == leaders
+    )
     .await;
 }
 
@@ -100,11 +102,14 @@ async fn start_damaged(cluster: &mut TestCluster, node: u64) -> Arc<Group> {
         "{opened:?}"
     );
     let groups = &cluster.nodes[&node].groups;
-    until("it is repaired", || groups.get(GROUP).is_some()).await;
-    groups.get(GROUP).unwrap()
+    eventually!(
+        "it is repaired",
+        groups.get(GROUP).ok_or_else(|| groups.down_groups())
+    )
+    .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn adoption_moves_the_journals_start_and_only_a_trim_moves_the_log_start() {
     let (_cluster, replicas) = cluster_of(3, 30).await;
     let leading = leader(&replicas);
@@ -127,7 +132,7 @@ async fn adoption_moves_the_journals_start_and_only_a_trim_moves_the_log_start()
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_step_whose_segment_is_trimmed_is_void_and_then_refused() {
     let (_cluster, replicas) = cluster_of(1, 20).await;
     let leading = leader(&replicas);
@@ -145,7 +150,7 @@ async fn a_step_whose_segment_is_trimmed_is_void_and_then_refused() {
     assert_eq!(adopt(&leading).await, 14);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_log_that_is_wholly_adopted_restarts_without_a_segment() {
     let (mut cluster, replicas) = cluster_of(1, 10).await;
     let leading = leader(&replicas);
@@ -169,7 +174,7 @@ async fn a_log_that_is_wholly_adopted_restarts_without_a_segment() {
     assert_eq!(adopt(&leading).await, 17);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_brings_the_manifest_to_a_replica_that_missed_the_steps() {
     let (mut cluster, replicas) = cluster_of(3, 10).await;
     let (away, leading) = (follower(&replicas), leader(&replicas));
@@ -185,7 +190,7 @@ async fn a_snapshot_brings_the_manifest_to_a_replica_that_missed_the_steps() {
     assert_eq!(reopened.journal().manifest().end(), end);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_lost_both_copies_of_the_manifest_takes_the_leaders() {
     let (mut cluster, replicas) = cluster_of(3, 20).await;
     let (damaged, leading) = (follower(&replicas), leader(&replicas));
@@ -197,7 +202,7 @@ async fn a_replica_that_lost_both_copies_of_the_manifest_takes_the_leaders() {
     assert_eq!(repaired.journal().log_start(), 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_repair_does_not_take_an_adopted_range_for_a_trimmed_one() {
     let (mut cluster, replicas) = cluster_of(3, 10).await;
     let (damaged, leading) = (follower(&replicas), leader(&replicas));
@@ -225,7 +230,7 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 /// One node misses an adoption, and another's disk forgets it. The two go on without it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_diverged_replica_does_not_take_a_lost_adoption_for_a_trim() {
     let (mut cluster, replicas) = cluster_of(3, 20).await;
     let (forgetful, leading) = (follower(&replicas), leader(&replicas));
@@ -252,28 +257,27 @@ async fn a_diverged_replica_does_not_take_a_lost_adoption_for_a_trim() {
         cluster.start_node(node).await;
         others.insert(node, cluster.open_on(node, GROUP).await);
     }
-    until("the two elect", || others.values().any(|it| it.is_leader())).await;
-    let leading = leader(&others);
+    let leading = elected(&others).await;
     write(&leading, 1).await;
     cluster.start_node(kept).await;
     let diverged = cluster.open_on(kept, GROUP).await;
-    until("it waits for the leader's history", || {
-        diverged
-            .unrepaired()
-            .contains(&format!("reach offset {end}"))
-    })
+    eventually!(
+        "it waits for the leader's history",
+        diverged.unrepaired(),
+        |why| why.contains(&format!("reach offset {end}"))
+    )
     .await;
     assert_eq!(diverged.journal().log_start(), 0);
 
     adopt(&leading).await;
     let groups = &cluster.nodes[&kept].groups;
     let has_followed = || groups.get(GROUP).is_some_and(|it| it.commit_offset() == 21);
-    until("it follows the leader", has_followed).await;
+    eventually!("it follows the leader", has_followed()).await;
     until_equal(&groups.get(GROUP).unwrap(), &leading).await;
     assert_eq!(leading.journal().log_start(), 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_follower_with_a_full_disk_takes_the_manifest_before_it_frees_segments() {
     let (cluster, replicas) = cluster_of(3, 20).await;
     let (full, leading) = (follower(&replicas), leader(&replicas));
@@ -283,13 +287,13 @@ async fn a_follower_with_a_full_disk_takes_the_manifest_before_it_frees_segments
     let end = adopt(&leading).await;
     until_released(&leading, end).await;
     let journal = replicas[&full].journal();
-    until("it frees segments", || journal.start_offset() > 0).await;
+    eventually!("it frees segments", journal.start_offset(), |it| *it > 0).await;
     assert_eq!((journal.log_start(), journal.manifest().end()), (0, end));
     space.set_level(SpaceLevel::Enough);
     until_equal(&replicas[&full], &leading).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_forced_recovery_names_missing_files_and_continues_at_the_history_end() {
     let (mut cluster, replicas) = cluster_of(3, 10).await;
     let (away, leading) = (follower(&replicas), leader(&replicas));
@@ -303,8 +307,7 @@ async fn a_forced_recovery_names_missing_files_and_continues_at_the_history_end(
     cluster.stop(away).await;
 
     let data = cluster.path_of(away);
-    let (offload, clock) = (Arc::new(InlineOffload), Arc::new(SystemClock));
-    let io = Io::new(Arc::new(RealDisk), offload, clock);
+    let io = io_on(&RealDisk);
     let state = StateLog::open(io.clone(), &data.join("state")).unwrap();
     let open = || Survivor::open(&io, &data, &state, GROUP, ROLL).unwrap();
     let survivor = open();
@@ -322,7 +325,7 @@ async fn a_forced_recovery_names_missing_files_and_continues_at_the_history_end(
     cluster.start_node(away).await;
     cluster.cut_off(away);
     let alone = cluster.open_on(away, GROUP).await;
-    until("it leads", || alone.is_leader()).await;
+    eventually!("it leads", alone.is_leader()).await;
     let proposed = alone.propose(batch(GROUP, b"next"), None, deadline()).await;
     assert_eq!(proposed.unwrap().base_offset, end);
     assert_eq!(alone.journal().manifest().rows, rows);

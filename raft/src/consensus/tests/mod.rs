@@ -1,4 +1,13 @@
-//! Groups of real replicas: real files, real sockets on the loopback, real openraft.
+//! Groups of real replicas with real openraft. They run on one thread under paused time, unless a test is about what happens
+//! while a disk job or a state machine is still running.
+
+/// [`imprint_corpus::eventually!`] with a deadline before the product's 30 s timeouts, which could also bring an effect about.
+macro_rules! eventually {
+    (within = $within:expr, $($rest:tt)+) => {
+        imprint_corpus::eventually!(within = $within, every = std::time::Duration::from_millis(5), $($rest)+)
+    };
+    ($($rest:tt)+) => { eventually!(within = std::time::Duration::from_secs(20), $($rest)+) };
+}
 
 mod cluster;
 mod compressed_history;

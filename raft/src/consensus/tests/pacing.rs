@@ -405,15 +405,6 @@ async fn many_partitions_without_a_leader_take_turns_and_all_elect_one() {
     sleep(ms(2000)).await;
     links.heal();
     links.cut(1, &[2, 3], Fault::Refuse);
-    let until = deadline();
-    while !all
-        .iter()
-        .all(|replicas| replicas[&2].is_leader() || replicas[&3].is_leader())
-    {
-        assert!(
-            tokio::time::Instant::now() < until,
-            "a partition has no leader"
-        );
-        sleep(ms(100)).await;
-    }
+    let is_led = |replicas: &Replicas| replicas[&2].is_leader() || replicas[&3].is_leader();
+    eventually!("every partition has a leader", all.iter().all(is_led)).await;
 }

@@ -1,4 +1,5 @@
 //! Power cuts of single nodes and of all, with writes going on: what was acknowledged is in every log at the end.
+//! Disk jobs run on other threads, so that a cut can find bytes that are not synced yet.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,10 +9,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::super::{Group, GroupsConfig};
-use super::cluster::{TestCluster, batch, deadline};
+use super::cluster::{TestCluster, batch, deadline, disks, threaded_io};
+use crate::disk::SimDisk;
 use crate::disk::sim::Loss;
-use crate::disk::{Io, RealOffload, SimDisk};
-use crate::seams::SystemClock;
 
 const GROUP: u64 = 5;
 const NODES: [u64; 3] = [1, 2, 3];
@@ -25,20 +25,11 @@ struct World {
     written: u64,
 }
 
-fn io_on(disk: &SimDisk) -> Io {
-    let offload = RealOffload::new(tokio::runtime::Handle::current());
-    Io::new(
-        Arc::new(disk.clone()),
-        Arc::new(offload),
-        Arc::new(SystemClock),
-    )
-}
-
 impl World {
     async fn start() -> World {
-        let disks: BTreeMap<u64, SimDisk> = NODES.iter().map(|id| (*id, SimDisk::new())).collect();
-        let io = |id| io_on(&disks[&id]);
-        let cluster = TestCluster::start_on(3, GroupsConfig::default(), io).await;
+        let disks = disks();
+        let cluster =
+            TestCluster::start_threaded(3, GroupsConfig::default(), |id| disks[&id].clone()).await;
         cluster.open_group(GROUP).await;
         World {
             disks,
@@ -53,16 +44,8 @@ impl World {
     }
 
     async fn leader(&self) -> (u64, Arc<Group>) {
-        let until = deadline();
-        loop {
-            for node in NODES {
-                if let Some(group) = self.replica(node).filter(|group| group.is_leader()) {
-                    return (node, group);
-                }
-            }
-            assert!(Instant::now() < until, "no replica leads");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        let leading = |node| Some((node, self.replica(node).filter(|group| group.is_leader())?));
+        eventually!("a replica leads", NODES.into_iter().find_map(leading)).await
     }
 
     /// Writes until `count` batches were acknowledged; what fails in between may be there or not.
@@ -91,7 +74,7 @@ impl World {
     }
 
     async fn restart(&mut self, node: u64) {
-        let io = io_on(&self.disks[&node]);
+        let io = threaded_io(&self.disks[&node]);
         self.cluster.revive(node, io).await;
         let spec = self.cluster.spec(GROUP, node);
         let groups = &self.cluster.nodes[&node].groups;

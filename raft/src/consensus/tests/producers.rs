@@ -12,7 +12,9 @@ use imprint_proto::limits::BatchLimits;
 use tokio::time::Instant;
 
 use super::super::{Group, GroupsConfig, ProposeError, Proposed};
-use super::cluster::{TestCluster, deadline, leader, real_io};
+use super::cluster::{TestCluster, deadline, hand_over, io_on, leader};
+use super::links::{Links, ms};
+use crate::disk::RealDisk;
 use crate::journal::ProducerRefusal;
 
 const GROUP: u64 = 5;
@@ -44,11 +46,7 @@ fn batch(producer_id: u64, first_sequence: u32) -> AdmittedBatch {
 
 /// One try, at whoever leads.
 async fn send(replicas: &Replicas, producer: u64, sequence: u32) -> Option<Proposed> {
-    let leading = replicas.values().find(|group| group.is_leader());
-    let Some(leading) = leading else {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-        return None;
-    };
+    let leading = replicas.values().find(|group| group.is_leader())?;
     let until = Instant::now() + Duration::from_millis(400);
     match leading
         .propose(batch(producer, sequence), None, until)
@@ -105,6 +103,10 @@ async fn produce_while(
         }
         let missing = offsets.iter().position(Option::is_none);
         first = missing.map_or(count, |at| at as u32);
+        // A refusal takes no time.
+        if missing.is_some() {
+            tokio::time::sleep(ms(5)).await;
+        }
     }
 }
 
@@ -133,9 +135,12 @@ fn stored(group: &Group) -> BTreeMap<u64, Vec<u64>> {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn batches_are_stored_once_and_in_order_over_leader_changes() {
-    let cluster = TestCluster::start(3, GroupsConfig::default()).await;
+    // The round trip limits how many batches are sent during the changes.
+    let cluster = Links::new(ms(20), 1000)
+        .cluster(3, GroupsConfig::default())
+        .await;
     let replicas = cluster.open_group(GROUP).await;
     let rounds = AtomicU32::new(0);
     let disturb = async {
@@ -170,21 +175,22 @@ async fn batches_are_stored_once_and_in_order_over_leader_changes() {
         assert_eq!(stored(group), expected);
     }
     // So whoever leads next needs to build nothing.
-    let end = deadline();
     let table = |group: &Arc<Group>| {
         let journal = group.journal();
         journal.producer_table(journal.committed().expect("committed"))
     };
-    while replicas.values().map(table).collect::<BTreeSet<_>>().len() > 1 {
-        assert!(Instant::now() < end, "the replicas' tables differ");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    eventually!(
+        "the tables are equal",
+        BTreeSet::from_iter(replicas.values().map(table)),
+        |tables| tables.len() == 1
+    )
+    .await;
 }
 
 /// Everything stops between the send and its repeat; before that the log is trimmed.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_repeat_is_known_after_a_restart_of_all_and_behind_a_trim() {
-    let mut cluster = TestCluster::start(3, GroupsConfig::default()).await;
+    let mut cluster = TestCluster::start_on_files(3, GroupsConfig::default()).await;
     let replicas = cluster.open_group(GROUP).await;
     let sent = produce(&replicas, 1, 100).await;
     let leading = leader(&replicas);
@@ -198,16 +204,12 @@ async fn a_repeat_is_known_after_a_restart_of_all_and_behind_a_trim() {
     drop((leading, replicas));
     for id in 1..=3 {
         cluster
-            .restart(id, GroupsConfig::default(), real_io())
+            .restart(id, GroupsConfig::default(), io_on(&RealDisk))
             .await;
     }
     let replicas = cluster.open_group(GROUP).await;
     for sequence in 80..100 {
-        let again = loop {
-            if let Some(proposed) = send(&replicas, 1, sequence).await {
-                break proposed;
-            }
-        };
+        let again = eventually!("it is answered", send(&replicas, 1, sequence).await).await;
         assert!(again.duplicate);
         assert_eq!(again.base_offset, sent[sequence as usize]);
     }
@@ -223,7 +225,7 @@ async fn a_repeat_is_known_after_a_restart_of_all_and_behind_a_trim() {
 }
 
 /// A replica that gets its log from a snapshot on knows who wrote before it, and can lead.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_was_brought_on_by_a_snapshot_answers_repeats_as_leader() {
     let cluster = TestCluster::start(3, GroupsConfig::default()).await;
     let mut replicas = BTreeMap::new();
@@ -239,14 +241,11 @@ async fn a_replica_that_was_brought_on_by_a_snapshot_answers_repeats_as_leader()
         .trim(95, deadline())
         .await
         .expect("trimmed");
-    let purged = async {
-        while leader(&replicas).journal().purged().is_none() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), purged)
-        .await
-        .expect("the log goes with the trim");
+    eventually!(
+        "the log goes with the trim",
+        leader(&replicas).journal().purged()
+    )
+    .await;
     let late = cluster.open_on(3, GROUP).await;
     assert!(late.wait_commit_above(99, deadline()).await);
     assert!(
@@ -254,14 +253,7 @@ async fn a_replica_that_was_brought_on_by_a_snapshot_answers_repeats_as_leader()
         "it began behind the cut"
     );
     replicas.insert(3, Arc::clone(&late));
-    let end = deadline();
-    while !late.is_leader() {
-        assert!(Instant::now() < end, "the late one never leads");
-        if let Some(leading) = replicas.values().find(|group| group.is_leader()) {
-            leading.transfer_leader(NodeId(3)).await;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    hand_over(&replicas, 3).await;
     for sequence in 70..100 {
         let again = late.propose(batch(1, sequence), None, deadline()).await;
         let again = again.expect("it leads");

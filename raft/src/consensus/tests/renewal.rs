@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::super::{Group, GroupsConfig, OpenGroupError};
-use super::cluster::{TestCluster, batch, deadline, leader};
-use super::suspect::{io_on, until};
+use super::cluster::{TestCluster, all_commit, batch, deadline, elected, io_on, leader};
 use crate::disk::sim::{Call, Loss};
 use crate::disk::{Io, SimDisk, SpaceLevel};
 use crate::journal::VoteRecord;
@@ -114,14 +113,14 @@ impl World {
     /// The replica is as any other, and has all that is committed.
     async fn wait_brought_on(&mut self, id: u64, end: u64) {
         let group = self.wait_opened(id).await;
-        until("it is as any other", || group.may_lead()).await;
+        eventually!("it is as any other", group.may_lead()).await;
         assert!(!group.is_renewing());
-        until("it has everything", || group.commit_offset() >= end).await;
+        eventually!("it has everything", group.commit_offset(), |it| *it >= end).await;
         assert_eq!(group.journal().start_offset(), 0);
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_wiped_replica_takes_a_later_term_and_is_brought_on() {
     let mut world = World::start(3).await;
     for _ in 0..20 {
@@ -135,25 +134,13 @@ async fn a_wiped_replica_takes_a_later_term_and_is_brought_on() {
         world.term_of(wiped) > voted,
         "its new vote is above all it may have given"
     );
-    until("somebody leads", || {
-        world.replicas.values().any(|g| g.is_leader())
-    })
-    .await;
+    elected(&world.replicas).await;
     world.write(b"goes on").await;
-    until("all have it", || {
-        world
-            .replicas
-            .values()
-            .all(|group| group.commit_offset() == 21)
-    })
-    .await;
+    all_commit(&world.replicas, 21).await;
 
     // It is an ordinary replica from now on: with it and one other there is a majority.
     world.stop(leading).await;
-    until("one of the others leads", || {
-        world.replicas.values().any(|group| group.is_leader())
-    })
-    .await;
+    elected(&world.replicas).await;
     world.write(b"two are enough").await;
 
     // A restart needs nobody's word any more.
@@ -168,17 +155,14 @@ async fn a_wiped_replica_takes_a_later_term_and_is_brought_on() {
     assert!(world.replicas[&wiped].may_lead());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn what_was_acknowledged_with_the_lost_volume_survives_its_election() {
     let mut world = World::start(3).await;
     world.write(b"everywhere").await;
     let leading = world.leading();
     let others: Vec<u64> = (1..=3).filter(|id| *id != leading).collect();
     let (lags, wiped) = (others[0], others[1]);
-    until("all have it", || {
-        world.replicas.values().all(|g| g.commit_offset() == 1)
-    })
-    .await;
+    all_commit(&world.replicas, 1).await;
     world.stop(lags).await;
     world.write(b"on two of three").await;
     world.stop(leading).await;
@@ -207,20 +191,17 @@ async fn what_was_acknowledged_with_the_lost_volume_survives_its_election() {
     world.start_again(leading).await;
     world.wait_brought_on(wiped, 2).await;
     let lagging = Arc::clone(&world.replicas[&lags]);
-    until("all have it", || lagging.commit_offset() == 2).await;
+    eventually!("all have it", lagging.commit_offset(), |it| *it == 2).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_is_not_brought_on_yet_elects_nobody() {
     let mut world = World::start(3).await;
     world.write(b"everywhere").await;
     let leading = world.leading();
     let others: Vec<u64> = (1..=3).filter(|id| *id != leading).collect();
     let (lags, wiped) = (others[0], others[1]);
-    until("all have it", || {
-        world.replicas.values().all(|g| g.commit_offset() == 1)
-    })
-    .await;
+    all_commit(&world.replicas, 1).await;
     world.stop(lags).await;
     world.write(b"on two of three").await;
     world.start_again(lags).await;
@@ -258,7 +239,7 @@ async fn a_replica_that_is_not_brought_on_yet_elects_nobody() {
     world.wait_brought_on(wiped, 2).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn two_wiped_of_three_stay_down_and_say_so() {
     let mut world = World::start(3).await;
     world.write(b"everywhere").await;
@@ -278,9 +259,10 @@ async fn two_wiped_of_three_stay_down_and_say_so() {
             .state
             .contains(&format!("node {about} has not said"))
     };
-    until("each names the other", || {
+    eventually!(
+        "each names the other",
         says(&world, 2, 3) && says(&world, 3, 2)
-    })
+    )
     .await;
     let config = GroupsConfig::default();
     tokio::time::sleep(config.election_timeout_max * 2).await;
@@ -292,7 +274,7 @@ async fn two_wiped_of_three_stay_down_and_say_so() {
     assert_eq!(world.replicas[&1].commit_offset(), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn the_wiped_half_of_a_pair_comes_back() {
     for lost in [1, 2] {
         let mut world = World::start(2).await;
@@ -301,32 +283,29 @@ async fn the_wiped_half_of_a_pair_comes_back() {
         }
         world.lose_volume(lost).await;
         world.wait_brought_on(lost, 3).await;
-        until("somebody leads", || {
-            world.replicas.values().any(|g| g.is_leader())
-        })
-        .await;
+        elected(&world.replicas).await;
         world.write(b"goes on").await;
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn the_only_replica_waits_for_its_volume() {
     let mut world = World::start(1).await;
     world.write(b"here only").await;
     world.lose_volume(1).await;
     let groups = Arc::clone(&world.cluster.nodes[&1].groups);
-    until("it says why", || {
-        groups.down_groups()[0].state.contains("only replica")
+    eventually!("it says why", groups.down_groups(), |down| {
+        down[0].state.contains("only replica")
     })
     .await;
     assert!(world.opened(1).is_none());
     // What was made after the loss is nobody's past.
     let spec = world.cluster.spec(BELOW, 1);
     let fresh = groups.open_group(spec).await.expect("a new group");
-    until("it leads the new group", || fresh.is_leader()).await;
+    eventually!("it leads the new group", fresh.is_leader()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_vote_given_and_forgotten_is_not_given_again() {
     let mut world = World::start(3).await;
     world.write(b"everywhere").await;
@@ -352,7 +331,7 @@ async fn a_vote_given_and_forgotten_is_not_given_again() {
 }
 
 /// Whoever wanted it open was told to wait.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_does_not_open_at_its_time_is_tried_again() {
     let mut world = World::start(3).await;
     world.write(b"everywhere").await;
@@ -385,7 +364,7 @@ fn die_at(disk: &SimDisk, from: usize) -> Arc<AtomicUsize> {
     seen
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn killed_at_any_step_it_comes_back() {
     let mut world = World::start(3).await;
     for _ in 0..8 {
@@ -408,9 +387,10 @@ async fn killed_at_any_step_it_comes_back() {
                 let open = world.opened(wiped);
                 open.is_some_and(|g| g.may_lead() && g.commit_offset() >= 8)
             };
-            until("it is done or dead", || {
+            eventually!(
+                "it is done or dead",
                 done() || io.has_failed() || seen.load(Ordering::SeqCst) > from + 3
-            })
+            )
             .await;
             survived = done();
         }

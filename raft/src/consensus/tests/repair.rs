@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::{Group, Groups, GroupsConfig, OpenGroupError};
-use super::cluster::{TestCluster, batch, deadline, leader, until};
+use super::cluster::{TestCluster, batch, deadline, disks, elected, io_on, leader};
 use crate::consensus::repair::{MAX_CONCURRENT_REPAIR_READS, wire::ReadLogMessage};
-use crate::disk::{Disk, Io, RealOffload, SimDisk};
+use crate::disk::{Disk, SimDisk};
 use crate::journal::integrity::damage::Sidecar;
 use crate::journal::{Journal, LogPos, ReadError, SegmentName};
 use crate::rpc::{CallOptions, Class, RpcError, methods, status};
-use crate::seams::SystemClock;
 use crate::statelog::StateLog;
 use imprint_proto::{envelope, ids::NodeId};
 
@@ -25,18 +24,9 @@ pub(super) struct Fixture {
     pub(super) cluster: TestCluster,
 }
 
-pub(super) fn io_on(disk: &SimDisk) -> Io {
-    let offload = RealOffload::new(tokio::runtime::Handle::current());
-    Io::new(
-        Arc::new(disk.clone()),
-        Arc::new(offload),
-        Arc::new(SystemClock),
-    )
-}
-
 impl Fixture {
     pub(super) async fn start() -> Fixture {
-        let disks: BTreeMap<u64, SimDisk> = (1..=3).map(|id| (id, SimDisk::new())).collect();
+        let disks = disks();
         let io = |id| io_on(&disks[&id]);
         // Reads have to reach the disk.
         let config = GroupsConfig {
@@ -75,15 +65,12 @@ impl Fixture {
     }
 
     /// Takes the mark of what is committed to another place, while the node is down.
-    async fn note_committed(&self, node: u64, committed: LogPos) {
+    fn note_committed(&self, node: u64, committed: LogPos) {
         let io = io_on(&self.disks[&node]);
         let dir = self.cluster.path_of(node).join("state");
-        let noted = tokio::task::spawn_blocking(move || {
-            let state = StateLog::open(io, &dir).expect("a state log");
-            state.note_committed(GROUP, committed);
-            state.append_blocking(Vec::new()).expect("a healthy disk");
-        });
-        noted.await.expect("no panic");
+        let state = StateLog::open(io, &dir).expect("a state log");
+        state.note_committed(GROUP, committed);
+        state.append_blocking(Vec::new()).expect("a healthy disk");
     }
 
     pub(super) fn rot(&self, node: u64, nth: usize, pos: u64) {
@@ -121,24 +108,11 @@ pub(super) async fn caught_up(replicas: &BTreeMap<u64, Arc<Group>>) {
 }
 
 pub(super) async fn until_whole(journal: &Arc<Journal>) {
-    let mut damage = journal.watch_damage();
-    let whole = async {
-        while journal.is_damaged() {
-            damage.changed().await.expect("the journal lives");
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), whole)
-        .await
-        .expect("repaired");
+    eventually!("it is repaired", !journal.is_damaged()).await;
 }
 
-pub(super) async fn check(journal: &Arc<Journal>, base: u64) {
-    let journal = Arc::clone(journal);
-    let check = move || journal.check_segment(base, &mut |_| true);
-    tokio::task::spawn_blocking(check)
-        .await
-        .expect("no panic")
-        .expect("checked");
+pub(super) fn check(journal: &Arc<Journal>, base: u64) {
+    journal.check_segment(base, &mut |_| true).expect("checked");
 }
 
 pub(super) fn follower(replicas: &BTreeMap<u64, Arc<Group>>) -> u64 {
@@ -146,7 +120,7 @@ pub(super) fn follower(replicas: &BTreeMap<u64, Arc<Group>>) -> u64 {
     *found.expect("two of them follow").0
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_flipped_bit_in_a_sealed_segment_is_found_refused_and_repaired() {
     let fixture = Fixture::start().await;
     let replicas = fixture.cluster.open_group(GROUP).await;
@@ -157,19 +131,17 @@ async fn a_flipped_bit_in_a_sealed_segment_is_found_refused_and_repaired() {
     let before = fixture.contents(node, 1);
     let base = journal.segments()[1].base_offset;
     fixture.rot(node, 1, 30_000);
-    check(&journal, base).await;
+    check(&journal, base);
     assert!(journal.is_damaged());
     until_whole(&journal).await;
     assert_eq!(fixture.contents(node, 1), before);
-    let group = Arc::clone(&replicas[&node]);
-    let read =
-        tokio::task::spawn_blocking(move || group.journal().read_stamped(base, base + 3, 1 << 20));
-    let read = read.await.expect("no panic").expect("it is repaired");
+    let read = journal.read_stamped(base, base + 3, 1 << 20);
+    let read = read.expect("it is repaired");
     assert!(!read.batches.is_empty());
-    until("it is fit to lead again", || replicas[&node].may_lead()).await;
+    eventually!("it is fit to lead again", replicas[&node].may_lead()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn three_replicas_damaged_in_three_places_repair_each_other() {
     let fixture = Fixture::start().await;
     let replicas = fixture.cluster.open_group(GROUP).await;
@@ -181,7 +153,7 @@ async fn three_replicas_damaged_in_three_places_repair_each_other() {
         fixture.rot(node, 0, pos);
     }
     for group in replicas.values() {
-        check(group.journal(), base).await;
+        check(group.journal(), base);
     }
     for (node, group) in &replicas {
         until_whole(group.journal()).await;
@@ -192,7 +164,7 @@ async fn three_replicas_damaged_in_three_places_repair_each_other() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_leader_with_a_hole_hands_over_and_nothing_is_read_over_it() {
     let fixture = Fixture::start().await;
     let replicas = fixture.cluster.open_group(GROUP).await;
@@ -211,15 +183,13 @@ async fn a_leader_with_a_hole_hands_over_and_nothing_is_read_over_it() {
         turns.push(answering.acquire_many(all).await.expect("never closed"));
     }
     fixture.rot(node, 0, 1_000);
-    check(leading.journal(), base).await;
-    let journal = Arc::clone(leading.journal());
-    let read = tokio::task::spawn_blocking(move || journal.read_stamped(base, base + 3, 1 << 20));
-    let read = read.await.expect("no panic");
+    check(leading.journal(), base);
+    let read = leading.journal().read_stamped(base, base + 3, 1 << 20);
     assert!(
         matches!(read, Err(ReadError::Corrupt(_))),
         "read over a hole"
     );
-    until("another one leads", || {
+    eventually!("another one leads", {
         let leads = |group: &Arc<Group>| group.is_leader();
         !leads(&replicas[&node]) && replicas.values().any(leads)
     })
@@ -234,7 +204,7 @@ async fn a_leader_with_a_hole_hands_over_and_nothing_is_read_over_it() {
     until_whole(leading.journal()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn what_was_synced_and_is_damaged_keeps_a_group_down_until_it_was_fetched() {
     let mut fixture = Fixture::start().await;
     let replicas = fixture.cluster.open_group(GROUP).await;
@@ -266,7 +236,7 @@ async fn what_was_synced_and_is_damaged_keeps_a_group_down_until_it_was_fetched(
 }
 
 /// Each can give only what lies before its own first hole, and has to go on from what the others gave.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn replicas_that_lack_every_other_batch_of_what_is_written_help_each_other_up() {
     let mut fixture = Fixture::start().await;
     let replicas = fixture.cluster.open_group(GROUP).await;
@@ -314,7 +284,7 @@ async fn replicas_that_lack_every_other_batch_of_what_is_written_help_each_other
 }
 
 /// A roll and a crash right behind the damage: nothing says by itself which replica's segment is the right one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn three_damaged_replicas_without_digests_take_what_most_of_them_hold() {
     let mut fixture = Fixture::start().await;
     let replicas = fixture.cluster.open_group(GROUP).await;
@@ -337,7 +307,7 @@ async fn three_damaged_replicas_without_digests_take_what_most_of_them_hold() {
     }
     for node in 1..=3 {
         let group = fixture.cluster.open_on(node, GROUP).await;
-        check(group.journal(), base).await;
+        check(group.journal(), base);
     }
     for node in 1..=3 {
         let group = fixture.cluster.open_on(node, GROUP).await;
@@ -348,7 +318,7 @@ async fn three_damaged_replicas_without_digests_take_what_most_of_them_hold() {
 }
 
 /// Sealed segments of a leader that wrote alone, and what the others have instead.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn damage_in_what_was_never_committed_is_cut_off_on_a_leaders_word() {
     let mut fixture = Fixture::start().await;
     let replicas = fixture.cluster.open_group(GROUP).await;
@@ -380,7 +350,7 @@ async fn damage_in_what_was_never_committed_is_cut_off_on_a_leaders_word() {
     for other in &others {
         up.insert(*other, fixture.cluster.open_on(*other, GROUP).await);
     }
-    let leading = until_led(&up).await;
+    let leading = elected(&up).await;
     write_batches(&leading, 56, 4 << 10).await;
     let io = io_on(&fixture.disks[&node]);
     fixture.cluster.revive(node, io).await;
@@ -394,7 +364,7 @@ async fn damage_in_what_was_never_committed_is_cut_off_on_a_leaders_word() {
 }
 
 /// What is committed is noted now and then, so a killed process may go on at any place before its log's end.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_would_go_on_in_a_hole_is_repaired_and_opens() {
     let mut fixture = Fixture::start().await;
     let replicas = fixture.cluster.open_group(GROUP).await;
@@ -423,7 +393,7 @@ async fn a_replica_that_would_go_on_in_a_hole_is_repaired_and_opens() {
             index: begin.index + at,
             ..begin
         };
-        fixture.note_committed(node, committed).await;
+        fixture.note_committed(node, committed);
         let io = io_on(&fixture.disks[&node]);
         fixture.cluster.revive(node, io).await;
         let groups = Arc::clone(&fixture.cluster.nodes[&node].groups);
@@ -438,7 +408,7 @@ async fn a_replica_that_would_go_on_in_a_hole_is_repaired_and_opens() {
 }
 
 /// As above, but nobody has what is damaged any more. Without producers, so that nothing else keeps the replica closed.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_replica_goes_on_behind_a_hole_that_was_trimmed_while_it_was_down() {
     for goes_on_in_hole in [false, true] {
         let mut fixture = Fixture::start().await;
@@ -457,18 +427,21 @@ async fn a_replica_goes_on_behind_a_hole_that_was_trimmed_while_it_was_down() {
             true => begin.index + 2,
             false => begin.index - 3,
         };
-        fixture
-            .note_committed(node, LogPos { index, ..begin })
-            .await;
+        fixture.note_committed(node, LogPos { index, ..begin });
         let others = fixture.cluster.nodes.iter();
         let others: BTreeMap<u64, Arc<Group>> = others
             .filter_map(|(id, other)| Some((*id, other.groups.get(GROUP)?)))
             .collect();
         let start = segments[3].base_offset + 1;
-        let leading = until_led(&others).await;
+        let leading = elected(&others).await;
         leading.trim(start, deadline()).await.expect("two are up");
         for group in others.values() {
-            until_begins_at(group.journal(), segments[3].base_offset).await;
+            eventually!(
+                "what is trimmed is deleted",
+                group.journal().segments()[0].base_offset,
+                |it| *it == segments[3].base_offset
+            )
+            .await;
         }
         let io = io_on(&fixture.disks[&node]);
         fixture.cluster.revive(node, io).await;
@@ -480,41 +453,28 @@ async fn a_replica_goes_on_behind_a_hole_that_was_trimmed_while_it_was_down() {
         let end = leading.journal().next_offset();
         let journal = Arc::clone(until_back(&groups, end).await.journal());
         // The trim's entry follows the last batch.
-        until("the trim is applied", || journal.start_offset() == start).await;
+        eventually!("the trim is applied", journal.start_offset(), |it| {
+            *it == start
+        })
+        .await;
     }
 }
 
 /// Until a node's replica is open, whole and as far as the leader.
 async fn until_back(groups: &Groups, end: u64) -> Arc<Group> {
-    let back = async {
-        loop {
-            let group = groups.wait_open(GROUP).await;
-            if group.commit_offset() == end && !group.journal().is_damaged() {
-                return group;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    let back = tokio::time::timeout(Duration::from_secs(30), back).await;
-    back.unwrap_or_else(|_| panic!("{:?}", groups.down_groups()))
+    let is_back =
+        |group: &Arc<Group>| group.commit_offset() == end && !group.journal().is_damaged();
+    eventually!(
+        "it is back",
+        groups
+            .get(GROUP)
+            .filter(is_back)
+            .ok_or_else(|| groups.down_groups())
+    )
+    .await
 }
 
-async fn until_led(replicas: &BTreeMap<u64, Arc<Group>>) -> Arc<Group> {
-    loop {
-        if let Some(leading) = replicas.values().find(|group| group.is_leader()) {
-            return Arc::clone(leading);
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
-
-/// Until the segments below are deleted.
-async fn until_begins_at(journal: &Arc<Journal>, base: u64) {
-    let is_first = || journal.segments()[0].base_offset == base;
-    until("what is trimmed is deleted", is_first).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_has_stopped_by_itself_is_opened_again() {
     let fixture = Fixture::start().await;
     let replicas = fixture.cluster.open_group(GROUP).await;
@@ -528,20 +488,20 @@ async fn a_replica_that_has_stopped_by_itself_is_opened_again() {
     write_batches(&leader(&replicas), 3, 4 << 10).await;
     let end = leader(&replicas).journal().next_offset();
     let groups = &fixture.cluster.nodes[&node].groups;
-    let back = async {
-        loop {
-            let group = groups.wait_open(GROUP).await;
-            if !Arc::ptr_eq(&group, &stopped) && group.commit_offset() == end {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+    let reopened = || {
+        groups
+            .get(GROUP)
+            .filter(|group| !Arc::ptr_eq(group, &stopped))
     };
-    let back = tokio::time::timeout(Duration::from_secs(20), back).await;
-    back.expect("open again, and caught up");
+    eventually!(
+        "it is open again, and caught up",
+        reopened().map(|group| group.commit_offset()),
+        |it| *it == Some(end)
+    )
+    .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn what_others_ask_of_a_log_waits_for_its_turn_and_no_longer_than_they_do() {
     let fixture = Fixture::start().await;
     fixture.cluster.open_group(GROUP).await;

@@ -16,7 +16,7 @@ use super::super::types::{AppRecord, CommittedLeaderId, Entry, LogId, Vote};
 use super::super::{GroupsConfig, OpenGroupError, ProposeError};
 use super::cluster::{TestCluster, batch, deadline, leader};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn every_replica_holds_the_same_bytes() {
     let cluster = TestCluster::start(3, GroupsConfig::default()).await;
     let replicas = cluster.open_group(5).await;
@@ -51,7 +51,7 @@ async fn every_replica_holds_the_same_bytes() {
     assert!(all.windows(2).all(|pair| pair[0] == pair[1]));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn many_proposals_share_the_log_without_gaps() {
     let cluster = TestCluster::start(3, GroupsConfig::default()).await;
     let replicas = cluster.open_group(5).await;
@@ -73,7 +73,7 @@ async fn many_proposals_share_the_log_without_gaps() {
     assert_eq!(offsets, (0..500).collect::<Vec<u64>>());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_wrong_expected_offset_is_refused_and_leaves_nothing() {
     let cluster = TestCluster::start(3, GroupsConfig::default()).await;
     let replicas = cluster.open_group(5).await;
@@ -102,7 +102,7 @@ async fn a_wrong_expected_offset_is_refused_and_leaves_nothing() {
     assert_eq!(next.base_offset, 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_follower_names_the_leader_and_appends_nothing() {
     let cluster = TestCluster::start(3, GroupsConfig::default()).await;
     let replicas = cluster.open_group(5).await;
@@ -123,7 +123,7 @@ async fn a_follower_names_the_leader_and_appends_nothing() {
     assert_eq!(follower.journal().next_offset(), end);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leadership_moves_on_request() {
     let cluster = TestCluster::start(3, GroupsConfig::default()).await;
     let replicas = cluster.open_group(5).await;
@@ -132,15 +132,7 @@ async fn leadership_moves_on_request() {
         .find(|(_, g)| !g.is_leader())
         .expect("two follow");
     assert!(leader(&replicas).transfer_leader(NodeId(*target)).await);
-    let mut metrics = replicas[target].raft().metrics();
-    tokio::time::timeout(Duration::from_secs(20), async {
-        while !replicas[target].is_leader() {
-            use openraft::async_runtime::watch::WatchReceiver;
-            metrics.changed().await.expect("the replica lives");
-        }
-    })
-    .await
-    .expect("the target leads soon");
+    eventually!("the target leads", replicas[target].is_leader()).await;
     replicas[target]
         .propose(batch(5, b"after the move"), None, deadline())
         .await
@@ -148,7 +140,7 @@ async fn leadership_moves_on_request() {
 }
 
 /// openraft's default answers for a peer that wasn't asked, and says yes.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_pre_vote_is_answered_by_the_peer_itself() {
     use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
     let cluster = TestCluster::start(3, GroupsConfig::default()).await;
@@ -182,7 +174,7 @@ async fn a_pre_vote_is_answered_by_the_peer_itself() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_sleeping_group_takes_the_next_write() {
     let config = GroupsConfig {
         quiesce_after: Duration::from_millis(1),
@@ -190,13 +182,11 @@ async fn a_sleeping_group_takes_the_next_write() {
     };
     let cluster = TestCluster::start(3, config).await;
     let replicas = cluster.open_group(5).await;
-    tokio::time::timeout(Duration::from_secs(20), async {
-        while !replicas.values().all(|group| group.is_asleep()) {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await
-    .expect("an idle group falls asleep everywhere");
+    eventually!(
+        "all sleep",
+        replicas.values().all(|group| group.is_asleep())
+    )
+    .await;
     let epoch = leader(&replicas).epoch();
     // Longer than a lease: the write has to renew it, not to elect anybody.
     tokio::time::sleep(Duration::from_millis(1500)).await;
@@ -207,7 +197,7 @@ async fn a_sleeping_group_takes_the_next_write() {
     assert_eq!(proposed.epoch, epoch);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_replica_id_is_never_given_to_another_disk() {
     let cluster = TestCluster::start(1, GroupsConfig::default()).await;
     let replicas = cluster.open_group(5).await;

@@ -1,6 +1,5 @@
 //! Replies that openraft would give too early, queue behind another, or wait for without end.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -18,26 +17,22 @@ use super::super::outbound::Pacing;
 use super::super::snapshot::DecodedSnapshot;
 use super::super::types::Vote;
 use super::super::{Group, GroupsConfig, ReplicaNode};
-use super::cluster::{TestCluster, leader, until};
+use super::cluster::{TestCluster, disks, io_on, leader};
 use super::links::{Links, Replicas, ms, timing, write};
-use super::suspect::io_on;
-use crate::disk::SimDisk;
 use crate::disk::sim::Call;
 use crate::journal::{Cut, LogPos};
 
 const GROUP: u64 = 5;
 
-/// Three replicas that have synced and applied one message, with a follower's node and disk.
-async fn with_one_message() -> (TestCluster, Replicas, u64, SimDisk) {
-    let disks: BTreeMap<u64, SimDisk> = (1..=3).map(|id| (id, SimDisk::new())).collect();
-    let cluster = TestCluster::start_on(3, GroupsConfig::default(), |id| io_on(&disks[&id])).await;
+/// Waits until three replicas have synced and applied one message, and returns them with a follower's node.
+async fn with_one_message(cluster: &TestCluster) -> (Replicas, u64) {
     let replicas = cluster.open_group(GROUP).await;
     write(&leader(&replicas)).await;
     let has_it = |g: &Arc<Group>| g.commit_offset() == 1 && g.journal().synced_offset() == 1;
-    until("all have it", || replicas.values().all(has_it)).await;
+    eventually!("all have it", replicas.values().all(has_it)).await;
     let follower = replicas.iter().find(|(_, group)| !group.is_leader());
     let follower = *follower.expect("two of three follow").0;
-    (cluster, replicas, follower, disks[&follower].clone())
+    (replicas, follower)
 }
 
 /// A second network for the replica `from`, and node `to` as its target.
@@ -79,12 +74,16 @@ async fn send_snapshot(cluster: &TestCluster, leading: &Group, to: u64, upto: Lo
     sent.await.is_ok()
 }
 
+/// The sync blocks its thread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_skipped_snapshot_is_acknowledged_only_once_its_entries_are_synced() {
-    let (cluster, replicas, node, disk) = with_one_message().await;
+    let disks = disks();
+    let cluster =
+        TestCluster::start_threaded(3, GroupsConfig::default(), |id| disks[&id].clone()).await;
+    let (replicas, node) = with_one_message(&cluster).await;
     let (leading, follower) = (leader(&replicas), &replicas[&node]);
     let (stall, stalled) = std::sync::mpsc::channel::<()>();
-    disk.set_fault(Some(Box::new(move |call, path: &Path| {
+    disks[&node].set_fault(Some(Box::new(move |call, path: &Path| {
         if call == Call::Sync && path.extension().is_some_and(|ext| ext == "seg") {
             // Returns when `stall` is dropped.
             let _ = stalled.recv();
@@ -92,7 +91,10 @@ async fn a_skipped_snapshot_is_acknowledged_only_once_its_entries_are_synced() {
         None
     })));
     write(&leading).await;
-    until("it knows of the commit", || follower.commit_offset() == 2).await;
+    eventually!("it knows of the commit", follower.commit_offset(), |it| {
+        *it == 2
+    })
+    .await;
     let last = leading.journal().last().expect("written");
     assert!(follower.journal().synced() < Some(last));
 
@@ -104,10 +106,12 @@ async fn a_skipped_snapshot_is_acknowledged_only_once_its_entries_are_synced() {
     assert!(follower.journal().synced() >= Some(last));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_is_refused_while_another_is_being_installed() {
-    let (cluster, replicas, node, disk) = with_one_message().await;
-    let leading = leader(&replicas);
+    let disks = disks();
+    let cluster = TestCluster::start_on(3, GroupsConfig::default(), |id| io_on(&disks[&id])).await;
+    let (replicas, node) = with_one_message(&cluster).await;
+    let (leading, disk) = (leader(&replicas), &disks[&node]);
     let space = &cluster.nodes[&node].groups.io.space;
     space.attend();
     disk.set_fault(Some(Box::new(|call, path: &Path| {
@@ -117,7 +121,7 @@ async fn a_snapshot_is_refused_while_another_is_being_installed() {
     let last = leading.journal().last().expect("written");
     let send = |index| send_snapshot(&cluster, &leading, node, LogPos { index, ..last });
     let second = async {
-        until("the first waits for space", || space.waiting() > 0).await;
+        eventually!("the first waits for space", space.waiting(), |it| *it > 0).await;
         let answer = timeout(ms(2000), send(last.index + 20)).await;
         disk.set_fault(None);
         space.retry();
@@ -128,9 +132,10 @@ async fn a_snapshot_is_refused_while_another_is_being_installed() {
 }
 
 /// openraft reads a stream that it has stopped to its end, and keeps the replica's log open until then.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_replication_stream_ends_after_a_failed_call() {
-    let (cluster, replicas, node, _) = with_one_message().await;
+    let cluster = TestCluster::start(3, GroupsConfig::default()).await;
+    let (replicas, node) = with_one_message(&cluster).await;
     let leading = leader(&replicas);
     let (mut network, target) = network_of(&cluster, &leading, node);
     let mut appends = network.new_client(999, &target).await;

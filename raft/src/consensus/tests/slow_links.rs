@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::super::{GroupsConfig, Machine};
-use super::cluster::{batch, deadline, leader, until};
+use super::cluster::{batch, deadline, leader};
 use super::links::{Fault, Links, ms, timing, write};
 
 #[tokio::test(start_paused = true)]
@@ -120,12 +120,17 @@ async fn a_snapshot_that_takes_eight_seconds_to_send_is_installed() {
     for _ in 0..40 {
         write(&replicas[&1]).await;
     }
-    until("the log is purged", || {
-        replicas[&1].journal().purged() > replicas[&3].journal().last()
-    })
+    eventually!(
+        "the log is purged",
+        replicas[&1].journal().purged(),
+        |it| *it > replicas[&3].journal().last()
+    )
     .await;
     links.heal();
-    until("it has caught up", || replicas[&3].commit_offset() == 40).await;
+    eventually!("it has caught up", replicas[&3].commit_offset(), |it| {
+        *it == 40
+    })
+    .await;
     assert_eq!(replicas[&3].epoch(), 1);
 }
 
@@ -143,9 +148,12 @@ async fn a_leader_that_steps_down_finishes_the_purge_that_a_follower_had_deferre
     }
     group.trim(20, deadline()).await.expect("committed");
     let purged = |node| replicas[&node].journal().purged();
-    until("the follower has purged", || purged(2).is_some()).await;
+    eventually!("the follower has purged", purged(2).is_some()).await;
     sleep(ms(100)).await;
     assert!(purged(1) < purged(2));
     assert!(group.transfer_leader(NodeId(2)).await);
-    until("the old leader has purged", || purged(1) == purged(2)).await;
+    eventually!("the old leader has purged", purged(1), |it| {
+        *it == purged(2)
+    })
+    .await;
 }

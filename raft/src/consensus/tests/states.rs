@@ -6,12 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use imprint_proto::batch::StampedBatch;
-use imprint_proto::ids::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::super::{Group, GroupsConfig, Machine, OpenGroupError, ProposeError};
-use super::cluster::{TestCluster, batch, deadline, leader};
+use super::cluster::{TestCluster, batch, deadline, hand_over, leader};
 use super::snapshots::Digest;
+use crate::disk::RealDisk;
 
 const GROUP: u64 = 5;
 
@@ -97,25 +97,14 @@ fn long() -> bool {
     std::env::var_os("SNAPSHOT_SECONDS").is_some()
 }
 
-async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let waiting = async {
-        while !is_so() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), waiting)
-        .await
-        .unwrap_or_else(|_| panic!("never: {what}"));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_log_of_a_state_does_not_grow_and_a_restart_finds_the_state() {
     let mut cluster = TestCluster::start(1, often()).await;
     let replicas = cluster.open_group_with(GROUP, digest).await;
     let end = 5_000;
     write(&replicas, end).await;
     let group = leader(&replicas);
-    until("all but the last snapshots' log is purged", || {
+    eventually!("all but the last snapshots' log is purged", {
         let purged = group.journal().purged().map_or(0, |pos| pos.index);
         let last = group.journal().last().map_or(0, |pos| pos.index);
         last - purged < 4 * 200 + 500
@@ -141,7 +130,7 @@ async fn snapshots_and_purges_under_load_with_a_slow_replica() {
     let seconds =
         std::env::var("SNAPSHOT_SECONDS").map_or(0, |text| text.parse().expect("seconds"));
     let end = tokio::time::Instant::now() + Duration::from_secs(seconds);
-    let cluster = TestCluster::start(3, often()).await;
+    let cluster = TestCluster::start_threaded(3, often(), |_| RealDisk).await;
     let replicas = cluster.open_group_with(GROUP, slow_on_three).await;
     let mut written = 0;
     loop {
@@ -161,46 +150,48 @@ async fn load_with_one_away(cluster: &TestCluster, replicas: &Replicas, written:
     cluster.heal(away);
     let state = write(replicas, 500).await;
     check_count(written, 4_500, &state);
-    until("every replica has applied everything", || {
-        let mut applied = replicas.values().map(|group| group.commit_offset());
-        let first = applied.next().expect("three replicas");
-        first >= *written && (long() || first == *written) && applied.all(|other| other == first)
-    })
+    let patience = Duration::from_secs(30);
+    eventually!(
+        within = patience,
+        "every replica has applied everything",
+        [1, 2, 3].map(|node| replicas[&node].commit_offset()),
+        |ends| *ends == [ends[0]; 3] && ends[0] >= *written && (long() || ends[0] == *written)
+    )
     .await;
     // Each replica purges up to its snapshot before the newest one: a slow one that has just caught up may have taken but one
     // of the whole round, so a little more has to come.
     let goal = *written - 2_500;
-    let patience = tokio::time::Instant::now() + Duration::from_secs(30);
-    let has = |group: &Arc<Group>| group.journal().start_offset() > goal;
-    while !replicas.values().all(has) {
-        if tokio::time::Instant::now() >= patience {
-            replicas.values().for_each(show);
-            panic!("not every replica has purged; written {written}");
+    eventually!(
+        within = patience,
+        format!("every replica purges beyond {goal}"),
+        {
+            if replicas
+                .values()
+                .all(|it| it.journal().start_offset() > goal)
+            {
+                return Ok(());
+            }
+            check_count(written, 50, &write(replicas, 50).await);
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            Err(Vec::from_iter(replicas.values().map(show)))
         }
-        let state = write(replicas, 50).await;
-        check_count(written, 50, &state);
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    )
+    .await;
     // The state is the same everywhere: whoever leads answers from its own.
-    let (node, next) = replicas
+    let (node, _) = replicas
         .iter()
         .find(|(_, group)| !group.is_leader())
         .expect("at most one leads");
-    while !next.is_leader() {
-        match replicas.values().find(|group| group.is_leader()) {
-            Some(leading) => drop(leading.transfer_leader(NodeId(*node)).await),
-            None => tokio::time::sleep(Duration::from_millis(5)).await,
-        }
-    }
+    hand_over(replicas, *node).await;
     let state = write(replicas, 50).await;
     check_count(written, 50, &state);
 }
 
 /// Where a replica stands, for whoever reads of a failure.
-fn show(group: &Arc<Group>) {
+fn show(group: &Arc<Group>) -> String {
     let metrics = group.raft().metrics();
     let m = metrics.borrow_watched();
-    eprintln!(
+    format!(
         "replica {}: {:?} in term {}, start {}, log purged {:?} last {:?}, core: applied {:?} snapshot {:?} purged {:?}",
         group.replica_id(),
         m.state,
@@ -211,7 +202,7 @@ fn show(group: &Arc<Group>) {
         m.last_applied,
         m.snapshot,
         m.purged,
-    );
+    )
 }
 
 /// Everything that was written is counted in the state, and nothing else.
@@ -229,13 +220,13 @@ fn replicas_but(replicas: &Replicas, away: u64) -> Replicas {
     others.map(|(id, group)| (*id, group.clone())).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_state_that_can_not_be_had_is_refused_by_the_file_s_name() {
-    let mut cluster = TestCluster::start(1, often()).await;
+    let mut cluster = TestCluster::start_on_files(1, often()).await;
     let replicas = cluster.open_group_with(GROUP, digest).await;
     write(&replicas, 1_500).await;
     let group = leader(&replicas);
-    until("something is purged", || group.journal().purged().is_some()).await;
+    eventually!("something is purged", group.journal().purged().is_some()).await;
     let dir = group.journal().dir().to_owned();
     drop((group, replicas));
     cluster.stop(1).await;

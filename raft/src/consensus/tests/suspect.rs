@@ -10,34 +10,11 @@ use super::super::integrity::eligibility::IneligibleReason;
 use super::super::integrity::suspect::SuspectReplicas;
 use super::super::membership::volume_replacement::VolumeReplacement;
 use super::super::{Group, GroupsConfig, ProposeError};
-use super::cluster::{TestCluster, batch, deadline, leader, real_io};
+use super::cluster::{TestCluster, batch, deadline, disks, elected, io_on, leader};
 use crate::disk::sim::{Call, Loss};
-use crate::disk::{Io, RealOffload, SimDisk, SpaceLevel};
-use crate::seams::SystemClock;
+use crate::disk::{RealDisk, SimDisk, SpaceLevel};
 
 const GROUP: u64 = 5;
-
-pub(super) fn io_on(disk: &SimDisk) -> Io {
-    let offload = RealOffload::new(tokio::runtime::Handle::current());
-    Io::new(
-        Arc::new(disk.clone()),
-        Arc::new(offload),
-        Arc::new(SystemClock),
-    )
-}
-
-fn disks() -> BTreeMap<u64, SimDisk> {
-    (1..=3).map(|id| (id, SimDisk::new())).collect()
-}
-
-pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let waited = tokio::time::timeout(Duration::from_secs(30), async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    });
-    waited.await.unwrap_or_else(|_| panic!("never: {what}"));
-}
 
 /// Has the syncs of segments fail once the replica holds this many messages.
 fn break_syncs(disk: &SimDisk, replica: &Arc<Group>, from_offset: u64) {
@@ -69,7 +46,7 @@ async fn write(replicas: &BTreeMap<u64, Arc<Group>>, text: &[u8]) {
         .expect("a majority is up");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_replica_whose_sync_failed_neither_leads_nor_votes_until_a_leader_brought_it_on() {
     let disks = disks();
     let config = GroupsConfig::default();
@@ -85,8 +62,8 @@ async fn a_replica_whose_sync_failed_neither_leads_nor_votes_until_a_leader_brou
     // Not a sync before that: what fails has to take something along that is missed.
     break_syncs(&disks[&follower], &replicas[&follower], 2);
     write(&replicas, b"its sync fails there").await;
-    until("the failure is noticed", || failed.has_failed()).await;
-    until("the marker is written", || has_marker(&disks[&follower])).await;
+    eventually!("the failure is noticed", failed.has_failed()).await;
+    eventually!("the marker is written", has_marker(&disks[&follower])).await;
     cluster.stop(follower).await;
     disks[&follower].set_fault(None);
     disks[&follower].crash(1, Loss::DropAll);
@@ -120,15 +97,15 @@ async fn a_replica_whose_sync_failed_neither_leads_nor_votes_until_a_leader_brou
     replicas.insert(follower, Arc::clone(&suspect));
     replicas.insert(others[0], healthy);
     replicas.insert(others[1], second);
-    until("the healthy ones elect one of them", || {
-        replicas.values().any(|group| group.is_leader())
+    elected(&replicas).await;
+    write(&replicas, b"after").await;
+    eventually!("it is trusted again", suspect.may_lead()).await;
+    eventually!("the marker is gone", !has_marker(&disks[&follower])).await;
+    let end = leader(&replicas).commit_offset();
+    eventually!("it has everything", suspect.commit_offset(), |it| {
+        *it == end
     })
     .await;
-    write(&replicas, b"after").await;
-    until("it is trusted again", || suspect.may_lead()).await;
-    until("the marker is gone", || !has_marker(&disks[&follower])).await;
-    let end = leader(&replicas).commit_offset();
-    until("it has everything", || suspect.commit_offset() == end).await;
 }
 
 /// Three nodes whose replicas hold one message, and know all of their logs to be committed.
@@ -141,7 +118,7 @@ async fn all_hold_one(disks: &BTreeMap<u64, SimDisk>) -> (TestCluster, BTreeMap<
         let journal = group.journal();
         group.commit_offset() == 1 && journal.committed() == journal.last()
     };
-    until("all have it", || replicas.values().all(is_settled)).await;
+    eventually!("all have it", replicas.values().all(is_settled)).await;
     (cluster, replicas)
 }
 
@@ -165,17 +142,17 @@ async fn only_the_suspect(
     cluster.open_on(suspect, GROUP).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_suspect_that_lost_nothing_needs_no_leader() {
     let disks = disks();
     let (mut cluster, _) = all_hold_one(&disks).await;
     let suspect = only_the_suspect(&mut cluster, &disks, 2, |_| ()).await;
-    until("it is trusted", || suspect.may_lead()).await;
-    until("the marker is gone", || !has_marker(&disks[&2])).await;
+    eventually!("it is trusted", suspect.may_lead()).await;
+    eventually!("the marker is gone", !has_marker(&disks[&2])).await;
 }
 
 /// Where its log ended isn't known: what is left of it may look whole.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn behind_a_marker_that_cannot_be_read_it_has_to_hear_a_leader() {
     let disks = disks();
     let config = GroupsConfig::default();
@@ -188,11 +165,11 @@ async fn behind_a_marker_that_cannot_be_read_it_has_to_hear_a_leader() {
     assert!(suspect.is_ineligible(IneligibleReason::MayHaveLostEntries) && !suspect.is_leader());
     cluster.restart(3, config.clone(), io_on(&disks[&3])).await;
     cluster.open_on(3, GROUP).await;
-    until("it is trusted again", || suspect.may_lead()).await;
-    until("the marker is gone", || !has_marker(&disks[&2])).await;
+    eventually!("it is trusted again", suspect.may_lead()).await;
+    eventually!("the marker is gone", !has_marker(&disks[&2])).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_disk_that_fails_again_hides_nothing_of_what_is_missing() {
     let disks = disks();
     let (mut cluster, _) = all_hold_one(&disks).await;
@@ -210,7 +187,7 @@ async fn a_disk_that_fails_again_hides_nothing_of_what_is_missing() {
 }
 
 /// It may not campaign, which would wake the others.
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_suspect_that_comes_back_into_a_sleeping_group_hears_its_leader() {
     let (cluster, replicas) = all_hold_one(&disks()).await;
     let (id, follower) = replicas
@@ -234,15 +211,16 @@ async fn a_suspect_that_comes_back_into_a_sleeping_group_hears_its_leader() {
     reopened.await.expect("its files are whole");
     let suspect = groups.get(GROUP).expect("opened again");
     assert!(suspect.is_ineligible(IneligibleReason::MayHaveLostEntries));
-    until("it hears its leader", || {
+    eventually!(
+        "it hears its leader",
         suspect.staleness(&node.peers).is_some()
-    })
+    )
     .await;
     write(&replicas, b"another").await;
-    until("it is trusted again", || suspect.may_lead()).await;
+    eventually!("it is trusted again", suspect.may_lead()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn when_most_are_suspect_the_longest_log_among_them_may_lead() {
     let disks = disks();
     let config = GroupsConfig::default();
@@ -262,16 +240,13 @@ async fn when_most_are_suspect_the_longest_log_among_them_may_lead() {
             .await;
         replicas.insert(id, cluster.open_on(id, GROUP).await);
     }
-    until("one of them leads", || {
-        replicas.values().any(|group| group.is_leader())
-    })
-    .await;
+    elected(&replicas).await;
     write(&replicas, b"goes on").await;
-    until("no marker is left", || !disks.values().any(has_marker)).await;
+    eventually!("no marker is left", !disks.values().any(has_marker)).await;
     assert_eq!(leader(&replicas).commit_offset(), 2);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_marker_that_cannot_be_read_makes_every_group_suspect() {
     let disk = SimDisk::new();
     let config = GroupsConfig::default();
@@ -288,11 +263,11 @@ async fn a_marker_that_cannot_be_read_makes_every_group_suspect() {
     replicas.insert(1, cluster.open_on(1, GROUP).await);
     assert!(has_marker(&disk));
     // Alone it is most of its group.
-    until("it leads again", || replicas[&1].is_leader()).await;
-    until("the marker is gone", || !has_marker(&disk)).await;
+    eventually!("it leads again", replicas[&1].is_leader()).await;
+    eventually!("the marker is gone", !has_marker(&disk)).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_replica_without_room_takes_no_data_and_catches_up_when_there_is_some() {
     let disks = disks();
     let cluster = TestCluster::start_on(3, GroupsConfig::default(), |id| io_on(&disks[&id])).await;
@@ -304,7 +279,7 @@ async fn a_replica_without_room_takes_no_data_and_catches_up_when_there_is_some(
         .expect("two of three follow")
         .0;
     let end = |id: &u64| replicas[id].journal().next_offset();
-    until("all have it", || replicas.keys().all(|id| end(id) == 1)).await;
+    eventually!("all have it", replicas.keys().all(|id| end(id) == 1)).await;
     let space = Arc::clone(&cluster.nodes[&follower].groups.io.space);
     space.set_level(SpaceLevel::Full);
     let term = leader(&replicas).epoch();
@@ -314,7 +289,7 @@ async fn a_replica_without_room_takes_no_data_and_catches_up_when_there_is_some(
     assert_eq!(end(&follower), 1);
     assert_eq!(leader(&replicas).epoch(), term, "it disturbed the leader");
     space.set_level(SpaceLevel::Enough);
-    until("it caught up", || end(&follower) == 21).await;
+    eventually!("it caught up", end(&follower), |it| *it == 21).await;
 
     let leading = leader(&replicas);
     let node = *replicas
@@ -332,7 +307,7 @@ async fn a_replica_without_room_takes_no_data_and_catches_up_when_there_is_some(
         .expect("a leader without room is heard");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn without_room_anywhere_a_new_leader_finds_its_followers_and_control_entries_go_on() {
     let disks = disks();
     let cluster = TestCluster::start_on(3, GroupsConfig::default(), |id| io_on(&disks[&id])).await;
@@ -341,7 +316,7 @@ async fn without_room_anywhere_a_new_leader_finds_its_followers_and_control_entr
         write(&replicas, b"everywhere").await;
     }
     let all_have = || replicas.values().all(|g| g.journal().next_offset() == 20);
-    until("all have it", all_have).await;
+    eventually!("all have it", all_have()).await;
     for node in cluster.nodes.values() {
         node.groups.io.space.set_level(SpaceLevel::Full);
     }
@@ -353,12 +328,12 @@ async fn without_room_anywhere_a_new_leader_finds_its_followers_and_control_entr
     leader(&replicas)
         .transfer_leader(imprint_proto::ids::NodeId(other))
         .await;
-    until("the other one leads", || replicas[&other].is_leader()).await;
+    eventually!("the other one leads", replicas[&other].is_leader()).await;
     let start = replicas[&other].trim(10, deadline()).await;
     assert_eq!(start.expect("trims go on"), 10);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn full_followers_accept_what_blocks_a_trim() {
     let cluster = TestCluster::start(3, GroupsConfig::default()).await;
     let replicas = cluster.open_group(GROUP).await;
@@ -375,7 +350,7 @@ async fn full_followers_accept_what_blocks_a_trim() {
     assert_eq!(leading.trim(1, deadline()).await.expect("a quorum"), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_without_room_waits_and_its_group_goes_on() {
     let disks = disks();
     let cluster = TestCluster::start_on(3, GroupsConfig::default(), |id| io_on(&disks[&id])).await;
@@ -399,7 +374,7 @@ async fn a_snapshot_without_room_waits_and_its_group_goes_on() {
         let mut nodes = cluster.nodes.values();
         nodes.all(|node| node.groups.io.space.waiting() > 0)
     };
-    until("every replica's snapshot waits", waiting).await;
+    eventually!("every replica's snapshot waits", waiting()).await;
     for node in cluster.nodes.values() {
         assert!(!node.groups.io.has_failed());
         // As somebody does who sees room: data may go on, the snapshot finds none yet.
@@ -411,18 +386,18 @@ async fn a_snapshot_without_room_waits_and_its_group_goes_on() {
         cluster.nodes[id].groups.io.space.retry();
     }
     let written = |disk: &SimDisk| disk.files().iter().any(|path| is_snapshot(path));
-    until("the snapshots are written", || disks.values().all(written)).await;
+    eventually!("the snapshots are written", disks.values().all(written)).await;
     write(&replicas, b"and on").await;
 }
 
 /// A node that takes them for missing would vote as if nothing had happened.
-#[tokio::test]
-async fn markers_that_are_no_files_are_not_taken_for_missing() {
+#[test]
+fn markers_that_are_no_files_are_not_taken_for_missing() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     for marker in ["suspect", "renewed", "version"] {
         std::fs::create_dir(dir.path().join(marker)).expect("made");
     }
-    let io = real_io();
+    let io = io_on(&RealDisk);
     assert!(SuspectReplicas::load(&io, dir.path(), || vec![7]).is_suspect(7));
     assert!(VolumeReplacement::load(&io, dir.path()).is_err());
     assert!(crate::version_mark::load(io.disk.as_ref(), dir.path()).is_err());

@@ -1,23 +1,20 @@
 //! When terms change: not for a follower with a slow disk, and at once after a split vote.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use super::super::GroupsConfig;
-use super::cluster::{TestCluster, batch, deadline, leader};
+use super::cluster::{TestCluster, batch, deadline, disks, leader};
 use super::links::{Fault, Links, ms, timing};
-use super::suspect::{io_on, until};
-use crate::disk::SimDisk;
 use crate::disk::sim::Call;
 
 const GROUP: u64 = 5;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_follower_whose_syncs_take_long_follows_and_disturbs_nobody() {
-    let disks: BTreeMap<u64, SimDisk> = (1..=3).map(|id| (id, SimDisk::new())).collect();
+    let disks = disks();
     let config = GroupsConfig::default();
-    let cluster = TestCluster::start_on(3, config.clone(), |id| io_on(&disks[&id])).await;
+    let cluster = TestCluster::start_threaded(3, config.clone(), |id| disks[&id].clone()).await;
     let replicas = cluster.open_group(GROUP).await;
     let leading = leader(&replicas);
     let slow = *replicas
@@ -42,9 +39,12 @@ async fn a_follower_whose_syncs_take_long_follows_and_disturbs_nobody() {
     assert_eq!(leading.epoch(), term);
     assert!(replicas.values().all(|group| group.epoch() == term));
     disks[&slow].set_fault(None);
-    until("it has caught up", || {
-        replicas[&slow].commit_offset() == written
-    })
+    eventually!(
+        within = Duration::from_secs(30),
+        "it has caught up",
+        replicas[&slow].commit_offset(),
+        |it| *it == written
+    )
     .await;
     assert_eq!(leading.epoch(), term);
 }
@@ -71,7 +71,7 @@ async fn a_split_vote_between_the_two_survivors_is_resolved_at_once() {
     tokio::time::sleep(ms(5)).await;
     links.heal();
     links.cut(1, &[2, 3], Fault::Refuse);
-    until("the higher id leads", || replicas[&3].is_leader()).await;
+    eventually!("the higher id leads", replicas[&3].is_leader()).await;
     assert_eq!(replicas[&3].epoch(), 3);
     assert!(died.elapsed() < ms(60), "{:?}", died.elapsed());
 }

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::{Group, GroupsConfig, NoMachine, ProposeError};
-use super::cluster::{SEGMENT_BYTES, TestCluster, batch, deadline, leader, real_io, until};
+use super::cluster::{
+    SEGMENT_BYTES, TestCluster, all_commit, batch, deadline, io_on, leader, threaded_io,
+};
 use crate::disk::sim::Loss;
-use crate::disk::{Io, RealOffload, SimDisk, SpaceLevel};
+use crate::disk::{RealDisk, SimDisk, SpaceLevel};
 use crate::journal::{ReadError, RollSettings};
-use crate::seams::SystemClock;
 
 const GROUP: u64 = 5;
 type Replicas = BTreeMap<u64, Arc<Group>>;
@@ -46,13 +47,14 @@ fn bytes_from(group: &Group, offset: u64) -> Vec<bytes::Bytes> {
 }
 
 async fn until_equal(replicas: &Replicas, start: u64, end: u64) {
-    until("all replicas are equal", || {
-        replicas.values().all(|group| {
-            let journal = group.journal();
-            (journal.start_offset(), group.commit_offset()) == (start, end)
-                && bases(group) == bases(&leader(replicas))
-        })
-    })
+    let state = |it: &Group| (it.journal().start_offset(), it.commit_offset(), bases(it));
+    eventually!(
+        format!("all replicas hold {start}..{end} in equal segments"),
+        Vec::from_iter(replicas.values().map(|group| state(group))),
+        |states| states
+            .iter()
+            .all(|it| *it == (start, end, states[0].2.clone()))
+    )
     .await;
     let expected = bytes_from(&leader(replicas), start);
     for group in replicas.values() {
@@ -76,15 +78,17 @@ async fn left_behind(cluster: &TestCluster, replicas: &Replicas, count: u64) -> 
 }
 
 async fn until_caught_up(lagging: &Group, end: u64) {
-    until("the lagging replica has caught up", || {
-        lagging.commit_offset() == end
-    })
+    eventually!(
+        "the lagging replica has caught up",
+        lagging.commit_offset(),
+        |it| *it == end
+    )
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_trim_takes_whole_segments_on_every_replica() {
-    let cluster = TestCluster::start(3, GroupsConfig::default()).await;
+    let cluster = TestCluster::start_on_files(3, GroupsConfig::default()).await;
     let replicas = cluster.open_group(GROUP).await;
     let end = write(&replicas, 40).await;
     let leading = leader(&replicas);
@@ -100,11 +104,12 @@ async fn a_trim_takes_whole_segments_on_every_replica() {
     );
     until_equal(&replicas, 20, end).await;
     let kept: Vec<u64> = before.iter().copied().filter(|b| *b > 20).collect();
-    until("segments below are deleted everywhere", || {
+    eventually!(
+        "segments below are deleted everywhere",
         replicas
             .values()
             .all(|group| bases(group)[1..] == kept && bases(group)[0] <= 20)
-    })
+    )
     .await;
     let files = |group: &Group| {
         let files = std::fs::read_dir(group.journal().dir()).expect("there");
@@ -113,15 +118,16 @@ async fn a_trim_takes_whole_segments_on_every_replica() {
             .filter(|name| name.to_string_lossy().ends_with(".seg"))
             .count()
     };
-    until("the files of the kept segments are left", || {
+    eventually!(
+        "the files of the kept segments are left",
         replicas
             .values()
             .all(|group| files(group) == kept.len() + 1)
-    })
+    )
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_trim_never_goes_back_nor_beyond_what_is_committed() {
     let cluster = TestCluster::start(3, GroupsConfig::default()).await;
     let replicas = cluster.open_group(GROUP).await;
@@ -158,7 +164,7 @@ async fn a_trim_never_goes_back_nor_beyond_what_is_committed() {
     assert_eq!(write(&replicas, 1).await, 11, "the next offset is the end");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn other_settings_end_segments_at_the_same_places_everywhere() {
     let cluster = TestCluster::start(3, GroupsConfig::default()).await;
     let replicas = cluster.open_group(GROUP).await;
@@ -184,7 +190,7 @@ async fn other_settings_end_segments_at_the_same_places_everywhere() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_replica_behind_the_cut_gets_the_cut_and_then_the_kept_log() {
     let cluster = TestCluster::start(3, GroupsConfig::default()).await;
     let replicas = cluster.open_group(GROUP).await;
@@ -206,9 +212,10 @@ async fn a_replica_behind_the_cut_gets_the_cut_and_then_the_kept_log() {
         .trim(50, deadline())
         .await
         .expect("two of three are up");
-    until("the log that the lagging replica needs is gone", || {
+    eventually!(
+        "the log that the lagging replica needs is gone",
         others.values().all(|g| bases(g)[0] > 10)
-    })
+    )
     .await;
 
     cluster.heal(*away);
@@ -226,7 +233,7 @@ async fn a_replica_behind_the_cut_gets_the_cut_and_then_the_kept_log() {
     assert_eq!(names(lagging), names(&leader(&replicas)));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_tail_is_replicated_without_a_limit() {
     let config = GroupsConfig {
         catch_up_bytes_per_second: 1,
@@ -235,14 +242,11 @@ async fn the_tail_is_replicated_without_a_limit() {
     let cluster = TestCluster::start(3, config).await;
     let replicas = cluster.open_group(GROUP).await;
     let end = write(&replicas, 200).await;
-    until("every replica has everything", || {
-        replicas.values().all(|group| group.commit_offset() == end)
-    })
-    .await;
+    all_commit(&replicas, end).await;
 }
 
 /// Producers that send faster than the tail's cache holds are not held up either.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn what_was_written_just_now_is_replicated_without_a_limit() {
     let config = GroupsConfig {
         catch_up_bytes_per_second: 1,
@@ -256,7 +260,7 @@ async fn what_was_written_just_now_is_replicated_without_a_limit() {
     until_caught_up(&lagging, end).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_lagging_replica_is_served_from_the_disk_at_the_limit() {
     let config = GroupsConfig {
         catch_up_bytes_per_second: 1 << 20,
@@ -276,28 +280,21 @@ async fn a_lagging_replica_is_served_from_the_disk_at_the_limit() {
     );
 }
 
-/// One node on a disk whose power goes now and then, in the middle of writes and trims.
+/// One node on a disk whose power goes now and then, in the middle of writes and trims that run on other threads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_killed_between_trim_snapshot_and_purge_starts_again() {
     let disk = SimDisk::new();
     let config = GroupsConfig::default();
-    // A process that was killed leaves nothing but its disk.
-    let io = || {
-        let offload = RealOffload::new(tokio::runtime::Handle::current());
-        Io::new(
-            Arc::new(disk.clone()),
-            Arc::new(offload),
-            Arc::new(SystemClock),
-        )
-    };
-    let mut cluster = TestCluster::start_on(1, config.clone(), |_| io()).await;
+    let mut cluster = TestCluster::start_threaded(1, config.clone(), |_| disk.clone()).await;
     let (mut acked, mut trimmed) = (0, 0);
     for round in 0..24_u64 {
         let replicas = cluster.open_group(GROUP).await;
         let group = leader(&replicas);
-        until("what was acknowledged is committed", || {
-            group.commit_offset() >= acked
-        })
+        eventually!(
+            "what was acknowledged is committed",
+            group.commit_offset(),
+            |it| *it >= acked
+        )
         .await;
         assert!(group.journal().start_offset() >= trimmed);
         // A trim may be applied again meanwhile.
@@ -338,12 +335,12 @@ async fn a_node_that_is_killed_between_trim_snapshot_and_purge_starts_again() {
                 Loss::KeepSome
             },
         );
-        cluster.restart(1, config.clone(), io()).await;
+        cluster.restart(1, config.clone(), threaded_io(&disk)).await;
     }
     assert!(trimmed > 0 && acked > 100, "{trimmed} {acked}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn what_a_stop_left_undone_is_done_at_the_next_start() {
     let mut cluster = TestCluster::start(1, GroupsConfig::default()).await;
     let replicas = cluster.open_group(GROUP).await;
@@ -359,23 +356,25 @@ async fn what_a_stop_left_undone_is_done_at_the_next_start() {
         .open_replica(GROUP, 1, |_| Box::new(NoMachine))
         .await
         .expect("it opens");
-    until("segments below the start are deleted", || {
+    eventually!(
+        "segments below the start are deleted",
         bases(&group).len() < before.len() && bases(&group).get(1) > Some(&30)
-    })
+    )
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_replica_opens_without_a_look_into_sealed_segments() {
-    let mut cluster = TestCluster::start(1, GroupsConfig::default()).await;
+    let mut cluster = TestCluster::start_on_files(1, GroupsConfig::default()).await;
     let replicas = cluster.open_group(GROUP).await;
     write(&replicas, 40).await;
     // Then the log begins with a batch, whose term openraft asks for.
     let trimmed = leader(&replicas).trim(10, deadline()).await;
     trimmed.expect("committed");
-    until("the log begins with a sealed segment", || {
+    eventually!(
+        "the log begins with a sealed segment",
         leader(&replicas).journal().purged().is_some()
-    })
+    )
     .await;
     let sealed: Vec<_> = leader(&replicas)
         .journal()
@@ -401,7 +400,7 @@ async fn a_replica_opens_without_a_look_into_sealed_segments() {
 }
 
 /// It takes no data, so it never gets to the trim that stands behind some.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_follower_with_a_full_disk_lets_go_what_the_others_have_trimmed() {
     // The leader still has all that the follower lacks, or not even that.
     for trimmed in [20, 75] {
@@ -418,7 +417,7 @@ async fn a_follower_with_a_full_disk_lets_go_what_the_others_have_trimmed() {
             .trim(trimmed, deadline())
             .await
             .expect("two take it");
-        until("its segments are deleted", || {
+        eventually!("its segments are deleted", {
             let first = bases(lagging).first().copied();
             first.is_none_or(|base| base >= trimmed.min(end) - 8)
         })
@@ -429,10 +428,10 @@ async fn a_follower_with_a_full_disk_lets_go_what_the_others_have_trimmed() {
 }
 
 /// Groups are files of one kind in directories of numbers, so a wrong copy is soon made.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn another_groups_snapshot_trims_nothing() {
     const OTHER: u64 = GROUP + 1;
-    let mut cluster = TestCluster::start(1, GroupsConfig::default()).await;
+    let mut cluster = TestCluster::start_on_files(1, GroupsConfig::default()).await;
     let replicas = cluster.open_group(GROUP).await;
     write(&replicas, 40).await;
     let other = cluster.open_group(OTHER).await;
@@ -448,17 +447,17 @@ async fn another_groups_snapshot_trims_nothing() {
     leading.trim(30, deadline()).await.expect("it leads");
     let groups = cluster.path_of(1).join("groups");
     let snapshot = |group: u64| groups.join(format!("{group:020}")).join("snapshot");
-    until("there is a snapshot", || snapshot(GROUP).exists()).await;
+    eventually!("there is a snapshot", snapshot(GROUP).exists()).await;
     drop((leading, replicas, other));
     cluster.kill(1).await;
     std::fs::copy(snapshot(GROUP), snapshot(OTHER)).expect("it is there");
-    cluster.revive(1, real_io()).await;
+    cluster.revive(1, io_on(&RealDisk)).await;
     let group = cluster.open_on(1, OTHER).await;
     assert_eq!(group.journal().start_offset(), 0);
     assert_eq!(bytes_from(&group, 0).len(), 40);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_catch_up_limit_is_lifted_when_the_in_sync_follower_has_a_full_disk() {
     let config = GroupsConfig {
         catch_up_bytes_per_second: 1,
@@ -471,7 +470,7 @@ async fn the_catch_up_limit_is_lifted_when_the_in_sync_follower_has_a_full_disk(
     let mut others = replicas.iter().filter(|(_, g)| !Arc::ptr_eq(g, &lagging));
     let (full, follower) = others.find(|(_, g)| !g.is_leader()).expect("a follower");
     // A full follower accepts the write itself while it takes the lagging node for dead.
-    until("the follower sees the others", || {
+    eventually!("the follower sees the others", {
         let mut members = follower.members().into_iter();
         members.all(|(id, node, _)| id == follower.replica || follower.peers.is_alive(node))
     })

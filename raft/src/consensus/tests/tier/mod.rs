@@ -11,13 +11,13 @@ use super::super::history::{
     HistoryStatus, LocalRetention, StepError, Swept, TierConfig, TierCounts, TierError,
 };
 use super::super::{Group, GroupsConfig, Reconfigured};
-use super::cluster::{TestCluster, deadline, leader, real_io, until};
+use super::cluster::{TestCluster, deadline, io_on, leader};
 use super::history_files::{
     GROUP, Replicas, adopt, files, first_row, flip_bit, follower, path, run_merge, term,
     until_equal, voters, with_history, with_spare_replica, write,
 };
 use crate::causes::with_causes;
-use crate::disk::SpaceLevel;
+use crate::disk::{RealDisk, SpaceLevel};
 use bucket::{MemBucket, Mode, with_flipped_bit};
 
 const PREFIX: &str = "cluster";
@@ -89,8 +89,11 @@ impl Tiered {
     }
 
     async fn until_well(&self) {
-        let is_well = |group: &Arc<Group>| group.history_status() == HistoryStatus::default();
-        until("nothing is wrong", || self.replicas.values().all(is_well)).await;
+        let statuses = || Vec::from_iter(self.replicas.values().map(|it| it.history_status()));
+        eventually!("nothing is wrong", statuses(), |all| {
+            all.iter().all(|it| *it == HistoryStatus::default())
+        })
+        .await;
     }
 
     fn first_object(&self) -> String {
@@ -117,14 +120,11 @@ fn keep_nothing() -> LocalRetention {
 
 /// Repeats the eviction, as a node does.
 async fn evict_all(group: &Group) {
-    let evicting = async {
-        while !files(group).is_empty() {
-            group.evict(keep_nothing()).await.expect("the bucket is up");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+    let left = async || {
+        group.evict(keep_nothing()).await.expect("the bucket is up");
+        files(group)
     };
-    let evicted = tokio::time::timeout(Duration::from_secs(20), evicting).await;
-    evicted.unwrap_or_else(|_| panic!("{:?} stay", files(group).keys()));
+    eventually!("no file is left", left().await, |left| left.is_empty()).await;
 }
 
 /// Reads the offsets that [`write`] gave its first 28 messages, and checks each payload.
@@ -144,7 +144,7 @@ async fn read_all(group: &Arc<Group>) -> Result<(), String> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn evicted_rows_are_read_from_a_peer_and_then_from_the_bucket() {
     let tiered = Tiered::uploaded().await;
     assert_eq!(tiered.upload().await, Ok(0));
@@ -181,13 +181,13 @@ async fn evicted_rows_are_read_from_a_peer_and_then_from_the_bucket() {
     assert_eq!(by_time.expect("the bucket is up"), 15);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_evicted_file_is_not_missing_and_is_not_copied_after_a_restart() {
     let mut tiered = Tiered::uploaded().await;
     let (id, group) = follower(&tiered.replicas);
     evict_all(&group).await;
     tiered.cluster.kill(id).await;
-    tiered.cluster.revive(id, real_io()).await;
+    tiered.cluster.revive(id, io_on(&RealDisk)).await;
     let group = tiered.cluster.open_on(id, GROUP).await;
     tiered.replicas.insert(id, Arc::clone(&group));
     assert_eq!(group.history_status(), HistoryStatus::default());
@@ -195,14 +195,15 @@ async fn an_evicted_file_is_not_missing_and_is_not_copied_after_a_restart() {
 
     write(&tiered.replicas, 8).await;
     assert_eq!(adopt(&tiered.replicas).await, 1);
-    until("it has only the new row", || {
+    eventually!(
+        "it has only the new row",
         group.journal().start_offset() == 32 && files(&group).len() == 2
-    })
+    )
     .await;
     assert_eq!(group.history_status(), HistoryStatus::default());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn eviction_follows_local_retention_and_needs_an_upload_and_the_bucket() {
     let tiered = Tiered::adopted().await;
     let (id, group) = follower(&tiered.replicas);
@@ -251,7 +252,7 @@ async fn eviction_follows_local_retention_and_needs_an_upload_and_the_bucket() {
     assert_eq!(local_start_after(keep_all()).await, 24);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_new_replica_is_promoted_without_the_uploaded_rows_while_the_bucket_hangs() {
     let mut tiered = Tiered::of(with_spare_replica().await);
     write(&tiered.replicas, 28).await;
@@ -260,23 +261,28 @@ async fn a_new_replica_is_promoted_without_the_uploaded_rows_while_the_bucket_ha
     write(&tiered.replicas, 8).await;
     assert_eq!(adopt(&tiered.replicas).await, 1);
     let (leading, (gone, _)) = (tiered.leader(), follower(&tiered.replicas));
-    until("the leader has purged its log", || {
-        leading.journal().segments()[0].base_offset == 32
-    })
+    eventually!(
+        "the leader has purged its log",
+        leading.journal().segments()[0].base_offset,
+        |it| *it == 32
+    )
     .await;
     tiered.replicas.remove(&gone);
-    let (goal, limit) = (voters(&tiered.replicas), deadline());
+    let goal = voters(&tiered.replicas);
 
     tiered.bucket.set(Mode::HangsAfterPut);
     let (uploaded, ()) = tokio::join!(tiered.upload(), async {
-        until("the upload hangs", || tiered.bucket.names().len() == 7).await;
-        while !matches!(
+        eventually!("the upload hangs", tiered.bucket.names().len(), |it| {
+            *it == 7
+        })
+        .await;
+        eventually!(
+            "it is promoted",
             leading.reconfigure(term(&leading), &goal).await,
-            Ok(Reconfigured::Done)
-        ) {
-            assert!(tokio::time::Instant::now() < limit, "never promoted");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+            |outcome| matches!(outcome, Ok(Reconfigured::Done))
+        )
+        .await
+        .expect("done");
         assert_eq!(files(&tiered.replicas[&4]).len(), 2);
         tiered.bucket.set(Mode::Up);
     });
@@ -284,7 +290,7 @@ async fn a_new_replica_is_promoted_without_the_uploaded_rows_while_the_bucket_ha
     assert_eq!(read_all(&tiered.replicas[&4]).await, Ok(()));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_upload_that_reads_back_wrong_times_out_or_is_trimmed_is_not_committed() {
     let tiered = Tiered::adopted().await;
     let leading = tiered.leader();
@@ -303,21 +309,24 @@ async fn an_upload_that_reads_back_wrong_times_out_or_is_trimmed_is_not_committe
 
     tiered.set_bucket(HOUR);
     let (uploaded, ()) = tokio::join!(tiered.upload(), async {
-        until("the upload hangs", || tiered.bucket.names().len() == 3).await;
+        eventually!("the upload hangs", tiered.bucket.names().len(), |it| {
+            *it == 3
+        })
+        .await;
         leading.trim(8, deadline()).await.expect("all are up");
     });
     assert_eq!(uploaded, Err(StepError::Void.into()));
     assert!(!leading.journal().manifest().has_uploads());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_sweep_deletes_only_what_it_has_twice_found_unnamed_and_covered() {
     let tiered = Tiered::adopted().await;
     let (leading, bucket) = (tiered.leader(), &tiered.bucket);
     let swept = |deleted, waiting| Ok(Swept { deleted, waiting });
     bucket.set(Mode::HangsAfterPut);
     let (uploaded, ()) = tokio::join!(tiered.upload(), async {
-        until("the upload hangs", || bucket.names().len() == 1).await;
+        eventually!("the upload hangs", bucket.names().len(), |it| *it == 1).await;
         assert_eq!(leading.sweep(PREFIX, Duration::ZERO).await, swept(0, 0));
         bucket.set(Mode::Up);
     });
@@ -369,7 +378,7 @@ async fn the_sweep_deletes_only_what_it_has_twice_found_unnamed_and_covered() {
     assert_eq!(bucket.names(), [stranger].into());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_fetch_can_ask_without_waiting_and_then_gets_the_bytes_or_the_error() {
     let tiered = Tiered::evicted().await;
     let (_, group) = follower(&tiered.replicas);
@@ -393,7 +402,7 @@ async fn a_fetch_can_ask_without_waiting_and_then_gets_the_bytes_or_the_error() 
     assert_eq!(group.tier_status().bad_objects, [""; 0]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_altered_object_is_an_error_that_names_it_until_it_is_put_back() {
     let tiered = Tiered::evicted().await;
     let (group, name) = (tiered.leader(), tiered.first_object());
@@ -407,23 +416,19 @@ async fn an_altered_object_is_an_error_that_names_it_until_it_is_put_back() {
     assert!(error.contains(&name), "{error}");
     let row = first_row(&group);
     assert_eq!(group.verify_row(&row).await.map(|bad| bad.len()), Ok(1));
-    until("it is lost", || {
-        group.history_status().lost == [row.clone()]
+    eventually!("it is lost", group.history_status().lost, |it| {
+        *it == [row.clone()]
     })
     .await;
     assert_eq!(group.tier_status().bad_objects, [name.as_str()]);
 
     tiered.bucket.objects.lock().insert(name, good);
     assert_eq!(group.verify_row(&row).await, Ok(vec![]));
-    let limit = deadline();
-    while let Err(error) = read_all(&group).await {
-        assert!(tokio::time::Instant::now() < limit, "{error}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually!("it is readable", read_all(&group).await).await;
     tiered.until_well().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_missing_object_that_no_replica_has_can_be_given_up() {
     let tiered = Tiered::evicted().await;
     let (leading, name) = (tiered.leader(), tiered.first_object());
@@ -431,9 +436,10 @@ async fn a_missing_object_that_no_replica_has_can_be_given_up() {
     let error = read_all(&leading).await.expect_err("it is gone");
     assert!(error.contains(&name), "{error}");
     let lost = |group: &Arc<Group>| group.history_status().lost.len();
-    until("all know", || {
+    eventually!(
+        "all know",
         tiered.replicas.values().all(|group| lost(group) == 1)
-    })
+    )
     .await;
 
     let row = first_row(&leading);
@@ -444,7 +450,7 @@ async fn a_missing_object_that_no_replica_has_can_be_given_up() {
     tiered.until_well().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_missing_object_is_uploaded_again_from_the_last_local_copy() {
     let tiered = Tiered::uploaded().await;
     let ((id, keeper), name) = (follower(&tiered.replicas), tiered.first_object());
@@ -458,22 +464,23 @@ async fn a_missing_object_is_uploaded_again_from_the_last_local_copy() {
         .expect("the bucket is up");
     assert_eq!(files(&keeper).len(), 2);
     let leading = tiered.leader();
-    until("the leader has the row", || {
-        leading.history.directory.local_bytes(&first_row(&leading))
-            > first_row(&leading).segment.bytes
-    })
+    eventually!(
+        "the leader has the row",
+        leading.history.directory.local_bytes(&first_row(&leading)),
+        |it| *it > first_row(&leading).segment.bytes
+    )
     .await;
     assert_eq!(tiered.upload().await, Ok(1));
     assert_ne!(tiered.first_object(), name);
     assert_eq!(leading.verify_row(&first_row(&leading)).await, Ok(vec![]));
-    until("it has applied the upload", || {
-        first_row(&keeper) == first_row(&leading)
+    eventually!("it has applied the upload", first_row(&keeper), |it| {
+        *it == first_row(&leading)
     })
     .await;
     evict_all(&keeper).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_damaged_copy_is_not_served_and_is_repaired_from_the_bucket() {
     let tiered = Tiered::uploaded().await;
     let (id, keeper) = follower(&tiered.replicas);
@@ -484,12 +491,12 @@ async fn a_damaged_copy_is_not_served_and_is_repaired_from_the_bucket() {
     flip_bit(path(&keeper, first_row(&keeper).segment_name()), 20_000);
     assert_eq!(read_all(&tiered.leader()).await, Ok(()));
     assert_eq!(read_all(&keeper).await, Ok(()));
-    until("it is repaired", || files(&keeper) == intact).await;
+    eventually!("it is repaired", files(&keeper), |it| *it == intact).await;
     let state = tiered.leader().history_state_of(NodeId(id)).await;
     assert_eq!(state.expect("it answers").missing, []);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn after_a_change_of_prefix_local_rows_are_uploaded_again_and_evicted_ones_stay_readable() {
     let tiered = Tiered::uploaded().await;
     for group in tiered.replicas.values() {

@@ -7,14 +7,30 @@ where
     K: Default + PartialEq,
     F: Future<Output = Result<(Vec<T>, K), E>>,
 {
-    let (mut all, mut token) = (Vec::new(), K::default());
-    loop {
-        let (mut items, next) = fetch(token).await?;
-        all.append(&mut items);
-        if next == K::default() {
-            return Ok(all);
+    fold_pages(Vec::new(), |mut all, token| {
+        let page = fetch(token);
+        async move {
+            let (mut items, next) = page.await?;
+            all.append(&mut items);
+            Ok((all, next))
         }
-        token = next;
+    })
+    .await
+}
+
+/// As [`all_pages`], but `step` folds each page into `state` as it arrives. It can stop early by returning the default token.
+#[doc(hidden)]
+pub async fn fold_pages<S, K, E, F>(mut state: S, mut step: impl FnMut(S, K) -> F) -> Result<S, E>
+where
+    K: Default + PartialEq,
+    F: Future<Output = Result<(S, K), E>>,
+{
+    let mut token = K::default();
+    loop {
+        (state, token) = step(state, token).await?;
+        if token == K::default() {
+            return Ok(state);
+        }
     }
 }
 

@@ -6,38 +6,30 @@ use crate::{
     schemas::READONLY,
     support::btree,
 };
-use imprint_client::{Client, Code, v1};
+use imprint_client::{Client, ClientError, Code, v1};
+use imprint_proto::paging::fold_pages;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns an empty export if the registry was never used.
 pub async fn export(client: &Client) -> Result<v1::ExportSchemasResponse, CliError> {
-    let (mut entries, mut ids, mut page_token) = (Vec::new(), BTreeSet::new(), 0);
-    loop {
-        let mut page = match client
-            .schemas()
-            .export(v1::ExportSchemasRequest { page_token })
-            .await
-        {
-            // While a node has an older release, the cluster has no registry.
-            Err(error) if error.code() == Code::Unimplemented => {
-                return Ok(v1::ExportSchemasResponse::default());
-            }
-            page => page?,
-        };
-        for mut entry in std::mem::take(&mut page.entries) {
+    let start = (v1::ExportSchemasResponse::default(), BTreeSet::new());
+    let pages = fold_pages(start, |(mut all, mut ids), page_token| async move {
+        let request = v1::ExportSchemasRequest { page_token };
+        let page = client.schemas().export(request).await?;
+        for mut entry in page.entries {
             entry.schema.take_if(|schema| !ids.insert(schema.id));
-            entries.push(entry);
+            all.entries.push(entry);
         }
-        page_token = page.next_page_token;
-        if page_token == 0 {
-            let is_used = page.next_id > 1 || !page.configs.is_empty();
-            return Ok(if is_used {
-                v1::ExportSchemasResponse { entries, ..page }
-            } else {
-                Default::default()
-            });
-        }
+        let entries = all.entries;
+        let all = v1::ExportSchemasResponse { entries, ..page };
+        Ok::<_, ClientError>(((all, ids), page.next_page_token))
+    });
+    match pages.await {
+        Ok((all, _)) if all.next_id > 1 || !all.configs.is_empty() => Ok(all),
+        // While a node has an older release, the cluster has no registry.
+        Err(error) if error.code() != Code::Unimplemented => Err(error.into()),
+        _ => Ok(Default::default()),
     }
 }
 

@@ -34,7 +34,7 @@ use crate::{
     version::{BACKUP_RIGHT, KAFKA_ACCESS, KAFKA_CONFIGS, PACKED_BATCHES, RESTORE, WIDE_TOPICS},
 };
 use futures_util::{StreamExt, stream};
-use imprint_proto::{envelope, v1};
+use imprint_proto::{envelope, paging::fold_pages, v1};
 use imprint_raft::seams::Clock;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -300,23 +300,19 @@ impl Backups<'_> {
 
     /// Kafka clients can join a group before its topics exist, and would keep its offsets from being set.
     async fn check_no_members(&self, context: &CallContext) -> Result<(), Failure> {
-        let mut request = v1::ListGroupsRequest::default();
-        loop {
-            let page = self
-                .coordinator
-                .list_groups(request.clone(), context)
-                .await?;
+        fold_pages((), |(), page_token| async move {
+            let request = v1::ListGroupsRequest {
+                page_token,
+                ..Default::default()
+            };
+            let page = self.coordinator.list_groups(request, context).await?;
             if let Some(used) = page.groups.iter().find(|group| group.members > 0) {
-                return Err(not_empty(&format!(
-                    "consumer group {:?} has members",
-                    used.group
-                )));
+                let problem = format!("consumer group {:?} has members", used.group);
+                return Err(not_empty(&problem));
             }
-            if page.next_page_token.is_empty() {
-                return Ok(());
-            }
-            request.page_token = page.next_page_token;
-        }
+            Ok(((), page.next_page_token))
+        })
+        .await
     }
 
     pub async fn restore_offsets(

@@ -10,6 +10,7 @@ use crate::{
     forward::ops::PlaceState,
     request::context::CallContext,
 };
+use imprint_proto::paging::fold_pages;
 use imprint_proto::v1::{self, position::At};
 use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
 
@@ -302,23 +303,25 @@ impl Coordinator {
     /// The groups that the caller may see, a page at a time; the token of the next page is the last name given.
     pub async fn visible_groups(
         &self,
-        mut request: v1::ListGroupsRequest,
+        request: v1::ListGroupsRequest,
         context: &CallContext,
     ) -> Result<v1::ListGroupsResponse, Failure> {
-        let access = &self.node.access;
-        loop {
-            let mut page = self.list_groups(request.clone(), context).await?;
+        let (access, request) = (&self.node.access, &request);
+        fold_pages(Default::default(), |_, token: String| async move {
+            let mut request = request.clone();
+            if !token.is_empty() {
+                request.page_token = token;
+            }
+            let mut page = self.list_groups(request, context).await?;
             page.groups
                 .retain(|one| access.may(context, Right::Describe, Resource::Group(&one.group)));
-            if page.next_page_token.is_empty() {
-                return Ok(page);
+            let mut next = std::mem::take(&mut page.next_page_token);
+            // The first page with a visible group is the reply. Its token must not name a hidden group.
+            if let Some(last) = page.groups.last().filter(|_| !next.is_empty()) {
+                (page.next_page_token, next) = (token_after(&last.group), String::new());
             }
-            // The token must not name a hidden group.
-            if let Some(last) = page.groups.last() {
-                page.next_page_token = token_after(&last.group);
-                return Ok(page);
-            }
-            request.page_token = page.next_page_token;
-        }
+            Ok((page, next))
+        })
+        .await
     }
 }

@@ -24,7 +24,7 @@ use crate::{
     support::btree,
 };
 use imprint_client::Client;
-use imprint_proto::v1;
+use imprint_proto::{paging::fold_pages, v1};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -127,19 +127,17 @@ impl Mirrors {
     }
 
     async fn inventory(&self) -> Result<Inventory, Failure> {
-        let (mut inventory, mut page_token) = (Inventory::default(), 0);
-        loop {
+        fold_pages(Inventory::default(), |mut here, page_token| async move {
             let request = v1::ExportSchemasRequest { page_token };
             let page = Box::pin(self.schemas.export(request, &node_context())).await?;
             for (key, version, schema) in page.entries.iter().filter_map(parts) {
-                inventory.versions.insert(key, version.clone());
-                inventory.guids.insert(version.id, schema.guid.clone());
+                here.versions.insert(key, version.clone());
+                here.guids.insert(version.id, schema.guid.clone());
             }
-            (inventory.configs, page_token) = (page.configs, page.next_page_token);
-            if page_token == 0 {
-                return Ok(inventory);
-            }
-        }
+            here.configs = page.configs;
+            Ok((here, page.next_page_token))
+        })
+        .await
     }
 
     /// Refuses a source for which an id or a version of the registry here means something else.
@@ -148,8 +146,8 @@ impl Mirrors {
         client: &Client,
         link: &LinkSpec,
     ) -> Result<(), Failure> {
-        let (here, mut page_token) = (self.inventory().await?, 0);
-        loop {
+        let here = &self.inventory().await?;
+        fold_pages((), |(), page_token| async move {
             let page = source_page(client, link, page_token).await?;
             for (key, version, schema) in page.entries.iter().filter_map(parts) {
                 if here
@@ -167,11 +165,12 @@ impl Mirrors {
                     )));
                 }
             }
-            page_token = page.next_page_token;
-            if page_token == 0 || here.versions.is_empty() {
-                return Ok(());
+            match here.versions.is_empty() {
+                true => Ok(((), 0)),
+                false => Ok(((), page.next_page_token)),
             }
-        }
+        })
+        .await
     }
 
     /// Makes the registry read-only, unless a switch has just made it writable.
@@ -257,7 +256,7 @@ impl Round<'_> {
     }
 
     async fn copy_registry(&self, client: &Client, next_id: &mut u32) -> Result<Refused, Failure> {
-        let here = self.mirrors.inventory().await?;
+        let here = &self.mirrors.inventory().await?;
         if !here
             .configs
             .iter()
@@ -267,24 +266,26 @@ impl Round<'_> {
             self.as_owner(lines, self.mirrors.lock_registry(&node_context()))
                 .await?;
         }
-        let (mut refused, mut page_token) = (Refused::new(), 0);
         // The subjects that both sides have. The empty name stands for the defaults.
-        let mut shared = BTreeSet::from([String::new()]);
-        let last = loop {
-            let page = source_page(client, self.link, page_token).await?;
-            for (key, version, schema) in page.entries.iter().filter_map(parts) {
-                let known = here.versions.get(&key);
-                shared.extend(known.map(|_| version.subject.clone()));
-                if known != Some(version) || here.guids.get(&version.id) != Some(&schema.guid) {
-                    let problem = self.import_version(version, schema, &refused).await?;
-                    refused.extend(problem.map(|problem| (key, problem)));
+        let shared = BTreeSet::from([String::new()]);
+        let start = (Refused::new(), shared, v1::ExportSchemasResponse::default());
+        let pages = fold_pages(
+            start,
+            |(mut refused, mut shared, _), page_token| async move {
+                let page = source_page(client, self.link, page_token).await?;
+                for (key, version, schema) in page.entries.iter().filter_map(parts) {
+                    let known = here.versions.get(&key);
+                    shared.extend(known.map(|_| version.subject.clone()));
+                    if known != Some(version) || here.guids.get(&version.id) != Some(&schema.guid) {
+                        let problem = self.import_version(version, schema, &refused).await?;
+                        refused.extend(problem.map(|problem| (key, problem)));
+                    }
                 }
-            }
-            page_token = page.next_page_token;
-            if page_token == 0 {
-                break page;
-            }
-        };
+                let next = page.next_page_token;
+                Ok::<_, Failure>(((refused, shared, page), next))
+            },
+        );
+        let (refused, shared, last) = pages.await?;
         if last.next_id > *next_id {
             self.import(v1::ImportSchemasRequest {
                 next_id: last.next_id,

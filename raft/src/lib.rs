@@ -18,6 +18,8 @@ mod owner;
 pub mod panics;
 #[doc(hidden)]
 pub mod planted;
+#[doc(hidden)]
+pub mod ready;
 pub mod rpc;
 pub mod seams;
 pub mod statelog;

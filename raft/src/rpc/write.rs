@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
-use std::task::Poll;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -14,6 +14,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, error::Elapsed, timeout_at};
 
 use super::config::STALL_BYTES;
+use crate::ready::ready_or;
 
 /// Parts from this many bytes on are referenced: below, a copy is cheaper than one more element in the vector.
 const COPY_BELOW: usize = 512;
@@ -171,14 +172,11 @@ impl Pace {
 
     /// Runs `io` until the window ends. Most I/O is ready at once, and needs neither the clock nor a timer.
     pub(super) async fn within<T>(&mut self, io: impl Future<Output = T>) -> Result<T, Elapsed> {
-        let mut io = std::pin::pin!(io);
-        if let Poll::Ready(done) = futures_util::poll!(io.as_mut()) {
-            return Ok(done);
-        }
-        let until = self
-            .until
-            .get_or_insert_with(|| Instant::now() + self.window);
-        timeout_at(*until, io).await
+        ready_or(pin!(async { Ok(io.await) }), |io| async move {
+            let end = || Instant::now() + self.window;
+            timeout_at(*self.until.get_or_insert_with(end), io).await?
+        })
+        .await
     }
 
     /// Bytes went through.

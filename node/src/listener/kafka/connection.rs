@@ -17,7 +17,7 @@ use crate::{
 };
 use bytes::Bytes;
 use imprint_proto::kafka::requests::{self, RequestError};
-use imprint_raft::timers::IdleTimer;
+use imprint_raft::{ready::ready_or, timers::IdleTimer};
 use kafka_protocol::{
     messages::{ApiKey, RequestHeader},
     protocol::{Decodable, StrBytes},
@@ -25,8 +25,8 @@ use kafka_protocol::{
 use std::{
     collections::VecDeque,
     io::{self, IoSlice},
+    pin::pin,
     sync::Arc,
-    task::Poll,
     time::Duration,
 };
 use tokio::{
@@ -256,21 +256,21 @@ async fn unless_stalled<T>(
     core: &Core,
     progress: impl Future<Output = io::Result<T>>,
 ) -> Result<T, Closed> {
-    let mut progress = std::pin::pin!(progress);
-    if let Poll::Ready(written) = futures_util::poll!(progress.as_mut()) {
-        return Ok(written?);
-    }
-    let (budget, started) = (core.read_budget(), Instant::now());
-    let mut since = started;
-    loop {
-        tokio::select! {
-            biased;
-            written = &mut progress => return Ok(written?),
-            () = time_is_up(since, core.limits().slow_reader, budget) => since = Instant::now(),
+    let written = ready_or(pin!(progress), |mut progress| async move {
+        let (budget, started) = (core.read_budget(), Instant::now());
+        let mut since = started;
+        loop {
+            tokio::select! {
+                biased;
+                written = &mut progress => return written,
+                () = time_is_up(since, core.limits().slow_reader, budget) => since = Instant::now(),
+            }
+            if budget.used() > budget.limit() / 2 || since - started >= idle_timeout(core) {
+                core.metrics().slow_reader();
+                return Err(io::ErrorKind::TimedOut.into());
+            }
         }
-        if budget.used() > budget.limit() / 2 || since - started >= idle_timeout(core) {
-            core.metrics().slow_reader();
-            return Err(io::Error::from(io::ErrorKind::TimedOut).into());
-        }
-    }
+    })
+    .await;
+    Ok(written?)
 }

@@ -9,6 +9,7 @@
 
 use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -25,6 +26,7 @@ use super::budget::{self, Allowance};
 use super::outbox::Outbox;
 use super::reply::{Answering, Hold, Replier};
 use super::{ConnInfo, ServerShared};
+use crate::ready::ready_or;
 use crate::rpc::client::Class;
 use crate::rpc::config::MAX_HELLO_BYTES;
 use crate::rpc::hello::{self, Hello, HelloRequest, Refusal, error_payload};
@@ -433,18 +435,14 @@ impl Conn {
 
     /// Waits for bytes of the budget. The socket isn't read meanwhile.
     async fn reserve(&self, bytes: u64) -> Option<budget::Bytes> {
-        let mut taking = std::pin::pin!(self.requests.take(bytes));
-        if let Poll::Ready(taken) = futures_util::poll!(taking.as_mut()) {
-            return taken;
-        }
-        let begun = Instant::now();
-        let taken = taking.await;
-        self.server
-            .stats()
-            .server
-            .memory_wait_us
-            .add_duration(begun.elapsed());
-        taken
+        ready_or(pin!(self.requests.take(bytes)), |taking| async move {
+            let begun = Instant::now();
+            let taken = taking.await;
+            let stats = &self.server.stats().server;
+            stats.memory_wait_us.add_duration(begun.elapsed());
+            taken
+        })
+        .await
     }
 
     fn hold(&self, memory: Option<budget::Bytes>, place: OwnedSemaphorePermit) -> Hold {

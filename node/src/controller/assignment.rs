@@ -3,12 +3,12 @@
 //! The first replica of any partition leads it at first. Leader balance keeps it there only if an operator chose it.
 
 use super::{
-    Command, ControllerState, CreateTopic, TopicRecord, maintenance::AddPartitions,
+    Command, ControllerState, CreateTopic, TopicRecord, maintenance::AddPartitions, moves::Unfit,
     mutation::Mutation, placement::nodes_of,
 };
 use crate::{failure::Failure, version::KAFKA_ADMIN};
 use bytes::Bytes;
-use imprint_proto::{envelope, ids::NodeId};
+use imprint_proto::envelope;
 use std::{collections::BTreeSet, sync::Arc};
 
 /// The nodes of each new partition, the preferred leader first.
@@ -134,22 +134,19 @@ impl ControllerState {
         }
     }
 
-    /// Refuses nodes that cannot be a partition's replicas.
+    /// Refuses nodes that cannot be a partition's replicas. The problems for which Kafka has a message come first.
     pub(crate) fn check_assignment(&self, nodes: &[u64]) -> Result<(), Failure> {
-        if nodes.is_empty() {
-            return Err(invalid(
+        let in_kafka = self.problems_of(nodes).find_map(|problem| match problem {
+            Unfit::Empty => Some(invalid(
                 "The manual partition assignment includes an empty replica list.",
-            ));
-        }
-        for (at, node) in nodes.iter().enumerate() {
-            self.check_registered(NodeId(*node))
-                .map_err(|_| unknown_broker(node))?;
-            if nodes[..at].contains(node) {
-                return Err(invalid(format!(
-                    "The manual partition assignment includes the broker {node} more than once."
-                )));
-            }
-        }
+            )),
+            Unfit::Unregistered(node, _) => Some(unknown_broker(node)),
+            Unfit::Repeated(node) => Some(invalid(format!(
+                "The manual partition assignment includes the broker {node} more than once."
+            ))),
+            Unfit::Leaving(_) => None,
+        });
+        in_kafka.map_or(Ok(()), Err)?;
         self.check_target(nodes)
             .map_err(|failure| invalid(failure.message))
     }

@@ -111,6 +111,14 @@ pub(crate) fn replicas_on(partition: &PartitionRecord, nodes: &[u64]) -> Vec<Rep
         .collect()
 }
 
+/// Why a list of nodes cannot be a partition's replicas.
+pub(super) enum Unfit {
+    Empty,
+    Unregistered(u64, Failure),
+    Repeated(u64),
+    Leaving(u64),
+}
+
 impl ControllerState {
     pub(super) fn set_targets(&mut self, targets: &Targets) -> Result<(), Failure> {
         for nodes in targets.values() {
@@ -123,23 +131,30 @@ impl ControllerState {
         Ok(())
     }
 
+    /// The first problem of each node, in the list's order.
+    pub(super) fn problems_of(&self, nodes: &[u64]) -> impl Iterator<Item = Unfit> {
+        let problems = nodes.iter().enumerate().filter_map(move |(at, &node)| {
+            match self.check_registered(NodeId(node)) {
+                Err(failure) => Some(Unfit::Unregistered(node, failure)),
+                Ok(()) if nodes[..at].contains(&node) => Some(Unfit::Repeated(node)),
+                Ok(()) if self.is_leaving(NodeId(node)) => Some(Unfit::Leaving(node)),
+                Ok(()) => None,
+            }
+        });
+        problems.chain(nodes.is_empty().then_some(Unfit::Empty))
+    }
+
     pub(super) fn check_target(&self, nodes: &[u64]) -> Result<(), Failure> {
         let invalid = |problem: String| Err(Failure::invalid("nodes", problem));
-        if nodes.is_empty() {
-            return invalid("at least one is needed".to_owned());
+        match self.problems_of(nodes).next() {
+            None => Ok(()),
+            Some(Unfit::Empty) => invalid("at least one is needed".to_owned()),
+            Some(Unfit::Unregistered(_, failure)) => Err(failure),
+            Some(Unfit::Repeated(node)) => invalid(format!("node {node} is named twice")),
+            Some(Unfit::Leaving(node)) => Err(Subreason::NodeIneligible.failure(format!(
+                "node {node} is leaving the cluster; `imprint member remove {node} --cancel` keeps it"
+            ))),
         }
-        for (at, node) in nodes.iter().enumerate() {
-            self.check_registered(NodeId(*node))?;
-            if nodes[..at].contains(node) {
-                return invalid(format!("node {node} is named twice"));
-            }
-            if self.is_leaving(NodeId(*node)) {
-                return Err(Subreason::NodeIneligible.failure(format!(
-                    "node {node} is leaving the cluster; `imprint member remove {node} --cancel` keeps it"
-                )));
-            }
-        }
-        Ok(())
     }
 
     fn set_target(&mut self, partition: &mut PartitionRecord, target: &[u64]) {

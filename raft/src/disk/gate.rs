@@ -101,6 +101,7 @@ impl Gate {
 
     /// As [`Gate::stop`], and also refuses work for the writer.
     pub fn close(&self) {
+        // Both flags at once, or a gate that counts as closed could still admit a task.
         self.state.fetch_or(STOPPED | CLOSING, SeqCst);
         self.stop();
     }

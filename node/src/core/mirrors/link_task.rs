@@ -7,7 +7,7 @@
 //! then gets a partial one, and the other mirrors count as left out until the next whole one.
 
 use super::{
-    LinkNotes, MirrorReport, Mirrors, Progress,
+    LinkNotes, MirrorReport, Mirrors, Progress, SOURCE_TIMEOUT,
     checkpoint::{EndOffsets, StoreMode, first_behind},
     groups::{CopiedGroup, Purpose},
     micros, node_context,
@@ -37,7 +37,6 @@ use std::{
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
-const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often progress is polled while a checkpoint is pending or a mirror is copying.
 const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Checkpoints leave out a copying mirror with this much lag, since it would delay them, unless transactions cause it.

@@ -74,6 +74,8 @@ use tokio_util::task::AbortOnDropHandle;
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 /// The timeout of this node's own calls to other nodes.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of a link's periodic reads from its source.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_REASON_BYTES: usize = 1000;
 
 /// Serves `imprint.v1.MirrorService`, and runs the links.

@@ -13,9 +13,7 @@ use crate::journal::history::{
     newest_copy,
 };
 use crate::offline::kind::history_hash;
-
-/// The [`Item::area`] of all that is in `history/`.
-pub(crate) const HISTORY: &str = "history";
+use crate::owner::HISTORY_DIR;
 
 const FROM_LEADER: &str =
     "start the node: it takes the leader's manifest, and deletes nothing until then";
@@ -144,7 +142,7 @@ impl Checker<'_> {
 }
 
 fn item(group: u64, path: &Path, verdict: Verdict, found: impl Into<String>) -> Item {
-    Item::new(HISTORY, Some(group), path, verdict, found)
+    Item::new(HISTORY_DIR, Some(group), path, verdict, found)
 }
 
 fn summary(manifest: &Catalog) -> String {

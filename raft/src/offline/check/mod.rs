@@ -29,7 +29,6 @@ use crate::journal::integrity::damage::BadRange;
 use crate::journal::integrity::digest::SealedDigest;
 use crate::statelog::NodeState;
 use crate::statelog::history::HistoryMarks;
-pub(crate) use history::HISTORY;
 
 /// The severity of a finding, from intact to damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,7 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::super::check::{HISTORY, Place, Report, STATE, Verdict, kept_state};
+use super::super::check::{Place, Report, STATE, Verdict, kept_state};
 use super::super::segment::{Piece, SegmentReader};
 use super::recover;
 use crate::consensus::snapshot::strip_producer_tables;
@@ -17,6 +17,7 @@ use crate::journal::position_resolver::batch_index_at;
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::scan::valid_prefix::walk_below;
 use crate::journal::{OpenError, SegmentName, group_dir, producers};
+use crate::owner::HISTORY_DIR;
 use crate::statelog::{PendingCut, Presence, Record, StateLog, StateLogError};
 
 /// What would be lost.
@@ -104,7 +105,7 @@ pub fn loss(
     let damaged = Vec::from_iter(damaged.filter(|item| item.group == Some(group)));
     let ranges = damaged.iter().filter_map(|item| item.range);
     let from_offset = ranges.filter_map(|range| range.from_offset).min();
-    if from_offset.is_none() && damaged.iter().any(|item| item.area == HISTORY) {
+    if from_offset.is_none() && damaged.iter().any(|item| item.area == HISTORY_DIR) {
         let what = "the damage is in history, which truncating the log would not repair; start the node, and if no replica has the file, see `imprint topic give-up`";
         return Err(wrap(io::Error::other(what)));
     }

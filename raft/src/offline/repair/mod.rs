@@ -16,7 +16,7 @@ use fill::Act;
 pub use fill::{Source, SourceError};
 pub use give_up::{GiveUpError, Loss, give_up, loss};
 
-use super::check::{Fix, HISTORY, Place, Report, STATE, Verdict, group_id};
+use super::check::{Fix, Place, Report, STATE, Verdict, group_id};
 use super::kind::history_hash;
 use crate::datadir::meta_number;
 use crate::datadir::quarantine::Quarantine;
@@ -24,6 +24,7 @@ use crate::disk::{self, ClusterMark, Disk, Io};
 use crate::journal::history::FileHash;
 use crate::journal::integrity::damage::Sidecar;
 use crate::journal::{Journal, JournalConfig, OpenError, SegmentName, group_dir};
+use crate::owner::HISTORY_DIR;
 use crate::statelog::open::repair_copies;
 use crate::statelog::{Presence, StateLog, StateLogError};
 
@@ -72,7 +73,7 @@ pub fn plan(report: &Report, source: Option<&Source>) -> Vec<Step> {
             continue;
         }
         // Each history file is a step of its own, although a row's two have the same offsets.
-        let is_history_file = item.area == HISTORY && matches!(fix, Fix::FillGap { .. });
+        let is_history_file = item.area == HISTORY_DIR && matches!(fix, Fix::FillGap { .. });
         if !is_history_file && steps.iter().any(|step| step.fix == fix) {
             continue;
         }

@@ -11,7 +11,8 @@ use crate::{
     core::{
         access::{Need, Rule, rules::OWNER},
         mirrors::{
-            CALL_TIMEOUT, MAX_REASON_BYTES, Mirrors, StoreMode, names, node_context,
+            CALL_TIMEOUT, MAX_REASON_BYTES, Mirrors, SOURCE_TIMEOUT, StoreMode, names,
+            node_context,
             sources::{SourceClient, unavailable},
             sync::with_deadline,
         },
@@ -22,9 +23,8 @@ use crate::{
 };
 use imprint_mirror::{GroupQuery, SourceError};
 use imprint_proto::v1;
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc};
 
-const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Limit on the omissions that are named, for users and for queues each.
 const MAX_OMISSIONS: usize = 50;
 

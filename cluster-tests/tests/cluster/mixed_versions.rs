@@ -5,12 +5,16 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use imprint_client::v1;
-use imprint_cluster_tests::cluster::{Cluster, binary, eventually, previous_binary};
+use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
 use imprint_cluster_tests::fixture::kafka_parity;
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::Load;
 use imprint_node::version::LATEST;
 
+use crate::released::{VERSION_2, binary_in};
+
+/// The variable that names the binary of the release of logical version 1.
+const VERSION_1: &str = "CLUSTER_TESTS_VERSION_1_BIN";
 pub const TOPIC: &str = "events";
 const NODES: [u64; 3] = [1, 2, 3];
 /// The data directory can't be used; the cluster refuses the node: see docs/errors.md.
@@ -72,9 +76,9 @@ pub fn refused_envelopes(cluster: &Cluster, id: u64) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the previous-version build"]
+#[ignore = "needs the released binary"]
 async fn failure_5_of_5_an_upgrade_stops_half_way_goes_back_and_succeeds_under_load() {
-    let old = previous_binary();
+    let old = binary_in(VERSION_1);
     let mut cluster = Cluster::start_all_with(&old).await;
     let topic = cluster
         .create_topic(TOPIC, &[("segment_bytes", "64KiB")])
@@ -107,12 +111,17 @@ async fn failure_5_of_5_an_upgrade_stops_half_way_goes_back_and_succeeds_under_l
     let reason = refused.metadata().get("imprint-reason");
     assert_eq!(reason.expect("a reason"), "FEATURE_INACTIVE", "{refused}");
     load.wait_for(50).await;
-    let refused = refused_envelopes(&cluster, 3);
-    assert!(refused.is_empty(), "the old node can't read: {refused:?}");
+    // The old release doesn't count what it refuses. It has to keep applying the controller's log and serving its replica.
+    for id in [1, 2] {
+        let refused = refused_envelopes(&cluster, id);
+        assert!(refused.is_empty(), "node {id} can't read: {refused:?}");
+    }
+    cluster.create_topic("half-way", &[]).await;
+    cluster.wait_serves("half-way", 3).await;
     let said = cluster.log_of(3);
     assert!(
-        !said.contains("can't read"),
-        "the old node met a command that it can't read: {said}"
+        !said.contains("can't be read"),
+        "the old node met something that it can't read: {said}"
     );
     assert!(cluster.is_running(3));
 
@@ -148,7 +157,7 @@ async fn failure_5_of_5_an_upgrade_stops_half_way_goes_back_and_succeeds_under_l
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the previous-version build"]
+#[ignore = "needs the released binary"]
 async fn a_downgrade_below_the_version_in_force_writes_nothing_and_a_stranger_to_it_is_not_let_in()
 {
     let mut cluster = Cluster::start().await;
@@ -159,7 +168,8 @@ async fn a_downgrade_below_the_version_in_force_writes_nothing_and_a_stranger_to
     cluster.stop(3);
     let before = contents(&cluster.node(3).data_dir);
     let log = cluster.log_mark(3);
-    cluster.use_binary(3, previous_binary());
+    // The first release that reads the mark.
+    cluster.use_binary(3, binary_in(VERSION_2));
     cluster.start_node(3);
     assert_eq!(cluster.wait_exit(3).await, Some(EXIT_DATA_DIR));
     let said = cluster.log_since(3, log);
@@ -178,7 +188,7 @@ async fn a_downgrade_below_the_version_in_force_writes_nothing_and_a_stranger_to
     let (log, peers_log) = (cluster.log_mark(3), cluster.log_mark(1));
     cluster.start_node(3);
     assert_eq!(cluster.wait_exit(3).await, Some(EXIT_REFUSED));
-    let reason = format!("the cluster runs logical version {LATEST}, node 3 runs 1 to 1");
+    let reason = format!("the cluster runs logical version {LATEST}, node 3 runs 1 to 2");
     for (id, since) in [(3, log), (1, peers_log)] {
         let said = cluster.log_since(id, since);
         assert!(said.contains(&reason), "node {id}: {said}");
@@ -260,9 +270,9 @@ pub async fn upgrade_to_version_6(old: PathBuf) {
 
 /// The version that allows replacing a volume doesn't wait for the node that lost it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the previous-version build"]
+#[ignore = "needs the released binary"]
 async fn a_node_that_loses_its_volume_in_the_midst_of_an_upgrade_comes_back() {
-    let mut cluster = Cluster::start_all_with(&previous_binary()).await;
+    let mut cluster = Cluster::start_all_with(&binary_in(VERSION_1)).await;
     let topic = cluster.create_topic(TOPIC, &[]).await;
     let load = Load::start(&cluster, TOPIC, 2);
     for id in [1, 2] {

@@ -138,10 +138,6 @@ mod kind {
     pub const TAKE_PRODUCER_IDS: u32 = 8;
     pub const NAME_PRODUCER: u32 = 9;
     pub const CREATE_GROUPS_TOPIC: u32 = 10;
-
-    /// The last one that the release before could read.
-    #[cfg(feature = "previous-version")]
-    pub const LAST_BEFORE: u32 = UPDATE_TOPIC;
 }
 
 /// A command that can't be read or written.
@@ -196,10 +192,6 @@ impl Command {
 
     pub fn decode(bytes: Bytes) -> Result<Self, CommandError> {
         let record: CommandRecord = envelope::decode_checked(bytes)?;
-        #[cfg(feature = "previous-version")]
-        if record.kind > kind::LAST_BEFORE {
-            return Err(CommandError::Kind(record.kind));
-        }
         Ok(match record.kind {
             kind::REGISTER_NODE => Self::RegisterNode(envelope::decode(record.body)?),
             kind::CREATE_TOPIC => Self::CreateTopic(envelope::decode(record.body)?),

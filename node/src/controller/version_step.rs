@@ -208,7 +208,6 @@ mod tests {
         state_of(feature(name).expect("known"), state, members)
     }
 
-    #[cfg(not(feature = "previous-version"))]
     #[test]
     fn what_may_break_clients_comes_with_its_version_only_before_the_first_topic() {
         for (next_topic_id, expected) in [(1, FeatureState::Active), (2, FeatureState::Disabled)] {
@@ -225,7 +224,6 @@ mod tests {
         }
     }
 
-    #[cfg(not(feature = "previous-version"))]
     #[test]
     fn only_a_new_cluster_waits_for_its_version() {
         let unheard = MemberVersions {

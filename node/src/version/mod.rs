@@ -39,12 +39,8 @@ use tokio::sync::Notify;
 /// The oldest version that this binary can run.
 pub const EARLIEST: u32 = 1;
 
-/// The newest version that this binary can run: the one of the newest feature. A binary that stands for the release before, in
-/// tests of mixed clusters, runs what that one ran.
-pub const LATEST: u32 = match cfg!(feature = "previous-version") {
-    true => FIRST,
-    false => newest(FEATURES),
-};
+/// The newest version that this binary can run: the one of the newest feature.
+pub const LATEST: u32 = newest(FEATURES);
 
 /// The version of clusters that never said one.
 pub const FIRST: u32 = imprint_raft::version_mark::FIRST;

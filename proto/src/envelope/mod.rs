@@ -64,16 +64,12 @@ mod macros;
 mod refused;
 mod scope;
 mod specimen;
-mod spoken;
 
 pub use declared::{DeclarationFault, Decoder, FieldInfo, Kind, assert_declared};
 pub use error::{EnvelopeError, Rule};
 pub use refused::refused;
 pub use scope::Scope;
 pub use specimen::{Shape, Specimens};
-#[doc(hidden)]
-pub use spoken::PREVIOUS_VERSIONS;
-pub use spoken::spoken;
 
 use crate::wire::wire_len;
 use bytes::Bytes;
@@ -146,9 +142,18 @@ impl Header {
     }
 }
 
+/// The version that this build writes, and the newest that it understands: [`Envelope::VERSION`].
+pub const fn spoken<T: Envelope>() -> u8 {
+    T::VERSION
+}
+
+/// The types that this build writes at an older version than the declared one: none.
+#[doc(hidden)]
+pub const PREVIOUS_VERSIONS: &[(&str, &str, u8)] = &[];
+
 /// Encodes the value in a plain envelope.
 pub fn encode<T: Envelope>(value: &T) -> Bytes {
-    encode_as(value, spoken::<T>())
+    encode_as(value, T::VERSION)
 }
 
 /// Encodes the value as a writer of `version` would, without later fields. Nested envelopes keep their current version.
@@ -161,7 +166,7 @@ pub fn encode_as<T: Envelope>(value: &T, version: u8) -> Bytes {
 /// Encodes the value in a checksummed envelope, for data on disk.
 pub fn encode_checked<T: Envelope>(value: &T) -> Bytes {
     let mut out = Vec::with_capacity(USUAL_LEN);
-    put_envelope(value, spoken::<T>(), Header::Checked, &mut out);
+    put_envelope(value, T::VERSION, Header::Checked, &mut out);
     Bytes::from(out)
 }
 
@@ -201,7 +206,7 @@ pub fn decode_checked_prefix<T: Envelope>(bytes: Bytes) -> Result<(T, Bytes), En
 
 /// Appends a value in a plain envelope, header included, as a field of another envelope.
 pub fn put_nested<T: Envelope>(value: &T, out: &mut Vec<u8>) {
-    put_envelope(value, spoken::<T>(), Header::Plain, out);
+    put_envelope(value, T::VERSION, Header::Plain, out);
 }
 
 /// Takes a nested envelope, header included, bounded by its own size and its parent's end.

@@ -4,7 +4,7 @@
 //! parent's and moves past whatever the child did not read. Nothing is ever read with the parent's
 //! end in place of the child's.
 
-use super::{Envelope, EnvelopeError, Header, spoken};
+use super::{Envelope, EnvelopeError, Header};
 use crate::limits::MAX_ENVELOPE_DEPTH;
 use crate::wire::{array, u32_at};
 use bytes::Bytes;
@@ -68,7 +68,7 @@ impl<'a> Scope<'a> {
 
     /// Whether a field that `T` gained in version `since` is absent or unknown to this reader, and so takes its default.
     pub fn is_without<T: Envelope>(&self, since: u8) -> bool {
-        self.is_at_end() || since > spoken::<T>()
+        self.is_at_end() || since > T::VERSION
     }
 
     /// Names the field that is read next, for errors.
@@ -161,7 +161,7 @@ impl<'a> Scope<'a> {
 
     /// Takes an envelope: checks its header, reads its fields, and skips unknown bytes at its end.
     pub(super) fn envelope<T: Envelope>(&mut self, kind: Header) -> Result<T, EnvelopeError> {
-        let child_end = self.enter(kind, T::NAME, T::COMPAT..=spoken::<T>())?;
+        let child_end = self.enter(kind, T::NAME, T::COMPAT..=T::VERSION)?;
         let (end, names) = (self.end, self.names());
         (self.end, self.ty, self.field) = (child_end, T::NAME, "");
         self.depth += 1;

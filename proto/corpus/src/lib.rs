@@ -7,6 +7,7 @@
 //! * [`target`]: what the fuzzers do with their input, and what has to hold.
 //! * [`mutate`]: the same without a fuzzer: damaged copies of good inputs, the same ones each time.
 //! * [`memory`]: what a decoder allocates.
+//! * [`envelope_tests!`]: the tests that apply all of these to one crate.
 //! * [`eventually!`]: retries an assertion until it holds, for the tests of every crate.
 //!
 //! What this crate must not know: any one type.
@@ -19,6 +20,7 @@ pub mod memory;
 mod messages;
 pub mod mutate;
 mod store;
+mod suite;
 pub mod target;
 
 pub use store::{Corpus, UPDATE};

@@ -100,20 +100,21 @@ pub struct ApacheKafka {
 }
 
 impl ApacheKafka {
-    /// Formats the data directories, and starts no broker. `synced` sets `flush.messages=1` for all topics.
-    pub fn prepare(synced: bool) -> ApacheKafka {
+    /// Starts three brokers and waits until clients see all of them. `synced` sets `flush.messages=1` for all topics.
+    pub fn start(synced: bool) -> ApacheKafka {
         let properties = if synced {
             "log.flush.interval.messages=1"
         } else {
             ""
         };
-        Self::prepare_with(Setup {
+        Self::start_with(Setup {
             properties,
             ..Setup::default()
         })
     }
 
-    fn prepare_with(setup: Setup<'_>) -> ApacheKafka {
+    /// Formats the data directories, starts the brokers and waits until clients see all of them.
+    pub fn start_with(setup: Setup<'_>) -> ApacheKafka {
         // Another test may be looking for ports too.
         let first = rand::random_range(0..PORTS.len());
         let free = PORTS
@@ -122,7 +123,7 @@ impl ApacheKafka {
             .take(PORTS.len())
             .filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
         let (brokers, majority) = (setup.brokers, setup.brokers / 2 + 1);
-        let kafka = ApacheKafka {
+        let mut kafka = ApacheKafka {
             ports: free.take(PORTS_PER_BROKER * brokers as usize).collect(),
             processes: (0..brokers).map(|_| None).collect(),
             jars: jars(setup.pom),
@@ -170,22 +171,9 @@ impl ApacheKafka {
             ];
             stdout_of(java_with(&kafka.jars).args(format).current_dir(&kafka.dir));
         }
+        kafka.ids().for_each(|id| kafka.start_node(id));
+        kafka.wait_ready();
         kafka
-    }
-
-    /// Starts three brokers and waits until clients see all of them.
-    pub fn start(synced: bool) -> ApacheKafka {
-        ApacheKafka::prepare(synced).start_all()
-    }
-
-    pub fn start_with(setup: Setup<'_>) -> ApacheKafka {
-        ApacheKafka::prepare_with(setup).start_all()
-    }
-
-    fn start_all(mut self) -> ApacheKafka {
-        self.ids().for_each(|id| self.start_node(id));
-        self.wait_ready();
-        self
     }
 
     /// Waits until clients see all brokers.
@@ -254,11 +242,6 @@ impl ApacheKafka {
             process.kill().expect("SIGKILL is delivered");
             process.wait().expect("a killed process ends");
         }
-    }
-
-    /// Process ids of the running brokers.
-    pub fn pids(&self) -> Vec<u32> {
-        self.processes.iter().flatten().map(Child::id).collect()
     }
 }
 

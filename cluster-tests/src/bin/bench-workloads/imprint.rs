@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use imprint_client::{
     Client, ClientOptions, NewMessage, PollOptions, Position, ProducerOptions, v1,
@@ -12,8 +12,19 @@ use imprint_cluster_tests::cluster::{Cluster, binary};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::system::{Load, System, seconds_until};
+/// Producers of equal messages.
+#[derive(Clone, Copy)]
+pub struct Load {
+    pub partitions: u32,
+    pub producers: u32,
+    pub size: u32,
+    /// Messages per batch. With 1 and no rate, a producer waits for each acknowledgement; otherwise five batches are in flight.
+    pub batch: u32,
+    /// Messages a second in an open loop, or 0.
+    pub rate: u32,
+}
 
+/// Three nodes and a client. Results have the fields of `imprint bench -o json`.
 pub struct Imprint {
     cluster: Cluster,
     client: Client,
@@ -139,48 +150,42 @@ impl Imprint {
         self.start_node(node);
         seconds_until("the node serves", || self.has_caught_up("segments", node))
     }
-}
 
-fn json_of(child: Child) -> Value {
-    let output = child.wait_with_output().expect("the command ends");
-    assert!(output.status.success(), "the command failed");
-    serde_json::from_slice(&output.stdout).expect("JSON")
-}
-
-impl System for Imprint {
-    fn start_node(&mut self, node: u64) {
+    pub fn start_node(&mut self, node: u64) {
         self.cluster.start_node(node);
     }
 
-    fn kill(&mut self, node: u64) {
+    pub fn kill(&mut self, node: u64) {
         self.cluster.kill(node);
     }
 
-    fn is_ready(&mut self) -> bool {
+    pub fn is_ready(&self) -> bool {
         let status = self.runtime.block_on(self.client.admin().status());
         status.is_ok_and(|status| status.ready)
     }
 
-    fn pids(&self) -> Vec<u32> {
+    pub fn pids(&self) -> Vec<u32> {
         (1..=3).map(|node| self.cluster.pid(node)).collect()
     }
 
-    fn kafka_bootstrap(&self) -> String {
+    pub fn kafka_bootstrap(&self) -> String {
         self.cluster.kafka_bootstrap()
     }
 
-    fn create(&mut self, topic: &str, partitions: u32) {
+    pub fn create(&self, topic: &str, partitions: u32) {
         self.run(&format!("topic create {topic} -p {partitions} -r 3"));
     }
 
-    fn leaders(&mut self, topic: &str) -> Vec<u64> {
+    /// The leader of each partition, 0 for none; empty if the cluster does not answer.
+    pub fn leaders(&self, topic: &str) -> Vec<u64> {
         self.describe(topic)
             .iter()
             .map(|partition| partition.leader_node)
             .collect()
     }
 
-    fn has_caught_up(&mut self, topic: &str, node: u64) -> bool {
+    /// Whether the node's replica of partition 0 has all messages.
+    pub fn has_caught_up(&self, topic: &str, node: u64) -> bool {
         let last = self
             .describe(topic)
             .first()
@@ -197,7 +202,8 @@ impl System for Imprint {
         })
     }
 
-    fn begin(&mut self, topic: &str, load: Load, seconds: u32) {
+    /// Starts a load in the background: a second of warm-up, then `seconds`.
+    pub fn begin(&mut self, topic: &str, load: Load, seconds: u32) {
         let pace = match load {
             Load {
                 batch: 1, rate: 0, ..
@@ -211,21 +217,34 @@ impl System for Imprint {
         )));
     }
 
-    fn finish(&mut self) -> Value {
+    pub fn finish(&mut self) -> Value {
         json_of(self.load.take().expect("a running load"))
     }
 
-    fn consume(&mut self, topic: &str, follower: u64) -> Value {
+    /// Reads the whole topic from that follower.
+    pub fn consume(&self, topic: &str, follower: u64) -> Value {
         self.run(&format!("bench consume {topic} --at {follower}"))
     }
 
-    fn end_to_end(&mut self, topic: &str, node: u64, seconds: u32) -> Value {
+    pub fn end_to_end(&self, topic: &str, node: u64, seconds: u32) -> Value {
         self.run(&format!(
             "bench end-to-end --topic {topic} --at {node} --warm-up 1 --seconds {seconds}"
         ))
     }
+}
 
-    fn as_imprint(&mut self) -> Option<&mut Imprint> {
-        Some(self)
+fn json_of(child: Child) -> Value {
+    let output = child.wait_with_output().expect("the command ends");
+    assert!(output.status.success(), "the command failed");
+    serde_json::from_slice(&output.stdout).expect("JSON")
+}
+
+/// Polls, less often the longer it takes, and returns the seconds until the condition held.
+pub fn seconds_until(what: &str, mut holds: impl FnMut() -> bool) -> f64 {
+    let began = Instant::now();
+    while !holds() {
+        assert!(began.elapsed().as_secs() < 300, "timed out: {what}");
+        std::thread::sleep(Duration::from_millis(5) + began.elapsed() / 30);
     }
+    began.elapsed().as_secs_f64()
 }

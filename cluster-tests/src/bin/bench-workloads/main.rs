@@ -1,5 +1,5 @@
-//! Workloads W1 to W10 on Imprint, its last release and Apache Kafka, beside the machine's own limits. `docs/performance.md` has the
-//! method. Imprint is the binary that `CLUSTER_TESTS_BIN` names. A full run needs Java, Maven and 30 GB under `TMPDIR`.
+//! Workloads W1 to W10 on Imprint and its last release, beside the machine's own limits. `docs/performance.md` has the method.
+//! Imprint is the binary that `CLUSTER_TESTS_BIN` names. A full run needs Java, Maven and 30 GB under `TMPDIR`.
 
 #![allow(
     clippy::disallowed_methods,
@@ -7,12 +7,10 @@
 )]
 
 mod imprint;
-mod kafka;
 mod kload;
 mod pages;
 mod plot;
 mod report;
-mod system;
 mod workloads;
 
 use std::path::PathBuf;
@@ -24,9 +22,7 @@ use imprint_cluster_tests::apache_kafka::stdout_of;
 use imprint_cluster_tests::{cluster, machine};
 
 use imprint::Imprint;
-use kafka::Kafka;
 use report::{Report, Subject};
-use system::System;
 use workloads::{Run, Workload};
 
 /// A round is dropped if the disk's own speed changes by more than this factor during it.
@@ -43,9 +39,6 @@ struct Args {
     /// Seconds between rounds, for disks that slow down under sustained writes
     #[arg(long, default_value_t = 60)]
     rest: u64,
-    /// Unmeasured rounds that warm up Kafka's JVMs
-    #[arg(long, default_value_t = 2)]
-    warm_up: u32,
     /// What to measure
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Subject::value_variants().to_vec())]
     systems: Vec<Subject>,
@@ -64,28 +57,15 @@ struct Args {
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = Args::parse();
     if args.write_docs {
-        args.systems.retain(|subject| !subject.is_kafka());
         let replaced = [Workload::Curve, Workload::KafkaTools, Workload::Many];
         args.only.retain(|workload| !replaced.contains(workload));
     }
     let mut report = Report::default();
-    // The two Imprint binaries take turns. Idle JVMs use CPU, so each Kafka runs alone.
-    let groups: [&[Subject]; 3] = [
-        &[Subject::Imprint, Subject::Released],
-        &[Subject::SyncedKafka],
-        &[Subject::Kafka],
-    ];
-    for group in groups {
-        let chosen = group
-            .iter()
-            .filter(|subject| args.systems.contains(subject));
-        let runs: Vec<Run> = chosen
-            .map(|&subject| Run::new(subject, prepare(subject), args.seconds))
-            .collect();
-        if !runs.is_empty() {
-            measure(runs, &args, &mut report);
-        }
-    }
+    let runs = [Subject::Imprint, Subject::Released]
+        .into_iter()
+        .filter(|subject| args.systems.contains(subject))
+        .map(|subject| Run::new(subject, prepare(subject), args.seconds));
+    measure(runs.collect(), &args, &mut report);
     print!("{}", report.table());
     if args.write_docs {
         return pages::write(&report, args.rounds, &released_binary());
@@ -94,13 +74,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .map_or(Ok(()), |path| plot::draw(&path, &report.curves))
 }
 
-fn prepare(subject: Subject) -> Box<dyn System> {
-    match subject {
-        Subject::Imprint => Box::new(Imprint::prepare(cluster::binary())),
-        Subject::Released => Box::new(Imprint::prepare(released_binary().into())),
-        Subject::SyncedKafka => Box::new(Kafka::prepare(true)),
-        Subject::Kafka => Box::new(Kafka::prepare(false)),
-    }
+fn prepare(subject: Subject) -> Imprint {
+    Imprint::prepare(match subject {
+        Subject::Released => released_binary().into(),
+        _ => cluster::binary(),
+    })
 }
 
 fn released_binary() -> String {
@@ -120,21 +98,15 @@ fn measure(mut runs: Vec<Run>, args: &Args, report: &mut Report) {
     let repeated = chosen(Workload::REPEATED);
     for run in &mut runs {
         report.add(run.start());
-        if run.subject.is_kafka() {
-            for _ in 0..args.warm_up {
-                run.each(&repeated);
-            }
-        }
     }
     if !repeated.is_empty() {
         rounds(&mut runs, &repeated, args, report);
     }
     for mut run in runs {
         report.add(run.each(&chosen(Workload::WARM)));
-        // Syncing makes no difference to the rest.
         let (subject, fresh) = (run.subject, chosen(Workload::FRESH));
         drop(run);
-        if subject != Subject::SyncedKafka && !fresh.is_empty() {
+        if !fresh.is_empty() {
             let mut run = Run::new(subject, prepare(subject), args.seconds);
             report.add(run.start());
             report.add(run.each(&fresh));

@@ -9,10 +9,9 @@ use plotters::prelude::*;
 use crate::report::{Point, Subject};
 
 /// In the order of [`Subject`]; distinguishable with colour blindness.
-const COLOURS: [RGBColor; 4] = [
+const COLOURS: [RGBColor; 3] = [
     RGBColor(0, 114, 178),
     RGBColor(153, 153, 153),
-    RGBColor(213, 94, 0),
     RGBColor(0, 158, 115),
 ];
 

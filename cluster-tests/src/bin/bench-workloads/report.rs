@@ -13,7 +13,8 @@ pub const READ_RATE: &str = "W4 MB/s";
 pub enum Subject {
     Imprint,
     Released,
-    SyncedKafka,
+    /// Only in the plot of what `kload` measures.
+    #[value(skip)]
     Kafka,
 }
 
@@ -23,13 +24,8 @@ impl Subject {
             Subject::Imprint => "Imprint",
             // The release that `scripts/released-binary.sh` builds by default.
             Subject::Released => "0.1.6",
-            Subject::SyncedKafka => "Kafka, synced",
             Subject::Kafka => "Kafka, default",
         }
-    }
-
-    pub fn is_kafka(self) -> bool {
-        matches!(self, Subject::SyncedKafka | Subject::Kafka)
     }
 }
 

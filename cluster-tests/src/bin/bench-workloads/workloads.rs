@@ -1,4 +1,4 @@
-//! The workloads, the same for every system.
+//! The workloads, the same for every binary.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -7,8 +7,8 @@ use clap::ValueEnum;
 use imprint_cluster_tests::apache_kafka::{java, stdout_of};
 use serde_json::Value;
 
+use crate::imprint::{Imprint, Load, seconds_until};
 use crate::report::{Point, READ_RATE, Report, Subject, WRITE_RATE};
-use crate::system::{Load, System, seconds_until};
 
 const SINGLE: Load = Load {
     partitions: 1,
@@ -72,14 +72,14 @@ impl Workload {
 /// One cluster being measured.
 pub struct Run {
     pub subject: Subject,
-    system: Box<dyn System>,
+    system: Imprint,
     seconds: u32,
     topics: u32,
     report: Report,
 }
 
 impl Run {
-    pub fn new(subject: Subject, system: Box<dyn System>, seconds: u32) -> Run {
+    pub fn new(subject: Subject, system: Imprint, seconds: u32) -> Run {
         Run {
             subject,
             system,
@@ -104,9 +104,8 @@ impl Run {
     pub fn each(&mut self, workloads: &[Workload]) -> Report {
         for workload in workloads {
             match (workload, self.subject) {
-                // The last release has no Kafka listener and does not sustain 1,000 partitions. The slow ones run on one Kafka.
-                (Workload::KafkaTools | Workload::Many, Subject::Released)
-                | (Workload::W7 | Workload::W10, Subject::SyncedKafka) => {}
+                // The last release has no Kafka listener and does not sustain 1,000 partitions.
+                (Workload::KafkaTools | Workload::Many, Subject::Released) => {}
                 (Workload::W1, _) => {
                     let (_, result) = self.produce(SINGLE);
                     self.put("W1 p50, ms", millis(&result, "p50"));
@@ -206,9 +205,8 @@ impl Run {
     fn end_to_end(&mut self) {
         let topic = self.topic(1);
         let leader = self.leader(&topic);
-        let readers = [("leader", leader), ("follower", leader % 3 + 1)];
-        for (role, node) in &readers[..if self.subject.is_kafka() { 1 } else { 2 }] {
-            let result = self.system.end_to_end(&topic, *node, self.seconds);
+        for (role, node) in [("leader", leader), ("follower", leader % 3 + 1)] {
+            let result = self.system.end_to_end(&topic, node, self.seconds);
             self.put(
                 &format!("W8 on the {role}, p50, ms"),
                 millis(&result, "p50"),
@@ -267,11 +265,9 @@ impl Run {
     }
 
     fn starts(&mut self) {
-        if let Some(imprint) = self.system.as_imprint() {
-            let (dev, restart) = (imprint.dev_start(), imprint.restart());
-            self.put("W9 `imprint dev` to the first write, s", dev);
-            self.put("W9 restart with 1,000 segments, s", restart);
-        }
+        let (dev, restart) = (self.system.dev_start(), self.system.restart());
+        self.put("W9 `imprint dev` to the first write, s", dev);
+        self.put("W9 restart with 1,000 segments, s", restart);
     }
 
     fn catch_up(&mut self) {
@@ -324,24 +320,15 @@ impl Run {
             &format!("{name}: creation, s"),
             began.elapsed().as_secs_f64(),
         );
-        let epochs = |run: &mut Run| {
-            run.system
-                .as_imprint()
-                .map(|imprint| imprint.epochs(&topic))
-        };
-        let before = epochs(self);
+        let before = self.system.epochs(&topic);
         let meanwhile = self.finish();
         self.put(
             &format!("{name}: another topic's p99 meanwhile, ms"),
             millis(&meanwhile, "p99"),
         );
         self.idle(&format!("{name}: idle"));
-        if let Some((before, after)) = before.zip(epochs(self)) {
-            self.put(
-                &format!("{name}: later elections"),
-                after.abs_diff(before) as f64,
-            );
-        }
+        let elections = self.system.epochs(&topic).abs_diff(before);
+        self.put(&format!("{name}: later elections"), elections as f64);
         let began = Instant::now();
         self.system.kill(3);
         self.wait_leaders(&topic, 3);
@@ -385,13 +372,12 @@ impl Run {
             "org.apache.kafka.tools.ConsumerPerformance --topic {topic} --messages {RECORDS} --timeout 60000 --bootstrap-server {servers}"
         );
         self.put("W4 with Kafka's consumer tool, MB/s", megabytes(consume, 9));
-        if let Some(imprint) = self.system.as_imprint() {
-            imprint.run(&format!("topic alter {topic} --set transactions=true"));
-            self.put(
-                "W3 with Kafka's producer tool, committing every 100 ms, MB/s",
-                megabytes(transact, 1),
-            );
-        }
+        self.system
+            .run(&format!("topic alter {topic} --set transactions=true"));
+        self.put(
+            "W3 with Kafka's producer tool, committing every 100 ms, MB/s",
+            megabytes(transact, 1),
+        );
     }
 }
 

@@ -21,11 +21,13 @@ use secure::Secured;
 use std::{
     collections::BTreeMap,
     io::{self, Write},
+    net::{Shutdown, TcpListener, TcpStream},
+    os::fd::OwnedFd,
     path::{Path, PathBuf},
     process::ExitCode,
     sync::Arc,
 };
-use tokio::{net::TcpSocket, time::Instant};
+use tokio::time::Instant;
 
 /// Flags of `imprint dev`.
 #[derive(Debug, Clone, clap::Args)]
@@ -108,7 +110,7 @@ const FIRST: Ports = Ports {
     http: 7462,
 };
 
-/// 7460 and on, or whatever is free.
+/// 7460 and on, or whatever is free. Linux then keeps the free ones reserved for a minute.
 pub fn ports(nodes: u16, ephemeral: bool) -> io::Result<Vec<Ports>> {
     if !ephemeral {
         let at = |i| Ports {
@@ -118,22 +120,9 @@ pub fn ports(nodes: u16, ephemeral: bool) -> io::Result<Vec<Ports>> {
         };
         return Ok((0..nodes).map(at).collect());
     }
-    let bind = |_| {
-        let socket = TcpSocket::new_v4()?;
-        socket.set_reuseaddr(true)?;
-        socket.bind(([127, 0, 0, 1], 0).into())?;
-        Ok(socket)
-    };
-    let held: Vec<TcpSocket> = (0..3 * nodes).map(bind).collect::<io::Result<_>>()?;
-    let free: Vec<u16> = held
-        .iter()
-        .map(|socket| socket.local_addr().map(|address| address.port()))
-        .collect::<io::Result<_>>()?;
-    // Linux lets a node listen beside a socket that is only bound, and gives the port to nobody who asks for any. So the ports stay
-    // reserved for the life of the process, also while a node is down.
-    if cfg!(target_os = "linux") {
-        std::mem::forget(held);
-    }
+    let bind = |_| TcpListener::bind(("127.0.0.1", 0));
+    let bound: Vec<TcpListener> = (0..3 * nodes).map(bind).collect::<io::Result<_>>()?;
+    let free: Vec<u16> = bound.into_iter().map(reserve).collect::<io::Result<_>>()?;
     Ok(free
         .chunks_exact(3)
         .map(|three| Ports {
@@ -142,6 +131,17 @@ pub fn ports(nodes: u16, ephemeral: bool) -> io::Result<Vec<Ports>> {
             http: three[2],
         })
         .collect())
+}
+
+/// Closes a listener and leaves its port in TIME_WAIT, which needs no descriptor. A node can listen on such a port, but Linux gives it
+/// to nobody who asks for any.
+fn reserve(listener: TcpListener) -> io::Result<u16> {
+    let address = listener.local_addr()?;
+    let _closed_last = TcpStream::connect(address)?;
+    listener.accept()?.0.shutdown(Shutdown::Both)?;
+    // A child process that another thread is starting has a copy of the socket, which must stop listening too.
+    let _ = TcpStream::from(OwnedFd::from(listener)).shutdown(Shutdown::Both);
+    Ok(address.port())
 }
 
 /// Configurations of a cluster on loopback, node `i` in `data/node-i`.

@@ -47,7 +47,7 @@ use listeners::{Bound, bind_kafka, bind_registry, closed, serve_clients};
 use std::{
     io,
     path::PathBuf,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 use storage::Storage;
@@ -126,6 +126,7 @@ pub struct Addresses {
 
 /// A node that runs.
 pub struct RunningNode {
+    _hang_up: stop::HangUpOnDrop,
     addresses: Addresses,
     kafka_addresses: Vec<(String, HostPort)>,
     registry_address: Option<HostPort>,
@@ -199,7 +200,7 @@ impl Node {
         let kafka_addresses: Vec<_> = kafka_endpoints.iter().map(advertised).collect();
         let (registry_address, registry) =
             bind_registry(&settings, seams.net.as_ref()).await?.unzip();
-        let formation_cell: Arc<OnceLock<Arc<Formation>>> = Arc::default();
+        let formation_cell = FormationCell::default();
         let versions = Arc::new(VersionBoard::new(storage.mark, config.max_version));
         let hello = hello(&config, &storage, &bound.addresses, &formation_cell);
         let peers = peer_table(&config, &seams, Arc::clone(&hello), &formation_cell);
@@ -218,7 +219,7 @@ impl Node {
         let room = Arc::new(RoomBoard::new(Arc::clone(&versions)).with_clock(Arc::clone(&clock)));
         peers.set_ping_hook(Arc::clone(&room) as _);
         // Set once, right here.
-        let _ = formation_cell.set(Arc::clone(&formation));
+        let _ = formation_cell.set(Arc::downgrade(&formation));
         let groups = open_groups(&config, &settings, &seams, &peers, &storage)?;
         let (machine, view) = crate::controller::ControllerMachine::new();
         let parts = CoreParts {
@@ -322,6 +323,7 @@ impl Node {
             failed_tx.closed().await;
         });
         Ok(RunningNode {
+            _hang_up: stop::HangUpOnDrop(Arc::clone(&core), Arc::clone(&peers)),
             addresses: bound.addresses,
             kafka_addresses,
             registry_address,
@@ -398,8 +400,13 @@ fn register_metrics(
     tls: &NodeTls,
     io: &Io,
 ) {
-    let metrics = Arc::clone(core.metrics());
-    io.watch.observe_syncs(move |took| metrics.synced(took));
+    // The metrics hold `io`, through the collector below.
+    let metrics = Arc::downgrade(core.metrics());
+    io.watch.observe_syncs(move |took| {
+        if let Some(metrics) = metrics.upgrade() {
+            metrics.synced(took);
+        }
+    });
     let io = io.clone();
     let repairs = Arc::clone(groups);
     let counts = Box::new(move || {
@@ -551,11 +558,14 @@ fn groups_config(config: &NodeConfig) -> GroupsConfig {
     }
 }
 
+/// Lets the peer table ask the formation, which is made later and holds that table.
+type FormationCell = Arc<OnceLock<Weak<Formation>>>;
+
 fn hello(
     config: &NodeConfig,
     storage: &Storage,
     addresses: &Addresses,
-    formation: &Arc<OnceLock<Arc<Formation>>>,
+    formation: &FormationCell,
 ) -> HelloSource {
     let hello = Hello {
         cluster_id: None,
@@ -575,7 +585,7 @@ fn hello(
     };
     let formation = Arc::clone(formation);
     Arc::new(move || Hello {
-        cluster_id: formation.get().and_then(|formation| formation.cluster_id()),
+        cluster_id: formation.get().and_then(|it| it.upgrade()?.cluster_id()),
         ..hello.clone()
     })
 }
@@ -584,17 +594,19 @@ fn peer_table(
     config: &NodeConfig,
     seams: &Seams,
     hello: HelloSource,
-    formation: &Arc<OnceLock<Arc<Formation>>>,
+    formation: &FormationCell,
 ) -> Arc<PeerTable> {
     let formation = Arc::clone(formation);
     PeerTable::new(TableParts {
         net: Arc::clone(&seams.net),
         node_id: config.node_id,
         hello,
-        check: Arc::new(move |theirs| match formation.get() {
-            Some(formation) => formation.check_hello(theirs).map_err(Refusal),
-            None => Ok(()),
-        }),
+        check: Arc::new(
+            move |theirs| match formation.get().and_then(Weak::upgrade) {
+                Some(formation) => formation.check_hello(theirs).map_err(Refusal),
+                None => Ok(()),
+            },
+        ),
         config: peers::rpc_config(config),
     })
 }

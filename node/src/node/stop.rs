@@ -10,8 +10,9 @@
 //! Each step has a timeout. Unfinished work is then aborted as in a crash, which is always safe.
 
 use super::RunningNode;
-use crate::support::fan_out::join_all;
-use std::time::Duration;
+use crate::{core::Core, support::fan_out::join_all};
+use imprint_raft::rpc::PeerTable;
+use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// Appends that were taken end within a round trip; this is patience with a slow disk.
@@ -24,6 +25,16 @@ const PEER_PATIENCE: Duration = Duration::from_millis(500);
 const QUIET_PERIOD: Duration = Duration::from_millis(50);
 /// Between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
+
+/// Ends a dropped node's streams, long polls and calls to peers. They run in tasks of their own, which would keep its files open.
+pub(super) struct HangUpOnDrop(pub Arc<Core>, pub Arc<PeerTable>);
+
+impl Drop for HangUpOnDrop {
+    fn drop(&mut self) {
+        self.0.stop_taking_calls();
+        self.1.close();
+    }
+}
 
 impl RunningNode {
     /// Stops the node in good order.

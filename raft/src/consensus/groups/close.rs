@@ -13,6 +13,15 @@ use crate::owner::ReplicaOwner;
 /// A shutdown stops waiting once no replica has closed and no sync has ended for this long. Nothing else would end a process whose read hangs.
 const SHUTDOWN_STALL_TIMEOUT: Duration = Duration::from_secs(15);
 
+impl Drop for Groups {
+    /// A task may hold its replica, such as one that waits for a majority to bootstrap with.
+    fn drop(&mut self) {
+        for group in self.open_replicas.get_mut().values() {
+            group.owner().cancel_tasks();
+        }
+    }
+}
+
 impl Groups {
     /// Stops a replica and deletes its data. Waits for as long as one of its disk jobs hangs.
     pub async fn drop_group(&self, group_id: u64) -> Result<(), OpenGroupError> {

@@ -188,9 +188,8 @@ impl DevCluster {
             );
         }
         let ready = nodes.iter().map(RunningNode::wait_ready);
-        for ready in futures_util::future::join_all(ready).await {
-            ready?;
-        }
+        // The others would wait for a node that has failed.
+        futures_util::future::try_join_all(ready).await?;
         Ok(Self { nodes })
     }
 

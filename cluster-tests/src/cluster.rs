@@ -76,25 +76,18 @@ pub fn binary() -> PathBuf {
     beside.expect("build it first: cargo build -p imprint-node --bin imprint")
 }
 
-/// The binary that runs one logical version less: `CLUSTER_TESTS_PREVIOUS_BIN`, or the one that `.ci/run previous-version` puts
-/// beside this test.
-pub fn previous_binary() -> PathBuf {
-    if let Some(path) = std::env::var_os("CLUSTER_TESTS_PREVIOUS_BIN") {
-        return path.into();
-    }
-    let test = std::env::current_exe().expect("a running program has a path");
-    let beside = test
-        .ancestors()
-        .map(|dir| dir.join("imprint-previous"))
-        .find(|path| path.is_file());
-    beside.expect("build it first: cargo build -p imprint-node --features previous-version, and copy imprint to imprint-previous")
+/// Sends a signal with the shell's `kill`, since the program of that name may not be installed.
+pub fn signal(process: &Child, name: &str) {
+    let line = format!("kill -s {name} {}", process.id());
+    let status = Command::new("sh").args(["-c", &line]).status();
+    assert!(status.expect("a shell").success(), "{line}");
 }
 
 /// Below this the system gives no port to whoever asks for any, so a node that is down keeps its own.
 const FIRST_PORT: u16 = 10_240;
 /// Ports of each slot.
 const PORTS: u16 = 10_240;
-/// Clusters that may run at once. `.config/nextest.toml` has the same number.
+/// Clusters that may run at once. `scripts/test.sh` and `.config/nextest.toml` have the same number.
 const SLOTS: u16 = 2;
 
 /// Ports that are free now, and that nobody takes who doesn't name them: neither a proxy, nor a connection that goes out while a
@@ -253,6 +246,7 @@ impl Cluster {
     }
 
     async fn prepare_nodes(count: usize) -> Cluster {
+        imprint_node::file_limit::raise();
         let (slot, lock) = take_slot().await;
         let dir = TempDir::new().expect("a temporary directory");
         let ports = free_ports(slot, 5 * count);
@@ -384,11 +378,7 @@ impl Cluster {
 
     fn signal(&self, id: u64, name: &str) {
         let process = self.node(id).process.as_ref().expect("a running node");
-        let status = Command::new("kill")
-            .args([format!("-{name}"), process.id().to_string()])
-            .status()
-            .expect("kill runs");
-        assert!(status.success(), "kill -{name} of node {id}");
+        signal(process, name);
     }
 
     /// SIGKILL, and waits until the process is gone.

@@ -106,8 +106,7 @@ async fn a_command_whose_output_nobody_takes_ends_when_it_is_asked_to() {
     let mut out = reader.stdout.take().expect("a pipe");
     // More than fits into the pipe is on its way.
     out.read_exact(&mut [0]).expect("it writes");
-    let asked = Command::new("kill").arg(reader.id().to_string()).status();
-    assert!(asked.expect("kill runs").success());
+    imprint_cluster_tests::cluster::signal(&reader, "TERM");
     let mut ended = None;
     eventually("it ends", async || {
         ended = reader.try_wait().expect("a child");

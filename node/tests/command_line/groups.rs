@@ -43,9 +43,7 @@ fn who_is_asked_to_terminate_commits_and_leaves() {
     let mut all = [0; 8];
     let stdout = child.stdout.as_mut().unwrap();
     stdout.read_exact(&mut all).unwrap();
-    let pid = child.id().to_string();
-    let killed = Command::new("kill").args(["-TERM", &pid]).status();
-    assert!(killed.unwrap().success());
+    kill("TERM", child.id());
     assert_eq!(child.wait().unwrap().code(), Some(143));
     assert_eq!(committed(&stage), 4);
 }
@@ -201,7 +199,6 @@ fn a_job_that_a_command_leaves_behind_holds_nothing_up() {
     assert_eq!(jobs.lines().count(), 2);
     for job in jobs.lines() {
         // Still there: nobody waited for it.
-        let killed = Command::new("kill").arg(job).status();
-        assert!(killed.unwrap().success());
+        kill("TERM", job);
     }
 }

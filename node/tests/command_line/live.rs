@@ -14,6 +14,7 @@ use super::*;
 use imprint_node::config::Settings;
 use imprint_node::dev::{self, DevCluster};
 use serde_json::{Value, json};
+use std::time::Duration;
 
 struct Live {
     cluster: DevCluster,
@@ -32,9 +33,11 @@ impl Live {
         let dir = TempDir::new().unwrap();
         let configs = dev::configs(dir.path(), ports).into_iter();
         let configs = configs.map(|config| (config, Settings::from_pairs(settings).unwrap()));
-        let cluster = runtime
-            .block_on(DevCluster::start_with(configs.collect()))
-            .unwrap();
+        imprint_node::file_limit::raise();
+        // Nodes wait for each other without a limit.
+        let start = DevCluster::start_with(configs.collect());
+        let start = async { tokio::time::timeout(Duration::from_secs(120), start).await };
+        let cluster = runtime.block_on(start).expect("ready in time").unwrap();
         Live {
             server: cluster.servers(),
             cluster,

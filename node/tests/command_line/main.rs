@@ -15,9 +15,10 @@ mod support;
 use std::io::{Read, Write};
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Once};
 use support::{Fake, Fault, Log, refusal};
 use tempfile::TempDir;
+use tokio::signal::unix::{SignalKind, signal};
 use tonic::Code;
 
 /// A fake server and the directory for a test's files.
@@ -87,7 +88,26 @@ impl Stage {
     }
 }
 
+/// Under nohup, children would inherit an ignored SIGHUP. They get the default action for a signal that their parent handles.
+fn reset_sighup_in_children() {
+    static HANDLED: Once = Once::new();
+    HANDLED.call_once(|| {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        // The handler stays for the life of the process.
+        drop(runtime.block_on(async { signal(SignalKind::hangup()).unwrap() }));
+    });
+}
+
+/// Sends a signal with the shell's `kill`, since the program of that name may not be installed.
+#[track_caller]
+fn kill(signal: &str, pid: impl std::fmt::Display) {
+    let line = format!("kill -s {signal} {pid}");
+    let status = Command::new("sh").args(["-c", &line]).status();
+    assert!(status.unwrap().success(), "{line}");
+}
+
 fn imprint(arguments: &[&str]) -> Command {
+    reset_sighup_in_children();
     let mut command = Command::new(env!("CARGO_BIN_EXE_imprint"));
     command.args(arguments).stdin(Stdio::null());
     for name in ["IMPRINT_SERVER", "IMPRINT_TIMEOUT", "IMPRINT_OUTPUT"] {
@@ -393,11 +413,7 @@ fn ctrl_c_is_130_and_what_was_read_is_written() {
     let mut first = [0; 2];
     let mut stdout = child.stdout.take().unwrap();
     stdout.read_exact(&mut first).unwrap();
-    let killed = Command::new("kill")
-        .args(["-INT", &child.id().to_string()])
-        .status()
-        .unwrap();
-    assert!(killed.success());
+    kill("INT", child.id());
     assert_eq!(child.wait().unwrap().code(), Some(130));
     assert_eq!(&first, b"a\n");
     drop(stage.runtime);

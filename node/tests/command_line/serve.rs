@@ -177,10 +177,6 @@ fn a_log_that_works_again_says_that_lines_were_lost() {
 
 #[test]
 fn dev_cleans_up_after_sighup() {
-    // The test itself may run under nohup. A child gets the default action for a signal that its parent handles.
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let _entered = runtime.enter();
-    let _handled = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup()).unwrap();
     let temporary = TempDir::new().unwrap();
     let mut dev = imprint(&["dev", "--ephemeral", "--nodes", "1"]);
     dev.env("TMPDIR", temporary.path()).stderr(closed_pipe());

@@ -15,9 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::{Code, transport::Channel};
 
 async fn start(data: &Path, ports: &[Ports]) -> DevCluster {
-    DevCluster::start(configs(data, ports))
-        .await
-        .expect("ready")
+    super::nodes::start(configs(data, ports)).await
 }
 
 async fn channel(ports: Ports) -> Channel {
@@ -100,6 +98,7 @@ pub async fn page(port: u16, path: &str) -> String {
 async fn what_one_node_takes_every_node_serves_also_after_a_restart() {
     let data = tempfile::tempdir().expect("dir");
     let ports = ports(3, true).expect("ports");
+    let _held = super::nodes::hold(&ports);
     let cluster = start(data.path(), &ports).await;
     create(ports[1], 2).await;
     for (i, node) in ports.iter().enumerate() {

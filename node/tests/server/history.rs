@@ -38,6 +38,7 @@ struct Cluster {
     nodes: BTreeMap<u64, RunningNode>,
     client: Client,
     dir: TempDir,
+    _ports: Vec<tokio::net::TcpSocket>,
 }
 
 impl Cluster {
@@ -50,6 +51,7 @@ impl Cluster {
             nodes: BTreeMap::new(),
             client: Client::connect(&servers, ClientOptions::default()).unwrap(),
             dir,
+            _ports: super::nodes::hold(&ports),
         };
         cluster.start(&NODES).await;
         // The lag keeps compaction from changing what is adopted.
@@ -78,9 +80,8 @@ impl Cluster {
             ]);
             (self.configs[*id as usize - 1].clone(), settings.unwrap())
         };
-        let started = dev::DevCluster::start_with(ids.iter().map(config).collect()).await;
-        let nodes = started.unwrap().nodes;
-        self.nodes.extend(ids.iter().copied().zip(nodes));
+        let started = super::nodes::start_with(ids.iter().map(config).collect()).await;
+        self.nodes.extend(ids.iter().copied().zip(started.nodes));
     }
 
     async fn stop(&mut self, ids: &[u64]) {

@@ -13,6 +13,7 @@ mod history;
 mod kafka;
 mod layering;
 mod names;
+mod nodes;
 mod queues;
 mod readiness;
 mod registry;

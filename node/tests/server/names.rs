@@ -2,11 +2,10 @@
 
 use async_trait::async_trait;
 use imprint_node::config::{HostPort, NodeConfig};
-use imprint_node::dev::{DevCluster, Ports, configs, ports};
-use imprint_node::node::{Node, RunningNode, Seams, open_sled};
+use imprint_node::dev::{Ports, configs, ports};
+use imprint_node::node::{Node, RunningNode, Seams};
 use imprint_proto::ids::NodeId;
-use imprint_raft::disk::{Io, RealDisk, RealOffload};
-use imprint_raft::seams::{BoxStream, Listener, Net, SystemClock, SystemEntropy, TcpNet};
+use imprint_raft::seams::{BoxStream, Listener, Net, SystemClock, TcpNet};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
@@ -58,12 +57,9 @@ fn named(data: &Path, ports: &[Ports]) -> Vec<NodeConfig> {
 }
 
 async fn start(config: NodeConfig, names: &Names) -> RunningNode {
-    let offload = RealOffload::new(tokio::runtime::Handle::current());
     let seams = Seams {
-        io: Io::new(Arc::new(RealDisk), Arc::new(offload), Arc::new(SystemClock)),
         net: Arc::new(names.clone()),
-        entropy: Arc::new(SystemEntropy),
-        open_meta: open_sled,
+        ..super::nodes::seams(Arc::new(SystemClock))
     };
     Node::start(config, seams).await.expect("it starts")
 }
@@ -102,6 +98,7 @@ async fn names_that_do_not_resolve_are_waited_for_and_a_stranger_at_an_old_addre
     let data = tempfile::tempdir().expect("dir");
     // The last one is for the third node's second life.
     let ports = ports(4, true).expect("ports");
+    let _held = super::nodes::hold(&ports);
     let (names, mut configs) = (Names::default(), named(data.path(), &ports[..3]));
     let third = configs.pop().expect("three");
     let mut nodes = Vec::new();
@@ -125,9 +122,7 @@ async fn names_that_do_not_resolve_are_waited_for_and_a_stranger_at_an_old_addre
     running.shutdown().await;
     let mut other = imprint_node::dev::configs(&data.path().join("other"), &ports[2..3]);
     other[0].node_id = NodeId(3);
-    let stranger = DevCluster::start(other)
-        .await
-        .expect("a cluster of its own");
+    let stranger = super::nodes::start(other).await;
     until("both sides refuse each other", PATIENCE, async || {
         let failures = "imprint_rpc_connect_failures_total{peer=\"3\"}";
         metric(&stranger.nodes[0], "imprint_rpc_strangers_total").await > 0.0

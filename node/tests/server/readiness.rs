@@ -1,5 +1,6 @@
 //! Health checks and rolling restarts, through the command line.
 
+use super::nodes::hold;
 use imprint_node::{
     config::NodeConfig,
     dev::{DevCluster, configs, ports},
@@ -82,19 +83,21 @@ async fn write(cluster: &DevCluster) {
 }
 
 /// Three nodes on which throttled catch-up never finishes.
-fn throttled(data: &tempfile::TempDir) -> Vec<NodeConfig> {
-    let mut nodes = configs(data.path(), &ports(3, true).expect("ports"));
+fn throttled(data: &tempfile::TempDir) -> (Vec<NodeConfig>, Vec<tokio::net::TcpSocket>) {
+    let ports = ports(3, true).expect("ports");
+    let mut nodes = configs(data.path(), &ports);
     for node in &mut nodes {
         node.storage.catch_up_bytes_per_second = 1;
         node.storage.tail_cache_bytes = 16 << 10;
     }
-    nodes
+    (nodes, hold(&ports))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_local_check_needs_a_usable_cluster_and_tolerates_one_node_down() {
     let data = tempfile::tempdir().expect("dir");
-    let nodes = configs(data.path(), &ports(3, true).expect("ports"));
+    let ports = ports(3, true).expect("ports");
+    let (nodes, _held) = (configs(data.path(), &ports), hold(&ports));
     let first_two = tokio::spawn(start(nodes[..2].to_vec()));
     not_ready(&nodes[0], "--local", &["isn't formed"]);
     let third = tokio::spawn(start(nodes[2..].to_vec()));
@@ -119,7 +122,7 @@ async fn the_local_check_needs_a_usable_cluster_and_tolerates_one_node_down() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lagging_replica_is_shown_awaited_and_unthrottled_once_the_quorum_needs_it() {
     let data = tempfile::tempdir().expect("dir");
-    let nodes = throttled(&data);
+    let (nodes, _held) = throttled(&data);
     let mut cluster = start(nodes.clone()).await;
     succeeds(&nodes[0], "topic create t -p 1");
     // A replica without the membership entry could never name its leader at this rate, and so never be ready.
@@ -152,7 +155,7 @@ async fn a_lagging_replica_is_shown_awaited_and_unthrottled_once_the_quorum_need
 #[tokio::test(flavor = "multi_thread")]
 async fn wait_ready_waits_for_internal_topics() {
     let data = tempfile::tempdir().expect("dir");
-    let nodes = throttled(&data);
+    let (nodes, _held) = throttled(&data);
     let mut cluster = start(nodes.clone()).await;
     succeeds(&nodes[0], "topic create t -p 8");
     let core = cluster.nodes[0].core().clone();

@@ -39,9 +39,8 @@ impl Nodes {
         let ports = ports(nodes, true).expect("ports");
         let mut configs = configs(data.path(), &ports);
         configs.iter_mut().for_each(change);
-        let cluster = DevCluster::start(configs).await;
         Self {
-            cluster: cluster.expect("ready"),
+            cluster: super::nodes::start(configs).await,
             ports,
             _data: data,
         }

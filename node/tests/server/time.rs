@@ -7,13 +7,10 @@ use imprint_client::{
 use imprint_node::{
     config::NodeConfig,
     dev::{configs, ports},
-    node::{Node, RunningNode, Seams, open_sled},
+    node::{Node, RunningNode},
 };
 use imprint_proto::batch::ProducerStamp;
-use imprint_raft::{
-    disk::{Io, RealDisk, RealOffload},
-    seams::{Clock, SystemClock, SystemEntropy, TcpNet},
-};
+use imprint_raft::seams::{Clock, SystemClock};
 use std::{
     collections::BTreeMap,
     sync::{
@@ -55,6 +52,7 @@ struct Nodes {
     /// Messages in each partition.
     sent: u32,
     _data: tempfile::TempDir,
+    _ports: Vec<tokio::net::TcpSocket>,
 }
 
 impl Nodes {
@@ -87,6 +85,7 @@ impl Nodes {
             producer_id: 0,
             sent: 0,
             _data: data,
+            _ports: super::nodes::hold(&ports),
         };
         nodes.run(0..skews_in_days.len()).await;
         let topic = NewTopic {
@@ -112,22 +111,12 @@ impl Nodes {
 
     async fn run(&mut self, indexes: impl IntoIterator<Item = usize>) {
         for index in indexes {
-            let offload = Arc::new(RealOffload::new(tokio::runtime::Handle::current()));
-            let seams = Seams {
-                io: Io::new(
-                    Arc::new(RealDisk),
-                    offload,
-                    Arc::clone(&self.clocks[index]) as _,
-                ),
-                net: Arc::new(TcpNet),
-                entropy: Arc::new(SystemEntropy),
-                open_meta: open_sled,
-            };
+            let seams = super::nodes::seams(Arc::clone(&self.clocks[index]) as _);
             let node = Node::start(self.configs[index].clone(), seams).await;
             self.running.insert(index, node.expect("started"));
         }
         for node in self.running.values() {
-            node.wait_ready().await.expect("ready");
+            super::nodes::wait_ready(node).await;
         }
     }
 

@@ -42,7 +42,7 @@ async fn stopped_backup(shell: &Shell, cluster: &Cluster) -> Running {
     let is_claimed = async || vault.exists() && !files_below(&vault).is_empty();
     let backup = shell.start(cluster, "backup vault --max-rate 2MB");
     let mut backup = backup.until("the checkpoint is taken", is_claimed).await;
-    backup.signal("-STOP");
+    backup.signal("STOP");
     backup
 }
 
@@ -185,7 +185,7 @@ async fn a_backup_pauses_compaction_and_starts_over_if_that_fails() {
     assert!(refused.unwrap_err().to_string().contains("600000"));
     backups.pause_compaction(Duration::ZERO).await.unwrap();
     shell.run(&cluster, COMPACT);
-    backup.signal("-CONT");
+    backup.signal("CONT");
     backup.finish(0, "t/0 was compacted during the backup; starting over");
     let refused = backups.checkpoint().await.unwrap_err();
     assert_eq!(refused.reason(), Some("CLIENT_TOO_OLD"));
@@ -220,7 +220,7 @@ async fn long_a_backup_takes_nothing_from_a_replica_that_missed_a_pass() {
     };
     let before = served(&cluster);
     others.iter().for_each(|id| cluster.kill(*id));
-    backup.signal("-CONT");
+    backup.signal("CONT");
     let has_served = async || served(&cluster) != before;
     let backup = backup.until("the lagging replica serves", has_served).await;
     others.iter().for_each(|id| cluster.start_node(*id));

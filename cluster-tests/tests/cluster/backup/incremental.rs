@@ -86,11 +86,11 @@ async fn a_running_backup_is_overtaken_by_another_a_trim_and_a_deletion() {
             !chunks(&shell.path("vault")).is_empty()
         })
         .await;
-    slow.signal("-STOP");
+    slow.signal("STOP");
     let fast = shell.json(&cluster, "backup vault --keep 1");
     shell.run(&cluster, "topic trim trimmed --before 25 --yes");
     shell.run(&cluster, "topic delete deleted --yes");
-    slow.signal("-CONT");
+    slow.signal("CONT");
     let slow = serde_json::from_str(&slow.finish(0, "\"deleted\" was deleted")).unwrap();
     assert_eq!((number(&slow, "topics"), number(&slow, "offsets")), (1, 1));
     assert_eq!(

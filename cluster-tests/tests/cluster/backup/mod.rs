@@ -114,10 +114,7 @@ impl Running {
     }
 
     fn signal(&mut self, name: &str) {
-        let status = Command::new("kill")
-            .args([name, &self.child().id().to_string()])
-            .status();
-        assert!(status.unwrap().success());
+        imprint_cluster_tests::cluster::signal(self.child(), name);
     }
 
     #[track_caller]

@@ -265,10 +265,10 @@ async fn an_interrupted_restore_closes_only_its_topic_and_is_continued_or_remove
     shell.run(&cluster, "topic delete unwanted --yes");
 
     let mut restore = shell.start(&cluster, "restore vault --topic t --as u");
-    restore.signal("-STOP");
+    restore.signal("STOP");
     cluster.kill_all();
     cluster.start_all().await;
-    restore.signal("-CONT");
+    restore.signal("CONT");
     restore.finish(0, "continuing");
     assert!(contents(&cluster, "u").await == contents(&cluster, "t").await);
     shell.run(&cluster, "verify u");

@@ -43,14 +43,7 @@ impl Process {
     }
 
     pub fn signal(&self, name: &str) {
-        let pid = self.child.id().to_string();
-        assert!(
-            Command::new("kill")
-                .args(["-s", name, &pid])
-                .status()
-                .unwrap()
-                .success()
-        );
+        crate::kill(name, self.child.id());
     }
 
     /// Its exit status; `None` after a fatal signal.

@@ -49,7 +49,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
+    net::{TcpSocket, TcpStream},
     time::timeout,
 };
 
@@ -63,6 +63,7 @@ pub struct Broker {
     pub addresses: Vec<String>,
     configs: Vec<(NodeConfig, Settings)>,
     _dir: TempDir,
+    _ports: Vec<TcpSocket>,
 }
 
 impl Broker {
@@ -81,7 +82,8 @@ impl Broker {
         configure: fn(&mut NodeConfig),
     ) -> Self {
         let dir = TempDir::new().expect("a directory");
-        let configs = dev::configs(dir.path(), &dev::ports(nodes, true).expect("free ports"));
+        let ports = dev::ports(nodes, true).expect("free ports");
+        let configs = dev::configs(dir.path(), &ports);
         let configs = configs.into_iter().map(|mut config| {
             configure(&mut config);
             if let Some((_, version)) = settings
@@ -105,14 +107,14 @@ impl Broker {
             )
         });
         let configs = configs.collect();
-        Self::start_in(dir, configs).await
+        Self::start_in(dir, crate::nodes::hold(&ports), configs).await
     }
 
     /// Stops all nodes and starts them again. The Kafka addresses change.
     pub async fn restart(self) -> Self {
         drop(self.client);
         self.cluster.shutdown().await;
-        Self::start_in(self._dir, self.configs).await
+        Self::start_in(self._dir, self._ports, self.configs).await
     }
 
     /// As [`Self::restart`], with no limit on the logical version.
@@ -123,10 +125,12 @@ impl Broker {
         self.restart().await
     }
 
-    async fn start_in(dir: TempDir, configs: Vec<(NodeConfig, Settings)>) -> Self {
-        let cluster = DevCluster::start_with(configs.clone())
-            .await
-            .expect("started");
+    async fn start_in(
+        dir: TempDir,
+        ports: Vec<TcpSocket>,
+        configs: Vec<(NodeConfig, Settings)>,
+    ) -> Self {
+        let cluster = crate::nodes::start_with(configs.clone()).await;
         let servers: Vec<String> = cluster.servers().split(',').map(String::from).collect();
         Self {
             client: Client::connect(&servers, ClientOptions::default()).expect("addresses"),
@@ -138,6 +142,7 @@ impl Broker {
             cluster,
             configs,
             _dir: dir,
+            _ports: ports,
         }
     }
 

@@ -3,15 +3,12 @@
 use super::{Broker, batch, eventually, record};
 use imprint_node::{
     dev,
-    node::{Node, RunningNode, Seams, open_sled},
+    node::{Node, RunningNode},
     request::CallContext,
     version::LATEST,
 };
 use imprint_proto::v1;
-use imprint_raft::{
-    disk::{Io, RealDisk, RealOffload},
-    seams::{SystemClock, SystemEntropy, TcpNet},
-};
+use imprint_raft::seams::SystemClock;
 use kafka_protocol::messages::ApiVersionsRequest;
 use std::{sync::Arc, time::Duration};
 use tempfile::TempDir;
@@ -24,13 +21,7 @@ fn version_of(node: &RunningNode) -> u32 {
 /// Does not wait for readiness.
 async fn start_alone(dir: &TempDir) -> RunningNode {
     let config = dev::configs(dir.path(), &dev::ports(1, true).unwrap()).remove(0);
-    let offload = RealOffload::new(tokio::runtime::Handle::current());
-    let seams = Seams {
-        io: Io::new(Arc::new(RealDisk), Arc::new(offload), Arc::new(SystemClock)),
-        net: Arc::new(TcpNet),
-        entropy: Arc::new(SystemEntropy),
-        open_meta: open_sled,
-    };
+    let seams = crate::nodes::seams(Arc::new(SystemClock));
     Node::start(config, seams).await.unwrap()
 }
 

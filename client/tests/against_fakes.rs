@@ -65,15 +65,6 @@ async fn fakes<const N: usize>() -> ([Fake; N], Client, Arc<Mutex<Log>>) {
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Returns when it holds. Tests wait for states of the fake, which nobody announces.
-async fn until(log: &Mutex<Log>, mut holds: impl FnMut(&mut Log) -> bool) {
-    let waited = tokio::time::timeout(PATIENCE, async {
-        while !holds(&mut log.lock().unwrap()) {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    });
-    waited.await.expect("it comes to hold");
-}
-
 fn batch(payload: &[u8]) -> ProducerBatch {
     let mut builder = BatchBuilder::new(BatchLimits::default());
     let message = Message {

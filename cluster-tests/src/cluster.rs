@@ -13,9 +13,10 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use imprint_client::{Client, ClientOptions, NewTopic, PollOptions, Position, v1};
+use imprint_corpus::eventually;
 use tempfile::TempDir;
 
 use crate::proxy::Links;
@@ -24,8 +25,8 @@ mod growth;
 
 /// How long anything that should take a second may take on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-/// Between two looks at something that can only be asked.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// Between two attempts to take a slot.
+const SLOT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// One node: its addresses, its files and, while it runs, its process.
 pub struct NodeProcess {
@@ -114,7 +115,7 @@ async fn take_slot() -> (u16, File) {
         let mut slots = (0..SLOTS).rev().map(|slot| (slot, slot_file(slot)));
         match slots.find(|(_, file)| file.try_lock().is_ok()) {
             Some(taken) => return taken,
-            None => tokio::time::sleep(LOOK_EVERY).await,
+            None => tokio::time::sleep(SLOT_RETRY_INTERVAL).await,
         }
     }
 }
@@ -425,7 +426,7 @@ impl Cluster {
 
     /// Waits until a node has ended by itself; gives its exit code.
     pub async fn wait_exit(&mut self, id: u64) -> Option<i32> {
-        eventually("the node ends", async || !self.is_running(id)).await;
+        eventually!("the node ends", !self.is_running(id)).await;
         let mut process = self.node_mut(id).process.take().expect("it ran");
         process.wait().expect("an ended process").code()
     }
@@ -510,7 +511,7 @@ impl Cluster {
     pub async fn wait_ready(&mut self) {
         let client = self.client();
         let ids: Vec<u64> = self.nodes.iter().map(|node| node.id).collect();
-        let ready = async || {
+        eventually!("the cluster is ready", {
             for id in &ids {
                 assert!(
                     self.is_running(*id),
@@ -518,23 +519,28 @@ impl Cluster {
                     self.log_of(*id)
                 );
             }
-            client
-                .admin()
-                .status()
-                .await
-                .is_ok_and(|status| status.ready)
-        };
-        eventually("the cluster is ready", ready).await;
+            eventually::check(client.admin().status().await, |found| {
+                found.as_ref().is_ok_and(|status| status.ready)
+            })
+        })
+        .await
+        .unwrap();
     }
 
     /// Waits until the cluster runs a logical version.
     pub async fn wait_version(&self, version: u32) {
         let client = self.client();
-        eventually("the logical version moves", async || {
-            let features = client.admin().features().await;
-            features.is_ok_and(|status| status.active_version >= version)
-        })
-        .await;
+        eventually!(
+            "the logical version moves",
+            client.admin().features().await,
+            |features| {
+                features
+                    .as_ref()
+                    .is_ok_and(|status| status.active_version >= version)
+            }
+        )
+        .await
+        .unwrap();
     }
 
     /// Asks one node for a producer's identity.
@@ -573,9 +579,9 @@ impl Cluster {
             at_node: Some(id),
             ..PollOptions::default()
         };
-        eventually("the node serves its replica", async || {
+        eventually!("the node serves its replica", {
             let reply = client.poll(topic, 0, Position::First, options).await;
-            reply.is_ok()
+            reply
         })
         .await;
     }
@@ -589,26 +595,11 @@ impl Cluster {
     /// The node that leads partition 0, once some node does.
     pub async fn leader_of(&self, topic: &str) -> u64 {
         let client = self.client();
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            if let Ok(partitions) = client.admin().describe_partitions(topic).await
-                && let Some(first) = partitions.first()
-                && first.leader_node != 0
-            {
-                return first.leader_node;
-            }
-            assert!(Instant::now() < deadline, "{topic} got no leader");
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    }
-}
-
-/// Asks again and again until it is true; panics when patience ends.
-pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "not in {PATIENCE:?}: {what}");
-        tokio::time::sleep(LOOK_EVERY).await;
+        eventually!(format!("{topic} has a leader"), {
+            let partitions = client.admin().describe_partitions(topic).await.ok()?;
+            Some(partitions.first()?.leader_node).filter(|leader| *leader != 0)
+        })
+        .await
     }
 }
 

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use imprint_client::v1;
+use imprint_corpus::eventually;
 
 use crate::audit::{AuditError, Audited, Ledger, audit};
-use crate::cluster::{Cluster, eventually};
+use crate::cluster::{Cluster, PATIENCE};
 use crate::disk::{self, SegmentFile};
 
 /// Time for the servers to read all they compare.
@@ -57,22 +58,16 @@ async fn served_and_stored(
 pub async fn served(cluster: &Cluster, topic: &v1::Topic, ledger: &Ledger) -> Audited {
     let client = cluster.client();
     let nodes: Vec<u64> = cluster.nodes.iter().map(|node| node.id).collect();
-    let mut audited = None;
-    let mut last = String::new();
-    eventually("the audit holds on every node", async || {
+    // After a long run, one attempt alone takes minutes.
+    let timeout = PATIENCE + Duration::from_millis(ledger.count());
+    eventually!(within = timeout, "the audit holds on every node", {
         match audit(&client, &topic.name, &nodes, ledger).await {
-            Ok(result) => audited = Some(result),
+            Ok(audited) => Ok(audited),
             Err(AuditError::Broken(problem)) => panic!("{problem}"),
-            Err(AuditError::Behind(problem)) if problem == last => {}
-            Err(AuditError::Behind(problem)) => {
-                eprintln!("not yet: {problem}");
-                last = problem;
-            }
+            Err(AuditError::Behind(problem)) => Err(problem),
         }
-        audited.is_some()
     })
-    .await;
-    audited.expect("waited for")
+    .await
 }
 
 /// Waits until the segment files of partition 0 are the same on all nodes; gives the first node's.
@@ -80,22 +75,12 @@ pub async fn same_files(cluster: &Cluster, topic: &v1::Topic) -> Vec<SegmentFile
     let data_dir = |node: &crate::cluster::NodeProcess| node.data_dir.clone();
     let dirs: Vec<PathBuf> = cluster.nodes.iter().map(data_dir).collect();
     let group = topic.partitions[0].partition_id;
-    let mut segments = Vec::new();
-    let mut last = String::new();
     // A file that is being written may be read half-way, so one look proves nothing.
-    eventually("the segment files agree", async || {
-        match disk::compare(&dirs, group) {
-            Ok(found) => segments = found,
-            Err(problem) if problem == last => {}
-            Err(problem) => {
-                eprintln!("not yet: {problem}");
-                last = problem;
-            }
-        }
-        !segments.is_empty()
+    eventually!("the segment files agree", {
+        let segments = disk::compare(&dirs, group)?;
+        eventually::check(segments, |all| !all.is_empty()).map_err(|_| "no segment".to_owned())
     })
-    .await;
-    segments
+    .await
 }
 
 /// The cluster's own comparison, over every byte that was committed. Waits for nodes that find each other again, and for those that
@@ -103,23 +88,28 @@ pub async fn same_files(cluster: &Cluster, topic: &v1::Topic) -> Vec<SegmentFile
 pub async fn verify_equal(cluster: &Cluster, topic: &str) {
     let admin = cluster.client().admin();
     let mut partitions = Vec::new();
-    eventually("every replica can be compared", async || {
-        let compared = admin.verify(topic, VERIFY_WAIT).await;
-        partitions = compared.unwrap_or_else(|e| panic!("verify {topic}: {e}"));
-        let mut replicas = partitions.iter().flat_map(|p| &p.replicas);
-        // One that has only just started opens its replicas one after the other.
-        let passes = ["[PEER_UNREACHABLE]", "[REPLICA_NOT_OPEN]"];
-        let all_answer =
-            replicas.all(|replica| !passes.iter().any(|reason| replica.error.contains(reason)));
-        let begin_alike = |partition: &v1::PartitionVerification| {
-            let replicas = partition.replicas.windows(2);
-            replicas.into_iter().all(|pair| {
-                let failed = pair.iter().any(|replica| !replica.error.is_empty());
-                failed || pair[0].start_offset == pair[1].start_offset
-            })
-        };
-        all_answer && partitions.iter().all(begin_alike)
-    })
+    eventually!(
+        within = PATIENCE + VERIFY_WAIT,
+        "every replica can be compared",
+        {
+            let compared = admin.verify(topic, VERIFY_WAIT).await;
+            partitions = compared.unwrap_or_else(|e| panic!("verify {topic}: {e}"));
+            let mut replicas = partitions.iter().flat_map(|p| &p.replicas);
+            // One that has only just started opens its replicas one after the other.
+            let passes = ["[PEER_UNREACHABLE]", "[REPLICA_NOT_OPEN]"];
+            let all_answer =
+                replicas.all(|replica| !passes.iter().any(|reason| replica.error.contains(reason)));
+            let begin_alike = |partition: &v1::PartitionVerification| {
+                let replicas = partition.replicas.windows(2);
+                replicas.into_iter().all(|pair| {
+                    let failed = pair.iter().any(|replica| !replica.error.is_empty());
+                    failed || pair[0].start_offset == pair[1].start_offset
+                })
+            };
+
+            all_answer && partitions.iter().all(begin_alike)
+        }
+    )
     .await;
     assert!(!partitions.is_empty(), "verify of {topic} compared nothing");
     for partition in partitions {

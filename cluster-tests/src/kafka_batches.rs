@@ -1,5 +1,6 @@
 //! Kafka record batches in every codec, made and read without the product's code, and the requests that carry them.
 
+use imprint_corpus::eventually;
 use std::io::{self, Read, Write};
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -13,7 +14,7 @@ use kafka_protocol::records::{
     TimestampType,
 };
 
-use crate::cluster::{Cluster, eventually};
+use crate::cluster::Cluster;
 use crate::fixture::kafka_group;
 
 /// By their names in `compression.type`.
@@ -149,10 +150,11 @@ pub async fn produce(cluster: &Cluster, topic: &str, batch: Bytes) {
         .with_acks(-1)
         .with_timeout_ms(30_000)
         .with_topic_data(vec![data]);
-    eventually("the leader stores the batch", async || {
-        let response = call(cluster, cluster.leader_of(topic).await, 8, &request);
-        response.responses[0].partition_responses[0].error_code == 0
-    })
+    eventually!(
+        "the leader stores the batch",
+        call(cluster, cluster.leader_of(topic).await, 8, &request),
+        |response| response.responses[0].partition_responses[0].error_code == 0
+    )
     .await;
 }
 
@@ -164,12 +166,12 @@ pub async fn fetch(
     end: usize,
 ) -> Vec<(Bytes, RecordSet)> {
     let (mut batches, mut next) = (Vec::new(), 0);
-    eventually("the replica serves all records", async || {
+    eventually!("the replica serves all records", {
         for (bytes, set) in fetch_once(cluster, node, topic, next).unwrap_or_default() {
             next = set.records.last().expect("no batch is empty").offset + 1;
             batches.push((bytes, set));
         }
-        next as usize >= end
+        eventually::check(next as usize, |next| *next >= end)
     })
     .await;
     batches

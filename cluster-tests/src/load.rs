@@ -8,6 +8,7 @@ use bytes::Bytes;
 use imprint_client::{
     BatchBuilder, BatchLimits, Client, ClientOptions, Message, Outcome, ProducerBatch, SendOptions,
 };
+use imprint_corpus::eventually;
 use imprint_proto::batch::{StampedBatch, split_batches};
 use tokio::task::JoinSet;
 
@@ -107,9 +108,11 @@ impl Load {
     /// Waits until `more` messages have been acknowledged from now on.
     pub async fn wait_for(&self, more: u64) {
         let goal = self.acknowledged() + more;
-        crate::cluster::eventually("acknowledgements go on", async || {
-            self.acknowledged() >= goal
-        })
+        eventually!(
+            "acknowledgements go on",
+            self.acknowledged(),
+            |acknowledged| *acknowledged >= goal
+        )
         .await;
     }
 

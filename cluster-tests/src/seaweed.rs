@@ -1,12 +1,13 @@
 //! An S3 server on loopback: SeaweedFS, whose `weed` must be on the PATH.
 
+use imprint_corpus::eventually;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
-use crate::cluster::{binary, eventually};
+use crate::cluster::binary;
 
 pub const BUCKET: &str = "backups";
 pub const KEY_ID: &str = "test-key";
@@ -65,7 +66,7 @@ impl Seaweed {
             process: process.expect("`weed` is on the PATH"),
             dir,
         };
-        eventually("SeaweedFS serves", async || {
+        eventually!("SeaweedFS serves", {
             let status = server.process.try_wait().expect("a child process");
             assert_eq!(status, None, "`weed` has ended");
             output(
@@ -90,9 +91,10 @@ impl Seaweed {
             &first,
         ];
         for _ in 0..2 {
-            eventually("SeaweedFS stores", async || {
+            eventually!(
+                "SeaweedFS stores",
                 output(server.curl().args(put)).is_some()
-            })
+            )
             .await;
         }
         output(server.curl().args(["-X", "DELETE", &first])).expect("it exists");

@@ -1,6 +1,7 @@
 //! Leaving servers that are frozen or cut off, and staying with those that are only slow.
 
 use super::*;
+use imprint_corpus::eventually;
 use tokio::time::timeout;
 
 /// A client whose timeouts and back-off outlast any test, so that only failure detection moves it.
@@ -95,7 +96,13 @@ async fn a_silent_server_that_the_cluster_reports_alive_is_kept() {
     let mut pair = Pair::start(&servers, &log).await;
     let frozen = servers[0].freeze();
     let thaw = async {
-        until(&log, |_| servers[1].calls() >= 4).await;
+        eventually!(
+            within = PATIENCE,
+            "the frozen node is called",
+            servers[1].calls(),
+            |calls| *calls >= 4
+        )
+        .await;
         drop(frozen);
     };
     assert_eq!(tokio::join!(pair.pass_message(), thaw).0, 1);

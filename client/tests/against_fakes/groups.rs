@@ -1,6 +1,7 @@
 //! The member's side of a consumer group, against a coordinator that the test plays.
 
 use super::*;
+use imprint_corpus::eventually;
 use imprint_proto::batch::BuildError;
 use std::ops::Range;
 
@@ -95,8 +96,19 @@ async fn only_what_is_finished_is_committed() {
     for expected in 0..3 {
         assert_eq!(offset(&mut group).await, expected);
     }
-    until(&log, |log| log.groups.committed.contains_key(&0)).await;
-    until(&log, |log| log.groups.committed[&0].0 == 2).await;
+    eventually!(
+        within = PATIENCE,
+        "an offset is committed",
+        log.lock().unwrap().groups.committed.contains_key(&0)
+    )
+    .await;
+    eventually!(
+        within = PATIENCE,
+        "the finished messages are committed",
+        log.lock().unwrap().groups.committed[&0].0,
+        |found| *found == 2
+    )
+    .await;
     group.close().await.unwrap();
     assert_eq!(committed(&log, 0), Some(2), "2 was in hand");
 
@@ -142,11 +154,12 @@ async fn a_partition_is_let_go_after_its_last_commit_and_the_others_read_on() {
     log.lock().unwrap().groups.give(&[stays]);
     // It is held until the messages in hand are finished.
     let mut heartbeats = 0;
-    until(&log, |log| {
+    eventually!(within = PATIENCE, "heartbeats go on", {
+        let log = &mut *log.lock().unwrap();
         let member = log.groups.only();
         assert!(member.owned.is_empty() || member.owned.contains(&gone));
         heartbeats = heartbeats.max(member.heartbeats);
-        heartbeats > 3
+        eventually::check(heartbeats, |heartbeats| *heartbeats > 3)
     })
     .await;
     for expected in 0..3 {
@@ -157,7 +170,12 @@ async fn a_partition_is_let_go_after_its_last_commit_and_the_others_read_on() {
         );
     }
     assert_eq!(heard.take(), [format!("revoked t/{gone}")]);
-    until(&log, |log| log.groups.only().owned == [stays]).await;
+    eventually!(
+        within = PATIENCE,
+        "the partition is released",
+        log.lock().unwrap().groups.only().owned == [stays]
+    )
+    .await;
     assert_eq!(committed(&log, gone), Some(last + 1));
 }
 
@@ -167,7 +185,13 @@ async fn a_message_may_take_longer_than_the_session() {
     let mut group = join(&client, &options).await;
     assert_eq!(offset(&mut group).await, 0);
     // Each waits for a third of the session.
-    until(&log, |log| log.groups.only().heartbeats > 6).await;
+    eventually!(
+        within = PATIENCE,
+        "heartbeats go on",
+        log.lock().unwrap().groups.only().heartbeats,
+        |heartbeats| *heartbeats > 6
+    )
+    .await;
     assert_eq!(offset(&mut group).await, 1);
     assert_eq!(heard.take(), ["assigned t/0"]);
     assert_eq!(log.lock().unwrap().groups.joins.len(), 1);
@@ -182,7 +206,13 @@ async fn a_message_that_takes_too_long_costs_the_share_until_the_member_is_back(
     };
     let mut group = join(&client, &options).await;
     assert_eq!(offset(&mut group).await, 0);
-    until(&log, |log| log.groups.left.len() == 1).await;
+    eventually!(
+        within = PATIENCE,
+        "the member leaves",
+        log.lock().unwrap().groups.left.len(),
+        |count| *count == 1
+    )
+    .await;
     assert_eq!(offset(&mut group).await, 0, "nobody finished it");
     assert_eq!(heard.take(), ["assigned t/0", "lost t/0", "assigned t/0"]);
 }
@@ -197,7 +227,8 @@ async fn a_forgotten_member_joins_anew_and_a_fenced_one_ends() {
     let mut group = join(&client, &options).await;
     offset(&mut group).await;
     log.lock().unwrap().groups.members.clear();
-    until(&log, |log| {
+    eventually!(within = PATIENCE, "the member is back", {
+        let log = &mut *log.lock().unwrap();
         let is_back = log.groups.joins.len() == 2;
         is_back && log.groups.only().heartbeats > 0
     })
@@ -229,7 +260,13 @@ async fn trimmed_messages_are_skipped_once_and_counted() {
     let mut group = join(&client, &options).await;
     assert_eq!(offset(&mut group).await, 6);
     assert_eq!(group.skipped(), 4);
-    until(&log, |log| log.groups.committed[&0].0 == 6).await;
+    eventually!(
+        within = PATIENCE,
+        "the skipped offsets are committed",
+        log.lock().unwrap().groups.committed[&0].0,
+        |found| *found == 6
+    )
+    .await;
     group.close().await.unwrap();
     let mut group = join(&client, &options).await;
     assert_eq!((offset(&mut group).await, group.skipped()), (6, 0));

@@ -1,8 +1,9 @@
 //! Producers whose answers are lost, whose leaders move and whose servers refuse.
 
+use crate::fakes;
 use crate::support::{Fake, Fault, Log, overload, refusal};
-use crate::{fakes, until};
 use imprint_client::*;
+use imprint_corpus::eventually;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -162,7 +163,7 @@ async fn a_topic_that_was_made_anew_takes_what_comes_next() {
 
 #[tokio::test]
 async fn a_long_linger_leaves_time_for_the_answer() {
-    let (_servers, client, log) = fakes::<1>().await;
+    let (_servers, client, _) = fakes::<1>().await;
     let options = ProducerOptions {
         linger: Duration::from_secs(60),
         delivery_timeout: Duration::from_secs(1),
@@ -170,9 +171,9 @@ async fn a_long_linger_leaves_time_for_the_answer() {
     };
     let producer = client.producer("t", options).await.unwrap();
     drop(producer.send(message(b"x")).await.unwrap());
-    until(&log, |_| {
+    eventually!(within = crate::PATIENCE, "the message is acknowledged", {
         assert!(producer.first_failure().is_none());
-        producer.acknowledged() == 1
+        eventually::check(producer.acknowledged(), |acknowledged| *acknowledged == 1)
     })
     .await;
 }

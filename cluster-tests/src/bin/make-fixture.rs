@@ -13,13 +13,14 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use imprint_client::{Position, TrimTopic};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::disk;
 use imprint_cluster_tests::fixture::{
     self, Contents, Expected, TOPIC, clients, mirrored, moved, producers, tiered,
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
+use imprint_corpus::eventually;
 
 /// Messages between two events.
 const FEW: u64 = 12;
@@ -75,15 +76,13 @@ async fn make(target: &Path) {
         .expect("below the commit point");
     load.wait_for(FEW).await;
     let group = topic.partitions[0].partition_id;
-    eventually(
+    eventually!(
         "every node has a snapshot and several segments",
-        async || {
-            cluster.nodes.iter().all(|node| {
-                let dir = node.data_dir.join(format!("groups/{group:020}"));
-                let segments = disk::segments(&node.data_dir, group);
-                dir.join("snapshot").exists() && segments.is_ok_and(|found| found.len() > 2)
-            })
-        },
+        cluster.nodes.iter().all(|node| {
+            let dir = node.data_dir.join(format!("groups/{group:020}"));
+            let segments = disk::segments(&node.data_dir, group);
+            dir.join("snapshot").exists() && segments.is_ok_and(|found| found.len() > 2)
+        })
     )
     .await;
     cluster.kill(3);

@@ -5,7 +5,8 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
+use imprint_cluster_tests::cluster::{Cluster, binary};
+use imprint_corpus::eventually;
 use serde_json::Value;
 
 pub const TOPIC: &str = "audited";
@@ -37,13 +38,13 @@ impl Drop for Run {
 }
 
 pub async fn wait_for_progress(ledger: &Path) {
-    eventually("the ledger exists", async || ledger.exists()).await;
+    eventually!("the ledger exists", ledger.exists()).await;
     let (mut file, mut added) = (File::open(ledger).expect("it exists"), String::new());
     file.seek(SeekFrom::End(0)).expect("a file");
     for event in ["\"appended\"", "\"saw\""] {
-        eventually(event, async || {
+        eventually!(event, {
             file.read_to_string(&mut added).expect("text");
-            added.matches(event).count() >= 50
+            eventually::check(added.matches(event).count(), |count| *count >= 50)
         })
         .await;
     }
@@ -103,10 +104,7 @@ async fn a_run_overwrites_nothing_and_a_replica_that_is_down_is_no_pass() {
     let follower = cluster.follower_of(TOPIC).await;
     cluster.kill(follower);
     let admin = cluster.client().admin();
-    eventually("the others answer", async || {
-        admin.get_topic(TOPIC).await.is_ok()
-    })
-    .await;
+    eventually!("the others answer", admin.get_topic(TOPIC).await).await;
     verify(
         &cluster,
         &ledger,

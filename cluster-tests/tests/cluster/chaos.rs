@@ -6,9 +6,10 @@
 use std::time::{Duration, Instant};
 
 use imprint_client::v1;
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::Load;
+use imprint_corpus::eventually;
 
 const TOPIC: &str = "events";
 const NODES: [u64; 3] = [1, 2, 3];
@@ -142,7 +143,7 @@ async fn an_emptied_data_directory_is_not_taken_for_the_old_node() {
     cluster.kill(3);
     std::fs::remove_dir_all(&cluster.node(3).data_dir).expect("a killed node's directory");
     cluster.start_node(3);
-    eventually("the node refuses to run", async || !cluster.is_running(3)).await;
+    eventually!("the node refuses to run", !cluster.is_running(3)).await;
     let log = cluster.log_of(3);
     assert!(log.contains("storage id"), "{log}");
 }

@@ -1,7 +1,8 @@
 //! Clients of real processes: too many connections, a misplaced producer header, and nodes that freeze, die or are cut off.
 
 use imprint_client::*;
-use imprint_cluster_tests::cluster::{Cluster, PATIENCE, binary, eventually};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE, binary};
+use imprint_corpus::eventually;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Instant;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -134,12 +135,12 @@ async fn fill_with_connections(cluster: &Cluster, limit: usize) {
         open.push(connect().await.expect("below the limit"));
     }
     assert!(warns());
-    eventually("the node takes as many as its limit", async || {
+    eventually!("the node takes as many as its limit", {
         while let Some(connection) = connect().await {
             open.push(connection);
             assert!(open.len() <= limit);
         }
-        open.len() == limit
+        eventually::check(open.len(), |count| *count == limit)
     })
     .await;
     let metrics = cluster.metrics(1);
@@ -260,12 +261,16 @@ async fn a_call_that_cannot_be_repeated_avoids_a_frozen_bootstrap_server() {
         };
         client.admin().create_topic(topic).await.expect("created");
     });
-    eventually("the others miss the node", async || {
-        let status = cluster.client().admin().status().await;
-        status.is_ok_and(|status| {
-            status.controller_leader != 2 && status.nodes.iter().any(|node| !node.alive)
-        })
-    })
-    .await;
+    eventually!(
+        "the others miss the node",
+        cluster.client().admin().status().await,
+        |status| {
+            status.as_ref().is_ok_and(|status| {
+                status.controller_leader != 2 && status.nodes.iter().any(|node| !node.alive)
+            })
+        }
+    )
+    .await
+    .unwrap();
     futures_util::future::join_all(creations).await;
 }

@@ -5,9 +5,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use imprint_client::v1;
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::Load;
+use imprint_corpus::eventually;
 
 const TOPIC: &str = "events";
 
@@ -77,8 +78,8 @@ async fn a_failed_sync_ends_the_process_and_its_tail_is_not_trusted_until_a_lead
     let (mut cluster, topic, load) = start().await;
     let leader = cluster.leader_of(TOPIC).await;
     let fault = Fault::inject(cluster.pid(leader), "error=EIO:when=1+");
-    eventually("the node says what failed", async || {
-        cluster.log_of(leader).contains("a write or sync failed")
+    eventually!("the node says what failed", cluster.log_of(leader), |log| {
+        log.contains("a write or sync failed")
     })
     .await;
     let code = tokio::time::timeout(Duration::from_secs(10), cluster.wait_exit(leader)).await;
@@ -95,7 +96,7 @@ async fn a_failed_sync_ends_the_process_and_its_tail_is_not_trusted_until_a_lead
     load.wait_for(50).await;
     cluster.start_node(leader);
     cluster.wait_ready().await;
-    eventually("the marker goes", async || !marker.exists()).await;
+    eventually!("the marker goes", !marker.exists()).await;
     load.wait_for(50).await;
     let ledger = load.finish().await;
     hold_audit(&cluster, &topic, &ledger).await;
@@ -107,9 +108,11 @@ async fn a_slow_disk_loses_the_lead_and_the_node_goes_on() {
     let (mut cluster, topic, load) = start().await;
     let leader = cluster.leader_of(TOPIC).await;
     let fault = Fault::inject(cluster.pid(leader), "delay_enter=3000000");
-    eventually("another node leads", async || {
-        cluster.leader_of(TOPIC).await != leader
-    })
+    eventually!(
+        "another node leads",
+        cluster.leader_of(TOPIC).await,
+        |now| *now != leader
+    )
     .await;
     load.wait_for(200).await;
     drop(fault);
@@ -127,9 +130,11 @@ async fn a_disk_that_never_answers_ends_the_process() {
     let leader = cluster.leader_of(TOPIC).await;
     let fault = Fault::inject(cluster.pid(leader), "delay_enter=120000000");
     // A process that ends while it is traced is only gone when the tracer is.
-    eventually("the node says that it is stuck", async || {
-        cluster.log_of(leader).contains("the disk is stuck")
-    })
+    eventually!(
+        "the node says that it is stuck",
+        cluster.log_of(leader),
+        |log| log.contains("the disk is stuck")
+    )
     .await;
     drop(fault);
     assert_eq!(cluster.wait_exit(leader).await, Some(13));

@@ -19,9 +19,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use imprint_client::{PollOptions, Position, TrimTopic, v1};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, batch_of};
+use imprint_corpus::eventually;
 use imprint_proto::v1::log_service_client::LogServiceClient;
 use imprint_raft::disk::{Disk, RealDisk};
 use tonic::{Code, Status};
@@ -99,10 +100,11 @@ impl Filler {
 
     async fn wait_full(&self) {
         let dir = self.path.parent().expect("in a directory");
-        eventually("the disk is full", async || {
-            let space = RealDisk.space(dir).expect("a mounted disk");
-            space.free_bytes < self.leave_bytes + 2 * PIECE as u64
-        })
+        eventually!(
+            "the disk is full",
+            RealDisk.space(dir).expect("a mounted disk"),
+            |space| space.free_bytes < self.leave_bytes + 2 * PIECE as u64
+        )
         .await;
     }
 }
@@ -175,9 +177,11 @@ async fn disk_state(cluster: &Cluster, id: u64) -> String {
 }
 
 async fn wait_state(cluster: &Cluster, id: u64, wanted: &str) {
-    eventually(&format!("the disk of node {id} is {wanted}"), async || {
-        disk_state(cluster, id).await == wanted
-    })
+    eventually!(
+        format!("the disk of node {id} is {wanted}"),
+        disk_state(cluster, id).await,
+        |found| *found == wanted
+    )
     .await;
 }
 
@@ -239,9 +243,11 @@ async fn a_leader_with_a_full_disk_gives_the_lead_away() {
     let leader = cluster.leader_of(TOPIC).await;
     let filler = Filler::start(&cluster.node(leader).data_dir, 0);
     filler.wait_full().await;
-    eventually("another node leads", async || {
-        cluster.leader_of(TOPIC).await != leader
-    })
+    eventually!(
+        "another node leads",
+        cluster.leader_of(TOPIC).await,
+        |now| *now != leader
+    )
     .await;
     load.wait_for(500).await;
     all_run(&mut cluster);
@@ -278,11 +284,17 @@ async fn a_node_whose_own_data_has_filled_its_disk_starts_again_and_comes_back_a
     let trimmed = trimmed.expect("a majority has room");
     let end = trimmed[0].start_offset;
     wait_state(&cluster, SMALL_ONE, "enough").await;
-    eventually("the replica has caught up", async || {
-        let offsets = client.offsets(TOPIC, &[0], Some(SMALL_ONE)).await;
-        offsets.is_ok_and(|offsets| offsets[0].commit_offset == end)
-    })
-    .await;
+    eventually!(
+        "the replica has caught up",
+        client.offsets(TOPIC, &[0], Some(SMALL_ONE)).await,
+        |offsets| {
+            offsets
+                .as_ref()
+                .is_ok_and(|offsets| offsets[0].commit_offset == end)
+        }
+    )
+    .await
+    .unwrap();
     all_run(&mut cluster);
 }
 
@@ -319,7 +331,7 @@ async fn a_trim_makes_room_where_somebody_has_taken_the_last_byte() {
     }
     wait_state(&cluster, SMALL_ONE, "enough").await;
     for topic in &topics {
-        eventually("the replica has caught up", async || {
+        eventually!("the replica has caught up", {
             let of = async |node| {
                 let offsets = client.offsets(&topic.name, &[0], node).await;
                 offsets.map_or(0, |offsets| offsets[0].commit_offset)
@@ -338,14 +350,11 @@ async fn fill_all(cluster: &Cluster, leave_bytes: u64) -> Vec<Filler> {
     for filler in &fillers {
         filler.wait_full().await;
     }
-    let mut refused = None;
-    eventually("writes are refused for want of room", async || {
+    let refused = eventually!("writes are refused for want of room", {
         let answer = send_once(cluster, 1).await;
-        refused = answer.err().filter(|status| reason(status) == "DISK_LOW");
-        refused.is_some()
+        answer.err().filter(|status| reason(status) == "DISK_LOW")
     })
     .await;
-    let refused = refused.expect("waited for");
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
     assert!(refused.message().contains("bytes are free"), "{refused}");
     fillers

@@ -2,7 +2,8 @@
 
 use std::process::Command;
 
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
+use imprint_corpus::eventually;
 
 const SECRET: &str = "a value that must be erased";
 
@@ -43,7 +44,7 @@ async fn after_the_maximum_lag_no_file_of_an_idle_topic_has_a_deleted_value() {
     let create = "topic create t -p 12 -r 3 --set cleanup_policy=compact";
     cluster.imprint_ok(&Vec::from_iter(create.split(' ')));
     produce(&cluster, "kept", "a value that stays");
-    eventually("the value is in the write-ahead logs", async || {
+    eventually!("the value is in the write-ahead logs", {
         produce(&cluster, "deleted", SECRET);
         let is_in_wal = |id| files_with(&cluster, id, SECRET).is_some_and(|f| f.contains(".wal"));
         [1, 2].into_iter().all(is_in_wal)
@@ -57,8 +58,12 @@ async fn after_the_maximum_lag_no_file_of_an_idle_topic_has_a_deleted_value() {
         if id == 3 {
             cluster.start_node(id);
         }
-        let is_erased = async || files_with(&cluster, id, SECRET).is_some_and(|f| f.is_empty());
-        eventually(&format!("node {id} has erased the value"), is_erased).await;
+        eventually!(
+            format!("node {id} has erased the value"),
+            files_with(&cluster, id, SECRET),
+            |found| found.as_ref().is_some_and(|f| f.is_empty())
+        )
+        .await;
     }
     let left = String::from_utf8(cluster.imprint_ok(&["consume", "t", "-e"])).unwrap();
     assert_eq!(left.matches("a value that stays").count(), 200);

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::fixture::{
     self, Contents, Expected, TOPIC, clients, delays, kafka_parity, mirrored, moved, returned,
     standby,
@@ -11,6 +11,7 @@ use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
 use imprint_cluster_tests::load::Load;
 use imprint_cluster_tests::tamper::copy_dir;
+use imprint_corpus::eventually;
 
 use super::recovered::run;
 
@@ -170,9 +171,11 @@ async fn write_version_7(dir: &Path) {
     );
     cluster.start_node(1);
     let chosen = ["topic", "set-replication", "chosen", "1"];
-    eventually("a factor is chosen", async || {
-        cluster.imprint_at(1, &chosen).status.success()
-    })
+    eventually!(
+        "a factor is chosen",
+        cluster.imprint_at(1, &chosen),
+        |output| output.status.success()
+    )
     .await;
     assert_eq!(cluster.stop(1), Some(0));
     fixture::copy_data_dir(&data, &dir.join("data"));

@@ -2,8 +2,9 @@
 //! stands in the segment files.
 
 use bytes::Bytes;
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::disk;
+use imprint_corpus::eventually;
 use imprint_proto::v1;
 use imprint_proto::v1::log_service_client::LogServiceClient;
 use xxhash_rust::xxh3::xxh3_64;
@@ -104,16 +105,22 @@ async fn golden_batches_come_back_from_each_node_and_stand_in_the_segments() {
             at_node: Some(node.id),
             ..Default::default()
         };
-        eventually("the node serves everything", async || {
+        eventually!("the node serves everything", {
             let reply = log.poll(request.clone()).await;
             reply.is_ok_and(|reply| reply.into_inner().batches == expected)
         })
         .await;
         // A replica serves from memory what the others have committed, possibly before its own write.
-        eventually("the node's segments hold the same bytes", async || {
-            let segments = disk::segments(&node.data_dir, partition_id);
-            segments.is_ok_and(|all| all.iter().flat_map(|s| &s.batches).eq(&expected))
-        })
-        .await;
+        eventually!(
+            "the node's segments hold the same bytes",
+            disk::segments(&node.data_dir, partition_id),
+            |segments| {
+                segments
+                    .as_ref()
+                    .is_ok_and(|all| all.iter().flat_map(|s| &s.batches).eq(&expected))
+            }
+        )
+        .await
+        .unwrap();
     }
 }

@@ -10,8 +10,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use imprint_client::{Client, NewTopic, SendOptions};
-use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
+use imprint_cluster_tests::cluster::{Cluster, binary};
 use imprint_cluster_tests::load::batch_of;
+use imprint_corpus::eventually;
 use tokio::task::JoinSet;
 
 const TOPIC: &str = "orders";
@@ -152,7 +153,7 @@ async fn members_and_the_coordinator_die_and_nothing_is_missed() {
         .collect();
     let mut delivered = Delivered::default();
     let owners = async |count: usize| {
-        eventually("the shares are equal", async || {
+        eventually!("the shares are equal", {
             let Ok(group) = client.groups().describe(GROUP).await else {
                 return false;
             };
@@ -174,9 +175,9 @@ async fn members_and_the_coordinator_die_and_nothing_is_missed() {
     let coordinator = group.coordinator_node;
     cluster.kill(coordinator);
     let before: u64 = committed_sum(&client).await;
-    eventually("commits go on", async || {
+    eventually!("commits go on", {
         check_committed(&client, &mut members, &mut delivered).await;
-        committed_sum(&client).await > before + 100
+        eventually::check(committed_sum(&client).await, |found| *found > before + 100)
     })
     .await;
     cluster.start_node(coordinator);
@@ -188,7 +189,7 @@ async fn members_and_the_coordinator_die_and_nothing_is_missed() {
         let (partition, offsets) = produced.expect("producers don't panic");
         acknowledged.insert(partition, offsets);
     }
-    eventually("everything acknowledged is delivered", async || {
+    eventually!("everything acknowledged is delivered", {
         check_committed(&client, &mut members, &mut delivered).await;
         acknowledged.iter().all(|(partition, offsets)| {
             let there = delivered.offsets.get(partition);

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use imprint_client::{Client, NewTopic, PollOptions, Position};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
+use imprint_corpus::eventually;
 use imprint_proto::batch::{StampedBatch, split_batches};
 use imprint_proto::v1::{self, group_service_client::GroupServiceClient};
 use tokio::task::AbortHandle;
@@ -281,7 +282,7 @@ async fn describe(cluster: &Cluster) -> Option<v1::GroupDescription> {
 
 /// Waits until every partition is read, each member having as much as the others.
 async fn wait_shared(cluster: &Cluster, seen: &Mutex<Seen>, members: usize) {
-    eventually("every partition has a reader", async || {
+    eventually!("every partition has a reader", {
         let readers = seen.lock().expect("sound").readers.clone();
         let mut loads: BTreeMap<&String, u32> = BTreeMap::new();
         readers
@@ -353,7 +354,7 @@ async fn a_group_reads_on_whoever_dies() {
         .coordinator_node;
     cluster.kill(coordinator);
     let killed = Instant::now();
-    eventually("every member is answered again", async || {
+    eventually!("every member is answered again", {
         let seen = seen.lock().expect("sound");
         seen.answered.values().all(|at| *at > killed)
     })
@@ -385,11 +386,7 @@ async fn a_group_reads_on_whoever_dies() {
         cluster.start_node(id);
     }
     cluster.wait_ready().await;
-    eventually("the group is described again", async || {
-        describe(&cluster).await.is_some()
-    })
-    .await;
-    let described = describe(&cluster).await.expect("described");
+    let described = eventually!("the group is described again", describe(&cluster).await).await;
     for partition in &described.partitions {
         let known = before.get(&partition.partition).copied();
         assert!(
@@ -397,25 +394,27 @@ async fn a_group_reads_on_whoever_dies() {
             "{partition:?}, {known:?} was acknowledged"
         );
     }
-    eventually("everything is read", async || {
+    eventually!("everything is read", {
         let seen = seen.lock().expect("sound");
         seen.committed.len() == PARTITIONS as usize
             && seen.committed.values().all(|next| *next == MESSAGES)
     })
     .await;
     wait_shared(&cluster, &seen, 2).await;
-    eventually("the coordinator alone shows the lag", async || {
-        exporters(&cluster).len() == 1
-    })
+    eventually!(
+        "the coordinator alone shows the lag, and there is none",
+        (describe(&cluster).await, exporters(&cluster)),
+        |(described, exporters)| {
+            described.as_ref().is_some_and(|group| {
+                *exporters == [group.coordinator_node]
+                    && group
+                        .partitions
+                        .iter()
+                        .all(|one| one.lag_messages == Some(0))
+            })
+        }
+    )
     .await;
-    let described = describe(&cluster).await.expect("described");
-    assert_eq!(exporters(&cluster), [described.coordinator_node]);
-    assert!(
-        described
-            .partitions
-            .iter()
-            .all(|partition| partition.lag_messages == Some(0))
-    );
 
     for member in &members {
         assert!(!member.is_finished(), "a member has found fault");
@@ -457,40 +456,52 @@ async fn a_groups_state_outlives_its_log() {
         last = round + 1;
     }
     let client = cluster.client();
-    eventually("the log is purged", async || {
-        let offsets = client.offsets("@groups", &[], None).await;
-        offsets.is_ok_and(|logs| logs.iter().any(|log| log.start_offset > 0))
-    })
-    .await;
+    eventually!(
+        "the log is purged",
+        client.offsets("@groups", &[], None).await,
+        |offsets| {
+            offsets
+                .as_ref()
+                .is_ok_and(|logs| logs.iter().any(|log| log.start_offset > 0))
+        }
+    )
+    .await
+    .unwrap();
 
-    let described = describe(&cluster).await.expect("described");
+    let described = eventually!("the group is described", describe(&cluster).await).await;
     let victim = described.coordinator_node;
     cluster.kill(victim);
     let data = &cluster.node(victim).data_dir;
     std::fs::remove_dir_all(data).expect("a stopped node's directory");
     let node = victim.to_string();
-    eventually("the lost volume is retired", async || {
-        let replaced = cluster.imprint(&["member", "replace", &node, "--yes"]);
-        replaced.status.success()
-    })
+    eventually!(
+        "the lost volume is retired",
+        cluster.imprint(&["member", "replace", &node, "--yes"]),
+        |replaced| replaced.status.success()
+    )
     .await;
     cluster.start_node(victim);
     cluster.wait_ready().await;
-    eventually("all replicas are equal", async || {
-        cluster.imprint(&["verify"]).status.success()
-    })
+    eventually!(
+        "all replicas are equal",
+        cluster.imprint(&["verify"]),
+        |output| output.status.success()
+    )
     .await;
 
     // With one more node gone, nothing goes without the one that came back.
     cluster.kill(victim % 3 + 1);
-    eventually("the offsets are there", async || {
-        let described = describe(&cluster).await;
-        described.is_some_and(|group| {
-            let kept = |partition: &v1::GroupPartition| {
-                partition.next_offset == Some(last) && partition.metadata.len() == 4096
-            };
-            group.partitions.len() == PARTITIONS as usize && group.partitions.iter().all(kept)
-        })
-    })
+    eventually!(
+        "the offsets are there",
+        describe(&cluster).await,
+        |described| {
+            described.as_ref().is_some_and(|group| {
+                let kept = |partition: &v1::GroupPartition| {
+                    partition.next_offset == Some(last) && partition.metadata.len() == 4096
+                };
+                group.partitions.len() == PARTITIONS as usize && group.partitions.iter().all(kept)
+            })
+        }
+    )
     .await;
 }

@@ -12,7 +12,8 @@ use futures_util::future::join_all;
 use imprint_client::{
     Client, ClientOptions, PollOptions, Position, RetryUnknown, SendOptions, TrimTopic, v1,
 };
-use imprint_cluster_tests::cluster::{Cluster, PATIENCE, eventually};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
+use imprint_corpus::eventually;
 use imprint_proto::batch::{
     BatchBuilder, Message, ProducerBatch, ProducerStamp, StampedBatch, split_batches,
 };
@@ -240,9 +241,11 @@ async fn every_batch_of_a_producer_that_never_gives_up_is_stored_once_and_in_ord
     let mut rounds = 0;
     while begin.elapsed() < Duration::from_secs(seconds()) || rounds < 4 {
         let goal = acknowledged.load(Ordering::Acquire) + 100;
-        eventually("acknowledgements go on", async || {
-            acknowledged.load(Ordering::Acquire) >= goal
-        })
+        eventually!(
+            "acknowledgements go on",
+            acknowledged.load(Ordering::Acquire),
+            |count| *count >= goal
+        )
         .await;
         trouble(&mut cluster, rounds).await;
         rounds += 1;
@@ -259,11 +262,17 @@ async fn every_batch_of_a_producer_that_never_gives_up_is_stored_once_and_in_ord
     println!("{rounds} rounds of trouble, {messages} messages, {repeats} repeats answered");
     assert!(repeats > 0);
     for node in 1..=3 {
-        eventually("the replica has everything", async || {
-            let offsets = cluster.client().offsets(TOPIC, &[], Some(node)).await;
-            offsets.is_ok_and(|all| all.iter().all(|p| p.commit_offset >= messages))
-        })
-        .await;
+        eventually!(
+            "the replica has everything",
+            cluster.client().offsets(TOPIC, &[], Some(node)).await,
+            |offsets| {
+                offsets
+                    .as_ref()
+                    .is_ok_and(|all| all.iter().all(|p| p.commit_offset >= messages))
+            }
+        )
+        .await
+        .unwrap();
         let (found, end) = stored_on(&cluster, node).await;
         // Offsets are dense: so nothing is there twice, of what was trimmed neither.
         assert_eq!(end, messages, "node {node}");

@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use imprint_client::NewTopic;
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::kafka_batches::{call, encode, record};
+use imprint_corpus::eventually;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
@@ -29,7 +30,7 @@ async fn first_write(cluster: &Cluster) -> ProduceRequest {
         sequence: 0,
         ..record(0, 1, "value")
     };
-    eventually("the coordinator grants an epoch", async || {
+    eventually!("the coordinator grants an epoch", {
         let Ok(coordinator) = u64::try_from(call(cluster, 1, 3, &find).node_id.0) else {
             return false;
         };

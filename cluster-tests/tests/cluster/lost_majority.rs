@@ -4,11 +4,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use imprint_client::v1;
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
 use imprint_cluster_tests::load::Load;
 use imprint_cluster_tests::tamper::copy_dir;
+use imprint_corpus::eventually;
 
 use super::lost_volume::lose_volume;
 use super::recovered::run;
@@ -33,21 +34,22 @@ fn health(cluster: &Cluster, id: u64) -> String {
 }
 
 async fn wait_healthy(cluster: &Cluster, id: u64) -> String {
-    let mut report = String::new();
-    eventually("the cluster is healthy", async || {
-        report = health(cluster, id);
+    eventually!("the cluster is healthy", health(cluster, id), |report| {
         report.starts_with("healthy")
     })
-    .await;
-    report
+    .await
 }
 
 /// Waits until a node has this in its status and in its log.
 async fn wait_says(cluster: &Cluster, id: u64, text: &str) {
-    eventually(&format!("node {id} says {text:?}"), async || {
-        let status = cluster.imprint_at(id, &["cluster", "status"]).stdout;
-        String::from_utf8_lossy(&status).contains(text) && cluster.log_of(id).contains(text)
-    })
+    eventually!(
+        format!("node {id} says {text:?}"),
+        cluster.imprint_at(id, &["cluster", "status"]),
+        |output| {
+            String::from_utf8_lossy(&output.stdout).contains(text)
+                && cluster.log_of(id).contains(text)
+        }
+    )
     .await;
 }
 
@@ -185,7 +187,7 @@ async fn a_replaced_volume_outlasts_two_copies_that_do_not_know_it() {
     outlast_older_copies(async |cluster| {
         cluster.kill(3);
         lose_volume(cluster, 3);
-        eventually("the volume is retired", async || {
+        eventually!("the volume is retired", {
             let replace = ["member", "replace", "3", "--yes"];
             cluster.imprint_at(1, &replace).status.success()
         })
@@ -218,7 +220,10 @@ async fn outlast_older_copies(after_copying: impl AsyncFnOnce(&mut Cluster)) {
     // The copies serve clients, and must not lead the operator to give up node 3.
     let warning = "Newer data is on node 3, which is running: do not erase it";
     for id in [1, 2] {
-        eventually(warning, async || health(&cluster, id).contains(warning)).await;
+        eventually!(warning, health(&cluster, id), |health| {
+            health.contains(warning)
+        })
+        .await;
         let replace = cluster.imprint_at(id, &["member", "replace", "3", "--yes"]);
         let refusal = String::from_utf8_lossy(&replace.stderr);
         assert!(refusal.contains(warning), "{refusal}");

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use imprint_client::{ClientOptions, PollOptions, Position, SendOptions};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::hold::{hold_audit, same_files, verify_equal};
 use imprint_cluster_tests::load::{Load, batch_of};
 use imprint_cluster_tests::tamper::noise;
+use imprint_corpus::eventually;
 
 const TOPIC: &str = "events";
 /// Holds most of the bytes.
@@ -52,7 +53,7 @@ fn segment_bytes(dir: &Path) -> u64 {
 /// Retires a dead node's volume; the others have to notice its death first.
 async fn replace(cluster: &Cluster, id: u64) {
     let node = id.to_string();
-    eventually("the lost volume is retired", async || {
+    eventually!("the lost volume is retired", {
         let replaced = cluster.imprint(&["member", "replace", &node, "--yes"]);
         let stderr = String::from_utf8_lossy(&replaced.stderr);
         assert!(
@@ -118,13 +119,14 @@ async fn it_comes_back_on_an_empty_volume_wherever_it_dies() {
     let data = cluster.node(victim).data_dir.clone();
     for percent in DEATHS {
         cluster.start_node(victim);
-        eventually("the transfer goes on", async || {
+        eventually!("the transfer goes on", {
             assert!(cluster.is_running(victim), "{}", cluster.log_of(victim));
             shows_no_shorter_history(&cluster, victim, acknowledged).await;
             // The directory is marked before anything of the cluster's logs is in it.
             let begun = segment_bytes(&data) > 0;
             assert!(!begun || data.join("version").is_file(), "no version mark");
-            segment_bytes(&data) >= held * percent / 100
+
+            eventually::check(segment_bytes(&data), |found| *found >= held * percent / 100)
         })
         .await;
         cluster.kill(victim);
@@ -213,14 +215,11 @@ async fn only_a_dead_nodes_volume_is_retired_and_a_dry_run_changes_nothing() {
 
     cluster.kill(2);
     let dry = ["member", "replace", "2", "--dry-run", "-o", "json"];
-    let mut plan = Vec::new();
-    eventually("its death is noticed", async || {
-        let run = cluster.imprint(&dry);
-        plan = run.stdout;
-        run.status.success()
+    let plan = eventually!("its death is noticed", cluster.imprint(&dry), |output| {
+        output.status.success()
     })
     .await;
-    let plan: serde_json::Value = serde_json::from_slice(&plan).expect("JSON");
+    let plan: serde_json::Value = serde_json::from_slice(&plan.stdout).expect("JSON");
     assert_eq!(plan["retired"], false, "{plan}");
     let only = plan["only_replica"].as_array().expect("a list");
     assert_eq!(

@@ -4,13 +4,14 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use imprint_client::{SendOptions, v1};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::disk;
 use imprint_cluster_tests::fixture::{self, Expected, clients};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
 use imprint_cluster_tests::load::{Load, Pace, batch_of};
 use imprint_cluster_tests::tamper::{copy_dir, noise};
+use imprint_corpus::eventually;
 
 const TOPIC: &str = fixture::TOPIC;
 /// Large enough to be caught in the middle of a throttled move.
@@ -96,19 +97,19 @@ async fn topic(cluster: &Cluster, name: &str) -> v1::Topic {
 
 /// Waits until every partition of the topic is on exactly these nodes.
 async fn wait_placed(cluster: &Cluster, name: &str, nodes: &[u64]) {
-    eventually(&format!("{name} is on {nodes:?}"), async || {
-        topic(cluster, name)
-            .await
-            .partitions
-            .iter()
-            .all(|partition| {
+    eventually!(
+        format!("{name} is on {nodes:?}"),
+        topic(cluster, name).await.partitions,
+        |partitions| {
+            partitions.iter().all(|partition| {
                 partition.replicas.len() == nodes.len()
                     && partition
                         .replicas
                         .iter()
                         .all(|replica| nodes.contains(&replica.node_id))
             })
-    })
+        }
+    )
     .await;
 }
 
@@ -117,13 +118,17 @@ async fn wait_mid_move(cluster: &Cluster) {
     let admin = cluster.client().admin();
     let is_midway =
         |one: &v1::ReplicaMove| one.topic == BULK && one.state == "copying" && one.copied_bytes > 0;
-    eventually("the move is partly done", async || {
-        admin
-            .list_moves()
-            .await
-            .is_ok_and(|status| status.moves.iter().any(is_midway))
-    })
-    .await;
+    eventually!(
+        "the move is partly done",
+        admin.list_moves().await,
+        |found| {
+            found
+                .as_ref()
+                .is_ok_and(|status| status.moves.iter().any(is_midway))
+        }
+    )
+    .await
+    .unwrap();
     admin
         .set_move_throttle(64 << 10)
         .await
@@ -133,16 +138,19 @@ async fn wait_mid_move(cluster: &Cluster) {
 /// Waits until every running node sees exactly these members as down.
 async fn wait_down(cluster: &Cluster, down: &[u64]) {
     for node in cluster.nodes.iter().filter(|node| !down.contains(&node.id)) {
-        eventually("liveness is known", async || {
-            let listed = cluster
-                .imprint_at(node.id, &["member", "list", "-o", "json"])
-                .stdout;
-            serde_json::from_slice::<Vec<serde_json::Value>>(&listed).is_ok_and(|members| {
-                members
-                    .iter()
-                    .all(|member| member["alive"] != down.iter().any(|id| member["node_id"] == *id))
-            })
-        })
+        eventually!(
+            "liveness is known",
+            cluster.imprint_at(node.id, &["member", "list", "-o", "json"]),
+            |output| {
+                serde_json::from_slice::<Vec<serde_json::Value>>(&output.stdout).is_ok_and(
+                    |members| {
+                        members.iter().all(|member| {
+                            member["alive"] != down.iter().any(|id| member["node_id"] == *id)
+                        })
+                    },
+                )
+            }
+        )
         .await;
     }
 }
@@ -174,9 +182,11 @@ async fn sealed(cluster: &Cluster, id: u64) -> Vec<(String, String)> {
 
 /// What [`sealed`] gives once the node has all of the bulk topic: 16 segments of three batches.
 async fn all_sealed(cluster: &Cluster, id: u64) -> Vec<(String, String)> {
-    eventually("every segment is there", async || {
-        sealed(cluster, id).await.len() == 15
-    })
+    eventually!(
+        "every segment is there",
+        sealed(cluster, id).await.len(),
+        |count| *count == 15
+    )
     .await;
     sealed(cluster, id).await
 }
@@ -203,9 +213,11 @@ async fn one_node_grows_to_three_with_a_kill_during_the_move() {
     wait_mid_move(&cluster).await;
     cluster.kill(3);
     wait_down(&cluster, &[3]).await;
-    eventually("the blocker is named", async || {
-        run(&cluster, "cluster moves").contains("node 3 is down")
-    })
+    eventually!(
+        "the blocker is named",
+        run(&cluster, "cluster moves"),
+        |said| said.contains("node 3 is down")
+    )
     .await;
     load.wait_for(10).await;
     cluster.start_node(3);
@@ -328,15 +340,16 @@ async fn refusals_dry_runs_and_cancellations_leave_the_replicas_where_they_were(
     run(&cluster, &format!("member remove {home} --yes"));
     refused(&cluster, "cluster moves cancel bulk", "is leaving");
     run(&cluster, &format!("member remove {home} --cancel --wait"));
-    eventually("all three are active", async || {
-        let members = cluster
+    eventually!(
+        "all three are active",
+        cluster
             .client()
             .admin()
             .list_members()
             .await
-            .expect("all are up");
-        members.len() == 3 && members.iter().all(|member| member.state == "active")
-    })
+            .expect("all are up"),
+        |members| members.len() == 3 && members.iter().all(|member| member.state == "active")
+    )
     .await;
 
     run(&cluster, &format!("topic move bulk --to {other}"));
@@ -359,7 +372,7 @@ async fn refusals_dry_runs_and_cancellations_leave_the_replicas_where_they_were(
         .node(other)
         .data_dir
         .join(format!("groups/{:020}", before.partitions[0].partition_id));
-    eventually("the partial copy is deleted", async || !copy.exists()).await;
+    eventually!("the partial copy is deleted", !copy.exists()).await;
     wait_placed(&cluster, BULK, &[home]).await;
     assert_eq!(
         topic(&cluster, BULK).await.partitions[0].replicas,
@@ -397,10 +410,11 @@ async fn moves_without_a_quorum_do_not_hold_up_the_others() {
     run(&cluster, "cluster moves throttle 0");
     run(&cluster, "topic move free --to 3");
     wait_placed(&cluster, "free", &[3]).await;
-    eventually("the others are shown as blocked", async || {
-        let moves = client.admin().list_moves().await.expect("a quorum").moves;
-        moves.len() == 9 && moves.iter().all(|one| one.state == "blocked")
-    })
+    eventually!(
+        "the others are shown as blocked",
+        client.admin().list_moves().await.expect("a quorum").moves,
+        |moves| moves.len() == 9 && moves.iter().all(|one| one.state == "blocked")
+    )
     .await;
     cluster.start_node(2);
     wait_placed(&cluster, "stuck", &[1, 3]).await;
@@ -441,8 +455,8 @@ async fn one_surviving_directory_becomes_a_new_cluster_that_grows_again() {
     run(&cluster, &format!("{recover} --yes"));
     cluster.start_node(1);
     cluster.start_node(2);
-    eventually("a former member is refused", async || {
-        cluster.log_of(2).contains("belongs to cluster")
+    eventually!("a former member is refused", cluster.log_of(2), |log| {
+        log.contains("belongs to cluster")
     })
     .await;
     cluster.kill(2);

@@ -1,7 +1,8 @@
 //! Resident memory of real nodes, against their configured budgets.
 
 use imprint_client::{BatchBuilder, BatchLimits, Message, RetryUnknown, SendOptions};
-use imprint_cluster_tests::cluster::{Cluster, PATIENCE, eventually};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
+use imprint_corpus::eventually;
 use imprint_proto::v1::{self, log_service_client::LogServiceClient, position::At};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -40,9 +41,11 @@ async fn creating_a_topic_and_health_warn_of_replicas_that_would_fill_the_memory
     assert_eq!(says("topic create more -p 60 --timeout 120"), (true, true));
     let grow = "topic add-partitions more --total 61 --timeout 120";
     assert_eq!(says(grow), (true, true));
-    eventually("a healthy cluster that warns", async || {
-        says("cluster health") == (true, true)
-    })
+    eventually!(
+        "a healthy cluster that warns",
+        says("cluster health"),
+        |said| *said == (true, true)
+    )
     .await;
 }
 

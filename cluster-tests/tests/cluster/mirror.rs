@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use imprint_client::{NewMessage, Position, ProducerOptions};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::seaweed::Seaweed;
+use imprint_corpus::eventually;
 use serde_json::Value;
 
 use crate::access::{self, PASSWORD, REQUIRED};
@@ -48,7 +49,7 @@ pub fn mirrors(cluster: &Cluster) -> BTreeMap<String, Value> {
 
 /// Waits until these mirrors are in a state, and unless that is `halted`, have all that their source was last seen to have.
 pub async fn wait_state(cluster: &Cluster, topics: &[&str], state: &str) {
-    eventually(&format!("{topics:?} are {state}"), async || {
+    eventually!(format!("{topics:?} are {state}"), {
         let mirrors = mirrors(cluster);
         let is_there = |mirror: &Value| {
             mirror["state"] == state && (state == "halted" || mirror["lag_records"] == 0)
@@ -63,9 +64,11 @@ pub async fn wait_state(cluster: &Cluster, topics: &[&str], state: &str) {
 /// Waits until a command's output has `text`.
 pub async fn wait_says(cluster: &Cluster, line: &str, text: &str) {
     let args = Vec::from_iter(line.split_whitespace());
-    eventually(&format!("{line} says {text:?}"), async || {
-        String::from_utf8_lossy(&cluster.imprint(&args).stdout).contains(text)
-    })
+    eventually!(
+        format!("{line} says {text:?}"),
+        String::from_utf8_lossy(&cluster.imprint(&args).stdout).into_owned(),
+        |found| found.contains(text)
+    )
     .await;
 }
 
@@ -321,15 +324,17 @@ async fn a_mistake_at_the_source_deletes_nothing_and_a_backup_restores_an_ordina
     wait_state(&standby, &["gone"], "halted").await;
     wait_says(&standby, "cluster health", "mirror accept").await;
     let counts = || topics.map(|topic| messages(&standby, topic).len());
-    eventually("only what the source has trimmed expires", async || {
-        counts() == [20, 15, 20, 15]
-    })
+    eventually!(
+        "only what the source has trimmed expires",
+        counts(),
+        |counts| *counts == [20, 15, 20, 15]
+    )
     .await;
     says(&standby, "mirror failover short --yes", 1, "--force");
     says(&standby, "mirror promote gone", 1, "created again");
     ok(&standby, "mirror accept short --yes");
-    eventually("the accepted retention applies", async || {
-        counts() == [20, 15, 0, 15]
+    eventually!("the accepted retention applies", counts(), |counts| {
+        *counts == [20, 15, 0, 15]
     })
     .await;
 
@@ -410,20 +415,21 @@ async fn a_tiered_mirror_is_verified_from_the_bucket() {
         &standby,
         "topic alter archive --set local_retention_bytes=0",
     );
-    eventually(
+    eventually!(
         "the mirror's first file is only in the bucket",
-        async || {
-            let described = standby
-                .client()
-                .admin()
-                .describe_partitions("archive")
-                .await;
-            described.is_ok_and(|partitions| {
+        standby
+            .client()
+            .admin()
+            .describe_partitions("archive")
+            .await,
+        |described| {
+            described.as_ref().is_ok_and(|partitions| {
                 partitions[0].commit_offset == 400 && partitions[0].bytes < 1 << 20
             })
-        },
+        }
     )
-    .await;
+    .await
+    .unwrap();
     says(&standby, "mirror verify", 0, "400 record(s)");
     let first = standby
         .client()

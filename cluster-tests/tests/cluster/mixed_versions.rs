@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use imprint_client::v1;
-use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
+use imprint_cluster_tests::cluster::{Cluster, binary};
 use imprint_cluster_tests::fixture::kafka_parity;
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::Load;
+use imprint_corpus::eventually;
 use imprint_node::version::LATEST;
 
 use crate::released::{VERSION_2, binary_in};
@@ -35,13 +36,11 @@ pub async fn restart_with(cluster: &mut Cluster, load: &Load, id: u64, binary: P
 
 async fn features(cluster: &Cluster) -> v1::FeaturesStatus {
     let client = cluster.client();
-    let mut seen = None;
-    eventually("a node tells of the features", async || {
-        seen = client.admin().features().await.ok();
-        seen.is_some()
-    })
-    .await;
-    seen.expect("waited for")
+    eventually!(
+        "a node tells of the features",
+        client.admin().features().await
+    )
+    .await
 }
 
 fn state_of<'a>(status: &'a v1::FeaturesStatus, name: &str) -> &'a str {
@@ -90,11 +89,12 @@ async fn failure_5_of_5_an_upgrade_stops_half_way_goes_back_and_succeeds_under_l
     }
 
     // Half-way: the third one keeps the others at its version, and nothing that it can't read is written.
-    eventually("the new nodes tell what holds the version up", async || {
+    eventually!("the new nodes tell what holds the version up", {
         let said = cluster.imprint_at(1, &["cluster", "features", "-o", "json"]);
         let said: serde_json::Value = serde_json::from_slice(&said.stdout).unwrap_or_default();
-        let held = said["blocked_by"].to_string();
-        said["active_version"] == 1 && held.contains("node 3 runs at most 1")
+        eventually::check(said["blocked_by"].to_string(), |held| {
+            said["active_version"] == 1 && held.contains("node 3 runs at most 1")
+        })
     })
     .await;
     for refused in [
@@ -164,7 +164,7 @@ async fn a_downgrade_below_the_version_in_force_writes_nothing_and_a_stranger_to
     cluster.create_topic(TOPIC, &[]).await;
     cluster.wait_version(LATEST).await;
     let mark = cluster.node(3).data_dir.join("version");
-    eventually("the disk is marked", async || mark.exists()).await;
+    eventually!("the disk is marked", mark.exists()).await;
     cluster.stop(3);
     let before = contents(&cluster.node(3).data_dir);
     let log = cluster.log_mark(3);
@@ -209,16 +209,17 @@ async fn one_node_holds_the_version_until_it_is_let_go() {
     for id in [1, 2] {
         restart_with(&mut cluster, &load, id, binary()).await;
     }
-    eventually("the third one is named", async || {
-        let status = features(&cluster).await;
-        status.active_version == 1 && status.blocked_by == ["node 3 runs at most 1"]
-    })
+    eventually!(
+        "the third one is named",
+        features(&cluster).await,
+        |status| status.active_version == 1 && status.blocked_by == ["node 3 runs at most 1"]
+    )
     .await;
     restart_with(&mut cluster, &load, 3, binary()).await;
     cluster.wait_version(LATEST).await;
     load.finish().await;
     let mark = cluster.node(3).data_dir.join("version");
-    eventually("the disk is marked", async || mark.exists()).await;
+    eventually!("the disk is marked", mark.exists()).await;
     cluster.stop(3);
     cluster.set(&[("IMPRINT_CLUSTER_MAX_VERSION", "1")]);
     let log = cluster.log_mark(3);
@@ -261,7 +262,7 @@ pub async fn upgrade_to_version_6(old: PathBuf) {
     roll(&mut cluster, binary()).await;
     for id in NODES {
         let active = format!("imprint_logical_version {LATEST}");
-        eventually(&active, async || cluster.metrics(id).contains(&active)).await;
+        eventually!(active, cluster.metrics(id), |page| page.contains(&active)).await;
     }
     kafka_parity::write(&cluster).await;
     kafka_parity::check(&cluster).await;
@@ -280,12 +281,13 @@ async fn a_node_that_loses_its_volume_in_the_midst_of_an_upgrade_comes_back() {
     }
     cluster.kill(3);
     std::fs::remove_dir_all(&cluster.node(3).data_dir).expect("it was there");
-    eventually("its volume is retired", async || {
+    eventually!("its volume is retired", {
         let replaced = cluster.imprint_at(1, &["member", "replace", "3", "--yes"]);
         let stderr = String::from_utf8_lossy(&replaced.stderr);
         // A node that was just killed counts as alive for a moment.
         let alive = stderr.contains("NODE_ALIVE") || stderr.contains("node 3 runs at most 1");
         assert!(replaced.status.success() || alive, "{stderr}");
+
         replaced.status.success()
     })
     .await;

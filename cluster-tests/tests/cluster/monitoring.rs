@@ -9,8 +9,9 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use imprint_cluster_tests::apache_kafka::stdout_of;
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::load::{Load, Pace};
+use imprint_corpus::eventually;
 use serde_json::{Value, json};
 
 fn docs(path: &str) -> PathBuf {
@@ -99,7 +100,7 @@ impl Prometheus {
             process: process.expect("Prometheus starts"),
             address: String::new(),
         };
-        eventually("Prometheus is ready", async || {
+        eventually!("Prometheus is ready", {
             let log = fs::read_to_string(dir.join("log")).expect("a log");
             assert!(matches!(this.process.try_wait(), Ok(None)), "{log}");
             let words = between(&log, "\"Listening on\"", "\n").flat_map(str::split_whitespace);
@@ -127,7 +128,7 @@ impl Prometheus {
     async fn labels_of(&self, query: &str) -> BTreeSet<String> {
         let encoded: Vec<_> = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
         let (path, mut result) = (format!("query?query={}", encoded.concat()), Value::Null);
-        eventually(query, async || {
+        eventually!(query, {
             result = self.get(&path)["result"].take();
             items(&result).any(|series| series["value"][1] != "NaN")
         })

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use imprint_client::{Client, PollOptions, Position, SendOptions, v1};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, batch_of};
+use imprint_corpus::eventually;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::{ApiKey, FetchRequest, FetchResponse, RequestHeader, TopicName};
@@ -35,11 +36,12 @@ async fn send(client: &Client, topic: &str, payload: &[u8]) -> v1::SendResponse 
 
 /// Waits until a node's own view of the cluster contains `text`.
 async fn status_says(cluster: &Cluster, node: u64, text: &str) {
-    let says = async || {
-        let status = cluster.imprint_at(node, &["cluster", "status", "-o", "json"]);
-        String::from_utf8_lossy(&status.stdout).contains(text)
-    };
-    eventually(text, says).await;
+    eventually!(
+        text,
+        cluster.imprint_at(node, &["cluster", "status", "-o", "json"]),
+        |status| String::from_utf8_lossy(&status.stdout).contains(text)
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -126,11 +128,17 @@ async fn a_node_that_cannot_be_dialled_is_not_ready_and_its_readers_get_new_mess
         }),
         ..v1::PollRequest::default()
     };
-    eventually("the message is served", async || {
-        let reply = log.poll(request.clone()).await;
-        reply.is_ok_and(|reply| reply.get_ref().next_offset == 1)
-    })
-    .await;
+    eventually!(
+        "the message is served",
+        log.poll(request.clone()).await,
+        |reply| {
+            reply
+                .as_ref()
+                .is_ok_and(|reply| reply.get_ref().next_offset == 1)
+        }
+    )
+    .await
+    .unwrap();
 }
 
 /// A committed Kafka fetch from offset 0, in the first version that followers serve.
@@ -168,7 +176,7 @@ async fn a_kafka_fetch_that_another_replica_serves_has_that_replicas_high_waterm
     cluster.create_topic(TOPIC, &[]).await;
     let follower = cluster.follower_of(TOPIC).await;
     let fetch_until = async |count: usize| {
-        eventually("the follower serves the messages", async || {
+        eventually!("the follower serves the messages", {
             let fetched = kafka_fetch(&cluster, follower);
             let batches = RecordBatchDecoder::decode_all(&mut fetched.records.unwrap_or_default());
             let served = batches.expect("valid batches").len();
@@ -177,7 +185,7 @@ async fn a_kafka_fetch_that_another_replica_serves_has_that_replicas_high_waterm
                 fetched.error_code != 0 || bounds.iter().all(|bound| *bound >= served as i64),
                 "{served} messages, {bounds:?}"
             );
-            served == count
+            eventually::check(served, |served| *served == count)
         })
         .await;
     };

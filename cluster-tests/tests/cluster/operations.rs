@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use imprint_client::{ClientOptions, GroupOptions, NewMessage, ProducerOptions};
-use imprint_cluster_tests::cluster::{Cluster, PATIENCE, eventually};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
+use imprint_corpus::eventually;
 use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -49,9 +50,11 @@ async fn leaders(cluster: &Cluster, topic: &str) -> [usize; 3] {
 }
 
 async fn wait_leaders(cluster: &Cluster, topic: &str, expected: [usize; 3]) {
-    eventually(&format!("the leaders are {expected:?}"), async || {
+    eventually!(format!("the leaders are {expected:?}"), {
         sleep(Duration::from_millis(100)).await;
-        leaders(cluster, topic).await == expected
+        eventually::check(leaders(cluster, topic).await, |leaders| {
+            *leaders == expected
+        })
     })
     .await;
 }
@@ -223,21 +226,29 @@ async fn leaders_follow_transfers_the_balance_switch_and_drains() {
 
     assert_eq!(run(&cluster, "member drain 2 --wait")["leaders"], 0);
     refused(&cluster, "member drain 3", 1, "QUORUM_AT_RISK");
-    eventually("the transfers count as elections", async || {
-        metric(&cluster, &[1], "imprint_elections_total") >= 4.0
-    })
+    eventually!(
+        "the transfers count as elections",
+        metric(&cluster, &[1], "imprint_elections_total"),
+        |value| *value >= 4.0
+    )
     .await;
     cluster.kill_all();
     cluster.start_all().await;
     wait_leaders(&cluster, "t", [3, 0, 3]).await;
     // Node 2 may still win an election of the restart, and lead until it has transferred the partition.
-    eventually("a transfer to the drained node is refused", async || {
+    eventually!("a transfer to the drained node is refused", {
         let output = cluster.imprint(&["leader", "transfer", "t", "-p", "0", "--to", "2"]);
-        let text = [output.stdout, output.stderr].concat();
-        output.status.code() == Some(1) && String::from_utf8_lossy(&text).contains("it is drained")
+        eventually::check([output.stdout, output.stderr].concat(), |text| {
+            output.status.code() == Some(1)
+                && String::from_utf8_lossy(text).contains("it is drained")
+        })
     })
     .await;
-    assert_eq!(metric(&cluster, &[1, 2, 3], "imprint_drained"), 1.0);
+    let drained = || metric(&cluster, &[1, 2, 3], "imprint_drained");
+    eventually!("one node shows that it is drained", drained(), |sum| {
+        *sum == 1.0
+    })
+    .await;
     run(&cluster, "member undrain 2");
     wait_leaders(&cluster, "t", [2, 2, 2]).await;
 }
@@ -259,9 +270,11 @@ async fn placement_status_and_rebalance_follow_racks_and_live_nodes() {
     run(&cluster, "topic create all");
 
     cluster.kill(3);
-    eventually("both nodes count the leaderless partitions", async || {
-        [1, 2].map(|node| metric(&cluster, &[node], "imprint_partitions_leaderless")) == [4.0, 4.0]
-    })
+    eventually!(
+        "both nodes count the leaderless partitions",
+        [1, 2].map(|node| metric(&cluster, &[node], "imprint_partitions_leaderless")),
+        |counts| *counts == [4.0, 4.0]
+    )
     .await;
     run(&cluster, "topic create d -p 3 -r 2");
     assert_eq!(
@@ -341,7 +354,12 @@ async fn a_running_producer_and_group_use_added_partitions() {
         1,
         "INTERNAL_TOPIC",
     );
-    eventually("the producer notices", async || producer.partitions() == 3).await;
+    eventually!(
+        "the producer notices",
+        producer.partitions(),
+        |partitions| *partitions == 3
+    )
+    .await;
     let mut used = BTreeSet::new();
     for key in 1..20 {
         used.insert(round_trip(key).await);
@@ -365,7 +383,7 @@ async fn long_balance_checks_let_idle_partitions_sleep() {
     let sum = |prefix: &str| metric(&cluster, &[1, 2, 3], prefix);
     let appends = r#"imprint_rpc_served_total{method="append_entries"}"#;
     let reports = r#"imprint_forwarded_calls_total{operation="report"}"#;
-    eventually("checks run while no heartbeat is sent", async || {
+    eventually!("checks run while no heartbeat is sent", {
         let before = (sum(appends), sum(reports));
         sleep(Duration::from_secs(2)).await;
         before.0 > 0.0 && sum(appends) == before.0 && sum(reports) > before.1 + 4.0

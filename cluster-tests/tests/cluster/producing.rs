@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use imprint_client::{
     Client, ConsumeError, ConsumerOptions, NewMessage, Producer, ProducerOptions,
 };
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
+use imprint_corpus::eventually;
 use tokio::task::JoinHandle;
 
 const TOPIC: &str = "numbers";
@@ -66,7 +67,7 @@ impl Writer {
 async fn wait_for_more(writers: &[Writer]) {
     let stored = |writer: &Writer| writer.producer.acknowledged();
     let goals: Vec<u64> = writers.iter().map(|writer| stored(writer) + STEP).collect();
-    eventually("both writers go on", async || {
+    eventually!("both writers go on", {
         let mut reached = writers.iter().zip(&goals);
         reached.all(|(writer, goal)| stored(writer) >= *goal)
     })

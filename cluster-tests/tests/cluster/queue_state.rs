@@ -10,9 +10,10 @@ use imprint_client::{
     },
 };
 use imprint_cluster_tests::{
-    cluster::{Cluster, eventually},
+    cluster::Cluster,
     fixture::{compacted, queues::Member, transactions},
 };
+use imprint_corpus::eventually;
 
 use super::recovered::{run, wait_replicated};
 
@@ -37,12 +38,19 @@ fn client_of(cluster: &Cluster, id: usize) -> Client {
 }
 
 async fn wait_drained(member: &Member, end: u64) {
-    eventually("the queue has passed the last offset", async || {
+    eventually!("the queue has passed the last offset", {
         assert_eq!(member.poll(10).await, []);
-        let described = member.client.queues().describe(&member.topic).await;
-        described.is_ok_and(|queue| queue.partitions[0].start_offset == Some(end))
+        eventually::check(
+            member.client.queues().describe(&member.topic).await,
+            |described| {
+                described
+                    .as_ref()
+                    .is_ok_and(|queue| queue.partitions[0].start_offset == Some(end))
+            },
+        )
     })
-    .await;
+    .await
+    .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -95,12 +103,11 @@ async fn trimmed_compacted_and_aborted_offsets_are_passed_over() {
     };
     trimmed.client.admin().trim_topic(trim).await.unwrap();
     for id in 1..=3 {
-        eventually("every replica is trimmed", async || {
-            !cluster
-                .imprint_at(id, &["consume", TOPIC, "-e", "-f", "%o,"])
-                .stdout
-                .starts_with(b"0,")
-        })
+        eventually!(
+            "every replica is trimmed",
+            cluster.imprint_at(id, &["consume", TOPIC, "-e", "-f", "%o,"]),
+            |output| !output.stdout.starts_with(b"0,")
+        )
         .await;
     }
     trimmed.acknowledge(Accept, &[0]).await;
@@ -144,7 +151,7 @@ async fn a_recreated_topic_starts_anew_and_the_state_of_a_deleted_one_goes() {
         member.client.admin().delete_topic(TOPIC).await.unwrap();
         cluster.create_topic(TOPIC, &[]).await;
     }
-    eventually("the state is empty", async || {
+    eventually!("the state is empty", {
         let metrics = cluster.metrics(1);
         let mut lines = metrics
             .lines()
@@ -188,12 +195,16 @@ async fn dead_letters_wait_for_their_topic_and_name_their_origin() {
             ..Default::default()
         })
         .await;
-    eventually("the last message has timed out twice", async || {
+    eventually!("the last message has timed out twice", {
         member.poll(1).await;
-        let described = member.client.queues().describe(TOPIC).await;
-        described.is_ok_and(|queue| queue.partitions[0].exhausted == 1)
+        eventually::check(member.client.queues().describe(TOPIC).await, |described| {
+            described
+                .as_ref()
+                .is_ok_and(|queue| queue.partitions[0].exhausted == 1)
+        })
     })
-    .await;
+    .await
+    .unwrap();
     let is_stalled = |state: &v1::QueuePartition| {
         (state.start_offset, state.dead_letters_pending) == (Some(0), 3)
             && state.dead_letter_error.contains("no topic \"dead\"")
@@ -255,7 +266,7 @@ async fn long_after_a_recovery_new_messages_at_lost_offsets_are_delivered() {
     cluster.kill(1);
     first.produce(2..4).await;
     first.receive(2).await;
-    eventually("the messages are accepted", async || {
+    eventually!("the messages are accepted", {
         let accepted = first.try_acknowledge(Accept, &[0, 1, 2, 3]).await;
         matches!(accepted, Ok(()) | Err(AckError::NotHeld))
     })

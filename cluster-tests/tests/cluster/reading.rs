@@ -1,8 +1,9 @@
 //! Readers that choose whom they read from, while that node dies: every message comes, in order, once.
 
 use imprint_client::{Consumer, ConsumerOptions, ReadFrom, ReadOptions};
-use imprint_cluster_tests::cluster::{Cluster, PATIENCE, binary, eventually};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE, binary};
 use imprint_cluster_tests::load::{Load, Pace};
+use imprint_corpus::eventually;
 use std::io::Read;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -69,7 +70,7 @@ async fn a_reader_goes_on_without_a_gap_when_the_node_it_reads_from_dies() {
         let served_by = read_more(&mut consumer, &mut next, 200).await;
         if from == ReadFrom::Leader {
             let mut served_by = Some(served_by);
-            eventually("the new leader is read", async || {
+            eventually!("the new leader is read", {
                 served_by = read(&mut consumer, &mut next).await;
                 served_by == Some(cluster.leader_of(TOPIC).await)
             })
@@ -107,13 +108,8 @@ async fn a_command_whose_output_nobody_takes_ends_when_it_is_asked_to() {
     // More than fits into the pipe is on its way.
     out.read_exact(&mut [0]).expect("it writes");
     imprint_cluster_tests::cluster::signal(&reader, "TERM");
-    let mut ended = None;
-    eventually("it ends", async || {
-        ended = reader.try_wait().expect("a child");
-        ended.is_some()
-    })
-    .await;
-    assert_eq!(ended.and_then(|status| status.code()), Some(143));
+    let ended = eventually!("it ends", reader.try_wait().expect("a child")).await;
+    assert_eq!(ended.code(), Some(143));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

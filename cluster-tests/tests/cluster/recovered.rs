@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use imprint_client::{BatchBuilder, BatchLimits, Client, Message, SendOptions, v1};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::load::batch_of;
 use imprint_cluster_tests::tamper::copy_dir;
+use imprint_corpus::eventually;
 use imprint_proto::batch::ProducerStamp;
 
 /// Longer than any wait, so that no timeout ends a transaction.
@@ -74,18 +75,22 @@ async fn committed(client: &Client, group: &str) -> Option<u64> {
 
 /// Waits until node 1 has what the leaders of a topic have committed.
 pub(super) async fn wait_replicated(client: &Client, topic: &str) {
-    eventually(&format!("node 1 has all of {topic}"), async || {
-        let described = client.admin().describe_partitions(topic).await;
-        described.is_ok_and(|partitions| {
-            partitions.iter().all(|partition| {
-                let mut own = partition.replicas.iter().filter(|one| one.node_id == 1);
-                own.all(|one| {
-                    partition.leader_node > 0 && one.synced_offset >= partition.end_offset
+    eventually!(
+        format!("node 1 has all of {topic}"),
+        client.admin().describe_partitions(topic).await,
+        |described| {
+            described.as_ref().is_ok_and(|partitions| {
+                partitions.iter().all(|partition| {
+                    let mut own = partition.replicas.iter().filter(|one| one.node_id == 1);
+                    own.all(|one| {
+                        partition.leader_node > 0 && one.synced_offset >= partition.end_offset
+                    })
                 })
             })
-        })
-    })
-    .await;
+        }
+    )
+    .await
+    .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -151,12 +156,9 @@ async fn a_recovery_ends_each_open_transaction_as_it_was_decided_or_aborts_it() 
             wait_for_markers: false,
         };
         let calls = client.transactions();
-        eventually("it is decided", async || {
-            calls.end(end.clone()).await.is_ok()
-        })
-        .await;
+        eventually!("it is decided", calls.end(end.clone()).await).await;
     }
-    eventually("the other participants have their markers", async || {
+    eventually!("the other participants have their markers", {
         let marked = client.admin().describe_partitions("marked").await;
         marked.is_ok_and(|partitions| partitions[0].commit_offset == 6)
             && committed(&client, "by-offsets").await == Some(1)
@@ -211,13 +213,13 @@ async fn a_recovery_ends_each_open_transaction_as_it_was_decided_or_aborts_it() 
         assert_eq!(read, rest, "{group}");
     }
 
-    eventually("health names the group", async || {
-        health(&cluster).contains("\"ahead\" has committed offset 1 of lost/0, beyond its end at 0")
+    eventually!("health names the group", health(&cluster), |health| {
+        health.contains("\"ahead\" has committed offset 1 of lost/0, beyond its end at 0")
     })
     .await;
     run(&cluster, "group seek ahead lost --to 0 --yes");
-    eventually("all is well", async || {
-        health(&cluster).starts_with("healthy")
+    eventually!("all is well", health(&cluster), |health| {
+        health.starts_with("healthy")
     })
     .await;
 }
@@ -252,10 +254,7 @@ pub async fn with_orphan(mut cluster: Cluster) -> Cluster {
     }
     cluster.start_node(1);
     cluster.start_node(2);
-    eventually("the older copies lead", async || {
-        client.transactions().list().await.is_ok()
-    })
-    .await;
+    eventually!("the older copies lead", client.transactions().list().await).await;
     cluster.start_node(3);
     cluster
 }
@@ -263,11 +262,11 @@ pub async fn with_orphan(mut cluster: Cluster) -> Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_reports_a_transaction_that_no_coordinator_has_open() {
     let cluster = with_orphan(Cluster::start().await).await;
-    let mut report = String::new();
-    eventually("health names the partition", async || {
+    let report = eventually!("health names the partition", {
         let output = cluster.imprint_at(1, &["cluster", "health"]).stdout;
-        report = String::from_utf8(output).unwrap();
-        report.contains("held/0: the last stable offset is stuck at 0")
+        eventually::check(String::from_utf8(output).unwrap(), |report| {
+            report.contains("held/0: the last stable offset is stuck at 0")
+        })
     })
     .await;
     assert!(!report.contains("waiting/0: the last stable"), "{report}");

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use imprint_cluster_tests::apache_kafka::ApacheKafka;
-use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
+use imprint_cluster_tests::cluster::{Cluster, binary};
 use imprint_cluster_tests::fixture::{
     self, Contents, clients, dead_letters, delays, kafka_group, kafka_records, mirrored, producers,
     queues, returned, schemas, standby, tiered, transactions, users,
@@ -15,6 +15,7 @@ use imprint_cluster_tests::fixture::{
 use imprint_cluster_tests::hold::{hold_audit, served, verify_equal};
 use imprint_cluster_tests::load::{Load, Pace};
 use imprint_cluster_tests::tamper::files_below;
+use imprint_corpus::eventually;
 use imprint_node::version::LATEST;
 
 use crate::kafka_clients::five_nodes;
@@ -234,23 +235,26 @@ async fn upgrade_while_mirroring(released: PathBuf, version: u32) {
         }
         let (admin, sent) = (cluster.client().admin(), at_source.acknowledged());
         let mut saved_before = None;
-        eventually(
-            "the restarted node compresses a further segment",
-            async || {
-                let partitions = admin.describe_partitions("compressed").await.unwrap();
-                let histories = partitions[0].replicas.iter().flat_map(|one| &one.history);
-                let saved = histories
-                    .map(|one| one.plain_bytes.saturating_sub(one.bytes))
-                    .max();
-                saved > *saved_before.get_or_insert(saved)
-            },
-        )
-        .await;
-        eventually("the restarted node copies from the source", async || {
-            let offsets = cluster.client().offsets("far", &[], None).await;
-            offsets.is_ok_and(|offsets| offsets[0].end_offset > sent)
+        eventually!("the restarted node compresses a further segment", {
+            let partitions = admin.describe_partitions("compressed").await.unwrap();
+            let histories = partitions[0].replicas.iter().flat_map(|one| &one.history);
+            let saved = histories
+                .map(|one| one.plain_bytes.saturating_sub(one.bytes))
+                .max();
+            saved > *saved_before.get_or_insert(saved)
         })
         .await;
+        eventually!(
+            "the restarted node copies from the source",
+            cluster.client().offsets("far", &[], None).await,
+            |offsets| {
+                offsets
+                    .as_ref()
+                    .is_ok_and(|offsets| offsets[0].end_offset > sent)
+            }
+        )
+        .await
+        .unwrap();
     };
     upgrade_under_load(&mut cluster, released, 3, after_restart).await;
 
@@ -304,10 +308,11 @@ async fn read_and_expire_objects(released: &Path) {
     cluster.wait_version(LATEST).await;
     tiered::check(&cluster);
     cluster.imprint_ok(&["topic", "alter", tiered::TOPIC, "--set", "retention_ms=1"]);
-    eventually("only claims are left", async || {
-        let files = imprint_cluster_tests::tamper::files_below(&cluster.dir().join("bucket"));
-        files.iter().all(|file| file.extension().is_none())
-    })
+    eventually!(
+        "only claims are left",
+        imprint_cluster_tests::tamper::files_below(&cluster.dir().join("bucket")),
+        |files| files.iter().all(|file| file.extension().is_none())
+    )
     .await;
 }
 
@@ -406,9 +411,11 @@ async fn released_nodes_replicate_and_serve_a_batch_above_their_own_limit() {
     let mut consume = Command::new(&released);
     consume.env("IMPRINT_SERVER", cluster.servers()[1..].join(","));
     consume.args(["consume", "large", "--exit-at-end"]);
-    eventually("the released nodes serve every message", async || {
-        consume.output().expect("it runs").stdout == lines.as_bytes()
-    })
+    eventually!(
+        "the released nodes serve every message",
+        consume.output().expect("it runs"),
+        |output| output.stdout == lines.as_bytes()
+    )
     .await;
 }
 
@@ -503,8 +510,12 @@ async fn an_upgrade_compacts_nothing_until_told_and_the_release_then_reads_past_
     text(&current, &cluster, "topic compact t --wait", 0);
     // Offsets 0, 2 and 5 are removed, and only a marker follows.
     for line in [consume, "consume t -e"] {
-        let is_compacted = async || text(&released, &cluster, line, 0) == "1\n3\n4\n";
-        eventually("the release reads what is left", is_compacted).await;
+        eventually!(
+            "the release reads what is left",
+            text(&released, &cluster, line, 0),
+            |text| *text == "1\n3\n4\n"
+        )
+        .await;
     }
     assert_eq!(text(&released, &cluster, "consume t -e --from 5", 0), "");
     let refusal = text(&released, &cluster, "backup vault", 1);

@@ -4,8 +4,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::tamper::copy_dir;
+use imprint_corpus::eventually;
 
 const TOPIC: &str = "events";
 /// Each has a leader of its own, and so a chance to repeat its terms.
@@ -57,12 +58,19 @@ async fn copies_made_one_after_the_other_become_one_history() {
     write(&cluster, "newest", 40);
     assert!(!cluster.node(3).data_dir.join("restored").exists());
     let admin = cluster.client().admin();
-    eventually("the newest copy's own messages are cut off", async || {
-        let compared = admin.verify(TOPIC, Duration::from_secs(10)).await;
-        compared.is_ok_and(|partitions| partitions.iter().all(|partition| partition.equal))
-    })
-    .await;
-    eventually("every replica has the new messages", async || {
+    eventually!(
+        "the newest copy's own messages are cut off",
+        admin.verify(TOPIC, Duration::from_secs(10)).await,
+        |compared| {
+            compared
+                .as_ref()
+                .is_ok_and(|partitions| partitions.iter().all(|partition| partition.equal))
+        }
+    )
+    .await
+    .unwrap();
+    eventually!(
+        "every replica has the new messages",
         (1..=3).all(|id| {
             let at = id.to_string();
             let read = cluster.imprint_ok(&["consume", TOPIC, "-e", "--at", &at]);
@@ -70,6 +78,6 @@ async fn copies_made_one_after_the_other_become_one_history() {
             let count = |word: &str| text.lines().filter(|line| line.starts_with(word)).count();
             (count("new "), count("newest ")) == (300 * 12, 40 * 12) && count("old ") == 300 * 12
         })
-    })
+    )
     .await;
 }

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::process::Output;
 
 use imprint_client::{Code, PollOptions, Position, v1};
-use imprint_cluster_tests::cluster::{Cluster, NodeProcess, eventually};
+use imprint_cluster_tests::cluster::{Cluster, NodeProcess};
 use imprint_cluster_tests::disk;
+use imprint_corpus::eventually;
 use serde_json::Value;
 
 const TOPIC: &str = "kept";
@@ -63,11 +64,17 @@ async fn read_at(
 /// Waits until every replica begins there, then checks what each says around it.
 async fn begins_everywhere(cluster: &Cluster, start: u64, end: u64) {
     for node in 1..=3 {
-        eventually("the replica begins there", async || {
-            let offsets = cluster.client().offsets(TOPIC, &[0], Some(node)).await;
-            offsets.is_ok_and(|o| (o[0].start_offset, o[0].commit_offset) == (start, end))
-        })
-        .await;
+        eventually!(
+            "the replica begins there",
+            cluster.client().offsets(TOPIC, &[0], Some(node)).await,
+            |offsets| {
+                offsets
+                    .as_ref()
+                    .is_ok_and(|o| (o[0].start_offset, o[0].commit_offset) == (start, end))
+            }
+        )
+        .await
+        .unwrap();
         if start > 0 {
             assert_eq!(read_at(cluster, node, start - 1).await, Err((start, end)));
             assert_eq!(read_at(cluster, node, 0).await, Err((start, end)));
@@ -81,9 +88,10 @@ async fn begins_everywhere(cluster: &Cluster, start: u64, end: u64) {
             .expect("the end can be waited at");
         assert!(last.batches.is_empty());
         // Only the leader knows that it isn't this replica that lags; right after a restart there is none.
-        eventually("above the end is out of range", async || {
+        eventually!(
+            "above the end is out of range",
             read_at(cluster, node, end + 1).await == Err((start, end))
-        })
+        )
         .await;
     }
 }
@@ -102,13 +110,7 @@ async fn group_of(cluster: &Cluster) -> u64 {
 async fn same_files(cluster: &Cluster) -> Vec<disk::SegmentFile> {
     let group = group_of(cluster).await;
     let dirs: Vec<PathBuf> = cluster.nodes.iter().map(|n| n.data_dir.clone()).collect();
-    let mut found = Err(String::new());
-    eventually("the files are the same", async || {
-        found = disk::compare(&dirs, group);
-        found.is_ok()
-    })
-    .await;
-    found.expect("the same")
+    eventually!("the files are the same", disk::compare(&dirs, group)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -215,18 +217,13 @@ async fn offsets(cluster: &Cluster) -> v1::PartitionOffsets {
 
 /// The start, once retention has moved it above `start` and finds nothing more to do.
 async fn settled_above(cluster: &Cluster, start: u64) -> u64 {
-    let mut settled = 0;
-    eventually("retention has done its work", async || {
+    eventually!("retention has done its work", {
         let described = cluster.client().admin().describe_partitions(TOPIC).await;
-        let Some(partition) = described.ok().and_then(|mut all| all.pop()) else {
-            return false;
-        };
-        settled = partition.start_offset;
-        let next = partition.next_deletion.unwrap_or_default();
-        settled > start && !next.why_not.is_empty()
+        let partition = described.ok()?.pop()?;
+        let is_done = !partition.next_deletion?.why_not.is_empty();
+        (is_done && partition.start_offset > start).then_some(partition.start_offset)
     })
-    .await;
-    settled
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -235,12 +232,14 @@ async fn retention_by_time_keeps_what_is_new() {
     let settings = [("retention_ms", "1s"), ("segment_ms", "1s")];
     cluster.create_topic(TOPIC, &settings).await;
     produce(&cluster, 0, 1500);
-    eventually("the first burst goes", async || {
-        offsets(&cluster).await.start_offset >= 1500
-    })
+    eventually!(
+        "the first burst goes",
+        offsets(&cluster).await.start_offset,
+        |found| *found >= 1500
+    )
     .await;
     let group = group_of(&cluster).await;
-    eventually("no file is left", async || {
+    eventually!("no file is left", {
         let files = |node: &NodeProcess| disk::segments(&node.data_dir, group);
         cluster
             .nodes
@@ -264,7 +263,7 @@ async fn retention_by_time_keeps_what_is_new() {
         why_not.contains("the oldest message expires in"),
         "{why_not}"
     );
-    eventually("the first burst's file is gone everywhere", async || {
+    eventually!("the first burst's file is gone everywhere", {
         let files = |node: &NodeProcess| disk::segments(&node.data_dir, group);
         let first = |node| {
             files(node)

@@ -7,10 +7,11 @@ mod wide;
 use std::time::Duration;
 
 use imprint_client::{NewTopic, v1};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
 use imprint_cluster_tests::proxy::MTU;
+use imprint_corpus::eventually;
 
 use crate::disk_faults::Fault;
 
@@ -52,11 +53,13 @@ fn large_writes(cluster: &Cluster) -> Load {
 /// Waits until node 1's health and metrics name the cause, and nodes 1 and 2 are ready.
 async fn expect_sick_node_3(cluster: &Cluster, words: &str, cause: &str) {
     let series = format!("imprint_node_sick{{node=\"3\",cause=\"{cause}\"}} 1");
-    eventually(&series, async || cluster.metrics(1).contains(&series)).await;
-    eventually(words, async || {
+    eventually!(series, cluster.metrics(1), |page| page.contains(&series)).await;
+    eventually!(words, {
         let health = cluster.imprint_at(1, &["cluster", "health", "--timeout", "3s"]);
-        let text = String::from_utf8_lossy(&health.stdout);
-        !health.status.success() && text.contains(&format!("node 3 {words}"))
+        eventually::check(
+            String::from_utf8_lossy(&health.stdout).into_owned(),
+            |text| !health.status.success() && text.contains(&format!("node 3 {words}")),
+        )
     })
     .await;
     for node in others(3) {
@@ -128,9 +131,11 @@ async fn of_two_nodes_that_reach_only_the_third_one_gives_way() {
         "partly_cut",
     )
     .await;
-    eventually("another node leads", async || {
-        cluster.leader_of(TOPIC).await != 3
-    })
+    eventually!(
+        "another node leads",
+        cluster.leader_of(TOPIC).await,
+        |now| *now != 3
+    )
     .await;
     load.wait_for(50).await;
     heal_and_audit(cluster, &topic, load).await;
@@ -151,21 +156,22 @@ async fn the_leaders_of_a_slow_disk_spread_and_do_not_return_at_once() {
             .filter(|one| one.leader_node == node)
             .count()
     };
-    eventually("node 3 leads a third", async || count(3).await == 10).await;
+    eventually!("node 3 leads a third", count(3).await, |count| *count == 10).await;
     cluster.imprint_ok(&["leader", "balance", "off"]);
     let fault = Fault::inject(cluster.pid(3), "delay_enter=3000000");
-    eventually("the others lead all", async || {
-        count(1).await + count(2).await == 30
-    })
+    let (on_node_1, _) = eventually!(
+        "the others lead all",
+        (count(1).await, count(2).await),
+        |led| led.0 + led.1 == 30
+    )
     .await;
-    let on_node_1 = count(1).await;
     assert!((12..=18).contains(&on_node_1), "{on_node_1} of 30");
     expect_sick_node_3(&cluster, "has a slow disk", "slow_disk").await;
 
     drop(fault);
     cluster.imprint_ok(&["leader", "balance", "on"]);
-    eventually("the disk recovers", async || {
-        cluster.metrics(3).contains("imprint_disk_slow 0")
+    eventually!("the disk recovers", cluster.metrics(3), |page| {
+        page.contains("imprint_disk_slow 0")
     })
     .await;
     tokio::time::sleep(Duration::from_secs(4)).await;
@@ -183,11 +189,17 @@ async fn a_node_with_a_cut_link_gets_no_replicas_and_no_leaders_soon_after() {
         let status = cluster.client().admin().replication_status().await.ok()?;
         (status.leaderless_partitions == 0).then(|| status.nodes[3].leaders)
     };
-    eventually("node 4 leads", async || leaders().await > Some(0)).await;
+    eventually!("node 4 leads", leaders().await, |leaders| {
+        *leaders > Some(0)
+    })
+    .await;
     cluster.links.cut(3, 4);
     let series = "imprint_node_sick{node=\"4\",cause=\"partly_cut\"} 1";
-    eventually(series, async || cluster.metrics(1).contains(series)).await;
-    eventually("node 4 gives way", async || leaders().await == Some(0)).await;
+    eventually!(series, cluster.metrics(1), |page| page.contains(series)).await;
+    eventually!("node 4 gives way", leaders().await, |leaders| {
+        *leaders == Some(0)
+    })
+    .await;
     let created = cluster.imprint_at(1, &["topic", "create", "new", "-p", "4"]);
     assert!(created.status.success(), "{created:?}");
     let topic = cluster
@@ -202,8 +214,8 @@ async fn a_node_with_a_cut_link_gets_no_replicas_and_no_leaders_soon_after() {
     // A node looks at itself once a second.
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.links.heal();
-    eventually("node 4 is well", async || {
-        !cluster.metrics(1).contains(series)
+    eventually!("node 4 is well", cluster.metrics(1), |page| {
+        !page.contains(series)
     })
     .await;
     tokio::time::sleep(Duration::from_secs(3)).await;

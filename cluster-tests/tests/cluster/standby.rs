@@ -2,8 +2,9 @@
 
 mod fail_back;
 
-use imprint_cluster_tests::cluster::{Cluster, eventually, tls::TlsUse};
+use imprint_cluster_tests::cluster::{Cluster, tls::TlsUse};
 use imprint_cluster_tests::fixture;
+use imprint_corpus::eventually;
 use serde_json::{Value, json};
 
 use crate::access::{PASSWORD, REQUIRED};
@@ -100,7 +101,7 @@ fn grants(cluster: &Cluster, user: &str) -> String {
 /// Waits for a round without problems that begins after this call.
 async fn wait_round(standby: &Cluster) {
     let called = tokio::time::Instant::now();
-    eventually("the link has synced", async || {
+    eventually!("the link has synced", {
         let waited = called.elapsed().as_millis();
         let age = json_of(standby, "mirror status")[0]["following"]["age_ms"].as_u64();
         age.is_some_and(|age| u128::from(age) < waited)
@@ -401,9 +402,11 @@ async fn a_link_needs_its_owners_rights_and_revokes_even_when_it_cannot_grant() 
             "acl revoke app read --topic a",
         ],
     );
-    eventually("only the revocation is followed", async || {
-        grants(&standby, "app").is_empty()
-    })
+    eventually!(
+        "only the revocation is followed",
+        grants(&standby, "app"),
+        |grants| grants.is_empty()
+    )
     .await;
     wait_says(&standby, "cluster health", "would lock out").await;
     says(&standby, "mirror promote a", 1, "would lock out");

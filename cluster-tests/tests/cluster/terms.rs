@@ -7,9 +7,10 @@
 
 use std::time::Duration;
 
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
+use imprint_corpus::eventually;
 
 const TOPIC: &str = "events";
 
@@ -21,18 +22,16 @@ pub fn setting(name: &str, default: u64) -> u64 {
 /// The term of the partition's leader, once there is one.
 async fn term(cluster: &Cluster) -> u64 {
     let client = cluster.client();
-    let mut found = 0;
-    eventually("somebody leads", async || {
-        let described = client.admin().describe_partitions(TOPIC).await;
-        if let Ok(partitions) = described
-            && partitions[0].leader_node != 0
-        {
-            found = partitions[0].leader_epoch;
-        }
-        found > 0
+    eventually!("somebody leads", {
+        let partition = client
+            .admin()
+            .describe_partitions(TOPIC)
+            .await
+            .ok()?
+            .remove(0);
+        Some(partition.leader_epoch).filter(|epoch| partition.leader_node != 0 && *epoch > 0)
     })
-    .await;
-    found
+    .await
 }
 
 /// Waits until a node has all that is committed now.
@@ -40,11 +39,17 @@ async fn caught_up(cluster: &Cluster, id: u64) {
     let client = cluster.client();
     let offsets = client.offsets(TOPIC, &[0], None).await;
     let end = offsets.expect("a leader")[0].commit_offset;
-    eventually("it has caught up", async || {
-        let offsets = client.offsets(TOPIC, &[0], Some(id)).await;
-        offsets.is_ok_and(|offsets| offsets[0].commit_offset >= end)
-    })
-    .await;
+    eventually!(
+        "it has caught up",
+        client.offsets(TOPIC, &[0], Some(id)).await,
+        |offsets| {
+            offsets
+                .as_ref()
+                .is_ok_and(|offsets| offsets[0].commit_offset >= end)
+        }
+    )
+    .await
+    .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

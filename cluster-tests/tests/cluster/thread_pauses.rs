@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::hold::no_panics;
 use imprint_cluster_tests::load::{Load, Pace};
+use imprint_corpus::eventually;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -41,11 +42,17 @@ async fn long_moves_and_deletions_lose_nothing_and_leave_nothing_behind() {
     for round in 1..=setting("CLUSTER_TESTS_ROUNDS", 6) {
         eprintln!("round {round}");
         // The load counts by offset, so it cannot tell: each new topic starts at 0 again.
-        eventually("the new topic has several segments", async || {
-            let offsets = cluster.client().offsets(BRIEF, &[0], None).await;
-            offsets.is_ok_and(|offsets| offsets[0].end_offset > 30)
-        })
-        .await;
+        eventually!(
+            "the new topic has several segments",
+            cluster.client().offsets(BRIEF, &[0], None).await,
+            |offsets| {
+                offsets
+                    .as_ref()
+                    .is_ok_and(|offsets| offsets[0].end_offset > 30)
+            }
+        )
+        .await
+        .unwrap();
         for topic in [TOPIC, BRIEF] {
             let to = random.random_range(1..=3);
             run(format!("topic set-replication {topic} 1 --wait"));
@@ -96,15 +103,11 @@ fn tally(cluster: &Cluster, id: u64) -> String {
 }
 
 pub async fn wait_healthy(cluster: &Cluster) {
-    let mut last = Vec::new();
-    eventually("the cluster is healthy", async || {
-        let health = cluster.imprint(&["cluster", "health"]);
-        if health.stdout != last {
-            eprint!("{}", String::from_utf8_lossy(&health.stdout));
-            last = health.stdout;
-        }
-        health.status.success()
-    })
+    eventually!(
+        "the cluster is healthy",
+        cluster.imprint(&["cluster", "health"]),
+        |output| output.status.success()
+    )
     .await;
 }
 
@@ -120,21 +123,15 @@ async fn wait_for_own_directories(cluster: &Cluster) {
         });
         let groups = held.map(|partition| partition.partition_id).chain([0]);
         let expected = BTreeSet::from_iter(groups.map(|group| format!("{group:020}")));
-        let mut last = BTreeSet::new();
-        eventually(
-            &format!("node {} has only {expected:?}", node.id),
-            async || {
-                let entries = std::fs::read_dir(node.data_dir.join("groups")).unwrap();
-                let found = BTreeSet::from_iter(
+        eventually!(format!("node {} has only {expected:?}", node.id), {
+            let entries = std::fs::read_dir(node.data_dir.join("groups")).unwrap();
+            eventually::check(
+                BTreeSet::from_iter(
                     entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()),
-                );
-                if found != expected && found != last {
-                    eprintln!("not yet: node {} has {found:?}", node.id);
-                }
-                last = found;
-                last == expected
-            },
-        )
+                ),
+                |found| *found == expected,
+            )
+        })
         .await;
     }
 }

@@ -4,8 +4,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use imprint_client::{NewMessage, NewTopic, Producer, ProducerOptions};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::fixture::transactions::{start, store};
+use imprint_corpus::eventually;
 
 const SETTINGS: [(&str, &str); 2] = [("transactions", "true"), ("segment_bytes", "64KiB")];
 
@@ -33,9 +34,11 @@ async fn assert_every_replica_reads(cluster: &Cluster, expected: &[&str]) {
             "node {node}"
         );
     }
-    eventually("the replicas are identical", async || {
-        cluster.imprint(&["verify", "t"]).status.success()
-    })
+    eventually!(
+        "the replicas are identical",
+        cluster.imprint(&["verify", "t"]),
+        |output| output.status.success()
+    )
     .await;
 }
 
@@ -72,13 +75,11 @@ async fn every_replica_serves_committed_reads_after_a_snapshot_a_crash_and_a_mov
             .set_replication("t", replication, false)
             .await
             .unwrap();
-        eventually("the move ends", async || {
-            admin
-                .list_moves()
-                .await
-                .is_ok_and(|status| status.moves.is_empty())
+        eventually!("the move ends", admin.list_moves().await, |found| {
+            found.as_ref().is_ok_and(|status| status.moves.is_empty())
         })
-        .await;
+        .await
+        .unwrap();
     }
     assert_every_replica_reads(&cluster, &["2", "3"]).await;
 
@@ -132,9 +133,10 @@ async fn a_file_goes_in_whole_or_not_at_all_and_an_operator_can_abort() {
                 .ok()
         })
     };
-    eventually("the coordinator reports its age", async || {
+    eventually!(
+        "the coordinator reports its age",
         (1..=3).any(|node| age(node).unwrap() > 0.0)
-    })
+    )
     .await;
     words(&cluster, "transaction abort stuck -y");
     assert_eq!(

@@ -2,7 +2,8 @@
 
 use super::{connections::start_with_256_open_files, operations::metric};
 use imprint_client::{Consumer, ConsumerOptions, NewMessage, Producer, ProducerOptions};
-use imprint_cluster_tests::cluster::{Cluster, PATIENCE, eventually};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
+use imprint_corpus::eventually;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::timeout;
 
@@ -59,8 +60,12 @@ async fn use_and_delete(partitions: u32) {
     let mut consumer = consumer.expect("a consumer");
     let served = write_and_read(&producer, &mut consumer, 0).await;
     done("written and read");
-    let are_shared = async || metric(&cluster, &[1, 2, 3], "imprint_streams{kind=\"poll\"}") > 0.0;
-    eventually("polls share streams", are_shared).await;
+    eventually!(
+        "polls share streams",
+        metric(&cluster, &[1, 2, 3], "imprint_streams{kind=\"poll\"}"),
+        |value| *value > 0.0
+    )
+    .await;
 
     for group in [&[][..], &["--group", "g"]] {
         let read = cluster
@@ -83,8 +88,12 @@ async fn use_and_delete(partitions: u32) {
     for node in (1..=3).filter(|node| *node != dead) {
         let groups = cluster.node(node).data_dir.join("groups");
         // The controller and `@groups` stay.
-        let is_freed = async || groups.read_dir().expect("a directory").count() == 9;
-        eventually("the replicas are removed", is_freed).await;
+        eventually!(
+            "the replicas are removed",
+            groups.read_dir().expect("a directory").count(),
+            |count| *count == 9
+        )
+        .await;
     }
     done("deleted");
 }

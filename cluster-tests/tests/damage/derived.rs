@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::tamper::{files_below, flip_bit};
+use imprint_corpus::eventually;
 
 /// Each topic's name, and the setting that decides how its closed segments are stored.
 const TOPICS: [(&str, &str); 3] = [
@@ -107,7 +108,7 @@ async fn lone_node() -> Cluster {
             ),
         );
     }
-    eventually("the closed segments are history", async || {
+    eventually!("the closed segments are history", {
         let sizes = files(&cluster, 1, "/history/", ".seg")
             .into_iter()
             .flat_map(fs::metadata);
@@ -126,8 +127,12 @@ async fn assert_well(cluster: &Cluster) {
             "{topic}"
         );
     }
-    let is_healthy = async || cluster.imprint(&["cluster", "health"]).status.success();
-    eventually("the node is healthy", is_healthy).await;
+    eventually!(
+        "the node is healthy",
+        cluster.imprint(&["cluster", "health"]),
+        |output| output.status.success()
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -164,8 +169,12 @@ async fn a_lone_node_rebuilds_every_derived_file() {
         cluster.start_all().await;
         assert_well(&cluster).await;
         for (path, bytes) in &constant {
-            let is_back = async || fs::read(path).ok() == *bytes;
-            eventually(&format!("{} is as before", path.display()), is_back).await;
+            eventually!(
+                format!("{} is as before", path.display()),
+                fs::read(path).ok(),
+                |found| *found == *bytes
+            )
+            .await;
         }
     }
 }
@@ -191,13 +200,17 @@ async fn health_names_a_file_for_as_long_as_it_cannot_be_checked() {
     }
     for path in &paths {
         let name = path.file_name().unwrap().to_str().unwrap();
-        eventually(&format!("health names {name}"), async || {
+        eventually!(format!("health names {name}"), {
             let health = cluster.imprint(&["cluster", "health"]);
-            let said = String::from_utf8([health.stdout, health.stderr].concat()).unwrap();
-            !health.status.success()
-                && said
-                    .lines()
-                    .any(|line| line.contains("can't check") && line.contains(name))
+            eventually::check(
+                String::from_utf8([health.stdout, health.stderr].concat()).unwrap(),
+                |said| {
+                    !health.status.success()
+                        && said
+                            .lines()
+                            .any(|line| line.contains("can't check") && line.contains(name))
+                },
+            )
         })
         .await;
     }

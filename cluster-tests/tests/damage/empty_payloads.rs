@@ -1,8 +1,9 @@
 //! Payloads that look like nothing: empty ones and zeros, which a scan for the end must not take for it.
 
 use imprint_client::{PollOptions, Position, SendOptions};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::load::{batch_of, payloads_in};
+use imprint_corpus::eventually;
 
 use super::TOPIC;
 
@@ -49,9 +50,10 @@ async fn zeros_and_nothing_come_back_after_a_crash_and_after_a_stop() {
         [1, 2, 3].iter().for_each(|id| cluster.start_node(*id));
         cluster.wait_ready().await;
         for node in [1, 2, 3] {
-            eventually("all payloads are back", async || {
+            eventually!(
+                "all payloads are back",
                 payloads_at(&cluster, node).await.as_ref() == Some(&sent)
-            })
+            )
             .await;
         }
     }

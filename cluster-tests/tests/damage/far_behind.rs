@@ -2,10 +2,11 @@
 //! dies at any point of it without harm.
 
 use imprint_client::SendOptions;
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::hold::{same_files, verify_equal};
 use imprint_cluster_tests::load::batch_of;
 use imprint_cluster_tests::tamper::noise;
+use imprint_corpus::eventually;
 
 use super::TOPIC;
 
@@ -43,18 +44,22 @@ async fn a_follower_far_behind_catches_up_whenever_it_dies_meanwhile() {
     for percent in DEATHS {
         cluster.start_node(victim);
         let goal = BATCHES * percent / 100;
-        eventually("the transfer goes on", async || {
-            end_at(&cluster, victim).await >= goal
-        })
+        eventually!(
+            "the transfer goes on",
+            end_at(&cluster, victim).await,
+            |found| *found >= goal
+        )
         .await;
         eprintln!("killed at {} of {BATCHES}", end_at(&cluster, victim).await);
         cluster.kill(victim);
     }
     cluster.start_node(victim);
     cluster.wait_ready().await;
-    eventually("all is there", async || {
-        end_at(&cluster, victim).await == BATCHES
-    })
+    eventually!(
+        "all is there",
+        end_at(&cluster, victim).await,
+        |found| *found == BATCHES
+    )
     .await;
     same_files(&cluster, &topic).await;
     verify_equal(&cluster, TOPIC).await;

@@ -2,8 +2,9 @@
 
 use std::fs;
 
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::tamper::flip_bit;
+use imprint_corpus::eventually;
 
 use super::TOPIC;
 use super::derived::{files, produce_line, run};
@@ -23,9 +24,11 @@ async fn a_kill_right_after_a_give_up_loses_no_replicas_copy() {
     let mut damaged = Vec::new();
     for node in 1..=3 {
         let history = || files(&cluster, node, "/history/", ".seg");
-        let is_adopted =
-            async || history().len() == 3 && files(&cluster, node, "", ".digest").is_empty();
-        eventually("the segments are adopted", is_adopted).await;
+        eventually!(
+            "the segments are adopted",
+            history().len() == 3 && files(&cluster, node, "", ".digest").is_empty()
+        )
+        .await;
         flip_bit(&history()[0], 5_000);
         damaged = fs::read(&history()[0]).unwrap();
     }
@@ -41,27 +44,23 @@ async fn a_kill_right_after_a_give_up_loses_no_replicas_copy() {
         .unwrap();
     let give_up = format!("topic give-up {TOPIC} -p 0 --lose-offsets 0..{end} -yy");
     assert!(!cluster.imprint(&["verify", TOPIC]).status.success());
-    let is_given_up = async || {
-        cluster
-            .imprint(&Vec::from_iter(give_up.split(' ')))
-            .status
-            .success()
-    };
-    eventually("the file is given up", is_given_up).await;
+    eventually!(
+        "the file is given up",
+        cluster.imprint(&Vec::from_iter(give_up.split(' '))),
+        |output| output.status.success()
+    )
+    .await;
     cluster.kill_all();
 
     fs::remove_file(obstacle).unwrap();
     cluster.start_all().await;
     for node in 1..=3 {
-        eventually(
-            &format!("node {node} has quarantined its copy"),
-            async || {
-                let mut kept = files(&cluster, node, "/quarantine/", "")
-                    .into_iter()
-                    .flat_map(fs::read);
-                kept.any(|bytes| bytes == damaged) && files(&cluster, node, "", ".lost").is_empty()
-            },
-        )
+        eventually!(format!("node {node} has quarantined its copy"), {
+            let mut kept = files(&cluster, node, "/quarantine/", "")
+                .into_iter()
+                .flat_map(fs::read);
+            kept.any(|bytes| bytes == damaged) && files(&cluster, node, "", ".lost").is_empty()
+        })
         .await;
     }
     let left = run(&cluster, &format!("consume {TOPIC} -e"));

@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use imprint_cluster_tests::cluster::eventually;
 use imprint_cluster_tests::hold::verify_equal;
+use imprint_corpus::eventually;
 
 use super::{TOPIC, start};
 
@@ -79,8 +79,7 @@ async fn a_replica_that_lost_its_table_of_producers_and_much_more_comes_back() {
         cluster.wait_serves(TOPIC, VICTIM).await;
         cluster.imprint_ok(&produce);
         verify_equal(&cluster, TOPIC).await;
-        eventually("no damage is left", async || {
-            let metrics = cluster.metrics(VICTIM);
+        eventually!("no damage is left", cluster.metrics(VICTIM), |metrics| {
             metrics.contains("imprint_damaged_ranges 0")
                 && metrics.contains("imprint_replicas_down 0")
         })

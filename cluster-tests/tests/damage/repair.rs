@@ -5,12 +5,13 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use imprint_client::{Code, PollOptions, Position, v1};
-use imprint_cluster_tests::cluster::{Cluster, PATIENCE, eventually};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
 use imprint_cluster_tests::disk::{self, SegmentFile};
 use imprint_cluster_tests::hold::{hold_audit, same_files};
 use imprint_cluster_tests::ledger::Ledger;
 use imprint_cluster_tests::load::{Load, Pace, payloads_in};
 use imprint_cluster_tests::tamper;
+use imprint_corpus::eventually;
 
 use super::{TOPIC, start};
 
@@ -27,11 +28,13 @@ async fn filled() -> (Cluster, v1::Topic, Ledger) {
     };
     let load = Load::start_paced(&cluster, TOPIC, 4, pace);
     let group = topic.partitions[0].partition_id;
-    eventually("segments are sealed", async || {
-        let found = disk::segments(&cluster.node(1).data_dir, group);
-        found.is_ok_and(|segments| segments.len() > SEALED)
-    })
-    .await;
+    eventually!(
+        "segments are sealed",
+        disk::segments(&cluster.node(1).data_dir, group),
+        |found| found.as_ref().is_ok_and(|segments| segments.len() > SEALED)
+    )
+    .await
+    .unwrap();
     let ledger = load.finish().await;
     hold_audit(&cluster, &topic, &ledger).await;
     (cluster, topic, ledger)
@@ -91,7 +94,7 @@ async fn nothing_wrong_is_served(cluster: &Cluster, ledger: &Ledger, node: Optio
 /// Waits until no replica tells of damage and the files are the same on all nodes again, then holds everything to the audit.
 pub(super) async fn mended(cluster: &Cluster, topic: &v1::Topic, ledger: &Ledger) {
     let admin = cluster.client().admin();
-    eventually("no replica is damaged", async || {
+    eventually!("no replica is damaged", {
         let described = admin.describe_partitions(TOPIC).await.unwrap_or_default();
         let mut replicas = described.iter().flat_map(|partition| &partition.replicas);
         !described.is_empty()
@@ -129,10 +132,11 @@ async fn flipped_bits_on_one_replica_are_never_served_and_mended() {
         bring_back(&mut cluster, other).await;
     }
     // The scrub may have passed these segments, so only a read finds their damage, and a read stops at the first.
-    eventually("the node names each damaged segment", async || {
+    eventually!("the node names each damaged segment", {
         nothing_wrong_is_served(&cluster, &ledger, Some(victim)).await;
-        let said = cluster.log_since(victim, mark);
-        before.iter().all(|segment| said.contains(&segment.name))
+        eventually::check(cluster.log_since(victim, mark), |said| {
+            before.iter().all(|segment| said.contains(&segment.name))
+        })
     })
     .await;
     mended(&cluster, &topic, &ledger).await;
@@ -235,9 +239,11 @@ async fn digest_files_are_made_anew_whatever_happens_to_them() {
     let (mut cluster, topic, ledger) = filled().await;
     let victim = cluster.follower_of(TOPIC).await;
     for harm in tamper::Harm::ALL {
-        eventually("digests are written", async || {
-            !beside(&cluster, victim, &topic, ".seg.digest").is_empty()
-        })
+        eventually!(
+            "digests are written",
+            beside(&cluster, victim, &topic, ".seg.digest"),
+            |files| !files.is_empty()
+        )
         .await;
         cluster.kill(victim);
         for file in beside(&cluster, victim, &topic, ".seg.digest") {

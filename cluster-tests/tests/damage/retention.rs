@@ -4,10 +4,11 @@
 use std::time::Duration;
 
 use imprint_client::{ClientError, Code, PollOptions, Position, TrimTopic};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
 use imprint_cluster_tests::readers::Readers;
+use imprint_corpus::eventually;
 
 use super::{TOPIC, rounds};
 
@@ -35,13 +36,11 @@ async fn range_at(cluster: &Cluster, node: u64) -> Option<(u64, u64)> {
 }
 
 async fn wait_for_start_above(cluster: &Cluster, node: u64, start: u64) -> u64 {
-    let mut found = 0;
-    eventually("retention moves the start", async || {
-        found = range_at(cluster, node).await.map_or(0, |(start, _)| start);
-        found > start
+    let start_now = async || range_at(cluster, node).await.map_or(0, |(start, _)| start);
+    eventually!("retention moves the start", start_now().await, |now| {
+        *now > start
     })
-    .await;
-    found
+    .await
 }
 
 /// What is below the start is refused with what there is, by every node.
@@ -143,13 +142,16 @@ async fn a_burst_that_expired_is_out_of_range_and_the_edges_are_exact() {
 
 /// The range once retention has nothing more to do.
 async fn settled_range(cluster: &Cluster, node: u64) -> (u64, u64) {
-    eventually("retention has nothing to do", async || {
+    eventually!("retention has nothing to do, and the node has its start", {
         let partitions = cluster.client().admin().describe_partitions(TOPIC).await;
-        let next = partitions.map(|partitions| partitions[0].next_deletion.clone());
-        next.is_ok_and(|next| next.is_none_or(|next| next.up_to_offset == 0))
+        let partition = partitions.ok()?.remove(0);
+        let is_done = partition
+            .next_deletion
+            .is_none_or(|next| next.up_to_offset == 0);
+        let range = range_at(cluster, node).await;
+        range.filter(|(start, _)| is_done && *start >= partition.start_offset)
     })
-    .await;
-    range_at(cluster, node).await.expect("it serves")
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

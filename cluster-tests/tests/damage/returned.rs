@@ -4,11 +4,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use imprint_client::v1;
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
 use imprint_cluster_tests::load::{Load, Pace};
 use imprint_cluster_tests::{disk, tamper};
+use imprint_corpus::eventually;
 
 use super::TOPIC;
 use super::repair::mended;
@@ -16,7 +17,7 @@ use super::repair::mended;
 /// Waits until no move is left, and exactly the nodes that the partition is on have its directory. Returns those nodes.
 async fn wait_moved(cluster: &Cluster, topic: &v1::Topic) -> Vec<u64> {
     let (admin, mut nodes) = (cluster.client().admin(), Vec::new());
-    eventually("the move is complete", async || {
+    eventually!("the move is complete", {
         let moves = admin.list_moves().await;
         let Ok(placed) = admin.get_topic(TOPIC).await else {
             return false;
@@ -70,9 +71,11 @@ async fn damage_on_a_returned_replica_does_not_pass_for_a_torn_tail() {
     load.wait_for(100).await;
     let ledger = load.finish().await;
     let last = ledger.by_offset().keys().next_back().copied();
-    eventually("the synced offset is recorded", async || {
-        recorded_synced_offset(&cluster, damaged, &topic) > last
-    })
+    eventually!(
+        "the synced offset is recorded",
+        recorded_synced_offset(&cluster, damaged, &topic),
+        |found| *found > last
+    )
     .await;
     cluster.kill_all();
     let data_dir = cluster.node(damaged).data_dir.clone();
@@ -85,9 +88,11 @@ async fn damage_on_a_returned_replica_does_not_pass_for_a_torn_tail() {
     let mark = cluster.log_mark(damaged);
     cluster.start_node(damaged);
     cluster.start_node(lagging);
-    eventually("the damaged replica waits for a copy", async || {
-        cluster.log_since(damaged, mark).contains("no replica gave")
-    })
+    eventually!(
+        "the damaged replica waits for a copy",
+        cluster.log_since(damaged, mark),
+        |log| log.contains("no replica gave")
+    )
     .await;
     cluster.start_node(stayed);
     cluster.wait_ready().await;
@@ -135,7 +140,7 @@ async fn a_replica_that_is_moved_during_its_repair_leaves_nothing_and_returns() 
     cluster.links.set_bandwidth(Some(1));
     let mark = cluster.log_mark(leaver);
     cluster.start_node(leaver);
-    eventually("one segment is repaired", async || lost[0].path.exists()).await;
+    eventually!("one segment is repaired", lost[0].path.exists()).await;
     assert!(!set_replication(&cluster, &topic, 1).await.contains(&leaver));
     cluster.links.set_bandwidth(None);
 
@@ -166,10 +171,11 @@ async fn a_move_passes_leftovers_and_names_what_keeps_a_replica_from_opening() {
     let started = admin.set_replication(TOPIC, 3, false).await;
     started.expect("all nodes are up");
     let cause = format!("node {leaver}'s replica of Raft group {group} is closed");
-    eventually("the move names its cause", async || {
-        let moves = admin.list_moves().await.unwrap_or_default().moves;
-        moves.iter().any(|one| one.blocked_by.contains(&cause))
-    })
+    eventually!(
+        "the move names its cause",
+        admin.list_moves().await.unwrap_or_default().moves,
+        |moves| moves.iter().any(|one| one.blocked_by.contains(&cause))
+    )
     .await;
 
     let leftovers = cluster.dir().join("leftovers");

@@ -5,11 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use imprint_client::{PollOptions, Position, SendOptions, v1};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::disk;
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, batch_of, payloads_in};
 use imprint_cluster_tests::tamper;
+use imprint_corpus::eventually;
 
 use super::repair::mended;
 use super::{TOPIC, start};
@@ -91,20 +92,22 @@ async fn files_removed_under_a_running_node_are_back_before_it_dies() {
     for partition in 0..3 {
         send_alone(&cluster, partition, b"after").await;
     }
-    eventually("every file is back", async || {
+    eventually!(
+        "every file is back",
         removed.iter().all(|file| file.is_file())
-    })
+    )
     .await;
     cluster.kill(victim);
     cluster.start_node(victim);
     cluster.wait_ready().await;
     for partition in 0..3 {
         let expected = [b"before".to_vec(), b"after".to_vec()];
-        eventually("both messages are there", async || {
+        eventually!(
+            "both messages are there",
             read_alone(&cluster, partition)
                 .await
                 .is_some_and(|found| found == expected)
-        })
+        )
         .await;
     }
     let ledger = load.finish().await;

@@ -1,6 +1,7 @@
 //! `imprint serve` as a process: its standard streams, its signals and its panics.
 
 use super::*;
+use imprint_corpus::eventually;
 use imprint_node::{config::ServeArgs, dev};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
@@ -8,7 +9,7 @@ use std::net::TcpStream;
 use std::os::{fd::OwnedFd, unix::net::UnixStream};
 use std::path::Path;
 use std::process::Child;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A cluster of one node, which is killed when this is dropped.
 pub struct Served {
@@ -33,7 +34,7 @@ impl Served {
             ports,
             _data: data,
         };
-        until("the node is ready", || served.is_ready());
+        eventually!(blocking, "the node is ready", served.is_ready());
         served
     }
 
@@ -80,10 +81,7 @@ impl Served {
     }
 
     fn exit_code(&mut self) -> Option<i32> {
-        until("the node exits", || {
-            self.child.try_wait().unwrap().is_some()
-        });
-        self.child.wait().unwrap().code()
+        eventually!(blocking, "the node exits", self.child.try_wait().unwrap()).code()
     }
 
     fn assert_works_and_stops(mut self) {
@@ -108,16 +106,10 @@ pub fn loopback(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out: {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
 pub fn until_logged(log: &Path, text: &str) {
-    until(text, || fs::read_to_string(log).unwrap().contains(text));
+    eventually!(blocking, text, fs::read_to_string(log).unwrap(), |found| {
+        found.contains(text)
+    });
 }
 
 fn closed_pipe() -> Stdio {
@@ -138,7 +130,7 @@ fn a_node_whose_log_fails_loses_only_log_lines() {
     }
     for log in logs {
         let node = Served::start(imprint(&["serve"]).stderr(log));
-        until("lost lines are counted", || node.has_lost_lines());
+        eventually!(blocking, "lost lines are counted", node.has_lost_lines());
         node.assert_works_and_stops();
     }
 }
@@ -164,14 +156,17 @@ fn a_node_whose_log_is_not_read_serves_and_stops() {
 fn a_log_that_works_again_says_that_lines_were_lost() {
     let (log, mut reader) = full_socket();
     let node = Served::start(imprint(&["serve"]).stderr(OwnedFd::from(log)));
-    until("lost lines are counted", || node.has_lost_lines());
+    eventually!(blocking, "lost lines are counted", node.has_lost_lines());
     reader.set_nonblocking(true).unwrap();
     let mut read = Vec::new();
-    until("the loss is logged", || {
+    eventually!(blocking, "the loss is logged", {
         node.signal(Signal::HUP);
         // It ends with `WouldBlock`.
         let _ = reader.read_to_end(&mut read);
-        String::from_utf8_lossy(&read).contains("log lines were lost audit=0 other=")
+
+        eventually::check(String::from_utf8_lossy(&read).into_owned(), |found| {
+            found.contains("log lines were lost audit=0 other=")
+        })
     });
 }
 
@@ -295,14 +290,16 @@ fn an_outage_of_the_coordinator_counts_no_delivery() {
         .stderr(File::create(file("err")).unwrap())
         .spawn()
         .unwrap();
-    until("the job starts", || file("started").exists());
+    eventually!(blocking, "the job starts", file("started").exists());
     node.signal(Signal::STOP);
     until_logged(&file("err"), "another member may own");
     // A restarted coordinator gives its members a new session timeout.
     node.restart(&mut serve);
-    until("the consumer exits", || {
+    eventually!(
+        blocking,
+        "the consumer exits",
         consumer.try_wait().unwrap().is_some()
-    });
+    );
     let warnings = fs::read_to_string(file("err")).unwrap();
     assert!(consumer.wait().unwrap().success(), "{warnings}");
     let handled = fs::read_to_string(file("out")).unwrap();
@@ -347,7 +344,10 @@ fn an_expired_issuer_makes_a_node_unready_only_if_its_chain_needs_it() {
             .stderr(Stdio::null()),
     );
     write("node.crt", format!("{leaf}{expired}"));
-    until("the node reports the expiry", || {
-        node.get("/readyz").contains("certificate has expired")
-    });
+    eventually!(
+        blocking,
+        "the node reports the expiry",
+        node.get("/readyz"),
+        |page| page.contains("certificate has expired")
+    );
 }

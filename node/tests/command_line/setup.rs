@@ -1,7 +1,8 @@
 //! Setting a node up: the files and flags that people write, and the mistakes that they make.
 
-use super::serve::{Served, loopback, until, until_logged};
+use super::serve::{Served, loopback, until_logged};
 use super::*;
+use imprint_corpus::eventually;
 use imprint_node::dev;
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -142,7 +143,9 @@ fn a_node_that_was_first_started_without_its_seeds_says_so() {
             .stderr(log.reopen().unwrap()),
     );
     for text in ["first started without them", "imprint member add"] {
-        until(text, || node.get("/readyz").contains(text));
+        eventually!(blocking, text, node.get("/readyz"), |page| {
+            page.contains(text)
+        });
         until_logged(log.path(), text);
     }
 }

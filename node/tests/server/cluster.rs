@@ -1,6 +1,7 @@
 //! A cluster of real nodes in one process, over gRPC and HTTP.
 
 use bytes::Bytes;
+use imprint_corpus::eventually;
 use imprint_node::dev::{DevCluster, Ports, configs, ports};
 use imprint_proto::{
     batch::{BatchBuilder, Message, StampedBatch, split_batches},
@@ -369,9 +370,8 @@ async fn the_largest_batch_fits_a_default_client_and_one_byte_more_is_refused_ev
 
 /// The end of partition 0 on each node, once all have the same.
 async fn cluster_end(ports: &[Ports]) -> Vec<u64> {
-    let mut ends = Vec::new();
-    for _ in 0..200 {
-        ends.clear();
+    eventually!("all nodes have the same end", {
+        let mut ends = Vec::new();
         for node in 1..=ports.len() as u64 {
             let request = v1::GetOffsetsRequest {
                 topic: "orders".into(),
@@ -385,10 +385,7 @@ async fn cluster_end(ports: &[Ports]) -> Vec<u64> {
                 .expect("offsets");
             ends.push(offsets.into_inner().partitions[0].end_offset);
         }
-        if ends.iter().all(|end| *end == ends[0]) {
-            break;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
-    ends
+        eventually::check(ends, |ends| ends.iter().all(|end| *end == ends[0]))
+    })
+    .await
 }

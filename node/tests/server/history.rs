@@ -8,9 +8,10 @@ mod custody;
 mod retention;
 mod tiering;
 
-use super::kafka::{Wire, eventually, fetch_request, records_in, topic_name};
+use super::kafka::{Wire, fetch_request, records_in, topic_name};
 use super::transactions::{commit, read, start, store, write};
 use imprint_client::*;
+use imprint_corpus::eventually;
 use imprint_node::{
     config::{NodeConfig, Settings},
     dev,
@@ -90,7 +91,7 @@ impl Cluster {
     }
 
     async fn partition(&self) -> v1::PartitionDescription {
-        eventually("a leader describes the partition", async || {
+        eventually!("a leader describes the partition", {
             let described = self.client.admin().describe_partitions("t").await;
             let partition = described.ok()?.pop()?;
             let is_led = self.nodes.contains_key(&partition.leader_node);
@@ -133,18 +134,20 @@ impl Cluster {
         committed.push("last".into());
         commit(one).await;
         two.close().await.unwrap();
-        let has_all = async || read(client, "t").await.ends_with(&committed).then_some(());
-        eventually("all markers are written", has_all).await;
+        eventually!("all markers are written", read(client, "t").await, |read| {
+            read.ends_with(&committed)
+        })
+        .await;
         committed
     }
 
     /// Waits until `node` has deleted the segments below `offset`, because it has them as history.
     async fn wait_adopted(&self, node: u64, offset: u64) {
         let journal = self.journal(node).await;
-        eventually("the segments are adopted", async || {
+        eventually!("the segments are adopted", {
             let mut segments = journal.segments().into_iter();
             let is_gone = segments.all(|segment| segment.end_offset > offset);
-            (is_gone && journal.manifest().end() >= offset).then_some(())
+            is_gone && journal.manifest().end() >= offset
         })
         .await;
     }
@@ -159,14 +162,16 @@ impl Cluster {
         let client = self.client.with_isolation(isolation);
         let (mut replies, mut position) = (Vec::new(), Position::First);
         loop {
-            let reply = eventually("the replica serves", async || {
+            let reply = eventually!("the replica serves", {
                 let options = PollOptions {
                     max_bytes: READ_BYTES,
                     at_node: Some(node),
                     ..PollOptions::default()
                 };
-                let reply = client.poll("t", 0, position, options).await.unwrap();
-                (!reply.batches.is_empty()).then_some(reply)
+                eventually::check(
+                    client.poll("t", 0, position, options).await.unwrap(),
+                    |reply| !reply.batches.is_empty(),
+                )
             })
             .await;
             let next = reply.next_offset;
@@ -219,9 +224,11 @@ impl Cluster {
         while offset < offsets.end as i64 {
             let request = fetch_request("t", &[0], offset).with_isolation_level(1);
             let request = request.with_max_bytes(READ_BYTES as i32);
-            let reply = eventually("the replica serves", async || {
-                Some(wire.fetch(12, &request).await).filter(|reply| reply.error_code == 0)
-            })
+            let reply = eventually!(
+                "the replica serves",
+                wire.fetch(12, &request).await,
+                |reply| reply.error_code == 0
+            )
             .await;
             let mut later = reply.aborted_transactions.clone().unwrap_or_default();
             let mut aborting = BTreeSet::new();
@@ -255,7 +262,7 @@ impl Cluster {
                     ListOffsetsPartition::default().with_timestamp(time_ms),
                 ]);
             let request = ListOffsetsRequest::default().with_topics(vec![topic]);
-            let by_time = eventually("the leader searches", async || {
+            let by_time = eventually!("the leader searches", {
                 let found = wire.call(7, &request).await.topics[0].partitions.remove(0);
                 if found.error_code != 0 {
                     wire = self.connect(self.partition().await.leader_node).await;
@@ -334,8 +341,11 @@ async fn adopted_segments_read_as_before_after_an_outage_a_restart_and_a_trim() 
         let journal = cluster.journal(node).await;
         let rows = journal.manifest().rows.clone();
         for row in &rows {
-            let is_intact = async || journal.read_row(row).ok()?.all(|b| b.is_ok()).then_some(());
-            eventually("each replica has the files", is_intact).await;
+            eventually!(
+                "each replica has the files",
+                journal.read_row(row).ok()?.all(|b| b.is_ok()).then_some(())
+            )
+            .await;
         }
         manifests.push(rows);
     }
@@ -359,8 +369,11 @@ async fn adopted_segments_read_as_before_after_an_outage_a_restart_and_a_trim() 
     for node in NODES {
         let journal = cluster.journal(node).await;
         let first = journal.history_dir().join(manifests[0][0].segment_name());
-        let is_trimmed = async || (journal.log_start() == start && !first.exists()).then_some(());
-        eventually("the first file is deleted", is_trimmed).await;
+        eventually!(
+            "the first file is deleted",
+            journal.log_start() == start && !first.exists()
+        )
+        .await;
     }
     let (gone, kept) = batches.split_at(start as usize);
     let gone = gone.iter().flat_map(|(batch, _)| records_of(batch));

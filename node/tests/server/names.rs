@@ -1,6 +1,7 @@
 //! Nodes that know each other by names, as containers do: names that don't resolve yet, and names that point to somebody else.
 
 use async_trait::async_trait;
+use imprint_corpus::eventually;
 use imprint_node::config::{HostPort, NodeConfig};
 use imprint_node::dev::{Ports, configs, ports};
 use imprint_node::node::{Node, RunningNode, Seams};
@@ -11,7 +12,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The port that every node advertises; which one a name leads to is in [`Names`].
@@ -64,14 +65,6 @@ async fn start(config: NodeConfig, names: &Names) -> RunningNode {
     Node::start(config, seams).await.expect("it starts")
 }
 
-async fn until(what: &str, limit: Duration, mut holds: impl AsyncFnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds().await {
-        assert!(begun.elapsed() < limit, "not within {limit:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
-
 /// The value of a line of a node's metrics page.
 async fn metric(node: &RunningNode, line: &str) -> f64 {
     let http = node.addresses().http.to_string();
@@ -94,7 +87,6 @@ fn whole(node: &RunningNode) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn names_that_do_not_resolve_are_waited_for_and_a_stranger_at_an_old_address_is_refused() {
-    const PATIENCE: Duration = Duration::from_secs(60);
     let data = tempfile::tempdir().expect("dir");
     // The last one is for the third node's second life.
     let ports = ports(4, true).expect("ports");
@@ -107,15 +99,17 @@ async fn names_that_do_not_resolve_are_waited_for_and_a_stranger_at_an_old_addre
         nodes.push(start(config, &names).await);
     }
     let running = start(third.clone(), &names).await;
-    until("the missing seed is named", PATIENCE, async || {
-        let said = nodes[0].core().status("default").not_ready_reason;
-        said.contains("node-3:7461")
-    })
+    eventually!(
+        "the missing seed is named",
+        nodes[0].core().status("default").not_ready_reason,
+        |said| said.contains("node-3:7461")
+    )
     .await;
     names.point("node-3", third.peer.listen.port);
-    until("the cluster forms", PATIENCE, async || {
+    eventually!(
+        "the cluster forms",
         nodes.iter().chain([&running]).all(whole)
-    })
+    )
     .await;
 
     // Its container goes, and one of another cluster gets its address, while the name still leads there.
@@ -123,13 +117,16 @@ async fn names_that_do_not_resolve_are_waited_for_and_a_stranger_at_an_old_addre
     let mut other = imprint_node::dev::configs(&data.path().join("other"), &ports[2..3]);
     other[0].node_id = NodeId(3);
     let stranger = super::nodes::start(other).await;
-    until("both sides refuse each other", PATIENCE, async || {
-        let failures = "imprint_rpc_connect_failures_total{peer=\"3\"}";
-        metric(&stranger.nodes[0], "imprint_rpc_strangers_total").await > 0.0
-            && metric(&nodes[0], failures).await > 0.0
+    let failures = "imprint_rpc_connect_failures_total{peer=\"3\"}";
+    eventually!("both sides refuse each other", {
+        let strangers = metric(&stranger.nodes[0], "imprint_rpc_strangers_total").await;
+        let refusals = (strangers, metric(&nodes[0], failures).await);
+        let is_missed = !whole(&nodes[0]) && !whole(&nodes[1]);
+        eventually::check((refusals, is_missed), |_| {
+            refusals.0 > 0.0 && refusals.1 > 0.0 && is_missed
+        })
     })
     .await;
-    assert!(!whole(&nodes[0]) && !whole(&nodes[1]));
 
     // The node comes back at another address, and the name follows.
     let mut moved = third;
@@ -138,10 +135,10 @@ async fn names_that_do_not_resolve_are_waited_for_and_a_stranger_at_an_old_addre
     moved.http.port = ports[3].http;
     let running = start(moved, &names).await;
     names.point("node-3", ports[3].peer);
-    until(
+    eventually!(
+        within = Duration::from_secs(10),
         "all see each other again",
-        Duration::from_secs(10),
-        async || nodes.iter().chain([&running]).all(whole),
+        nodes.iter().chain([&running]).all(whole)
     )
     .await;
     stranger.shutdown().await;

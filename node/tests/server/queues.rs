@@ -5,13 +5,14 @@
 mod example;
 
 use super::console::{OWN_HEADERS, request};
-use super::kafka::{Broker, PATIENCE, batch, capacity::metric, eventually, record, topic_name};
+use super::kafka::{Broker, PATIENCE, batch, capacity::metric, record, topic_name};
 use super::kafka::{
     share_fetch::{Session, set_group_configs},
     topic_ids::id_of,
 };
 use super::transactions::{commit, read, start, store, with_topics, write};
 use imprint_client::*;
+use imprint_corpus::eventually;
 use kafka_protocol::messages::{
     GroupId, MetadataRequest, ShareAcknowledgeRequest, ShareFetchRequest,
     ShareGroupHeartbeatRequest,
@@ -82,7 +83,7 @@ pub async fn state(client: &Client, queue: &str) -> v1::QueuePartition {
 }
 
 async fn finished(client: &Client, queue: &str) -> v1::QueuePartition {
-    eventually("no backlog", async || {
+    eventually!("no backlog", {
         let mut described = client.queues().describe(queue).await.ok()?;
         described
             .partitions
@@ -615,10 +616,11 @@ async fn a_queue_keeps_to_its_topics_and_a_topic_can_refuse_dead_letters() {
         .reject()
         .await
         .unwrap();
-    eventually("the dead letter is refused", async || {
-        let why = state(client, "q").await.dead_letter_error;
-        why.contains("group.enable=false").then_some(())
-    })
+    eventually!(
+        "the dead letter is refused",
+        state(client, "q").await.dead_letter_error,
+        |why| why.contains("group.enable=false")
+    )
     .await;
     assert!(read(client, "dead").await.is_empty());
 }

@@ -1,6 +1,7 @@
 //! Health checks and rolling restarts, through the command line.
 
 use super::nodes::hold;
+use imprint_corpus::eventually;
 use imprint_node::{
     config::NodeConfig,
     dev::{DevCluster, configs, ports},
@@ -30,19 +31,13 @@ fn succeeds(node: &NodeConfig, arguments: &str) -> String {
 /// Runs `wait-ready` until it gives that reason. It must time out every time.
 #[track_caller]
 fn not_ready(node: &NodeConfig, flags: &str, reason: &[&str]) {
-    let mut said = String::new();
-    for _ in 0..20 {
-        let output = imprint(
-            node,
-            format!("cluster wait-ready --timeout 1s {flags}").trim(),
-        );
+    let line = format!("cluster wait-ready --timeout 1s {flags}");
+    eventually!(blocking, format!("the reason is {reason:?}"), {
+        let output = imprint(node, line.trim());
         assert_eq!(output.status.code(), Some(4), "{output:?}");
-        said = String::from_utf8(output.stderr).expect("text");
-        if reason.iter().all(|part| said.contains(part)) {
-            return;
-        }
-    }
-    panic!("{reason:?} is not in {said}");
+        let said = String::from_utf8(output.stderr).expect("text");
+        eventually::check(said, |said| reason.iter().all(|part| said.contains(part)))
+    });
 }
 
 async fn start(nodes: Vec<NodeConfig>) -> DevCluster {
@@ -50,15 +45,14 @@ async fn start(nodes: Vec<NodeConfig>) -> DevCluster {
     started.await.expect("in time").expect("ready")
 }
 
-async fn until(holds: impl Fn() -> bool) {
-    let waiting = async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), waiting)
-        .await
-        .expect("in time");
+/// Waits until the first running node misses the member at `index`.
+async fn wait_missed(cluster: &DevCluster, index: usize) {
+    let members = || cluster.nodes[0].core().status("default").nodes;
+    let timeout = Duration::from_secs(30);
+    eventually!(within = timeout, "a node is missed", members(), |members| {
+        !members[index].alive
+    })
+    .await;
 }
 
 fn context() -> CallContext {
@@ -107,7 +101,7 @@ async fn the_local_check_needs_a_usable_cluster_and_tolerates_one_node_down() {
 
     let (mut cluster, third) = (first_two.await.expect("up"), third.await.expect("up"));
     cluster.nodes.remove(0).shutdown().await;
-    until(|| !cluster.nodes[0].core().status("default").nodes[0].alive).await;
+    wait_missed(&cluster, 0).await;
     not_ready(&nodes[1], "", &["node 1"]);
     not_ready(&nodes[0], "--local", &["not ready"]);
     for survivor in &nodes[1..] {
@@ -115,7 +109,7 @@ async fn the_local_check_needs_a_usable_cluster_and_tolerates_one_node_down() {
     }
 
     third.shutdown().await;
-    until(|| !cluster.nodes[0].core().status("default").nodes[2].alive).await;
+    wait_missed(&cluster, 2).await;
     not_ready(&nodes[1], "--local", &["no majority"]);
 }
 

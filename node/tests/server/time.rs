@@ -4,6 +4,7 @@ use imprint_client::{
     BatchBuilder, BatchLimits, Client, ClientOptions, Code, Message, NewTopic, PollOptions,
     Position, SendOptions, v1,
 };
+use imprint_corpus::eventually;
 use imprint_node::{
     config::NodeConfig,
     dev::{configs, ports},
@@ -21,6 +22,7 @@ use std::{
 };
 use tokio::time::sleep;
 
+const TIMEOUT: Duration = Duration::from_secs(40);
 const TOPIC: &str = "timed";
 const DAY_US: i64 = 86_400_000_000;
 /// Of messages and of consumer groups.
@@ -139,17 +141,11 @@ impl Nodes {
             first_sequence,
         };
         let batch = builder.build_stamped(stamp).expect("a batch");
-        let mut reply = None;
-        eventually("the batch is stored", async || {
-            reply = self
-                .client
+        let send = || {
+            self.client
                 .send(TOPIC, partition, &batch, SendOptions::default())
-                .await
-                .ok();
-            reply.is_some()
-        })
-        .await;
-        reply.expect("stored")
+        };
+        eventually!(within = TIMEOUT, "the batch is stored", send().await).await
     }
 
     /// One message to each partition: it must get the next offset and the true time.
@@ -175,7 +171,13 @@ impl Nodes {
     }
 
     async fn wait_all_expired(&self) {
-        eventually("all messages expire", async || self.kept().await == Some(0)).await;
+        eventually!(
+            within = TIMEOUT,
+            "all messages expire",
+            self.kept().await,
+            |kept| *kept == Some(0)
+        )
+        .await;
     }
 
     /// The names of the first partition's segment files, for each running node.
@@ -193,10 +195,12 @@ impl Nodes {
     }
 
     async fn wait_same_files(&self, wanted: impl Fn(&[String]) -> bool) {
-        eventually("all replicas have the expected files", async || {
-            let files = self.files();
-            files.iter().all(|own| *own == files[0] && wanted(own))
-        })
+        eventually!(
+            within = TIMEOUT,
+            "all replicas have the expected files",
+            self.files(),
+            |files| files.iter().all(|own| *own == files[0] && wanted(own))
+        )
         .await;
     }
 
@@ -209,13 +213,17 @@ impl Nodes {
     }
 
     async fn wait_problem(&self, words: &str) {
-        eventually(words, async || {
-            let status = self.client.admin().status().await.unwrap_or_default();
-            status
-                .problems
-                .iter()
-                .any(|problem| problem.contains(words))
-        })
+        eventually!(
+            within = TIMEOUT,
+            words,
+            self.client.admin().status().await.unwrap_or_default(),
+            |status| {
+                status
+                    .problems
+                    .iter()
+                    .any(|problem| problem.contains(words))
+            }
+        )
         .await;
     }
 
@@ -244,25 +252,19 @@ impl Nodes {
     }
 }
 
-async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let began = Instant::now();
-    while !holds().await {
-        assert!(began.elapsed() < Duration::from_secs(40), "never: {what}");
-        sleep(Duration::from_millis(50)).await;
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_partition_loses_its_messages_and_files_but_not_its_offsets_or_producers() {
     let mut nodes = Nodes::start(&[0, 0, 0]).await;
     nodes.append().await;
-    eventually("the version is active", async || {
+    eventually!(
+        within = TIMEOUT,
+        "the version is active",
         nodes.running[&0]
             .core()
             .controller()
             .versions
             .is_on("segment-expiry")
-    })
+    )
     .await;
     nodes.stop([2]).await;
     nodes.append().await;
@@ -293,7 +295,7 @@ async fn a_trickle_expires_with_the_same_files_on_all_replicas() {
             .first()
             .is_some_and(|name| !name.starts_with(&"0".repeat(20)))
     };
-    eventually("the first file is deleted", async || {
+    eventually!(within = TIMEOUT, "the first file is deleted", {
         nodes.append().await;
         first_is_gone(&nodes.files()[0])
     })
@@ -318,13 +320,19 @@ async fn all_expires_on_time(skew_in_days: i64, stopped: usize, problem: &str) {
     nodes.wait_problem(problem).await;
     // By then every node has watched its clock for long enough to delete.
     nodes.commit("first".into()).await;
-    eventually("it expires", async || nodes.groups().await == Some(0)).await;
+    eventually!(
+        within = TIMEOUT,
+        "it expires",
+        nodes.groups().await,
+        |groups| *groups == Some(0)
+    )
+    .await;
 
     let written = Instant::now();
     nodes.append().await;
     futures_util::future::join_all((0..12).map(|n| nodes.commit(format!("g{n}")))).await;
     nodes.stop([stopped]).await;
-    eventually("messages and consumer groups expire", async || {
+    eventually!(within = TIMEOUT, "messages and consumer groups expire", {
         let Some(left) = nodes.kept().await.zip(nodes.groups().await) else {
             return false;
         };
@@ -333,6 +341,7 @@ async fn all_expires_on_time(skew_in_days: i64, stopped: usize, problem: &str) {
             left == (3, 12) || written.elapsed() > RETENTION / 2,
             "{left:?}"
         );
+
         left == (0, 0)
     })
     .await;
@@ -356,11 +365,15 @@ async fn a_running_clock_that_jumps_moves_no_timestamp_and_shows_in_the_metrics(
     nodes.clocks[0].0.store(3650, Ordering::Relaxed);
     nodes.append().await;
     let port = nodes.running[&1].addresses().http.port;
-    eventually("another node's metrics name it", async || {
-        let page = crate::cluster::page(port, "/metrics").await;
-        page.contains("imprint_clock_offset_seconds{node=\"1\"} 3153")
-            && page.contains("imprint_clock_agreed 1")
-    })
+    eventually!(
+        within = TIMEOUT,
+        "another node's metrics name it",
+        crate::cluster::page(port, "/metrics").await,
+        |page| {
+            page.contains("imprint_clock_offset_seconds{node=\"1\"} 3153")
+                && page.contains("imprint_clock_agreed 1")
+        }
+    )
     .await;
 }
 

@@ -4,8 +4,9 @@
 #[path = "../../../client/examples/transform.rs"]
 mod example;
 
-use super::kafka::{Broker, PATIENCE, eventually};
+use super::kafka::{Broker, PATIENCE};
 use imprint_client::*;
+use imprint_corpus::eventually;
 use imprint_proto::batch::{Marker, ProducerStamp};
 use std::time::Duration;
 
@@ -165,9 +166,10 @@ async fn a_successor_and_a_timeout_abort_and_a_deleted_topic_blocks_nothing() {
 
     let late = calls.init("late", Duration::from_millis(1)).await.unwrap();
     calls.add(&late, "a", 0).await.unwrap();
-    eventually("the timeout", async || {
+    eventually!(
+        "the timeout",
         (calls.describe("late").await.ok()?.state() == v1::TransactionState::Aborted).then_some(())
-    })
+    )
     .await;
     assert_refused(calls.end(end(&late, true)).await, "TRANSACTION_ABORTED");
     assert_eq!(calls.end(end(&late, false)).await.unwrap().epoch, 1);
@@ -204,7 +206,7 @@ async fn retention_stops_at_an_open_transaction() {
     let mut producer = start(client, "id").await;
     write(&mut producer, "a", "open").await;
     let mut retention_ms = 1;
-    let start_offset = eventually("retention trims", async || {
+    let start_offset = eventually!("retention trims", {
         // Each change of the settings starts a retention check.
         retention_ms = 3 - retention_ms;
         let set = [("retention_ms".to_owned(), format!("{retention_ms}"))];
@@ -213,8 +215,11 @@ async fn retention_stops_at_an_open_transaction() {
             .update_topic("a", set.into_iter().collect(), Vec::new())
             .await
             .unwrap();
-        Some(client.offsets("a", &[0], None).await.unwrap()[0].start_offset)
-            .filter(|offset| *offset > 0)
+
+        eventually::check(
+            client.offsets("a", &[0], None).await.unwrap()[0].start_offset,
+            |offset| *offset > 0,
+        )
     })
     .await;
     assert_eq!(start_offset, 1);
@@ -396,9 +401,11 @@ async fn the_example_transforms_each_message_once_across_restarts() {
             written = tokio::time::timeout(PATIENCE, written) => written.unwrap(),
         }
     }
-    let all = eventually("all are transformed", async || {
-        Some(read(client, "invoices").await).filter(|invoices| invoices.len() >= expected.len())
-    });
+    let all = eventually!(
+        "all are transformed",
+        read(client, "invoices").await,
+        |invoices| invoices.len() >= expected.len()
+    );
     tokio::select! {
         ended = Box::pin(example::transform(client.clone())) => panic!("{ended:?}"),
         invoices = all => assert_eq!(invoices, expected),

@@ -5,9 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use imprint_client::{ConsumerOptions, NewMessage};
-use imprint_cluster_tests::cluster::{Cluster, PATIENCE, eventually};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
 use imprint_cluster_tests::fixture::{compacted, transactions};
 use imprint_cluster_tests::tamper::{copy_dir, files_below};
+use imprint_corpus::eventually;
 use tokio::time::timeout;
 
 use super::{Running, Shell, add_megabytes, chunks, number, start, stored};
@@ -68,8 +69,12 @@ async fn each_backup_has_the_log_as_the_last_pass_left_it() {
     abort(&cluster, "a").await;
     shell.run(&cluster, "topic alter t --set delete_retention_ms=0");
     shell.run(&cluster, COMPACT);
-    let is_gone = async || table(&shell, &cluster) == "a=1 last=1 b=1";
-    eventually("the tombstone is removed", is_gone).await;
+    eventually!(
+        "the tombstone is removed",
+        table(&shell, &cluster),
+        |table| *table == "a=1 last=1 b=1"
+    )
+    .await;
     abort(&cluster, "b").await;
     shell.produce(&cluster, KEYED, "a=2\n");
     shell.run(&cluster, "backup vault");
@@ -203,8 +208,12 @@ async fn long_a_backup_takes_nothing_from_a_replica_that_missed_a_pass() {
     shell.produce(&cluster, KEYED, "gone=secret\n");
     let lagging = cluster.follower_of("t").await;
     let keys = format!("consume t -e --at {lagging} -f %k");
-    let has_all = async || shell.run(&cluster, &keys) == "gone";
-    eventually("the follower has the value", has_all).await;
+    eventually!(
+        "the follower has the value",
+        shell.run(&cluster, &keys),
+        |said| *said == "gone"
+    )
+    .await;
     cluster.links.isolate(lagging);
     let others = Vec::from_iter((1..=3).filter(|id| *id != lagging));
     let servers = [others[0], others[1], lagging].map(|id| cluster.node(id).client.clone());

@@ -19,9 +19,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use imprint_client::{Isolation, PollOptions, Position, SendOptions};
-use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
+use imprint_cluster_tests::cluster::{Cluster, binary};
 use imprint_cluster_tests::load::batch_of;
 use imprint_cluster_tests::tamper::files_below;
+use imprint_corpus::eventually;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -104,7 +105,7 @@ impl Running {
 
     /// Waits for something that must happen before the command ends.
     async fn until(mut self, what: &str, mut holds: impl AsyncFnMut() -> bool) -> Self {
-        eventually(what, async || holds().await || !self.is_running()).await;
+        eventually!(what, holds().await || !self.is_running()).await;
         assert!(
             self.is_running(),
             "it ended before {what}: {}",

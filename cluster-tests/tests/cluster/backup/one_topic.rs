@@ -4,13 +4,14 @@ use std::path::Path;
 
 use imprint_client::v1::{self, log_service_client::LogServiceClient};
 use imprint_client::{Isolation, PollOptions, Position, TransactionalProducer};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::fixture::{
     consumer_protocol, packed, restored_topic,
     transactions::{self, store},
 };
 use imprint_cluster_tests::load::batch_of;
 use imprint_cluster_tests::tamper::copy_dir;
+use imprint_corpus::eventually;
 use imprint_proto::batch::{HEADER_LEN, batches_in};
 
 use super::{Shell, add_megabytes, start, stored};
@@ -307,11 +308,14 @@ async fn a_tiered_topic_is_restored_without_a_bucket() {
         "topic create t --set tiered=true --set segment_bytes=1MiB --set local_retention_bytes=0",
     );
     add_megabytes(&old, "t", 3).await;
-    eventually("a segment is only in the bucket", async || {
-        let described = shell.json(&old, "topic describe t");
-        described["partitions"][0]["replicas"][0]["history"]["local_start_offset"].as_u64()
-            > Some(0)
-    })
+    eventually!(
+        "a segment is only in the bucket",
+        shell.json(&old, "topic describe t"),
+        |described| {
+            described["partitions"][0]["replicas"][0]["history"]["local_start_offset"].as_u64()
+                > Some(0)
+        }
+    )
     .await;
     shell.run(&old, "backup vault");
     let before = contents(&old, "t").await;

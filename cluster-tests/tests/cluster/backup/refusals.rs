@@ -6,9 +6,9 @@ use std::time::Duration;
 use imprint_client::{
     BatchBuilder, BatchLimits, ClientOptions, Message, PollOptions, Position, SendOptions,
 };
-use imprint_cluster_tests::cluster::eventually;
 use imprint_cluster_tests::load::batch_of;
 use imprint_cluster_tests::tamper::flip_bit;
+use imprint_corpus::eventually;
 use imprint_proto::batch::ProducerStamp;
 
 use super::{Shell, add_megabytes, chunks, start};
@@ -156,7 +156,7 @@ async fn clients_and_retention_wait_for_a_restore_which_can_be_abandoned() {
             .contains("is being restored")
     );
     shell.run(&cluster, "restore vault");
-    eventually("retention goes on", async || range().await.0 > 0).await;
+    eventually!("retention goes on", range().await.0, |found| *found > 0).await;
     shell.expect(&cluster, "restore vault", 1, "already restored");
 
     shell.run(&cluster, "topic delete log --yes");

@@ -5,11 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use imprint_client::{Client, NewMessage, ProduceError, TransactionOptions, v1};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
 use imprint_cluster_tests::load::{Load, Pace};
 use imprint_cluster_tests::seaweed::Seaweed;
+use imprint_corpus::eventually;
 
 use super::{Shell, add_megabytes, chunks, number, stored};
 
@@ -55,9 +56,10 @@ async fn survive(shell: &Shell, place: &str, has_chunk: &dyn Fn(&str) -> bool) -
     let transfers = tokio::spawn(transfer(cluster.client(), Arc::clone(&transferred)));
     let consumer = tokio::spawn(consume(cluster.client(), Arc::clone(&consumed)));
     let load = Load::start_paced(&cluster, "events", 2, PACE);
-    eventually("the clients work", async || {
+    eventually!(
+        "the clients work",
         transferred.load(SeqCst) > 2 && consumed.load(SeqCst) > 2
-    })
+    )
     .await;
     let first = shell.json(&cluster, &format!("backup {place}"));
 

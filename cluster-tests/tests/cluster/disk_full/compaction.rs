@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use imprint_client::{NewMessage, ProducerOptions};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::tamper::{files_below, noise};
+use imprint_corpus::eventually;
 
 use super::{Filler, all_run, refusal, run, start, wait_state};
 
@@ -41,7 +42,7 @@ async fn all_serve(cluster: &Cluster, from: u64) {
     let offsets = String::from_iter((from..=KEYS).map(|offset| format!("{offset},")));
     for node in 1..=3 {
         let read = format!("consume table -e --at {node} -f %o,");
-        eventually(&read, async || run(cluster, &read) == offsets).await;
+        eventually!(read, run(cluster, &read), |said| *said == offsets).await;
     }
 }
 
@@ -70,7 +71,7 @@ async fn a_pass_without_room_keeps_its_inputs_names_the_cause_and_finishes_later
     }
     // The lag lets the segment be adopted, and holds the pass back.
     run(&cluster, "topic compact table");
-    eventually("every replica has the history file", async || {
+    eventually!("every replica has the history file", {
         let described = client.admin().describe_partitions("table").await.unwrap();
         let histories = described[0]
             .replicas
@@ -102,13 +103,12 @@ async fn a_pass_without_room_keeps_its_inputs_names_the_cause_and_finishes_later
                 |line: &str| line.contains("compaction") && line.contains("the disk is full");
             is_failing(&cluster, node) && cluster.log_of(node).lines().any(is_told)
         };
-        eventually("a metric and the log show it", async || {
-            (1..=3).any(names_cause)
-        })
-        .await;
-        eventually("only the inputs are left", async || {
-            history_files(&cluster) == inputs
-        })
+        eventually!("a metric and the log show it", (1..=3).any(names_cause)).await;
+        eventually!(
+            "only the inputs are left",
+            history_files(&cluster),
+            |found| *found == inputs
+        )
         .await;
         all_serve(&cluster, 0).await;
         all_run(&mut cluster);
@@ -119,9 +119,10 @@ async fn a_pass_without_room_keeps_its_inputs_names_the_cause_and_finishes_later
         wait_state(&cluster, node, "enough").await;
     }
     all_serve(&cluster, 1).await;
-    eventually("nothing fails", async || {
+    eventually!(
+        "nothing fails",
         !(1..=3).any(|node| is_failing(&cluster, node))
-    })
+    )
     .await;
     run(&cluster, "verify table");
     all_run(&mut cluster);

@@ -5,8 +5,9 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use imprint_client::ClientOptions;
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::load::batch_of;
+use imprint_corpus::eventually;
 
 use super::{
     DISK_BYTES, Filler, PROBED, SMALL, all_run, fill_all, fill_topic, refusal, run, start,
@@ -73,14 +74,14 @@ async fn groups_work_below_the_hard_floor_and_deletion_in_the_last_mebibyte() {
         .await
         .into_iter()
         .for_each(Filler::stay);
-    eventually("a group is refused, with the cause", async || {
+    eventually!("a group is refused, with the cause", {
         let seek = "group seek g old --to 0 --yes --timeout 2";
         refusal(&cluster, seek).contains("disk")
     })
     .await;
     run(&cluster, "topic delete old --yes");
     let files = format!("groups/{:020}", old.partitions[0].partition_id);
-    eventually("its files are gone", async || {
+    eventually!("its files are gone", {
         let mut nodes = cluster.nodes.iter();
         nodes.all(|node| !node.data_dir.join(&files).exists())
     })
@@ -116,14 +117,16 @@ async fn a_controller_that_cannot_write_names_the_disk() {
     assert!(failure.message().contains("is full"), "{failure}");
     let deletion = refusal(&cluster, "topic delete probed --yes --timeout 3");
     assert!(deletion.contains("is full"), "{deletion}");
-    eventually("a node is not ready", async || {
+    eventually!(
+        "a node is not ready",
         (1..=3).any(|id| readyz(&cluster, id).contains("the disk is full"))
-    })
+    )
     .await;
     drop(fillers);
-    eventually("all are ready", async || {
+    eventually!(
+        "all are ready",
         (1..=3).all(|id| readyz(&cluster, id).starts_with("HTTP/1.1 200"))
-    })
+    )
     .await;
 }
 
@@ -156,7 +159,7 @@ async fn the_scrub_does_not_keep_deleted_segments_open() {
             sent.unwrap();
         }
         // The log has one descriptor. Once the digest is written, a second one is the scrub's.
-        eventually("the scrub reads the sealed segment", async || {
+        eventually!("the scrub reads the sealed segment", {
             let open = open_segments(&cluster);
             let twice = open
                 .iter()
@@ -166,10 +169,11 @@ async fn the_scrub_does_not_keep_deleted_segments_open() {
         .await;
         let before = open_segments(&cluster).len();
         run(&cluster, deletion);
-        eventually("the deleted files are closed", async || {
-            let open = open_segments(&cluster);
-            open.len() < before && !open.iter().any(|path| path.ends_with("(deleted)"))
-        })
+        eventually!(
+            "the deleted files are closed",
+            open_segments(&cluster),
+            |open| open.len() < before && !open.iter().any(|path| path.ends_with("(deleted)"))
+        )
         .await;
     }
 }
@@ -188,9 +192,11 @@ async fn an_idle_producer_does_not_keep_a_deleted_topic_open() {
     delivery.unwrap().wait().await.unwrap();
     assert_ne!(open_segments(&cluster), before);
     run(&cluster, "topic delete deleted --yes");
-    eventually("its file is closed", async || {
-        open_segments(&cluster) == before
-    })
+    eventually!(
+        "its file is closed",
+        open_segments(&cluster),
+        |found| *found == before
+    )
     .await;
     drop(producer);
 }

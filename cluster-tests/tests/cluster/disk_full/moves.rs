@@ -1,7 +1,8 @@
 //! Moves to nodes with small disks.
 
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::load::batch_of;
+use imprint_corpus::eventually;
 use imprint_raft::disk::{Disk, RealDisk};
 
 use super::{Filler, TOPIC, disk_state, refusal, run, start_with_small};
@@ -57,9 +58,11 @@ async fn a_learner_pauses_at_the_soft_floor_and_writes_continue() {
     let filler = Filler::start(dir, 20 << 20);
     filler.wait_full().await;
     run(&cluster, "cluster moves throttle 8MiB");
-    eventually("the move is blocked", async || {
-        run(&cluster, "cluster moves").contains("node 2 is low on disk space")
-    })
+    eventually!(
+        "the move is blocked",
+        run(&cluster, "cluster moves"),
+        |said| said.contains("node 2 is low on disk space")
+    )
     .await;
     let (client, batch) = (cluster.client(), batch_of(b"still accepted"));
     // Long enough for the throttle to let the rest through.

@@ -5,9 +5,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use imprint_client::v1;
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::Load;
+use imprint_corpus::eventually;
 
 use super::{SMALL, TOPIC, all_run, run, start_with_small, wait_state};
 use crate::disk_faults::Fault;
@@ -28,10 +29,11 @@ async fn is_reported_once<E: FnOnce()>(
     let mark = cluster.log_mark(VICTIM);
     let end = begin(&cluster);
     let problem = format!("node {VICTIM} has a full disk: {cause}");
-    eventually("another node's health names the cause", async || {
-        let report = cluster.imprint_at(1, &["cluster", "health"]).stdout;
-        String::from_utf8_lossy(&report).contains(&problem)
-    })
+    eventually!(
+        "another node's health names the cause",
+        cluster.imprint_at(1, &["cluster", "health"]),
+        |output| String::from_utf8_lossy(&output.stdout).contains(&problem)
+    )
     .await;
     // The victim fails to open its replicas of this, again and again.
     let create = "topic create later --partitions 8 -r 3 --timeout 2";

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use imprint_client::{NewMessage, TransactionOptions, UserHeader};
 use imprint_cluster_tests::apache_kafka::ApacheKafka;
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::kafka_batches::{CODECS, encode, produce, record};
+use imprint_corpus::eventually;
 use imprint_node::version::LATEST;
 use kafka_protocol::records::{Compression, Record};
 
@@ -22,10 +23,11 @@ const CLEANER_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Compacts everything that `topic` has now.
 pub async fn compact(cluster: &Cluster, topic: &str) {
-    eventually("the topic is compacted", async || {
-        let output = cluster.imprint(&["topic", "compact", topic, "--wait"]);
-        output.status.success()
-    })
+    eventually!(
+        "the topic is compacted",
+        cluster.imprint(&["topic", "compact", topic, "--wait"]),
+        |output| output.status.success()
+    )
     .await;
 }
 
@@ -121,22 +123,25 @@ pub async fn read_past_gaps(
 
 /// Offset, key and value of all that Kafka has of a topic, once its cleaner is done.
 async fn cleaned_by_kafka(bootstrap: &str, topic: &str) -> Vec<String> {
-    let began = Instant::now();
-    loop {
-        // Kafka closes a segment, and cleans again, only when more is written.
-        run(kcat(bootstrap).args(["-P", "-t", topic, "-K:"]), "more:x\n").await;
-        let mut read = kcat(bootstrap);
-        read.args(["-C", "-t", topic, "-e", "-Z", "-f", "%o %k %s\n"]);
-        let all = run(read.arg("-Xisolation.level=read_uncommitted"), "").await;
-        let lines = all.lines().filter(|line| !line.contains("more"));
-        let lines: Vec<_> = lines.map(String::from).collect();
-        let keys: BTreeSet<_> = lines.iter().map(|line| line.split(' ').nth(1)).collect();
-        if keys.len() == lines.len() && all.contains("NULL") == (topic == "kept") {
-            return lines;
+    let pause = Duration::from_secs(3);
+    eventually!(
+        within = CLEANER_TIMEOUT,
+        every = pause,
+        "Kafka has cleaned the topic",
+        {
+            // Kafka closes a segment, and cleans again, only when more is written.
+            run(kcat(bootstrap).args(["-P", "-t", topic, "-K:"]), "more:x\n").await;
+            let mut read = kcat(bootstrap);
+            read.args(["-C", "-t", topic, "-e", "-Z", "-f", "%o %k %s\n"]);
+            let all = run(read.arg("-Xisolation.level=read_uncommitted"), "").await;
+            let lines = all.lines().filter(|line| !line.contains("more"));
+            let lines: Vec<_> = lines.map(String::from).collect();
+            let keys: BTreeSet<_> = lines.iter().map(|line| line.split(' ').nth(1)).collect();
+            let is_clean = keys.len() == lines.len() && all.contains("NULL") == (topic == "kept");
+            is_clean.then_some(lines).ok_or(all)
         }
-        assert!(began.elapsed() < CLEANER_TIMEOUT, "not cleaned: {all}");
-        tokio::time::sleep(Duration::from_secs(3)).await;
-    }
+    )
+    .await
 }
 
 /// As [`cleaned_by_kafka`] prints them.
@@ -172,9 +177,11 @@ async fn long_every_replica_keeps_the_records_that_kafkas_cleaner_keeps() {
     let check = async |cluster: &Cluster, node: u64| {
         for (topic, lines) in &expected {
             cluster.wait_serves(topic, node).await;
-            eventually("the replica has what Kafka has", async || {
-                stored_at(cluster, node, topic) == *lines
-            })
+            eventually!(
+                "the replica has what Kafka has",
+                stored_at(cluster, node, topic),
+                |found| *found == *lines
+            )
             .await;
         }
     };

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
+use imprint_corpus::eventually;
 
 use imprint_cluster_tests::fixture::consumer_protocol;
 
@@ -74,18 +75,23 @@ async fn a_rolling_change_of_protocol_and_back_delivers_each_message_once() {
              --command-property client.id=round{round} --command-property auto.commit.interval.ms=200"
         );
         consumers.push(Process::spawn(&mut tool(cluster, &line), ""));
-        eventually("every member has partitions", async || {
-            let group = describe(cluster, GROUP).await;
-            (&*group.kafka_state, &*group.kafka_protocol) == ("Stable", assignor)
-                && group.members.len() == consumers.len()
-                && group.members.iter().all(|one| !one.partitions.is_empty())
-        })
+        eventually!(
+            "every member has partitions",
+            describe(cluster, GROUP).await,
+            |group| {
+                (&*group.kafka_state, &*group.kafka_protocol) == ("Stable", assignor)
+                    && group.members.len() == consumers.len()
+                    && group.members.iter().all(|one| !one.partitions.is_empty())
+            }
+        )
         .await;
         produce(cluster, round).await;
         let total = 3 * (round as u64 + 1);
-        eventually("all is committed", async || {
-            committed(cluster, GROUP).await == total
-        })
+        eventually!(
+            "all is committed",
+            committed(cluster, GROUP).await,
+            |committed| *committed == total
+        )
         .await;
         if round == 1 {
             let members = output(

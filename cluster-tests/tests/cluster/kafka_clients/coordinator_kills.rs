@@ -6,7 +6,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use imprint_client::{NewMessage, NewTopic, Producer, ProducerOptions, v1};
-use imprint_cluster_tests::cluster::{Cluster, PATIENCE, eventually};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
+use imprint_corpus::eventually;
 use tempfile::NamedTempFile;
 use tokio::sync::oneshot;
 
@@ -97,7 +98,7 @@ async fn wait_group(
 ) -> u64 {
     let (began, mut coordinator, mut printed) = (Instant::now(), 0, String::new());
     eprintln!("waiting until {what}");
-    eventually(what, async || {
+    eventually!(what, {
         let group = describe(cluster, "g").await;
         coordinator = group.coordinator_node;
         let mut view = format!(
@@ -134,7 +135,7 @@ async fn wait_settled(cluster: &Cluster, events: &Path) {
     })
     .await;
     let before = replay(events);
-    eventually("every partition is read further", async || {
+    eventually!("every partition is read further", {
         let mut partitions = replay(events).into_iter().zip(&before);
         partitions.all(|(now, before)| now.read > before.read)
     })
@@ -220,9 +221,10 @@ async fn consume_across(kills: usize) {
 
     stop.send(()).expect("it is producing");
     let sent = producing.await.expect("no panic");
-    eventually("every message is read", async || {
+    eventually!(
+        "every message is read",
         replay(events).iter().all(|one| one.read == sent)
-    })
+    )
     .await;
     let moves: usize = replay(events).iter().map(|one| one.assignments - 1).sum();
     eprintln!("{kills} kills, {moves} moves, {sent} messages in each partition");

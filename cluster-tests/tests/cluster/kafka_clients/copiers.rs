@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use imprint_client::ProducerOptions;
-use imprint_cluster_tests::cluster::{Cluster, PATIENCE, binary, eventually};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE, binary};
+use imprint_corpus::eventually;
 use imprint_node::consumer_groups::partition_of;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -32,7 +33,7 @@ fn spawn(cluster: &Cluster, name: &str) -> Process {
 /// Waits until both copies have each number below `end`. None may be there twice.
 async fn wait_copied(cluster: &Cluster, end: u64) {
     for name in COPIERS {
-        eventually(&format!("{name} has copied {end} numbers"), async || {
+        eventually!(format!("{name} has copied {end} numbers"), {
             let output = cluster.imprint(&["consume", name, "-e"]).stdout;
             let text = String::from_utf8(output).unwrap();
             let mut numbers = Vec::from_iter(text.lines().map(|line| line.parse::<u64>().unwrap()));
@@ -154,17 +155,20 @@ async fn long_no_copier_sees_an_error_across_200_leader_transfers() {
     numbers.wait_progress(&cluster).await;
     let (client, used) = (cluster.client(), partitions_in_use(&cluster).await);
     for (transfer, &(topic, partition)) in (1..=200).zip(used.iter().cycle()) {
-        eventually(
-            &format!("{topic}/{partition} gets another leader"),
-            async || {
-                let moved = client
-                    .admin()
-                    .transfer_leader(topic, partition, None, false)
-                    .await;
-                moved.is_ok_and(|moved| moved.from_node != moved.to_node)
-            },
+        eventually!(
+            format!("{topic}/{partition} gets another leader"),
+            client
+                .admin()
+                .transfer_leader(topic, partition, None, false)
+                .await,
+            |moved| {
+                moved
+                    .as_ref()
+                    .is_ok_and(|moved| moved.from_node != moved.to_node)
+            }
         )
-        .await;
+        .await
+        .unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
         // A copier that only backs off would meet no transfer.
         if transfer % 10 == 0 {

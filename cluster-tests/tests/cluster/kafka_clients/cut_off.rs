@@ -4,7 +4,8 @@ use std::io::Write;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
+use imprint_corpus::eventually;
 
 use super::support::{Process, describe, java, kcat, run};
 
@@ -42,10 +43,10 @@ impl Drop for Producer {
 }
 
 pub(super) async fn pass(word: &str, producer: &mut Producer, consumer: &Process) {
-    eventually(word, async || {
+    eventually!(word, {
         producer.send(word);
         tokio::time::sleep(Duration::from_millis(100)).await;
-        consumer.stdout().contains(word)
+        eventually::check(consumer.stdout(), |stdout| stdout.contains(word))
     })
     .await;
 }
@@ -70,7 +71,7 @@ async fn a_java_consumer_and_a_librdkafka_producer_leave_a_leader_that_is_cut_of
     let cut = Instant::now();
     pass("during", &mut producer, &consumer).await;
     println!("produced and consumed {:?} after the cut", cut.elapsed());
-    eventually("the consumer commits at another coordinator", async || {
+    eventually!("the consumer commits at another coordinator", {
         let group = describe(&cluster, "g").await;
         let before = consumer.stdout().matches("before").count() as u64;
         group
@@ -92,10 +93,8 @@ async fn a_node_that_is_cut_off_serves_its_own_partitions_and_sends_new_clients_
     let bootstrap = cluster.kafka_address(node);
     run(kcat(&bootstrap).args(["-P", "-t", "shared"]), "early\n").await;
     cluster.links.isolate(node);
-    eventually("the node notices", async || {
-        cluster
-            .log_of(node)
-            .contains("closing its Kafka connections")
+    eventually!("the node notices", cluster.log_of(node), |log| {
+        log.contains("closing its Kafka connections")
     })
     .await;
     let mut refused = Process::spawn(kcat(&bootstrap).args(["-L", "-m", "1"]), "");
@@ -107,9 +106,13 @@ async fn a_node_that_is_cut_off_serves_its_own_partitions_and_sends_new_clients_
     // kcat's first Metadata request may name no topic, which closes the connection. Without -E that can make it exit.
     run(kcat(&bootstrap).args(["-P", "-E", "-t", "own"]), "stored\n").await;
     cluster.links.heal();
-    eventually("the node answers again", async || {
-        let mut listing = Process::spawn(kcat(&bootstrap).arg("-L"), "");
-        listing.wait().await.success() && listing.stdout().contains("3 brokers")
-    })
+    eventually!(
+        within = 2 * imprint_cluster_tests::cluster::PATIENCE,
+        "the node answers again",
+        {
+            let mut listing = Process::spawn(kcat(&bootstrap).arg("-L"), "");
+            listing.wait().await.success() && listing.stdout().contains("3 brokers")
+        }
+    )
     .await;
 }

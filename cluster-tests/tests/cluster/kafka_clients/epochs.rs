@@ -3,7 +3,8 @@
 use std::process::Command;
 
 use imprint_client::NewTopic;
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
+use imprint_corpus::eventually;
 
 use super::round_trip::python;
 use super::support::{Process, committed, installed, java, kcat, run};
@@ -28,7 +29,7 @@ async fn topic_in_a_later_epoch() -> (Cluster, u64) {
     for _ in 0..2 {
         let leader = cluster.leader_of("t").await;
         nodes.retain(|node| *node != leader);
-        eventually("the leader moves", async || {
+        eventually!("the leader moves", {
             let moved = client.admin().transfer_leader("t", 0, None, false).await;
             moved.is_ok() && cluster.leader_of("t").await != leader
         })
@@ -61,9 +62,11 @@ async fn read_a_recreated_topic(client: &mut Command) {
     let (cluster, _) = topic_in_a_later_epoch().await;
     let bootstrap = cluster.kafka_bootstrap();
     let mut consumer = Process::spawn(client.args(["consume", &bootstrap, "t", "g", "8"]), "");
-    eventually("the old records are consumed", async || {
-        committed(&cluster, "g").await == 3
-    })
+    eventually!(
+        "the old records are consumed",
+        committed(&cluster, "g").await,
+        |committed| *committed == 3
+    )
     .await;
 
     let deleted = cluster.client().admin().delete_topic("t").await;
@@ -89,9 +92,11 @@ async fn a_java_group_reads_a_partition_that_a_recovery_restarted() {
     let dir = cluster.node(survivor).data_dir.display().to_string();
     cluster.imprint_ok(&["cluster", "recover", &dir, "--yes"]);
     cluster.start_node(survivor);
-    eventually("the committed offset is back", async || {
-        committed(&cluster, "g").await == 3
-    })
+    eventually!(
+        "the committed offset is back",
+        committed(&cluster, "g").await,
+        |committed| *committed == 3
+    )
     .await;
     produce(&bootstrap, "new", 5).await;
     assert_eq!(consume("5").await.matches("\tnew").count(), 5);

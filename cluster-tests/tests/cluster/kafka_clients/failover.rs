@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::fixture::kafka_group;
+use imprint_corpus::eventually;
 use serde_json::Value;
 
 use super::support::{Process, cluster_with, committed, describe, kcat, read_natively, run, tool};
@@ -20,7 +21,7 @@ async fn members_assignments_and_offsets_survive_a_crash_of_all_nodes() {
 
 /// Waits until each of that many members has partitions, and all three are assigned.
 async fn wait_stable(cluster: &Cluster, members: usize) {
-    eventually("the consumer group is stable", async || {
+    eventually!("the consumer group is stable", {
         let group = describe(cluster, "g").await;
         let owners: BTreeSet<_> = group
             .partitions
@@ -70,9 +71,11 @@ async fn neither_a_new_coordinator_nor_a_static_restart_rebalances_a_cooperative
         )
         .await;
     }
-    eventually("all is committed", async || {
-        committed(&cluster, "g").await == 3
-    })
+    eventually!(
+        "all is committed",
+        committed(&cluster, "g").await,
+        |committed| *committed == 3
+    )
     .await;
     assert_eq!(first.stdout() + &second.stdout(), "m\nm\nm\n");
     assert_eq!(describe(&cluster, "g").await.generation, before.generation);
@@ -107,7 +110,7 @@ async fn wait_progress(cluster: &Cluster) {
             .and_then(|one| one.next_offset)
     };
     let mut first = None;
-    eventually("records are produced, consumed and committed", async || {
+    eventually!("records are produced, consumed and committed", {
         tokio::time::sleep(Duration::from_millis(200)).await;
         offset()
             .await
@@ -174,9 +177,11 @@ async fn long_verifiable_clients_lose_repeat_and_reorder_nothing_across_20_leade
         "records are reordered"
     );
 
-    eventually("all is committed", async || {
-        committed(&cluster, "g").await == stored.len() as u64
-    })
+    eventually!(
+        "all is committed",
+        committed(&cluster, "g").await,
+        |committed| *committed == stored.len() as u64
+    )
     .await;
     let consumed = consumers
         .iter()

@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use imprint_client::NewTopic;
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
+use imprint_corpus::eventually;
 
 use super::cut_off::{Producer, pass};
 use super::support::{Process, java, kcat, run};
@@ -51,7 +52,10 @@ async fn clients_of_every_node_find_the_leader_across_cut_links() {
         ("3", &[(1, 3), (1, 4), (2, 3), (2, 4)]),
     ] {
         let transfer = || cluster.imprint(&["leader", "transfer", "t", "--to", leader]);
-        eventually("the leader moves", async || transfer().status.success()).await;
+        eventually!("the leader moves", transfer(), |output| {
+            output.status.success()
+        })
+        .await;
         pass(&format!("before-{leader}"), &mut producer, &consumer).await;
         cuts.iter().for_each(|(a, b)| cluster.links.cut(*a, *b));
         let cut = Instant::now();
@@ -63,7 +67,7 @@ async fn clients_of_every_node_find_the_leader_across_cut_links() {
         for node in 1..=5 {
             let line = format!("through-{node}-{leader}\n");
             produce(&cluster, node, 0, &line).await;
-            eventually(&line, async || consumer.stdout().contains(&line)).await;
+            eventually!(line, consumer.stdout(), |stdout| stdout.contains(&line)).await;
         }
         cluster.links.heal();
     }
@@ -82,12 +86,10 @@ pub async fn lose_the_first_candidate(mut cluster: Cluster) {
         settings: Default::default(),
     };
     tokio::spawn(async move { admin.create_topic(topic).await });
-    let campaigns = async || {
-        cluster
-            .log_since(1, mark)
-            .contains("wrote the first membership")
-    };
-    eventually("node 1 campaigns", campaigns).await;
+    eventually!("node 1 campaigns", cluster.log_since(1, mark), |log| {
+        log.contains("wrote the first membership")
+    })
+    .await;
     tokio::time::sleep(ROUND_TRIP * 3 / 4).await;
     cluster.kill(1);
     let killed = Instant::now();
@@ -102,8 +104,12 @@ pub async fn lose_the_first_candidate(mut cluster: Cluster) {
 
     cluster.start_node(1);
     cluster.wait_ready().await;
-    let are_equal = async || cluster.imprint(&["verify", "t"]).status.success();
-    eventually("all five replicas are equal", are_equal).await;
+    eventually!(
+        "all five replicas are equal",
+        cluster.imprint(&["verify", "t"]),
+        |output| output.status.success()
+    )
+    .await;
     let read = run(
         kcat(&cluster.kafka_address(1)).args(["-C", "-e", "-t", "t"]),
         "",

@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use imprint_client::{NewMessage, Producer, ProducerOptions};
 use imprint_cluster_tests::cluster::Cluster;
+use imprint_corpus::eventually;
 use tokio::sync::watch;
 
 use super::support::{Process, describe, java_with, run};
@@ -13,15 +14,7 @@ use crate::tour::{self, blocks, document};
 
 /// For a worker's start, a rebalance or a commit. The sink waits 30 s for a task that has left.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(300);
-
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + PROGRESS_TIMEOUT;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        tokio::time::sleep(Duration::from_secs(2)).await;
-    }
-    println!("{what}");
-}
+const PAUSE: Duration = Duration::from_secs(2);
 
 /// A block of the recipe, with this test's addresses and directory.
 fn recipe(cluster: &Cluster, language: &str, port: u16) -> String {
@@ -49,9 +42,13 @@ impl Worker {
         let process = Process::spawn(&mut java, "");
         let mut health = Command::new("curl");
         health.args(["-f", &format!("http://127.0.0.1:{port}/health")]);
-        until("a worker is up", async || {
-            health.output().unwrap().status.success()
-        })
+        eventually!(
+            within = PROGRESS_TIMEOUT,
+            every = PAUSE,
+            "a worker is up",
+            health.output().unwrap(),
+            |output| output.status.success()
+        )
         .await;
         Self { process, port }
     }
@@ -93,15 +90,17 @@ async fn wait_for_rows(cluster: &Cluster, count: usize) {
     read.arg("ReadTable")
         .arg(cluster.dir().join("warehouse/db/events"))
         .arg("id");
-    until(
-        &format!("the table has the first {count} records"),
-        async || {
+    eventually!(
+        within = PROGRESS_TIMEOUT,
+        every = PAUSE,
+        format!("the table has the first {count} records"),
+        {
             let rows = run(&mut read, "").await;
             let mut ids: Vec<usize> = rows.lines().map(|id| id.parse().unwrap()).collect();
             ids.sort_unstable();
             assert_eq!(ids.windows(2).find(|pair| pair[0] == pair[1]), None);
             ids.into_iter().take(count).eq(0..count)
-        },
+        }
     )
     .await;
 }
@@ -113,11 +112,17 @@ async fn settle(
     tasks: usize,
     sent: &watch::Receiver<usize>,
 ) {
-    until("every worker has a task", async || {
-        let is_spread = workers.iter().all(|one| one.threads("task-thread") > 0);
-        let group = describe(cluster, "connect-lake").await;
-        is_spread && group.kafka_state == "Stable" && group.members.len() == tasks
-    })
+    eventually!(
+        within = PROGRESS_TIMEOUT,
+        every = PAUSE,
+        "every worker has a task",
+        {
+            let is_spread = workers.iter().all(|one| one.threads("task-thread") > 0);
+            eventually::check(describe(cluster, "connect-lake").await, |group| {
+                is_spread && group.kafka_state == "Stable" && group.members.len() == tasks
+            })
+        }
+    )
     .await;
     let count = *sent.borrow() + 20;
     wait_for_rows(cluster, count).await;

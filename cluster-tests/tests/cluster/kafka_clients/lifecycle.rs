@@ -10,8 +10,9 @@ use imprint_client::{
     Client, ClientOptions, GroupOptions, NewMessage, Security, TransactionOptions,
 };
 use imprint_cluster_tests::apache_kafka::ApacheKafka;
-use imprint_cluster_tests::cluster::{Cluster, PATIENCE, binary, eventually, tls::tls_from};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE, binary, tls::tls_from};
 use imprint_cluster_tests::fixture::tiered;
+use imprint_corpus::eventually;
 
 use super::compaction::compact;
 use super::secured::{java_as_app, secured_with, start_secured};
@@ -279,15 +280,13 @@ async fn an_idle_queue_keeps_its_position() {
     let (cluster, _) = secured_with(&[("IMPRINT_GROUPS_FORGET_AFTER", "1m")]).await;
     System::Imprint(&cluster).prepare(&["idle"]).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
-    eventually("only the queues are left", async || {
-        cluster
-            .client()
-            .groups()
-            .list()
-            .await
-            .is_ok_and(|groups| groups.len() == 4)
-    })
-    .await;
+    eventually!(
+        "only the queues are left",
+        cluster.client().groups().list().await,
+        |list| list.as_ref().is_ok_and(|groups| groups.len() == 4)
+    )
+    .await
+    .unwrap();
     System::Imprint(&cluster).expect_table(&["idle"]).await;
 }
 

@@ -3,7 +3,8 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Stdio};
 
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
+use imprint_corpus::eventually;
 
 use super::secured::{admin_properties, secured};
 use super::support::{java, read_natively};
@@ -66,7 +67,7 @@ impl Tools {
     }
 
     async fn until(&mut self, line: &str, expected: &str) {
-        eventually(&format!("{line} prints {expected:?}"), async || {
+        eventually!(format!("{line} prints {expected:?}"), {
             let (_, output) = self.attempt(line);
             println!("{output}");
             output.contains(expected)

@@ -3,7 +3,8 @@
 use std::net::TcpListener;
 use std::process::Command;
 
-use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
+use imprint_cluster_tests::cluster::{Cluster, binary};
+use imprint_corpus::eventually;
 use serde_json::{Value, json};
 
 use super::support::{Process, ROOT, installed, read_natively};
@@ -43,13 +44,13 @@ async fn serializers_with_default_settings_work_across_leader_kills() {
         for client in clients {
             let rounds = || client.stdout().lines().count();
             let wanted = rounds() + 2;
-            eventually("two more rounds", async || {
+            eventually!("two more rounds", {
                 assert!(
                     !client.stderr().contains("Traceback"),
                     "{}",
                     client.stderr()
                 );
-                rounds() >= wanted
+                eventually::check(rounds(), |rounds| *rounds >= wanted)
             })
             .await;
         }
@@ -153,9 +154,10 @@ async fn an_import_from_apicurio_keeps_every_id() {
         start(1).await,
         format!("http://127.0.0.1:{port}/apis/ccompat/v6"),
     );
-    eventually("Apicurio answers", async || {
+    eventually!(
+        "Apicurio answers",
         curl("GET", &format!("{source}/subjects"), &Value::Null).is_array()
-    })
+    )
     .await;
 
     let order = |fields: Value| json!({ "schema": json!({ "type": "record", "name": "Order", "fields": fields }).to_string() });

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use imprint_client::ProducerOptions;
-use imprint_cluster_tests::cluster::{Cluster, PATIENCE, eventually};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
+use imprint_corpus::eventually;
 use tokio::sync::oneshot;
 
 use super::support::{Process, java, produce_numbers};
@@ -58,7 +59,7 @@ fn replay(events: &Path) -> BTreeMap<u64, Offset> {
 async fn wait_progress(events: &Path, sent: &AtomicU64) {
     let first = sent.load(Relaxed);
     for member in MEMBERS {
-        eventually(&format!("{member} accepts a new record"), async || {
+        eventually!(format!("{member} accepts a new record"), {
             let offsets = replay(events);
             let mut accepted = offsets.range(first..).flat_map(|(_, one)| &one.accepted);
             accepted.any(|(by, _)| by == member)
@@ -99,16 +100,16 @@ async fn work_across(kills: usize) {
     stop.send(()).expect("it is producing");
     producing.await.expect("no panic");
     let sent = sent.load(Relaxed);
-    eventually("all is delivered, and again if released", async || {
+    eventually!("all is delivered, and again if released", {
         let offsets = replay(events);
         offsets.keys().copied().eq(0..sent) && offsets.values().all(|one| one.reads > one.releases)
     })
     .await;
-    eventually("all is accepted", async || {
+    eventually!("all is accepted", {
         let described = cluster.client().queues().describe("g").await;
         let partitions = described.unwrap_or_default().partitions;
         let state = partitions.first().map(|one| (one.backlog, one.accepted));
-        state == Some((Some(0), sent))
+        eventually::check(state, |state| *state == Some((Some(0), sent)))
     })
     .await;
     let offsets = replay(events);

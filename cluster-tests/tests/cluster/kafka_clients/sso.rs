@@ -6,7 +6,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use imprint_cluster_tests::apache_kafka::stdout_of;
-use imprint_cluster_tests::cluster::{Cluster, binary, eventually, tls::TlsUse};
+use imprint_cluster_tests::cluster::{Cluster, binary, tls::TlsUse};
+use imprint_corpus::eventually;
 use serde_json::{Value, json};
 
 use super::secured::assert_fails;
@@ -64,11 +65,12 @@ impl Sso {
             &cluster,
             "acl grant oidc:app read,write --topic events --group *",
         );
-        let listens = async || TcpStream::connect(&address).is_ok();
-        eventually("the provider listens", listens).await;
+        eventually!("the provider listens", TcpStream::connect(&address)).await;
         for id in 1..=3 {
-            let has_keys = async || cluster.log_of(id).contains("fetched the OpenID Connect");
-            eventually("the node has the keys", has_keys).await;
+            eventually!("the node has the keys", cluster.log_of(id), |log| {
+                log.contains("fetched the OpenID Connect")
+            })
+            .await;
         }
         Self {
             cluster,
@@ -218,8 +220,8 @@ async fn long_clients_renew_their_tokens_without_losing_a_connection() {
     drop(input);
     assert!(producer.wait().unwrap().success());
     for consumer in consumers.iter().chain([&native]) {
-        eventually("it reads on", async || {
-            consumer.stdout().contains("round 17")
+        eventually!("it reads on", consumer.stdout(), |stdout| {
+            stdout.contains("round 17")
         })
         .await;
     }

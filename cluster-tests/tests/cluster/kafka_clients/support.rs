@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use imprint_client::{NewMessage, NewTopic, Producer, v1};
 use imprint_cluster_tests::apache_kafka::stdout_of;
 use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
+use imprint_corpus::eventually;
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
@@ -110,14 +111,12 @@ impl Process {
     }
 
     pub async fn wait(&mut self) -> ExitStatus {
-        let deadline = Instant::now() + 2 * PATIENCE;
-        loop {
-            if let Some(status) = self.child.try_wait().expect("our own child") {
-                return status;
-            }
-            assert!(Instant::now() < deadline, "the client does not exit");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        eventually!(
+            within = 2 * PATIENCE,
+            "the client exits",
+            self.child.try_wait().expect("our own child")
+        )
+        .await
     }
 
     /// Sends SIGTERM and waits for the exit.

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use imprint_client::{Client, Isolation, NewMessage, ProducerOptions};
 use imprint_cluster_tests::apache_kafka::ApacheKafka;
-use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
+use imprint_cluster_tests::cluster::{Cluster, binary};
+use imprint_corpus::eventually;
 
 use super::compaction::compact;
 use super::support::{
@@ -89,15 +90,15 @@ async fn count_across_kills(mut cluster: Cluster) {
             compact(&cluster, CHANGELOG).await;
         }
         let before = end_of_counts(&uncommitted).await.unwrap();
-        eventually(
+        eventually!(
             "the application commits, and has output in an open transaction",
-            async || {
+            {
                 let (end, stable) = (
                     end_of_counts(&uncommitted).await,
                     end_of_counts(&client).await,
                 );
                 stable > Some(before + 20) && end > stable
-            },
+            }
         )
         .await;
         if kill % 2 == 0 {
@@ -142,9 +143,9 @@ async fn count_across_kills(mut cluster: Cluster) {
         ]))
         .unwrap()
     };
-    eventually("every word is counted", async || {
+    eventually!("every word is counted", {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        last_counts(&read("committed")) == expected
+        eventually::check(last_counts(&read("committed")), |found| *found == expected)
     })
     .await;
     process.stop().await;

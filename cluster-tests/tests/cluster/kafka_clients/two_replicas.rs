@@ -1,6 +1,7 @@
 //! Topics with a replication factor of 2, which Kafka users expect to survive a failure.
 
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
+use imprint_corpus::eventually;
 use serde_json::Value;
 
 use super::support::{kcat, run, tool};
@@ -46,10 +47,13 @@ async fn two_replicas_get_a_warning_and_no_view_names_a_leader_without_its_follo
     );
     assert!((1..=3).any(|node| cluster.log_of(node).contains(COMMAND)));
     for view in ["status", "health"] {
-        eventually("the view warns, and does not fail", async || {
-            let shown = cluster.imprint(&["cluster", view]);
-            shown.status.success() && String::from_utf8_lossy(&shown.stdout).contains(COMMAND)
-        })
+        eventually!(
+            "the view warns, and does not fail",
+            cluster.imprint(&["cluster", view]),
+            |shown| {
+                shown.status.success() && String::from_utf8_lossy(&shown.stdout).contains(COMMAND)
+            }
+        )
         .await;
     }
 
@@ -67,17 +71,23 @@ async fn two_replicas_get_a_warning_and_no_view_names_a_leader_without_its_follo
     let follower = nodes.find(|node| *node != leader).expect("two replicas");
     cluster.kill(follower);
     for node in (1..=3).filter(|node| *node != follower) {
-        eventually("no view names a leader", async || {
-            views(&cluster, node).await == [true; 5]
-        })
+        eventually!(
+            within = 2 * imprint_cluster_tests::cluster::PATIENCE,
+            "no view names a leader",
+            views(&cluster, node).await,
+            |views| *views == [true; 5]
+        )
         .await;
     }
     cluster.start_node(follower);
     for node in 1..=3 {
         cluster.wait_ready().await;
-        eventually("every view names a leader", async || {
-            views(&cluster, node).await == [false; 5]
-        })
+        eventually!(
+            within = 2 * imprint_cluster_tests::cluster::PATIENCE,
+            "every view names a leader",
+            views(&cluster, node).await,
+            |views| *views == [false; 5]
+        )
         .await;
     }
 }

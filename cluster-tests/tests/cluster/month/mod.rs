@@ -6,6 +6,7 @@ use client::{Client, Consumer, EVENTS, WIDE};
 use futures_util::future::join_all;
 use imprint_client::{ClientOptions, NewTopic};
 use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
+use imprint_corpus::eventually;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
@@ -139,12 +140,15 @@ async fn long_a_month_of_short_lived_clients_harms_no_established_one() {
         ),
         ("passing", (rounds * (IDS_PER_ROUND + 1)) as usize),
     ];
-    imprint_cluster_tests::cluster::eventually("every record is committed once", async || {
-        let stored = String::from_utf8(cluster.imprint_ok(&["consume", EVENTS, "-e"])).unwrap();
-        expected
-            .iter()
-            .all(|(value, count)| stored.matches(value).count() == *count)
-    })
+    eventually!(
+        "every record is committed once",
+        String::from_utf8(cluster.imprint_ok(&["consume", EVENTS, "-e"])).unwrap(),
+        |stored| {
+            expected
+                .iter()
+                .all(|(value, count)| stored.matches(value).count() == *count)
+        }
+    )
     .await;
 
     for node in 1..=3 {

@@ -11,12 +11,13 @@ use imprint_client::v1::{
     QueueAction::{Accept, Release},
 };
 use imprint_cluster_tests::{
-    cluster::{Cluster, eventually},
+    cluster::Cluster,
     fixture::{
         delays::{self, NAME},
         queues::Member,
     },
 };
+use imprint_corpus::eventually;
 
 use crate::fixtures::start_one_node;
 use crate::mirror::{ok, says, wait_says};
@@ -38,17 +39,12 @@ async fn finish(member: &Member, count: usize, action: v1::QueueAction) {
 }
 
 async fn coordinator(cluster: &Cluster) -> u64 {
-    let mut found = None;
-    eventually("a node coordinates the queue", async || {
-        found = (1..=3).find(|id| {
-            cluster
-                .metrics(*id)
-                .contains("imprint_queue_in_flight_messages{")
-        });
-        found.is_some()
-    })
-    .await;
-    found.unwrap()
+    let coordinates = |id: &u64| {
+        cluster
+            .metrics(*id)
+            .contains("imprint_queue_in_flight_messages{")
+    };
+    eventually!("a node coordinates the queue", (1..=3).find(coordinates)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

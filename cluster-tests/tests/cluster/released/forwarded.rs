@@ -4,10 +4,11 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use imprint_client::{Client, ClientOptions, PollOptions, Position, SendOptions, v1};
-use imprint_cluster_tests::cluster::{Cluster, PATIENCE, eventually};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
 use imprint_cluster_tests::fixture::{tiered, transactions};
 use imprint_cluster_tests::load::{batch_of, payloads_in};
 use imprint_cluster_tests::tamper::noise;
+use imprint_corpus::eventually;
 
 use crate::mirror::{ok, wait_state};
 
@@ -172,10 +173,11 @@ impl Route<'_> {
         }
         self.run("cluster moves throttle 64KiB");
         self.run(&format!("topic set-replication {topic} 3"));
-        eventually("the move reports its progress", async || {
-            let status = self.client().admin().list_moves().await.unwrap();
-            status.moves.iter().any(|one| one.total_bytes > 0)
-        })
+        eventually!(
+            "the move reports its progress",
+            self.client().admin().list_moves().await.unwrap(),
+            |status| status.moves.iter().any(|one| one.total_bytes > 0)
+        )
         .await;
         self.run("cluster moves throttle 0");
         self.run("cluster moves --wait");
@@ -225,14 +227,14 @@ impl Route<'_> {
         };
         let described = admin.describe_node(request).await.unwrap();
         assert_eq!(described.node_id, self.leader);
-        eventually("the console has every node's activity", async || {
+        eventually!("the console has every node's activity", {
             let mut stream = TcpStream::connect(&self.cluster.node(self.via).http).unwrap();
             let request = "GET /console/api/cluster HTTP/1.1\r\nHost: localhost\r\nImprint-Console: 1\r\nConnection: close\r\n\r\n";
             stream.write_all(request.as_bytes()).unwrap();
             let mut page = String::new();
             stream.read_to_string(&mut page).unwrap();
-            page.contains(r#""reporting":["1","2","3"]"#)
-        })
+page.contains(r#""reporting":["1","2","3"]"#)
+})
         .await;
     }
 

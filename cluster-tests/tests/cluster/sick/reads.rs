@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::load::Load;
+use imprint_corpus::eventually;
 
 use super::{DEFAULT_SLOW_SYNC, TOPIC, create_topic};
 use crate::disk_faults::Fault;
@@ -35,7 +36,7 @@ async fn a_kafka_consumer_is_served_although_its_read_hangs() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_names_a_node_that_is_starved() {
     let cluster = Cluster::start().await;
-    eventually("health warns", async || {
+    eventually!("health warns", {
         cluster.pause(3);
         tokio::time::sleep(Duration::from_millis(600)).await;
         cluster.resume(3);

@@ -6,8 +6,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
+use imprint_cluster_tests::cluster::{Cluster, binary};
 use imprint_cluster_tests::proxy::MTU;
+use imprint_corpus::eventually;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
@@ -175,9 +176,11 @@ async fn measure(fault: &str, partitions: u32) -> [Duration; 3] {
     create_topic(&cluster, partitions).await;
     let mut pipelines = pipelines(&cluster);
     for pipeline in &pipelines {
-        let is_warm =
-            async || pipeline.record.lock().received.len() > 100 && pipeline.missing() < 20;
-        eventually("messages pass", is_warm).await;
+        eventually!(
+            "messages pass",
+            pipeline.record.lock().received.len() > 100 && pipeline.missing() < 20
+        )
+        .await;
     }
     let status = cluster.client().admin().status().await.expect("all are up");
     for pipeline in &pipelines {
@@ -188,7 +191,12 @@ async fn measure(fault: &str, partitions: u32) -> [Duration; 3] {
         pipeline.sending = None;
     }
     for pipeline in &pipelines {
-        eventually("every message arrives", async || pipeline.missing() == 0).await;
+        eventually!(
+            "every message arrives",
+            pipeline.missing(),
+            |missing| *missing == 0
+        )
+        .await;
     }
     cluster.imprint_ok(&["cluster", "wait-ready", "--timeout", "60s"]);
     cluster.imprint_ok(&["verify", TOPIC, "--timeout", "60s"]);

@@ -5,7 +5,8 @@ use std::process::Command;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_cluster_tests::apache_kafka::stdout_of;
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
+use imprint_corpus::eventually;
 use tempfile::TempDir;
 
 use super::{TOPIC, audit, audit_kafka, metric, run, wait_evicted, write};
@@ -49,10 +50,7 @@ impl Azurite {
             _process: Process::spawn(&mut command, ""),
             dir,
         };
-        eventually("Azurite listens", async || {
-            TcpStream::connect(address).is_ok()
-        })
-        .await;
+        eventually!("Azurite listens", TcpStream::connect(address)).await;
         server.request("PUT", &[("restype", "container")]);
         server
     }
@@ -151,10 +149,7 @@ async fn a_topic_is_tiered_backed_up_and_deleted_in_azure() {
     );
     assert!(azure.has_segments());
     run(&cluster, &format!("topic delete {TOPIC} --yes"));
-    eventually("the deletion leaves no object", async || {
-        !azure.has_segments()
-    })
-    .await;
+    eventually!("the deletion leaves no object", !azure.has_segments()).await;
     run(&cluster, &format!("restore {vault} --topic {TOPIC}"));
     audit(&cluster, 3, 0..MIBS).await;
 }

@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
 use imprint_client::{BatchBuilder, BatchLimits, ConsumerOptions, Message, Position, SendOptions};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::proxy::Uplink;
 use imprint_cluster_tests::seaweed::Seaweed;
 use imprint_cluster_tests::tamper::noise;
+use imprint_corpus::eventually;
 use tokio::task::JoinSet;
 
 use super::{metric, run, start_at_endpoint, wait_for_zero};
@@ -158,9 +159,10 @@ async fn replay(
     for (kind, from) in readers {
         running.push(Reader::start(cluster, *kind, topic, *from).await);
     }
-    eventually("every consumer has records", async || {
+    eventually!(
+        "every consumer has records",
         running.iter().all(|one| one.bytes() > 0.0)
-    })
+    )
     .await;
     tokio::time::sleep(WARM_UP).await;
     let sample = || {

@@ -16,11 +16,12 @@ use imprint_client::{
     BatchBuilder, BatchLimits, Client, ClientError, Code, Message, PollOptions, Position,
     SendOptions, v1,
 };
-use imprint_cluster_tests::cluster::{Cluster, PATIENCE, eventually};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
 use imprint_cluster_tests::kafka_batches;
 use imprint_cluster_tests::load::payloads_in;
 use imprint_cluster_tests::seaweed::{BUCKET, KEY_ID, SECRET, Seaweed};
 use imprint_cluster_tests::tamper::noise;
+use imprint_corpus::eventually;
 use serde_json::Value;
 
 const TOPIC: &str = "archive";
@@ -68,14 +69,11 @@ async fn try_write(client: &Client, mib: u64) -> Result<(), ClientError> {
 
 async fn write(client: &Client, mibs: Range<u64>) {
     for mib in mibs {
-        let deadline = Instant::now() + PATIENCE;
-        while let Err(error) = try_write(client, mib).await {
-            assert!(
-                Instant::now() < deadline,
-                "MiB {mib} is not written: {error}"
-            );
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        eventually!(
+            format!("MiB {mib} is written"),
+            try_write(client, mib).await
+        )
+        .await;
     }
 }
 
@@ -171,9 +169,9 @@ async fn wait_for_zero(what: &str, mut remaining: impl AsyncFnMut() -> u64) {
     let mut lowest = u64::MAX;
     while lowest > 0 {
         let before = lowest;
-        eventually(what, async || {
+        eventually!(what, {
             lowest = before.min(remaining().await);
-            lowest < before
+            eventually::check(lowest, |lowest| *lowest < before)
         })
         .await;
     }

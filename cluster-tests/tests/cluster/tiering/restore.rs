@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use imprint_client::{ClientOptions, SendOptions};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::fixture::tiered;
 use imprint_cluster_tests::load::batch_of;
+use imprint_corpus::eventually;
 
 use super::{TOPIC, audit, run, write};
 use crate::disk_full::{DISK_BYTES, Mounts};
@@ -103,24 +104,23 @@ async fn a_restore_takes_the_space_of_other_topics_uploaded_segments() {
             })
         })
     };
-    eventually("the topic takes the space", async || {
-        each_disk_has_room(false).await
-    })
-    .await;
+    eventually!("the topic takes the space", each_disk_has_room(false).await).await;
     run(&cluster, "topic delete plain --yes");
     run(
         &cluster,
         &format!("topic alter {TOPIC} --set segment_bytes=1MiB"),
     );
     // A deleted topic's files stay open for up to 2 s. Writes in that time would fill the disks, and be evicted.
-    eventually("the deleted topic's space is free", async || {
+    eventually!(
+        "the deleted topic's space is free",
         each_disk_has_room(true).await
-    })
+    )
     .await;
     write(&client, 0..HALF).await;
-    eventually("the free space alone is too little", async || {
+    eventually!(
+        "the free space alone is too little",
         each_disk_has_room(false).await
-    })
+    )
     .await;
     run(&cluster, &format!("restore {vault} --topic plain"));
     let restored = client.admin().describe_partitions("plain").await;

@@ -4,10 +4,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use imprint_client::ClientOptions;
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::fixture::tiered;
 use imprint_cluster_tests::seaweed::{BUCKET, KEY_ID, SECRET, Seaweed};
 use imprint_cluster_tests::tamper::files_below;
+use imprint_corpus::eventually;
 
 use super::{
     MESSAGES_PER_MIB, TOPIC, audit, audit_kafka, histories, metric, run, set_secret, start_on_s3,
@@ -208,7 +209,8 @@ async fn fill_during_an_outage(cluster: &mut Cluster, s3: &Seaweed, before: u64)
         deadline: Duration::from_secs(2),
         ..ClientOptions::default()
     });
-    eventually("the disks are low", async || {
+    eventually!(
+        "the disks are low",
         match try_write(&client, end).await {
             Ok(()) => {
                 end += 1;
@@ -216,7 +218,7 @@ async fn fill_during_an_outage(cluster: &mut Cluster, s3: &Seaweed, before: u64)
             }
             Err(error) => error.reason() == Some("DISK_LOW"),
         }
-    })
+    )
     .await;
     eprintln!("the outage has filled the disks with {} MiB", end - before);
     assert_nothing_evicted_from(cluster, before).await;
@@ -248,7 +250,7 @@ async fn empty_the_bucket(cluster: &Cluster, s3: &Seaweed, end: u64) {
         cluster,
         &format!("topic alter {TOPIC} --set retention_ms=1s"),
     );
-    eventually("retention leaves no object", is_empty).await;
+    eventually!("retention leaves no object", is_empty().await).await;
     run(
         cluster,
         &format!("topic alter {TOPIC} --set retention_ms=1d"),
@@ -257,5 +259,5 @@ async fn empty_the_bucket(cluster: &Cluster, s3: &Seaweed, end: u64) {
     wait_evicted(cluster, 3, end + SOME_MIB).await;
     assert!(!is_empty().await);
     run(cluster, &format!("topic delete {TOPIC} --yes"));
-    eventually("the deletion leaves no object", is_empty).await;
+    eventually!("the deletion leaves no object", is_empty().await).await;
 }

@@ -8,10 +8,11 @@ use imprint_client::{
     Ambient, Client, ClientOptions, NewMessage, ProducerOptions, Security, SystemAmbient,
     TLS_FAILED, v1,
 };
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::cluster::tls::{TlsUse, tls_from};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
+use imprint_corpus::eventually;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -55,9 +56,9 @@ impl Writer {
 
     async fn progress(&self) {
         let goal = self.ledger.lock().count() + 10;
-        eventually("writes are acknowledged", async || {
+        eventually!("writes are acknowledged", {
             assert!(!self.task.is_finished(), "a write failed");
-            self.ledger.lock().count() >= goal
+            eventually::check(self.ledger.lock().count(), |count| *count >= goal)
         })
         .await;
     }
@@ -133,9 +134,10 @@ async fn wait_for_days_left(cluster: &Cluster, days: u64) {
             "expiry_timestamp_seconds{certificate=\"node\"}",
         )
     };
-    eventually("the nodes use the certificates", async || {
+    eventually!(
+        "the nodes use the certificates",
         (1..=3).all(|id| expiry(id).abs_diff(expected) < 3600)
-    })
+    )
     .await;
 }
 
@@ -151,11 +153,8 @@ async fn the_move_from_plaintext_fails_no_write() {
 
     cluster.use_tls(TlsUse::NodesAndClients);
     writer.reconnect(&cluster).await;
-    eventually("no client uses plaintext", async || {
-        plaintext_connections(&cluster, "client") == 0
-    })
-    .await;
-    assert_eq!(plaintext_connections(&cluster, "peer"), 0);
+    let plaintext = || ["client", "peer"].map(|port| plaintext_connections(&cluster, port));
+    eventually!("nobody uses plaintext", plaintext(), |open| *open == [0, 0]).await;
 
     cluster.set(&[]);
     rolling_restart(&mut cluster, &writer).await;
@@ -180,9 +179,11 @@ async fn rotating_certificates_and_the_ca_fails_no_write() {
         &["keeping the previous ones", "does not belong"],
     )
     .await;
-    eventually("the metric shows it", async || {
-        metric(&cluster, 1, "reload_failed") == 1
-    })
+    eventually!(
+        "the metric shows it",
+        metric(&cluster, 1, "reload_failed"),
+        |value| *value == 1
+    )
     .await;
     assert!(cluster.imprint_at(1, &["topic", "list"]).status.success());
 
@@ -203,7 +204,7 @@ async fn rotating_certificates_and_the_ca_fails_no_write() {
     writer.reconnect(&cluster).await;
 
     install("ca.crt");
-    eventually("the old CA's certificates are refused", async || {
+    eventually!("the old CA's certificates are refused", {
         let client =
             Client::connect_secure(&cluster.servers(), ClientOptions::default(), old.clone());
         let status = client.expect("addresses").admin().status().await;

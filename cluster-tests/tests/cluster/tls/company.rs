@@ -5,9 +5,10 @@ use std::process::Command;
 
 use imprint_client::{Client, ClientOptions, Security};
 use imprint_cluster_tests::cluster::{
-    Cluster, eventually,
+    Cluster,
     tls::{TlsUse, tls_from},
 };
+use imprint_corpus::eventually;
 
 use super::refusals::refused_as_peer;
 use super::{logged, other_ca, run};
@@ -235,7 +236,7 @@ async fn a_revoked_client_is_cut_off_and_an_overdue_list_stays_in_force() {
     let security = Security::default().with_tls(tls_from(&cluster.tls_dir(), Some("app")));
     let servers = [cluster.node(1).client.clone()];
     let app = Client::connect_secure(&servers, ClientOptions::default(), security).unwrap();
-    eventually("it is served", async || app.admin().status().await.is_ok()).await;
+    eventually!("it is served", app.admin().status().await).await;
 
     revoke(&cluster, "tls", &["app"], "-crlsec 1");
     let warning = "a revocation list in node 1's tls.crl expired at";
@@ -258,8 +259,8 @@ async fn a_revoked_client_is_cut_off_and_an_overdue_list_stays_in_force() {
     let mark = cluster.log_mark(1);
     openssl(&cluster, "crl -in tls/crl.pem -outform DER -out new.der");
     install(&cluster, "new.der", "tls/crl.pem");
-    eventually("it reloads", async || {
-        cluster.log_since(1, mark).contains("reloaded")
+    eventually!("it reloads", cluster.log_since(1, mark), |log| {
+        log.contains("reloaded")
     })
     .await;
     fs::write(cluster.tls_dir().join("crl.pem"), "").unwrap();

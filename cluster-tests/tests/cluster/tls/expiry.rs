@@ -5,17 +5,19 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Stdio;
 
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
+use imprint_corpus::eventually;
 
 use super::{command, logged, other_ca};
 
 /// Waits until a command at node 1 ends with that status and text.
 async fn says(cluster: &Cluster, line: &str, status: i32, text: &str) {
     let args: Vec<&str> = line.split(' ').collect();
-    eventually(&format!("{line} says {text:?}"), async || {
+    eventually!(format!("{line} says {text:?}"), {
         let output = cluster.imprint_at(1, &args);
-        let all = [output.stdout, output.stderr].concat();
-        output.status.code() == Some(status) && String::from_utf8_lossy(&all).contains(text)
+        eventually::check([output.stdout, output.stderr].concat(), |all| {
+            output.status.code() == Some(status) && String::from_utf8_lossy(all).contains(text)
+        })
     })
     .await;
 }

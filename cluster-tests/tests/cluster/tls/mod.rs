@@ -11,7 +11,8 @@ mod setup;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
+use imprint_cluster_tests::cluster::{Cluster, binary};
+use imprint_corpus::eventually;
 
 /// A command that runs in `dir`, keeps its contexts there and inherits no variables.
 fn command(dir: &Path, line: &str) -> Command {
@@ -53,11 +54,12 @@ fn other_ca(cluster: &Cluster) -> PathBuf {
 
 /// Waits for a line with all of `parts` in a node's log.
 async fn logged(cluster: &Cluster, id: u64, parts: &[&str]) {
-    eventually(&format!("node {id} logs {parts:?}"), async || {
+    eventually!(
+        format!("node {id} logs {parts:?}"),
         cluster
             .log_of(id)
             .lines()
             .any(|line| parts.iter().all(|part| line.contains(part)))
-    })
+    )
     .await;
 }

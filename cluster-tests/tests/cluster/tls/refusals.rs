@@ -13,9 +13,10 @@ use imprint_client::{
     tls,
 };
 use imprint_cluster_tests::cluster::{
-    Cluster, PATIENCE, eventually,
+    Cluster, PATIENCE,
     tls::{TlsUse, tls_from},
 };
+use imprint_corpus::eventually;
 use imprint_proto::ids::NodeId;
 use imprint_raft::rpc::{CallOptions, Class, Hello, PeerTable, RpcConfig, TableParts, methods};
 use imprint_raft::seams::{BoxStream, Listener, Net, TcpNet, Wrap};
@@ -250,7 +251,7 @@ async fn kafka_needs_tls(cluster: &Cluster) {
     };
     let address = cluster.kafka_address(3);
     let client = Presenting::new(cluster.dir(), "tls/admin");
-    eventually("the Kafka listener replies", async || {
+    eventually!("the Kafka listener replies", {
         let stream = TcpNet.dial(&address).await.expect("it listens");
         match client.outgoing(&address, stream).await {
             Ok(stream) => correlation_id(stream).await.is_ok_and(|id| id == 7),

@@ -1,7 +1,8 @@
 //! `consume --exec`: no job outlives its consumer's claim to the message, and limits count as failed deliveries.
 
-use super::process::{Process, eventually};
+use super::process::{PATIENCE, Process};
 use super::*;
+use imprint_corpus::eventually;
 
 /// A job whose work ignores SIGTERM, in the process group that `timeout` makes. It writes its pid to `$PID_FILE`.
 const STUBBORN: &str =
@@ -24,7 +25,13 @@ pub fn start_job(live: &Live, line: &str) -> (Process, String) {
             .env("PID_FILE", file.path()),
     );
     let pid = || std::fs::read_to_string(&file).unwrap();
-    eventually("the job starts", || pid().ends_with('\n'));
+    eventually!(
+        blocking,
+        within = PATIENCE,
+        "the job starts",
+        pid(),
+        |pid| pid.ends_with('\n')
+    );
     let pid = pid().trim().to_owned();
     assert!(is_running(&pid));
     (consumer, pid)
@@ -41,9 +48,12 @@ fn a_stopped_consumer_ends_its_job_before_it_leaves_the_group() {
     let live = with_one_message();
     let (mut consumer, job) = start_job(&live, "consume t -g g");
     consumer.signal("TERM");
-    eventually("the member leaves", || {
+    eventually!(
+        blocking,
+        within = PATIENCE,
+        "the member leaves",
         live.json("group describe g")["members"] == json!([])
-    });
+    );
     assert!(!is_running(&job));
     assert_eq!(consumer.wait(), Some(143));
     assert_eq!(live.ok("consume t -g g -e"), "a\n");
@@ -54,7 +64,12 @@ fn a_job_ends_when_its_consumer_is_killed() {
     let live = with_one_message();
     let (consumer, job) = start_job(&live, "consume t -g g");
     consumer.signal("KILL");
-    eventually("the job ends", || !is_running(&job));
+    eventually!(
+        blocking,
+        within = PATIENCE,
+        "the job ends",
+        !is_running(&job)
+    );
 }
 
 #[test]
@@ -62,7 +77,12 @@ fn a_job_ends_when_its_consumer_is_fenced() {
     let live = with_one_message();
     let (mut consumer, job) = start_job(&live, "consume t -g g --static-name n");
     assert_eq!(live.ok("consume t -g g --static-name n -e"), "a\n");
-    eventually("the job ends", || !is_running(&job));
+    eventually!(
+        blocking,
+        within = PATIENCE,
+        "the job ends",
+        !is_running(&job)
+    );
     assert_eq!(consumer.wait(), Some(1));
     assert!(consumer.stderr().contains("another member may own"));
 }

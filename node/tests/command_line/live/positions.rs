@@ -1,7 +1,8 @@
 //! Where readers start and stop while topics grow, gain partitions or are restored.
 
-use super::process::{Process, eventually};
+use super::process::{PATIENCE, Process};
 use super::*;
+use imprint_corpus::eventually;
 
 #[test]
 fn a_group_stops_at_the_end_offsets_of_its_start() {
@@ -68,9 +69,12 @@ fn readers_that_outlive_a_restore_fail_only_if_it_ends_before_their_position() {
     live.pipe("produce cut", "1\n2\n");
     let mut ahead = Process::spawn(&mut live.command("consume cut"));
     let mut within = Process::spawn(&mut live.command("consume whole -n 2"));
-    eventually("both have read everything", || {
+    eventually!(
+        blocking,
+        within = PATIENCE,
+        "both have read everything",
         ahead.stdout() == "0\n1\n2\n" && within.stdout() == "0\n"
-    });
+    );
     let client = imprint_client::Client::connect(&[&live.server], Default::default()).unwrap();
     let from_end = imprint_client::ConsumerOptions {
         from: imprint_client::Position::Last(0),

@@ -1,20 +1,12 @@
 //! A command that runs in the background of a test.
 
+use imprint_corpus::eventually;
 use std::fs::{self, File};
 use std::process::{Child, Command};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 
-const PATIENCE: Duration = Duration::from_secs(90);
-
-#[track_caller]
-pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out: {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
+pub const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Killed on drop. Its output goes to files.
 pub struct Process {
@@ -49,10 +41,13 @@ impl Process {
     /// Its exit status; `None` after a fatal signal.
     #[track_caller]
     pub fn wait(&mut self) -> Option<i32> {
-        eventually("the command exits", || {
-            self.child.try_wait().unwrap().is_some()
-        });
-        self.child.wait().unwrap().code()
+        eventually!(
+            blocking,
+            within = PATIENCE,
+            "the command exits",
+            self.child.try_wait().unwrap()
+        )
+        .code()
     }
 }
 

@@ -1,7 +1,8 @@
 //! SIGHUP and closed pipes.
 
-use super::process::{Process, eventually};
+use super::process::{PATIENCE, Process};
 use super::*;
+use imprint_corpus::eventually;
 
 /// Starts a transactional `produce` that has stored one message and waits for more input.
 fn open_transaction(live: &Live, mut command: Command) -> Process {
@@ -14,9 +15,13 @@ fn open_transaction(live: &Live, mut command: Command) -> Process {
         .unwrap()
         .write_all(b"a\n")
         .unwrap();
-    eventually("the message is stored", || {
-        live.ok("consume t -e --isolation uncommitted") == "a\n"
-    });
+    eventually!(
+        blocking,
+        within = PATIENCE,
+        "the message is stored",
+        live.ok("consume t -e --isolation uncommitted"),
+        |found| *found == "a\n"
+    );
     producer
 }
 
@@ -59,7 +64,13 @@ fn sighup_makes_a_group_member_commit_and_leave() {
     live.ok("topic create t");
     live.pipe("produce t", "a\n");
     let mut consumer = Process::spawn(&mut live.command("consume t -g g"));
-    eventually("the message is written", || consumer.stdout() == "a\n");
+    eventually!(
+        blocking,
+        within = PATIENCE,
+        "the message is written",
+        consumer.stdout(),
+        |stdout| *stdout == "a\n"
+    );
     consumer.signal("HUP");
     assert_eq!(consumer.wait(), Some(143));
     let group = live.json("group describe g");

@@ -2,11 +2,11 @@
 
 use super::{Secured, X, acl};
 use crate::{
-    kafka::eventually,
     queues::{configure, next, produce, state},
     transactions::read,
 };
 use imprint_client::{Client, WorkerOptions};
+use imprint_corpus::eventually;
 use imprint_proto::v1::{
     AclResource::{Group, Topic},
     AclRight::{Admin, Read, Write},
@@ -21,16 +21,19 @@ async fn reject(client: &Client, text: &str) {
 }
 
 async fn assert_held_up(client: &Client, why: &str) {
-    eventually(why, async || {
-        let state = state(client, "q").await;
-        (state.dead_letters_pending == 1 && state.dead_letter_error.contains(why)).then_some(())
+    eventually!(why, state(client, "q").await, |state| {
+        state.dead_letters_pending == 1 && state.dead_letter_error.contains(why)
     })
     .await;
 }
 
 async fn assert_copied(client: &Client, texts: &[&str]) {
-    let has_all = async || (read(client, "loot").await == texts).then_some(());
-    eventually("the dead letters are written", has_all).await;
+    eventually!(
+        "the dead letters are written",
+        read(client, "loot").await,
+        |read| *read == texts
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,15 +87,9 @@ async fn a_setting_from_before_version_5_keeps_working_and_health_lists_it() {
         format!("{:?}", admin.admin().replication_status().await)
             .contains("without a check of rights")
     };
-    eventually("health lists the queue", async || {
-        is_listed().await.then_some(())
-    })
-    .await;
+    eventually!("health lists the queue", is_listed().await).await;
     reject(admin, "old").await;
     assert_copied(admin, &["old"]).await;
     direct(admin).await;
-    eventually("health no longer lists it", async || {
-        (!is_listed().await).then_some(())
-    })
-    .await;
+    eventually!("health no longer lists it", !is_listed().await).await;
 }

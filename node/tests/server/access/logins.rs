@@ -1,9 +1,9 @@
 //! Logins that a node puts off, with errors that clients retry: after too many failures, and without the controller.
 
 use super::{PASSWORD, Secured, connect};
-use crate::kafka::eventually;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use imprint_client::Credentials;
+use imprint_corpus::eventually;
 use imprint_proto::v1::{self, access_service_client::AccessServiceClient};
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use std::time::Duration;
@@ -24,7 +24,7 @@ async fn log_in(channel: &Channel, request: Request<v1::WhoAmIRequest>) -> Resul
 }
 
 async fn fail_until_limited(channel: &Channel, user: &str) {
-    eventually("the limit", async || {
+    eventually!("the limit", {
         let refused = log_in(channel, with_password(user, "an old one")).await;
         let refused = refused.unwrap_err();
         if refused.code() == Code::Unauthenticated {
@@ -56,7 +56,7 @@ async fn failed_logins_delay_the_right_password_and_never_fail_it() {
     }
 
     // Kafka clients give up after any error code, and reconnect after a disconnect.
-    eventually("a Kafka login meets the limit", async || {
+    eventually!("a Kafka login meets the limit", {
         let mut wire = secured.broker.connect().await;
         let handshake = SaslHandshakeRequest::default().with_mechanism("PLAIN".into());
         wire.call(1, &handshake).await;
@@ -80,13 +80,13 @@ async fn a_node_without_the_controller_stops_serving_stored_users_after_the_limi
     let channel = secured.channels().remove(0);
     let as_user = async || log_in(&channel, user.request(v1::WhoAmIRequest {})).await;
     tokio::time::sleep(Duration::from_millis(2500)).await;
-    eventually("an idle node stays fresh", async || as_user().await.ok()).await;
+    eventually!("an idle node stays fresh", as_user().await).await;
     let mut wire = secured.kafka(1, &user).await;
 
     for node in secured.broker.cluster.nodes.split_off(1) {
         node.shutdown().await;
     }
-    let refused = eventually("the limit", async || as_user().await.err()).await;
+    let refused = eventually!("the limit", as_user().await.err()).await;
     assert_eq!(refused.code(), Code::Unavailable);
     assert!(
         refused.message().contains("auth.max_staleness"),

@@ -1,7 +1,8 @@
 //! What a group of the consumer protocol shows of topics that a user may not describe.
 
 use super::{Secured, X, acl};
-use crate::kafka::{Wire, eventually};
+use crate::kafka::Wire;
+use imprint_corpus::eventually;
 use imprint_proto::v1::{
     AclResource::{Group, Topic},
     AclRight::{Describe, Read},
@@ -35,7 +36,7 @@ async fn a_pattern_covers_the_topics_that_the_member_may_describe_now() {
 
     let mut beat = beat.with_member_epoch(joined.member_epoch);
     let mut await_topics = async |wire: &mut Wire, count| {
-        eventually("the assignment follows the rights", async || {
+        eventually!("the assignment follows the rights", {
             let response = wire.call(1, &beat).await;
             assert_eq!(response.error_code, 0);
             beat.member_epoch = response.member_epoch;

@@ -2,10 +2,11 @@
 
 use super::{Secured, X, quotas::set_quotas};
 use crate::kafka::{
-    batch, eventually, record,
+    batch, record,
     share_fetch::{ACCEPT, CLOSE, EARLIEST, Session, delivered, set_group_configs},
     topic_ids::id_of,
 };
+use imprint_corpus::eventually;
 use imprint_proto::v1::{
     AclResource::{Cluster, Group, Topic},
     AclRight::{Admin, Read, Write},
@@ -20,9 +21,9 @@ async fn a_member_id_gives_no_right_and_a_quota_holds_back_only_records() {
     let mut wire = secured.kafka(1, &admin).await;
     let configured = wire.call(1, &set_group_configs(X, &[EARLIEST])).await;
     assert_eq!(configured.responses[0].error_code, 0);
-    eventually("the leader takes two batches", async || {
+    eventually!("the leader takes two batches", {
         let (_, offset) = wire.produce(X, 0, batch(&[record(1, &[7; 1000])])).await;
-        (offset > 0).then_some(())
+        eventually::check(offset, |offset| *offset > 0)
     })
     .await;
     let mut session = Session::new(X, "m", id_of(&mut wire, X).await);

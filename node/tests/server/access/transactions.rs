@@ -1,8 +1,9 @@
 //! A producer id belongs to the users who may write to its transactional id.
 
 use super::{Secured, acl};
-use crate::kafka::{batch, eventually, record};
+use crate::kafka::{batch, record};
 use imprint_client::NewTopic;
+use imprint_corpus::eventually;
 use imprint_proto::v1::{
     AclResource::{Group, Topic, TransactionalId},
     AclRight::{Read, Write},
@@ -65,9 +66,11 @@ async fn offsets_and_batches_need_the_right_on_the_producers_transactional_id() 
         .with_producer_id(granted.producer_id)
         .with_producer_epoch(granted.producer_epoch)
         .with_group_id(m::GroupId("g".into()));
-    eventually("the group is added", async || {
-        (wire.call(3, &add).await.error_code == 0).then_some(())
-    })
+    eventually!(
+        "the group is added",
+        wire.call(3, &add).await.error_code,
+        |code| *code == 0
+    )
     .await;
 
     for (user, name, code) in [

@@ -1,8 +1,8 @@
 //! Credentials, revocation and what lists show.
 
 use super::{PASSWORD, Secured, X, acl, connect};
-use crate::kafka::eventually;
 use imprint_client::{Client, ClientError, Credentials};
+use imprint_corpus::eventually;
 use imprint_proto::v1::{
     self,
     AclResource::{Cluster, Group, Topic, TransactionalId},
@@ -250,17 +250,15 @@ async fn lists_and_their_page_tokens_show_only_what_the_caller_may_see() {
             offsets,
             ..Default::default()
         };
-        eventually("a group", async || {
-            groups.commit(all.request(commit.clone())).await.ok()
-        })
-        .await;
+        eventually!("a group", groups.commit(all.request(commit.clone())).await).await;
         let init = v1::InitTransactionsRequest {
             transactional_id: name.into(),
             ..Default::default()
         };
-        eventually("a transactional id", async || {
-            transactions.init(all.request(init.clone())).await.ok()
-        })
+        eventually!(
+            "a transactional id",
+            transactions.init(all.request(init.clone())).await
+        )
         .await;
     }
     let mut kafka = secured.kafka(1, &user).await;
@@ -326,10 +324,7 @@ async fn a_group_shows_only_the_topics_that_the_caller_may_describe() {
         offsets: offsets.into(),
         ..Default::default()
     };
-    eventually("a group", async || {
-        groups.commit(all.request(commit.clone())).await.ok()
-    })
-    .await;
+    eventually!("a group", groups.commit(all.request(commit.clone())).await).await;
     for (caller, visible) in [(&all, vec!["hidden", X]), (&user, vec![X])] {
         let request = caller.request(v1::DescribeGroupRequest { group: X.into() });
         let partitions = groups

@@ -1,6 +1,7 @@
 //! A topic that has many closed segments when compaction is turned on.
 
 use super::*;
+use imprint_corpus::eventually;
 use imprint_raft::journal::history::MAX_STEP_ROWS;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -24,8 +25,11 @@ async fn the_first_pass_covers_more_segments_than_one_step_adopts() {
     admin.update_topic("t", settings, Vec::new()).await.unwrap();
 
     let journal = cluster.journal(1).await;
-    let first_pass = async || journal.manifest().cleaned.first().copied();
-    let (clean_end, _) = eventually("a pass has ended", first_pass).await;
+    let (clean_end, _) = eventually!(
+        "a pass has ended",
+        journal.manifest().cleaned.first().copied()
+    )
+    .await;
     assert_eq!(clean_end, closed);
     cluster.stop(&NODES).await;
 }

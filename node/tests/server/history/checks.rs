@@ -1,6 +1,7 @@
 //! What `verify`, `can-stop`, health and the offline tools say about history.
 
 use super::*;
+use imprint_corpus::eventually;
 use imprint_raft::{
     disk::{InlineOffload, Io, RealDisk},
     offline::{
@@ -38,7 +39,7 @@ impl Cluster {
     }
 
     pub(super) async fn verify(&self) -> v1::PartitionVerification {
-        eventually("every replica is compared", async || {
+        eventually!("every replica is compared", {
             let admin = self.client.admin();
             let verified = admin.verify("t", Duration::from_secs(30)).await;
             verified.ok()?.pop().filter(|found| !found.incomplete)
@@ -59,10 +60,10 @@ impl Cluster {
 
     /// Repeats a command, which must never succeed, until its error contains `why`.
     pub(super) async fn wait_refused(&self, line: &str, why: &str) {
-        eventually(why, async || {
+        eventually!(why, {
             let error = self.imprint(line).unwrap_err();
             eprintln!("{line}: {error}");
-            error.contains(why).then_some(())
+            error.contains(why)
         })
         .await;
     }
@@ -91,7 +92,7 @@ async fn a_damaged_file_fails_verify_and_blocks_a_stop_until_it_is_repaired_or_g
             .ok()
             .filter(|reply| reply.can_stop)
     };
-    eventually("a node can stop", can_stop).await;
+    eventually!("a node can stop", can_stop().await).await;
 
     let name = files[0].file_name().unwrap().to_str().unwrap();
     let intact = fs::read(&files[0]).unwrap();
@@ -102,8 +103,7 @@ async fn a_damaged_file_fails_verify_and_blocks_a_stop_until_it_is_repaired_or_g
         !verified.equal && problem.contains("node 2") && problem.contains(name),
         "{verified:?}"
     );
-    let is_equal = async || cluster.verify().await.equal.then_some(());
-    eventually("the file is repaired", is_equal).await;
+    eventually!("the file is repaired", cluster.verify().await.equal).await;
     assert!(fs::read(&files[1]).unwrap() == intact);
 
     let lost = cluster.journal(1).await.manifest().rows[0].offsets();
@@ -125,22 +125,25 @@ async fn a_damaged_file_fails_verify_and_blocks_a_stop_until_it_is_repaired_or_g
         flip_bit(file);
     }
     assert!(!cluster.verify().await.equal);
-    eventually("every replica says that it is stuck", async || {
+    eventually!("every replica says that it is stuck", {
         let replicas = cluster.partition().await.replicas;
         let is_stuck =
             |error: &str| error.starts_with("lacks 1 history file") && error.contains("stuck");
-        replicas
-            .iter()
-            .all(|one| is_stuck(&one.error))
-            .then_some(())
+        replicas.iter().all(|one| is_stuck(&one.error))
     })
     .await;
-    let blockers = admin.can_stop(&[1]).await.unwrap().blockers;
-    let is_told = |blocker: &String| blocker.contains("node 2 lacks history files");
-    assert!(blockers.iter().any(is_told), "{blockers:?}");
-    let problems = admin.status().await.unwrap().problems;
-    let is_told = |problem: &String| problem.contains("lacks 1 history file");
-    assert!(problems.iter().any(is_told), "{problems:?}");
+    eventually!("the blockers and problems say so too", {
+        let blockers = admin.can_stop(&[1]).await.unwrap().blockers;
+        let problems = admin.status().await.unwrap().problems;
+        eventually::check(
+            (blockers.concat(), problems.concat()),
+            |(blockers, problems)| {
+                blockers.contains("node 2 lacks history files")
+                    && problems.contains("lacks 1 history file")
+            },
+        )
+    })
+    .await;
     let problem = cluster.verify().await.problem;
     assert!(problem.contains("imprint topic give-up"), "{problem}");
 
@@ -152,14 +155,15 @@ async fn a_damaged_file_fails_verify_and_blocks_a_stop_until_it_is_repaired_or_g
         .await;
     cluster.start(&[away]).await;
     assert!(!cluster.verify().await.equal);
-    let listed = eventually("every replica has looked for the file", async || {
-        cluster.imprint("topic give-up t -p 0 --dry-run").ok()
+    eventually!("every replica has looked for the file", {
+        let listed = cluster.imprint("topic give-up t -p 0 --dry-run");
+        let listed = listed.unwrap_or_default();
+        let problems = admin.status().await.unwrap().problems.concat();
+        eventually::check((listed, problems), |(listed, problems)| {
+            listed.contains(&format!("{lost:?}")) && problems.contains("imprint topic give-up")
+        })
     })
     .await;
-    assert!(listed.contains(&format!("{lost:?}")), "{listed}");
-    let problems = admin.status().await.unwrap().problems;
-    let is_told = |problem: &String| problem.contains("imprint topic give-up");
-    assert!(problems.iter().any(is_told), "{problems:?}");
     cluster.wait_refused(&give_up, "--yes --yes").await;
     let more = format!(
         "topic give-up t -p 0 --lose-offsets 0..{} -yy",
@@ -172,7 +176,7 @@ async fn a_damaged_file_fails_verify_and_blocks_a_stop_until_it_is_repaired_or_g
     let damaged = fs::read(&files[0]).unwrap();
     cluster.imprint(&format!("{give_up} -y")).unwrap();
     for (node, file) in NODES.into_iter().zip(&files) {
-        let is_quarantined = async || {
+        eventually!("the damaged file is kept", {
             let mut aside = fs::read_dir(data_of(file).join("quarantine"))
                 .ok()?
                 .flatten();
@@ -180,8 +184,8 @@ async fn a_damaged_file_fails_verify_and_blocks_a_stop_until_it_is_repaired_or_g
                 entry.file_name().to_string_lossy().contains("-given-up-")
                     && fs::read(entry.path()).unwrap() == damaged
             })
-        };
-        eventually("the damaged file is kept", is_quarantined).await;
+        })
+        .await;
         assert!(
             cluster.committed_by_kafka(node, 0..end).await == kept,
             "node {node}"
@@ -189,7 +193,7 @@ async fn a_damaged_file_fails_verify_and_blocks_a_stop_until_it_is_repaired_or_g
     }
     assert!(read(&cluster.client, "t").await == kept);
     assert!(cluster.verify().await.equal);
-    eventually("a node can stop", can_stop).await;
+    eventually!("a node can stop", can_stop().await).await;
     cluster
         .wait_refused(&format!("{give_up} -y"), "reports no lost file")
         .await;

@@ -3,6 +3,7 @@
 use super::*;
 use crate::kafka::{batch, record};
 use bytes::Bytes;
+use imprint_corpus::eventually;
 use std::time::Duration;
 
 /// A record as a Kafka consumer gets it: offset, key, and value unless it is a tombstone.
@@ -29,7 +30,7 @@ impl Cluster {
             (record.key, record.value) = (Some(key.clone().into()), value.clone().map(Into::into));
             record
         }));
-        let base = eventually("the leader takes the batch", async || {
+        let base = eventually!("the leader takes the batch", {
             let described = self.client.admin().describe_partitions("t").await.ok()?;
             let leader = Some(described[0].leader_node).filter(|id| self.nodes.contains_key(id))?;
             let (code, base) = self
@@ -49,14 +50,14 @@ impl Cluster {
     pub(super) async fn compact(&self) {
         let admin = self.client.admin();
         let asked = admin.compact_topic("t", &[]).await.unwrap();
-        eventually("the topic is compacted", async || {
+        eventually!("the topic is compacted", {
             let now = admin
                 .compaction_progress("t", &asked)
                 .await
                 .unwrap()
                 .remove(0);
             assert_eq!((&now.reason[..], &now.failure[..]), ("", ""));
-            (now.clean_offset >= asked[0].target_offset).then_some(())
+            eventually::check(now.clean_offset, |found| *found >= asked[0].target_offset)
         })
         .await;
     }
@@ -82,8 +83,11 @@ impl Cluster {
         let mut expected = Vec::from_iter(table.values().cloned());
         expected.sort();
         for node in self.nodes.keys().copied() {
-            let is_equal = async || (self.entries(node).await? == expected).then_some(());
-            eventually("each replica has only the table", is_equal).await;
+            eventually!(
+                "each replica has only the table",
+                (self.entries(node).await? == expected).then_some(())
+            )
+            .await;
         }
     }
 }
@@ -144,7 +148,7 @@ async fn every_replica_ends_with_the_same_table_and_files_even_one_that_missed_t
     cluster.alter(&[("max_compaction_lag_ms", "100")]).await;
     table.remove(&b"k39"[..]);
     cluster.wait_for_only(&table).await;
-    eventually("the replicas have equal files", async || {
+    eventually!("the replicas have equal files", {
         let mut files = BTreeSet::new();
         for node in NODES {
             let journal = cluster.journal(node).await;
@@ -185,13 +189,11 @@ async fn nothing_is_removed_while_compaction_is_off_or_within_the_minimum_lag() 
 
     cluster.alter(&[("compaction", "true")]).await;
     let asked = admin.compact_topic("t", &[0]).await.unwrap();
-    eventually("the request says what it waits for", async || {
-        let now = admin.compaction_progress("t", &asked).await.unwrap();
-        now[0]
-            .waiting_for
-            .contains("min_compaction_lag_ms")
-            .then_some(())
-    })
+    eventually!(
+        "the request says what it waits for",
+        admin.compaction_progress("t", &asked).await.unwrap(),
+        |now| now[0].waiting_for.contains("min_compaction_lag_ms")
+    )
     .await;
     assert_eq!(cluster.entries(leader).await.unwrap().len(), 6);
 

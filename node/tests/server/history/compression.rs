@@ -1,6 +1,7 @@
 //! The setting `compress_history`, alone and with retention, compaction and tiering.
 
 use super::{compaction::values, tiering::objects, *};
+use imprint_corpus::eventually;
 use imprint_raft::journal::history::Catalog;
 use std::{fs, path::Path};
 
@@ -10,17 +11,20 @@ impl Cluster {
         let mut catalogs = Vec::new();
         for node in self.nodes.keys().copied() {
             let journal = self.journal(node).await;
-            let is_compressed = async || {
-                let catalog = journal.catalog();
-                let files = fs::read_dir(journal.history_dir()).ok()?.count();
-                let mut rows = catalog.rows.iter();
-                let has_all = rows.all(|row| {
-                    catalog.expansion(row.segment.hash).is_some() && journal.read_row(row).is_ok()
-                });
-                (catalog.end() >= end && has_all && files == 2 + 2 * catalog.rows.len())
-                    .then_some(catalog)
-            };
-            catalogs.push(eventually("every file is compressed", is_compressed).await);
+            catalogs.push(
+                eventually!("every file is compressed", {
+                    let catalog = journal.catalog();
+                    let files = fs::read_dir(journal.history_dir()).ok()?.count();
+                    let mut rows = catalog.rows.iter();
+                    let has_all = rows.all(|row| {
+                        catalog.expansion(row.segment.hash).is_some()
+                            && journal.read_row(row).is_ok()
+                    });
+                    (catalog.end() >= end && has_all && files == 2 + 2 * catalog.rows.len())
+                        .then_some(catalog)
+                })
+                .await,
+            );
             self.wait_adopted(node, end).await;
         }
         assert!(catalogs.iter().all(|one| one.rows == catalogs[0].rows));
@@ -190,8 +194,11 @@ async fn compaction_erases_a_value_from_compressed_files_and_keeps_them_compress
         leader.expansion(row.segment.hash).is_some() && row.generation > first.rows[0].generation
     );
     cluster.wait_for_only(&table).await;
-    let is_erased = async || (!holds(cluster.dir.path(), "a private value")).then_some(());
-    eventually("no file has the value", is_erased).await;
+    eventually!(
+        "no file has the value",
+        !holds(cluster.dir.path(), "a private value")
+    )
+    .await;
     cluster.stop(&NODES).await;
 }
 

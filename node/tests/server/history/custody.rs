@@ -2,6 +2,7 @@
 
 use super::tiering::objects;
 use super::*;
+use imprint_corpus::eventually;
 use std::{fs, path::Path, process::Command};
 
 fn copy(from: &Path, to: &Path) {
@@ -28,15 +29,14 @@ impl Cluster {
     }
 
     async fn wait_problem(&self, text: &str) {
-        eventually(text, async || {
+        eventually!(text, {
             let problems = self
                 .nodes
                 .values()
                 .flat_map(|node| node.core().status("default").problems);
-            Vec::from_iter(problems)
-                .concat()
-                .contains(text)
-                .then_some(())
+            eventually::check(Vec::from_iter(problems).concat(), |found| {
+                found.contains(text)
+            })
         })
         .await;
     }
@@ -169,10 +169,7 @@ async fn a_lost_object_keeps_no_other_partition_from_a_backup_and_none_once_it_i
         "topic give-up t -p 0 --lose-offsets {:?} -yy",
         row.offsets()
     );
-    eventually("the file is given up", async || {
-        cluster.imprint(&give_up).ok()
-    })
-    .await;
+    eventually!("the file is given up", cluster.imprint(&give_up)).await;
     cluster
         .imprint(&format!("backup {vault} --keep 1"))
         .unwrap();
@@ -224,10 +221,7 @@ async fn compaction_and_deletes_that_cannot_progress_show_in_health() {
         "{metrics}"
     );
     fs::remove_dir_all(&stuck).unwrap();
-    eventually("health passes", async || {
-        cluster.imprint("cluster health").ok()
-    })
-    .await;
+    eventually!("health passes", cluster.imprint("cluster health")).await;
     cluster.stop(&NODES).await;
 }
 
@@ -280,9 +274,10 @@ async fn the_url_changes_only_once_every_object_is_verified_at_the_new_one() {
     cluster.wait_problem("verified at a new URL").await;
     assert_eq!(objects(&old), held);
     copy(&old, &new);
-    eventually("the URL changes", async || {
+    eventually!(
+        "the URL changes",
         (admin.tiering().await.ok()?.url == new_url).then_some(())
-    })
+    )
     .await;
 
     fs::remove_dir_all(&old).unwrap();

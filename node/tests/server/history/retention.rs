@@ -1,17 +1,18 @@
 //! With `compact,delete`, retention removes history files as it does segments.
 
 use super::{compaction::values, *};
+use imprint_corpus::eventually;
 
 impl Cluster {
     /// Waits until every replica starts at `start`, and has no file of an earlier row.
     pub(super) async fn wait_for_start(&self, start: u64) {
         for node in NODES {
             let journal = self.journal(node).await;
-            eventually("the replica has dropped the expired files", async || {
+            eventually!("the replica has dropped the expired files", {
                 let manifest = journal.manifest();
                 let files = std::fs::read_dir(journal.history_dir()).unwrap().count();
                 let has_only_rows = files == 2 + 2 * manifest.rows.len();
-                (journal.log_start() == start && has_only_rows).then_some(())
+                journal.log_start() == start && has_only_rows
             })
             .await;
         }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::cluster::page;
+use imprint_corpus::eventually;
 use kafka_protocol::ResponseError;
 use serde_json::Value;
 use std::{
@@ -42,7 +43,7 @@ impl Cluster {
     pub(super) async fn tier_all(&self) -> v1::PartitionDescription {
         self.alter(&[("tiered", "true"), ("local_retention_ms", "0")])
             .await;
-        eventually("every replica has evicted everything", async || {
+        eventually!("every replica has evicted everything", {
             let partition = self.partition().await;
             let is_evicted = |replica: &v1::ReplicaDescription| {
                 let history = replica.history.as_ref();
@@ -50,6 +51,7 @@ impl Cluster {
                 replica.bytes == 0
                     && history.is_some_and(|at| at.local_start_offset == partition.end_offset)
             };
+
             partition
                 .replicas
                 .iter()
@@ -64,7 +66,7 @@ impl Cluster {
         let topic = ListOffsetsTopic::default().with_name(topic_name("t"));
         let request =
             ListOffsetsRequest::default().with_topics(vec![topic.with_partitions(vec![wanted])]);
-        eventually("the leader answers", async || {
+        eventually!("the leader answers", {
             let mut wire = self.connect(self.partition().await.leader_node).await;
             let found = wire.call(9, &request).await.topics[0].partitions.remove(0);
             (found.error_code == 0).then_some(found.offset)
@@ -87,11 +89,12 @@ impl Cluster {
             at_node: Some(node),
             ..Default::default()
         };
-        eventually("the poll names an object", async || {
+        eventually!("the poll names an object", {
             let status = log.poll(request.clone()).await.unwrap_err();
             assert_eq!(status.code(), tonic::Code::Unavailable, "{status}");
-            let message = status.message().to_owned();
-            (message.contains(".seg") || message.contains(".idx")).then_some(message)
+            eventually::check(status.message().to_owned(), |message| {
+                message.contains(".seg") || message.contains(".idx")
+            })
         })
         .await
     }
@@ -160,8 +163,12 @@ async fn evicted_segments_read_as_before_and_their_objects_go_with_them() {
         .imprint(&format!("restore {} --topic t --as copy", vault.display()))
         .unwrap();
     assert!(read(&cluster.client, "copy").await == committed);
-    let has_more = async || (objects(&cluster.bucket()).len() > stored.len()).then_some(());
-    eventually("the copy is uploaded", has_more).await;
+    eventually!(
+        "the copy is uploaded",
+        objects(&cluster.bucket()).len(),
+        |count| *count > stored.len()
+    )
+    .await;
     let admin = cluster.client.admin();
     admin.delete_topic("copy").await.unwrap();
 
@@ -179,12 +186,20 @@ async fn evicted_segments_read_as_before_and_their_objects_go_with_them() {
     cluster.stop(&NODES).await;
     cluster.start(&NODES).await;
     cluster.assert_serves(&batches, &committed).await;
-    let only_own = async || (objects(&cluster.bucket()) == stored).then_some(());
-    eventually("the deleted topic's objects are gone", only_own).await;
+    eventually!(
+        "the deleted topic's objects are gone",
+        objects(&cluster.bucket()),
+        |objects| *objects == stored
+    )
+    .await;
 
     cluster.alter(&[("retention_ms", "1")]).await;
-    let is_empty = async || objects(&cluster.bucket()).is_empty().then_some(());
-    eventually("the expired objects are gone", is_empty).await;
+    eventually!(
+        "the expired objects are gone",
+        objects(&cluster.bucket()),
+        |objects| objects.is_empty()
+    )
+    .await;
     cluster.stop(&NODES).await;
 }
 
@@ -218,7 +233,7 @@ async fn an_outage_delays_only_remote_reads_and_a_lost_object_is_named() {
     let mut request = fetch_request("t", &[0], 0);
     request.topics.extend(fetch_request("live", &[0], 0).topics);
     let mut wire = cluster.connect(1).await;
-    eventually("a fetch has the error and the other topic", async || {
+    eventually!("a fetch has the error and the other topic", {
         let response = wire.call(12, &request).await;
         let [remote, live] = [0, 1].map(|at| &response.responses[at].partitions[0]);
         assert!(
@@ -228,16 +243,17 @@ async fn an_outage_delays_only_remote_reads_and_a_lost_object_is_named() {
                 .is_none_or(|records| records.is_empty())
         );
         let has_failed = remote.error_code == ResponseError::KafkaStorageError.code();
-        (has_failed && live.error_code == 0 && records_in(live).len() == 1).then_some(())
+        has_failed && live.error_code == 0 && records_in(live).len() == 1
     })
     .await;
-    let lagging = eventually("the failed upload is reported", async || {
+    let lagging = eventually!("the failed upload is reported", {
         let partition = cluster.partition().await;
         let status = cluster.nodes[&partition.leader_node]
             .core()
             .status("default");
         // The description is older than the status, and may be from before the segment was closed.
         let is_reported = status.problems.concat().contains("cannot upload");
+
         (is_reported && partition.upload_lag_bytes > 0).then_some(partition)
     })
     .await;
@@ -284,10 +300,11 @@ async fn an_outage_delays_only_remote_reads_and_a_lost_object_is_named() {
     // Retention needs no bucket.
     fs::rename(cluster.bucket(), &away).unwrap();
     cluster.alter(&[("retention_ms", "1")]).await;
-    eventually("everything expires", async || {
-        let partition = cluster.partition().await;
-        (partition.start_offset == partition.end_offset).then_some(())
-    })
+    eventually!(
+        "everything expires",
+        cluster.partition().await,
+        |partition| partition.start_offset == partition.end_offset
+    )
     .await;
     cluster.stop(&NODES).await;
 }
@@ -360,8 +377,10 @@ async fn a_restored_cluster_leaves_the_bucket_alone_until_it_is_resumed_and_purg
 
     admin.delete_topic("t").await.unwrap();
     cluster.json("cluster tiering --purge --yes");
-    let is_empty = async || objects(&cluster.bucket()).is_empty().then_some(());
-    eventually("no object stays", is_empty).await;
+    eventually!("no object stays", objects(&cluster.bucket()), |objects| {
+        objects.is_empty()
+    })
+    .await;
     cluster.stop(&NODES).await;
 }
 
@@ -438,10 +457,11 @@ async fn bad_buckets_and_settings_are_refused_with_their_cause() {
         url: cluster.bucket().display().to_string(),
         ..Default::default()
     };
-    eventually("the node that is down is named", async || {
-        let status = operations.set_tiering(request.clone()).await.unwrap_err();
-        status.message().contains("node 3 must prove").then_some(())
-    })
+    eventually!(
+        "the node that is down is named",
+        operations.set_tiering(request.clone()).await.unwrap_err(),
+        |status| status.message().contains("node 3 must prove")
+    )
     .await;
     cluster.stop(&[1, 2]).await;
 }
@@ -462,7 +482,11 @@ async fn indexes_that_the_bucket_has_lost_are_rebuilt_and_uploaded_again() {
     indexes().for_each(|path| fs::remove_file(path).unwrap());
     cluster.start(&NODES).await;
     assert!(read(&cluster.client, "t").await == committed);
-    let are_back = async || (contents() == before).then_some(());
-    eventually("the bucket has the indexes again", are_back).await;
+    eventually!(
+        "the bucket has the indexes again",
+        contents(),
+        |contents| *contents == before
+    )
+    .await;
     cluster.stop(&NODES).await;
 }

@@ -1,8 +1,9 @@
 //! The command line and the console on a partition with packed batches.
 
-use super::{Broker, batch, codecs, eventually, fetch_request, record};
+use super::{Broker, batch, codecs, fetch_request, record};
 use crate::console;
 use bytes::Bytes;
+use imprint_corpus::eventually;
 use serde_json::{Value, json};
 use std::{
     path::Path,
@@ -52,7 +53,7 @@ fn values(offsets: std::ops::Range<usize>) -> Vec<String> {
 /// The batch that holds an offset.
 async fn fetch(broker: &Broker, offset: usize) -> Bytes {
     let request = fetch_request(TOPIC, &[0], offset as i64);
-    eventually("the batch is served", async || {
+    eventually!("the batch is served", {
         let data = broker.connect().await.fetch(12, &request).await;
         codecs::take_batch(&mut data.records?)
     })
@@ -60,9 +61,11 @@ async fn fetch(broker: &Broker, offset: usize) -> Bytes {
 }
 
 async fn produce(broker: &Broker, batch: &Bytes) {
-    eventually("the leader stores the batch", async || {
+    eventually!("the leader stores the batch", {
         let mut wire = broker.connect().await;
-        (wire.produce(TOPIC, 0, batch.clone()).await.0 == 0).then_some(())
+        eventually::check(wire.produce(TOPIC, 0, batch.clone()).await.0, |found| {
+            *found == 0
+        })
     })
     .await;
 }

@@ -1,6 +1,7 @@
 //! The limits on transactional ids, open transactions and consumer groups, and how reaching one shows.
 
 use super::*;
+use imprint_corpus::eventually;
 use imprint_node::{failure::Failure, forward::CallContext};
 use kafka_protocol::{
     ResponseError::*,
@@ -34,8 +35,12 @@ async fn start(partitions: u32, settings: &[(&str, &str)]) -> (Broker, Wire) {
         let find = FindCoordinatorRequest::default()
             .with_key((key / 2).to_string().into())
             .with_key_type(key % 2);
-        let found = async || (wire.call(3, &find).await.error_code == 0).then_some(());
-        eventually("a coordinator", found).await;
+        eventually!(
+            "a coordinator",
+            wire.call(3, &find).await.error_code,
+            |code| *code == 0
+        )
+        .await;
     }
     (broker, wire)
 }
@@ -51,8 +56,10 @@ pub async fn metric(broker: &Broker, series: &str) -> Option<u64> {
 }
 
 async fn wait_for_metric(broker: &Broker, series: &str, value: u64) {
-    let is_there = async || (metric(broker, series).await == Some(value)).then_some(());
-    eventually(series, is_there).await;
+    eventually!(series, metric(broker, series).await, |found| {
+        *found == Some(value)
+    })
+    .await;
 }
 
 /// How often an API answered with this error.
@@ -103,10 +110,12 @@ impl Producer {
             .with_v3_and_below_producer_id(self.id)
             .with_v3_and_below_producer_epoch(self.epoch)
             .with_v3_and_below_topics(vec![topic]);
-        eventually("the last transaction completes", async || {
+        eventually!("the last transaction completes", {
             let topics = wire.call(3, &request).await.results_by_topic_v3_and_below;
-            let code = topics[0].results_by_partition[0].partition_error_code;
-            (code != ConcurrentTransactions.code()).then_some(code)
+            eventually::check(
+                topics[0].results_by_partition[0].partition_error_code,
+                |code| *code != ConcurrentTransactions.code(),
+            )
         })
         .await
     }

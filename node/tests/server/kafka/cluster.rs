@@ -1,6 +1,7 @@
 //! Metadata, leader epochs and follower fetching.
 
 use super::*;
+use imprint_corpus::eventually;
 use kafka_protocol::messages::{
     ApiKey, ApiVersionsRequest, DescribeClusterRequest, MetadataRequest,
     OffsetForLeaderEpochRequest,
@@ -24,7 +25,7 @@ async fn describe(wire: &mut Wire, topic: &str) -> MetadataResponseTopic {
 
 /// Writes one record to `t`, in an epoch after `after`. Returns the leader and its epoch.
 async fn produce_at_leader(broker: &Broker, wire: &mut Wire, after: i32) -> (i32, i32) {
-    eventually("a leader stores the record", async || {
+    eventually!("a leader stores the record", {
         let partition = describe(wire, "t").await.partitions.pop()?;
         let leader =
             Some(partition.leader_id.0).filter(|id| *id > 0 && partition.leader_epoch > after)?;
@@ -121,7 +122,7 @@ async fn clients_are_routed_by_listener_rack_and_epoch() {
         broker.cluster.nodes[0].kafka_addresses()[1].1.port
     ))
     .await;
-    eventually("every broker and leader is listed", async || {
+    eventually!("every broker and leader is listed", {
         let brokers = wire
             .call(0, &DescribeClusterRequest::default())
             .await
@@ -131,8 +132,7 @@ async fn clients_are_routed_by_listener_rack_and_epoch() {
         let led = partitions
             .iter()
             .filter(|partition| partition.replica_nodes == [partition.leader_id]);
-        (hosts.eq(["node-1.invalid", "node-2.invalid", "node-3.invalid"]) && led.count() == 3)
-            .then_some(())
+        hosts.eq(["node-1.invalid", "node-2.invalid", "node-3.invalid"]) && led.count() == 3
     })
     .await;
     assert_eq!(describe(&mut wire, "typo").await.error_code, 3);
@@ -152,10 +152,11 @@ async fn clients_are_routed_by_listener_rack_and_epoch() {
     let in_rack = request
         .clone()
         .with_rack_id(format!("rack-{follower}").into());
-    let fetched = eventually("the follower in the client's rack serves", async || {
+    let fetched = eventually!("the follower in the client's rack serves", {
         let preferred = at_leader.fetch(11, &in_rack).await.preferred_read_replica.0;
-        Some(at_follower.fetch(11, &in_rack).await)
-            .filter(|fetched| preferred == follower && fetched.error_code == 0)
+        eventually::check(at_follower.fetch(11, &in_rack).await, |fetched| {
+            preferred == follower && fetched.error_code == 0
+        })
     })
     .await;
     assert_eq!(records_in(&fetched).len(), 1);

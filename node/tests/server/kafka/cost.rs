@@ -1,6 +1,7 @@
 //! The allocations for one small record. The tests of Raft's pacing bound its calls between nodes.
 
-use super::{Broker, batch, eventually, fetch_request, record};
+use super::{Broker, batch, fetch_request, record};
+use imprint_corpus::eventually;
 use imprint_corpus::memory::{Counting, allocations};
 
 #[global_allocator]
@@ -14,7 +15,7 @@ async fn writing_replicating_and_reading_a_record_takes_few_allocations() {
     let broker = Broker::start_with(3, &[]).await;
     broker.create_topic("t", 1).await;
     let (records, mut node) = (batch(&[record(0, &[7; 100])]), 0);
-    let mut wire = eventually("the leader takes a write", async || {
+    let mut wire = eventually!("the leader takes a write", {
         node = node % 3 + 1;
         let mut wire = broker.connect_to(node).await;
         (wire.produce("t", 0, records.clone()).await.0 == 0).then_some(wire)

@@ -1,6 +1,7 @@
 //! Leader epochs of a re-created topic.
 
 use super::*;
+use imprint_corpus::eventually;
 use kafka_protocol::messages::{
     ListOffsetsRequest, MetadataRequest, OffsetForLeaderEpochRequest,
     list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
@@ -34,9 +35,11 @@ async fn a_recreated_topic_has_a_higher_epoch_in_every_response() {
     let mut previous = 0;
     for _ in 0..3 {
         broker.create_topic("t", 1).await;
-        eventually("the leader stores a record", async || {
-            (wire.produce("t", 0, batch(&[record(5, b"v")])).await.0 == 0).then_some(())
-        })
+        eventually!(
+            "the leader stores a record",
+            wire.produce("t", 0, batch(&[record(5, b"v")])).await.0,
+            |found| *found == 0
+        )
         .await;
         let all = MetadataRequest::default().with_topics(None);
         let epoch = wire.call(12, &all).await.topics[0].partitions[0].leader_epoch;

@@ -1,6 +1,7 @@
 //! Fetch sessions. The oracle compares their protocol with Kafka's; the bounds are Imprint's own.
 
 use super::{topic_ids::id_of, *};
+use imprint_corpus::eventually;
 use kafka_protocol::messages::{FetchResponse, fetch_request::ForgottenTopic};
 use uuid::Uuid;
 
@@ -82,10 +83,12 @@ impl Session {
 async fn idle_session(wire: &mut Wire, partitions: i32, offset: i64) -> Session {
     let mut session = Session::new(wire, "t", 18).await;
     let all: Vec<_> = (0..partitions).map(|index| (index, offset)).collect();
-    eventually("every partition is served", async || {
+    eventually!("every partition is served", {
         (session.id, session.epoch) = (0, 0);
-        let news = session.fetch(wire, &all).await.expect("a session");
-        news.iter().all(|(_, records)| *records == 0).then_some(())
+        eventually::check(
+            session.fetch(wire, &all).await.expect("a session"),
+            |news| news.iter().all(|(_, records)| *records == 0),
+        )
     })
     .await;
     assert_eq!(session.fetch(wire, &[]).await, Ok(vec![]));
@@ -263,7 +266,7 @@ async fn an_idle_partition_reports_a_new_leader_to_a_waiting_fetch() {
     let broker = Broker::start_with(3, &[("balance.leaders", "false")]).await;
     broker.create_topic("t", 1).await;
     let mut wire = broker.connect().await;
-    let (mut session, leader) = eventually("a session in the current epoch", async || {
+    let (mut session, leader) = eventually!("a session in the current epoch", {
         // Every term is above 0, so the answer names the leader.
         let mut session = Session::new(&mut wire, "t", 18).await;
         let mut request = session.request(&[(0, 0)], &[]);
@@ -271,6 +274,7 @@ async fn an_idle_partition_reports_a_new_leader_to_a_waiting_fetch() {
         let leader = wire.fetch(18, &request).await.current_leader;
         request.topics[0].partitions[0].current_leader_epoch = leader.leader_epoch;
         let news = session.note(&wire.call(18, &request).await);
+
         (leader.leader_id.0 > 0 && news == Ok(vec![(0, 0)]))
             .then_some((session, leader.leader_id.0))
     })
@@ -353,9 +357,9 @@ async fn an_abandoned_session_gives_way() {
     let mut second = first.clone();
     first.fetch(&mut wire, &[(0, 0)]).await.expect("a session");
     let mut wire = broker.connect().await;
-    eventually("there is room", async || {
+    eventually!("there is room", {
         second.fetch(&mut wire, &[(0, 0)]).await.expect("answered");
-        (second.id != 0).then_some(())
+        eventually::check(second.id, |id| *id != 0)
     })
     .await;
     assert_eq!(first.fetch(&mut wire, &[]).await, Err(NOT_FOUND));

@@ -8,6 +8,7 @@ mod share;
 
 use super::{Broker, Wire};
 use bytes::Bytes;
+use imprint_corpus::eventually;
 use kafka_protocol::{
     ResponseError::*,
     messages::{
@@ -20,7 +21,6 @@ use kafka_protocol::{
         *,
     },
 };
-use std::time::Duration;
 
 /// Version 0 of the consumer protocol: topic `t`, and its partition 1.
 const SUBSCRIPTION: Bytes = Bytes::from_static(b"\0\0\0\0\0\x01\0\x01t\0\0\0\0");
@@ -130,13 +130,10 @@ impl Member {
     }
 
     async fn heartbeat_until_error(&mut self) -> i16 {
-        for _ in 0..2000 {
-            match self.heartbeat().await {
-                0 => tokio::time::sleep(Duration::from_millis(20)).await,
-                code => return code,
-            }
-        }
-        panic!("heartbeats keep succeeding");
+        eventually!("a heartbeat fails", self.heartbeat().await, |code| {
+            *code != 0
+        })
+        .await
     }
 
     async fn leave(&mut self) -> i16 {

@@ -2,6 +2,7 @@
 
 use super::*;
 use imprint_client::{ConsumerOptions, NewMessage, ProducerOptions, UserHeader};
+use imprint_corpus::eventually;
 use kafka_protocol::messages::{
     InitProducerIdRequest, ListOffsetsRequest,
     list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
@@ -13,9 +14,11 @@ pub async fn with_topic(partitions: u32) -> (Broker, Wire) {
     let mut wire = broker.connect().await;
     for index in 0..partitions as i32 {
         let request = fetch_request("t", &[index], 0).with_max_wait_ms(0);
-        eventually("the leader serves", async || {
-            (wire.fetch(12, &request).await.error_code == 0).then_some(())
-        })
+        eventually!(
+            "the leader serves",
+            wire.fetch(12, &request).await.error_code,
+            |code| *code == 0
+        )
         .await;
     }
     (broker, wire)
@@ -176,9 +179,11 @@ async fn a_batch_after_a_failed_lookup_gets_a_retriable_error() {
     assert_eq!(wire.produce("late", 0, numbered(0)).await, (3, -1));
     broker.create_topic("late", 1).await;
     let request = fetch_request("late", &[0], 0).with_max_wait_ms(0);
-    eventually("the leader serves", async || {
-        (wire.fetch(12, &request).await.error_code == 0).then_some(())
-    })
+    eventually!(
+        "the leader serves",
+        wire.fetch(12, &request).await.error_code,
+        |code| *code == 0
+    )
     .await;
     for (sequence, expected) in [(1, (6, -1)), (0, (0, 0)), (1, (0, 1)), (5, (45, -1))] {
         assert_eq!(wire.produce("late", 0, numbered(sequence)).await, expected);
@@ -222,9 +227,11 @@ async fn pipelined_batches_keep_their_order_also_without_acks() {
         wire.send(9, &request(number).with_acks(0)).await;
     }
     wire = broker.connect().await;
-    eventually("all is stored", async || {
-        (offset_at(&mut wire, 7, -1).await.0 == 200).then_some(())
-    })
+    eventually!(
+        "all is stored",
+        offset_at(&mut wire, 7, -1).await.0,
+        |found| *found == 200
+    )
     .await;
     let records = records_in(&wire.fetch(12, &fetch_request("t", &[0], 0)).await);
     assert!(records.iter().map(|record| record.timestamp).eq(0..200));
@@ -299,14 +306,14 @@ async fn list_offsets_checks_its_version_and_lets_tools_ask_followers() {
         let request = ListOffsetsRequest::default()
             .with_replica_id(replica.into())
             .with_topics(vec![topic]);
-        eventually("both replicas answer", async || {
+        eventually!("both replicas answer", {
             let mut codes = Vec::new();
             for node in [1, 2] {
                 let response = broker.connect_to(node).await.call(version, &request).await;
                 codes.push(response.topics[0].partitions[0].error_code);
             }
             codes.sort_unstable();
-            (codes == expected).then_some(())
+            eventually::check(codes, |codes| *codes == expected)
         })
         .await;
     }

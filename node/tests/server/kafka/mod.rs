@@ -372,17 +372,3 @@ pub fn fetch_request(topic: &str, partitions: &[i32], offset: i64) -> FetchReque
         .with_max_wait_ms(30_000)
         .with_topics(vec![topic])
 }
-
-pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
-    loop {
-        if let Some(found) = look().await {
-            return found;
-        }
-        assert!(
-            tokio::time::Instant::now() < deadline,
-            "not in time: {what}"
-        );
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}

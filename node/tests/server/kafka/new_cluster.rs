@@ -1,6 +1,7 @@
 //! A new cluster reaches its logical version before it is ready.
 
-use super::{Broker, batch, eventually, record};
+use super::{Broker, batch, record};
+use imprint_corpus::eventually;
 use imprint_node::{
     dev,
     node::{Node, RunningNode},
@@ -38,11 +39,11 @@ async fn kafka_is_served_though_a_node_stops_as_soon_as_three_are_ready() {
     assert_eq!(versions.finalized_features_epoch, i64::from(LATEST));
     broker.create_topic("t", 1).await;
     let mut node = 0;
-    eventually("a survivor takes a write", async || {
+    eventually!("a survivor takes a write", {
         node = node % 2 + 1;
         let mut wire = broker.connect_to(node).await;
         let (error, _) = wire.produce("t", 0, batch(&[record(0, b"x")])).await;
-        (error == 0).then_some(())
+        eventually::check(error, |error| *error == 0)
     })
     .await;
 }
@@ -72,7 +73,7 @@ async fn a_held_cluster_is_ready_at_its_limit_and_while_a_stopped_node_blocks_it
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_takes_its_first_write_without_a_pause_between_versions() {
     // A busy machine may slow some starts down, while a pause would be in all of them.
-    eventually("a first write within half a second", async || {
+    eventually!("a first write within half a second", {
         let dir = TempDir::new().unwrap();
         let node = start_alone(&dir).await;
         let (core, context) = (node.core(), CallContext::new("default", super::PATIENCE));
@@ -99,7 +100,7 @@ async fn one_node_takes_its_first_write_without_a_pause_between_versions() {
         core.send_text(write, &context).await.unwrap();
         let took = registered.elapsed();
         node.shutdown().await;
-        (took < Duration::from_millis(500)).then_some(())
+        eventually::check(took, |took| *took < Duration::from_millis(500))
     })
     .await;
 }

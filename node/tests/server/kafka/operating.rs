@@ -2,6 +2,7 @@
 
 use super::{transactions::Producer, *};
 use crate::transactions::with_topics;
+use imprint_corpus::eventually;
 use kafka_protocol::{
     ResponseError::*,
     messages::{
@@ -105,9 +106,11 @@ async fn layout(wire: &mut Wire) -> Vec<(i32, Vec<i32>)> {
 
 async fn await_layout(wire: &mut Wire, expected: &[&[i32]]) {
     let expected = Vec::from_iter(expected.iter().map(|nodes| (nodes[0], nodes.to_vec())));
-    eventually(&format!("{expected:?}"), async || {
-        (layout(wire).await == expected).then_some(())
-    })
+    eventually!(
+        format!("{expected:?}"),
+        layout(wire).await,
+        |layout| *layout == expected
+    )
     .await;
 }
 
@@ -163,9 +166,11 @@ async fn assigned_partitions_are_placed_as_given_and_balance_keeps_their_leaders
         .await
         .expect("transferred");
     wire.call(0, &reassign("t", &[(0, Some(&[3, 1, 2]))])).await;
-    eventually("balance has run again", async || {
-        (layout(&mut wire).await[0].0 == 3).then_some(())
-    })
+    eventually!(
+        "balance has run again",
+        layout(&mut wire).await[0].0,
+        |found| *found == 3
+    )
     .await;
     assert_ne!(layout(&mut wire).await[1].0, 3);
 
@@ -179,7 +184,7 @@ async fn assigned_partitions_are_placed_as_given_and_balance_keeps_their_leaders
     let freed = admin.transfer_leader("t", 1, Some(1), false).await;
     freed.expect("transferred");
     let every = ElectLeadersRequest::default().with_topic_partitions(None);
-    eventually("partition 1 is elected", async || {
+    eventually!("partition 1 is elected", {
         let topics = wire.call(2, &every).await.replica_election_results;
         let mut elected = topics[0].partition_result.iter();
         elected.find(|one| (one.partition_id, one.error_code) == (1, 0))?;
@@ -187,10 +192,11 @@ async fn assigned_partitions_are_placed_as_given_and_balance_keeps_their_leaders
     })
     .await;
     wire.call(0, &reassign("t", &[(0, Some(&[2, 1, 3]))])).await;
-    eventually("balance has moved both", async || {
-        let leaders = layout(&mut wire).await;
-        (leaders[0].0 == 2 && leaders[1].0 != 3).then_some(())
-    })
+    eventually!(
+        "balance has moved both",
+        layout(&mut wire).await,
+        |leaders| leaders[0].0 == 2 && leaders[1].0 != 3
+    )
     .await;
 }
 
@@ -214,10 +220,11 @@ async fn a_throttle_holds_back_only_its_broker_and_every_node_lists_that_as_out_
         wire.call(1, &reassign("t", &[(0, Some(&[1, 2, 3]))])).await;
         for node in 1..=3 {
             let mut wire = broker.connect_to(node).await;
-            eventually(&format!("node {node} lists {in_sync:?}"), async || {
-                let topic = wire.call(0, &describe(&["t"])).await.topics.remove(0);
-                (topic.partitions[0].isr_nodes == brokers(in_sync)).then_some(())
-            })
+            eventually!(
+                format!("node {node} lists {in_sync:?}"),
+                wire.call(0, &describe(&["t"])).await.topics.remove(0),
+                |topic| topic.partitions[0].isr_nodes == brokers(in_sync)
+            )
             .await;
         }
     }
@@ -229,10 +236,11 @@ async fn a_reassignment_to_a_stopped_node_waits_and_can_be_cancelled() {
     let mut wire = broker.connect().await;
     wire.call(7, &create_assigned("t", &[&[1]])).await;
     broker.cluster.nodes.remove(2).shutdown().await;
-    eventually("node 3 is down", async || {
-        let cluster = wire.call(0, &DescribeClusterRequest::default()).await;
-        (cluster.brokers.len() == 2).then_some(())
-    })
+    eventually!(
+        "node 3 is down",
+        wire.call(0, &DescribeClusterRequest::default()).await,
+        |cluster| cluster.brokers.len() == 2
+    )
     .await;
     for (target, replicas) in [(Some(&[3][..]), &[1, 3][..]), (None, &[1])] {
         let response = wire.call(1, &reassign("t", &[(0, target)])).await;
@@ -325,9 +333,9 @@ async fn each_reassignment_of_a_request_succeeds_or_fails_by_itself() {
         [&[InvalidReplicationFactor.code()], &refused[..]].concat()
     );
     assert_eq!(codes(request).await, [&[0], &refused[..]].concat());
-    eventually("the move ends", async || {
+    eventually!("the move ends", {
         let all = ListPartitionReassignmentsRequest::default().with_topics(None);
-        wire.call(0, &all).await.topics.is_empty().then_some(())
+        eventually::check(wire.call(0, &all).await.topics, |topics| topics.is_empty())
     })
     .await;
 
@@ -450,9 +458,11 @@ async fn a_marker_from_a_client_aborts_the_whole_transaction_and_never_commits()
     // Each partition has the aborted record and its marker. The first also has the committed one and its marker.
     for (partition, end) in [(0, 4), (1, 2)] {
         let request = fetch_request("t", &[partition], 0).with_isolation_level(1);
-        let fetched = eventually("the markers are written", async || {
-            Some(next.wire.fetch(12, &request).await).filter(|one| one.last_stable_offset == end)
-        })
+        let fetched = eventually!(
+            "the markers are written",
+            next.wire.fetch(12, &request).await,
+            |one| one.last_stable_offset == end
+        )
         .await;
         let aborted = fetched.aborted_transactions.expect("a list");
         assert_eq!(

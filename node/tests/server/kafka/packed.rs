@@ -8,6 +8,7 @@ use super::{
 };
 use crate::transactions::{read, with_topics};
 use imprint_client::{NewMessage, ProducerOptions};
+use imprint_corpus::eventually;
 use imprint_proto::{
     batch::{StampedBatch, split_batches},
     limits::DEFAULT_MAX_BATCH_BYTES,
@@ -46,7 +47,7 @@ async fn create(broker: &Broker, settings: &[(&str, &str)]) -> Wire {
     admin.create_topic(topic).await.expect("created");
     // Only the leader serves this version.
     let request = fetch_request("t", &[0], 0).with_max_wait_ms(0);
-    eventually("a leader serves", async || {
+    eventually!("a leader serves", {
         for address in &broker.addresses {
             let mut wire = Wire::connect(address).await;
             if wire.fetch(10, &request).await.error_code == 0 {
@@ -121,9 +122,11 @@ async fn each_replica_returns_the_produced_bytes_for_each_codec() {
     }
     for node in 1..=3 {
         let mut wire = broker.connect_to(node).await;
-        let fetched = eventually("the replica has all", async || {
-            Some(fetch_batches(&mut wire, 12, 50).await).filter(|all| all.len() == sent.len())
-        })
+        let fetched = eventually!(
+            "the replica has all",
+            fetch_batches(&mut wire, 12, 50).await,
+            |all| all.len() == sent.len()
+        )
         .await;
         for ((fetched, sent), offset) in fetched.iter().zip(&sent).zip((0_u64..).step_by(100)) {
             assert_eq!(fetched[..8], offset.to_be_bytes());

@@ -2,6 +2,7 @@
 
 use super::*;
 use imprint_client::{NewMessage, ProducerOptions};
+use imprint_corpus::eventually;
 use imprint_proto::kafka::MAX_REPORTED_RECORDS;
 
 const INVALID_RECORD: i16 = 87;
@@ -19,9 +20,11 @@ async fn with_setting(key: &str, value: &str) -> (Broker, Wire) {
     admin.create_topic(topic).await.expect("created");
     let mut wire = broker.connect().await;
     let request = fetch_request("t", &[0], 0).with_max_wait_ms(0);
-    eventually("the leader serves", async || {
-        (wire.fetch(12, &request).await.error_code == 0).then_some(())
-    })
+    eventually!(
+        "the leader serves",
+        wire.fetch(12, &request).await.error_code,
+        |code| *code == 0
+    )
     .await;
     (broker, wire)
 }

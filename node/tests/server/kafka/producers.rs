@@ -1,6 +1,7 @@
 //! An idempotent producer is acknowledged only for records that are stored.
 
 use super::{log::with_topic, *};
+use imprint_corpus::eventually;
 use kafka_protocol::messages::InitProducerIdRequest;
 
 const NOT_LEADER: (i16, i64) = (6, -1);
@@ -90,10 +91,11 @@ async fn a_producer_that_never_resets_its_sequence_goes_on_after_a_refusal_or_a_
     let deleted = broker.client.admin().delete_topic("t").await;
     deleted.expect("deleted");
     broker.create_topic("t", 1).await;
-    let stored = eventually("the batch is accepted", async || {
-        let told = producer.send(&mut wire, 3, b"v").await;
-        (told != NOT_LEADER).then_some(told)
-    });
+    let stored = eventually!(
+        "the batch is accepted",
+        producer.send(&mut wire, 3, b"v").await,
+        |told| *told != NOT_LEADER
+    );
     assert_eq!(stored.await, (0, 0));
 }
 

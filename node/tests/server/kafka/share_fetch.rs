@@ -4,6 +4,7 @@ mod memory;
 
 use super::{codecs::compressed, topic_ids::id_of, transactions::Producer, *};
 use imprint_client::{NewMessage, ProducerOptions};
+use imprint_corpus::eventually;
 use imprint_proto::kafka::share::V2;
 use kafka_protocol::messages::{
     GroupId, IncrementalAlterConfigsRequest, MetadataRequest, ShareAcknowledgeRequest,
@@ -151,7 +152,7 @@ impl Worker {
 
     /// Waits for records of partition 0.
     async fn records(&mut self, max_records: i32, mode: u32) -> Vec<(Record, i16)> {
-        eventually("records are acquired", async || {
+        eventually!("records are acquired", {
             let mut request = self.session.fetch(max_records, &[]);
             (request.added, request.v1.max_wait_ms) = (mode, 1000);
             let records = delivered(self.exchange(&request).await.first()?);
@@ -200,7 +201,7 @@ async fn prepare(broker: &Broker, partitions: u32, configs: &[(&str, &str)]) -> 
     let mut wire = broker.connect().await;
     let request = set_group_configs("g", &[&[EARLIEST], configs].concat());
     assert_eq!(wire.call(1, &request).await.responses[0].error_code, 0);
-    eventually("the partitions have leaders", async || {
+    eventually!("the partitions have leaders", {
         let request = MetadataRequest::default().with_topics(None);
         let topics = wire.call(12, &request).await.topics;
         let mut partitions = topics.first()?.partitions.iter();
@@ -316,7 +317,7 @@ async fn a_session_remembers_its_partitions_and_a_new_one_keeps_the_locks() {
                 .iter()
                 .flat_map(|one| worker.session.forgotten(*one)),
         );
-        eventually("the session's partitions deliver", async || {
+        eventually!("the session's partitions deliver", {
             let mut request = worker.session.fetch(100, &[]);
             request.v1.topics.clear();
             request.v1.forgotten_topics_data = std::mem::take(&mut forgotten);
@@ -324,7 +325,7 @@ async fn a_session_remembers_its_partitions_and_a_new_one_keeps_the_locks() {
                 assert!(error == 0 && count > 0, "partition {index} has no news");
                 counts[index as usize] += count;
             }
-            (counts == expected).then_some(())
+            counts == expected
         })
         .await;
     };
@@ -367,10 +368,12 @@ async fn fill_with_sessions(limit: (&'static str, &'static str), sessions: usize
     request.v1.topics[0].partitions = (0..8).map(named).collect();
     assert_eq!(workers[0].exchange(&request).await.len(), 7);
     workers.clear();
-    eventually("closed connections make room", async || {
+    eventually!("closed connections make room", {
         refused.session.epoch = 0;
         let request = refused.session.fetch(1, &[]);
-        (refused.wire.call(1, &request).await.v1.error_code == 0).then_some(())
+        eventually::check(refused.wire.call(1, &request).await.v1.error_code, |code| {
+            *code == 0
+        })
     })
     .await;
 }
@@ -427,16 +430,17 @@ async fn a_node_without_a_replica_names_the_leader() {
         broker.connect().await,
         MetadataRequest::default().with_topics(None),
     );
-    let leader = eventually("the partition has a leader", async || {
+    let leader = eventually!("the partition has a leader", {
         let topics = wire.call(12, &all).await.topics;
         Some(topics.first()?.partitions[0].leader_id.0).filter(|id| *id > 0)
     })
     .await;
     let mut worker = Worker::new(&broker, 3 - leader, "a").await;
-    eventually("the other node names it", async || {
+    eventually!("the other node names it", {
         let request = worker.session.fetch(1, &[]);
-        let answer = worker.exchange(&request).await.remove(0);
-        ((answer.error_code, answer.current_leader.leader_id) == (6, leader)).then_some(())
+        eventually::check(worker.exchange(&request).await.remove(0), |answer| {
+            (answer.error_code, answer.current_leader.leader_id) == (6, leader)
+        })
     })
     .await;
 }
@@ -447,9 +451,9 @@ async fn a_new_leader_is_named_and_releases_what_its_new_members_held() {
     let lock = ("share.record.lock.duration.ms", "600000");
     prepare(&broker, 1, &[lock]).await;
     let lead = async |node| {
-        eventually("the leader moves", async || {
+        eventually!("the leader moves", {
             let admin = broker.client.admin();
-            admin.transfer_leader("t", 0, Some(node), false).await.ok()
+            admin.transfer_leader("t", 0, Some(node), false).await
         })
         .await
     };
@@ -459,7 +463,7 @@ async fn a_new_leader_is_named_and_releases_what_its_new_members_held() {
     assert_eq!(a.take(3).await, each(0..3, 1));
 
     lead(2).await;
-    eventually("the old leader names the new one", async || {
+    eventually!("the old leader names the new one", {
         let response = a.wire.call(2, &a.session.fetch(1, &[])).await.v1;
         let answer = response.responses.first()?.partitions.first()?;
         let endpoint = response.node_endpoints.first()?;

@@ -1,6 +1,7 @@
 //! Consumers that read a backlog slowly, or not at all.
 
 use super::*;
+use imprint_corpus::eventually;
 use kafka_protocol::messages::FetchResponse;
 use std::ops::Range;
 use tokio::net::TcpSocket;
@@ -119,9 +120,11 @@ async fn when_memory_is_short_only_a_reader_that_makes_no_progress_is_dropped() 
 
     let mut stalled = connect(&broker).await;
     let size = begin_fetch(&mut stalled, &[]).await;
-    eventually("the stalled reader's memory is freed", async || {
-        (core.read_bytes_in_flight() == 0).then_some(())
-    })
+    eventually!(
+        "the stalled reader's memory is freed",
+        core.read_bytes_in_flight(),
+        |found| *found == 0
+    )
     .await;
     assert!(stalled.socket.read_exact(&mut vec![0; size]).await.is_err());
 }

@@ -1,6 +1,7 @@
 //! ListOffsets by time in a log with sealed segments.
 
 use super::{capacity::metric, codecs::compressed, log::offset_at, *};
+use imprint_corpus::eventually;
 use kafka_protocol::messages::{
     ListOffsetsRequest,
     list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
@@ -20,10 +21,11 @@ fn search(partition: i32, timestamp: i64) -> ListOffsetsRequest {
 /// Waits until the node serves partition 0. Asks for its end, which reads nothing.
 async fn connect_to_leader(broker: &Broker) -> Wire {
     let mut wire = broker.connect().await;
-    eventually("the leader serves", async || {
-        let response = wire.call(7, &search(0, -1)).await;
-        (response.topics[0].partitions[0].error_code == 0).then_some(())
-    })
+    eventually!(
+        "the leader serves",
+        wire.call(7, &search(0, -1)).await,
+        |response| response.topics[0].partitions[0].error_code == 0
+    )
     .await;
     wire
 }
@@ -93,10 +95,10 @@ async fn a_search_after_a_restart_reads_one_block_and_is_right_after_a_trim() {
             .flatten()
             .map(|entry| entry.path())
     };
-    eventually("each sealed segment has its index", async || {
+    eventually!("each sealed segment has its index", {
         let files = list(groups.clone()).flat_map(list);
         let indexes = files.filter(|path| path.extension().is_some_and(|end| end == "idx"));
-        (indexes.count() == 11).then_some(())
+        eventually::check(indexes.count(), |count| *count == 11)
     })
     .await;
     drop(wire);

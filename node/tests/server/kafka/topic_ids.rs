@@ -1,6 +1,7 @@
 //! Requests that name topics by id, and the other fields of Kafka 4's versions that need a cluster.
 
 use super::*;
+use imprint_corpus::eventually;
 use kafka_protocol::messages::{
     DeleteTopicsRequest, DescribeClusterRequest, MetadataRequest,
     delete_topics_request::DeleteTopicState, metadata_request::MetadataRequestTopic,
@@ -48,11 +49,11 @@ async fn an_id_outlasts_a_restart_and_never_names_a_recreated_topic() {
     let old = id_of(&mut broker.connect().await, "t").await;
     let broker = broker.restart().await;
     let mut wire = broker.connect().await;
-    eventually("the leader serves", async || {
+    eventually!("the leader serves", {
         wire.send(13, &produce_by_id(old)).await;
         let (code, _) = wire.acknowledgement(13).await;
         assert_ne!(code, UNKNOWN_ID);
-        (code == 0).then_some(())
+        eventually::check(code, |code| *code == 0)
     })
     .await;
     for version in 13..=18 {
@@ -105,7 +106,7 @@ async fn refusals_name_the_leader_and_a_stopped_node_is_fenced() {
     let mut broker = Broker::start_with(3, &[("balance.leaders", "false")]).await;
     broker.create_topic("t", 1).await;
     let mut wire = broker.connect().await;
-    let (id, leader, epoch) = eventually("there is a leader", async || {
+    let (id, leader, epoch) = eventually!("there is a leader", {
         let topic = describe(&mut wire, "t").await;
         let led = topic.partitions.first().filter(|one| one.error_code == 0)?;
         Some((topic.topic_id, led.leader_id, led.leader_epoch))
@@ -113,9 +114,11 @@ async fn refusals_name_the_leader_and_a_stopped_node_is_fenced() {
     .await;
     let follower = leader.0 % 3 + 1;
     let mut wire = broker.connect_to(follower).await;
-    let mut refused = eventually("the follower knows the leader", async || {
-        Some(wire.call(13, &produce_by_id(id)).await).filter(|one| !one.node_endpoints.is_empty())
-    })
+    let mut refused = eventually!(
+        "the follower knows the leader",
+        wire.call(13, &produce_by_id(id)).await,
+        |one| !one.node_endpoints.is_empty()
+    )
     .await;
     let (endpoint, partition) = (
         &refused.node_endpoints[0],
@@ -160,9 +163,11 @@ async fn refusals_name_the_leader_and_a_stopped_node_is_fenced() {
         .shutdown()
         .await;
     let request = DescribeClusterRequest::default();
-    eventually("the node is down", async || {
-        (wire.call(2, &request).await.brokers.len() == 2).then_some(())
-    })
+    eventually!(
+        "the node is down",
+        wire.call(2, &request).await.brokers.len(),
+        |count| *count == 2
+    )
     .await;
     let all = wire
         .call(2, &request.with_include_fenced_brokers(true))

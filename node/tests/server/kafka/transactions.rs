@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::transactions::{read, with_topics, with_topics_and};
+use imprint_corpus::eventually;
 use kafka_protocol::messages::{
     add_partitions_to_txn_request::AddPartitionsToTxnTopic,
     describe_producers_request::TopicRequest,
@@ -43,9 +44,11 @@ impl Producer {
             50
         );
         let init = init.with_transaction_timeout_ms(60_000);
-        let granted = eventually("the last transaction completes", async || {
-            Some(wire.call(version, &init).await).filter(|granted| granted.error_code != CONCURRENT)
-        })
+        let granted = eventually!(
+            "the last transaction completes",
+            wire.call(version, &init).await,
+            |granted| granted.error_code != CONCURRENT
+        )
         .await;
         assert_eq!(granted.error_code, 0);
         Self {
@@ -65,7 +68,7 @@ impl Producer {
             .with_v3_and_below_producer_id(self.id)
             .with_v3_and_below_producer_epoch(self.epoch)
             .with_v3_and_below_topics(vec![topic]);
-        eventually("the last transaction completes", async || {
+        eventually!("the last transaction completes", {
             let topics = self
                 .wire
                 .call(self.version, &request)
@@ -135,10 +138,11 @@ impl Producer {
 
     async fn finished_state(&mut self) -> String {
         let request = DescribeTransactionsRequest::default().with_transactional_ids(vec![id()]);
-        eventually("the markers are written", async || {
+        eventually!("the markers are written", {
             let states = self.wire.call(0, &request).await.transaction_states;
-            Some(states[0].transaction_state.to_string())
-                .filter(|state| !state.starts_with("Prepare"))
+            eventually::check(states[0].transaction_state.to_string(), |state| {
+                !state.starts_with("Prepare")
+            })
         })
         .await
     }
@@ -340,9 +344,11 @@ impl Producer {
     async fn write(&mut self, sequence: i32, value: &str) -> i16 {
         let request = produce_request("t", 0, batch(&[self.record(sequence, value)]));
         let request = request.with_transactional_id(Some(id()));
-        eventually("the last transaction completes", async || {
+        eventually!("the last transaction completes", {
             self.wire.send(12, &request).await;
-            Some(self.wire.acknowledgement(12).await.0).filter(|code| *code != CONCURRENT)
+            eventually::check(self.wire.acknowledgement(12).await.0, |code| {
+                *code != CONCURRENT
+            })
         })
         .await
     }
@@ -350,9 +356,11 @@ impl Producer {
     /// Also repeats the request, which must get the same answer.
     async fn end_epoch(&mut self, commit: bool) {
         let request = self.end_request(commit);
-        let ended = eventually("the last transaction completes", async || {
-            Some(self.wire.call(5, &request).await).filter(|ended| ended.error_code != CONCURRENT)
-        })
+        let ended = eventually!(
+            "the last transaction completes",
+            self.wire.call(5, &request).await,
+            |ended| ended.error_code != CONCURRENT
+        )
         .await;
         assert_eq!(ended.error_code, 0);
         assert_eq!(self.wire.call(5, &request).await, ended);
@@ -380,8 +388,12 @@ async fn late_requests_of_version_2_leave_the_next_transaction_whole() {
     producer.end_epoch(false).await;
     assert_eq!(producer.write(0, "last").await, 0);
     producer.end_epoch(true).await;
-    let has_all = async || (read(&broker.client, "t").await == ["first", "last"]).then_some(());
-    eventually("the markers are written", has_all).await;
+    eventually!(
+        "the markers are written",
+        read(&broker.client, "t").await,
+        |read| *read == ["first", "last"]
+    )
+    .await;
     assert_eq!(producer.fetch_offset(true).await, (0, 7));
 }
 
@@ -410,22 +422,30 @@ async fn a_transaction_that_is_open_when_version_2_turns_on_ends_in_either_versi
         assert_eq!(producer.add(&[0]).await, [0]);
         assert_eq!(producer.send(0, "before").await.0, 0);
         let broker = broker.upgrade().await;
-        eventually("version 2 is on", async || {
+        eventually!(
+            "version 2 is on",
             level(&broker).await.filter(|level| *level == 2)
-        })
+        )
         .await;
         (producer.wire, producer.version) = (broker.connect().await, version);
-        eventually("the leader serves", async || {
-            (producer.write(1, "after").await == 0).then_some(())
-        })
+        eventually!(
+            "the leader serves",
+            producer.write(1, "after").await,
+            |code| *code == 0
+        )
         .await;
-        eventually("the coordinator serves", async || {
-            (producer.end(true).await == 0).then_some(())
-        })
+        eventually!(
+            "the coordinator serves",
+            producer.end(true).await,
+            |code| *code == 0
+        )
         .await;
-        let has_all =
-            async || (read(&broker.client, "t").await == ["before", "after"]).then_some(());
-        eventually("the marker is written", has_all).await;
+        eventually!(
+            "the marker is written",
+            read(&broker.client, "t").await,
+            |read| *read == ["before", "after"]
+        )
+        .await;
     }
 }
 
@@ -443,6 +463,10 @@ async fn long_a_producer_that_runs_out_of_epochs_gets_a_new_id() {
         }
         producer.end_epoch(writes).await;
     }
-    let has_all = async || (read(&broker.client, "t").await.len() == committed).then_some(());
-    eventually("the markers are written", has_all).await;
+    eventually!(
+        "the markers are written",
+        read(&broker.client, "t").await.len(),
+        |count| *count == committed
+    )
+    .await;
 }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::process::Command;
 
 use imprint_cluster_tests::apache_kafka::ApacheKafka;
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
+use imprint_corpus::eventually;
 
 use super::{brisk, dump, spawn_steps, steps};
 use crate::kafka_clients::round_trip::python;
@@ -76,11 +77,12 @@ async fn long_groups_of_each_client_move_while_their_topic_is_written() {
         &format!("mirror create old --kafka {source} --topics events"),
     );
     let all_read = async |count| {
-        eventually("each group reads", async || {
+        eventually!(
+            "each group reads",
             CLIENTS
                 .iter()
                 .all(|client| reads(&cluster, client).len() >= count)
-        })
+        )
         .await
     };
     all_read(500).await;
@@ -166,9 +168,11 @@ async fn long_a_stateful_exactly_once_application_moves_with_its_state() {
                 .filter(|byte| **byte == b'\n')
                 .count()
         };
-        eventually(&format!("{least} words are counted"), async || {
-            counts() >= least
-        })
+        eventually!(
+            format!("{least} words are counted"),
+            counts(),
+            |counts| *counts >= least
+        )
         .await;
     };
     steps(

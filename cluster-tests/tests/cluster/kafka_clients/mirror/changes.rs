@@ -6,8 +6,9 @@ use std::process::Stdio;
 use bytes::BufMut;
 use futures_util::future::join_all;
 use imprint_cluster_tests::apache_kafka::{ApacheKafka, Setup};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::moves::{self, Positions, Records, Side, Sites};
+use imprint_corpus::eventually;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
@@ -184,9 +185,11 @@ async fn small_batches_are_sized_compressed_and_retained_by_their_bytes_in_kafka
         "topic alter small --set retention_bytes=80000 --set segment_bytes=64KiB",
     );
     super::steps(&source.here, "batches small 0 2500").await;
-    eventually("retention goes on", async || {
-        cluster.client().offsets("small", &[], None).await.unwrap()[0].start_offset > 7500 - 1200
-    })
+    eventually!(
+        "retention goes on",
+        cluster.client().offsets("small", &[], None).await.unwrap()[0].start_offset,
+        |found| *found > 7500 - 1200
+    )
     .await;
     assert!(count(&cluster, "small") >= 1000);
 }

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::process::Command;
 
 use imprint_cluster_tests::apache_kafka::{ApacheKafka, Setup, stdout_of};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
+use imprint_corpus::eventually;
 use serde_json::{Value, json};
 
 use super::{BRISK, brisk, steps};
@@ -43,10 +44,7 @@ impl Provider {
             issuer: format!("http://{address}/hosted"),
             _process: Process::spawn(&mut server, ""),
         };
-        eventually("the provider listens", async || {
-            TcpStream::connect(address).is_ok()
-        })
-        .await;
+        eventually!("the provider listens", TcpStream::connect(address)).await;
         provider
     }
 
@@ -162,9 +160,11 @@ async fn links_outlast_their_tokens_and_sessions_and_match_a_common_name_on_requ
         ok(&cluster, &create(name, file));
     }
     let goal = reauthentications(&kafka).0 + 20;
-    eventually("sessions are renewed in place", async || {
-        reauthentications(&kafka).0 >= goal
-    })
+    eventually!(
+        "sessions are renewed in place",
+        reauthentications(&kafka).0,
+        |found| *found >= goal
+    )
     .await;
     assert_eq!(reauthentications(&kafka).1, 0);
 
@@ -178,9 +178,9 @@ async fn links_outlast_their_tokens_and_sessions_and_match_a_common_name_on_requ
     )
     .await;
     let count = |topic| ok(&cluster, &format!("consume {topic} -e")).lines().count();
-    eventually("the file is read again", async || {
+    eventually!("the file is read again", {
         provider.write_token(&dir);
-        count("file") == 5
+        eventually::check(count("file"), |count| *count == 5)
     })
     .await;
     wait_state(&cluster, &LINKS[..4], "mirroring").await;

@@ -13,8 +13,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use imprint_cluster_tests::apache_kafka::{ApacheKafka, Setup};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::moves::Records;
+use imprint_corpus::eventually;
 
 use super::support::{Process, java, run};
 use crate::mirror::{QUICK, ok, says, wait_state};
@@ -158,14 +159,16 @@ async fn copy_under_load(setup: Setup<'_>, rounds: u64) -> (ApacheKafka, Cluster
     )
     .await;
     let mut load = spawn_steps(&source, &format!("load {}", TOPICS.join(" ")));
-    eventually("the source has compacted some records", async || {
-        let checkpoint = std::fs::read_to_string(kafka.log_dir(1, "cleaner-offset-checkpoint"))
-            .unwrap_or_default();
-        TOPICS
-            .iter()
-            .filter(|topic| topic.contains("compacted"))
-            .all(|topic| checkpoint.contains(&format!("\n{topic} 0 ")))
-    })
+    eventually!(
+        "the source has compacted some records",
+        std::fs::read_to_string(kafka.log_dir(1, "cleaner-offset-checkpoint")).unwrap_or_default(),
+        |checkpoint| {
+            TOPICS
+                .iter()
+                .filter(|topic| topic.contains("compacted"))
+                .all(|topic| checkpoint.contains(&format!("\n{topic} 0 ")))
+        }
+    )
     .await;
     says(
         &cluster,

@@ -1,7 +1,8 @@
 //! A Kafka source whose older records are in tiered storage.
 
 use imprint_cluster_tests::apache_kafka::{ApacheKafka, Setup};
-use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::cluster::Cluster;
+use imprint_corpus::eventually;
 
 use super::{BRISK, brisk, spawn_steps, steps};
 use crate::mirror::{QUICK, ok, says, wait_state};
@@ -35,9 +36,10 @@ async fn long_a_tiered_topic_of_kafka_3_7_is_copied_verified_and_promoted() {
     .await;
     for index in 0..PARTITIONS {
         let first = kafka.log_dir(1, &format!("tiered-{index}/{:020}.log", 0));
-        eventually("only the bucket has the first segment", async || {
+        eventually!(
+            "only the bucket has the first segment",
             first.parent().unwrap().exists() && !first.exists()
-        })
+        )
         .await;
     }
 

@@ -7,7 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use imprint_cluster_tests::apache_kafka::{ApacheKafka, jars};
-use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
+use imprint_cluster_tests::cluster::{Cluster, binary};
+use imprint_corpus::eventually;
 use tempfile::TempDir;
 
 use super::{brisk, dump, spawn_steps, steps};
@@ -168,10 +169,14 @@ async fn long_records_and_groups_go_back_to_kafka_exactly_once_as_the_page_says(
         &cluster,
         &format!("consume {} -g shipping -e", TOPICS.join(" ")),
     );
-    eventually("Kafka has all records", async || {
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        page.run("compare").await.is_empty()
-    })
+    eventually!(
+        within = 2 * imprint_cluster_tests::cluster::PATIENCE,
+        "Kafka has all records",
+        {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            eventually::check(page.run("compare").await, |said| said.is_empty())
+        }
+    )
     .await;
     mirror_maker.stop().await;
 

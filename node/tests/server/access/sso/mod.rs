@@ -5,11 +5,12 @@ mod provider;
 use super::{PASSWORD, Secured, User, X, acl, connect};
 use crate::{
     console::{OWN_HEADERS, request},
-    kafka::{Wire, eventually},
+    kafka::Wire,
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use futures_util::future::join_all;
 use imprint_client::{Code, Credentials, NewMessage, ProducerOptions};
+use imprint_corpus::eventually;
 use imprint_proto::v1::{
     self, AclResource::Topic, AclRight::Write, access_service_client::AccessServiceClient,
     log_service_client::LogServiceClient,
@@ -67,10 +68,13 @@ impl Sso {
 
     /// The first answer that is not "try again".
     async fn decided(&self, token: &str) -> Result<v1::WhoAmIResponse, Status> {
-        eventually("the node decides", async || match self.who(token).await {
-            Err(status) if status.code() == Code::Unavailable => None,
-            decided => Some(decided),
-        })
+        eventually!(
+            "the node decides",
+            match self.who(token).await {
+                Err(status) if status.code() == Code::Unavailable => None,
+                decided => Some(decided),
+            }
+        )
         .await
     }
 
@@ -79,13 +83,14 @@ impl Sso {
     }
 
     async fn expired(&self, token: &str) {
-        let refused = async || {
+        eventually!(
+            "the token expires",
             self.who(token)
                 .await
                 .err()
                 .filter(|status| status.message().contains("has expired"))
-        };
-        eventually("the token expires", refused).await;
+        )
+        .await;
     }
 
     async fn console(&self, token: &str) -> (u16, String) {
@@ -100,9 +105,9 @@ impl Sso {
             self.token(json!({"sub": "root"}))
         );
         let line = format!("imprint_oidc_fetch_failed {value}\n");
-        eventually(&line, async || {
+        eventually!(line, {
             let (_, page) = request(&self.secured.broker, "/metrics", &headers).await;
-            page.contains(&line).then_some(())
+            page.contains(&line)
         })
         .await;
     }
@@ -234,13 +239,13 @@ async fn a_subject_has_only_the_rights_of_its_prefixed_name() {
                 batch: crate::streams::batch(b"hello"),
                 ..Default::default()
             };
-            eventually(&format!("{subject} gets {expected:?}"), async || {
+            eventually!(format!("{subject} gets {expected:?}"), {
                 let sent = LogServiceClient::new(channel.clone())
                     .send(user.request(send.clone()))
                     .await;
                 let code = sent.map_or_else(|status| status.code(), |_| Code::Ok);
                 assert!(code != Code::Ok || expected == Code::Ok);
-                (code == expected).then_some(())
+                eventually::check(code, |code| *code == expected)
             })
             .await;
         }
@@ -309,8 +314,8 @@ async fn a_failing_provider_affects_only_tokens_of_unknown_keys() {
     ] {
         sso.provider.answer(answer);
         let before = sso.provider.fetches();
-        eventually("the node asks", async || {
-            (sso.provider.fetches() > before).then_some(())
+        eventually!("the node asks", sso.provider.fetches(), |fetches| {
+            *fetches > before
         })
         .await;
         assert_eq!(sso.who(&new).await.unwrap_err().code(), Code::Unavailable);
@@ -326,7 +331,7 @@ async fn a_failing_provider_affects_only_tokens_of_unknown_keys() {
     // The node gives up on the silent request, and drops the withdrawn key without being asked.
     sso.provider.publish(&second);
     let old = sso.token(json!({}));
-    eventually("the old key is dropped", async || sso.who(&old).await.err()).await;
+    eventually!("the old key is dropped", sso.who(&old).await.err()).await;
     sso.accepted(&new).await;
 }
 
@@ -453,11 +458,10 @@ async fn a_withdrawn_key_and_a_key_for_encryption_verify_nothing() {
     for keys in [json!([]), json!([for_encryption])] {
         sso.provider
             .answer(Answer::Body(json!({"keys": keys}).to_string()));
-        let refused = async || sso.decided(&token).await.err();
-        let status = eventually("the key is dropped", refused).await;
+        let status = eventually!("the key is dropped", sso.decided(&token).await.err()).await;
         assert!(status.message().contains("does not publish"), "{status}");
         sso.provider.publish(&sso.key);
-        eventually("the key is back", async || sso.who(&token).await.ok()).await;
+        eventually!("the key is back", sso.who(&token).await).await;
     }
 }
 

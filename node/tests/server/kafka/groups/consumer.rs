@@ -1,8 +1,9 @@
 //! Groups of the consumer protocol, request by request.
 
 use super::{ASSIGNMENT, Member, broker, topic};
-use crate::kafka::{Broker, Wire, eventually, topic_name};
+use crate::kafka::{Broker, Wire, topic_name};
 use imprint_client::{Position, SeekGroup};
+use imprint_corpus::eventually;
 use kafka_protocol::{
     ResponseError::*,
     messages::{
@@ -89,10 +90,7 @@ impl Consumer {
 
     async fn await_count(&mut self, count: usize) {
         let what = format!("{count} partitions");
-        eventually(&what, async || {
-            (self.heartbeat().await.len() == count).then_some(())
-        })
-        .await;
+        eventually!(what, self.heartbeat().await.len(), |found| *found == count).await;
     }
 
     async fn leave(&mut self, epoch: i32) {
@@ -243,8 +241,8 @@ async fn a_stable_group_writes_nothing_and_survives_a_restart() {
             .unwrap();
         partitions.iter().map(|one| one.end_offset).collect()
     };
-    let joined = eventually("each partition has the limits", async || {
-        Some(written().await).filter(|ends| !ends.contains(&0))
+    let joined = eventually!("each partition has the limits", written().await, |ends| {
+        !ends.contains(&0)
     })
     .await;
     // The join and the coordinator's tick may both write the limits of the group's partition.
@@ -256,8 +254,8 @@ async fn a_stable_group_writes_nothing_and_survives_a_restart() {
 
     let (broker, epoch) = (broker.restart().await, a.epoch);
     (a.wire, a.assigned) = (broker.connect().await, Vec::new());
-    eventually("the coordinator serves", async || {
-        (a.send(None).await == 0).then_some(())
+    eventually!("the coordinator serves", a.send(None).await, |code| {
+        *code == 0
     })
     .await;
     assert_eq!((a.epoch, a.partitions()), (epoch, vec![0, 1]));
@@ -272,9 +270,9 @@ async fn a_silent_member_and_one_that_never_revokes_are_removed() {
     );
     a.join.rebalance_timeout_ms = 300;
     a.heartbeat().await;
-    eventually("the revocation times out", async || {
+    eventually!("the revocation times out", {
         b.heartbeat().await;
-        (a.send(None).await == UnknownMemberId.code()).then_some(())
+        eventually::check(a.send(None).await, |code| *code == UnknownMemberId.code())
     })
     .await;
     assert_eq!(b.heartbeat().await, [0, 1]);

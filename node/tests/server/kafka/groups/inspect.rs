@@ -1,8 +1,9 @@
 //! Finds, lists, describes and deletes consumer groups.
 
 use super::{ASSIGNMENT, Member, SUBSCRIPTION, broker};
-use crate::kafka::{Broker, eventually};
+use crate::kafka::Broker;
 use imprint_client::{Position, SeekGroup};
+use imprint_corpus::eventually;
 use imprint_proto::v1::{self, group_service_client::GroupServiceClient};
 use kafka_protocol::{ResponseError::*, messages::*};
 
@@ -158,14 +159,14 @@ async fn every_node_names_the_coordinator_and_the_others_refuse() {
             ..Member::new(&broker).await
         };
         // Leadership may move between the two requests.
-        eventually("only the coordinator serves the group", async || {
+        eventually!("only the coordinator serves the group", {
             let found = member.wire.call(4, &find).await.coordinators.remove(0);
             let expected = if found.node_id.0 == node {
                 UnknownMemberId
             } else {
                 NotCoordinator
             };
-            (found.error_code == 0 && member.heartbeat().await == expected.code()).then_some(())
+            found.error_code == 0 && member.heartbeat().await == expected.code()
         })
         .await;
     }

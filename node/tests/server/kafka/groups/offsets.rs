@@ -4,9 +4,10 @@ use super::{Member, broker, find_coordinator};
 use crate::kafka::{
     Broker, batch,
     batch_tools::{manifest_format, stdout},
-    eventually, record,
+    record,
 };
 use imprint_client::{Position, SeekGroup};
+use imprint_corpus::eventually;
 use imprint_proto::v1::{self, group_service_client::GroupServiceClient};
 use kafka_protocol::{
     ResponseError::*,
@@ -99,9 +100,11 @@ async fn a_reset_by_time_shows_both_clocks_and_takes_either() {
         broker.connect_to(leader as i32).await,
         [1000, 2000, 3000].map(|ms| record(ms, b"old")),
     );
-    eventually("the leader serves", async || {
-        (wire.produce("t", 0, batch(&records)).await.0 == 0).then_some(())
-    })
+    eventually!(
+        "the leader serves",
+        wire.produce("t", 0, batch(&records)).await.0,
+        |found| *found == 0
+    )
     .await;
     let (groups, queues) = (broker.client.groups(), broker.client.queues());
     for name in ["a", "b", "c"] {
@@ -232,8 +235,8 @@ async fn backups_and_mirrors_keep_negative_offsets_and_the_empty_group_id() {
         stdout(&target, dir.path(), &line);
         for group in ["", "g"] {
             let mut client = outsider(&target, group).await;
-            eventually(&line, async || {
-                (all_committed(&mut client).await == expected).then_some(())
+            eventually!(line, all_committed(&mut client).await, |found| {
+                *found == expected
             })
             .await;
         }

@@ -1,8 +1,9 @@
 //! Share groups: members and the admin calls, request by request.
 
 use super::{Member, broker, topic};
-use crate::kafka::{Broker, Wire, batch, eventually, record};
+use crate::kafka::{Broker, Wire, batch, record};
 use imprint_client::{Position, SeekGroup};
+use imprint_corpus::eventually;
 use imprint_proto::{
     kafka::share_offsets::WithLags,
     v1::{self, group_service_client::GroupServiceClient},
@@ -167,9 +168,11 @@ async fn every_member_gets_a_partition_and_every_partition_a_member() {
     let admin = broker.client.admin();
     admin.delete_topic("t").await.unwrap();
     broker.create_topic("t", 3).await;
-    eventually("the new topic is assigned", async || {
-        (members[0].heartbeat().await == [0, 1, 2]).then_some(())
-    })
+    eventually!(
+        "the new topic is assigned",
+        members[0].heartbeat().await,
+        |assigned| *assigned == [0, 1, 2]
+    )
     .await;
 }
 
@@ -213,9 +216,10 @@ async fn a_silent_member_is_removed_and_the_empty_group_stays() {
     let find = FindCoordinatorRequest::default().with_key("g".into());
     assert_eq!(broker.connect().await.call(0, &find).await.error_code, 0);
     let mut a = Sharer::joined(&broker, "a").await;
-    eventually("the member expires", async || {
-        (describe(&mut a.wire).await.group_state.as_str() == "Empty").then_some(())
-    })
+    eventually!(
+        "the member expires",
+        describe(&mut a.wire).await.group_state.as_str() == "Empty"
+    )
     .await;
     assert_eq!(a.send().await, UnknownMemberId.code());
     assert_eq!(delete(&mut a.wire).await, 0);
@@ -232,14 +236,13 @@ async fn members_and_offsets_survive_a_restart() {
     let mut a = Sharer::joined(&broker, "a").await;
     let (broker, epoch) = (broker.restart().await, a.request.member_epoch);
     (a.wire, a.assigned) = (broker.connect().await, Vec::new());
-    eventually("the coordinator serves", async || {
-        (a.send().await == 0).then_some(())
-    })
-    .await;
+    eventually!("the coordinator serves", a.send().await, |code| *code == 0).await;
     assert_eq!((a.request.member_epoch, a.assigned), (epoch, vec![0, 1]));
-    eventually("the partition's leader serves", async || {
-        (offsets(&mut a.wire).await == [(-1, -1), (0, 0)]).then_some(())
-    })
+    eventually!(
+        "the partition's leader serves",
+        offsets(&mut a.wire).await,
+        |offsets| *offsets == [(-1, -1), (0, 0)]
+    )
     .await;
 }
 

@@ -9,8 +9,8 @@ use super::{
     requests::{self, text},
     side::Side,
 };
-use crate::kafka::eventually;
 use bytes::{BufMut, Bytes};
+use imprint_corpus::eventually;
 use kafka_protocol::messages::{
     consumer_group_heartbeat_request::TopicPartitions,
     join_group_request::JoinGroupRequestProtocol, sync_group_request::SyncGroupRequestAssignment,
@@ -410,7 +410,7 @@ impl Group {
             ..Member::default()
         };
         let pattern = side.name(side.pick(&["t", "[tu]", r"\w+", "(?i)U", r"\Qu\E|x"]));
-        let (request, response) = eventually("the pattern is resolved", async || {
+        let (request, response) = eventually!("the pattern is resolved", {
             let request = self
                 .full_request(&member)
                 .with_subscribed_topic_regex(Some(text(&pattern)));

@@ -5,8 +5,9 @@ use super::{
     side::Side,
     system::ROOT,
 };
-use crate::kafka::{Wire, eventually};
+use crate::kafka::Wire;
 use bytes::{BufMut, Bytes};
+use imprint_corpus::eventually;
 use kafka_protocol::messages::{
     join_group_request::JoinGroupRequestProtocol, leave_group_request::MemberIdentity,
     sync_group_request::SyncGroupRequestAssignment, *,
@@ -176,7 +177,7 @@ impl Group {
     async fn join(&mut self, side: &mut Side<'_>, at: usize, case: &str) {
         let sent = vec![self.send_join(at).await];
         let rebalances = self.members.len() > 1
-            && eventually("the join is answered or waits", async || {
+            && eventually!("the join is answered or waits", {
                 let mut byte = [0];
                 let answer = self.members[at].wire.socket.peek(&mut byte);
                 if tokio::time::timeout(Duration::from_millis(3), answer)

@@ -1,10 +1,10 @@
 //! The APIs for operators, on two nodes.
 
 use super::{requests::text, side::Side};
-use crate::kafka::{
-    eventually,
-    operating::{abort, add_assigned, create_assigned, cursor, describe, elect, reassign},
+use crate::kafka::operating::{
+    abort, add_assigned, create_assigned, cursor, describe, elect, reassign,
 };
+use imprint_corpus::eventually;
 use kafka_protocol::messages::{
     AlterReplicaLogDirsRequest, DescribeLogDirsRequest, DescribeQuorumRequest,
     ListPartitionReassignmentsRequest, UnregisterBrokerRequest, UpdateFeaturesRequest,
@@ -96,7 +96,7 @@ async fn log_dirs(side: &mut Side<'_>, topic: &str) {
         .with_partitions(vec![0, 2, 7]);
     let request = DescribeLogDirsRequest::default().with_topics(Some(vec![named]));
     let version = side.within(1..=4);
-    let mut response = eventually("the replicas are open", async || {
+    let mut response = eventually!("the replicas are open", {
         let response = side.ask(version, &request).await;
         (response.results[0].topics.first()?.partitions.len() == 2).then_some(response)
     })
@@ -136,16 +136,17 @@ async fn change_replicas(side: &mut Side<'_>, topic: &str, missing: &str) {
         .with_name(text(topic))
         .with_partition_indexes(vec![0, 1, 7]);
     let list = ListPartitionReassignmentsRequest::default().with_topics(Some(vec![named]));
-    eventually("the move ends", async || {
-        side.ask(0, &list).await.topics.is_empty().then_some(())
+    eventually!("the move ends", side.ask(0, &list).await.topics, |topics| {
+        topics.is_empty()
     })
     .await;
     side.step("", 0..=0, &list).await;
 
-    eventually("the first replica leads", async || {
-        let elected = side.ask(2, &elect(topic, 0)).await.replica_election_results;
-        (elected[0].partition_result[0].error_code == ELECTION_NOT_NEEDED).then_some(())
-    })
+    eventually!(
+        "the first replica leads",
+        side.ask(2, &elect(topic, 0)).await.replica_election_results,
+        |elected| elected[0].partition_result[0].error_code == ELECTION_NOT_NEEDED
+    )
     .await;
     side.step("swap", 0..=1, &reassign(topic, &[(0, Some(&[2, 1]))]))
         .await;

@@ -6,7 +6,7 @@ use super::{
     side::Side,
 };
 use crate::kafka::{
-    eventually, produce_request,
+    produce_request,
     share_fetch::{
         ACCEPT, Acks, CLOSE, EARLIEST, RECORD_LIMIT, REJECT, RELEASE, RENEW, Session, delivered,
         set_group_configs,
@@ -14,6 +14,7 @@ use crate::kafka::{
     topic_name,
 };
 use bytes::Bytes;
+use imprint_corpus::eventually;
 use imprint_proto::kafka::share::V2;
 use kafka_protocol::messages::{
     CreatePartitionsRequest, ShareFetchRequest, ShareFetchResponse, ShareGroupHeartbeatRequest,
@@ -113,10 +114,11 @@ async fn grow(side: &mut Side<'_>) {
     side.step("grow", 3..=3, &request.with_topics(vec![grown]))
         .await;
     let request = produce_request(&topic, 1, some_batch(side, &some_records(side, 3)));
-    eventually("the new partition takes records", async || {
-        let response = side.ask(9, &request).await;
-        (response.responses[0].partition_responses[0].error_code == 0).then_some(())
-    })
+    eventually!(
+        "the new partition takes records",
+        side.ask(9, &request).await,
+        |response| response.responses[0].partition_responses[0].error_code == 0
+    )
     .await;
     await_assignment(side, heartbeat, 2).await;
     let mut request = member.session.fetch(ALL, &[]);
@@ -146,7 +148,7 @@ async fn await_assignment(
     mut request: ShareGroupHeartbeatRequest,
     partitions: usize,
 ) -> ShareGroupHeartbeatRequest {
-    eventually("the partitions are assigned", async || {
+    eventually!("the partitions are assigned", {
         let response = side.ask(1, &request).await;
         assert_eq!(response.error_code, 0, "{response:?}");
         request.member_epoch = response.member_epoch;

@@ -5,7 +5,8 @@ use super::{
     system::{ROOT, System},
     tree::{Aliases, Tree},
 };
-use crate::kafka::{PATIENCE, Wire, eventually, topic_ids::id_of, topic_name};
+use crate::kafka::{Wire, topic_ids::id_of, topic_name};
+use imprint_corpus::eventually;
 use kafka_protocol::{
     messages::{ApiKey, DeleteTopicsRequest, DescribeTransactionsRequest},
     protocol::Request,
@@ -20,7 +21,6 @@ use std::{
     collections::BTreeMap,
     fmt::{self, Debug},
     ops::RangeInclusive,
-    time::{Duration, Instant},
 };
 use uuid::Uuid;
 
@@ -124,19 +124,17 @@ impl<'a> Side<'a> {
         version: i16,
         request: &R,
     ) -> R::Response {
-        let began = Instant::now();
-        loop {
-            let response = self.wire().await.call(version, request).await;
-            let text = format!("{response:?}");
-            if !TRANSIENT
-                .iter()
-                .any(|code| text.contains(&format!("error_code: {code},")))
-            {
-                return response;
+        eventually!(
+            "the response has no transient error",
+            self.wire().await.call(version, request).await,
+            |response| {
+                let text = format!("{response:?}");
+                !TRANSIENT
+                    .iter()
+                    .any(|code| text.contains(&format!("error_code: {code},")))
             }
-            assert!(began.elapsed() < PATIENCE, "{text}");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        )
+        .await
     }
 
     /// A recorded request, in any of these versions.
@@ -210,7 +208,7 @@ impl<'a> Side<'a> {
     async fn await_follower(&mut self, topic: &str) {
         self.node = 3 - self.node;
         let (epoch, request) = (self.leader_epoch(), requests::metadata(Some(&[topic])));
-        eventually("the follower knows the leader", async || {
+        eventually!("the follower knows the leader", {
             let seen = self.ask(12, &request).await.topics.remove(0).partitions;
             let refused = self.ask(7, &requests::list_offsets(topic, 0, -1, -1)).await;
             (seen.first()?.leader_epoch == epoch && refused.topics[0].partitions[0].error_code == 6)
@@ -226,7 +224,7 @@ impl<'a> Side<'a> {
 
     async fn follow_leader(&mut self, topic: &str, partitions: i32, expected: Option<i32>) {
         let request = requests::metadata(Some(&[topic]));
-        let epoch = eventually("the leader serves", async || {
+        let epoch = eventually!("the leader serves", {
             let described = self.ask(12, &request).await.topics.remove(0).partitions;
             let leader = described.first()?.leader_id.0;
             self.node =
@@ -247,10 +245,11 @@ impl<'a> Side<'a> {
     pub async fn await_markers(&mut self, transactional_id: &str) {
         let request = DescribeTransactionsRequest::default()
             .with_transactional_ids(vec![requests::text(transactional_id)]);
-        eventually("the markers are written", async || {
-            let described = self.ask(0, &request).await.transaction_states.remove(0);
-            (!described.transaction_state.starts_with("Prepare")).then_some(())
-        })
+        eventually!(
+            "the markers are written",
+            self.ask(0, &request).await.transaction_states.remove(0),
+            |described| !described.transaction_state.starts_with("Prepare")
+        )
         .await;
     }
 

@@ -3,8 +3,9 @@
 //! Node 1 coordinates everything and leads every partition that has one replica.
 
 use super::{WORKERS, apache::Brokers, requests};
-use crate::kafka::{Broker, Wire, eventually, topic_name};
+use crate::kafka::{Broker, Wire, topic_name};
 use imprint_client::{Client, ClientOptions, Credentials, PollOptions, Position, Security};
+use imprint_corpus::eventually;
 use imprint_proto::{
     batch::{Codec, StampedBatch, batches_in},
     v1,
@@ -178,7 +179,7 @@ impl System {
             .await;
         assert_eq!(altered.responses[0].error_code, 0);
         let describe = requests::describe_configs(&topic, Some(&["retention.bytes"]));
-        eventually("the broker has the change", async || {
+        eventually!("the broker has the change", {
             let configs = wire.call(4, &describe).await.results.remove(0).configs;
             (configs.first()?.value.as_deref() == Some(value.as_str())).then_some(())
         })
@@ -202,7 +203,7 @@ impl System {
     pub async fn move_leader(&self, wire: &mut Wire, topic: &str, to: i32) {
         if let Some(native) = &self.native {
             let admin = native.admin();
-            return eventually("the leader moves", async || {
+            return eventually!("the leader moves", {
                 let moved = admin.transfer_leader(topic, 0, Some(to as u64), false);
                 moved.await.ok().map(drop)
             })

@@ -2,6 +2,7 @@
 
 use super::*;
 use imprint_client::{Verdict, WorkerOptions};
+use imprint_corpus::eventually;
 
 const BUDGET: u64 = 8 << 20;
 const PARTITIONS: i32 = 40;
@@ -88,12 +89,12 @@ async fn a_trickle_does_not_starve_a_partition_whose_batches_are_never_read_ahea
     }
     let worker = broker.client.worker("g", &["t"], WorkerOptions::default());
     let mut worker = worker.await.unwrap();
-    eventually("the last large message is delivered", async || {
+    eventually!("the last large message is delivered", {
         assert_eq!(wire.produce("t", 0, filled(2)).await.0, 0);
         let job = worker.next().await.unwrap();
         let is_last = (job.partition.partition, job.offset) == (1, 3);
         job.accept().await.unwrap();
-        is_last.then_some(())
+        is_last
     })
     .await;
 }

@@ -18,22 +18,29 @@ FROM ${RUST_IMAGE} AS build
 # A profile of Cargo.toml.
 ARG BUILD_PROFILE=release
 WORKDIR /src
+# Builds after a change to the given sources. Cargo compares modification times, and they may be older than the empty files that they
+# replace. MALLOC_CONF makes the compiler return freed memory at once.
+RUN printf '%s\n' 'find "$@" -name "*.rs" -exec touch {} + &&' \
+  'MALLOC_CONF=dirty_decay_ms:0 cargo build --profile "$BUILD_PROFILE" --locked -p imprint-node --bin imprint' > /build.sh
 COPY --from=skeleton /skeleton/src .
-RUN cargo build --profile "$BUILD_PROFILE" --locked -p imprint-node --bin imprint
-# The libraries are built in a step before `node`: at the same time, `raft` and `node` would need 5 GiB. Cargo compares modification
-# times, and the sources may be older than the empty files that they replace.
+RUN sh /build.sh .
+# Cargo would compile the large crates at the same time, and need the sum of their memory. So each has a step.
 COPY proto proto
-COPY raft raft
 COPY client client
-COPY node/mirror node/mirror
 COPY node/schemas node/schemas
-RUN find proto raft client node -name '*.rs' -exec touch {} + \
- && cargo build --profile "$BUILD_PROFILE" --locked -p imprint-node --bin imprint
+RUN sh /build.sh proto client node/schemas
+COPY raft raft
+RUN sh /build.sh raft
+COPY node/mirror node/mirror
+COPY node/state node/state
+RUN sh /build.sh node/mirror node/state
+COPY node/core node/core
+RUN sh /build.sh node/core
 COPY node/console node/console
+COPY node/server node/server
+RUN sh /build.sh node/server
 COPY node/src node/src
-# MALLOC_CONF makes the compiler return freed memory at once.
-RUN touch node/src/*.rs \
- && MALLOC_CONF=dirty_decay_ms:0 cargo build --profile "$BUILD_PROFILE" --locked -p imprint-node --bin imprint \
+RUN sh /build.sh node/src \
  && mv "target/$BUILD_PROFILE/imprint" /imprint \
  && rm -r target
 

@@ -18,7 +18,9 @@ RUSTDOC=$ROOT/$lists/rustdoc.sh cargo doc --color never --locked --workspace --n
 
 same=true
 for crate in proto raft client node; do
-  "$out/debug/list-public-api" "$TARGET/doc/imprint_$crate.json" >"$out/$crate.txt"
+  files=("$TARGET/doc/imprint_$crate.json")
+  [[ $crate != node ]] || files+=("$TARGET"/doc/imprint_node_{state,core,server}.json)
+  "$out/debug/list-public-api" "${files[@]}" >"$out/$crate.txt"
   (($# == 0)) || cp "$out/$crate.txt" "$lists"
   diff -U0 "$lists/$crate.txt" "$out/$crate.txt" || same=false
 done

@@ -1,4 +1,4 @@
-// The responses of node/src/listener/console. Offsets and node ids are decimal strings.
+// The responses of node/server/src/listener/console. Offsets and node ids are decimal strings.
 
 export interface Responses {
   session: Session;

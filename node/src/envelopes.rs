@@ -3,17 +3,17 @@
 //! The corpus and the fuzzers use it. A test compares [`all`] with the source, so no type can be missed. Add each new
 //! decoder of a peer's bytes to [`decoders`] by hand.
 
-use crate::controller::ControllerMachine;
-use crate::controller::command::{self, Answer, Command};
-use crate::controller::maintenance;
-use crate::controller::mirrors;
-use crate::controller::records;
-use crate::controller::standby;
-use crate::core::operations;
-use crate::failure::{Failure, Reason};
-use crate::forward::{ForwardReply, ForwardRequest, ops, wire};
-use crate::{consumer_groups, disk_space, formation};
 use bytes::Bytes;
+use imprint_node_core::core::operations;
+use imprint_node_state::controller::ControllerMachine;
+use imprint_node_state::controller::command::{self, Answer, Command};
+use imprint_node_state::controller::maintenance;
+use imprint_node_state::controller::mirrors;
+use imprint_node_state::controller::records;
+use imprint_node_state::controller::standby;
+use imprint_node_state::failure::{Failure, Reason};
+use imprint_node_state::forward::{ForwardReply, ForwardRequest, ops, wire};
+use imprint_node_state::{consumer_groups, disk_space, formation};
 use imprint_proto::envelope::{self, Decoder, Envelope, Kind, Shape, Specimens};
 use imprint_proto::ids::{GroupId, NodeId};
 
@@ -36,31 +36,31 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<command::Text>(),
         Kind::of::<command::CommandRecord>(),
         Kind::of::<command::AnswerRecord>(),
-        Kind::of::<crate::controller::configs::ConfigsRecord>(),
-        Kind::of::<crate::controller::configs::ChangeConfigs>(),
-        Kind::of::<crate::controller::epochs::EpochBases>(),
+        Kind::of::<imprint_node_state::controller::configs::ConfigsRecord>(),
+        Kind::of::<imprint_node_state::controller::configs::ChangeConfigs>(),
+        Kind::of::<imprint_node_state::controller::epochs::EpochBases>(),
         Kind::of::<maintenance::SetRack>(),
         Kind::of::<maintenance::SetDownNodes>(),
         Kind::of::<maintenance::SetDrained>(),
         Kind::of::<maintenance::SetLeaderBalance>(),
         Kind::of::<maintenance::AddPartitions>(),
         Kind::of::<maintenance::PlacementRecord>(),
-        Kind::of::<crate::controller::assignment::CreateAssignedTopic>(),
-        Kind::of::<crate::controller::assignment::AddAssignedPartitions>(),
-        Kind::of::<crate::controller::assignment::PinLeaders>(),
-        Kind::of::<crate::controller::deletion::DeleteTopicById>(),
-        Kind::of::<crate::controller::moves::StartMoves>(),
-        Kind::of::<crate::controller::moves::FinishMoves>(),
-        Kind::of::<crate::controller::moves::SetThrottle>(),
-        Kind::of::<crate::controller::members::AddMember>(),
-        Kind::of::<crate::controller::members::SetLeaving>(),
-        Kind::of::<crate::controller::members::FinishRemoval>(),
-        Kind::of::<crate::controller::members::RecoverFrom>(),
-        Kind::of::<crate::controller::former_replication::FormerReplication>(),
-        Kind::of::<crate::controller::roster::RosterRecord>(),
-        Kind::of::<crate::controller::roster::AddedMember>(),
-        Kind::of::<crate::controller::roster::MovesRecord>(),
-        Kind::of::<crate::controller::roster::MoveRecord>(),
+        Kind::of::<imprint_node_state::controller::assignment::CreateAssignedTopic>(),
+        Kind::of::<imprint_node_state::controller::assignment::AddAssignedPartitions>(),
+        Kind::of::<imprint_node_state::controller::assignment::PinLeaders>(),
+        Kind::of::<imprint_node_state::controller::deletion::DeleteTopicById>(),
+        Kind::of::<imprint_node_state::controller::moves::StartMoves>(),
+        Kind::of::<imprint_node_state::controller::moves::FinishMoves>(),
+        Kind::of::<imprint_node_state::controller::moves::SetThrottle>(),
+        Kind::of::<imprint_node_state::controller::members::AddMember>(),
+        Kind::of::<imprint_node_state::controller::members::SetLeaving>(),
+        Kind::of::<imprint_node_state::controller::members::FinishRemoval>(),
+        Kind::of::<imprint_node_state::controller::members::RecoverFrom>(),
+        Kind::of::<imprint_node_state::controller::former_replication::FormerReplication>(),
+        Kind::of::<imprint_node_state::controller::roster::RosterRecord>(),
+        Kind::of::<imprint_node_state::controller::roster::AddedMember>(),
+        Kind::of::<imprint_node_state::controller::roster::MovesRecord>(),
+        Kind::of::<imprint_node_state::controller::roster::MoveRecord>(),
         Kind::of::<records::NodeRecord>(),
         Kind::of::<records::TopicRecord>(),
         Kind::of::<records::RollRecord>(),
@@ -119,7 +119,7 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<consumer_groups::consumer::ConsumerGroup>(),
         Kind::of::<ops::GroupCallRecord>(),
         Kind::of::<ops::PlaceQuery>(),
-        Kind::of::<crate::core::RecordTimeQuery>(),
+        Kind::of::<imprint_node_core::core::RecordTimeQuery>(),
         Kind::of::<ops::ContentsQuery>(),
         Kind::of::<ops::PlaceState>(),
         Kind::of::<ops::ReplicaQuery>(),
@@ -129,24 +129,24 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<wire::RequestHead>(),
         Kind::of::<wire::ReplyHead>(),
         Kind::of::<wire::FailureRecord>(),
-        Kind::of::<crate::access::users::Users>(),
-        Kind::of::<crate::access::users::UserRecord>(),
-        Kind::of::<crate::access::users::TokenRecord>(),
-        Kind::of::<crate::access::password::PasswordRecord>(),
-        Kind::of::<crate::access::rights::AclRecord>(),
-        Kind::of::<crate::controller::users::PutUser>(),
-        Kind::of::<crate::controller::users::DeleteUser>(),
-        Kind::of::<crate::controller::users::PutToken>(),
-        Kind::of::<crate::controller::users::ChangeAcls>(),
-        Kind::of::<crate::controller::tiering::TieringRecord>(),
-        Kind::of::<crate::controller::tiering::SetBucket>(),
-        Kind::of::<crate::controller::tiering::PauseTiering>(),
-        Kind::of::<crate::controller::tiering::ResumeTiering>(),
-        Kind::of::<crate::controller::custody::CustodyRecord>(),
-        Kind::of::<crate::controller::custody::ClaimPrefix>(),
-        Kind::of::<crate::controller::custody::NoteSecondOwner>(),
-        Kind::of::<crate::controller::custody::StartMove>(),
-        Kind::of::<crate::controller::custody::ReportMove>(),
+        Kind::of::<imprint_node_state::access::users::Users>(),
+        Kind::of::<imprint_node_state::access::users::UserRecord>(),
+        Kind::of::<imprint_node_state::access::users::TokenRecord>(),
+        Kind::of::<imprint_node_state::access::password::PasswordRecord>(),
+        Kind::of::<imprint_node_state::access::rights::AclRecord>(),
+        Kind::of::<imprint_node_state::controller::users::PutUser>(),
+        Kind::of::<imprint_node_state::controller::users::DeleteUser>(),
+        Kind::of::<imprint_node_state::controller::users::PutToken>(),
+        Kind::of::<imprint_node_state::controller::users::ChangeAcls>(),
+        Kind::of::<imprint_node_state::controller::tiering::TieringRecord>(),
+        Kind::of::<imprint_node_state::controller::tiering::SetBucket>(),
+        Kind::of::<imprint_node_state::controller::tiering::PauseTiering>(),
+        Kind::of::<imprint_node_state::controller::tiering::ResumeTiering>(),
+        Kind::of::<imprint_node_state::controller::custody::CustodyRecord>(),
+        Kind::of::<imprint_node_state::controller::custody::ClaimPrefix>(),
+        Kind::of::<imprint_node_state::controller::custody::NoteSecondOwner>(),
+        Kind::of::<imprint_node_state::controller::custody::StartMove>(),
+        Kind::of::<imprint_node_state::controller::custody::ReportMove>(),
         Kind::of::<mirrors::MirrorsRecord>(),
         Kind::of::<mirrors::SourceRecord>(),
         Kind::of::<mirrors::LinkSpec>(),
@@ -180,31 +180,31 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<mirrors::safeguards::LeaveOutMirrors>(),
         Kind::of::<mirrors::safeguards::AwaitTransactions>(),
         Kind::of::<mirrors::settings::AcceptSettings>(),
-        Kind::of::<crate::core::mirrors::Progress>(),
-        Kind::of::<crate::core::mirrors::LinkNotes>(),
-        Kind::of::<crate::core::mirrors::MirrorReport>(),
-        Kind::of::<crate::core::mirrors::SealedEnd>(),
+        Kind::of::<imprint_node_core::core::mirrors::Progress>(),
+        Kind::of::<imprint_node_core::core::mirrors::LinkNotes>(),
+        Kind::of::<imprint_node_core::core::mirrors::MirrorReport>(),
+        Kind::of::<imprint_node_core::core::mirrors::SealedEnd>(),
         Kind::of::<consumer_groups::mirrored::MirrorOffsets>(),
-        Kind::of::<crate::core::VerifyCopy>(),
-        Kind::of::<crate::tiering::probe::BucketProbe>(),
-        Kind::of::<crate::core::PurgePartition>(),
-        Kind::of::<crate::access::bindings::Binding>(),
-        Kind::of::<crate::access::bindings::Bindings>(),
-        Kind::of::<crate::controller::kafka_access::ChangeBindings>(),
-        Kind::of::<crate::controller::kafka_access::CredentialChange>(),
-        Kind::of::<crate::controller::kafka_access::ChangeCredentials>(),
-        Kind::of::<crate::controller::kafka_access::QuotaChange>(),
-        Kind::of::<crate::controller::kafka_access::ChangeQuotas>(),
-        Kind::of::<crate::controller::restore::RestoreRecord>(),
-        Kind::of::<crate::controller::restore::RestoredTopic>(),
-        Kind::of::<crate::controller::restore::BeginRestore>(),
-        Kind::of::<crate::controller::restore::FinishRestore>(),
-        Kind::of::<crate::controller::restore::topic::BeginTopicRestore>(),
-        Kind::of::<crate::controller::restore::topic::FinishTopicRestore>(),
+        Kind::of::<imprint_node_core::core::VerifyCopy>(),
+        Kind::of::<imprint_node_state::tiering::probe::BucketProbe>(),
+        Kind::of::<imprint_node_core::core::PurgePartition>(),
+        Kind::of::<imprint_node_state::access::bindings::Binding>(),
+        Kind::of::<imprint_node_state::access::bindings::Bindings>(),
+        Kind::of::<imprint_node_state::controller::kafka_access::ChangeBindings>(),
+        Kind::of::<imprint_node_state::controller::kafka_access::CredentialChange>(),
+        Kind::of::<imprint_node_state::controller::kafka_access::ChangeCredentials>(),
+        Kind::of::<imprint_node_state::controller::kafka_access::QuotaChange>(),
+        Kind::of::<imprint_node_state::controller::kafka_access::ChangeQuotas>(),
+        Kind::of::<imprint_node_state::controller::restore::RestoreRecord>(),
+        Kind::of::<imprint_node_state::controller::restore::RestoredTopic>(),
+        Kind::of::<imprint_node_state::controller::restore::BeginRestore>(),
+        Kind::of::<imprint_node_state::controller::restore::FinishRestore>(),
+        Kind::of::<imprint_node_state::controller::restore::topic::BeginTopicRestore>(),
+        Kind::of::<imprint_node_state::controller::restore::topic::FinishTopicRestore>(),
     ];
-    all.extend(crate::core::transactions::calls::envelopes());
-    all.extend(crate::core::queues::calls::envelopes());
-    all.extend(crate::schemas::envelopes());
+    all.extend(imprint_node_core::core::transactions::calls::envelopes());
+    all.extend(imprint_node_core::core::queues::calls::envelopes());
+    all.extend(imprint_node_state::schemas::envelopes());
     all
 }
 

@@ -1,15 +1,22 @@
-//! Prints a crate's public items, one per line. The argument is the crate's rustdoc JSON.
+//! Prints a crate's public items, one per line. The arguments are the rustdoc JSON of the crate and of its inner crates.
 //!
 //! Blanket, auto-trait and derived impls are left out. A re-exported module or type has a line for each path, and its members are
 //! listed under the first.
 
+mod reexports;
+
 use public_api::{Builder, PublicItem, tokens::Token};
-use std::{collections::HashSet, error::Error};
+use std::{collections::HashSet, error::Error, fs, path::PathBuf};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let json = std::env::args()
-        .nth(1)
-        .ok_or("usage: list-public-api FILE")?;
+    let files = Vec::from_iter(std::env::args().skip(1).map(PathBuf::from));
+    let first = files.first().ok_or("usage: list-public-api FILE...")?;
+    let json = first.with_extension("joined");
+    let mut crates = Vec::new();
+    for file in &files {
+        crates.push(serde_json::from_slice(&fs::read(file)?)?);
+    }
+    fs::write(&json, reexports::join(crates).to_string())?;
     let api = Builder::from_rustdoc_json(json)
         .omit_blanket_impls(true)
         .omit_auto_trait_impls(true)

@@ -8,7 +8,7 @@
 
 mod ledger;
 
-use crate::support::btree;
+use imprint_node_state::support::btree;
 use std::collections::{BTreeMap, BTreeSet};
 
 use imprint_client::{Client, ClientError, Code, PollOptions, Position};

@@ -4,10 +4,10 @@ use super::bindings::{self, Filter, NewBindings};
 use super::context::Context;
 use super::exit::CliError;
 use super::output::{self, table};
-use crate::access::rights::{describe, kind_name, right_name};
-use crate::failure::Subreason;
 use clap::{ArgGroup, Args, Subcommand};
 use imprint_client::v1::{self, AclResource, AclRight};
+use imprint_node_state::access::rights::{describe, kind_name, right_name};
+use imprint_node_state::failure::Subreason;
 use serde_json::{Value, json};
 
 #[derive(Debug, Subcommand)]

@@ -79,9 +79,9 @@ pub enum Format {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run a node
-    Serve(crate::serve::ServeArgs),
+    Serve(imprint_node_server::serve::ServeArgs),
     /// Run a whole cluster in one process, by default on loopback
-    Dev(crate::dev::DevCommand),
+    Dev(imprint_node_server::dev::DevCommand),
     /// Create, list, describe, change, trim and delete topics
     #[command(subcommand)]
     Topic(super::topic::TopicCommand),

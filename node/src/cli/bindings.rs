@@ -3,13 +3,13 @@
 use super::context::Context;
 use super::exit::CliError;
 use super::output::{self, table};
-use crate::access::{
+use clap::{ArgGroup, Args};
+use imprint_client::v1::{self, BindingOperation, BindingResource};
+use imprint_node_state::access::{
     bindings::{CLUSTER_NAME, describe, operation_name, permission_name, resource_name},
     users::MAX_ACLS_PER_USER,
 };
-use crate::failure::Subreason;
-use clap::{ArgGroup, Args};
-use imprint_client::v1::{self, BindingOperation, BindingResource};
+use imprint_node_state::failure::Subreason;
 use serde_json::{Value, json};
 
 #[derive(Debug, Args)]

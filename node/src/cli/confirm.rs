@@ -9,7 +9,7 @@ pub fn confirm(question: &str, yes: bool) -> Result<(), CliError> {
     if yes {
         return Ok(());
     }
-    let question = crate::support::escape::line(question);
+    let question = imprint_node_state::support::escape::line(question);
     if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
         return Err(CliError::Usage(format!(
             "--yes is required without a terminal: {question}"

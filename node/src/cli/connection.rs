@@ -6,10 +6,10 @@
 use super::args::GlobalArgs;
 use super::exit::CliError;
 use super::output::say;
-use crate::support::contexts::{Profile, Store};
-use crate::support::private_file;
 use clap::{Args, parser::ValueSource};
 use imprint_client::{Client, ClientOptions, Credentials, Security, Tls, TlsError};
+use imprint_node_state::support::contexts::{Profile, Store};
+use imprint_node_state::support::private_file;
 use parking_lot::Mutex;
 use std::io::{self, IsTerminal};
 use std::net::SocketAddr;

@@ -2,8 +2,8 @@
 
 use super::args::{Format, GlobalArgs, PartitionArgs};
 use super::exit::CliError;
-use crate::support::runtime::ignores_hangup;
 use imprint_client::{Admin, Client, ClientOptions, Security};
+use imprint_node_state::support::runtime::ignores_hangup;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 

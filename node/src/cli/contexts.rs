@@ -4,9 +4,9 @@ use super::args::{Format, GlobalArgs};
 use super::connection::{self, saved};
 use super::exit::CliError;
 use super::output::{self, Table, say};
-use crate::support::contexts::{Profile, Store};
-use crate::support::private_file::name;
 use clap::Subcommand;
+use imprint_node_state::support::contexts::{Profile, Store};
+use imprint_node_state::support::private_file::name;
 use serde_json::{Value, json};
 
 #[derive(Debug, Subcommand)]

@@ -1,8 +1,8 @@
 //! `produce --value-subject` and `--key-subject`: JSON as records of a subject's latest schema.
 
 use super::{args::ProduceArgs, exit::CliError, schema::Registry};
-use crate::schema_codecs::{Codec, Part, request_for_latest};
 use imprint_client::{Client, HeaderValue, UserHeader};
+use imprint_node_state::schema_codecs::{Codec, Part, request_for_latest};
 
 /// For the key and the value, the schema and the name of Protobuf's message.
 #[derive(Default)]

@@ -1,10 +1,10 @@
 //! How a command fails: the error line, its hint, and the exit status.
 
-use crate::failure::Reason;
-use crate::support::escape;
 use imprint_client::{
     ClientError, Code, ConnectError, ConsumeError, GroupError, Outcome, ProduceError,
 };
+use imprint_node_state::failure::Reason;
+use imprint_node_state::support::escape;
 use imprint_raft::causes::with_causes;
 use std::io::{self, Write};
 use std::path::Path;
@@ -383,7 +383,7 @@ fn screaming(camel: &str) -> String {
 }
 
 fn status_of_reason(reason: &str) -> ExitStatus {
-    let known = crate::failure::catalog().find(|(name, ..)| *name == reason);
+    let known = imprint_node_state::failure::catalog().find(|(name, ..)| *name == reason);
     known.map_or(ExitStatus::Failed, |(_, code, ..)| status_of(code))
 }
 

@@ -73,9 +73,8 @@ use std::process::ExitCode;
 use topic::TopicCommand;
 
 /// Runs the command line of this process.
-#[cfg_attr(not(debug_assertions), inline)]
 pub fn main() -> ExitCode {
-    crate::support::runtime::tune_allocator();
+    imprint_node_state::support::runtime::tune_allocator();
     // Prints by itself and exits with 2 on a usage error, with 0 on --help and --version.
     let matches = Cli::command().get_matches();
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
@@ -86,8 +85,8 @@ pub fn main() -> ExitCode {
         return ended(&cli.global, Err(error));
     }
     match cli.command {
-        Command::Serve(args) => crate::serve::run(args),
-        Command::Dev(args) => crate::dev::run_command(args),
+        Command::Serve(args) => imprint_node_server::serve::run(args),
+        Command::Dev(args) => imprint_node_server::dev::run_command(args),
         Command::Tls(command) => ended(&cli.global, tls::run(cli.global.output, command)),
         Command::Context(command) => ended(&cli.global, contexts::run(&cli.global, command)),
         Command::Log(args) => ended(&cli.global, log::run(&cli.global, args)),
@@ -121,11 +120,10 @@ fn ended(global: &args::GlobalArgs, result: Result<(), CliError>) -> ExitCode {
     }
 }
 
-#[cfg_attr(not(debug_assertions), inline)]
 fn run_client(global: &args::GlobalArgs, command: Command) -> ExitCode {
     let result = Context::new(global).and_then(|context| {
         let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(crate::support::runtime::default_workers())
+            .worker_threads(imprint_node_state::support::runtime::default_workers())
             .enable_all()
             .build()?;
         let ended = runtime.block_on(dispatch(&context, command));

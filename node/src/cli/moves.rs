@@ -6,10 +6,10 @@ use super::exit::CliError;
 use super::output::{self, or_dash, table};
 use super::progress::Progress;
 use super::units;
-use crate::retention::format;
-use crate::support::btree;
 use clap::{Args, Subcommand};
 use imprint_client::{ClientError, v1};
+use imprint_node_state::retention::format;
+use imprint_node_state::support::btree;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 

@@ -11,11 +11,11 @@ use super::input::{Decoder, Line};
 use super::lines::Splitter;
 use super::output::{self, say};
 use super::progress;
-use crate::{schema_codecs::Part, support::units::format_size};
 use imprint_client::{
     Guarantee, NewMessage, Outcome, Partitioner, ProduceError, Producer, ProducerOptions,
     TransactionOptions, UserHeader,
 };
+use imprint_node_state::{schema_codecs::Part, support::units::format_size};
 use imprint_raft::causes::with_causes;
 use indicatif::ProgressBar;
 use serde_json::json;

@@ -30,7 +30,7 @@ impl Progress {
         });
         bar.set_message(format!(
             "{:.MESSAGE_CHARS$}",
-            crate::support::escape::line(message)
+            imprint_node_state::support::escape::line(message)
         ));
     }
 

@@ -4,8 +4,8 @@
 
 use super::output::say;
 use super::units;
-use crate::support::units::parse_duration;
 use imprint_client::{Ambient, Position, SystemAmbient};
+use imprint_node_state::support::units::parse_duration;
 use jiff::{Timestamp, civil::Time, fmt::temporal::Pieces, tz::Offset};
 use std::time::Duration;
 

@@ -111,6 +111,9 @@ fn no_product_crate_has_a_cycle_between_top_level_modules() {
         "raft",
         "client",
         "node",
+        "node/state",
+        "node/core",
+        "node/server",
         "node/mirror",
         "node/schemas",
     ]
@@ -152,7 +155,7 @@ fn code_below(path: &Path) -> Vec<(String, String)> {
 
 #[test]
 fn kafka_handlers_reach_coordinators_only_through_a_rights_check() {
-    let handlers = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/listener/kafka");
+    let handlers = Path::new(env!("CARGO_MANIFEST_DIR")).join("server/src/listener/kafka");
     let mut files = code_below(&handlers);
     files.retain(|(name, _)| name != "call.rs" && name != "partitions.rs");
     assert!(!files.is_empty());
@@ -209,9 +212,8 @@ fn only_the_listed_files_extend_core() {
         "core/operations/activity.rs",
         "core/operations/describe_node.rs",
         "core/released.rs",
-        "listener/grpc/services.rs",
     ];
-    assert_extended_only_in("src", "Core", &allowed);
+    assert_extended_only_in("core/src", "Core", &allowed);
 }
 
 #[test]

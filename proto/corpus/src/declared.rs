@@ -2,16 +2,29 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// Names of all types declared with `envelope!` or `envelope_union!` below a directory.
-pub fn types_below(dir: &Path) -> BTreeSet<String> {
+/// Names of all types declared with `envelope!` or `envelope_union!` in a crate, and in the crates in its directory other than this.
+pub fn types_of_crate(dir: &Path) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
+    add_types_below(&dir.join("src"), &mut found);
+    for inner in entries(dir).filter(|path| !path.ends_with("corpus")) {
+        if inner.join("src").is_dir() {
+            add_types_below(&inner.join("src"), &mut found);
+        }
+    }
+    found
+}
+
+fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(dir).unwrap_or_else(|e| panic!("{}: {e}", dir.display()));
-    for entry in entries {
-        let path = entry.expect("a directory entry").path();
+    entries.map(|entry| entry.expect("a directory entry").path())
+}
+
+fn add_types_below(dir: &Path, found: &mut BTreeSet<String>) {
+    for path in entries(dir) {
         if path.is_dir() {
-            found.extend(types_below(&path));
+            add_types_below(&path, found);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let text = fs::read_to_string(&path).expect("source is text");
             for name in types_in(&text) {
@@ -19,7 +32,6 @@ pub fn types_below(dir: &Path) -> BTreeSet<String> {
             }
         }
     }
-    found
 }
 
 fn types_in(source: &str) -> Vec<String> {

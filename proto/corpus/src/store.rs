@@ -58,7 +58,7 @@ impl Corpus {
     pub fn assert_all_listed(&self) {
         let listed: BTreeSet<String> = self.kinds.iter().map(|kind| kind.name.to_owned()).collect();
         assert_eq!(listed.len(), self.kinds.len(), "a type is listed twice");
-        let declared = declared::types_below(&self.crate_dir.join("src"));
+        let declared = declared::types_of_crate(&self.crate_dir);
         let missing: Vec<_> = declared.difference(&listed).collect();
         let gone: Vec<_> = listed.difference(&declared).collect();
         assert!(missing.is_empty(), "declared and not listed: {missing:?}");

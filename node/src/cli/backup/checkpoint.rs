@@ -15,9 +15,9 @@ use crate::cli::{
     exit::{CliError, ExitStatus},
     output,
 };
-use crate::support::btree;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_client::{Client, v1};
+use imprint_node_state::support::btree;
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 

@@ -12,12 +12,10 @@ use super::{
     store::Store,
     transactions::Outcomes,
 };
-use crate::{
-    cli::exit::CliError,
-    failure::{Reason, Subreason},
-};
+use crate::cli::exit::CliError;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_client::{Backups, v1};
+use imprint_node_state::failure::{Reason, Subreason};
 use imprint_proto::batch::StampedBatch;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep};

@@ -1,7 +1,7 @@
 //! Shows the progress of concurrent transfers, and limits their rate.
 
 use crate::cli::progress::Progress;
-use crate::retention::format::size;
+use imprint_node_state::retention::format::size;
 use imprint_proto::pacing::transfer_time;
 use parking_lot::Mutex;
 use std::{io::IsTerminal, time::Duration};

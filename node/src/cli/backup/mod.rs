@@ -20,14 +20,14 @@ mod transactions;
 mod verify;
 
 use super::{context::Context, exit::CliError, output, units};
-use crate::retention::format::size;
-use crate::support::btree;
 use clap::Args;
 use copy::PartitionCopy;
 use format::{BackupId, Chunk, Manifest, Partition, Topic};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use generations::Generations;
 use imprint_client::{Client, Code};
+use imprint_node_state::retention::format::size;
+use imprint_node_state::support::btree;
 use jiff::Timestamp;
 use lacks::Lacks;
 use meter::Meter;

@@ -11,20 +11,20 @@ use super::{
     summary, too_old,
     verify::{Verified, verify},
 };
-use crate::{
-    cli::{
-        context::Context,
-        exit::CliError,
-        output::{self, Table},
-        time, units,
-    },
-    failure::Reason,
-    retention::{Retention, format::size},
-    tiering,
+use crate::cli::{
+    context::Context,
+    exit::CliError,
+    output::{self, Table},
+    time, units,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Args;
 use imprint_client::{Backups, v1};
+use imprint_node_state::{
+    failure::Reason,
+    retention::{Retention, format::size},
+    tiering,
+};
 use imprint_proto::limits::DEFAULT_MAX_BATCH_BYTES;
 use serde_json::Value;
 

@@ -16,9 +16,9 @@ use crate::cli::{
     output,
     time::{self, TimeSpec},
 };
-use crate::controller::settings::{COMPACTION, may_have_history};
 use clap::Args;
 use imprint_client::{Backups, Code, v1};
+use imprint_node_state::controller::settings::{COMPACTION, may_have_history};
 use std::collections::BTreeSet;
 
 #[derive(Debug, Args)]

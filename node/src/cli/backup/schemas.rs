@@ -1,12 +1,9 @@
 //! The schema registry in a backup: one `ExportSchemasResponse`, in which only the first entry with an id has the schema.
 
 use super::{format::Manifest, restore::decode};
-use crate::{
-    cli::{exit::CliError, schema::import_entries},
-    schemas::READONLY,
-    support::btree,
-};
+use crate::cli::{exit::CliError, schema::import_entries};
 use imprint_client::{Client, ClientError, Code, v1};
+use imprint_node_state::{schemas::READONLY, support::btree};
 use imprint_proto::paging::fold_pages;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -141,7 +138,7 @@ impl Saved {
         let versions = self.0.entries.iter().flat_map(|entry| &entry.version);
         let ids = btree::set(
             versions
-                .filter(|one| crate::access::rights::topic_of(&one.subject) == topic)
+                .filter(|one| imprint_node_state::access::rights::topic_of(&one.subject) == topic)
                 .map(|one| one.id),
         );
         for (id, saved) in schemas_in(&self.0)

@@ -4,11 +4,9 @@ use super::{
     format::{Manifest, Topic},
     restore::{is_tiered, tiering_warning},
 };
-use crate::{
-    cli::{context::Context, exit::CliError},
-    controller::settings::COMPRESS_HISTORY,
-    retention::format::size,
-    support::btree,
+use crate::cli::{context::Context, exit::CliError};
+use imprint_node_state::{
+    controller::settings::COMPRESS_HISTORY, retention::format::size, support::btree,
     tiering::may_have_objects,
 };
 use imprint_proto::batch::StampedBatch;

@@ -2,10 +2,12 @@
 
 use super::format::{BackupId, Chunk, DATA, Damage, INCOMPLETE, MANIFESTS, Manifest};
 use crate::cli::{exit::CliError, output};
-use crate::object_stores::{Access, FORMS, Location, Opened, Provider, Remote, SetupError};
 use bytes::Bytes;
 use clap::Args;
 use futures_util::TryStreamExt;
+use imprint_node_state::object_stores::{
+    Access, FORMS, Location, Opened, Provider, Remote, SetupError,
+};
 use imprint_proto::batch::StampedBatch;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload, path::Path};
 use parking_lot::Mutex;

@@ -4,13 +4,13 @@ use super::replication::SURVEY_TIMEOUT;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::{dial, output};
-use crate::core::replicated::InternalTopic;
-use crate::support::escape;
 use futures_util::{
     StreamExt,
     stream::{self, FuturesUnordered},
 };
 use imprint_client::{Admin, ClientError, Code, v1};
+use imprint_node_core::core::replicated::InternalTopic;
+use imprint_node_state::support::escape;
 use serde_json::json;
 use std::collections::HashMap;
 use std::time::Duration;

@@ -4,8 +4,8 @@ use super::{described, status_value};
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, table, yes_no};
-use crate::support::escape;
 use imprint_client::v1;
+use imprint_node_state::support::escape;
 use serde_json::{Value, json};
 use std::time::Duration;
 

@@ -1,14 +1,12 @@
 //! `consume --decode`: the keys and values that name a schema, as JSON.
 
-use crate::{
-    cli::{
-        exit::{CliError, ExitStatus},
-        output::say,
-        schema::{MessageIndexes, Registry, warn_if_ambiguous},
-    },
-    schema_codecs::{CodecCache, Part, Parts, request_for},
+use crate::cli::{
+    exit::{CliError, ExitStatus},
+    output::say,
+    schema::{MessageIndexes, Registry, warn_if_ambiguous},
 };
 use imprint_client::Record;
+use imprint_node_state::schema_codecs::{CodecCache, Part, Parts, request_for};
 use std::time::Duration;
 use tokio::time::Instant;
 

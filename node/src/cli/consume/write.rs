@@ -9,8 +9,8 @@ use crate::cli::{
     schema::Registry,
     template::Template,
 };
-use crate::schema_codecs::Parts;
 use imprint_client::{Client, Record};
+use imprint_node_state::schema_codecs::Parts;
 use serde_json::Value;
 use std::io::{self, Write};
 use tokio::sync::Mutex;

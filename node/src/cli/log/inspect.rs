@@ -20,7 +20,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::formation::FormationRecord;
+use imprint_node_state::formation::FormationRecord;
 
 /// Shows the files; one with damage does not keep the next from being shown.
 pub fn run(global: &GlobalArgs, args: &InspectArgs) -> Result<(), CliError> {

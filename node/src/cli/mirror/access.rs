@@ -1,17 +1,17 @@
 //! `imprint mirror access`: copies rights through a file, since a source's wildcard would open the local topics too.
 
-use crate::{
+use crate::cli::{acl, bindings, context::Context, exit::CliError, output};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use clap::Subcommand;
+use imprint_client::v1;
+use imprint_node_state::{
     access::{
         bindings::{operation_name, resource_name},
         rights::{kind_name, right_name},
         users::MAX_ACLS_PER_USER,
     },
-    cli::{acl, bindings, context::Context, exit::CliError, output},
     support::{private_file, text_file},
 };
-use base64::{Engine, engine::general_purpose::STANDARD};
-use clap::Subcommand;
-use imprint_client::v1;
 use serde::Deserialize;
 use serde_json::json;
 use std::path::{Path, PathBuf};

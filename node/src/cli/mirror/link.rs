@@ -1,19 +1,16 @@
 //! `imprint mirror create`, `add` and `update`.
 
 use super::{follow::FollowArgs, lines};
-use crate::{
-    cli::{
-        context::Context,
-        exit::CliError,
-        output::{self, or_dash, table},
-        time::{TimeSpec, now_micros},
-        units,
-    },
-    retention::format::size,
-    support::btree,
+use crate::cli::{
+    context::Context,
+    exit::CliError,
+    output::{self, or_dash, table},
+    time::{TimeSpec, now_micros},
+    units,
 };
 use clap::Args;
 use imprint_client::v1::{self, link_source::Kind};
+use imprint_node_state::{retention::format::size, support::btree};
 use serde_json::json;
 use std::collections::BTreeMap;
 

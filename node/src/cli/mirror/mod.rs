@@ -126,9 +126,9 @@ impl Selection {
             .await?
             .links;
         let is_named = |mirror: &v1::Mirror| {
-            self.topics
-                .iter()
-                .any(|pattern| crate::controller::mirrors::matches(pattern, &mirror.topic))
+            self.topics.iter().any(|pattern| {
+                imprint_node_state::controller::mirrors::matches(pattern, &mirror.topic)
+            })
         };
         Ok(links
             .into_iter()
@@ -248,6 +248,6 @@ fn print_changed(
 fn lines(lines: impl IntoIterator<Item = String>) -> String {
     lines
         .into_iter()
-        .map(|line| crate::support::escape::line(&line) + "\n")
+        .map(|line| imprint_node_state::support::escape::line(&line) + "\n")
         .collect()
 }

@@ -1,16 +1,16 @@
 //! `imprint mirror status`.
 
 use super::lines;
-use crate::{
-    cli::{
-        context::Context,
-        exit::CliError,
-        output::{self, or_dash, table},
-    },
+use crate::cli::{
+    context::Context,
+    exit::CliError,
+    output::{self, or_dash, table},
+};
+use imprint_client::v1;
+use imprint_node_state::{
     retention::format,
     support::{btree, link_view},
 };
-use imprint_client::v1;
 use serde_json::Value;
 
 pub async fn show(context: &Context, name: String) -> Result<(), CliError> {

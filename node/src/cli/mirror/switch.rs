@@ -1,12 +1,12 @@
 //! `imprint mirror verify`, `move-group`, `promote` and `failover`. The first three repeat their call until it is done.
 
 use super::{Selection, lines, status};
-use crate::{
-    cli::{confirm::confirm, context::Context, exit::CliError, output, progress::Progress, units},
-    support::{btree, link_view},
+use crate::cli::{
+    confirm::confirm, context::Context, exit::CliError, output, progress::Progress, units,
 };
 use clap::Args;
 use imprint_client::v1;
+use imprint_node_state::support::{btree, link_view};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;

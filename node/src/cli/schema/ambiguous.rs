@@ -1,14 +1,12 @@
 //! `imprint schema ambiguous`: the Protobuf ids whose records may count nested messages in different ways.
 
-use crate::{
-    cli::{
-        context::Context,
-        exit::CliError,
-        output::{self, joined, table},
-    },
-    schema_codecs::{Codec, request_for},
+use crate::cli::{
+    context::Context,
+    exit::CliError,
+    output::{self, joined, table},
 };
 use clap::ValueEnum;
+use imprint_node_state::schema_codecs::{Codec, request_for};
 use imprint_schemas::{Numbering, Tag};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

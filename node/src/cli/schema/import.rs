@@ -1,20 +1,20 @@
 //! `imprint schema import`: copies another registry's versions, ids and levels.
 
 use super::registry::{LoginArgs, error_of};
-use crate::{
-    cli::{
-        context::Context,
-        exit::{CliError, ExitStatus},
-        output, units,
-    },
+use crate::cli::{
+    context::Context,
+    exit::{CliError, ExitStatus},
+    output, units,
+};
+use clap::Args;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use imprint_client::{Client, v1};
+use imprint_node_state::{
     failure::{Failure, Subreason},
     schema_codecs::{OutsideRegistry, SchemaBody},
     schemas::{READONLY, READWRITE},
     support::btree,
 };
-use clap::Args;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use imprint_client::{Client, v1};
 use prost::Message;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

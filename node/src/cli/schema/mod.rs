@@ -14,9 +14,9 @@ use super::{
     exit::CliError,
     output::{self, joined, or_dash, table},
 };
-use crate::{failure::Subreason, support::text_file};
 use clap::{ArgGroup, Args, Subcommand};
 use imprint_client::{Client, v1};
+use imprint_node_state::{failure::Subreason, support::text_file};
 use imprint_proto::paging::all_pages;
 use imprint_schemas::MAX_SCHEMA_BYTES;
 use serde_json::{Value, json};
@@ -364,7 +364,7 @@ async fn show(context: &Context, request: v1::GetSchemaRequest) -> Result<(), Cl
         "type": schema.format,
         "version": found.version.map(|one| one.version),
         "schema": schema.text,
-        "references": crate::schema_codecs::references_json(&schema),
+        "references": imprint_node_state::schema_codecs::references_json(&schema),
         "uses": Value::from_iter(uses),
     });
     output::document(context.format, &value, || {

@@ -1,12 +1,12 @@
 //! The registry that `produce` and `consume` take schemas from: the cluster's, or another.
 
-use crate::{
-    cli::exit::CliError,
+use crate::cli::exit::CliError;
+use clap::Args;
+use imprint_client::{Client, v1};
+use imprint_node_state::{
     failure::{Failure, Reason},
     schema_codecs::{Codec, OutsideRegistry},
 };
-use clap::Args;
-use imprint_client::{Client, v1};
 use std::path::PathBuf;
 
 /// How to log in to another registry.

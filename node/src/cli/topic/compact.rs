@@ -5,9 +5,9 @@ use crate::cli::context::Context;
 use crate::cli::exit::{CliError, several};
 use crate::cli::output::{self, table};
 use crate::cli::progress::Progress;
-use crate::retention::format::size;
 use clap::Args;
 use imprint_client::v1::CompactedPartition;
+use imprint_node_state::retention::format::size;
 use serde_json::{Value, json};
 use std::time::Duration;
 

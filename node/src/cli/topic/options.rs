@@ -3,11 +3,11 @@
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, Table, table};
-use crate::controller::settings::{
+use imprint_client::v1;
+use imprint_node_state::controller::settings::{
     self, CLEANUP_POLICY, Kind, ROWS, Row, SETTINGS, TopicSettings, Unit,
 };
-use crate::support::btree;
-use imprint_client::v1;
+use imprint_node_state::support::btree;
 use serde_json::{Value, json};
 
 /// Prints every setting that a topic may have.

@@ -1,0 +1,469 @@
+//! Turns credentials into a [`Login`].
+//!
+//! A refusal never says whether the user exists, and never repeats what the client sent.
+
+use super::{Access, Rule};
+use crate::{
+    access::{
+        AuthMethod, Login, Principal,
+        password::{self, Hash, PasswordRecord},
+        rate::FailedLogins,
+        scram::{Challenge, ClientFirst},
+        token::Token,
+        users::{UserRecord, Users, is_sso},
+    },
+    config::keys,
+    core::{Base, LocalNode, Router},
+    failure::{Failure, Reason, Subreason},
+    oidc::{Refusal, Verified},
+    request::context::CallContext,
+    support::text_file,
+};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use imprint_raft::{
+    disk::{Io, offloaded, read_file},
+    panics,
+    seams::Entropy,
+};
+use parking_lot::Mutex;
+use std::{
+    io,
+    path::Path,
+    sync::{Arc, OnceLock, atomic::Ordering},
+    time::Duration,
+};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::{Instant, timeout},
+};
+
+/// Passwords that are hashed at a time, so that logins cannot take all cores.
+const HASHERS: usize = 2;
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+const LIMITED_RETRY_AFTER: Duration = Duration::from_millis(250);
+
+/// The state that password checks share.
+pub(super) struct Passwords {
+    /// The first superuser's, from `auth.admin_password_file`.
+    from_file: OnceLock<PasswordRecord>,
+    /// Where hashing runs; in place for a core without a node.
+    io: OnceLock<Io>,
+    hashers: Arc<Semaphore>,
+    failed: Mutex<FailedLogins>,
+}
+
+impl Passwords {
+    pub fn new() -> Self {
+        Self {
+            from_file: OnceLock::new(),
+            io: OnceLock::new(),
+            hashers: Arc::new(Semaphore::new(HASHERS)),
+            failed: Mutex::default(),
+        }
+    }
+
+    pub async fn turn(&self) -> Result<OwnedSemaphorePermit, Failure> {
+        let turn = Arc::clone(&self.hashers).acquire_owned().await;
+        turn.map_err(Failure::internal)
+    }
+
+    /// Runs `work` to its end, also if the caller goes away, and keeps the turn until then.
+    pub async fn hash<T: Send + 'static>(
+        &self,
+        turn: OwnedSemaphorePermit,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let work = move || {
+            let _turn = turn;
+            work()
+        };
+        match self.io.get() {
+            Some(io) => offloaded(io, panics::contain_blocking(work))
+                .await
+                .map_err(Failure::internal),
+            None => Ok(work()),
+        }
+    }
+}
+
+pub(super) fn anonymous() -> Failure {
+    Subreason::Unauthenticated
+        .failure("authentication is required: send a password, a token or a client certificate")
+}
+
+impl Access {
+    pub(super) fn password_from_file(&self, user: &str) -> Option<&PasswordRecord> {
+        let first = self.superusers.iter().find(|name| !is_sso(name))?;
+        self.passwords.from_file.get().filter(|_| first == user)
+    }
+
+    /// The latest first.
+    pub(super) fn passwords_of<'a>(
+        &'a self,
+        user: &str,
+        users: &'a Users,
+    ) -> impl Iterator<Item = &'a PasswordRecord> + use<'a> {
+        let from_file = self.password_from_file(user);
+        let stored = users.by_name.get(user).filter(|_| from_file.is_none());
+        from_file
+            .into_iter()
+            .chain(stored.into_iter().flat_map(UserRecord::passwords))
+    }
+
+    /// Refuses a new password that would have no effect.
+    pub fn check_settable(&self, user: &str) -> Result<(), Failure> {
+        match self.password_from_file(user) {
+            Some(_) => Err(Failure::invalid(
+                "password",
+                format!("that of {user:?} is set by auth.admin_password_file"),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// The time from now to the expiry of a token.
+    pub fn time_left(&self, token: &Verified) -> Duration {
+        Duration::from_micros(token.expires_us.saturating_sub(self.clock.now_micros()))
+    }
+
+    /// Logs a failed login and returns its failure.
+    pub fn refuse_login(&self, client: &Principal, message: &str) -> Failure {
+        self.audit
+            .refused(client, Subreason::Unauthenticated.failure(message))
+    }
+
+    fn check_login_rate(&self, client: &Principal, user: &str) -> Result<(), Failure> {
+        let address = client.address().map(|address| address.ip());
+        let limited = self
+            .passwords
+            .failed
+            .lock()
+            .is_limited(address, user, Instant::now());
+        if !limited {
+            return Ok(());
+        }
+        // Retriable, since the password may be right: a neighbour with an outdated one uses up the same limit.
+        let mut failure =
+            Subreason::LoginsLimited.failure("too many failed logins, try again later");
+        failure.retry_after = Some(LIMITED_RETRY_AFTER);
+        Err(self.refuse_password(client, user, failure))
+    }
+
+    fn wrong_password(&self, client: &Principal, user: &str) -> Failure {
+        let address = client.address().map(|address| address.ip());
+        self.passwords
+            .failed
+            .lock()
+            .record(address, user, Instant::now());
+        let failure = Subreason::Unauthenticated.failure("wrong user name or password");
+        self.refuse_password(client, user, failure)
+    }
+
+    fn refuse_password(&self, client: &Principal, user: &str, failure: Failure) -> Failure {
+        // Otherwise guesses on a shared connection would be compared with its passwords without a limit.
+        if let Some(origin) = &client.origin {
+            origin.forget_passwords();
+        }
+        let message = &failure.message;
+        // An unknown name may be a password that was typed into the wrong field.
+        let detail = match self.is_superuser(user) || self.users().by_name.contains_key(user) {
+            true => format!("login as {user:?}: {message}"),
+            false => format!("login as an unknown user: {message}"),
+        };
+        self.audit.refused_with(client, &failure, &detail);
+        failure
+    }
+}
+
+/// Authenticates the clients of every listener.
+pub struct Logins {
+    pub(super) node: Arc<LocalNode>,
+    router: Arc<Router>,
+    entropy: Arc<dyn Entropy>,
+}
+
+impl Logins {
+    pub(in crate::core) fn new(base: &Base<'_>) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(base.node),
+            router: Arc::clone(base.router),
+            entropy: Arc::clone(&base.parts.entropy),
+        })
+    }
+
+    /// Reads the administrator's password file. Called once, before any listener serves.
+    pub fn prepare(&self, io: &Io) -> io::Result<()> {
+        let passwords = &self.node.access.passwords;
+        passwords.io.get_or_init(|| io.clone());
+        let Some(path) = self.node.settings.get(keys::AUTH_ADMIN_PASSWORD_FILE) else {
+            return Ok(());
+        };
+        let invalid = |problem: &dyn std::fmt::Display| {
+            io::Error::other(format!(
+                "{} {path}: {problem}",
+                keys::AUTH_ADMIN_PASSWORD_FILE
+            ))
+        };
+        let bytes = read_file(io.disk.as_ref(), Path::new(&path)).map_err(|e| invalid(&e))?;
+        let text = text_file::decode(&bytes).map_err(|e| invalid(&e))?;
+        let text = text.trim_end_matches(['\r', '\n']);
+        password::check(text).map_err(|failure| invalid(&failure.message))?;
+        passwords
+            .from_file
+            .get_or_init(|| PasswordRecord::new(text, self.random()));
+        Ok(())
+    }
+
+    /// Authenticates by the value of an `authorization` header, or without one by the connection's certificate.
+    pub async fn authenticate(
+        &self,
+        client: &Principal,
+        header: Option<&[u8]>,
+    ) -> Result<Login, Failure> {
+        let Some(header) = header else {
+            return self.login_with_certificate(client).await;
+        };
+        let header = std::str::from_utf8(header).unwrap_or_default();
+        let (scheme, value) = header.split_once(' ').unwrap_or_default();
+        if scheme.eq_ignore_ascii_case("bearer") {
+            let token = value.trim();
+            if self.node.access.oidc.is_none() || Token::parse(token).is_some() {
+                return self.login_with_token(client, None, token).await;
+            }
+            let verified = Box::pin(self.verify_jwt(client, token)).await?;
+            let expires_us = Some(verified.expires_us);
+            return Ok(Login::new(&verified.user, AuthMethod::Oidc { expires_us }));
+        }
+        let decoded = STANDARD.decode(value.trim()).unwrap_or_default();
+        match std::str::from_utf8(&decoded)
+            .unwrap_or_default()
+            .split_once(':')
+        {
+            Some((user, password)) if scheme.eq_ignore_ascii_case("basic") => {
+                self.login_with_password(client, user, password).await
+            }
+            _ => Err(self.node.access.refuse_login(
+                client,
+                "authorization must be `Basic base64(user:password)` or `Bearer TOKEN`",
+            )),
+        }
+    }
+
+    async fn login_with_certificate(&self, client: &Principal) -> Result<Login, Failure> {
+        let access = &self.node.access;
+        let Some(name) = client.certificate() else {
+            return Err(access.audit.refused(client, anonymous()));
+        };
+        if name.is_empty() {
+            let message = "the client certificate names no user: it needs exactly one common name (CN), which is the user name, \
+                           and must not be a node's";
+            return Err(access.refuse_login(client, message));
+        }
+        if is_sso(name) {
+            let message =
+                format!("the client certificate names {name:?}, who can log in only with a JWT");
+            return Err(access.refuse_login(client, &message));
+        }
+        let subject = client.certificate_subject();
+        let login = |name| Ok(Login::new(name, AuthMethod::Certificate).with_subject(subject));
+        if access.is_superuser(name) {
+            return login(name);
+        }
+        let users = self.current_users().await?;
+        if users.by_name.contains_key(name) {
+            return login(name);
+        }
+        if let Some(subject) = subject.filter(|subject| users.bindings.subjects.contains(*subject))
+        {
+            return login(subject);
+        }
+        let subject = subject.unwrap_or_default();
+        let message = format!(
+            "the client certificate names {name:?}, who is not a user, and no ACL allows {subject:?}"
+        );
+        Err(access.refuse_login(client, &message))
+    }
+
+    /// Not rate-limited: a token cannot be guessed, and is cheap to check.
+    async fn login_with_token(
+        &self,
+        client: &Principal,
+        user: Option<&str>,
+        token: &str,
+    ) -> Result<Login, Failure> {
+        let users = self.current_users().await?;
+        let access = &self.node.access;
+        if let Some(token) = Token::parse(token)
+            && let Some(record) = users.tokens.get(&token.id)
+            && token.matches(&record.hash)
+            && record.is_live(access.clock.now_micros())
+            && user.is_none_or(|user| user == record.user)
+        {
+            return Ok(Login::new(&record.user, AuthMethod::Token { id: token.id }));
+        }
+        Err(access.refuse_login(client, "the token is invalid, revoked or expired"))
+    }
+
+    /// Not rate-limited, for the same reasons. The user needs no record.
+    pub async fn verify_jwt(&self, client: &Principal, token: &str) -> Result<Verified, Failure> {
+        let access = &self.node.access;
+        let Some(provider) = &access.oidc else {
+            return Err(access.refuse_login(client, "single sign-on is off"));
+        };
+        let verified = provider.verify(token, access.clock.as_ref()).await;
+        let verified = verified.map_err(|refusal| match refusal {
+            Refusal::Unavailable => Failure::new(Reason::NotReady, refusal.to_string()),
+            _ => access.refuse_login(client, &refusal.to_string()),
+        })?;
+        if !access.is_superuser(&verified.user) {
+            self.current_users().await?;
+        }
+        Ok(verified)
+    }
+
+    /// One of the user's tokens may stand in for the password.
+    pub async fn login_with_password(
+        &self,
+        client: &Principal,
+        user: &str,
+        password: &str,
+    ) -> Result<Login, Failure> {
+        if Token::parse(password).is_some() {
+            return self.login_with_token(client, Some(user), password).await;
+        }
+        let access = &self.node.access;
+        let record = self.password_or_decoy(user, None).await?;
+        let id = record.id(record.plain_hash());
+        let login = Login::new(user, AuthMethod::Password { id });
+        let fingerprint = record.fingerprint(password);
+        let origin = client.origin.as_ref();
+        let verified = || origin.is_some_and(|origin| origin.has_verified(&fingerprint));
+        if verified() {
+            return Ok(login);
+        }
+        access.check_login_rate(client, user)?;
+        let turn = access.passwords.turn().await?;
+        // An earlier call may meanwhile have verified the password or reached the rate limit.
+        if verified() {
+            return Ok(login);
+        }
+        access.check_login_rate(client, user)?;
+        let (node, client) = (Arc::clone(&self.node), client.clone());
+        let password = password.to_owned();
+        let verify = move || {
+            if !record.matches(&password) {
+                return Err(node.access.wrong_password(&client, &login.user));
+            }
+            if let Some(origin) = &client.origin {
+                origin.remember(fingerprint);
+            }
+            Ok(login)
+        };
+        access.passwords.hash(turn, verify).await?
+    }
+
+    /// Answers the first message of a SCRAM exchange.
+    pub async fn begin_scram(
+        &self,
+        client: &Principal,
+        hash: Hash,
+        message: &str,
+    ) -> Result<Challenge, Failure> {
+        let Some(first) = ClientFirst::parse(message) else {
+            return Err(self
+                .node
+                .access
+                .refuse_login(client, "malformed SCRAM message"));
+        };
+        let record = self.password_or_decoy(first.user, Some(hash)).await?;
+        Ok(first.challenge(hash, record, &hex::encode(self.random())))
+    }
+
+    /// Checks the client's proof. Also returns the server's final message.
+    pub fn finish_scram(
+        &self,
+        client: &Principal,
+        challenge: Challenge,
+        message: &str,
+    ) -> Result<(Login, String), Failure> {
+        let access = &self.node.access;
+        access.check_login_rate(client, &challenge.user)?;
+        let Some(reply) = challenge.verify(message) else {
+            return Err(access.wrong_password(client, &challenge.user));
+        };
+        let id = challenge.password.id(challenge.hash);
+        Ok((
+            Login::new(&challenge.user, AuthMethod::Password { id }),
+            reply,
+        ))
+    }
+
+    /// The password for a SCRAM mechanism, or else the latest.
+    async fn password_or_decoy(
+        &self,
+        user: &str,
+        hash: Option<Hash>,
+    ) -> Result<PasswordRecord, Failure> {
+        let access = &self.node.access;
+        if let Some(record) = access.password_from_file(user) {
+            return Ok(record.clone());
+        }
+        let users = self.current_users().await?;
+        // Keyed by the cluster id, so that every node shows the same salt, as for a real user.
+        let decoy =
+            || PasswordRecord::decoy(&self.node.cluster.cluster_id().unwrap_or_default(), user);
+        Ok(access
+            .passwords_of(user, &users)
+            .find(|record| hash.is_none_or(|hash| record.serves(hash)))
+            .cloned()
+            .unwrap_or_else(decoy))
+    }
+
+    /// The users, once this node has caught up with the controller since it started. Until then its state may lack new
+    /// credentials and hold revoked ones.
+    async fn current_users(&self) -> Result<Arc<Users>, Failure> {
+        if !self.router.knows_topics.load(Ordering::Acquire) {
+            Box::pin(self.catch_up_with_users()).await?;
+        }
+        self.node.access.check_fresh()?;
+        Ok(self.node.access.users())
+    }
+
+    pub(super) async fn catch_up_with_users(&self) -> Result<(), Failure> {
+        let context = CallContext::node(CATCH_UP_TIMEOUT);
+        let catch_up = timeout(
+            CATCH_UP_TIMEOUT,
+            self.router.catch_up_with_controller(&context),
+        );
+        if self.node.check_formed().is_ok() && matches!(catch_up.await, Ok(Ok(()))) {
+            return Ok(());
+        }
+        let message = "this node can't check users until it has caught up with the controller";
+        Err(Failure::new(Reason::NotReady, message))
+    }
+
+    fn random(&self) -> [u8; 32] {
+        let mut bytes = [0; 32];
+        self.entropy.fill(&mut bytes);
+        bytes
+    }
+
+    /// Checks a forwarded request again: the node that admitted it may have missed a revocation.
+    pub(in crate::core) async fn check_forwarded(
+        &self,
+        request: &dyn Rule,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let access = &self.node.access;
+        let Some(principal) = access.client(context) else {
+            return Ok(());
+        };
+        let needs = request.needs(principal);
+        if access.decide(principal, &needs).is_ok() {
+            return Ok(());
+        }
+        // This node may have missed a grant.
+        Box::pin(self.catch_up_with_users()).await?;
+        access.check(context, &needs)
+    }
+}

@@ -1,0 +1,182 @@
+//! Creates topics and adds partitions in two steps, so that a request's topics wait for their leaders together.
+
+use super::Admin;
+use crate::{
+    access::Principal,
+    controller::{
+        Answer, Command, ControllerState, DEFAULT_REPLICATION, TopicRecord, Verdict,
+        assignment::{self, Assignments, CreateAssignedTopic},
+        redundancy,
+        settings::{MAX_NARROW_PARTITIONS, MAX_PARTITIONS_PER_TOPIC},
+    },
+    core::{
+        Core,
+        access::{Need, Rule},
+        control::refusal,
+    },
+    failure::Failure,
+    file_limit,
+    request::context::CallContext,
+    version::WIDE_TOPICS,
+};
+use imprint_proto::{ids::NodeId, v1};
+use std::{sync::Arc, time::Duration};
+
+/// Kafka does not wait for leaders, and its clients may give up long before the timeout in their request.
+const LEADERS_WITHIN: Duration = Duration::from_secs(5);
+
+impl Core {
+    /// As the call `CreateTopic`, but returns when the topic is committed. Assignments override the request's two counts.
+    #[doc(hidden)]
+    pub async fn commit_topic(
+        &self,
+        request: v1::CreateTopicRequest,
+        assignments: Assignments,
+        dry_run: bool,
+        context: &CallContext,
+    ) -> Result<Arc<TopicRecord>, Failure> {
+        let assigned = Assigned(&request, &assignments, dry_run);
+        let action = self.node.access.admit(&assigned, context)?;
+        let result = self
+            .admin
+            .commit_topic(request, assignments, dry_run, context)
+            .await;
+        action.ended(result.as_ref().err());
+        result
+    }
+
+    /// The same for the call `AddPartitions`.
+    #[doc(hidden)]
+    pub async fn commit_partitions(
+        &self,
+        request: v1::AddPartitionsRequest,
+        assignments: Assignments,
+        context: &CallContext,
+    ) -> Result<Arc<TopicRecord>, Failure> {
+        let assigned = Assigned(&request, &assignments, false);
+        let action = self.node.access.admit(&assigned, context)?;
+        let result = self.admin.grow(request, assignments, context).await;
+        action.ended(result.as_ref().err());
+        result.map(|(topic, _)| Arc::new(topic))
+    }
+
+    /// Waits briefly until the partitions have leaders. One without a live majority holds up nothing.
+    #[doc(hidden)]
+    pub async fn await_leaders(&self, topics: &[Arc<TopicRecord>], context: &CallContext) {
+        let (context, state) = (context.within(LEADERS_WITHIN), self.controller());
+        for topic in topics {
+            let mut electing = TopicRecord::clone(topic);
+            electing
+                .partitions
+                .retain(|partition| self.node.reaches_majority_of(&state, partition));
+            // The topic exists either way, and clients retry until it has leaders.
+            let _ = self.router.wait_usable(&Arc::new(electing), &context).await;
+        }
+    }
+}
+
+/// A native request with its assignments, and whether it is only validated.
+struct Assigned<'a>(&'a dyn Rule, &'a Assignments, bool);
+
+impl Rule for Assigned<'_> {
+    fn needs(&self, caller: &Principal) -> Vec<Need<'_>> {
+        self.0.needs(caller)
+    }
+
+    fn actions(&self) -> Vec<String> {
+        let Self(request, assignments, dry_run) = *self;
+        let lines = request.actions().into_iter().filter(|_| !dry_run);
+        match assignments.is_empty() {
+            true => lines.collect(),
+            false => lines
+                .map(|line| format!("{line} on nodes {assignments:?}"))
+                .collect(),
+        }
+    }
+}
+
+impl Admin {
+    pub(super) async fn commit_topic(
+        &self,
+        request: v1::CreateTopicRequest,
+        assignments: Assignments,
+        dry_run: bool,
+        context: &CallContext,
+    ) -> Result<Arc<TopicRecord>, Failure> {
+        let create = self.create_command(request, context).await?;
+        if dry_run {
+            Box::pin(self.router.catch_up_with_controller(context)).await?;
+        }
+        let count = create.partitions;
+        if !self.node.controller().topics.contains_key(&create.name) {
+            let wide = self.check_wide("partitions", count, count, create.replication, context);
+            Box::pin(wide).await?;
+        }
+        let answer = if !assignments.is_empty() {
+            self.check_some_alive(&assignments)?;
+            let create = CreateAssignedTopic {
+                create,
+                assignments,
+            };
+            let reply = self
+                .control
+                .mutate_or_preview(create, dry_run, context)
+                .await?;
+            Answer::decode(reply).map_err(Failure::outcome_unknown)?
+        } else if dry_run {
+            ControllerState::clone(&self.node.controller()).apply(Command::CreateTopic(create))
+        } else {
+            let command = Command::CreateTopic(create);
+            self.control.repeatable_command(&command, context).await?
+        };
+        let (Verdict::Done, Some(topic)) = (answer.verdict, answer.topic.clone()) else {
+            return Err(refusal(answer));
+        };
+        if !dry_run && let Some(warning) = redundancy::warning(&topic.name, topic.replication) {
+            tracing::warn!("{warning}");
+        }
+        Ok(Arc::new(topic))
+    }
+
+    /// Refuses to add `new` partitions to a wide topic without the feature, or if an even share of the replicas would exceed this
+    /// node's open-file limit. The nodes would stop once the partitions are written to. This node stands for all.
+    pub(super) async fn check_wide(
+        &self,
+        field: &str,
+        total: u32,
+        new: u32,
+        replication: u32,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        // The controller refuses what is out of range.
+        if total <= MAX_NARROW_PARTITIONS || total > MAX_PARTITIONS_PER_TOPIC {
+            return Ok(());
+        }
+        self.control.need_feature(WIDE_TOPICS, context).await?;
+        let (state, own) = (self.node.controller(), self.node.node_id());
+        let nodes = state.placeable_nodes().len().max(1) as u64;
+        let replication = match replication {
+            0 => DEFAULT_REPLICATION as u64,
+            given => given.into(),
+        };
+        let share = u64::from(new) * replication.min(nodes) / nodes;
+        file_limit::check_replicas(state.replica_count(own) as u64 + share).map_err(|error| {
+            Failure::invalid(field, format!("{total} do not fit on node {own}: {error}"))
+        })
+    }
+
+    /// Refuses a partition whose nodes are all down. The controller refuses those that it does not know.
+    pub(super) fn check_some_alive(&self, assignments: &Assignments) -> Result<(), Failure> {
+        let state = self.node.controller();
+        let is_down = |node: &u64| {
+            state.nodes.contains_key(&NodeId(*node)) && !self.node.reaches(NodeId(*node))
+        };
+        let mut all = assignments.iter();
+        match all.find(|nodes| !nodes.is_empty() && nodes.iter().all(is_down)) {
+            Some(nodes) => Err(assignment::invalid(format!(
+                "all of nodes {nodes:?} are down"
+            ))),
+            None => Ok(()),
+        }
+    }
+}

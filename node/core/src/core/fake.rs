@@ -1,0 +1,283 @@
+//! A cluster in memory for tests: each group is one list of batches, and a test says who leads,
+//! who lags, and which answers get lost.
+
+mod group;
+
+use super::{CONTROLLER, Core, CoreParts};
+use crate::{
+    backend::*,
+    config::NodeConfig,
+    consumer_groups::Shards,
+    controller::{Command, ControllerMachine, NodeRecord, Volumes},
+    forward::{CallContext, wire::Forwarded},
+    metrics::Metrics,
+    tasks::reconciler,
+    version::{FIRST, LATEST, NodeVersions, VersionBoard},
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+pub use group::FakeGroup;
+use group::FakeReplica;
+use imprint_proto::ids::{GroupId, NodeId};
+use imprint_raft::consensus::Machine;
+use imprint_raft::seams::{SystemClock, SystemEntropy};
+use imprint_raft::version_mark::Mark;
+use parking_lot::Mutex;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, OnceLock, Weak, atomic::AtomicBool},
+    time::Duration,
+};
+use tokio::sync::watch;
+
+/// One node's replicas and its way to the others.
+pub struct FakeNode {
+    id: u64,
+    cluster: Weak<FakeCluster>,
+    open: Mutex<BTreeMap<u64, Arc<FakeReplica>>>,
+    core: OnceLock<Arc<Core>>,
+    shards: Arc<Shards>,
+}
+
+#[async_trait]
+impl Replicas for FakeNode {
+    fn get(&self, group: GroupId) -> Option<Arc<dyn Replica>> {
+        let replica = self.open.lock().get(&group.0).cloned();
+        replica.map(|replica| replica as Arc<dyn Replica>)
+    }
+
+    fn open_groups(&self) -> Vec<GroupId> {
+        let open = self.open.lock();
+        open.keys()
+            .filter(|id| **id != 0)
+            .map(|id| GroupId(*id))
+            .collect()
+    }
+
+    fn stored_groups(&self) -> Vec<GroupId> {
+        self.open_groups()
+    }
+
+    fn down(&self) -> Vec<DownReplica> {
+        Vec::new()
+    }
+
+    async fn open(&self, replica: OpenReplica) -> Result<(), ReplicaError> {
+        let cluster = self.cluster.upgrade().expect("cluster");
+        let leader = replica.members.values().next().expect("member").0;
+        let group = cluster.group_or(replica.group.0, leader.0);
+        group.state.lock().roll.get_or_insert(replica.roll);
+        let machine = match replica.state {
+            LogState::Messages => None,
+            LogState::Groups => {
+                Some(Box::new(self.shards.machine(replica.group)) as Box<dyn Machine>)
+            }
+        };
+        self.host(group, machine);
+        Ok(())
+    }
+
+    async fn remove(&self, group: GroupId) -> Result<(), ReplicaError> {
+        self.open.lock().remove(&group.0);
+        Ok(())
+    }
+}
+
+impl FakeNode {
+    fn host(&self, group: Arc<FakeGroup>, machine: Option<Box<dyn Machine>>) {
+        let replica = FakeReplica::host(self.id, &group, machine);
+        self.open.lock().insert(group.id, Arc::new(replica));
+    }
+}
+
+#[async_trait]
+impl Peers for FakeNode {
+    async fn forward(
+        &self,
+        node: NodeId,
+        request: Vec<Bytes>,
+        _timeout: Duration,
+    ) -> Result<Bytes, PeerError> {
+        let cluster = self.cluster.upgrade().expect("cluster");
+        if cluster.down.lock().contains(&node.0) {
+            let detail = "down".into();
+            return Err(PeerError::NotSent { node, detail });
+        }
+        let core = cluster.core(node.0);
+        let request = Forwarded::decode(request.concat().into()).expect("its own");
+        let answer = core.serve_forwarded(request).await;
+        if cluster.lose_answers_of.lock().contains(&node.0) {
+            let detail = "lost".into();
+            return Err(PeerError::NoAnswer { node, detail });
+        }
+        Ok(answer.concat().into())
+    }
+
+    fn is_alive(&self, node: NodeId) -> bool {
+        let cluster = self.cluster.upgrade().expect("cluster");
+        !cluster.down.lock().contains(&node.0)
+    }
+
+    fn sickness(&self, node: NodeId) -> Option<imprint_raft::rpc::Sickness> {
+        let is_slow = self.cluster.upgrade()?.slow_disks.lock().contains(&node.0);
+        is_slow.then_some(imprint_raft::rpc::Sickness::SlowDisk)
+    }
+
+    fn compress_replication(&self, _on: bool) {}
+}
+
+#[async_trait]
+impl ClusterView for FakeNode {
+    fn cluster_id(&self) -> Option<[u8; 16]> {
+        Some([5; 16])
+    }
+
+    fn controller_nodes(&self) -> Vec<NodeId> {
+        let cluster = self.cluster.upgrade().expect("cluster");
+        (1..=cluster.nodes.len() as u64).map(NodeId).collect()
+    }
+
+    fn waiting_for(&self) -> String {
+        String::new()
+    }
+
+    async fn note_versions(&self, _active: u32, _noted: u32) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn follow_volumes(&self, _volumes: &Volumes) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+/// Nodes 1..=n; node 1 leads the controller, each partition's lowest replica leads it.
+pub struct FakeCluster {
+    pub nodes: Vec<Arc<FakeNode>>,
+    pub groups: Mutex<BTreeMap<u64, Arc<FakeGroup>>>,
+    pub down: Mutex<BTreeSet<u64>>,
+    pub slow_disks: Mutex<BTreeSet<u64>>,
+    pub lose_answers_of: Mutex<BTreeSet<u64>>,
+}
+
+impl FakeCluster {
+    /// A formed cluster whose nodes have all registered.
+    pub async fn start(nodes: u64) -> Arc<Self> {
+        let cluster = Arc::new_cyclic(|cluster| Self {
+            nodes: (1..=nodes)
+                .map(|id| {
+                    Arc::new(FakeNode {
+                        id,
+                        cluster: cluster.clone(),
+                        open: Mutex::default(),
+                        core: OnceLock::new(),
+                        shards: Arc::default(),
+                    })
+                })
+                .collect(),
+            groups: Mutex::default(),
+            down: Mutex::default(),
+            slow_disks: Mutex::default(),
+            lose_answers_of: Mutex::default(),
+        });
+        let controller = cluster.group_or(CONTROLLER.0, 1);
+        for node in &cluster.nodes {
+            let (machine, view) = ControllerMachine::new();
+            node.host(Arc::clone(&controller), Some(Box::new(machine)));
+            let core = Core::new(parts(node, nodes, view));
+            tokio::spawn(reconciler::run(Arc::clone(&core), 1 << 20));
+            assert!(node.core.set(core).is_ok());
+        }
+        for id in 1..=nodes {
+            let command = Command::RegisterNode(NodeRecord {
+                node_id: id,
+                storage_id: [1; 16],
+                peer_address: format!("n{id}:7461"),
+                listeners: BTreeMap::from([
+                    ("default".into(), format!("n{id}:7460")),
+                    ("host".into(), format!("localhost:{}", 7450 + id * 10)),
+                ]),
+                version: "test".into(),
+            });
+            let context = context();
+            cluster
+                .core(id)
+                .command(&command, &context)
+                .await
+                .expect("registered");
+        }
+        cluster
+    }
+
+    /// Has each node hear from every other one that it runs up to this version.
+    pub fn say_versions(&self, latest: u32) {
+        let versions = NodeVersions {
+            earliest: FIRST,
+            latest,
+            noted: FIRST,
+        };
+        for node in &self.nodes {
+            for other in self.nodes.iter().filter(|other| other.id != node.id) {
+                let board = &self.core(node.id).parts.versions;
+                board.heard(NodeId(other.id), versions, FIRST);
+            }
+        }
+    }
+
+    fn group_or(&self, id: u64, leader: u64) -> Arc<FakeGroup> {
+        let mut groups = self.groups.lock();
+        Arc::clone(
+            groups
+                .entry(id)
+                .or_insert_with(|| FakeGroup::new(id, leader)),
+        )
+    }
+
+    pub fn group(&self, id: u64) -> Arc<FakeGroup> {
+        Arc::clone(&self.groups.lock()[&id])
+    }
+
+    pub fn core(&self, node: u64) -> Arc<Core> {
+        let node = &self.nodes[node as usize - 1];
+        Arc::clone(node.core.get().expect("started"))
+    }
+}
+
+fn parts(
+    node: &Arc<FakeNode>,
+    nodes: u64,
+    view: watch::Receiver<Arc<crate::controller::ControllerState>>,
+) -> CoreParts {
+    let config = NodeConfig::loopback(NodeId(node.id), "unused".into(), 1, 2, 3);
+    CoreParts {
+        node_id: NodeId(node.id),
+        limits: config.limits,
+        segment_bytes: 1 << 20,
+        founders: nodes as usize,
+        replicas: Arc::clone(node) as Arc<dyn Replicas>,
+        peers: Arc::clone(node) as Arc<dyn Peers>,
+        cluster: Arc::clone(node) as Arc<dyn ClusterView>,
+        controller: view,
+        clock: Arc::new(SystemClock),
+        entropy: Arc::new(SystemEntropy),
+        versions: Arc::new(VersionBoard::new(Mark::default(), LATEST)),
+        room: Arc::default(),
+        shards: Arc::clone(&node.shards),
+        metrics: Metrics::new("test"),
+        ids_may_repeat: AtomicBool::new(false),
+    }
+}
+
+/// A call with five seconds, from the default listener.
+pub fn context() -> CallContext {
+    CallContext::new("default", Duration::from_secs(5))
+}
+
+impl FakeNode {
+    /// Ids of the partitions that are open here.
+    pub fn core_groups(&self) -> BTreeSet<u64> {
+        self.open_groups()
+            .into_iter()
+            .map(|group| group.0)
+            .collect()
+    }
+}

@@ -1,0 +1,183 @@
+//! The methods that listeners use beside [`Core::call`], and the handlers that filter replies by the caller's rights.
+
+use super::{Core, Items, Polled};
+use crate::{
+    access::{Resource, Right},
+    config::Limits,
+    controller::{ControllerState, configs::ChangeConfigs},
+    failure::Failure,
+    metrics::Metrics,
+    request::context::{CallContext, Caller},
+};
+use imprint_proto::{ids::NodeId, v1};
+use std::sync::Arc;
+
+impl Core {
+    /// Reads batches under the caller's rights and quota, and leaves them in the buffers that they were read into.
+    #[doc(hidden)]
+    pub async fn poll_for_client(
+        &self,
+        request: v1::PollRequest,
+        context: &CallContext,
+    ) -> Result<Polled, Failure> {
+        self.fetch.poll_for_client(request, context).await
+    }
+
+    pub(super) async fn poll_whole(
+        &self,
+        request: v1::PollRequest,
+        context: &CallContext,
+    ) -> Result<v1::PollResponse, Failure> {
+        Ok(self
+            .poll_for_client(request, context)
+            .await?
+            .into_response())
+    }
+
+    /// Each poll of the subscription checks the caller's rights.
+    #[doc(hidden)]
+    pub fn open_subscription(
+        &self,
+        request: v1::SubscribeRequest,
+        caller: Caller,
+    ) -> Result<Items<Polled>, Failure> {
+        self.fetch.subscribe(request, caller)
+    }
+
+    pub(super) async fn visible_status(
+        &self,
+        _: v1::GetStatusRequest,
+        context: &CallContext,
+    ) -> Result<v1::GetStatusResponse, Failure> {
+        Ok(self.status_for(context))
+    }
+
+    /// How well batches compress tells something of their content, so only a reader of the topic gets a sample.
+    pub(super) async fn visible_partitions(
+        &self,
+        mut request: v1::DescribePartitionsRequest,
+        context: &CallContext,
+    ) -> Result<v1::DescribePartitionsResponse, Failure> {
+        request.sample_compression &=
+            self.may(context, Right::Read, Resource::Topic(&request.topic));
+        self.admin.describe_partitions(request, context).await
+    }
+
+    pub(super) async fn client_limits(
+        &self,
+        _: v1::GetLimitsRequest,
+        _: &CallContext,
+    ) -> Result<v1::GetLimitsResponse, Failure> {
+        Ok(self.get_limits())
+    }
+
+    pub(super) async fn visible_topic(
+        &self,
+        request: v1::GetTopicRequest,
+        context: &CallContext,
+    ) -> Result<v1::GetTopicResponse, Failure> {
+        let may = |right| self.may(context, right, Resource::Topic(&request.name));
+        let detects = request.detect_key_hash && (may(Right::Read) || may(Right::Write));
+        let mut response = self.admin.get_topic(request, context).await?;
+        if let Some(topic) = response.topic.as_ref().filter(|_| detects) {
+            let hash = Box::pin(self.fetch.key_hash(&topic.name, topic.partitions.len()));
+            response.key_hash = hash.await.to_owned();
+        }
+        self.hide_settings(&mut response.topic, context);
+        Ok(response)
+    }
+
+    pub(super) async fn visible_topics(
+        &self,
+        request: v1::ListTopicsRequest,
+        context: &CallContext,
+    ) -> Result<v1::ListTopicsResponse, Failure> {
+        let mut response = self.admin.list_topics(request, context).await?;
+        self.hide_settings(&mut response.topics, context);
+        Ok(response)
+    }
+
+    pub(super) async fn grown_topic(
+        &self,
+        request: v1::AddPartitionsRequest,
+        context: &CallContext,
+    ) -> Result<v1::AddPartitionsResponse, Failure> {
+        let mut response = self.admin.add_partitions(request, context).await?;
+        self.hide_settings(&mut response.topic, context);
+        Ok(response)
+    }
+
+    /// A caller who may not see a topic's settings gets only the one that producers need.
+    fn hide_settings<'a>(
+        &self,
+        topics: impl IntoIterator<Item = &'a mut v1::Topic>,
+        context: &CallContext,
+    ) {
+        for topic in topics {
+            if !self.may(
+                context,
+                Right::DescribeConfigs,
+                Resource::Topic(&topic.name),
+            ) {
+                topic.settings.retain(|name, _| name == "max_batch_bytes");
+            }
+        }
+    }
+
+    /// Changes the configs of groups or brokers, under the caller's rights.
+    #[doc(hidden)]
+    pub async fn change_configs(
+        &self,
+        change: ChangeConfigs,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        self.queues.change_configs(change, context).await
+    }
+
+    /// A batch of one message, for a `SendRequest`.
+    #[doc(hidden)]
+    pub fn batch_of(&self, message: super::Draft<'_>) -> Result<bytes::Bytes, Failure> {
+        self.produce.build([message])
+    }
+
+    pub fn node_id(&self) -> NodeId {
+        self.node.node_id()
+    }
+
+    pub fn limits(&self) -> &Limits {
+        self.node.limits()
+    }
+
+    pub fn metrics(&self) -> &Arc<Metrics> {
+        self.node.metrics()
+    }
+
+    /// The newest applied state of the controller.
+    pub fn controller(&self) -> Arc<ControllerState> {
+        self.node.controller()
+    }
+
+    /// From now on writes are refused and waiting polls answer at once.
+    pub fn stop_taking_calls(&self) {
+        self.node.stop_taking_calls()
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.node.is_stopping()
+    }
+
+    /// The limits on a client's requests.
+    pub fn get_limits(&self) -> v1::GetLimitsResponse {
+        self.admin.get_limits()
+    }
+
+    /// The cluster's status as this node sees it. Works without a leader and before formation.
+    pub fn status(&self, listener: &str) -> v1::GetStatusResponse {
+        self.health.status(listener)
+    }
+
+    /// Whether a write through this node would work now, else why not.
+    pub fn readiness(&self) -> Result<(), String> {
+        self.health.readiness()
+    }
+}

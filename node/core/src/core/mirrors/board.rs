@@ -1,0 +1,210 @@
+//! The state of this node's copiers and link tasks, for status, health and metrics.
+
+use super::transactions::describe;
+use crate::core::LocalNode;
+use imprint_mirror::Fetched;
+use imprint_proto::{envelope, ids::GroupId};
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::time::Instant;
+
+/// A copier that has caught up reports no lag for this long, which covers the time between two empty fetches.
+const IDLE_GRACE: Duration = Duration::from_secs(3);
+/// A transaction is reported once it has held back the source's last stable offset for this long.
+const LASTING: Duration = Duration::from_secs(1);
+const THROTTLED: &str = "it copies as fast as the source's quota allows";
+
+#[derive(Debug, Default)]
+pub struct Board {
+    /// By partition id, for the mirrors' partitions that this node leads.
+    slots: Mutex<BTreeMap<u64, Arc<Slot>>>,
+    /// By link, while this node leads the controller.
+    pub notes: Mutex<BTreeMap<String, LinkNotes>>,
+}
+
+/// The state that a partition's copier shares with reports and promotions.
+#[derive(Debug, Default)]
+pub(super) struct Slot {
+    /// Held from the check that the mirror may append until the outcome of those appends.
+    pub appending: tokio::sync::Mutex<()>,
+    pub status: Mutex<CopyStatus>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct CopyStatus {
+    /// The source's last high watermark.
+    source_end: Option<u64>,
+    /// While a transaction is open at the source: its last stable offset, and when that was first seen.
+    held_at: Option<(u64, Instant)>,
+    is_lasting: bool,
+    /// The partition has every record that the source had at this time.
+    pub current_at: Option<Instant>,
+    /// The source's quota limits the rate, which is no failure.
+    is_throttled: bool,
+    /// Why the last attempt to copy failed, and when the failures began.
+    pub problem: Option<(String, Instant)>,
+}
+
+impl CopyStatus {
+    pub fn note(&mut self, fetched: &Fetched) {
+        (self.source_end, self.is_throttled) = (Some(fetched.end), fetched.is_throttled);
+        let before = self.held_at.filter(|(stable, _)| *stable == fetched.stable);
+        self.held_at = (fetched.stable < fetched.end)
+            .then(|| before.unwrap_or((fetched.stable, Instant::now())));
+        self.is_lasting = self
+            .held_at
+            .is_some_and(|(_, since)| since.elapsed() >= LASTING);
+    }
+}
+
+envelope! {
+    /// A mirror's partition, as its leader reports it.
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub struct Progress: version 1, compat 0 {
+        /// The mirror's high watermark.
+        end: u64,
+        source_end: Option<u64>,
+        /// `None` until this leader has caught up once.
+        lag_ms: Option<u64>,
+        problem: String,
+        problem_ms: u64,
+        /// The first offset of the source's oldest open transaction.
+        #[since(1)]
+        open_from: Option<u64> = None,
+        /// That transaction is not a short one.
+        #[since(1)]
+        is_lasting: bool = false,
+    }
+}
+
+envelope! {
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub struct LinkNotes: version 1, compat 0 {
+        problems: Vec<String>,
+        skipped: BTreeMap<String, String>,
+        /// By partition id, the source's high watermarks in the last survey.
+        source_ends: BTreeMap<u64, u64>,
+        /// By partition id and first offset, the names of the source's lasting transactions.
+        #[since(1)]
+        transactions: BTreeMap<(u64, u64), String> = BTreeMap::new(),
+    }
+}
+
+envelope! {
+    /// The progress of partitions and links, from one node or merged from all.
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub struct MirrorReport: version 0, compat 0 {
+        /// By partition id.
+        partitions: BTreeMap<u64, Progress>,
+        links: BTreeMap<String, LinkNotes>,
+    }
+}
+
+fn millis_since(at: Instant) -> u64 {
+    u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)
+}
+
+impl MirrorReport {
+    /// Gives each partition that only waits for a lasting transaction that as its problem.
+    pub(super) fn name_transactions(&mut self) {
+        for (id, progress) in &mut self.partitions {
+            if let Some(first) = progress
+                .lasting_from()
+                .filter(|_| progress.is_held() && progress.problem.is_empty())
+            {
+                let name = self
+                    .links
+                    .values()
+                    .find_map(|notes| notes.transactions.get(&(*id, first)));
+                let name = describe(name.map_or("", String::as_str));
+                progress.problem = format!("{name} is open at the source from offset {first}");
+            }
+        }
+    }
+}
+
+impl Progress {
+    /// Whether the partition has all that an open transaction at the source lets it have.
+    pub fn is_held(&self) -> bool {
+        self.open_from.is_some_and(|first| first <= self.end)
+    }
+
+    pub fn lasting_from(&self) -> Option<u64> {
+        self.open_from.filter(|_| self.is_lasting)
+    }
+
+    pub fn lag_records(&self) -> Option<u64> {
+        self.source_end.map(|end| end.saturating_sub(self.end))
+    }
+
+    /// The lag, capped by the age of the mirror's stored `current_us`, which is all that a new leader knows.
+    pub fn lag_ms_or(&self, current_us: u64, now_us: u64) -> u64 {
+        let stored = now_us.saturating_sub(current_us) / 1000;
+        self.lag_ms.map_or(stored, |own| own.min(stored))
+    }
+}
+
+impl Board {
+    pub(super) fn slot(&self, partition_id: u64) -> Arc<Slot> {
+        Arc::clone(self.slots.lock().entry(partition_id).or_default())
+    }
+
+    /// Runs `work` between two appends, if a mirror writes the partition.
+    pub async fn between_appends<T>(&self, partition_id: u64, work: impl Future<Output = T>) -> T {
+        let slot = self
+            .slots
+            .lock()
+            .get(&partition_id)
+            .cloned()
+            .unwrap_or_default();
+        let _no_appends = slot.appending.lock().await;
+        work.await
+    }
+
+    /// A slot stays while it is referenced, so that a partition never has two.
+    pub(super) fn drop_unused_slots(&self) {
+        self.slots
+            .lock()
+            .retain(|_, slot| Arc::strong_count(slot) > 1);
+    }
+}
+
+impl LocalNode {
+    pub(crate) fn mirror_report(&self) -> MirrorReport {
+        let slots = self.mirrors.slots.lock().clone();
+        let progress = |(id, slot): (u64, Arc<Slot>)| {
+            let (end, status) = (
+                self.led_replica(GroupId(id))?.offsets().commit,
+                slot.status.lock(),
+            );
+            let has_all = status
+                .source_end
+                .is_some_and(|source_end| source_end <= end);
+            let problem = status.problem.clone();
+            let progress = Progress {
+                end,
+                source_end: status.source_end,
+                lag_ms: status.current_at.map(|at| {
+                    if has_all && at.elapsed() < IDLE_GRACE {
+                        0
+                    } else {
+                        millis_since(at)
+                    }
+                }),
+                problem_ms: problem.as_ref().map_or(0, |(_, at)| millis_since(*at)),
+                open_from: status.held_at.map(|(stable, _)| stable),
+                is_lasting: status.is_lasting,
+                problem: match problem {
+                    Some((text, _)) => text,
+                    None if status.is_throttled && !has_all => THROTTLED.to_owned(),
+                    None => String::new(),
+                },
+            };
+            Some((id, progress))
+        };
+        MirrorReport {
+            partitions: slots.into_iter().filter_map(progress).collect(),
+            links: self.mirrors.notes.lock().clone(),
+        }
+    }
+}

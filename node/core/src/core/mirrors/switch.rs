@@ -1,0 +1,519 @@
+//! Promotes mirrors, or fails over to them. Every step can be repeated after a crash.
+//!
+//! No copier may append after a promotion. So the mirrors are sealed first, and each leader reports its end only once it has applied
+//! the seal and its copier's proposals are decided. A later leader reads the controller's state before it appends.
+
+use super::{
+    Mirrors,
+    checkpoint::EndOffsets,
+    groups::{CopiedGroup, Purpose, consumed_topic, why_not_movable},
+    names, select, select_of_one_link,
+    sync::{OffsetRanges, Surveyed, digest_of, not_mirrored_yet},
+    verify::{Goal, Request},
+};
+use crate::{
+    controller::{
+        ControllerState,
+        mirrors::{
+            matches_any, refused,
+            topics::{MirrorName, PromoteMirrors, SealMirrors, state_changed},
+        },
+    },
+    core::{
+        all_partitions, ask_each, forwarded,
+        routing::{
+            leader::{Effect, confirm_leader},
+            lookup::Found,
+            query::questions,
+        },
+    },
+    failure::{Failure, Reason},
+    request::context::CallContext,
+};
+use imprint_proto::{envelope, ids::GroupId, v1};
+use imprint_raft::planted::Bug;
+use std::{sync::Arc, time::Duration};
+
+/// Keeps a caller that waits for the source from spinning.
+pub(super) const WAIT_PAUSE: Duration = Duration::from_millis(250);
+/// How long a promotion that has nothing left to do looks for new topics.
+const LAST_LOOK: Duration = Duration::from_secs(3);
+
+envelope! {
+    /// Asks a leader for the end of a sealed partition.
+    #[derive(Debug, Clone, PartialEq)]
+    pub struct SealedEnd: version 0, compat 0 {
+        mirror: MirrorName,
+        partition_id: u64,
+        attempt: u64,
+    }
+}
+
+pub(super) fn ends_of(mirrors: &[MirrorName], logs: &[OffsetRanges]) -> EndOffsets {
+    let ends = |(name, logs): (&MirrorName, &OffsetRanges)| {
+        (
+            name.name.clone(),
+            (name.clone(), logs.iter().map(|log| log.end).collect()),
+        )
+    };
+    mirrors.iter().zip(logs).map(ends).collect()
+}
+
+fn first_difference(before: &EndOffsets, after: &EndOffsets) -> Option<(String, usize)> {
+    before
+        .iter()
+        .zip(after.values())
+        .find_map(|((name, (_, before)), (_, after))| {
+            let index = (0..before.len().max(after.len()))
+                .find(|index| before.get(*index) != after.get(*index))?;
+            Some((name.clone(), index))
+        })
+}
+
+impl Mirrors {
+    pub async fn promote(
+        self: &Arc<Self>,
+        request: v1::PromoteMirrorsRequest,
+        context: &CallContext,
+    ) -> Result<v1::PromoteMirrorsResponse, Failure> {
+        let local = async || match self
+            .promote_here(&request, &CallContext::node(context.left()))
+            .await
+        {
+            Err(failure) if failure.reason == Reason::Stale => Ok(v1::PromoteMirrorsResponse {
+                waiting_for: failure.message,
+                ..Default::default()
+            }),
+            result => result,
+        };
+        self.at_controller(
+            forwarded::promote_mirrors(&request),
+            || Box::pin(local()),
+            context,
+        )
+        .await
+    }
+
+    async fn promote_here(
+        self: &Arc<Self>,
+        request: &v1::PromoteMirrorsRequest,
+        context: &CallContext,
+    ) -> Result<v1::PromoteMirrorsResponse, Failure> {
+        let state = self.fresh_state(context).await?;
+        let (link, mirrors) = select_of_one_link(&state, request.mirrors.as_ref())?;
+        let topics = names(&select(&state, request.mirrors.as_ref())?);
+        if mirrors.is_empty() {
+            // Repeating a promotion must also work once the source is switched off.
+            let surveyed = self
+                .survey_mirrors(&link, &[], &context.within(LAST_LOOK))
+                .await;
+            let missing =
+                surveyed.map_or(Ok(None), |now| missing_topic(&state, &link, &now, request))?;
+            return match missing {
+                Some(waiting_for) => self.keep_waiting(mirrors, waiting_for, context).await,
+                None => Ok(v1::PromoteMirrorsResponse {
+                    done: true,
+                    topics,
+                    ..Default::default()
+                }),
+            };
+        }
+        check_not_halted(&state, &mirrors)?;
+        check_policies_decided(&state, &mirrors)?;
+        let open = self.await_transactions(&state, (&link, &mirrors), request, context);
+        if let Some(waiting_for) = Box::pin(open).await? {
+            return self.keep_waiting(mirrors, waiting_for, context).await;
+        }
+        let verify = Request::new(
+            &state,
+            request.mirrors.as_ref(),
+            request.verify_last_bytes,
+            Goal::Promote,
+        )?;
+        let status = self.verification(verify.clone()).await?;
+        let (is_verified, differs) = (
+            status.verification.done,
+            !status.verification.differences.is_empty(),
+        );
+        let is_incomplete = status.verification.offsets_done < status.verification.offsets_total
+            && !Bug::MirrorPromotedEarly.is_planted();
+        let mut response = v1::PromoteMirrorsResponse {
+            waiting_for: status.verification.waiting_for.clone(),
+            verification: Some(status.verification),
+            ..Default::default()
+        };
+        if !is_verified || differs {
+            return Ok(v1::PromoteMirrorsResponse {
+                done: is_verified,
+                ..response
+            });
+        }
+        let ends = ends_of(&mirrors, &status.logs);
+        let waiting_for = match is_incomplete {
+            true => Some(response.waiting_for.clone()),
+            false => Box::pin(self.switch(&verify, &ends, request, context)).await?,
+        };
+        if let Some(waiting_for) = waiting_for {
+            let waiting = self.keep_waiting(mirrors, waiting_for, context).await?;
+            return Ok(v1::PromoteMirrorsResponse {
+                verification: response.verification,
+                ..waiting
+            });
+        }
+        for (name, logs) in mirrors.iter().zip(&status.logs) {
+            let kept = all_partitions(&state.topics[&name.name])
+                .into_iter()
+                .zip(logs)
+                .map(|(found, log)| self.kept_below(found, log.start, context));
+            let kept: u64 = ask_each(kept).await.into_iter().sum();
+            response
+                .kept_offsets
+                .extend((kept > 0).then(|| (name.name.clone(), kept)));
+        }
+        Ok(v1::PromoteMirrorsResponse {
+            done: true,
+            topics,
+            ..response
+        })
+    }
+
+    /// Lets the mirrors copy again before the next attempt.
+    async fn keep_waiting(
+        &self,
+        mirrors: Vec<MirrorName>,
+        waiting_for: String,
+        context: &CallContext,
+    ) -> Result<v1::PromoteMirrorsResponse, Failure> {
+        let state = self.node.controller();
+        if mirrors.iter().any(|one| {
+            one.find(&state)
+                .is_ok_and(|mirror| mirror.sealed_by.is_some())
+        }) {
+            self.control
+                .mutate(
+                    SealMirrors {
+                        mirrors,
+                        attempt: None,
+                    },
+                    context,
+                )
+                .await?;
+        }
+        tokio::time::sleep(WAIT_PAUSE).await;
+        Ok(v1::PromoteMirrorsResponse {
+            waiting_for,
+            ..Default::default()
+        })
+    }
+
+    async fn kept_below(&self, found: Found, offset: u64, context: &CallContext) -> u64 {
+        let bounds = self.queues.log_bounds(&found, context).await;
+        bounds.map_or(0, |(start, _)| offset.saturating_sub(start))
+    }
+
+    /// How the source differs from what was verified up to `ends`.
+    fn source_change(
+        &self,
+        verified: &Request,
+        ends: &EndOffsets,
+        now: &Surveyed,
+    ) -> Option<String> {
+        for (MirrorName { name, .. }, digest) in
+            verified.mirrors.iter().zip(&verified.settings_digests)
+        {
+            let Some(configs) = &now.survey.topics[name].configs else {
+                return Some(format!(
+                    "the source has not told the configs of {name}, which needs DescribeConfigs"
+                ));
+            };
+            if digest_of(&self.translate(configs).settings) != *digest {
+                return Some(format!(
+                    "the source's latest configs of {name} are not copied yet"
+                ));
+            }
+        }
+        let grown = first_difference(ends, &ends_of(&verified.mirrors, &now.logs));
+        let (topic, index) = grown.filter(|_| !Bug::MirrorPromotedEarly.is_planted())?;
+        Some(format!(
+            "{topic}/{index} is still written at the source: stop its producers"
+        ))
+    }
+
+    /// Promotes mirrors that are verified up to `ends`, or returns the reason to wait.
+    async fn switch(
+        &self,
+        verified: &Request,
+        ends: &EndOffsets,
+        request: &v1::PromoteMirrorsRequest,
+        context: &CallContext,
+    ) -> Result<Option<String>, Failure> {
+        let Request { link, mirrors, .. } = verified;
+        let Ok(_storing) = tokio::time::timeout(context.left() / 4, self.storing.lock()).await
+        else {
+            return Ok(Some("other group offsets are being stored".to_owned()));
+        };
+        let (state, mode) = (self.fresh_state(context).await?, self.mode(true));
+        let groups = self
+            .read_groups((link, mirrors), Purpose::Promotion, mode, context)
+            .await?;
+        let surveyed = self.survey_mirrors(link, mirrors, context).await?;
+        let is_wanted = |group: &str| !matches_any(&request.abandon_groups, group);
+        for CopiedGroup { group, .. } in groups.iter().filter(|one| is_wanted(&one.group.name)) {
+            if let Some(topic) = consumed_topic(group, mirrors) {
+                return Err(refused(format!(
+                    "group {:?} still reads topic {topic:?} at the source: move it first, or pass --abandon-group",
+                    group.name
+                )));
+            }
+            if let Some(why) = why_not_movable(&state, &surveyed.survey, group) {
+                return Err(refused(format!("{why}; --abandon-group ignores that")));
+            }
+        }
+        if let waiting_for @ Some(_) = missing_topic(&state, link, &surveyed, request)? {
+            return Ok(waiting_for);
+        }
+        if let waiting_for @ Some(_) = self.source_change(verified, ends, &surveyed) {
+            return Ok(waiting_for);
+        }
+        let stored = ask_each(
+            groups
+                .iter()
+                .map(|group| self.store_group(group, ends, mode)),
+        )
+        .await;
+        for (CopiedGroup { group, .. }, stored) in groups.iter().zip(stored) {
+            if let Some(failure) = stored.err().filter(|_| is_wanted(&group.name)) {
+                return Err(Failure {
+                    message: format!(
+                        "the offsets of group {:?} can't be stored: {}",
+                        group.name, failure.message
+                    ),
+                    ..failure
+                });
+            }
+        }
+        Box::pin(self.follow_before_promotion(link)).await?;
+        let (attempt, sealed) = self.seal(mirrors, context).await?;
+        if let Some((topic, index)) =
+            first_difference(ends, &sealed).filter(|_| !Bug::MirrorPromotedEarly.is_planted())
+        {
+            return Ok(Some(format!(
+                "{topic}/{index} ends at another offset than the source's"
+            )));
+        }
+        let surveyed = self.survey_mirrors(link, mirrors, context).await?;
+        if let waiting_for @ Some(_) = self.source_change(verified, ends, &surveyed) {
+            return Ok(waiting_for);
+        }
+        self.commit_promotion(attempt, sealed, true, context)
+            .await
+            .map(|()| None)
+    }
+
+    pub async fn fail_over(
+        &self,
+        request: v1::FailOverMirrorsRequest,
+        context: &CallContext,
+    ) -> Result<v1::FailOverMirrorsResponse, Failure> {
+        let state = self.fresh_state(context).await?;
+        let (name, mirrors) = select_of_one_link(&state, request.mirrors.as_ref())?;
+        let records = &state.sections.mirrors;
+        let doubt = records
+            .of_link(&name)
+            .filter(|(_, mirror)| !mirror.is_promoted())
+            .find_map(|(topic, mirror)| {
+                let flags = [
+                    (mirror.halt.is_some(), "halted"),
+                    (mirror.is_suspect, "suspect"),
+                    (mirror.is_copying, "still copying"),
+                    (
+                        mirror.is_left_out,
+                        "catching up after a halt, a seal or an open transaction",
+                    ),
+                ];
+                flags
+                    .into_iter()
+                    .find(|(is_set, _)| *is_set)
+                    .map(|(_, what)| format!("topic {topic:?} is {what}"))
+            });
+        if let Some(doubt) = doubt.filter(|_| !request.force && !mirrors.is_empty()) {
+            return Err(refused(format!(
+                "{doubt}, so the copied group offsets may be ahead of its records; --force fails over anyway"
+            )));
+        }
+        let selected = names(&select(&state, request.mirrors.as_ref())?);
+        let mut link = self.describe_link(
+            &state,
+            (&name, records.link(&name)?),
+            &self.gather_reports(context).await,
+        );
+        link.mirrors
+            .retain(|mirror| selected.contains(&mirror.topic));
+        if !request.dry_run && !mirrors.is_empty() {
+            let (attempt, ends) = self.seal(&mirrors, context).await?;
+            for mirror in &mut link.mirrors {
+                if let Some((_, ends)) = ends.get(&mirror.topic) {
+                    mirror.promoted_offsets.clone_from(ends);
+                }
+            }
+            self.commit_promotion(attempt, ends, false, context).await?;
+        }
+        Ok(v1::FailOverMirrorsResponse { link: Some(link) })
+    }
+
+    /// Stops the copying. Returns the attempt's id and the mirrors' end offsets.
+    async fn seal(
+        &self,
+        mirrors: &[MirrorName],
+        context: &CallContext,
+    ) -> Result<(u64, EndOffsets), Failure> {
+        let attempt = self.entropy.next_u64();
+        self.control
+            .mutate(
+                SealMirrors {
+                    mirrors: mirrors.to_vec(),
+                    attempt: Some(attempt),
+                },
+                context,
+            )
+            .await?;
+        let (state, context, mut partitions) = (
+            self.fresh_state(context).await?,
+            &questions(context),
+            Vec::new(),
+        );
+        for name in mirrors {
+            name.find(&state)?;
+            partitions.extend(
+                all_partitions(&state.topics[&name.name])
+                    .into_iter()
+                    .map(|found| (name, found)),
+            );
+        }
+        let asks = partitions.iter().map(|(name, found)| async move {
+            let query = SealedEnd {
+                mirror: MirrorName::clone(name),
+                partition_id: found.group().0,
+                attempt,
+            };
+            let leader = self.router.leader(found, Effect::Reads, context);
+            leader
+                .call(forwarded::sealed_end(&query), |_| {
+                    self.sealed_end(&query, context)
+                })
+                .await
+        });
+        let mut ends = EndOffsets::new();
+        for ((name, _), end) in partitions.iter().zip(ask_each(asks).await) {
+            ends.entry(name.name.clone())
+                .or_insert_with(|| (MirrorName::clone(name), Vec::new()))
+                .1
+                .push(end?);
+        }
+        Ok((attempt, ends))
+    }
+
+    pub(in crate::core) async fn sealed_end(
+        &self,
+        query: &SealedEnd,
+        context: &CallContext,
+    ) -> Result<u64, Failure> {
+        let replica = self.node.open_replica(GroupId(query.partition_id))?;
+        self.node
+            .check_leads(replica.as_ref(), query.partition_id)?;
+        let is_sealed = |state: &ControllerState| match query.mirror.find(state)?.sealed_by
+            == Some(query.attempt)
+        {
+            true => Ok(()),
+            false => Err(state_changed(&query.mirror.name)),
+        };
+        self.router.look_up(&questions(context), is_sealed).await?;
+        let slot = self.node.mirrors.slot(query.partition_id);
+        let undecided = || {
+            Failure::new(
+                Reason::NotReady,
+                "the mirror's last batches are not committed yet",
+            )
+        };
+        let _no_appends = tokio::time::timeout_at(context.deadline, slot.appending.lock())
+            .await
+            .map_err(|_| undecided())?;
+        confirm_leader(replica.as_ref(), context.deadline).await?;
+        let log = replica.offsets();
+        match log.commit == log.end {
+            true => Ok(log.end),
+            false => Err(undecided()),
+        }
+    }
+
+    async fn commit_promotion(
+        &self,
+        attempt: u64,
+        ends: EndOffsets,
+        needs_trust: bool,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let topics = Vec::from_iter(ends.keys().cloned());
+        let promote = PromoteMirrors {
+            mirrors: ends.into_values().collect(),
+            attempt,
+            needs_trust,
+            at_us: self.clock.now_micros(),
+        };
+        self.control.mutate(promote, context).await?;
+        tracing::info!(?topics, verified = needs_trust, "promoted mirrors");
+        Box::pin(self.end_followings(&context.within(context.left() / 2))).await;
+        Ok(())
+    }
+}
+
+pub(super) fn check_not_halted(
+    state: &ControllerState,
+    mirrors: &[MirrorName],
+) -> Result<(), Failure> {
+    mirrors
+        .iter()
+        .try_for_each(|name| match &name.find(state)?.halt {
+            Some(halt) => Err(refused(format!(
+                "topic {:?} is halted: {}",
+                name.name, halt.reason
+            ))),
+            None => Ok(()),
+        })
+}
+
+/// Describes a topic that the request names and that has yet to get its mirror. Fails if it will get none.
+fn missing_topic(
+    state: &ControllerState,
+    link: &str,
+    surveyed: &Surveyed,
+    request: &v1::PromoteMirrorsRequest,
+) -> Result<Option<String>, Failure> {
+    let patterns = request
+        .mirrors
+        .as_ref()
+        .map_or(&[][..], |given| &given.topics);
+    let Some(topic) = surveyed
+        .unselected(patterns)
+        .find(|topic| !matches_any(&request.abandon_topics, topic))
+    else {
+        return Ok(None);
+    };
+    match state.why_not_mirrored(link, state.sections.mirrors.link(link)?, topic) {
+        Some(why) => Err(refused(format!(
+            "topic {topic:?} of the source is not copied: {why}; --abandon-topic ignores that"
+        ))),
+        None => Ok(Some(not_mirrored_yet(topic))),
+    }
+}
+
+fn check_policies_decided(state: &ControllerState, mirrors: &[MirrorName]) -> Result<(), Failure> {
+    let mut topics = mirrors.iter().map(|one| &state.topics[&one.name]);
+    match topics.find(|topic| state.awaits_cleanup_policy(topic)) {
+        Some(topic) => Err(refused(format!(
+            "the source has changed the cleanup policy of topic {:?}: run `imprint mirror accept`, undo the change there, or delete the topic here and add it again",
+            topic.name
+        ))),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,63 @@
+//! What one node says about itself, for the console and support bundles.
+
+use crate::{
+    access::{Resource, Right},
+    config::keys,
+    core::{Core, forwarded},
+    failure::Failure,
+    request::context::CallContext,
+};
+use imprint_proto::{ids::NodeId, v1};
+
+const MAX_METRICS_BYTES: usize = 8 << 20;
+
+impl Core {
+    #[doc(hidden)]
+    pub async fn describe_node(
+        &self,
+        request: v1::DescribeNodeRequest,
+        context: &CallContext,
+    ) -> Result<v1::NodeDescription, Failure> {
+        let node = NodeId(request.node_id);
+        if request.node_id == 0 || node == self.node_id() {
+            return self.describe_self(&request, context);
+        }
+        if !self.controller().nodes.contains_key(&node) {
+            return Err(Failure::invalid(
+                "node_id",
+                format!("there is no node {node}"),
+            ));
+        }
+        let call = forwarded::describe_node(&request);
+        self.router.query(node, call, context).await
+    }
+
+    pub(in crate::core) fn describe_self(
+        &self,
+        request: &v1::DescribeNodeRequest,
+        context: &CallContext,
+    ) -> Result<v1::NodeDescription, Failure> {
+        let mut settings = self.operations.settings.get().cloned().unwrap_or_default();
+        if !self.may(context, Right::Describe, Resource::Users) {
+            settings.retain(|setting| setting.name != keys::AUTH_ADMINS.path);
+        }
+        let mut metrics = match request.include_metrics {
+            true => self.metrics().encode().map_err(Failure::internal)?,
+            false => String::new(),
+        };
+        let metrics_truncated = metrics.len() > MAX_METRICS_BYTES;
+        if metrics_truncated {
+            let last_line = memchr::memrchr(b'\n', &metrics.as_bytes()[..MAX_METRICS_BYTES]);
+            metrics.truncate(last_line.map_or(0, |end| end + 1));
+        }
+        Ok(v1::NodeDescription {
+            node_id: self.node_id().0,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            not_ready_reason: self.readiness().err().unwrap_or_default(),
+            problems: self.health.problems(),
+            settings,
+            metrics,
+            metrics_truncated,
+        })
+    }
+}

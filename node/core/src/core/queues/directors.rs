@@ -1,0 +1,141 @@
+//! Whose rights stand behind a queue's dead letters.
+//!
+//! Dead letters copy messages from one topic to another, long after someone asked for that. So the configs that direct them record
+//! who set them, and each copy needs that user's rights at that moment.
+
+use super::{QueueDetail, Queues};
+use crate::{
+    access::{Principal, Resource, Right},
+    controller::configs::{
+        ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition, SHARE_TOPICS, directs,
+        directs_dead_letters,
+    },
+    core::local::LocalNode,
+    failure::Failure,
+    request::context::CallContext,
+    version::{QUEUE_DELAYS, QUEUE_SAFEGUARDS},
+};
+use std::collections::BTreeMap;
+
+/// Queues that one warning names.
+const MAX_NAMED: usize = 20;
+
+impl LocalNode {
+    /// Who set a config. `None` if that was before logical version 5, or before the cluster required authentication.
+    pub(in crate::core) fn director(
+        &self,
+        configs: &BTreeMap<String, String>,
+        of: &Definition,
+    ) -> Option<Principal> {
+        Principal::from_stored(configs.get(&of.director_key())?)
+            .filter(|director| director.login.is_some() || !self.access.is_required())
+    }
+
+    /// Names the queues whose dead letters are written without a check of anyone's rights.
+    pub(in crate::core) fn unchecked_dead_letters(&self) -> Option<String> {
+        let state = self.controller();
+        (self.access.is_required() && state.versions.is_on(QUEUE_SAFEGUARDS)).then_some(())?;
+        let unchecked = state.sections.configs.groups.iter().filter(|(_, own)| {
+            let topic = own.get(DEAD_LETTER_TOPIC.name).map(String::as_str);
+            directs(topic) && self.director(own, &DEAD_LETTER_TOPIC).is_none()
+        });
+        let names = Vec::from_iter(unchecked.map(|(group, _)| group));
+        (!names.is_empty()).then(|| {
+            format!(
+                "{} queue(s) write dead letters without a check of rights: review each, and repeat its `imprint group configure \
+                 --dead-letter`: {:?}",
+                names.len(),
+                &names[..names.len().min(MAX_NAMED)]
+            )
+        })
+    }
+}
+
+impl Queues {
+    /// Changes the configs of groups or brokers. Checks the caller's rights, and audits the change.
+    pub(in crate::core) async fn change_configs(
+        &self,
+        mut change: ChangeConfigs,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let action = self.node.access.admit(&change, context)?;
+        let result = match Box::pin(self.prepare(&mut change, context)).await {
+            Ok(()) => self.control.mutate(change, context).await,
+            Err(failure) => Err(failure),
+        };
+        action.ended(result.as_ref().err());
+        result.map(drop)
+    }
+
+    /// Refuses a caller who could not have the dead letters of today's topics, and records who it is.
+    async fn prepare(
+        &self,
+        change: &mut ChangeConfigs,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        if change.sets_queue_delays() {
+            self.control.need_feature(QUEUE_DELAYS, context).await?;
+        }
+        for (group, edits) in &mut change.groups {
+            if edits.get(SHARE_TOPICS.name).is_some_and(Option::is_some) {
+                self.control.need_feature(QUEUE_SAFEGUARDS, context).await?;
+            }
+            if directs_dead_letters(edits) {
+                let as_node = &CallContext::node(context.left());
+                for queue in self
+                    .describe_queues(group, QueueDetail::State, as_node)
+                    .await?
+                {
+                    self.authorize(context, Right::Read, Resource::Topic(&queue.topic))?;
+                }
+            }
+            let state = self.node.controller();
+            let stored = state.sections.configs.groups.get(group);
+            for config in [&DEAD_LETTER_TOPIC, &DEAD_LETTER_COPIES] {
+                let (Some(value), key) = (edits.get(config.name), config.director_key()) else {
+                    continue;
+                };
+                let is_recorded = self.has_safeguards() && directs(value.as_deref());
+                let director = context
+                    .principal()
+                    .filter(|_| is_recorded)
+                    .and_then(Principal::to_stored);
+                // Before logical version 5, only a restore can have stored one.
+                if self.has_safeguards() || stored.is_some_and(|own| own.contains_key(&key)) {
+                    edits.insert(key, director);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whoever named the dead-letter topic must be allowed to read `source` and write `target`, and whoever turned on copies, to read
+    /// `source`. `configs` are the group's.
+    pub(super) fn check_directors(
+        &self,
+        configs: &BTreeMap<String, String>,
+        source: &str,
+        target: &str,
+    ) -> Result<(), Failure> {
+        let needs = [
+            (Right::Read, Resource::Topic(source)),
+            (Right::Write, Resource::Topic(target)),
+        ];
+        for (config, needs) in [
+            (&DEAD_LETTER_TOPIC, &needs[..]),
+            (&DEAD_LETTER_COPIES, &needs[..1]),
+        ] {
+            let is_off = configs.get(DEAD_LETTER_COPIES.name).map(String::as_str) != Some("true");
+            if let Some(director) = self.node.director(configs, config)
+                && !(config.name == DEAD_LETTER_COPIES.name && is_off)
+            {
+                let decided = self.node.access.decide(&director, needs);
+                decided.map_err(|failure| Failure {
+                    message: format!("whoever set {} may not: {}", config.name, failure.message),
+                    ..failure
+                })?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,147 @@
+//! What descriptions and metrics show of a queue.
+
+use super::Queues;
+use crate::queues::{Outlook, Phase, Queue, Span};
+use std::time::Duration;
+
+/// How much a description asks of the partitions' leaders.
+#[derive(Debug, Clone, Copy)]
+pub enum QueueDetail {
+    /// Nothing.
+    State,
+    /// Where their logs start and end.
+    Backlog,
+    /// Also what is due, and what retention threatens.
+    Outlook,
+}
+
+/// One group's progress in one partition.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct QueueStatus {
+    pub topic: String,
+    pub partition: u32,
+    /// The first offset that is neither finished nor trimmed.
+    pub start_offset: u64,
+    /// The partition's Raft term when the queue last grew; 0 if that is not known.
+    pub term: u64,
+    /// The high watermark; `None` if the partition's leader did not answer.
+    pub end_offset: Option<u64>,
+    /// Kafka's lag: the unfinished offsets below `end_offset`, those in flight included.
+    pub backlog: Option<u64>,
+    /// Locked now.
+    pub in_flight: u64,
+    pub awaiting_redelivery: u64,
+    /// These four count from when the queue was created or its offset set.
+    pub accepted: u64,
+    pub rejected: u64,
+    pub exhausted: u64,
+    pub redeliveries: u64,
+    /// Exhausted without a dead letter.
+    pub dropped: u64,
+    pub dead_letters_pending: u64,
+    /// Why the last attempt to write dead letters failed.
+    pub dead_letter_error: Option<String>,
+    /// In the pause before a retry.
+    pub waiting: u64,
+    /// Younger than the queue's delay; `None` if that is not known.
+    pub delayed: Option<u64>,
+    /// Until the first waiting or delayed message is due.
+    pub next_due: Option<Duration>,
+    /// The committed count of unfinished offsets that the log has removed.
+    pub trimmed: u64,
+    /// Those that are not in that count yet.
+    pub overtaken: u64,
+    pub warnings: Vec<String>,
+}
+
+impl QueueStatus {
+    fn new(queue: &Queue, outlook: Option<Outlook>, dead_letter_error: Option<String>) -> Self {
+        let end_offset = outlook.map(|outlook| outlook.log.end);
+        let start_offset = queue
+            .start
+            .max(outlook.map_or(0, |outlook| outlook.log.start));
+        let backlog = |end: u64| {
+            let done = queue.count(start_offset..end, |span| span.phase == Phase::Done);
+            end.saturating_sub(start_offset) - done
+        };
+        let is_released = |span: &Span| span.phase == Phase::Available && span.deliveries > 0;
+        let dead_letters_pending = queue.count(0..u64::MAX, Span::is_dead_letter);
+        Self {
+            topic: queue.topic.clone(),
+            partition: queue.partition,
+            start_offset,
+            term: queue.epoch,
+            end_offset,
+            backlog: end_offset.map(backlog),
+            in_flight: queue.count(0..u64::MAX, |span| span.phase == Phase::Held),
+            awaiting_redelivery: queue.count(start_offset..u64::MAX, is_released),
+            accepted: queue.accepted,
+            rejected: queue.rejected,
+            exhausted: queue.exhausted,
+            redeliveries: queue.redeliveries,
+            dropped: queue.dropped,
+            dead_letters_pending,
+            dead_letter_error: dead_letter_error.filter(|_| dead_letters_pending > 0),
+            waiting: queue.count(start_offset..u64::MAX, |span| span.phase == Phase::Waiting),
+            delayed: Some(0),
+            next_due: None,
+            trimmed: queue.trimmed,
+            overtaken: queue.overtaken(start_offset),
+            warnings: Vec::from_iter(outlook.and_then(|outlook| outlook.risk).map(str::to_owned)),
+        }
+    }
+
+    /// The backlog without the waiting and the delayed messages.
+    pub fn due(&self) -> Option<u64> {
+        Some(self.backlog?.saturating_sub(self.waiting + self.delayed?))
+    }
+}
+
+impl Queues {
+    /// `now_us` is the coordinator's time.
+    pub(super) fn status(
+        &self,
+        group: &str,
+        queue: &Queue,
+        outlook: Option<Outlook>,
+        now_us: u64,
+        dead_letter_error: Option<String>,
+    ) -> QueueStatus {
+        let mut status = QueueStatus::new(queue, outlook, dead_letter_error);
+        let Outlook {
+            log,
+            due_end,
+            next_due_us,
+            ..
+        } = outlook.unwrap_or_default();
+        let undelivered = log.end.saturating_sub(queue.end().max(log.start));
+        if self.delay_us(group) > 0 {
+            status.delayed =
+                due_end.map(|due_end| log.end.saturating_sub(due_end).min(undelivered));
+            if undelivered > 0 && self.clock.expiry_micros().is_none() {
+                let warning = "no delayed message becomes due while the nodes' clocks disagree";
+                status.warnings.push(warning.to_owned());
+            }
+        }
+        let delayed = status.delayed.unwrap_or(0);
+        let delay = next_due_us
+            .filter(|_| delayed > 0)
+            .map(|due_us| due_us.saturating_sub(self.clock.now_micros()));
+        let waiting = queue
+            .spans
+            .iter()
+            .filter(|span| span.phase == Phase::Waiting && span.end > log.start);
+        let pauses = waiting.map(|span| span.expires_us.saturating_sub(now_us));
+        status.next_due = pauses.chain(delay).min().map(Duration::from_micros);
+        if undelivered > delayed
+            && status.awaiting_redelivery == 0
+            && queue.room(&self.rules(group)) == 0
+        {
+            status.warnings.push(format!(
+                "delivery is at the limit of --max-in-flight: {} held by workers, {} waiting for a retry, {} unwritten dead letter(s)",
+                status.in_flight, status.waiting, status.dead_letters_pending
+            ));
+        }
+        status
+    }
+}

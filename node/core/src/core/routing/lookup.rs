@@ -1,0 +1,241 @@
+//! Resolves topics and partitions to Raft groups and nodes.
+
+use super::Router;
+use crate::{
+    controller::{ControllerState, PartitionRecord, TopicRecord, is_internal},
+    core::CONTROLLER,
+    failure::{Failure, Reason},
+    forward::calls::Op,
+    request::context::CallContext,
+    support::btree,
+};
+use imprint_proto::ids::{GroupId, NodeId};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+/// A partition that exists, with its topic.
+#[derive(Debug, Clone)]
+pub struct Found {
+    pub topic: Arc<TopicRecord>,
+    pub index: u32,
+}
+
+impl Found {
+    pub fn partition(&self) -> &PartitionRecord {
+        // The lookups only make indices that are there.
+        &self.topic.partitions[self.index as usize]
+    }
+
+    pub fn group(&self) -> GroupId {
+        GroupId(self.partition().partition_id)
+    }
+
+    /// The nodes that have a replica, the preferred leader first.
+    pub fn nodes(&self) -> Vec<NodeId> {
+        let replicas = self.partition().replicas.iter();
+        replicas.map(|replica| NodeId(replica.node_id)).collect()
+    }
+
+    /// The same partition in a later state; `None` if its topic was deleted.
+    pub fn current<'a>(&self, state: &'a ControllerState) -> Option<&'a PartitionRecord> {
+        let partition = state
+            .topics
+            .get(&self.topic.name)?
+            .partitions
+            .get(self.index as usize)?;
+        (partition.partition_id == self.group().0).then_some(partition)
+    }
+
+    /// Whether the partition has no replica on `node` in a later state.
+    pub fn has_left(&self, state: &ControllerState, node: NodeId) -> bool {
+        self.current(state)
+            .is_some_and(|partition| partition.replica_on(node.0).is_none())
+    }
+
+    /// Refuses a node that has no replica.
+    pub fn check_replica_at(&self, node: NodeId) -> Result<(), Failure> {
+        let nodes = self.nodes();
+        if nodes.contains(&node) {
+            return Ok(());
+        }
+        let there: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+        let message = format!(
+            "node {node} has no replica of {}/{}; there is one on nodes {}",
+            self.topic.name,
+            self.index,
+            there.join(", ")
+        );
+        Err(Failure::new(Reason::NotAReplica, message))
+    }
+}
+
+/// The partitions of a topic, in order.
+pub fn all_partitions(topic: &Arc<TopicRecord>) -> Vec<Found> {
+    let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+    (0..count)
+        .map(|index| Found {
+            topic: Arc::clone(topic),
+            index,
+        })
+        .collect()
+}
+
+/// The partitions of a topic; none if it does not exist.
+pub(crate) fn partitions_of(state: &ControllerState, topic: &str) -> Vec<Found> {
+    state.topics.get(topic).map_or(Vec::new(), all_partitions)
+}
+
+fn topic_in(state: &ControllerState, name: &str) -> Result<Arc<TopicRecord>, Failure> {
+    let topic = state.topics.get(name).cloned();
+    topic.ok_or_else(|| Failure::topic_not_found(name))
+}
+
+/// A partition by name, in a state of the controller's. One that is being restored is closed to clients.
+pub fn partition_in(
+    state: &ControllerState,
+    topic: &str,
+    partition: u32,
+) -> Result<Found, Failure> {
+    let topic = topic_in(state, topic)?;
+    state.sections.restore.check_filled(&topic)?;
+    let partitions = topic.partitions.len();
+    if partition as usize >= partitions {
+        let name = &topic.name;
+        return Err(Failure::partition_not_found(name, partition, partitions));
+    }
+    Ok(Found {
+        topic,
+        index: partition,
+    })
+}
+
+/// The timeout for catching up with the controller.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Router {
+    /// Applies `look` to the controller's state. After a failure, catches up and tries once more, since this node may lag.
+    pub(crate) async fn look_up<T>(
+        &self,
+        context: &CallContext,
+        look: impl Fn(&ControllerState) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        if let Ok(found) = look(&self.node.controller()) {
+            return Ok(found);
+        }
+        self.node.check_formed()?;
+        self.catch_up_with_controller(context).await?;
+        look(&self.node.controller())
+    }
+
+    pub(crate) async fn find_topic(
+        &self,
+        name: &str,
+        context: &CallContext,
+    ) -> Result<Arc<TopicRecord>, Failure> {
+        self.look_up(context, |state| topic_in(state, name)).await
+    }
+
+    pub(crate) async fn find(
+        &self,
+        topic: &str,
+        partition: u32,
+        context: &CallContext,
+    ) -> Result<Found, Failure> {
+        self.look_up(context, |state| partition_in(state, topic, partition))
+            .await
+    }
+
+    /// Waits until the topic is deleted, as this node knows. Safe to cancel.
+    pub(crate) async fn deleted(&self, found: &Found) {
+        let (name, id) = (&found.topic.name, found.topic.topic_id);
+        let mut controller = self.node.controller.clone();
+        let gone = controller.wait_for(|state| {
+            let now = state.topics.get(name);
+            // A replica of the controller that is reopened replays states from before the topic's creation.
+            now.is_none_or(|topic| topic.topic_id != id) && state.topic_was_deleted(id)
+        });
+        if gone.await.is_err() {
+            // The controller's replica is closed: nothing more is heard of topics.
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Waits until the partition has moved away from this node. Safe to cancel.
+    pub(crate) async fn moved_away(&self, found: &Found) {
+        let (mut controller, node) = (self.node.controller.clone(), self.node.node_id());
+        if controller
+            .wait_for(|state| found.has_left(state, node))
+            .await
+            .is_err()
+        {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Waits until this node has applied what the controller's leader had committed when asked.
+    pub(crate) async fn catch_up_with_controller(
+        &self,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let _one_at_a_time = self.refreshing.lock().await;
+        let context = context.within(REFRESH_TIMEOUT);
+        let nodes = self.node.cluster.controller_nodes();
+        let state = self
+            .describe_at_leader(CONTROLLER, &nodes, &context, Op::ReadIndex)
+            .await?;
+        let local = self.node.open_replica(CONTROLLER)?;
+        let mut commit = local.watch_commit();
+        let caught_up = commit.wait_for(|commit| *commit >= state.commit);
+        let has_caught_up = tokio::select! {
+            biased;
+            seen = tokio::time::timeout_at(context.deadline, caught_up) => matches!(seen, Ok(Ok(_))),
+            () = self.node.until_left_out() => false,
+        };
+        match has_caught_up {
+            true => {
+                self.knows_topics.store(true, Ordering::Release);
+                Ok(())
+            }
+            false => Err(Failure::new(
+                Reason::NotReady,
+                format!(
+                    "node {} has not caught up with the controller yet",
+                    self.node.node_id()
+                ),
+            )),
+        }
+    }
+
+    /// The partitions of a topic that were named, or all of them.
+    pub(crate) async fn chosen_partitions(
+        &self,
+        topic: &str,
+        partitions: &[u32],
+        context: &CallContext,
+    ) -> Result<Vec<Found>, Failure> {
+        self.node.check_formed()?;
+        // A partition that was just added may not be known here yet.
+        let last = partitions.iter().copied().max().unwrap_or(0);
+        let topic = self.find(topic, last, context).await?.topic;
+        if partitions.is_empty() {
+            return Ok(all_partitions(&topic));
+        }
+        let found = |index: &u32| Found {
+            topic: Arc::clone(&topic),
+            index: *index,
+        };
+        Ok(btree::set(partitions).into_iter().map(found).collect())
+    }
+}
+
+/// Clients read the cluster's own topics at most.
+pub(crate) fn check_not_internal(topic: &str) -> Result<(), Failure> {
+    if !is_internal(topic) {
+        return Ok(());
+    }
+    let message =
+        format!("topic {topic:?} is internal: clients can't create, change or write to it");
+    Err(Failure::new(Reason::InternalTopic, message).with_fact("topic", topic))
+}

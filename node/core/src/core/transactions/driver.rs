@@ -1,0 +1,254 @@
+//! The coordinator's background work: writes the markers of decided transactions, aborts those that time out, and expires
+//! idle ids.
+//!
+//! All of it follows from the replicated state, so a new coordinator resumes it, and a deposed one repeats it harmlessly.
+
+use super::{
+    Coordinator, Transactions,
+    calls::{Act, TransactionRequest, WriteMarker},
+};
+use crate::{
+    config::keys,
+    controller::GROUPS_TOPIC,
+    core::{
+        Core,
+        routing::{lookup::partition_in, query::QUESTIONS_AT_A_TIME},
+    },
+    failure::Failure,
+    replicated::StateMachine as _,
+    request::context::CallContext,
+    retention::is_expired,
+    transactions::{
+        AbortOpen, Action, Complete, Expire, Participant, Transaction, TransactionsState,
+    },
+};
+use futures_util::{
+    StreamExt,
+    future::BoxFuture,
+    stream::{self, FuturesUnordered},
+};
+use imprint_proto::ids::GroupId;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// Between searches for idle ids, and the most that one search expires.
+const EXPIRE_EVERY: Duration = Duration::from_secs(60);
+const EXPIRE_AT_ONCE: usize = 1000;
+/// The deadline of one attempt, and the pause after a failed one.
+const ATTEMPT: Duration = Duration::from_secs(3);
+const BACKOFF: Duration = Duration::from_millis(100);
+/// The producer's next Add also records a commit's completion. It gets this long to go first, so that it does not wait for
+/// the sync of a separate command.
+const ADD_HEAD_START: Duration = Duration::from_millis(5);
+
+/// Runs until the node stops. Nothing happens before the cluster's first transactional id.
+pub(crate) async fn run(core: &Core) {
+    let transactions = &*core.transactions;
+    let lead = |coordinator| {
+        let driver = Driver {
+            core,
+            transactions,
+            coordinator,
+        };
+        driver.lead()
+    };
+    transactions.host.drive(lead).await;
+}
+
+/// Work on one transactional id. The number is a transaction's, or for `Expire` the time of the last use.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Job {
+    Complete(u64),
+    Abort(u64),
+    Expire(u64),
+}
+
+/// When this node first saw each open transaction, by producer id and number.
+type FirstSeen = BTreeMap<(u64, u64), Instant>;
+
+/// For one partition of `@transactions`.
+struct Driver<'a> {
+    core: &'a Core,
+    transactions: &'a Transactions,
+    coordinator: Coordinator,
+}
+
+impl Driver<'_> {
+    /// Returns when this node no longer leads.
+    async fn lead(self) {
+        let mut changes = self.coordinator.shard.watch();
+        let (mut jobs, mut running) = (FuturesUnordered::new(), BTreeSet::new());
+        let (mut tick, mut expiry) = (Instant::now(), Instant::now() + EXPIRE_EVERY);
+        let mut seen = FirstSeen::new();
+        while self.transactions.host.renew(&self.coordinator).is_some() {
+            let mut due: Vec<_> = self.coordinator.shard.read(|state| {
+                state
+                    .decided()
+                    .map(|(id, decided)| (id.clone(), Job::Complete(decided.number)))
+                    .collect()
+            });
+            let now = Instant::now();
+            if now >= tick {
+                tick = now + TransactionsState::TICK;
+                due.extend(self.timed_out(&mut seen));
+            }
+            if now >= expiry {
+                let idle = self.idle();
+                let has_more = idle.len() == EXPIRE_AT_ONCE;
+                expiry = now + if has_more { ATTEMPT } else { EXPIRE_EVERY };
+                due.extend(idle);
+            }
+            for (id, job) in due {
+                if running.insert((id.clone(), job)) {
+                    jobs.push(self.work(id, job));
+                }
+            }
+            tokio::select! {
+                biased;
+                Some(done) = jobs.next() => { running.remove(&done); }
+                _ = changes.changed() => {}
+                () = sleep_until(tick) => {}
+            }
+        }
+    }
+
+    /// Counts from the opening stamp, so that failover extends no timeout. The monotonic clock covers a stamp in the future.
+    fn timed_out(&self, seen: &mut FirstSeen) -> Vec<(String, Job)> {
+        let now_us = self.transactions.clock.expiry_micros().unwrap_or(0);
+        let (before, mut due) = (std::mem::take(seen), Vec::new());
+        self.coordinator.shard.read(|state| {
+            for (id, open) in state.open() {
+                let key = (open.producer.id, open.number);
+                let since = before.get(&key).copied().unwrap_or_else(Instant::now);
+                seen.insert(key, since);
+                let age = Duration::from_micros(now_us.saturating_sub(open.opened_us))
+                    .max(since.elapsed());
+                if age >= Duration::from_millis(open.timeout_ms.into()) {
+                    due.push((id.clone(), Job::Abort(open.number)));
+                }
+            }
+        });
+        due
+    }
+
+    fn idle(&self) -> Vec<(String, Job)> {
+        let now = self.core.retention.now(self.transactions.clock.as_ref());
+        let after = self.core.node.settings.get(keys::TRANSACTIONS_FORGET_AFTER);
+        let after_us = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
+        self.coordinator.shard.read(|state| {
+            let idle = state.record().ids.iter().filter(|(_, last)| {
+                !last.is_unfinished() && is_expired(last.updated_us, after_us, now)
+            });
+            idle.take(EXPIRE_AT_ONCE)
+                .map(|(id, last)| (id.clone(), Job::Expire(last.updated_us)))
+                .collect()
+        })
+    }
+
+    /// A job that fails is found again.
+    fn work(&self, id: String, job: Job) -> BoxFuture<'_, (String, Job)> {
+        Box::pin(async move {
+            let done = match job {
+                Job::Complete(number) => self.complete(&id, number).await,
+                Job::Abort(number) => {
+                    let aborted = self.act(&id, Action::Abort(AbortOpen { number })).await;
+                    aborted.inspect(|()| tracing::info!(transactional_id = ?id, number, "a transaction timed out and is aborted"))
+                }
+                Job::Expire(updated_us) => {
+                    self.act(&id, Action::Expire(Expire { updated_us })).await
+                }
+            };
+            if let Err(failure) = done {
+                tracing::debug!(transactional_id = ?id, %failure, "a transaction update failed");
+                sleep(BACKOFF).await;
+            }
+            (id, job)
+        })
+    }
+
+    async fn act(&self, id: &str, action: Action) -> Result<(), Failure> {
+        let act = Act::new(id.to_owned(), action);
+        let context = CallContext::node(ATTEMPT);
+        Box::pin(
+            self.transactions
+                .act_here(self.coordinator.log.id, &act, &context),
+        )
+        .await
+        .map(drop)
+    }
+
+    fn decided(&self, id: &str, number: u64) -> Option<Transaction> {
+        self.coordinator.shard.read(|state| {
+            state
+                .get(id)
+                .filter(|known| known.number == number && known.unmarked().is_some())
+                .cloned()
+        })
+    }
+
+    async fn complete(&self, id: &str, number: u64) -> Result<(), Failure> {
+        let mut marked = BTreeSet::new();
+        while let Some(decided) = self.decided(id, number) {
+            let mut writes = Vec::new();
+            for (partition_id, participant) in &decided.participants {
+                if !marked.contains(partition_id) {
+                    writes.push(self.mark(&decided, *partition_id, participant));
+                }
+            }
+            let written: Vec<_> = stream::iter(writes)
+                .buffer_unordered(QUESTIONS_AT_A_TIME)
+                .collect()
+                .await;
+            marked.extend(written.into_iter().flatten());
+            if marked.len() == decided.participants.len() {
+                let producer_id = decided.marker.id;
+                let shard = &self.coordinator.shard;
+                shard.marked.lock().insert((producer_id, number));
+                shard.notify();
+                if decided.committed {
+                    sleep(ADD_HEAD_START).await;
+                }
+                let complete = Action::Complete(Complete {
+                    producer_id,
+                    number,
+                });
+                let recorded = match self.decided(id, number) {
+                    Some(_) => self.act(id, complete).await,
+                    None => Ok(()),
+                };
+                shard.marked.lock().remove(&(producer_id, number));
+                return recorded;
+            }
+            sleep(BACKOFF).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the partition id if the participant has its marker or is deleted.
+    async fn mark(
+        &self,
+        decided: &Transaction,
+        partition_id: u64,
+        participant: &Participant,
+    ) -> Option<u64> {
+        let (state, group) = (self.core.controller(), GroupId(partition_id));
+        let found = partition_in(&state, &participant.topic, participant.partition);
+        let Some(place) = found.ok().filter(|found| found.group() == group) else {
+            return state.was_deleted(group).then_some(partition_id);
+        };
+        let request = TransactionRequest::Mark(WriteMarker {
+            producer: decided.marker,
+            number: decided.number,
+            committed: decided.committed,
+            coordinator_term: self.core.node.replica(self.coordinator.log.id)?.epoch(),
+            for_offsets: participant.topic == GROUPS_TOPIC,
+        });
+        let context = CallContext::node(ATTEMPT);
+        let written = self.transactions.ask(&place, request, &context).await;
+        let written = written.inspect_err(|failure| tracing::debug!(partition_id, %failure, "a transaction marker was not written"));
+        written.is_ok().then_some(partition_id)
+    }
+}

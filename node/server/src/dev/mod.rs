@@ -1,0 +1,468 @@
+//! `imprint dev`: a whole cluster in one process, by default on loopback.
+//!
+//! The addresses go to standard output as one line, ready to paste; all other output goes to standard error.
+
+mod network;
+mod secure;
+
+use crate::{
+    config::{
+        self, ConfigErrors, HostPort, LogConfig, LogFormat, NodeConfig, ServeArgs, Settings, keys,
+    },
+    file_limit, logging,
+    logging::ExitOnPanic,
+    node::{Node, NodeError, RunningNode, Seams},
+    serve::{EXIT_CONFIG, LAST_WAIT, StopSignals, say},
+};
+use imprint_proto::ids::NodeId;
+use imprint_raft::{causes::with_causes, disk::RealDisk};
+use network::NetworkArgs;
+use secure::Secured;
+use std::{
+    collections::BTreeMap,
+    io::{self, Write},
+    net::{Shutdown, TcpListener, TcpStream},
+    os::fd::OwnedFd,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    sync::Arc,
+};
+use tokio::time::Instant;
+
+/// Flags of `imprint dev`.
+#[derive(Debug, Clone, clap::Args)]
+pub struct DevArgs {
+    /// Number of nodes
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
+    pub nodes: u16,
+    /// Data directory [default: a temporary one, removed on exit]
+    #[arg(long, value_name = "DIR")]
+    pub data: Option<PathBuf>,
+    /// Choose free ports instead of 7460, 7470, 7480, for Kafka 9092 to 9094, and for the schema registry 8081 to 8083
+    #[arg(long)]
+    pub ephemeral: bool,
+    /// error, warn, info, debug, trace, or directives
+    #[arg(long, value_name = "LEVEL", default_value = "warn")]
+    pub log_level: String,
+}
+
+// `DevArgs` is public and cannot gain fields.
+#[derive(Debug, clap::Args)]
+pub struct DevCommand {
+    #[command(flatten)]
+    args: DevArgs,
+    /// Require TLS and authentication, and write the context `dev`, which logs in as admin
+    #[arg(long)]
+    secure: bool,
+    #[command(flatten)]
+    network: NetworkArgs,
+    /// A configuration key for every node, may be repeated; one that names a port needs `--nodes 1`
+    #[arg(long, value_name = "KEY=VALUE", value_parser = assignment)]
+    set: Vec<String>,
+}
+
+/// Refuses the keys that follow from other flags.
+fn assignment(text: &str) -> Result<String, String> {
+    let own = [
+        keys::NODE_ID.path,
+        keys::DATA_DIR.path,
+        keys::SEEDS.path,
+        keys::LISTEN_CLIENT.path,
+        keys::LISTEN_PEER.path,
+        keys::LISTEN_HTTP.path,
+        keys::ADVERTISE_CLIENT.path,
+        keys::ADVERTISE_PEER.path,
+        keys::LOG_FORMAT.path,
+        keys::LOG_LEVEL.path,
+    ];
+    match text.split_once('=') {
+        Some((key, _)) if own.contains(&key) => Err(format!(
+            "dev sets {key} itself: see its other flags, or use `imprint serve`"
+        )),
+        _ => Ok(text.to_owned()),
+    }
+}
+
+/// Names the variables that only `imprint serve` reads.
+fn warn_of_ignored_variables() {
+    let others = ["IMPRINT_CONFIG", "IMPRINT_LISTENERS"].map(String::from);
+    for name in keys::KEYS.iter().map(keys::Key::env).chain(others) {
+        if std::env::var_os(&name).is_some() {
+            say(format_args!(
+                "warning: {name} is ignored: dev reads only its flags, such as --set and --data"
+            ));
+        }
+    }
+}
+
+/// Ports of one node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ports {
+    pub client: u16,
+    pub peer: u16,
+    pub http: u16,
+}
+
+/// The first node's ports; each further node has them 10 higher.
+const FIRST: Ports = Ports {
+    client: 7460,
+    peer: 7461,
+    http: 7462,
+};
+
+/// 7460 and on, or whatever is free. Linux then keeps the free ones reserved for a minute.
+pub fn ports(nodes: u16, ephemeral: bool) -> io::Result<Vec<Ports>> {
+    if !ephemeral {
+        let at = |i| Ports {
+            client: FIRST.client + 10 * i,
+            peer: FIRST.peer + 10 * i,
+            http: FIRST.http + 10 * i,
+        };
+        return Ok((0..nodes).map(at).collect());
+    }
+    let bind = |_| TcpListener::bind(("127.0.0.1", 0));
+    let bound: Vec<TcpListener> = (0..3 * nodes).map(bind).collect::<io::Result<_>>()?;
+    let free: Vec<u16> = bound.into_iter().map(reserve).collect::<io::Result<_>>()?;
+    Ok(free
+        .chunks_exact(3)
+        .map(|three| Ports {
+            client: three[0],
+            peer: three[1],
+            http: three[2],
+        })
+        .collect())
+}
+
+/// Closes a listener and leaves its port in TIME_WAIT, which needs no descriptor. A node can listen on such a port, but Linux gives it
+/// to nobody who asks for any.
+fn reserve(listener: TcpListener) -> io::Result<u16> {
+    let address = listener.local_addr()?;
+    let _closed_last = TcpStream::connect(address)?;
+    listener.accept()?.0.shutdown(Shutdown::Both)?;
+    // A child process that another thread is starting has a copy of the socket, which must stop listening too.
+    let _ = TcpStream::from(OwnedFd::from(listener)).shutdown(Shutdown::Both);
+    Ok(address.port())
+}
+
+/// Configurations of a cluster on loopback, node `i` in `data/node-i`.
+pub fn configs(data: &Path, ports: &[Ports]) -> Vec<NodeConfig> {
+    let seeds: Vec<HostPort> = ports
+        .iter()
+        .map(|ports| HostPort::new("127.0.0.1", ports.peer))
+        .collect();
+    (1u64..)
+        .zip(ports)
+        .map(|(id, ports)| {
+            let dir = data.join(format!("node-{id}"));
+            let mut config =
+                NodeConfig::loopback(NodeId(id), dir, ports.client, ports.peer, ports.http);
+            config.seeds.clone_from(&seeds);
+            config
+        })
+        .collect()
+}
+
+/// Nodes of one cluster in this process.
+pub struct DevCluster {
+    pub nodes: Vec<RunningNode>,
+}
+
+impl DevCluster {
+    /// Starts a node for each configuration and waits until all are ready. On the real disk and
+    /// network; a failed write or sync is logged and stops the partitions that it concerns.
+    pub async fn start(configs: Vec<NodeConfig>) -> Result<Self, Arc<NodeError>> {
+        let configs = configs
+            .into_iter()
+            .map(|config| (config, Settings::default()));
+        Self::start_with(configs.collect()).await
+    }
+
+    /// As [`DevCluster::start`], with settings for each node.
+    pub async fn start_with(configs: Vec<(NodeConfig, Settings)>) -> Result<Self, Arc<NodeError>> {
+        let mut nodes = Vec::new();
+        for (config, settings) in configs {
+            nodes.push(
+                Node::start_with(config, settings, Seams::real())
+                    .await
+                    .map_err(Arc::new)?,
+            );
+        }
+        let ready = nodes.iter().map(RunningNode::wait_ready);
+        // The others would wait for a node that has failed.
+        futures_util::future::try_join_all(ready).await?;
+        Ok(Self { nodes })
+    }
+
+    /// Client addresses with commas between.
+    pub fn servers(&self) -> String {
+        let clients = self.nodes.iter().flat_map(|node| &node.addresses().clients);
+        let addresses: Vec<String> = clients.map(|(_, address)| address.to_string()).collect();
+        addresses.join(",")
+    }
+
+    /// A value for a Kafka client's `bootstrap.servers`: each node's first Kafka listener.
+    pub fn kafka_servers(&self) -> String {
+        let listeners = self
+            .nodes
+            .iter()
+            .filter_map(|node| node.kafka_addresses().first());
+        let addresses: Vec<String> = listeners.map(|(_, address)| address.to_string()).collect();
+        addresses.join(",")
+    }
+
+    /// Stops all nodes in good order.
+    pub async fn shutdown(self) {
+        RunningNode::shutdown_cluster(self.nodes).await;
+    }
+}
+
+/// Runs a cluster until it is asked to stop. Blocking; builds its own runtime, so it must be called
+/// outside of one.
+pub fn run(args: DevArgs) -> ExitCode {
+    run_command(DevCommand {
+        args,
+        secure: false,
+        network: NetworkArgs::default(),
+        set: Vec::new(),
+    })
+}
+
+pub fn run_command(
+    DevCommand {
+        args,
+        secure,
+        network,
+        set,
+    }: DevCommand,
+) -> ExitCode {
+    if let Err(problem) = network.check(args.nodes) {
+        say(format_args!("imprint dev: {problem}"));
+        return ExitCode::from(EXIT_CONFIG);
+    }
+    warn_of_ignored_variables();
+    let log = LogConfig {
+        format: LogFormat::Text,
+        level: args.log_level.clone(),
+    };
+    let _log = match logging::start(&log) {
+        Ok(log) => log,
+        Err(error) => return complain(&format!("can't start logging: {error}")),
+    };
+    if let Some(data) = &args.data {
+        config::warn_if_unexpanded(data);
+    }
+    let data = match DataDir::make(args.data.clone()) {
+        Ok(data) => data,
+        Err(error) => return complain(&format!("can't create the data directory: {error}")),
+    };
+    let secured = match secure
+        .then(|| Secured::prepare(&data.path, args.nodes, &[network.host()]))
+        .transpose()
+    {
+        Ok(secured) => secured,
+        Err(error) => return complain(&error.to_string()),
+    };
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build();
+    match runtime {
+        Ok(runtime) => {
+            let exit_on_panic = ExitOnPanic::install();
+            let code = runtime.block_on(dev(&args, &network, &set, &data, secured.as_ref()));
+            drop(exit_on_panic);
+            if let Some(secured) = secured.filter(|_| data.temporary) {
+                secured.remove_context();
+            }
+            runtime.shutdown_timeout(LAST_WAIT);
+            code
+        }
+        Err(error) => complain(&format!("the runtime can't be started: {error}")),
+    }
+}
+
+fn complain(what: &str) -> ExitCode {
+    say(format_args!("imprint dev: {what}"));
+    ExitCode::FAILURE
+}
+
+async fn dev(
+    args: &DevArgs,
+    network: &NetworkArgs,
+    set: &[String],
+    data: &DataDir,
+    secured: Option<&Secured>,
+) -> ExitCode {
+    let started = Instant::now();
+    let mut stop = match StopSignals::listen_as_command() {
+        Ok(stop) => stop,
+        Err(error) => return complain(&format!("can't install signal handlers: {error}")),
+    };
+    let ports = match ports(args.nodes, args.ephemeral) {
+        Ok(ports) => ports,
+        Err(error) => return complain(&format!("no free ports: {error}")),
+    };
+    let mut nodes = Vec::new();
+    // The nodes share one process.
+    let open_files = file_limit::raise().map(|limit| limit / u64::from(args.nodes.max(1)));
+    for (index, base) in (0..).zip(configs(&data.path, &ports)) {
+        let (loaded, settings) = match load(args, network, set, index, secured) {
+            Ok(loaded) => loaded,
+            Err(errors) => {
+                say(format_args!("imprint dev: {errors}"));
+                return ExitCode::from(EXIT_CONFIG);
+            }
+        };
+        let mut config = NodeConfig {
+            node_id: base.node_id,
+            data_dir: base.data_dir,
+            seeds: base.seeds,
+            listeners: base.listeners,
+            peer: base.peer,
+            http: base.http,
+            ..loaded
+        };
+        config.storage.disk_reserve = config.storage.disk_reserve.or(base.storage.disk_reserve);
+        network.apply(&mut config);
+        let replicas = file_limit::Need::of(&RealDisk, &config.data_dir, 0).replicas;
+        config.limits.max_connections =
+            file_limit::client_connections(open_files, replicas, config.limits.max_connections);
+        nodes.push((config, settings));
+    }
+    let cluster = tokio::select! {
+        cluster = DevCluster::start_with(nodes) => cluster,
+        () = stop.asked() => return ExitCode::SUCCESS,
+    };
+    let cluster = match cluster {
+        Ok(cluster) => cluster,
+        Err(error) => return complain(&with_causes(error.as_ref())),
+    };
+    if let Some(Err(error)) = secured.map(|secured| secured.save_context(&cluster.servers())) {
+        cluster.shutdown().await;
+        return complain(&format!("can't write the context: {error}"));
+    }
+    announce(&cluster, data, secured, started);
+    stop.asked().await;
+    cluster.shutdown().await;
+    ExitCode::SUCCESS
+}
+
+/// The settings of the node at `index`. Those in `set` win.
+fn load(
+    args: &DevArgs,
+    network: &NetworkArgs,
+    set: &[String],
+    index: u16,
+    secured: Option<&Secured>,
+) -> Result<(NodeConfig, Settings), ConfigErrors> {
+    let (kafka, host) = (network.kafka_listener(index, args), network.host());
+    let registry = network.registry_listener(index, args);
+    let mut pairs = vec![
+        ("listen.registry", registry.as_str()),
+        ("kafka.listeners", kafka.as_str()),
+        ("kafka.auto_create_topics", "true"),
+        ("console.messages", "true"),
+        ("console.actions", "true"),
+        ("console.hosts", host.as_str()),
+    ];
+    let security = secured.map(|secured| secured.settings(NodeId(u64::from(index) + 1)));
+    pairs.extend(
+        security
+            .iter()
+            .flatten()
+            .map(|(key, value)| (*key, value.as_str())),
+    );
+    let own = pairs.iter().map(|(key, value)| format!("{key}={value}"));
+    let flags = ServeArgs {
+        set: own.chain(set.iter().cloned()).collect(),
+        ..ServeArgs::default()
+    };
+    let (config, written) = config::load(&flags, &BTreeMap::new())?;
+    Ok((config, Settings::of(&written)))
+}
+
+fn announce(cluster: &DevCluster, data: &DataDir, secured: Option<&Secured>, started: Instant) {
+    let servers = cluster.servers();
+    // The cluster serves whether or not anybody reads this.
+    let _ = writeln!(io::stdout(), "{servers}");
+    let kept = if data.temporary {
+        "removed on exit"
+    } else {
+        "kept"
+    };
+    say(format_args!(
+        "{} nodes ready after {:.2} s; data in {} ({kept})",
+        cluster.nodes.len(),
+        started.elapsed().as_secs_f64(),
+        data.path.display(),
+    ));
+    if let Some(node) = cluster.nodes.first() {
+        let scheme = secured.map_or("http", |_| "https");
+        say(format_args!(
+            "console: {scheme}://{}/",
+            node.addresses().http
+        ));
+        say(format_args!(
+            "metrics: {scheme}://{}/metrics",
+            node.addresses().http
+        ));
+        let registries = cluster
+            .nodes
+            .iter()
+            .filter_map(RunningNode::registry_address);
+        say(format_args!(
+            "schema registry: {}",
+            Vec::from_iter(registries.map(|address| format!("{scheme}://{address}"))).join(",")
+        ));
+    }
+    say(format_args!("kafka: {}", cluster.kafka_servers()));
+    match secured {
+        Some(secured) => {
+            say(format_args!("CA certificate: {}", secured.ca().display()));
+            say(format_args!(
+                "try: imprint topic create hello --context dev"
+            ));
+        }
+        None => say(format_args!(
+            "try: imprint topic create hello --server {servers}"
+        )),
+    }
+}
+
+/// Where the data goes.
+struct DataDir {
+    path: PathBuf,
+    temporary: bool,
+}
+
+impl DataDir {
+    fn make(given: Option<PathBuf>) -> io::Result<Self> {
+        if let Some(path) = given {
+            std::fs::create_dir_all(&path)?;
+            return Ok(Self {
+                path,
+                temporary: false,
+            });
+        }
+        let name = format!("imprint-dev-{}", std::process::id());
+        let path = std::env::temp_dir().join(name);
+        // Not `create_dir_all`: what is there already is not ours to remove.
+        std::fs::create_dir(&path)?;
+        Ok(Self {
+            path,
+            temporary: true,
+        })
+    }
+}
+
+impl Drop for DataDir {
+    fn drop(&mut self) {
+        if self.temporary
+            && let Err(error) = std::fs::remove_dir_all(&self.path)
+        {
+            say(format_args!(
+                "imprint dev: could not remove {}: {error}",
+                self.path.display()
+            ));
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Tells the operator about wrong clocks: in the status, the metrics and the log.
+
+use super::{ClusterClock, advance, estimate::TOLERANCE_US};
+use crate::metrics::scrape::{gauges, single};
+use crate::retention::format;
+use imprint_proto::ids::NodeId;
+use imprint_raft::seams::Clock;
+use prometheus_client::{
+    collector::Collector, encoding::DescriptorEncoder, metrics::gauge::ConstGauge,
+};
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use tokio::time::Instant;
+
+/// How often the log is brought up to date.
+const LOG_EVERY: Duration = Duration::from_secs(5);
+
+impl ClusterClock {
+    /// By how many microseconds each known clock is ahead of the time that this node stamps with.
+    fn offsets_us(&self) -> BTreeMap<NodeId, i128> {
+        let (now, time) = (Instant::now(), self.now_micros());
+        let peers = self.peers.read();
+        let clocks = peers.iter();
+        clocks
+            .filter_map(|(node, (reading, at))| Some((*node, advance(reading.local_us, *at, now)?)))
+            .chain([(self.node, self.local.now_micros())])
+            .map(|(node, clock)| (node, i128::from(clock) - i128::from(time)))
+            .collect()
+    }
+
+    /// A sentence for each wrong clock, and one if expiry is paused.
+    pub fn problems(&self) -> Vec<String> {
+        let skewed = self.offsets_us().into_iter().filter_map(|(node, offset)| {
+            let distance = u64::try_from(offset.unsigned_abs()).unwrap_or(u64::MAX);
+            let side = if offset > 0 { "ahead of" } else { "behind" };
+            (distance > TOLERANCE_US).then(|| {
+                // Rounded up a little, so that the delay of a ping does not turn 30d into 29d.
+                let distance = format::duration(distance.saturating_add(distance / 1000));
+                format!("the clock of node {node} is {distance} {side} the cluster's time")
+            })
+        });
+        let paused = (self.is_set() && self.expiry_micros().is_none()).then(|| {
+            "expiry is paused until the clocks of a majority agree; nodes of an older release don't count"
+                .to_owned()
+        });
+        skewed.chain(paused).collect()
+    }
+
+    /// Logs whenever the number of problems changes. Never returns.
+    pub async fn log_problems(self: Arc<Self>) {
+        let mut logged = 0;
+        loop {
+            tokio::time::sleep(LOG_EVERY).await;
+            let problems = self.problems();
+            if std::mem::replace(&mut logged, problems.len()) == problems.len() {
+                continue;
+            }
+            match problems.is_empty() {
+                true => tracing::info!("the clocks of the nodes agree again"),
+                false => tracing::warn!("{}", problems.join("; ")),
+            }
+        }
+    }
+}
+
+/// The clock metrics, computed at each scrape.
+#[derive(Debug)]
+pub struct ClockCollector(pub Arc<ClusterClock>);
+
+impl Collector for ClockCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "1 if the clocks of a majority agree; nothing expires while it is 0";
+        let agreed = ConstGauge::new(i64::from(self.0.expiry_micros().is_some()));
+        single(&mut encoder, "clock_agreed", help, &agreed)?;
+        let help = "How far a node's clock is ahead of the cluster's time";
+        let offsets = self.0.offsets_us().into_iter();
+        let offsets = offsets.map(|(node, us)| ([("node", node.to_string())], us as f64 / 1e6));
+        gauges(&mut encoder, "clock_offset_seconds", help, offsets)
+    }
+}

@@ -1,0 +1,262 @@
+//! Makes the state of consumer groups a replicated state machine. The public types here are views of the host's.
+
+use super::{
+    Answer, Command, GROUPS_PARTITIONS, GROUPS_TOPIC, GroupsState, Refusal,
+    classic::{self, ClassicCommand},
+    consumer, limits, pending,
+    sessions::{SessionClock, Sessions, TICK},
+};
+use crate::{
+    controller::{
+        self, CreateTopic,
+        command::{CommandError, CommandRecord},
+        machine::impl_machine,
+    },
+    failure::Reason,
+    replicated::{self, Creation, ShardMachine, StateMachine},
+    version::CONSUMER_GROUPS,
+};
+use bytes::Bytes;
+use imprint_proto::{
+    batch::StampedBatch,
+    envelope::{self, EnvelopeError},
+    ids::GroupId,
+};
+use imprint_raft::consensus::Machine;
+use parking_lot::Mutex;
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+use tokio::sync::watch;
+
+/// How far a group is behind in one partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Lag {
+    pub group: Arc<str>,
+    pub topic: Arc<str>,
+    pub partition: u32,
+    pub messages: u64,
+    /// Age of the oldest message that wasn't read.
+    pub age_ms: u64,
+}
+
+/// The queue of commands of one partition of `@groups`.
+pub type Proposals = replicated::Proposals<Answer>;
+
+/// The coordinator's in-memory state.
+#[derive(Debug, Default)]
+pub struct Local {
+    /// `None` unless this node is the coordinator.
+    pub sessions: Mutex<Option<Sessions>>,
+    /// Allows one leadership check at a time.
+    pub confirming: tokio::sync::Mutex<()>,
+    /// As last measured.
+    pub lags: Mutex<Arc<[Lag]>>,
+    /// The partitions of groups that `lags` omits.
+    pub lags_omitted: AtomicU64,
+}
+
+/// One partition of `@groups` on this node.
+#[derive(Debug, Default)]
+pub struct Shard(Arc<replicated::Shard<GroupsState>>);
+
+impl Shard {
+    /// Looks at the state. Nothing else is applied meanwhile, so it must be short.
+    pub fn read<T>(&self, look: impl FnOnce(&GroupsState) -> T) -> T {
+        self.0.read(look)
+    }
+
+    /// Follows changes of members, assignments and leadership.
+    pub fn watch(&self) -> watch::Receiver<u64> {
+        self.0.watch()
+    }
+}
+
+/// All shards of a node.
+#[derive(Debug, Default)]
+pub struct Shards {
+    pub clock: SessionClock,
+    /// Those of every internal topic.
+    #[doc(hidden)]
+    pub hosted: replicated::Shards,
+}
+
+impl Shards {
+    /// The shard of a log, made when its replica is opened or asked for first.
+    pub fn of(&self, log: GroupId) -> Arc<Shard> {
+        Arc::new(Shard(self.hosted.of(log)))
+    }
+
+    /// The state machine for a replica of that log.
+    pub fn machine(&self, log: GroupId) -> GroupsMachine {
+        GroupsMachine(ShardMachine::new(self.hosted.of(log)))
+    }
+
+    pub fn forget(&self, log: GroupId) {
+        self.hosted.forget(log);
+    }
+
+    /// The name, member count and generation of the groups that this node coordinates, at most `max` per partition of
+    /// `@groups`, and how many were omitted.
+    #[doc(hidden)]
+    pub fn memberships(&self, max: usize) -> (Vec<(String, usize, u64)>, u64) {
+        let shards = self.hosted.all::<GroupsState>();
+        let (mut shown, mut omitted) = (Vec::new(), 0);
+        for shard in shards
+            .iter()
+            .filter(|shard| shard.sessions.lock().is_some())
+        {
+            shard.read(|state| {
+                omitted += state.groups().len().saturating_sub(max) as u64;
+                for (name, group) in state.groups_by_activity().into_iter().take(max) {
+                    shown.push((
+                        name.clone(),
+                        group.member_count(),
+                        group.current_generation(),
+                    ));
+                }
+            });
+        }
+        (shown, omitted)
+    }
+
+    /// The partitions of groups that [`Shards::lags`] omits.
+    #[doc(hidden)]
+    pub fn lags_omitted(&self) -> u64 {
+        let shards = self.hosted.all::<GroupsState>();
+        shards
+            .iter()
+            .map(|shard| shard.lags_omitted.load(Ordering::Relaxed))
+            .sum()
+    }
+
+    /// How far the groups that this node coordinates are behind.
+    pub fn lags(&self) -> Vec<Arc<[Lag]>> {
+        let shards = self.hosted.all::<GroupsState>();
+        shards
+            .iter()
+            .map(|shard| Arc::clone(&shard.lags.lock()))
+            .collect()
+    }
+}
+
+impl StateMachine for GroupsState {
+    const TOPIC: &'static str = GROUPS_TOPIC;
+    const FEATURE: &'static str = CONSUMER_GROUPS;
+    const TICK: Duration = TICK;
+    const BATCHES: bool = true;
+
+    type Answer = Answer;
+    type Local = Local;
+
+    fn creation(settings: BTreeMap<String, String>) -> Creation {
+        Creation::Command(controller::Command::CreateGroupsTopic(CreateTopic {
+            name: GROUPS_TOPIC.to_owned(),
+            partitions: GROUPS_PARTITIONS,
+            replication: 0,
+            settings,
+            token: [0; 16],
+        }))
+    }
+
+    fn apply_command(
+        &mut self,
+        command: Bytes,
+        stamp_us: u64,
+    ) -> Result<(Answer, bool), CommandError> {
+        let record: CommandRecord = envelope::decode_checked(command)?;
+        Ok(match record.kind {
+            limits::KIND => {
+                self.set_limits(envelope::decode(record.body)?);
+                (Answer::new(Ok(())), false)
+            }
+            super::sessions::SILENCES => {
+                self.silences = envelope::decode(record.body)?;
+                (Answer::new(Ok(())), false)
+            }
+            super::mirrored::KIND => (
+                Answer::new(self.apply_mirrored(envelope::decode(record.body)?, stamp_us)),
+                true,
+            ),
+            pending::STAGE | pending::MARKER => (
+                Answer::new(self.apply_transactional(record, stamp_us)?),
+                false,
+            ),
+            kind if consumer::KINDS.contains(&kind) => {
+                (Answer::new(self.apply_consumer(record, stamp_us)?), true)
+            }
+            kind if classic::KINDS.contains(&kind) => {
+                let command = ClassicCommand::from_record(record)?;
+                let is_commit = matches!(command, ClassicCommand::Commit(_));
+                (self.apply_classic(&command, stamp_us), !is_commit)
+            }
+            _ => {
+                let command = Command::from_record(record)?;
+                let is_commit = matches!(command, Command::Commit(_));
+                (self.apply(&command, stamp_us), !is_commit)
+            }
+        })
+    }
+
+    fn unsupported(message: String) -> Answer {
+        Answer::new(Err(Refusal::new(Reason::Unsupported, message)))
+    }
+
+    fn encode_answers(answers: Vec<Answer>) -> Bytes {
+        Answer::encode_all(&answers)
+    }
+
+    fn decode_answers(reply: Bytes) -> Result<Vec<Answer>, String> {
+        Answer::decode_all(reply).map_err(|error| error.to_string())
+    }
+
+    fn snapshot(&self) -> Bytes {
+        envelope::encode_checked(&self.to_record())
+    }
+
+    fn restore(snapshot: Bytes) -> Result<Self, EnvelopeError> {
+        envelope::decode_checked(snapshot).map(Self::from_record)
+    }
+
+    fn resign(local: &Local) -> bool {
+        let was_coordinator = local.sessions.lock().take().is_some();
+        if was_coordinator {
+            *local.lags.lock() = Arc::default();
+            local.lags_omitted.store(0, Ordering::Relaxed);
+        }
+        was_coordinator
+    }
+}
+
+/// Applies committed commands to a shard's state.
+#[derive(Debug)]
+pub struct GroupsMachine(ShardMachine<GroupsState>);
+
+impl GroupsMachine {
+    /// A machine in its first state, which shows in the same shard once something was applied.
+    pub fn anew(&self) -> Self {
+        Self(self.0.anew())
+    }
+
+    /// Applies every command of a batch; gives an answer for each.
+    pub fn apply_batch(&mut self, batch: &StampedBatch) -> Bytes {
+        self.0.apply(batch)
+    }
+
+    /// The whole state as versioned bytes.
+    pub fn encode_state(&self) -> Bytes {
+        self.0.snapshot()
+    }
+
+    /// Replaces the state.
+    pub fn restore_state(&mut self, snapshot: Bytes) -> Result<(), String> {
+        self.0.restore(snapshot)
+    }
+}
+
+impl_machine!(GroupsMachine);

@@ -1,0 +1,121 @@
+//! The controller as the state machine of group 0.
+//!
+//! Each applied batch makes a new version of the state visible to watchers (the reconciler, the
+//! services) before its proposer is answered, so a caller that was told "created" finds the topic
+//! on this node.
+
+use super::{
+    command::{Answer, Command, Verdict},
+    mutation::StoredMutation,
+    records::StateRecord,
+    state::ControllerState,
+};
+use bytes::Bytes;
+use imprint_proto::{batch::StampedBatch, envelope};
+use imprint_raft::consensus::Machine;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Applies committed commands.
+#[derive(Debug)]
+pub struct ControllerMachine {
+    state: ControllerState,
+    visible: watch::Sender<Arc<ControllerState>>,
+}
+
+impl ControllerMachine {
+    /// An empty state, and a view of it that follows.
+    pub fn new() -> (Self, watch::Receiver<Arc<ControllerState>>) {
+        let state = ControllerState::default();
+        let (visible, watch) = watch::channel(Arc::new(state.clone()));
+        (Self { state, visible }, watch)
+    }
+
+    /// An empty state with the same view, which shows the old one until something was applied.
+    pub fn anew(&self) -> Self {
+        Self {
+            state: ControllerState::default(),
+            visible: self.visible.clone(),
+        }
+    }
+
+    /// Applies every command of a batch; the answer is the last one's.
+    pub fn apply_batch(&mut self, batch: &StampedBatch) -> Bytes {
+        let mut answer = Answer::refused(Verdict::Unknown, "the batch holds no command").encode();
+        for frame in batch.frames() {
+            let command = Bytes::copy_from_slice(frame.payload);
+            answer = match StoredMutation::decode(&command) {
+                Some(mutation) => mutation.apply(&mut self.state),
+                None => self.apply_command(command).encode(),
+            };
+        }
+        self.publish();
+        answer
+    }
+
+    pub(super) fn apply_command(&mut self, payload: Bytes) -> Answer {
+        match Command::decode(payload) {
+            Ok(command) => self.state.apply(command),
+            // Every node that can't read it refuses it alike; nothing is changed.
+            Err(error) => {
+                tracing::error!(%error, "the controller's log holds a command that this binary can't read");
+                Answer::refused(Verdict::Unknown, error.to_string())
+            }
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn state(&self) -> &ControllerState {
+        &self.state
+    }
+
+    fn publish(&self) {
+        let mut state = self.state.clone();
+        // A replica that is rebuilt replays its log, which must not bring revoked credentials back.
+        let shown = Arc::clone(&self.visible.borrow().sections.users);
+        if shown.revision > state.sections.users.revision {
+            state.sections.users = shown;
+        }
+        self.visible.send_replace(Arc::new(state));
+    }
+
+    /// The whole state as versioned bytes.
+    pub fn encode_state(&self) -> Bytes {
+        envelope::encode_checked(&self.state.to_record())
+    }
+
+    /// Replaces the state.
+    pub fn restore_state(&mut self, snapshot: Bytes) -> Result<(), String> {
+        self.state = envelope::decode_checked::<StateRecord>(snapshot)
+            .and_then(ControllerState::from_record)
+            .map_err(|error| format!("the controller's snapshot can't be read: {error}"))?;
+        self.publish();
+        Ok(())
+    }
+}
+
+/// Implements [`Machine`] by the public methods that the type has.
+macro_rules! impl_machine {
+    ($machine:ty) => {
+        impl Machine for $machine {
+            fn fresh(&self) -> Box<dyn Machine> {
+                Box::new(self.anew())
+            }
+
+            fn apply(&mut self, batch: &StampedBatch) -> Bytes {
+                self.apply_batch(batch)
+            }
+
+            fn snapshot(&self) -> Bytes {
+                self.encode_state()
+            }
+
+            fn restore(&mut self, snapshot: Bytes) -> Result<(), String> {
+                self.restore_state(snapshot)
+            }
+        }
+    };
+}
+pub(crate) use impl_machine;
+
+impl_machine!(ControllerMachine);

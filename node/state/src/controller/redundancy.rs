@@ -1,0 +1,93 @@
+//! Topics that ask for a redundancy that they don't get.
+//!
+//! In Kafka two replicas survive the loss of a broker, and MirrorMaker creates them by default. A Raft majority of two is both of them,
+//! so here they are less available than one replica.
+
+use super::{
+    ControllerState, TopicRecord,
+    configs::{MIN_INSYNC_REPLICAS, UNCLEAN_ELECTION},
+};
+
+/// Topics that one list names.
+const MAX_WARNINGS: usize = 10;
+
+/// The warnings for these topics. Internal ones grow to three replicas by themselves.
+pub fn warnings<'a>(
+    state: &ControllerState,
+    topics: impl Iterator<Item = &'a TopicRecord>,
+) -> Vec<String> {
+    let mut topics = Vec::from_iter(topics);
+    let reduced = reduced_by_recovery(state, &topics);
+    topics.retain(|topic| !topic.is_internal());
+    let mut all = topics
+        .iter()
+        .filter_map(|topic| warning(&topic.name, topic.replication));
+    let mut listed: Vec<String> = all.by_ref().take(MAX_WARNINGS).collect();
+    if let more @ 1.. = all.count() {
+        listed.push(format!(
+            "{more} more topic(s) have two replicas: see `imprint topic list`"
+        ));
+    }
+    listed.extend(reduced);
+    listed.extend(unenforced(
+        &topics,
+        waits_for_more_than_a_majority,
+        "min.insync.replicas is above a majority of the replicas, which is all that a write waits for",
+    ));
+    listed.extend(unenforced(
+        &topics,
+        |topic| UNCLEAN_ELECTION.stored(&topic.settings) == Some("true"),
+        "unclean.leader.election.enable has no effect, since Raft elects no leader without a majority",
+    ));
+    listed
+}
+
+/// One warning for all the topics that lack replicas since a forced recovery.
+fn reduced_by_recovery(state: &ControllerState, topics: &[&TopicRecord]) -> Option<String> {
+    let mut reduced = topics
+        .iter()
+        .filter_map(|topic| Some((topic, state.former_replication(topic)?)));
+    let (first, former) = reduced.next()?;
+    let others = match reduced.count() {
+        0 => String::new(),
+        more => format!(", and {more} more topic(s) lack replicas too"),
+    };
+    Some(format!(
+        "topic {} has {} of its {former} replicas since `imprint cluster recover`{others}. Once there are enough nodes, run \
+         `imprint cluster restore-replication`; or choose another factor with `imprint topic set-replication`",
+        first.name,
+        state.fewest_replicas(first)
+    ))
+}
+
+/// As in Kafka, a minimum above the replication factor means all replicas.
+fn waits_for_more_than_a_majority(topic: &TopicRecord) -> bool {
+    let least = MIN_INSYNC_REPLICAS
+        .stored(&topic.settings)
+        .and_then(|least| least.parse().ok());
+    least.is_some_and(|least: u32| least.min(topic.replication) > topic.replication / 2 + 1)
+}
+
+/// One warning for all the topics that have a config which is accepted but not enforced.
+fn unenforced(
+    topics: &[&TopicRecord],
+    has_it: fn(&TopicRecord) -> bool,
+    text: &str,
+) -> Option<String> {
+    let mut topics = topics.iter().filter(|topic| has_it(topic));
+    let first = &topics.next()?.name;
+    Some(match topics.count() {
+        0 => format!("topic {first}: {text}"),
+        more => format!("topic {first} and {more} more: {text}"),
+    })
+}
+
+/// What to tell the operator about a topic, if anything.
+pub fn warning(topic: &str, replication: u32) -> Option<String> {
+    (replication == 2).then(|| {
+        format!(
+            "topic {topic} has two replicas, which survive no failure: a partition needs both. \
+             For three, run `imprint topic set-replication {topic} 3`"
+        )
+    })
+}

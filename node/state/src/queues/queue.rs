@@ -1,0 +1,543 @@
+//! One share-partition.
+
+use super::{
+    AckKind, Acknowledge, Claim, EditOutcome, QueueChange, QueueRefusal, QueueRules, UndoClaim,
+};
+use crate::consumer_groups::mirrored::LOCAL;
+use imprint_proto::{envelope, envelope_enum};
+use imprint_raft::planted::Bug;
+use std::ops::Range;
+
+/// Pauses end at multiples of this, so that neighbours merge and wake together.
+const PAUSE_STEP_US: u64 = 1_000_000;
+
+envelope_enum! {
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Phase: closed {
+        Available = 0,
+        Held = 1,
+        Done = 2,
+        /// Waits for its dead letter to be written.
+        Rejected = 3,
+        /// The same, after the last delivery that the group allows.
+        Exhausted = 4,
+        /// In the pause before a retry. From logical version 6.
+        Waiting = 5,
+    }
+}
+
+envelope! {
+    /// Consecutive offsets in the same state. They begin where the span before ends. Version 1 may be waiting.
+    #[derive(Debug, Clone, Copy, PartialEq)]
+    pub struct Span: version 1, compat 0 {
+        end: u64,
+        phase: Phase,
+        deliveries: u16,
+        /// 0 unless the span is held.
+        holder: u64,
+        /// The end of the lock or the pause, or 0.
+        expires_us: u64,
+    }
+}
+
+envelope! {
+    /// Between two changes, neighbouring spans differ, the first is not done, and the last is not undelivered.
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub struct Queue: version 3, compat 0 {
+        topic: String,
+        partition: u32,
+        /// All offsets below it are done.
+        start: u64,
+        /// The offsets in flight. Those after them were never delivered.
+        spans: Vec<Span>,
+        /// The log had every offset below the queue's end when this leader epoch ended; 0 if that is not known.
+        epoch: u64,
+        /// The state's revision at the last change.
+        revision: u64,
+        /// The process whose exchange made that change, or 0.
+        writer: u64,
+        changed_us: u64,
+        accepted: u64,
+        rejected: u64,
+        exhausted: u64,
+        redeliveries: u64,
+        /// The partitions that the topic had when the group began to read it; 0 if that was before logical version 5.
+        #[since(1)]
+        known_partitions: u32 = 0,
+        /// Those of `exhausted` that got no dead letter, counted from logical version 5.
+        #[since(1)]
+        dropped: u64 = 0,
+        /// Higher for a copy that a link has read later; [`LOCAL`] if the queue was opened, reset, moved or read here. 0 before logical
+        /// version 6, and after a restore.
+        #[since(2)]
+        copy_order: u64 = 0,
+        /// Unfinished offsets that retention or a trim removed, counted from logical version 6.
+        #[since(3)]
+        trimmed: u64 = 0,
+    }
+}
+
+impl Span {
+    const fn undelivered(end: u64) -> Self {
+        Self {
+            end,
+            phase: Phase::Available,
+            deliveries: 0,
+            holder: 0,
+            expires_us: 0,
+        }
+    }
+
+    fn enter(&mut self, phase: Phase) {
+        (self.phase, self.holder, self.expires_us) = (phase, 0, 0);
+        if phase == Phase::Done {
+            self.deliveries = 0;
+        }
+    }
+
+    fn is_held_by(&self, holder: u64) -> bool {
+        self.phase == Phase::Held && self.holder == holder
+    }
+
+    pub fn has_expired(&self, now_us: u64) -> bool {
+        matches!(self.phase, Phase::Held | Phase::Waiting) && self.expires_us <= now_us
+    }
+
+    fn awaits_delivery(&self) -> bool {
+        matches!(self.phase, Phase::Available | Phase::Waiting)
+    }
+
+    fn pause(&mut self, pause_ms: u32, now_us: u64) {
+        self.enter(Phase::Available);
+        if pause_ms > 0 {
+            let due_us = now_us.saturating_add(u64::from(pause_ms) * 1000);
+            self.phase = Phase::Waiting;
+            self.expires_us = due_us.div_ceil(PAUSE_STEP_US).saturating_mul(PAUSE_STEP_US);
+        }
+    }
+
+    pub fn is_dead_letter(&self) -> bool {
+        matches!(self.phase, Phase::Rejected | Phase::Exhausted)
+    }
+
+    fn is_like(&self, other: &Self) -> bool {
+        let end = other.end;
+        Self { end, ..*self } == *other
+    }
+}
+
+impl Queue {
+    pub fn new(topic: &str, partition: u32, start: u64) -> Self {
+        Self {
+            topic: topic.to_owned(),
+            partition,
+            start,
+            ..Self::default()
+        }
+    }
+
+    /// No offset from here on was ever delivered.
+    pub fn end(&self) -> u64 {
+        self.spans.last().map_or(self.start, |span| span.end)
+    }
+
+    pub fn ranges(&self) -> impl Iterator<Item = (Range<u64>, &Span)> {
+        let starts = std::iter::once(self.start).chain(self.spans.iter().map(|span| span.end));
+        let spans = starts.zip(&self.spans);
+        spans.map(|(start, span)| (start..span.end, span))
+    }
+
+    /// The offsets in flight that are to be delivered, with their delivery counts.
+    pub fn available(&self) -> impl Iterator<Item = (Range<u64>, u16)> {
+        let available = self.ranges();
+        let available = available.filter(|(_, span)| span.phase == Phase::Available);
+        available.map(|(offsets, span)| (offsets, span.deliveries))
+    }
+
+    /// The lowest offset that is to be delivered, whether or not there is room for it.
+    pub fn next_offset(&self) -> u64 {
+        let first = self.available().next();
+        first.map_or(self.end(), |(offsets, _)| offsets.start)
+    }
+
+    /// How many more offsets may be in flight.
+    pub fn room(&self, rules: &QueueRules) -> u64 {
+        let used = match rules.limits_unfinished {
+            true => self.count(0..u64::MAX, |span| span.phase != Phase::Done),
+            false => self.end() - self.start,
+        };
+        u64::from(rules.max_in_flight).saturating_sub(used)
+    }
+
+    /// The offsets that are still to be delivered, but lie below the log's start.
+    pub fn overtaken(&self, log_start: u64) -> u64 {
+        self.count(0..log_start, Span::awaits_delivery) + log_start.saturating_sub(self.end())
+    }
+
+    /// A copy for planning claims, whose size does not depend on how many retries wait. Each run of waiting and finished spans
+    /// becomes at most two, with the same number of waiting offsets.
+    pub fn condensed(&self) -> Self {
+        let (mut spans, mut start) = (Vec::new(), self.start);
+        let rests = |span: &Span| matches!(span.phase, Phase::Waiting | Phase::Done);
+        for run in self.spans.chunk_by(|one, next| rests(one) && rests(next)) {
+            let mut waiting_end = start;
+            for span in run {
+                if span.phase == Phase::Waiting {
+                    waiting_end += span.end - start;
+                }
+                start = span.end;
+            }
+            if run.len() <= 2 {
+                spans.extend_from_slice(run);
+                continue;
+            }
+            let span = |phase, end| Span {
+                phase,
+                ..Span::undelivered(end)
+            };
+            spans.push(span(Phase::Waiting, waiting_end));
+            spans.extend((waiting_end < start).then(|| span(Phase::Done, start)));
+        }
+        Self {
+            topic: self.topic.clone(),
+            spans,
+            ..*self
+        }
+    }
+
+    /// The offsets in flight within `offsets` whose span passes a test.
+    pub fn count(&self, offsets: Range<u64>, test: impl Fn(&Span) -> bool) -> u64 {
+        let spans = self.ranges().filter(|(_, span)| test(span));
+        let overlap = |own: Range<u64>| {
+            let (from, to) = (own.start.max(offsets.start), own.end.min(offsets.end));
+            to.saturating_sub(from)
+        };
+        spans.map(|(own, _)| overlap(own)).sum()
+    }
+
+    /// Whether the queue has been used in this cluster. Before logical version 6, only its epoch shows that.
+    pub fn is_local(&self) -> bool {
+        self.copy_order == LOCAL || self.epoch > 0
+    }
+
+    /// Whether the queue follows a link's source.
+    pub fn is_copy(&self) -> bool {
+        (1..LOCAL).contains(&self.copy_order)
+    }
+
+    /// Whether `other` is a link's copy that must not replace this queue.
+    pub fn outranks(&self, other: &Self) -> bool {
+        other.is_copy() && (self.is_local() || self.copy_order > other.copy_order)
+    }
+
+    /// For a queue that comes from outside.
+    pub fn is_ascending(&self) -> bool {
+        self.ranges().all(|(offsets, _)| !offsets.is_empty())
+    }
+
+    /// The queue as another cluster takes it over, with a log that ends at `log_end`: without locks and leader epochs.
+    /// A waiting span travels as an available one that keeps its time, which earlier releases can read.
+    pub fn detached(mut self, log_end: u64) -> Self {
+        for span in &mut self.spans {
+            match span.phase {
+                Phase::Held => span.enter(Phase::Available),
+                Phase::Waiting => span.phase = Phase::Available,
+                _ => {}
+            }
+        }
+        (self.epoch, self.revision, self.writer, self.copy_order) = (0, 0, 0, 0);
+        self.truncate(log_end);
+        self.normalize();
+        self
+    }
+
+    /// Resumes the pauses of a detached queue, until `latest_us` at most. 0 ends them.
+    pub fn resume_pauses(&mut self, latest_us: u64) {
+        for span in self.spans.iter_mut().filter(|span| span.awaits_delivery()) {
+            span.expires_us = span.expires_us.min(latest_us);
+            if span.expires_us > 0 {
+                span.phase = Phase::Waiting;
+            }
+        }
+        self.normalize();
+    }
+
+    pub fn shorten_pauses(&mut self, by_us: u64) {
+        for span in self
+            .spans
+            .iter_mut()
+            .filter(|span| span.phase == Phase::Waiting)
+        {
+            span.expires_us = span.expires_us.saturating_sub(by_us);
+        }
+    }
+
+    /// Applies a change within the queue. Creating and deleting it is the state's business.
+    pub fn apply(&mut self, change: &QueueChange, rules: &QueueRules, now_us: u64) -> EditOutcome {
+        let mut outcome = EditOutcome::default();
+        match change {
+            QueueChange::Put(_) | QueueChange::Delete(_) => {}
+            QueueChange::Claim(claim) => outcome.acquired = self.claim(claim, rules, now_us),
+            QueueChange::Acknowledge(acks) => outcome = self.acknowledge(acks, rules, now_us),
+            QueueChange::Undo(undo) => self.undo(undo),
+            QueueChange::Release(all) => self.release(all.holder, rules),
+            QueueChange::Expire(_) => self.expire(rules, now_us),
+            QueueChange::Trim(trim) => self.trim(trim.log_start),
+            QueueChange::DeadLettered(written) => {
+                for &(from, to) in &written.ranges {
+                    let spans = self.isolate(from..to);
+                    let spans = self.spans[spans].iter_mut();
+                    spans
+                        .filter(|span| span.is_dead_letter())
+                        .for_each(|span| span.enter(Phase::Done));
+                }
+            }
+            QueueChange::Rewind(rewind) if rewind.from == self.end() => {
+                self.truncate(rewind.to);
+                self.epoch = 0;
+            }
+            QueueChange::Rewind(_) => {}
+        }
+        self.normalize();
+        outcome
+    }
+
+    /// As [`Queue::apply`], on a copy and before the change is committed. It logs nothing, and its times mean nothing.
+    pub fn predict(&mut self, change: &QueueChange, rules: &QueueRules) -> EditOutcome {
+        let rules = QueueRules {
+            counts_dropped: false,
+            ..rules.clone()
+        };
+        self.apply(change, &rules, 0)
+    }
+
+    /// The cap on offsets in flight is checked once, so a claim may pass it by a batch, or by a gap of any length.
+    fn claim(&mut self, claim: &Claim, rules: &QueueRules, now_us: u64) -> Vec<((u64, u64), u16)> {
+        let (has_room, mut acquired) = (self.room(rules) > 0, Vec::new());
+        if self.copy_order > 0 {
+            self.copy_order = LOCAL;
+        }
+        for run in &claim.runs {
+            // A run beyond the end was planned before the queue was set back.
+            if (run.from..run.to).contains(&self.end()) && (has_room || !run.has_messages) {
+                self.spans.push(Span::undelivered(run.to));
+                self.epoch = claim.epoch;
+            }
+            for at in self.isolate(run.from..run.to) {
+                let offsets = self.offsets_at(at);
+                let span = &mut self.spans[at];
+                if span.phase != Phase::Available {
+                    continue;
+                }
+                if !run.has_messages {
+                    span.enter(Phase::Done);
+                    continue;
+                }
+                if span.deliveries > 0 {
+                    self.redeliveries += offsets.end - offsets.start;
+                }
+                span.deliveries = span.deliveries.saturating_add(1);
+                (span.phase, span.holder) = (Phase::Held, claim.holder);
+                span.expires_us = now_us.saturating_add(rules.lock_us);
+                acquired.push(((offsets.start, offsets.end), span.deliveries));
+            }
+        }
+        acquired
+    }
+
+    fn acknowledge(&mut self, acks: &Acknowledge, rules: &QueueRules, now_us: u64) -> EditOutcome {
+        for run in &acks.runs {
+            if let Some(offset) = self.first_not_held(run.from..run.to, acks.holder) {
+                return EditOutcome::refused(QueueRefusal::NotHeld, offset);
+            }
+            if run.kind == AckKind::Renew && !rules.renews {
+                return EditOutcome::refused(QueueRefusal::RenewalDisabled, run.from);
+            }
+        }
+        for run in &acks.runs {
+            for at in self.isolate(run.from..run.to) {
+                self.settle(at, run.kind, acks.pause_ms, rules, now_us);
+            }
+        }
+        EditOutcome::default()
+    }
+
+    fn undo(&mut self, undo: &UndoClaim) {
+        for &((from, to), deliveries) in &undo.acquired {
+            for at in self.isolate(from..to) {
+                let (offsets, span) = (self.offsets_at(at), &mut self.spans[at]);
+                if span.is_held_by(undo.holder) && span.deliveries == deliveries {
+                    span.deliveries = deliveries.saturating_sub(1);
+                    span.enter(Phase::Available);
+                    if deliveries > 1 {
+                        self.redeliveries = self
+                            .redeliveries
+                            .saturating_sub(offsets.end - offsets.start);
+                    }
+                }
+            }
+        }
+    }
+
+    pub fn first_not_held(&self, offsets: Range<u64>, holder: u64) -> Option<u64> {
+        let mut offset = offsets.start;
+        if offset < self.start {
+            return Some(offset);
+        }
+        let is_held = |span: &&Span| {
+            span.is_held_by(holder)
+                || span.phase == Phase::Held && Bug::AcknowledgeUnheld.is_planted()
+        };
+        for span in self.spans[self.index_of(offset)..]
+            .iter()
+            .take_while(is_held)
+        {
+            offset = span.end;
+            if offset >= offsets.end {
+                return None;
+            }
+        }
+        Some(offset)
+    }
+
+    /// A member that leaves has not failed, so its messages get no pause.
+    fn release(&mut self, holder: u64, rules: &QueueRules) {
+        for at in 0..self.spans.len() {
+            if self.spans[at].is_held_by(holder) {
+                self.settle(at, AckKind::Release, Some(0), rules, 0);
+            }
+        }
+    }
+
+    fn expire(&mut self, rules: &QueueRules, now_us: u64) {
+        for at in 0..self.spans.len() {
+            match &mut self.spans[at] {
+                span if !span.has_expired(now_us) => {}
+                span if span.phase == Phase::Waiting => span.enter(Phase::Available),
+                _ => self.settle(at, AckKind::Release, None, rules, now_us),
+            }
+        }
+    }
+
+    fn trim(&mut self, log_start: u64) {
+        self.trimmed = self.trimmed.saturating_add(self.overtaken(log_start));
+        if log_start > self.end() {
+            self.spans.push(Span::undelivered(log_start));
+            if self.is_local() {
+                self.copy_order = LOCAL;
+            }
+            self.epoch = 0;
+        }
+        let below = self.split_at(log_start);
+        for span in self.spans[..below]
+            .iter_mut()
+            .filter(|span| span.awaits_delivery())
+        {
+            span.enter(Phase::Done);
+        }
+    }
+
+    /// Applies a verdict to a held span. `pause_ms` replaces the backoff.
+    fn settle(
+        &mut self,
+        at: usize,
+        kind: AckKind,
+        pause_ms: Option<u32>,
+        rules: &QueueRules,
+        now_us: u64,
+    ) {
+        let offsets = self.offsets_at(at);
+        let (span, count) = (&mut self.spans[at], offsets.end - offsets.start);
+        let dead = |phase| match rules.has_dead_letters {
+            true => phase,
+            false => Phase::Done,
+        };
+        match kind {
+            AckKind::Gap => span.enter(Phase::Done),
+            AckKind::Accept => {
+                self.accepted += count;
+                span.enter(Phase::Done);
+            }
+            AckKind::Reject => {
+                self.rejected += count;
+                span.enter(dead(Phase::Rejected));
+            }
+            AckKind::Release if span.deliveries >= rules.delivery_limit => {
+                self.exhausted += count;
+                if rules.counts_dropped && !rules.has_dead_letters {
+                    self.dropped += count;
+                    tracing::warn!(
+                        topic = self.topic,
+                        partition = self.partition,
+                        ?offsets,
+                        "messages reached the delivery limit and are dropped: the queue has no dead-letter topic"
+                    );
+                }
+                span.enter(dead(Phase::Exhausted));
+            }
+            AckKind::Release => {
+                span.pause(pause_ms.unwrap_or(rules.pause_ms(span.deliveries)), now_us)
+            }
+            AckKind::Renew => span.expires_us = now_us.saturating_add(rules.lock_us),
+        }
+    }
+
+    fn truncate(&mut self, end: u64) {
+        let kept = self.split_at(end);
+        self.spans.truncate(kept);
+        self.start = self.start.min(end);
+    }
+
+    /// The first span that ends after `offset`.
+    fn index_of(&self, offset: u64) -> usize {
+        self.spans.partition_point(|span| span.end <= offset)
+    }
+
+    fn offsets_at(&self, at: usize) -> Range<u64> {
+        let before = at.checked_sub(1);
+        before.map_or(self.start, |before| self.spans[before].end)..self.spans[at].end
+    }
+
+    /// Makes `offset` a boundary between spans, and returns the number of spans below it.
+    fn split_at(&mut self, offset: u64) -> usize {
+        let at = self.index_of(offset);
+        if at == self.spans.len() || offset <= self.offsets_at(at).start {
+            return at;
+        }
+        let lower = Span {
+            end: offset,
+            ..self.spans[at]
+        };
+        self.spans.insert(at, lower);
+        at + 1
+    }
+
+    /// The indexes of the spans that cover exactly those of `offsets` that are in flight.
+    fn isolate(&mut self, offsets: Range<u64>) -> Range<usize> {
+        let first = self.split_at(offsets.start);
+        first..self.split_at(offsets.end.max(offsets.start))
+    }
+
+    fn normalize(&mut self) {
+        self.spans.dedup_by(|later, earlier| {
+            let is_like = earlier.is_like(later);
+            if is_like {
+                earlier.end = later.end;
+            }
+            is_like
+        });
+        self.spans
+            .pop_if(|last| last.is_like(&Span::undelivered(0)));
+        if self
+            .spans
+            .first()
+            .is_some_and(|first| first.phase == Phase::Done)
+        {
+            self.start = self.spans.remove(0).end;
+        }
+        // A queue keeps no memory of a burst.
+        if self.spans.capacity() > 4 * self.spans.len().max(4) {
+            self.spans.shrink_to_fit();
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! The retention of a promoted mirror, which keeps at least what its source would.
+//!
+//! The same limits would delete more here: small batches take more bytes than in Kafka, and the source deletes only whole segments,
+//! whose bounds are unknown. So the size limit counts Kafka's bytes, and while the log has copied records:
+//!
+//! * it is one segment higher;
+//! * the last copied records do not count, up to the largest segment that the source may have written under earlier configs;
+//! * in a compacted topic none of them count, since the source may have removed any;
+//! * records from Kafka age from the promotion.
+
+use super::{Decision, NextDeletion, Now, Retention, RetentionState, is_expired};
+use crate::{
+    backend::{ReadError, Replica, SegmentSummary},
+    controller::{
+        ControllerState, TopicRecord,
+        settings::{RETENTION_IN_KAFKA_BYTES, TopicSettings},
+    },
+};
+use imprint_proto::ids::GroupId;
+use imprint_raft::planted::Bug;
+use std::collections::BTreeMap;
+use tokio::time::Instant;
+
+/// Kafka's limit.
+const MAX_SOURCE_SEGMENT_BYTES: u64 = 2 << 30;
+
+/// How one partition's retention differs from an ordinary topic's. The default is no difference.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub struct SourceRules {
+    counts_kafka_bytes: bool,
+    /// The source had deleted the offsets below this.
+    floor: u64,
+    copied_end: u64,
+    uncounted_bytes: u64,
+    extra_bytes: u64,
+    ages_from_us: u64,
+}
+
+impl SourceRules {
+    /// Until its promotion a mirror needs none, since it keeps all that the source has.
+    pub fn of(
+        state: &ControllerState,
+        (topic, index): (&TopicRecord, u32),
+        replica: &dyn Replica,
+    ) -> Self {
+        let mirrors = &state.sections.mirrors;
+        if mirrors.unpromoted(topic).is_some() || Bug::MirrorCountsOwnBytes.is_planted() {
+            return Self::default();
+        }
+        let mut rules = Self {
+            counts_kafka_bytes: TopicSettings::of(&topic.settings).retention_in_kafka_bytes,
+            ..Self::default()
+        };
+        if let Some(mirror) = mirrors.of(topic)
+            && let Some(partition) = mirror.partitions.get(index as usize)
+            && replica.offsets().start < partition.promoted_end
+        {
+            (rules.floor, rules.copied_end) = (partition.floor, partition.promoted_end);
+            rules.uncounted_bytes = mirror
+                .tombstone_ms
+                .map_or(MAX_SOURCE_SEGMENT_BYTES, |_| u64::MAX);
+            rules.extra_bytes = replica.roll_settings().segment_bytes;
+            if mirror.is_from_kafka() {
+                // A mirror has the setting only if it followed its source at logical version 6.
+                rules.counts_kafka_bytes |=
+                    !topic.settings.contains_key(RETENTION_IN_KAFKA_BYTES.name);
+                rules.ages_from_us = mirror.promoted_us.unwrap_or(0);
+            }
+        }
+        rules
+    }
+
+    /// By base offset, what each segment counts towards the size limit.
+    fn counted(
+        &self,
+        segments: &[SegmentSummary],
+        size_of: impl Fn(&SegmentSummary) -> u64,
+    ) -> BTreeMap<u64, u64> {
+        let mut uncounted = self.uncounted_bytes;
+        BTreeMap::from_iter(segments.iter().rev().map(|segment| {
+            let size = size_of(segment);
+            let spared = if segment.base_offset < self.copied_end {
+                size.min(uncounted)
+            } else {
+                0
+            };
+            uncounted -= spared;
+            (segment.base_offset, size - spared)
+        }))
+    }
+}
+
+impl RetentionState {
+    /// Reads what [`RetentionState::look_as_source`] has to count. Returns false if that is not done by `until`.
+    #[doc(hidden)]
+    pub async fn count(
+        &self,
+        group: GroupId,
+        replica: &dyn Replica,
+        (retention, rules): (Retention, SourceRules),
+        turns: &crate::turns::Turns,
+        until: Instant,
+    ) -> bool {
+        let stored = || replica.segments().iter().map(|one| one.bytes).sum::<u64>();
+        let is_needed =
+            rules.counts_kafka_bytes && retention.bytes.is_some_and(|limit| stored() > limit);
+        !is_needed
+            || self
+                .kafka_bytes
+                .update(group, replica, rules.copied_end, turns, until)
+                .await
+    }
+
+    /// As [`RetentionState::look`], but spares what the source would keep.
+    #[doc(hidden)]
+    pub async fn look_as_source(
+        &self,
+        group: GroupId,
+        replica: &dyn Replica,
+        (retention, rules): (Retention, SourceRules),
+        now: Now,
+    ) -> Result<Decision, ReadError> {
+        let mut decision = self.look(group, replica, retention, now).await?;
+        if decision.trim_upto.is_some() && rules != SourceRules::default() {
+            let lenient = Retention {
+                bytes: retention
+                    .bytes
+                    .map(|limit| limit.saturating_add(rules.extra_bytes)),
+                age_us: retention
+                    .age_us
+                    .filter(|age_us| is_expired(rules.ages_from_us, *age_us, now)),
+            };
+            let sizes = rules.counted(&replica.segments(), |segment| {
+                match rules.counts_kafka_bytes {
+                    true => self.kafka_bytes.bytes(group, segment),
+                    false => segment.bytes,
+                }
+            });
+            let size_of =
+                |segment: SegmentSummary| sizes.get(&segment.base_offset).copied().unwrap_or(0);
+            let at_source = self
+                .look_with(group, replica, (lenient, size_of), now)
+                .await?;
+            decision.spare_from(at_source.trim_upto.unwrap_or(0).max(rules.floor), replica);
+        }
+        Ok(decision)
+    }
+}
+
+impl Decision {
+    /// Keeps the offsets from `limit` on, for the sake of a mirror's source.
+    #[doc(hidden)]
+    pub fn spare_from(&mut self, limit: u64, replica: &dyn Replica) {
+        if self.trim_upto <= Some(limit) {
+            return;
+        }
+        let (start, mut freed) = (replica.offsets().start, replica.segments());
+        freed.retain(|one| start < one.end_offset && one.end_offset <= limit);
+        (self.trim_upto, self.segments) = ((limit > start).then_some(limit), freed.len() as u64);
+        self.next = match self.trim_upto {
+            Some(up_to_offset) => NextDeletion {
+                up_to_offset,
+                bytes: freed.iter().map(|one| one.bytes).sum(),
+                ..NextDeletion::default()
+            },
+            None => NextDeletion::none("the topic keeps what its source would"),
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_last_copied_bytes_do_not_count() {
+        let segments = [0, 10, 20, 30].map(|base_offset| SegmentSummary {
+            base_offset,
+            end_offset: base_offset + 10,
+            bytes: 100,
+            sealed: true,
+        });
+        let rules = SourceRules {
+            copied_end: 30,
+            uncounted_bytes: 150,
+            ..SourceRules::default()
+        };
+        let counted = rules.counted(&segments, |segment| segment.bytes);
+        assert_eq!(Vec::from_iter(counted.into_values()), [100, 50, 0, 100]);
+    }
+}

@@ -201,10 +201,7 @@ impl Pass<'_> {
                 reason: error.to_string(),
                 is_refusal: error.is_refusal(),
             }));
-            return match error {
-                CopyError::Contradiction(_) => Next::WaitForChange,
-                _ => Next::Retry,
-            };
+            return Next::Retry;
         }
         self.directory.set_change_failure(None);
         Next::WaitForChange

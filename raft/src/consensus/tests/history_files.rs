@@ -330,10 +330,9 @@ async fn a_step_changes_nothing_if_it_is_no_longer_wanted_or_its_files_are_wrong
     assert_eq!(leading.journal().manifest().rows, rows);
 }
 
-/// The copier does not pause until the step is cancelled, so paused time would never advance.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_replica_does_not_report_an_adoption_that_its_segment_contradicts() {
-    let cluster = TestCluster::start_threaded(3, GroupsConfig::default(), |_| RealDisk).await;
+    let cluster = TestCluster::start_on_files(3, GroupsConfig::default()).await;
     let replicas = cluster.open_group(GROUP).await;
     write(&replicas, 12).await;
     let leading = leader(&replicas);

@@ -72,22 +72,49 @@ async fn retry<T>(call: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, S
 /// # Errors
 /// How the promise was broken.
 pub async fn run<S: Sites>(seed: u64, sites: &mut S, client: &Client) -> Result<(), String> {
-    let prefix = format!("s{seed}-");
-    let script = Script::new(seed, &prefix, S::SEGMENT_BYTES);
-    let mut run = Move {
-        sites,
-        client,
-        prefix,
-        script,
-        has_moved: false,
-    };
+    let mut run = Move::new(seed, sites, client);
     run.change_source().await?;
-    run.promote().await?;
-    run.check_positions().await?;
-    run.check_records().await
+    run.finish().await
 }
 
-impl<S: Sites> Move<'_, S> {
+/// As [`run`], for a source with one topic. It is created with the first config, and gets the second once it has a mirror.
+///
+/// # Errors
+/// How the promise was broken.
+pub async fn run_with_configs<S: Sites>(
+    seed: u64,
+    sites: &mut S,
+    client: &Client,
+    [first, second]: [&'static str; 2],
+) -> Result<(), String> {
+    let mut run = Move::new(seed, sites, client);
+    let topic = format!("{}a", run.prefix);
+    let create = run.script.create(&topic, Some(first));
+    run.sites.steps(&create).await;
+    run.create_link().await?;
+    retry(async || client.admin().get_topic(&topic).await).await?;
+    run.sites.steps(&run.script.change(&topic, second)).await;
+    run.finish().await
+}
+
+impl<'a, S: Sites> Move<'a, S> {
+    fn new(seed: u64, sites: &'a mut S, client: &'a Client) -> Self {
+        let prefix = format!("s{seed}-");
+        Self {
+            sites,
+            client,
+            script: Script::new(seed, &prefix, S::SEGMENT_BYTES),
+            prefix,
+            has_moved: false,
+        }
+    }
+
+    async fn finish(&mut self) -> Result<(), String> {
+        self.promote().await?;
+        self.check_positions().await?;
+        self.check_records().await
+    }
+
     fn selection(&self) -> Option<v1::MirrorSelection> {
         Some(v1::MirrorSelection {
             link: self.prefix.clone(),
@@ -102,13 +129,7 @@ impl<S: Sites> Move<'_, S> {
         }
     }
 
-    async fn change_source(&mut self) -> Result<(), String> {
-        let (first, moved) = (format!("{}a", self.prefix), format!("{}moved", self.prefix));
-        let create = self.script.create(&first);
-        self.sites
-            .steps(&format!("{create}; commit {moved} {first} {MOVED_AT} 0"))
-            .await;
-        self.play(8, &[0]).await;
+    async fn create_link(&self) -> Result<(), String> {
         let (mirrors, kind) = (self.client.mirrors(), Kind::Kafka(self.sites.bootstrap()));
         let link = v1::CreateLinkRequest {
             name: self.prefix.clone(),
@@ -119,7 +140,17 @@ impl<S: Sites> Move<'_, S> {
             topics: vec![format!("{}*", self.prefix)],
             ..Default::default()
         };
-        retry(async || mirrors.create_link(link.clone()).await).await?;
+        retry(async || mirrors.create_link(link.clone()).await.map(drop)).await
+    }
+
+    async fn change_source(&mut self) -> Result<(), String> {
+        let (first, moved) = (format!("{}a", self.prefix), format!("{}moved", self.prefix));
+        let create = self.script.create(&first, None);
+        self.sites
+            .steps(&format!("{create}; commit {moved} {first} {MOVED_AT} 0"))
+            .await;
+        self.play(8, &[0]).await;
+        self.create_link().await?;
         self.sites.begin_faults();
         self.play(10, &[0, 100, 1000]).await;
         self.sites.end_faults();
@@ -127,11 +158,13 @@ impl<S: Sites> Move<'_, S> {
             self.accept().await;
         }
         let request = v1::MoveGroupRequest {
-            link: link.name,
+            link: self.prefix.clone(),
             group: moved.clone(),
             overwrite: false,
         };
-        self.has_moved = mirrors
+        self.has_moved = self
+            .client
+            .mirrors()
             .move_group(request)
             .await
             .is_ok_and(|reply| reply.done);

@@ -56,15 +56,32 @@ impl Script {
             _ => {
                 let policy =
                     self.pick(&["delete", "delete", "compact", "compact", "compact,delete"]);
-                let known = self.topics.get_mut(topic).expect("it exists");
-                (known.policy, known.was_compacted) =
-                    (policy, known.was_compacted || policy != "delete");
+                self.note_policy(topic, policy);
                 format!("cleanup.policy={policy}")
             }
         }
     }
 
-    pub fn create(&mut self, topic: &str) -> String {
+    fn note_policy(&mut self, topic: &str, policy: &'static str) {
+        let known = self.topics.get_mut(topic).expect("it exists");
+        (known.policy, known.was_compacted) = (policy, known.was_compacted || policy != "delete");
+    }
+
+    fn given_config(&mut self, topic: &str, config: &'static str) -> String {
+        if let Some(policy) = config.strip_prefix("cleanup.policy=") {
+            self.note_policy(topic, policy);
+        }
+        config.to_owned()
+    }
+
+    /// Sets a config, and writes each key more than once.
+    pub fn change(&mut self, topic: &str, config: &'static str) -> String {
+        let config = self.given_config(topic, config);
+        format!("set {topic} {config}; {}", self.write(topic, 0, 25))
+    }
+
+    /// Without `config`, the seed picks one.
+    pub fn create(&mut self, topic: &str, config: Option<&'static str>) -> String {
         let partitions = self.pick(&[1, 1, 2]);
         let new = Topic {
             written: vec![0; partitions],
@@ -72,7 +89,11 @@ impl Script {
             was_compacted: false,
         };
         self.topics.insert(topic.to_owned(), new);
-        let (config, segment) = (self.config(topic), self.segment_bytes);
+        let config = match config {
+            Some(config) => self.given_config(topic, config),
+            None => self.config(topic),
+        };
+        let segment = self.segment_bytes;
         let is_bulk =
             config.starts_with("retention.bytes") && !std::mem::replace(&mut self.has_bulk, true);
         let count = if is_bulk {
@@ -101,7 +122,7 @@ impl Script {
     pub fn step(&mut self) -> String {
         let topic = self.name(&["a", "a", "a", "b", "b", "b", "c", "d"]);
         let Some(known) = self.topics.get(&topic) else {
-            return self.create(&topic);
+            return self.create(&topic, None);
         };
         let (partitions, is_open) = (known.written.len(), self.open.contains(&topic));
         let partition = self.rng.random_range(0..partitions);

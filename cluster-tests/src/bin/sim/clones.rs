@@ -52,25 +52,13 @@ struct Run {
 /// Returns only if every invariant has held.
 pub fn run(seed: u64) {
     let rng = Rng::new(seed);
-    let settings = SETTINGS.map(|(name, value)| (name, value.to_owned()));
-    let world = World::new(NODES, 0, &settings, &rng, &rng.fork());
-    let mut run = Run {
-        clusters: vec![Cluster::new(world, Archive::default())],
-        faults: Vec::new(),
-        watch: Watch::default(),
-        rng: rng.fork(),
-    };
-    run.wait_until_ready(Site::Original);
-    run.call(Site::Original, "the topic was not created", |actor, _| {
-        archive::set_up(actor)
-    });
-    run.start_writer(Site::Original);
+    let mut run = Run::start(&rng);
     run.pass(rng.within(1500..4000), true);
 
     note!("the disks are copied");
     let original = &run.clusters[0];
     let (copy, archive) = (
-        original.world.copy(&settings, &rng),
+        original.world.copy(&settings(), &rng),
         original.archive.copy(),
     );
     run.watch.note_copy(&original.world);
@@ -93,6 +81,47 @@ pub fn run(seed: u64) {
     std::mem::forget(run);
 }
 
+/// Every node asks the wrong bucket while a client reads records that only the right one has. There is no copy.
+pub(crate) fn read_from_wrong_bucket(seed: u64) {
+    let (mut run, site) = (Run::start(&Rng::new(seed)), Site::Original);
+    run.pass(1500, false);
+    run.cluster(site).shared.activity.set(Activity::Over);
+    run.wait(Liveness, |run| {
+        let nodes = run.clusters[0].world.started();
+        let mut replicas = nodes.flat_map(|(_, node)| node.groups.all());
+        let keeps = replicas.any(|one| one.id() > 0 && one.tier_status().local_start == 0);
+        keeps.then(|| "a replica evicts nothing".into())
+    });
+    // A restart empties the caches.
+    run.set_stopped(site, true);
+    run.pass(200, false);
+    run.set_stopped(site, false);
+    run.wait_until_ready(site);
+    for host in run.cluster(site).world.nodes() {
+        note!("fault on {host}: WrongBucket");
+        let bucket = &run.cluster(site).world.bucket;
+        bucket
+            .lock()
+            .troubles
+            .push((site, host, Trouble::WrongBucket));
+        run.faults.push((
+            now() + 2000,
+            site,
+            host,
+            Fault::Bucket(Trouble::WrongBucket),
+        ));
+    }
+    run.call(site, "a record cannot be read", |actor, own| {
+        archive::read_all(actor, own, None, site)
+    });
+    // The process is about to exit, and nodes are not to be dropped outside of a crash.
+    std::mem::forget(run);
+}
+
+fn settings() -> [(&'static str, String); 3] {
+    SETTINGS.map(|(name, value)| (name, value.to_owned()))
+}
+
 impl Cluster {
     fn new(world: World, archive: Archive) -> Self {
         Self {
@@ -105,6 +134,23 @@ impl Cluster {
 }
 
 impl Run {
+    /// Starts the original and its writer.
+    fn start(rng: &Rng) -> Self {
+        let world = World::new(NODES, 0, &settings(), rng, &rng.fork());
+        let mut run = Self {
+            clusters: vec![Cluster::new(world, Archive::default())],
+            faults: Vec::new(),
+            watch: Watch::default(),
+            rng: rng.fork(),
+        };
+        run.wait_until_ready(Site::Original);
+        run.call(Site::Original, "the topic was not created", |actor, _| {
+            archive::set_up(actor)
+        });
+        run.start_writer(Site::Original);
+        run
+    }
+
     fn cluster(&mut self, site: Site) -> &mut Cluster {
         &mut self.clusters[site as usize]
     }

@@ -2,12 +2,14 @@
 //!
 //! A seed gives a [`plan`]. The [`scenario`] runs it: the real node code in a simulated [`world`], clients from
 //! [`workload`], [`faults`], then a liveness phase. The [`check`]s run throughout, and the first violation ends the process.
+//! The named scenarios in [`forced`] fix the workload and the faults, and leave the timing to the seed.
 //!
 //! One process runs one seed, because hash maps and tokio draw from the process's random generator.
 
 mod check;
 mod clones;
 mod faults;
+mod forced;
 mod history;
 mod mirror;
 mod plan;
@@ -186,6 +188,9 @@ struct Variant {
     /// Register, read and delete schemas, in place of the usual workload
     #[arg(long, conflicts_with_all = ["break_sync", "flip_bit", "transactions", "kafka", "consumer_protocol", "compaction", "lean", "queues", "lasting", "clones", "mirror"])]
     schemas: bool,
+    /// Run a short scenario that forces one rare situation, in place of the usual workload and faults
+    #[arg(long, value_name = "NAME", value_parser = forced::SCENARIOS.map(|(name, _)| name), conflicts_with_all = ["break_sync", "flip_bit", "transactions", "kafka", "consumer_protocol", "compaction", "past", "lean", "queues", "lasting", "clones", "mirror", "schemas"])]
+    scenario: Option<String>,
 }
 
 impl Variant {
@@ -211,6 +216,11 @@ impl Variant {
         arguments.extend(self.mirror.then(|| "--mirror".to_owned()));
         arguments.extend(self.changes.then(|| "--changes".to_owned()));
         arguments.extend(self.schemas.then(|| "--schemas".to_owned()));
+        arguments.extend(
+            self.scenario
+                .iter()
+                .map(|name| format!("--scenario={name}")),
+        );
         arguments
     }
 
@@ -239,7 +249,11 @@ fn main() -> ExitCode {
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
     let run = move || {
         world::make_deterministic(seed);
-        match cli.variant {
+        match &cli.variant {
+            Variant {
+                scenario: Some(name),
+                ..
+            } => forced::run(name, seed),
             Variant { cuts: true, .. } => scenario::cuts::run(seed),
             Variant { clones: true, .. } => clones::run(seed),
             Variant { changes: true, .. } => mirror::run_changes(seed),

@@ -33,6 +33,16 @@ pub fn run_changes(seed: u64) {
     random_faults::run(world, &task, &stage.has_faults, &rng, inject);
 }
 
+/// Runs a script that brings its own faults, if any. Returns only if every invariant has held.
+pub(crate) fn run_script<F: Future<Output = ()> + 'static>(
+    seed: u64,
+    script: impl FnOnce(Actor) -> F,
+) {
+    let (world, actor, rng) = start(seed);
+    let task = world.spawn_client(script(actor));
+    random_faults::run(world, &task, &false.into(), &rng, inject);
+}
+
 /// Returns only if every invariant has held.
 pub fn run(seed: u64) {
     let (mut world, actor, rng) = start(seed);

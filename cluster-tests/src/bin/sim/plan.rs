@@ -2,6 +2,8 @@
 //!
 //! Each seed uses only some kinds of fault. That reaches states which a mix of all kinds would keep interrupting.
 
+pub(crate) mod forced;
+
 use std::ops::Range;
 
 use imprint_raft::disk::sim::Loss;
@@ -83,6 +85,8 @@ pub struct Plan {
     /// Machines that an operator may add.
     pub spares: u64,
     pub topics: Vec<Topic>,
+    /// Further settings of those topics.
+    pub(crate) topic_settings: &'static [(&'static str, &'static str)],
     /// They use the topics of the first one's kind: the compacted ones, or the others.
     pub roles: Vec<Role>,
     /// They use the topic of the second kind.
@@ -218,6 +222,7 @@ impl Plan {
             nodes,
             spares: 0,
             topics: (0..rng.pick(&[1, 1, 2])).map(topic).collect(),
+            topic_settings: &[],
             roles: roles(rng),
             side_roles: Vec::new(),
             tiering: None,

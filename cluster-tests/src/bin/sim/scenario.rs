@@ -94,6 +94,12 @@ pub fn run(seed: u64, variant: &Variant) {
         plan.add_side_topic(&tier_rng);
         plan.add_tiering(&tier_rng);
     }
+    run_plan(&plan, rng, &tier_rng, past, variant.break_sync);
+}
+
+/// Returns only if every invariant has held. With `past`, the cluster lives through one that is drawn from it.
+pub(crate) fn run_plan(plan: &Plan, rng: Rng, tier_rng: &Rng, past: Option<Rng>, break_sync: bool) {
+    let (compacts, is_lean) = (plan.compacts(), plan.tiering.is_none());
     note!(
         "{} nodes, {:?}, max_producers {:?}, max_awake_leaders {:?}, {:?}",
         plan.nodes,
@@ -108,19 +114,19 @@ pub fn run(seed: u64, variant: &Variant) {
             plan.spares,
             &plan.node_settings(),
             &rng,
-            &tier_rng,
+            tier_rng,
         ),
         shared: Rc::default(),
         observer: Observer::default(),
         compacts,
         rng,
     };
-    scenario.set_up(&plan);
+    scenario.set_up(plan);
     for machine in &scenario.world.machines {
-        machine.drive.disk.ignore_syncs(variant.break_sync);
+        machine.drive.disk.ignore_syncs(break_sync);
     }
     if let Some(rng) = &past {
-        scenario.move_during_repair(&plan, rng);
+        scenario.move_during_repair(plan, rng);
     }
     let (endless, mut finite): (Vec<Role>, Vec<Role>) =
         plan.roles.iter().partition(|role| role.is_endless());
@@ -130,10 +136,10 @@ pub fn run(seed: u64, variant: &Variant) {
     let mut finite = scenario.start_clients(&finite, compacts);
     finite.extend(scenario.start_clients(&plan.side_roles, !compacts));
     if let Some(rng) = &past {
-        scenario.live_through_changes(&plan, rng);
+        scenario.live_through_changes(plan, rng);
         finite.extend(scenario.start_clients(&operator, compacts));
     }
-    scenario.inject_faults(&plan);
+    scenario.inject_faults(plan);
     scenario.set_bucket_outage(plan.tiering.and_then(|tiering| tiering.last_outage));
     scenario.recover(&finite);
     scenario.set_bucket_outage(None);
@@ -234,6 +240,7 @@ impl Scenario {
             let create = admin::create_topic(
                 self.actor(),
                 topic.clone(),
+                plan.topic_settings,
                 disks.collect(),
                 plan.max_producers,
             );

@@ -3,6 +3,8 @@
 //! The faults last until every probe that has its quorums was served, and every other has had a retriable error. Those must
 //! finish after healing.
 
+pub(crate) mod forced;
+
 use std::rc::Rc;
 
 use super::{Scenario, Task};
@@ -44,32 +46,10 @@ struct Run {
 pub fn run(seed: u64) {
     let rng = Rng::new(seed);
     let plan = draw_plan(&rng.fork());
-    note!("{} nodes", plan.nodes);
-    let mut run = Run {
-        rng: rng.fork(),
-        scenario: Scenario {
-            world: World::new(plan.nodes, 0, &plan.node_settings(), &rng, &rng.fork()),
-            shared: Rc::default(),
-            observer: Observer::default(),
-            compacts: false,
-            rng,
-        },
-        probers: Vec::new(),
-        clients: Vec::new(),
-    };
-    run.set_up(&plan);
+    let mut run = Run::new(&plan, rng);
+    run.start_clients(&plan);
     run.inject_faults();
-    run.pass(PROBED_FOR);
-    run.scenario.set_activity(Activity::Over);
-    while run.check() > 0 {
-        run.pass(CHECK_EVERY);
-    }
-    run.heal();
-    run.scenario.recover(&run.clients);
-    run.scenario.audit();
-    run.scenario.shared.model.borrow().errors.audit();
-    // The process is about to exit, and nodes are not to be dropped outside of a crash.
-    std::mem::forget(run);
+    run.finish();
 }
 
 fn draw_probe(name: &'static str, operation: Operation, rng: &Rng) -> Probe {
@@ -136,9 +116,41 @@ fn between(near: &[Host], far: &[Host]) -> Vec<(Host, Host)> {
 }
 
 impl Run {
-    fn set_up(&mut self, plan: &Plan) {
-        self.scenario.shared.model.borrow_mut().quorums.nodes = self.scenario.world.nodes();
-        self.scenario.set_up(plan);
+    /// Starts the cluster, and creates the plan's topics.
+    fn new(plan: &Plan, rng: Rng) -> Self {
+        note!("{} nodes", plan.nodes);
+        let mut run = Self {
+            rng: rng.fork(),
+            scenario: Scenario {
+                world: World::new(plan.nodes, 0, &plan.node_settings(), &rng, &rng.fork()),
+                shared: Rc::default(),
+                observer: Observer::default(),
+                compacts: false,
+                rng,
+            },
+            probers: Vec::new(),
+            clients: Vec::new(),
+        };
+        run.scenario.shared.model.borrow_mut().quorums.nodes = run.scenario.world.nodes();
+        run.scenario.set_up(plan);
+        run
+    }
+
+    fn finish(mut self) {
+        self.pass(PROBED_FOR);
+        self.scenario.set_activity(Activity::Over);
+        while self.check() > 0 {
+            self.pass(CHECK_EVERY);
+        }
+        self.heal();
+        self.scenario.recover(&self.clients);
+        self.scenario.audit();
+        self.scenario.shared.model.borrow().errors.audit();
+        // The process is about to exit, and nodes are not to be dropped outside of a crash.
+        std::mem::forget(self);
+    }
+
+    fn start_clients(&mut self, plan: &Plan) {
         for role in &plan.roles {
             if let Role::Probe(probe) = role {
                 self.start_probe(*probe);
@@ -157,8 +169,11 @@ impl Run {
     }
 
     fn start_probe(&mut self, probe: Probe) {
+        self.start_probe_at(probe, self.rng.pick(&self.scenario.world.nodes()));
+    }
+
+    fn start_probe_at(&mut self, probe: Probe, known: Host) {
         let (name, needs) = (probe.name, needs_of(probe));
-        let known = self.rng.pick(&self.scenario.world.nodes());
         let actor = self.scenario.actor().knowing_only(known);
         note!("{actor} knows {known}: {probe:?}");
         self.probers.push(Prober {
@@ -198,11 +213,15 @@ impl Run {
             _ => self.await_first_candidate(),
         };
         if let Some(host) = victim {
-            // The kill takes a moment, in which the node must send nothing more.
-            self.cut(&between(&[host], &self.scenario.world.nodes()));
-            self.scenario.world.machine(host).stop(Stop::Kill);
-            self.scenario.shared.model.borrow_mut().quorums.down = Some(host);
+            self.kill(host);
         }
+    }
+
+    fn kill(&mut self, host: Host) {
+        // The kill takes a moment, in which the node must send nothing more.
+        self.cut(&between(&[host], &self.scenario.world.nodes()));
+        self.scenario.world.machine(host).stop(Stop::Kill);
+        self.scenario.shared.model.borrow_mut().quorums.down = Some(host);
     }
 
     fn shuffled(&self, mut hosts: Vec<Host>) -> Vec<Host> {

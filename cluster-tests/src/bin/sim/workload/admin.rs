@@ -43,6 +43,7 @@ pub fn settings(local: Option<LocalRetention>) -> HashMap<String, String> {
 pub async fn create_topic(
     actor: Actor,
     topic: Topic,
+    further_settings: &[(&str, &str)],
     disks: BTreeMap<Host, SimDisk>,
     max_producers: Option<usize>,
 ) {
@@ -66,6 +67,9 @@ pub async fn create_topic(
             .extend(COMPACTED.map(|(key, value)| (key.into(), value.into())));
         new.settings
             .insert("delete_retention_ms".into(), time.to_string());
+    }
+    for &(key, value) in further_settings {
+        new.settings.insert(key.into(), value.into());
     }
     let created = actor.client.admin().create_topic(new).await;
     let topic = created

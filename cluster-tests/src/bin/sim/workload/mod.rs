@@ -68,9 +68,20 @@ pub enum Role {
     KafkaProducer,
     /// Producers that write one record each.
     KafkaVisitors,
+    /// A franz-go producer that keeps restarting its sequences.
+    KafkaRestarter,
+    /// A Java producer that is evicted before each batch that it has to split.
+    KafkaEvicted,
     KafkaConsumer,
     KafkaGroupMember(kafka::group::Protocol),
+    /// A group member that never restarts, and stalls either often or never.
+    KafkaLastingMember {
+        protocol: kafka::group::Protocol,
+        stalls: bool,
+    },
     KafkaTransactor,
+    /// A transactional Kafka producer that aborts everything, and readers.
+    KafkaAborter,
     /// Sends batches of many small messages.
     Burster,
     /// Takes messages from the queue.
@@ -106,11 +117,17 @@ impl Role {
             Self::Transactor => Box::pin(transactions::run(&actor)).await,
             Self::KafkaProducer => Box::pin(kafka::producer::produce(&actor)).await,
             Self::KafkaVisitors => Box::pin(kafka::producer::visit(&actor)).await,
+            Self::KafkaRestarter => Box::pin(kafka::producer::restart_sequences(&actor)).await,
+            Self::KafkaEvicted => Box::pin(kafka::producer::split_after_eviction(&actor)).await,
             Self::KafkaConsumer => Box::pin(kafka::consumer::consume(&actor)).await,
             Self::KafkaGroupMember(protocol) => {
                 Box::pin(kafka::group::member(&actor, protocol)).await
             }
+            Self::KafkaLastingMember { protocol, stalls } => {
+                Box::pin(kafka::group::lasting_member(&actor, protocol, stalls)).await
+            }
             Self::KafkaTransactor => Box::pin(kafka::transactions::run(&actor)).await,
+            Self::KafkaAborter => Box::pin(kafka::transactions::abort_all(&actor)).await,
             Self::Burster => writers::send_bursts(&actor).await,
             Self::Worker(kind, Settings { lock, .. }) => match kind {
                 WorkerKind::Library => Box::pin(queue::workers::use_library(&actor, lock)).await,
@@ -128,11 +145,17 @@ impl Role {
     }
 
     pub fn is_group_member(self) -> bool {
-        matches!(self, Self::GroupMember | Self::KafkaGroupMember(_))
+        matches!(
+            self,
+            Self::GroupMember | Self::KafkaGroupMember(_) | Self::KafkaLastingMember { .. }
+        )
     }
 
     pub fn is_transactor(self) -> bool {
-        matches!(self, Self::Transactor | Self::KafkaTransactor)
+        matches!(
+            self,
+            Self::Transactor | Self::KafkaTransactor | Self::KafkaAborter
+        )
     }
 }
 

@@ -62,20 +62,25 @@ struct Member<'a> {
 }
 
 pub async fn member(actor: &Actor, protocol: Protocol) {
-    futures_util::join!(
-        consume(actor, protocol),
-        move_coordinators(actor, &[COORDINATOR])
-    );
-}
-
-/// Joins, reads and commits. Now and then it stalls, leaves, or restarts without leaving.
-async fn consume(actor: &Actor, protocol: Protocol) {
-    actor.model().group.is_classic = protocol == Protocol::Classic;
     // A restart moves fewer partitions in the consumer protocol.
     let (restart_odds, stall_odds) = match protocol {
         Protocol::Classic => (30, 12),
         Protocol::Consumer | Protocol::Mixed => (12, 25),
     };
+    futures_util::join!(
+        consume(actor, protocol, restart_odds, stall_odds),
+        move_coordinators(actor, &[COORDINATOR])
+    );
+}
+
+pub(crate) async fn lasting_member(actor: &Actor, protocol: Protocol, stalls: bool) {
+    const NEVER: u64 = u64::MAX;
+    consume(actor, protocol, NEVER, if stalls { 3 } else { NEVER }).await;
+}
+
+/// Joins, reads and commits. Now and then it stalls, leaves, or restarts without leaving.
+async fn consume(actor: &Actor, protocol: Protocol, restart_odds: u64, stall_odds: u64) {
+    actor.model().group.is_classic = protocol == Protocol::Classic;
     let client = Client::new(actor);
     let mut member = Member {
         actor,

@@ -8,6 +8,8 @@ use crate::workload::Actor;
 
 /// The topics' limit, in seeds with Kafka clients.
 pub const MAX_BATCH_BYTES: usize = 32 << 10;
+/// The most that a partition may remember, for [`split_after_eviction`].
+pub(crate) const FEW_PRODUCERS: usize = 2;
 /// More batches than a partition remembers of a producer.
 const LONG_BURST: usize = 40;
 
@@ -21,7 +23,8 @@ struct Producer<'a> {
 pub async fn produce(actor: &Actor) {
     let mut client = Client::new(actor);
     while actor.next_turn(1..100).await {
-        let Some(mut producer) = Producer::start(&mut client, actor.any_partition()).await else {
+        let Some(mut producer) = Producer::start(&mut client, actor.any_partition(), None).await
+        else {
             continue;
         };
         // The model is told why it stopped.
@@ -35,24 +38,77 @@ pub async fn visit(actor: &Actor) {
     while actor.next_turn(300..2500).await {
         let partition = actor.any_partition();
         for _ in 0..actor.rng.within(1..6) {
-            if let Some(mut producer) = Producer::start(&mut client, partition.clone()).await {
-                let batches = vec![producer.batch(1, 16)];
-                // It ends either way.
-                let _ = producer.deliver(&mut client, batches).await;
-            }
+            write_once(&mut client, &partition, None).await;
         }
     }
 }
 
+/// Returns a new producer, unless it has stopped over its first record.
+async fn write_once<'a>(
+    client: &mut Client<'a>,
+    partition: &Partition,
+    library: Option<Library>,
+) -> Option<Producer<'a>> {
+    let mut producer = Producer::start(client, partition.clone(), library).await?;
+    let batches = vec![producer.batch(1, 16)];
+    producer.deliver(client, batches).await.ok()?;
+    Some(producer)
+}
+
+/// Each producer reuses sequences that its partition no longer remembers.
+pub(crate) async fn restart_sequences(actor: &Actor) {
+    let mut client = Client::new(actor);
+    while actor.next_turn(1..100).await {
+        let start = Producer::start(&mut client, actor.any_partition(), Some(Library::FranzGo));
+        if let Some(mut producer) = start.await
+            && producer
+                .restart_after(&mut client, LONG_BURST)
+                .await
+                .is_ok()
+        {
+            // The model is told why it stopped.
+            let _ = producer.write(&mut client).await;
+        }
+    }
+}
+
+/// The partition forgets each producer, and then gets its batches out of order: the first is too large, and comes again in halves.
+pub(crate) async fn split_after_eviction(actor: &Actor) {
+    let mut client = Client::new(actor);
+    while actor.next_turn(1..100).await {
+        let partition = actor.any_partition();
+        let Some(mut producer) = write_once(&mut client, &partition, Some(Library::Java)).await
+        else {
+            continue;
+        };
+        for _ in 0..=FEW_PRODUCERS {
+            write_once(&mut client, &partition, None).await;
+        }
+        let batches = vec![
+            producer.batch(2, MAX_BATCH_BYTES * 3 / 5),
+            producer.batch(1, 16),
+        ];
+        // The model is told why it stopped.
+        let _ = producer.deliver(&mut client, batches).await;
+    }
+}
+
 impl<'a> Producer<'a> {
-    async fn start(client: &mut Client<'a>, partition: Partition) -> Option<Self> {
+    /// Without `library`, the seed picks one.
+    async fn start(
+        client: &mut Client<'a>,
+        partition: Partition,
+        library: Option<Library>,
+    ) -> Option<Self> {
         let (actor, identity) = (client.actor, client.init_producer().await?);
-        let library = actor.rng.pick(&[
-            Library::Java,
-            Library::Java,
-            Library::Librdkafka,
-            Library::FranzGo,
-        ]);
+        let library = library.unwrap_or_else(|| {
+            actor.rng.pick(&[
+                Library::Java,
+                Library::Java,
+                Library::Librdkafka,
+                Library::FranzGo,
+            ])
+        });
         // franz-go never gives up a batch that it has sent.
         let expires = library != Library::FranzGo && actor.rng.one_in(3);
         let options = Options {
@@ -90,13 +146,23 @@ impl<'a> Producer<'a> {
     async fn run(&mut self, client: &mut Client<'_>) -> Result<(), Stopped> {
         let (actor, rng) = (self.actor, &self.actor.rng);
         if self.library == Library::FranzGo && rng.one_in(2) {
-            let batches = (0..rng.pick(&[8, LONG_BURST, LONG_BURST])).map(|_| self.batch(1, 16));
-            self.deliver(client, batches.collect()).await?;
-            self.sender.restart_sequences();
+            self.restart_after(client, rng.pick(&[8, LONG_BURST, LONG_BURST]))
+                .await?;
         }
         while !rng.one_in(12) && actor.next_turn(1..900).await {
             self.write(client).await?;
         }
+        Ok(())
+    }
+
+    async fn restart_after(
+        &mut self,
+        client: &mut Client<'_>,
+        batches: usize,
+    ) -> Result<(), Stopped> {
+        let batches = (0..batches).map(|_| self.batch(1, 16));
+        self.deliver(client, batches.collect()).await?;
+        self.sender.restart_sequences();
         Ok(())
     }
 

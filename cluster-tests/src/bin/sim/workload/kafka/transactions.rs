@@ -6,6 +6,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use kafka_protocol::ResponseError::{self, *};
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::fetch_response::PartitionData;
@@ -50,6 +51,21 @@ pub async fn run(actor: &Actor) {
         move_coordinators(actor, &coordinators)
     );
     check_offset(&mut Client::new(actor), &with_offsets).await;
+}
+
+/// Aborts every transaction after several writes, and reads meanwhile. The last one begins when the workload is over.
+pub(crate) async fn abort_all(actor: &Actor) {
+    let abort = async {
+        let (mut client, mut is_last) = (Client::new(actor), false);
+        while !is_last {
+            is_last = actor.is_over();
+            if let Ok(producer) = Producer::init(&mut client, TRANSACTIONAL_IDS[0], None).await {
+                // The next producer aborts what this one has left.
+                let _ = Box::pin(producer.write_and_abort(&mut client)).await;
+            }
+        }
+    };
+    futures_util::join!(abort, join_all((0..4).map(|_| read(actor))));
 }
 
 fn partitions(actor: &Actor) -> Vec<Partition> {
@@ -248,6 +264,21 @@ impl<'a> Producer<'a> {
             return Ok(self);
         }
         Self::init(client, self.id, Some(self.identity)).await
+    }
+
+    async fn write_and_abort(mut self, client: &mut Client<'a>) -> Result<(), Fenced> {
+        let transaction = self.actor.model().transactions.begin();
+        client.connections.is_second_version = self.is_second_version;
+        for _ in 0..6 {
+            if !self.write(client, transaction).await? {
+                break;
+            }
+            sleep(100).await;
+        }
+        self.end(client, false).await?;
+        let ledger = &mut self.actor.model().transactions;
+        ledger.ended(transaction, false, "EndTxn");
+        Ok(())
     }
 
     /// Whether all that it sent to a random partition was acknowledged.

@@ -168,7 +168,8 @@ impl Source {
                     }
                 };
                 // An empty response proves no gap.
-                let (records, aborted) = if self.rng.one_in(10) {
+                let is_throttled = log.throttled_from.is_some_and(|from| offset >= from);
+                let (records, aborted) = if is_throttled || self.rng.one_in(10) {
                     Default::default()
                 } else {
                     log.read(offset, self.rng.pick(&[100, 700, 20_000]))

@@ -25,6 +25,16 @@ pub async fn run(seed: u64, actor: Actor, stage: Rc<Stage>) {
     }
 }
 
+/// The source has one topic, with the first config and then the second.
+pub(crate) async fn run_with_configs(seed: u64, actor: Actor, configs: [&'static str; 2]) {
+    let run = super::start(actor, Rc::default());
+    run.source.borrow_mut().is_old = false;
+    let (sites, client) = (&mut &run, &run.actor.client);
+    if let Err(broken) = Box::pin(moves::run_with_configs(seed, sites, client, configs)).await {
+        violated!(MirrorPromise, "{broken}");
+    }
+}
+
 impl Topic {
     fn set(&mut self, pairs: &[&'static str]) {
         for (name, value) in pairs.iter().filter_map(|pair| pair.split_once('=')) {

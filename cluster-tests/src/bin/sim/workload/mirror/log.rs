@@ -34,6 +34,8 @@ pub struct Log {
     pub end: u64,
     pub leader: Host,
     pub epoch: i32,
+    /// Fetches from this offset on get empty responses, as under a quota.
+    pub(crate) throttled_from: Option<u64>,
     batches: Vec<Batch>,
     /// By producer, the first offset of its open transaction.
     open: BTreeMap<i64, u64>,
@@ -160,6 +162,7 @@ impl Log {
             end: start,
             leader: rng.pick(&BROKERS),
             epoch: 0,
+            throttled_from: None,
             batches,
             open,
             aborted,

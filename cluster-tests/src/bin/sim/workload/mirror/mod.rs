@@ -2,6 +2,7 @@
 
 mod broker;
 pub mod changes;
+pub(crate) mod forced;
 mod log;
 mod observe;
 mod script;
@@ -96,7 +97,7 @@ pub async fn run(actor: Actor, second: Option<Host>, stage: Rc<Stage>) {
         }
     };
     let stages = async {
-        let (promotable, ()) = tokio::join!(Box::pin(run.copy()), standby);
+        let (promotable, ()) = tokio::join!(Box::pin(run.copy_under_faults()), standby);
         Box::pin(run.switch(promotable)).await;
     };
     tokio::select! {
@@ -217,19 +218,24 @@ impl Run {
         .await
     }
 
-    /// Returns the topics that equal their source, once the faults and the writes have ended.
-    async fn copy(&self) -> Vec<&'static str> {
-        let (rng, first_output) = (
-            &self.actor.rng,
-            self.source.borrow().topics[OUTPUT].logs[0].start,
-        );
+    async fn copy_under_faults(&self) -> Vec<&'static str> {
+        let rng = &self.actor.rng;
         sleep(rng.within(0..3000)).await;
-        self.create_link(LINK, Kind::Kafka(bootstrap()), "k.*")
-            .await;
-        let stages = async {
+        self.copy(async {
             sleep(rng.pick(&[0, 2000])).await;
             self.stage.has_faults.set(true);
             sleep(rng.within(5000..12_000)).await;
+        })
+        .await
+    }
+
+    /// Returns the topics that equal their source, once `troubles` and the writes have ended.
+    async fn copy(&self, troubles: impl Future<Output = ()>) -> Vec<&'static str> {
+        let first_output = self.source.borrow().topics[OUTPUT].logs[0].start;
+        self.create_link(LINK, Kind::Kafka(bootstrap()), "k.*")
+            .await;
+        let stages = async {
+            troubles.await;
             note!("healed");
             self.stage.has_faults.set(false);
             self.is_writing.set(false);

@@ -9,7 +9,7 @@ use crate::history::note;
 use crate::workload::sleep;
 use crate::world::{Millis, Rng, now};
 
-const TOMBSTONE_MS: Millis = 2000;
+pub(super) const TOMBSTONE_MS: Millis = 2000;
 const PRODUCERS: [i64; 2] = [7, 8];
 
 /// It befalls the topic [`FRAGILE`], at most once.

@@ -16,6 +16,8 @@ use crate::workload::sleep;
 
 /// The source's transactional producer has this id too.
 const PRODUCER_ID: i64 = 7;
+/// A backlog makes a verification outlast its call, and the next one puts the source beyond the verified ends.
+pub(super) const BACKLOGS: u32 = 4;
 
 fn is_probe(record: &Record) -> bool {
     record.value.as_deref() == Some(PROBE)
@@ -36,7 +38,7 @@ impl Run {
             let topics = if is_failover {
                 self.fail_over(topics).await
             } else {
-                self.promote(topics).await
+                self.promote(topics, rng.pick(&[0, BACKLOGS])).await
             };
             note!("{topics:?} are promoted; by a failover: {is_failover}");
             let mut ends = BTreeMap::new();
@@ -135,10 +137,13 @@ impl Run {
         })
     }
 
-    /// The table may miss a tombstone meanwhile, and is then left out.
-    async fn promote(&self, mut topics: Vec<&'static str>) -> Vec<&'static str> {
-        // A backlog makes a verification outlast its call, and the next one puts the source beyond the verified ends.
-        let mut backlogs = 0..self.actor.rng.pick(&[0, 4]);
+    /// The first attempts each meet one of `backlogs`. The table may miss a tombstone meanwhile, and is then left out.
+    pub(super) async fn promote(
+        &self,
+        mut topics: Vec<&'static str>,
+        backlogs: u32,
+    ) -> Vec<&'static str> {
+        let mut backlogs = 0..backlogs;
         // From before the earliest call that may yet promote.
         let mut least = None;
         let mut accept_aborted = false;

@@ -1,0 +1,62 @@
+//! The named scenarios. Each forces one situation that random plans reach rarely, so that its planted bugs need no luck.
+//!
+//! They change only the workload, the settings and the faults. The product and the invariants are those of any other run.
+
+use crate::plan::{Plan, forced as plans};
+use crate::scenario::{self, cuts::forced as cuts};
+use crate::workload::kafka::group::Protocol;
+use crate::workload::mirror::{changes, forced as scripts};
+use crate::world::Rng;
+use crate::{clones, mirror};
+
+/// Its name, and what runs a seed.
+type Scenario = (&'static str, fn(u64));
+
+#[rustfmt::skip]
+pub(crate) const SCENARIOS: [Scenario; 26] = [
+    ("slow-election", |seed| run_plan(seed, plans::slow_election())),
+    ("flipped-bits", |seed| run_plan(seed, plans::flipped_bits())),
+    ("racing-commits", |seed| run_plan(seed, plans::racing_commits())),
+    ("restarted-sequences", |seed| run_plan(seed, plans::restarted_sequences())),
+    ("evicted-producer", |seed| run_plan(seed, plans::evicted_producer())),
+    ("stalled-classic-member", |seed| run_plan(seed, plans::stalled_member(Protocol::Classic))),
+    ("stalled-member", |seed| run_plan(seed, plans::stalled_member(Protocol::Consumer))),
+    ("stray-batches", |seed| run_plan(seed, plans::stray_batches())),
+    ("long-aborts", |seed| run_plan(seed, plans::long_aborts())),
+    ("compressed-aborts", |seed| run_plan(seed, plans::compressed_aborts())),
+    ("compacted-aborts", |seed| run_plan(seed, plans::compacted_aborts())),
+    ("isolated-queue", |seed| run_plan(seed, plans::isolated_queue())),
+    ("sleeper-cannot-dial", |seed| run_plan(seed, plans::sleeper_cannot_dial())),
+    ("hanging-disk", |seed| run_plan(seed, plans::hanging_disk(false))),
+    ("hanging-purge", |seed| run_plan(seed, plans::hanging_disk(true))),
+    ("black-hole", |seed| run_plan(seed, plans::black_hole())),
+    ("leader-without-followers", cuts::leader_without_followers),
+    ("lost-candidate", cuts::lost_candidate),
+    ("wrong-bucket", clones::read_from_wrong_bucket),
+    ("missed-tombstone", |seed| mirror::run_script(seed, scripts::missed_tombstone)),
+    ("deposed-copier", |seed| mirror::run_script(seed, scripts::deposed_copier)),
+    ("truncated-source", |seed| mirror::run_script(seed, scripts::truncated_source)),
+    ("lagging-mirror", |seed| mirror::run_script(seed, scripts::lagging_mirror)),
+    ("promotion-with-backlog", |seed| mirror::run_script(seed, scripts::promotion_with_backlog)),
+    ("busy-source", |seed| mirror::run_script(seed, scripts::busy_source)),
+    ("source-stops-compacting", source_stops_compacting),
+];
+
+/// Returns only if every invariant has held.
+pub(crate) fn run(name: &str, seed: u64) {
+    let found = SCENARIOS.iter().find(|(known, _)| *known == name);
+    found.expect("the command line has checked the name").1(seed);
+}
+
+fn run_plan(seed: u64, plan: Plan) {
+    let rng = Rng::new(seed);
+    let bucket_rng = rng.fork();
+    scenario::run_plan(&plan, rng, &bucket_rng, None, false);
+}
+
+fn source_stops_compacting(seed: u64) {
+    let configs = ["cleanup.policy=compact", "cleanup.policy=delete"];
+    mirror::run_script(seed, |actor| {
+        changes::run_with_configs(seed, actor, configs)
+    });
+}

@@ -13,7 +13,7 @@ use crate::{clones, mirror};
 type Scenario = (&'static str, fn(u64));
 
 #[rustfmt::skip]
-pub(crate) const SCENARIOS: [Scenario; 26] = [
+pub(crate) const SCENARIOS: [Scenario; 27] = [
     ("slow-election", |seed| run_plan(seed, plans::slow_election())),
     ("flipped-bits", |seed| run_plan(seed, plans::flipped_bits())),
     ("racing-commits", |seed| run_plan(seed, plans::racing_commits())),
@@ -36,6 +36,7 @@ pub(crate) const SCENARIOS: [Scenario; 26] = [
     ("missed-tombstone", |seed| mirror::run_script(seed, scripts::missed_tombstone)),
     ("deposed-copier", |seed| mirror::run_script(seed, scripts::deposed_copier)),
     ("truncated-source", |seed| mirror::run_script(seed, scripts::truncated_source)),
+    ("source-elections", |seed| mirror::run_script(seed, scripts::source_elections)),
     ("lagging-mirror", |seed| mirror::run_script(seed, scripts::lagging_mirror)),
     ("promotion-with-backlog", |seed| mirror::run_script(seed, scripts::promotion_with_backlog)),
     ("busy-source", |seed| mirror::run_script(seed, scripts::busy_source)),

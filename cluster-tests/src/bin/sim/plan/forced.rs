@@ -108,9 +108,8 @@ pub(crate) fn stalled_member(protocol: Protocol) -> Plan {
     plan
 }
 
-/// Native producers send batches outside of their transactions, and readers meet open ones.
 pub(crate) fn stray_batches() -> Plan {
-    Plan::calm(&[Role::Transactor], 4000)
+    Plan::calm(&[Role::StraySender], 1000)
 }
 
 /// A Kafka consumer fetches from within aborted transactions.
@@ -118,7 +117,7 @@ pub(crate) fn long_aborts() -> Plan {
     Plan::calm(&[Role::KafkaAborter], 2000)
 }
 
-/// Only aborted transactions write to a compacted topic. They span its files, and the last file ends with a marker.
+/// Aborted transactions write to a compacted topic. They span its files, and the last file ends with a marker.
 fn aborts_in_history(readers: [Role; 2]) -> Plan {
     let mut plan = Plan::calm(&[Role::KafkaAborter, readers[0], readers[1]], 3500);
     let topic = &mut plan.topics[0];
@@ -129,7 +128,9 @@ fn aborts_in_history(readers: [Role; 2]) -> Plan {
 
 /// Passes remove aborted records while slow reads of them are in flight.
 pub(crate) fn compacted_aborts() -> Plan {
-    let plan = aborts_in_history([Role::AbortReader; 2]);
+    let mut plan = aborts_in_history([Role::AbortReader; 2]);
+    // Its messages push the aborted ones out of the tail cache.
+    plan.roles.extend([Role::Producer; 2]);
     plan.with(Fault::SlowDisk { ms: 20 }, Target::All, 0..3500)
 }
 

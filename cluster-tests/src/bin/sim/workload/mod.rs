@@ -63,6 +63,8 @@ pub enum Role {
     Trimmer,
     /// Everything about transactions.
     Transactor,
+    /// Sends transactional batches to a partition that it has not added.
+    StraySender,
     Operator(operator::Operator),
     /// Behaves as Java's, librdkafka's or franz-go's idempotent producer.
     KafkaProducer,
@@ -115,6 +117,7 @@ impl Role {
             Self::Operator(operator) => operator.run(&actor).await,
             Self::Trimmer => admin::trim(&actor).await,
             Self::Transactor => Box::pin(transactions::run(&actor)).await,
+            Self::StraySender => Box::pin(transactions::send_strays(&actor)).await,
             Self::KafkaProducer => Box::pin(kafka::producer::produce(&actor)).await,
             Self::KafkaVisitors => Box::pin(kafka::producer::visit(&actor)).await,
             Self::KafkaRestarter => Box::pin(kafka::producer::restart_sequences(&actor)).await,
@@ -154,7 +157,7 @@ impl Role {
     pub fn is_transactor(self) -> bool {
         matches!(
             self,
-            Self::Transactor | Self::KafkaTransactor | Self::KafkaAborter
+            Self::Transactor | Self::StraySender | Self::KafkaTransactor | Self::KafkaAborter
         )
     }
 }

@@ -74,11 +74,7 @@ pub async fn set_up(actor: Actor, local_retention: Option<LocalRetention>) {
 }
 
 pub async fn run(actor: &Actor) {
-    let workload = Workload {
-        actor,
-        requests: RefCell::default(),
-        forced_abort_at: Cell::default(),
-    };
+    let workload = Workload::new(actor);
     let turns = |pause: u64| stream::repeat(()).take_while(move |()| actor.next_turn(1..pause));
     futures_util::join!(
         workload.produce_manually(),
@@ -89,20 +85,44 @@ pub async fn run(actor: &Actor) {
     );
 }
 
+/// Sends a batch to a partition before adding it, and then commits. That batch belongs to a transaction that never commits.
+pub(crate) async fn send_strays(actor: &Actor) {
+    let (workload, calls) = (Workload::new(actor), actor.client.transactions());
+    while actor.next_turn(1..100).await {
+        let Ok(producer) = actor.call(calls.init(MANUAL, DEADLINE)).await else {
+            continue;
+        };
+        let [stray, transaction] = [(); 2].map(|()| workload.ledger().begin());
+        workload.issue(workload.send(&producer, stray, 0, 0)).await;
+        workload.issue(Request::Add(producer.clone(), 0)).await;
+        workload.ledger().request_commit(transaction);
+        let end = Request::End {
+            producer,
+            transaction,
+            commit: true,
+        };
+        workload.issue(end).await;
+    }
+}
+
 /// Returns once nothing hangs: every transaction is complete, and every replica serves its whole log.
 pub async fn audit(actor: Actor) {
-    let workload = Workload {
-        actor: &actor,
-        requests: RefCell::default(),
-        forced_abort_at: Cell::default(),
-    };
+    let workload = Workload::new(&actor);
     while let Err(unmet) = workload.audit().await {
         note!("transactions: {unmet}");
         sleep(300).await;
     }
 }
 
-impl Workload<'_> {
+impl<'a> Workload<'a> {
+    fn new(actor: &'a Actor) -> Self {
+        Self {
+            actor,
+            requests: RefCell::default(),
+            forced_abort_at: Cell::default(),
+        }
+    }
+
     fn ledger(&self) -> RefMut<'_, Ledger> {
         RefMut::map(self.actor.model(), |model| &mut model.transactions)
     }

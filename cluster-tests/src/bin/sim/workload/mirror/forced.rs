@@ -5,7 +5,7 @@ use std::rc::Rc;
 use super::log::{Log, Record};
 use super::script::{self, Mishap, TOMBSTONE_MS};
 use super::switch::BACKLOGS;
-use super::{BROKERS, FRAGILE, INPUT, OUTPUT, Run, TABLE, start};
+use super::{BROKERS, FRAGILE, INPUT, OUTPUT, Run, TABLE, TOPICS, start};
 use crate::history::note;
 use crate::workload::{Actor, sleep};
 use crate::world::{Host, now};
@@ -115,6 +115,22 @@ pub(crate) async fn truncated_source(actor: Actor) {
         run.put(FRAGILE, "later", true);
     };
     Box::pin(run.copy(truncate)).await;
+}
+
+/// Every partition of the source gets another leader, so also one that a node copies without surveying the source.
+pub(crate) async fn source_elections(actor: Actor) {
+    let run = start(actor, Rc::default());
+    let elect = async {
+        run.catch_up().await;
+        for topic in TOPICS {
+            run.at_source(topic, |log| {
+                let other = BROKERS.into_iter().find(|broker| *broker != log.leader);
+                (log.leader, log.epoch) = (other.expect("there are two"), log.epoch + 1);
+            });
+            run.put(topic, "later", true);
+        }
+    };
+    Box::pin(run.copy(elect)).await;
 }
 
 /// The source's application commits offsets, while the output that it wrote before them is not copied.

@@ -85,6 +85,12 @@ fn a_seed_with_a_past_and_pausing_jobs_has_one_history() {
 }
 
 #[test]
+fn a_scenario_has_one_history() {
+    let history = repeatable_history(&["--seed", "0", "--scenario", "slow-election"]);
+    assert!(history.contains("kill n"), "{history}");
+}
+
+#[test]
 fn different_seeds_give_different_histories() {
     let one = sim(&["--seed", "11", "--lean"]);
     let two = sim(&["--seed", "12", "--lean"]);
@@ -149,6 +155,8 @@ fn bad_arguments_are_refused() {
         &["--seeds", "5..5"],
         &["--seeds", "1..2", "--jobs", "0"],
         &["--seed", "1", "--bug", "none"],
+        &["--seed", "1", "--scenario", "none"],
+        &["--seed", "1", "--scenario", "slow-election", "--kafka"],
     ] {
         assert_eq!(sim(arguments).status.code(), Some(2), "{arguments:?}");
     }

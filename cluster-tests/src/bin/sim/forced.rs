@@ -13,9 +13,11 @@ use crate::{clones, mirror};
 type Scenario = (&'static str, fn(u64));
 
 #[rustfmt::skip]
-pub(crate) const SCENARIOS: [Scenario; 27] = [
+pub(crate) const SCENARIOS: [Scenario; 29] = [
     ("slow-election", |seed| run_plan(seed, plans::slow_election())),
     ("flipped-bits", |seed| run_plan(seed, plans::flipped_bits())),
+    ("trimmed-while-down", |seed| run_plan(seed, plans::trimmed_while_down())),
+    ("slow-uploads", |seed| run_plan(seed, plans::slow_uploads())),
     ("racing-commits", |seed| run_plan(seed, plans::racing_commits())),
     ("restarted-sequences", |seed| run_plan(seed, plans::restarted_sequences())),
     ("evicted-producer", |seed| run_plan(seed, plans::evicted_producer())),

@@ -2,13 +2,14 @@
 
 use std::ops::Range;
 
-use super::{Action, FOR_EVER, IDLE, Plan, QUEUE_STATE, Topic};
+use super::{Action, FOR_EVER, IDLE, LocalRetention, Plan, QUEUE_STATE, Tiering, Topic};
 use crate::check::queue::Settings;
 use crate::faults::{Cut, Fault, Target};
 use crate::workload::kafka::group::Protocol;
 use crate::workload::kafka::producer::{FEW_PRODUCERS, MAX_BATCH_BYTES};
 use crate::workload::probes::{Operation, Probe};
 use crate::workload::{Role, WorkerKind, transactions};
+use crate::world::bucket::Trouble;
 use crate::world::drive::Stall;
 use crate::world::{Host, Millis, Stop};
 
@@ -68,6 +69,37 @@ pub(crate) fn flipped_bits() -> Plan {
     );
     let node = Target::Node(plan.unreliable);
     (0..8).fold(plan, |plan, _| plan.with(Fault::BitFlip, node, 2000..2000))
+}
+
+/// A replica is down while producers come and go and the log is trimmed, so it returns by a snapshot.
+pub(crate) fn trimmed_while_down() -> Plan {
+    let roles = [
+        Role::Producer,
+        Role::KafkaVisitors,
+        Role::Trimmer,
+        Role::Trimmer,
+    ];
+    Plan::calm(&roles, 4000)
+        .with(Fault::Stop(Stop::Kill), Target::Node(Host(3)), 100..4000)
+        // A leader puts off its purge for a follower that lags.
+        .with(Fault::Stop(Stop::Kill), Target::Leader, 3000..3300)
+}
+
+/// Sweeps meet objects whose upload has not been committed yet.
+pub(crate) fn slow_uploads() -> Plan {
+    let mut plan = Plan::calm(&[Role::Producer], 5000);
+    plan.topics[0].local_retention = Some(LocalRetention::SHORTEST);
+    plan.tiering = Some(Tiering {
+        cache_bytes: 4 << 20,
+        sweep_interval: 200,
+        transactions: LocalRetention::SHORTEST,
+        last_outage: None,
+    });
+    plan.with(
+        Fault::Bucket(Trouble::Slow { ms: 150 }),
+        Target::All,
+        0..5000,
+    )
 }
 
 /// Several clients commit offsets near the end of a slow log, in any order.

@@ -77,7 +77,8 @@ pub async fn run<S: Sites>(seed: u64, sites: &mut S, client: &Client) -> Result<
     run.finish().await
 }
 
-/// As [`run`], for a source with one topic. It is created with the first config, and gets the second once it has a mirror.
+/// As [`run`], for a source with one topic. It is created with the first config, and gets the second and more records
+/// once it has had a mirror for `pause`.
 ///
 /// # Errors
 /// How the promise was broken.
@@ -86,6 +87,7 @@ pub async fn run_with_configs<S: Sites>(
     sites: &mut S,
     client: &Client,
     [first, second]: [&'static str; 2],
+    pause: Duration,
 ) -> Result<(), String> {
     let mut run = Move::new(seed, sites, client);
     let topic = format!("{}a", run.prefix);
@@ -93,6 +95,7 @@ pub async fn run_with_configs<S: Sites>(
     run.sites.steps(&create).await;
     run.create_link().await?;
     retry(async || client.admin().get_topic(&topic).await).await?;
+    sleep(pause).await;
     run.sites.steps(&run.script.change(&topic, second)).await;
     run.finish().await
 }

@@ -40,12 +40,12 @@ fn a_copy_that_sweeps_without_proof_is_caught() {
 #[test]
 #[ignore = "slow: the stage planted-bugs runs it"]
 fn a_move_that_loses_records_is_caught() {
-    for (bug, seed) in [
-        ("mirror-counts-own-bytes", 6),
-        ("mirror-keeps-deleted-offsets", 1),
-    ] {
-        assert_caught(bug, "I39", seed, &["--mirror", "--changes"]);
-    }
+    assert_caught(
+        "mirror-keeps-deleted-offsets",
+        "I39",
+        1,
+        &["--mirror", "--changes"],
+    );
 }
 
 #[test]
@@ -160,4 +160,5 @@ forced_bugs! {
     a_replaced_local_commit_is_caught: "mirrored-offset-replaces-local" by "I34" in "busy-source",
     a_write_taken_for_another_producers_retry_is_caught: "mirror-matches-by-sequence" by "I35" in "busy-source",
     a_mirror_that_keeps_its_old_policy_is_caught: "mirror-ignores-policy-change" by "I39" in "source-stops-compacting",
+    a_move_that_expires_records_early_is_caught: "mirror-counts-own-bytes" by "I39" in "young-source-segment",
 }

@@ -13,7 +13,7 @@ use crate::{clones, mirror};
 type Scenario = (&'static str, fn(u64));
 
 #[rustfmt::skip]
-pub(crate) const SCENARIOS: [Scenario; 29] = [
+pub(crate) const SCENARIOS: [Scenario; 30] = [
     ("slow-election", |seed| run_plan(seed, plans::slow_election())),
     ("flipped-bits", |seed| run_plan(seed, plans::flipped_bits())),
     ("trimmed-while-down", |seed| run_plan(seed, plans::trimmed_while_down())),
@@ -43,6 +43,7 @@ pub(crate) const SCENARIOS: [Scenario; 29] = [
     ("promotion-with-backlog", |seed| mirror::run_script(seed, scripts::promotion_with_backlog)),
     ("busy-source", |seed| mirror::run_script(seed, scripts::busy_source)),
     ("source-stops-compacting", source_stops_compacting),
+    ("young-source-segment", young_source_segment),
 ];
 
 /// Returns only if every invariant has held.
@@ -60,6 +61,13 @@ fn run_plan(seed: u64, plan: Plan) {
 fn source_stops_compacting(seed: u64) {
     let configs = ["cleanup.policy=compact", "cleanup.policy=delete"];
     mirror::run_script(seed, |actor| {
-        changes::run_with_configs(seed, actor, configs)
+        changes::run_with_configs(seed, actor, configs, 0)
+    });
+}
+
+/// Later records keep the source's one segment from expiring, while the mirror has the earlier ones in a segment of their own.
+fn young_source_segment(seed: u64) {
+    mirror::run_script(seed, |actor| {
+        changes::run_with_configs(seed, actor, ["retention.ms=12000"; 2], 11_000)
     });
 }

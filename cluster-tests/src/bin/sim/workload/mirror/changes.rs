@@ -26,11 +26,19 @@ pub async fn run(seed: u64, actor: Actor, stage: Rc<Stage>) {
 }
 
 /// The source has one topic, with the first config and then the second.
-pub(crate) async fn run_with_configs(seed: u64, actor: Actor, configs: [&'static str; 2]) {
+pub(crate) async fn run_with_configs(
+    seed: u64,
+    actor: Actor,
+    configs: [&'static str; 2],
+    pause_ms: u64,
+) {
     let run = super::start(actor, Rc::default());
     run.source.borrow_mut().is_old = false;
     let (sites, client) = (&mut &run, &run.actor.client);
-    if let Err(broken) = Box::pin(moves::run_with_configs(seed, sites, client, configs)).await {
+    let pause = std::time::Duration::from_millis(pause_ms);
+    if let Err(broken) =
+        Box::pin(moves::run_with_configs(seed, sites, client, configs, pause)).await
+    {
         violated!(MirrorPromise, "{broken}");
     }
 }

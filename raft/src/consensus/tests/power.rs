@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -45,7 +46,17 @@ impl World {
 
     async fn leader(&self) -> (u64, Arc<Group>) {
         let leading = |node| Some((node, self.replica(node).filter(|group| group.is_leader())?));
-        eventually!("a replica leads", NODES.into_iter().find_map(leading)).await
+        let state = |group: Arc<Group>| {
+            let m = group.metrics.borrow_watched().clone();
+            let raft = (m.id, m.state, m.vote, m.last_log_index);
+            (raft, group.may_lead(), group.is_asleep())
+        };
+        eventually!("a replica leads", {
+            let replicas = NODES.into_iter().filter_map(|node| self.replica(node));
+            let found = NODES.into_iter().find_map(leading);
+            found.ok_or_else(|| Vec::from_iter(replicas.map(state)))
+        })
+        .await
     }
 
     /// Writes until `count` batches were acknowledged; what fails in between may be there or not.
@@ -69,7 +80,10 @@ impl World {
 
     /// Ends a node; what it had not synced is lost.
     async fn cut_power(&mut self, node: u64, seed: u64) {
+        let state_log = Arc::downgrade(&self.cluster.nodes[&node].groups.state_log);
         self.cluster.kill(node).await;
+        // A flush that outlived the cut would fail, and mark the replica as suspect on the rebooted disk.
+        eventually!("the node has ended", state_log.strong_count() == 0).await;
         self.disks[&node].crash(seed, Loss::DropAll);
     }
 

@@ -64,7 +64,6 @@ async fn fakes<const N: usize>() -> ([Fake; N], Client, Arc<Mutex<Log>>) {
 /// Whatever a test waits for comes within this, or never.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Returns when it holds. Tests wait for states of the fake, which nobody announces.
 fn batch(payload: &[u8]) -> ProducerBatch {
     let mut builder = BatchBuilder::new(BatchLimits::default());
     let message = Message {

@@ -579,10 +579,10 @@ impl Cluster {
             at_node: Some(id),
             ..PollOptions::default()
         };
-        eventually!("the node serves its replica", {
-            let reply = client.poll(topic, 0, Position::First, options).await;
-            reply
-        })
+        eventually!(
+            "the node serves its replica",
+            client.poll(topic, 0, Position::First, options).await
+        )
         .await;
     }
 

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
-use crate::cluster::binary;
+use crate::cluster::{binary, signal};
 
 pub const BUCKET: &str = "backups";
 pub const KEY_ID: &str = "test-key";
@@ -189,8 +189,7 @@ impl Seaweed {
 
     /// `STOP` makes every request hang, until `CONT`.
     pub fn signal(&self, name: &str) {
-        let arguments = [format!("-{name}"), self.process.id().to_string()];
-        output(Command::new("kill").args(arguments)).expect("a child process");
+        signal(&self.process, name);
     }
 
     fn url(&self, path: &str) -> String {

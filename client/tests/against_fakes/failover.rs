@@ -98,7 +98,7 @@ async fn a_silent_server_that_the_cluster_reports_alive_is_kept() {
     let thaw = async {
         eventually!(
             within = PATIENCE,
-            "the frozen node is called",
+            "another node is asked",
             servers[1].calls(),
             |calls| *calls >= 4
         )

@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 
 use imprint_client::v1;
 use imprint_cluster_tests::cluster::{Cluster, binary};
+use imprint_cluster_tests::disk;
 use imprint_cluster_tests::fixture::kafka_parity;
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::Load;
 use imprint_corpus::eventually;
-use imprint_node::version::LATEST;
+use imprint_node::{controller::Command, core::CONTROLLER, version::LATEST};
+use imprint_proto::batch::batches_in;
 
 use crate::released::{VERSION_2, binary_in};
 
@@ -74,6 +76,24 @@ pub fn refused_envelopes(cluster: &Cluster, id: u64) -> Vec<String> {
         .collect()
 }
 
+/// Reads the controller's log, since the release of version 1 neither counts nor logs a command that it refuses.
+fn assert_only_commands_of_version_1(data_dir: &Path) {
+    let log = disk::active(data_dir, CONTROLLER.0).batches;
+    let batches = batches_in(&[log.into()]).expect("whole batches");
+    assert!(!batches.is_empty());
+    for frame in batches.iter().flat_map(|batch| batch.frames()) {
+        match Command::decode(frame.payload.to_vec().into()) {
+            Ok(
+                Command::RegisterNode(_)
+                | Command::CreateTopic(_)
+                | Command::UpdateTopic(_)
+                | Command::DeleteTopic { .. },
+            ) => {}
+            other => panic!("the old node can't read {other:?}"),
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
 async fn failure_5_of_5_an_upgrade_stops_half_way_goes_back_and_succeeds_under_load() {
@@ -111,18 +131,18 @@ async fn failure_5_of_5_an_upgrade_stops_half_way_goes_back_and_succeeds_under_l
     let reason = refused.metadata().get("imprint-reason");
     assert_eq!(reason.expect("a reason"), "FEATURE_INACTIVE", "{refused}");
     load.wait_for(50).await;
-    // The old release doesn't count what it refuses. It has to keep applying the controller's log and serving its replica.
-    for id in [1, 2] {
-        let refused = refused_envelopes(&cluster, id);
-        assert!(refused.is_empty(), "node {id} can't read: {refused:?}");
-    }
     cluster.create_topic("half-way", &[]).await;
     cluster.wait_serves("half-way", 3).await;
+    assert_only_commands_of_version_1(&cluster.node(3).data_dir);
     let said = cluster.log_of(3);
     assert!(
         !said.contains("can't be read"),
         "the old node met something that it can't read: {said}"
     );
+    for id in [1, 2] {
+        let refused = refused_envelopes(&cluster, id);
+        assert!(refused.is_empty(), "node {id} can't read: {refused:?}");
+    }
     assert!(cluster.is_running(3));
 
     // The way back.

@@ -1,6 +1,6 @@
 //! Health checks and rolling restarts, through the command line.
 
-use super::nodes::hold;
+use super::nodes::{hold, start};
 use imprint_corpus::eventually;
 use imprint_node::{
     config::NodeConfig,
@@ -38,11 +38,6 @@ fn not_ready(node: &NodeConfig, flags: &str, reason: &[&str]) {
         let said = String::from_utf8(output.stderr).expect("text");
         eventually::check(said, |said| reason.iter().all(|part| said.contains(part)))
     });
-}
-
-async fn start(nodes: Vec<NodeConfig>) -> DevCluster {
-    let started = tokio::time::timeout(Duration::from_secs(60), DevCluster::start(nodes));
-    started.await.expect("in time").expect("ready")
 }
 
 /// Waits until the first running node misses the member at `index`.

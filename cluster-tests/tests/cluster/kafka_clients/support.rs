@@ -121,7 +121,7 @@ impl Process {
 
     /// Sends SIGTERM and waits for the exit.
     pub async fn stop(&mut self) {
-        stdout_of(Command::new("kill").arg(self.id().to_string()));
+        imprint_cluster_tests::cluster::signal(&self.child, "TERM");
         self.wait().await;
     }
 }

@@ -42,6 +42,14 @@ impl JournalState {
 }
 
 impl Journal {
+    pub(super) fn index_synced(
+        self: &Arc<Self>,
+        _segment: &Arc<Segment>,
+        _pos: u64,
+        _batches: &[imprint_proto::batch::StampedBatch],
+    ) {
+    }
+
     /// Returns the segment's file, opening it if necessary.
     pub(super) fn open_for_read(&self, segment: &Arc<Segment>) -> io::Result<Arc<dyn DiskFile>> {
         let (sealed, file) = segment.with(|body| (body.sealed, body.file.clone()));

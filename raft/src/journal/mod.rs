@@ -65,7 +65,7 @@ use tokio::sync::Notify;
 pub use config::{AppendError, JournalConfig, OpenError, ReadError};
 pub use integrity::check::{CheckError, Checked, KeptDigests};
 pub use integrity::damage::{BadRange, DamageKind};
-pub use lookup::{GroupDigest, SegmentDigest};
+pub use integrity::hash::{GroupDigest, SegmentDigest};
 pub use producers::transactions::{ProducerState, TransactionRefusal};
 pub use producers::{Judgement, ProducerRefusal, SpareTables, StoredBefore};
 pub use read::{ReadBatches, StampedRead};

@@ -12,7 +12,7 @@ use imprint_proto::envelope;
 use crate::disk::ClusterMark;
 use crate::disk::{self, Disk};
 use crate::journal::integrity::damage::Sidecar;
-use crate::journal::lookup::SegmentDigest;
+use crate::journal::SegmentDigest;
 
 imprint_proto::envelope! {
     /// The content of a digest file. `group`, `base_offset` and `cluster` reveal a file that was copied from another segment.

@@ -8,4 +8,5 @@ pub(crate) mod check;
 pub(crate) mod damage;
 pub(crate) mod digest;
 mod failed;
+pub(crate) mod hash;
 pub(crate) mod unverified;

@@ -459,6 +459,7 @@ impl Journal {
             queue.avg_group_commit_bytes =
                 (queue.avg_group_commit_bytes * 3 + (run.end - run.pos)) / 4;
         }
+        self.index_synced(&run.segment, run.pos, &run.batches);
         self.complete_synced(run.completions, run.batches.last());
     }
 

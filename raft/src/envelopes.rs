@@ -107,6 +107,8 @@ fn at_rest() -> Vec<Kind> {
         Kind::of::<history::Pending>(),
         Kind::of::<history::Manifest>(),
         Kind::of::<history::ManifestRecord>(),
+        Kind::of::<history::ManifestHead>(),
+        Kind::of::<history::ManifestChange>(),
         Kind::of::<history::Expansions>(),
         Kind::of::<history::CompressedStep>(),
         Kind::of::<history::Commit>(),

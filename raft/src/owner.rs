@@ -218,6 +218,10 @@ impl ReplicaOwner {
         self.state_log.has_history(self.group)
     }
 
+    pub fn appends_to_manifests(&self) -> bool {
+        self.state_log.appends_to_manifests()
+    }
+
     pub fn wal(&self) -> &Arc<Wal> {
         &self.state_log.wal
     }

@@ -3,7 +3,9 @@
 //! A segment that was read recently keeps its file open and its index in memory. The cache bounds both for the whole node, so
 //! that neither grows with the number of logs. An evicted segment reopens its file at the next read.
 //!
-//! * The list holds weak references. A dropped segment closes its own file, and its entry is removed at the latest when a
+//! The indexes of history files hold no file. They have a second list, which only their bytes bound.
+//!
+//! * A list holds weak references. A dropped segment closes its own file, and its entry is removed at the latest when a
 //!   limit is exceeded.
 //! * The most recently used entry is never evicted, whatever its size.
 //! * [`Cooling::cool_down`] is called without the list's lock, so the segment may be in use again by then. At worst, that
@@ -18,8 +20,10 @@ use parking_lot::Mutex;
 
 /// The default limit on open files in the cache.
 pub const DEFAULT_WARM_FILES: usize = 128;
-/// The default limit on cached index bytes: enough for 128 segments of 256 MiB.
-pub const DEFAULT_WARM_BYTES: u64 = 16 << 20;
+/// The default limit on the bytes in each list: enough for the indexes of 1,000 history files of 128 MiB.
+pub const DEFAULT_WARM_BYTES: u64 = 64 << 20;
+/// The least that a history index counts, which bounds their number.
+const MIN_INDEX_BYTES: u64 = 16 << 10;
 
 /// An entry of the open-file LRU cache: it can close its file and drop data that it can reload.
 pub trait Cooling: Send + Sync {
@@ -34,6 +38,7 @@ pub struct WarmFiles {
     max_files: usize,
     max_bytes: u64,
     lru: Mutex<LruList>,
+    indexes: Mutex<LruList>,
 }
 
 #[derive(Default)]
@@ -79,6 +84,7 @@ impl WarmFiles {
             max_files,
             max_bytes,
             lru: Mutex::default(),
+            indexes: Mutex::default(),
         }
     }
 
@@ -95,8 +101,23 @@ impl WarmFiles {
 
     /// Marks `thing` as most recently used and holding `bytes` of memory, then evicts the oldest entries while over a limit.
     pub fn touch(&self, thing: &Arc<impl Cooling + 'static>, bytes: u64) {
+        self.touch_in(&self.lru, self.max_files, thing, bytes);
+    }
+
+    /// As [`WarmFiles::touch`], for an index that holds no file.
+    pub(crate) fn touch_index(&self, thing: &Arc<impl Cooling + 'static>, bytes: u64) {
+        self.touch_in(&self.indexes, usize::MAX, thing, bytes.max(MIN_INDEX_BYTES));
+    }
+
+    fn touch_in(
+        &self,
+        list: &Mutex<LruList>,
+        max_entries: usize,
+        thing: &Arc<impl Cooling + 'static>,
+        bytes: u64,
+    ) {
         let cold = {
-            let mut list = self.lru.lock();
+            let mut list = list.lock();
             let place = thing.place().load(Ordering::Relaxed);
             let same =
                 |entry: &CachedFile| std::ptr::addr_eq(entry.cached.as_ptr(), Arc::as_ptr(thing));
@@ -119,22 +140,21 @@ impl WarmFiles {
                     bytes,
                 },
             );
-            self.evict_excess(&mut list)
+            self.evict_excess(&mut list, max_entries)
         };
         cold.iter().for_each(|thing| thing.cool_down());
     }
 
-    fn is_over_limit(&self, list: &LruList) -> bool {
-        list.entries.len() > 1
-            && (list.entries.len() > self.max_files || list.bytes > self.max_bytes)
+    fn is_over_limit(&self, list: &LruList, max_entries: usize) -> bool {
+        list.entries.len() > 1 && (list.entries.len() > max_entries || list.bytes > self.max_bytes)
     }
 
-    fn evict_excess(&self, list: &mut LruList) -> Vec<Arc<dyn Cooling>> {
-        if self.is_over_limit(list) {
+    fn evict_excess(&self, list: &mut LruList, max_entries: usize) -> Vec<Arc<dyn Cooling>> {
+        if self.is_over_limit(list, max_entries) {
             list.remove_dropped();
         }
         let mut cold = Vec::new();
-        while self.is_over_limit(list) {
+        while self.is_over_limit(list, max_entries) {
             let Some((oldest, _)) = list.entries.first_key_value() else {
                 break;
             };
@@ -206,6 +226,16 @@ mod tests {
         warm.touch(&things[2], 1_000);
         assert_eq!(cold(&things), [true, true, false]);
         assert_eq!(warm.usage(), (1, 1_000));
+    }
+
+    #[test]
+    fn only_their_bytes_bound_the_indexes_that_hold_no_file() {
+        let (warm, things) = (WarmFiles::new(1, 3 * MIN_INDEX_BYTES), things(5));
+        warm.touch(&things[0], 1);
+        things[1..]
+            .iter()
+            .for_each(|index| warm.touch_index(index, 1));
+        assert_eq!(cold(&things), [false, true, false, false, false]);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::datadir::identity::Identity;
 use crate::datadir::version_mark;
 use crate::disk::{Disk, OpenMode, read_exact_at};
 use crate::journal::history::index::FileIndex;
-use crate::journal::history::{Catalog, ManifestRecord, Row, is_manifest_file};
+use crate::journal::history::{Catalog, Row, StoredManifest, is_manifest_file};
 use crate::journal::integrity::damage::DamageRecord;
 use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::producers::record::ProducerTableRecord;
@@ -116,13 +116,9 @@ pub fn history_decoder(path: &Path) -> Option<(&'static str, Decode)> {
 }
 
 fn manifest(bytes: Bytes) -> Result<Fields, EnvelopeError> {
-    let ManifestRecord {
-        group,
-        manifest,
-        expansions,
-        ..
-    } = envelope::decode_checked(bytes)?;
-    let manifest = Catalog::of(manifest, expansions);
+    let stored = StoredManifest::decode(bytes)?;
+    let (group, changes) = (stored.record.group, stored.changes.len() as u64);
+    let manifest = stored.into_catalog()?;
     let rows =
         |rows: &[Row]| Field::Many(rows.iter().map(|it| row(group, it, &manifest)).collect());
     let pending = manifest.pending.as_ref();
@@ -136,6 +132,7 @@ fn manifest(bytes: Bytes) -> Result<Fields, EnvelopeError> {
         ("rows", rows(&manifest.rows)),
         ("pending", pending.map(|pending| pending.id).into()),
         ("pending_outputs", rows(outputs.unwrap_or_default())),
+        ("appended_changes", changes.into()),
     ])
 }
 

@@ -18,6 +18,16 @@ pub(super) fn forget_if_dropped(marks: &mut HistoryMarks, record: &Record) {
 }
 
 impl StateLog {
+    /// Lets the journals append changes to their manifests. Binaries before logical version 7 can't read those.
+    #[doc(hidden)]
+    pub fn append_to_manifests(&self) {
+        let _ = self.manifest_changes.set(());
+    }
+
+    pub(crate) fn appends_to_manifests(&self) -> bool {
+        self.manifest_changes.get().is_some()
+    }
+
     /// Whether the Raft group is durably marked as having history.
     pub(crate) fn has_history(&self, group: u64) -> bool {
         self.inner.lock().history_marks.contains(&group)

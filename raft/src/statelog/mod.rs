@@ -73,6 +73,8 @@ pub struct StateLog {
     /// The clean shutdown records of the previous run, by Raft group. Each is removed when it is read.
     clean_shutdowns: Mutex<BTreeMap<u64, CleanStop>>,
     pub(crate) wal: Arc<wal::Wal>,
+    /// Set by [`StateLog::append_to_manifests`].
+    manifest_changes: std::sync::OnceLock<()>,
 }
 
 struct Inner {

@@ -155,6 +155,7 @@ impl StateLog {
             inner,
             state,
             clean_shutdowns: clean,
+            manifest_changes: Default::default(),
         })
     }
 }

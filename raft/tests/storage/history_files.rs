@@ -320,3 +320,30 @@ fn a_compacted_file_is_read_across_its_gaps_and_times_lead_to_its_records() {
         [3, 3, 8, 8, 8, 10]
     );
 }
+
+/// The bytes that `work` reads from the disk.
+fn bytes_read(journal: &Journal, work: impl FnOnce()) -> u64 {
+    let before = journal.io().watch.counts().read_bytes;
+    work();
+    journal.io().watch.counts().read_bytes - before
+}
+
+#[test]
+fn a_replay_in_small_reads_reads_little_more_than_it_returns() {
+    let disk = SimDisk::new();
+    let journal = several_blocks(&disk);
+    let peers = adopt(&disk, &journal, Vec::new());
+    let (log, manifest) = (LogReader::new(&journal, &peers), journal.manifest());
+    let read = bytes_read(&journal, || {
+        let mut offset = 0;
+        while offset < manifest.end() {
+            let next = now(log.read(offset, u64::MAX, 1)).unwrap().next_offset;
+            assert_eq!(now(log.aborted(offset..next)).unwrap(), []);
+            offset = next;
+        }
+    });
+    let rows = manifest.rows.iter();
+    // Finding the first batch of a file takes its index and one block.
+    let once = |row: &Row| row.segment.bytes * 11 / 10 + row.index.bytes + (65 << 10);
+    assert!(read <= rows.map(once).sum(), "{read} bytes");
+}

@@ -476,6 +476,10 @@ fn spawn_tasks(
         Arc::clone(core),
         settings.get(keys::STORAGE_WAL_BYTES),
     ));
+    background.spawn(storage::append_to_manifests(
+        Arc::clone(&storage.state),
+        Arc::clone(core),
+    ));
     background.spawn(storage::index_record_times(
         seams.io.clone(),
         Arc::clone(core),

@@ -11,7 +11,7 @@ use crate::core::Core;
 use crate::disk_space::{Floors, FloorsError};
 use crate::tasks::{disk_monitor::keep_reserve, tiering::hold_if_restored};
 use crate::version::{
-    EARLIEST, LATEST, RECORD_TIME_INDEX, SHARED_SYNCS,
+    EARLIEST, LATEST, MANIFEST_CHANGES, RECORD_TIME_INDEX, SHARED_SYNCS,
     mark::{self, StartError},
 };
 use imprint_proto::ids::NodeId;
@@ -137,6 +137,15 @@ pub(super) async fn index_record_times(io: Io, core: Arc<Core>) {
     let active = states.wait_for(|state| state.versions.is_on(RECORD_TIME_INDEX));
     if active.await.is_ok() {
         io.index_record_times();
+    }
+}
+
+/// Has changes appended to manifests once no binary that can't read them can start in this directory.
+pub(super) async fn append_to_manifests(state: Arc<StateLog>, core: Arc<Core>) {
+    let mut states = core.parts.controller.clone();
+    let active = states.wait_for(|state| state.versions.is_on(MANIFEST_CHANGES));
+    if active.await.is_ok() {
+        state.append_to_manifests();
     }
 }
 

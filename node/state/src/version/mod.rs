@@ -139,6 +139,8 @@ pub const SCHEMA_IDENTITY: &str = "schema-identity";
 pub const QUEUE_DELAYS: &str = "queue-delays";
 /// The controller remembers the replication factors that a forced recovery takes from topics.
 pub const FORMER_REPLICATION: &str = "former-replication";
+/// A change of history is appended to the copies of the manifest.
+pub const MANIFEST_CHANGES: &str = "manifest-changes";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -393,6 +395,12 @@ pub const FEATURES: &[Feature] = &[
         since: 7,
         always: true,
         about: "topics can get their replication factors back after a forced recovery",
+    },
+    Feature {
+        name: MANIFEST_CHANGES,
+        since: 7,
+        always: true,
+        about: "a change of history writes only the change, not the whole manifest",
     },
 ];
 

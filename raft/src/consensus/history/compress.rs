@@ -1,6 +1,7 @@
 //! The leader's manifest change that replaces a plain history file with a compressed one of the same batches.
 
 use std::io;
+use std::sync::atomic::Ordering::Relaxed;
 
 use imprint_proto::pacing::transfer_time;
 use tokio::time::Instant;
@@ -19,6 +20,10 @@ impl History<'_> {
     /// replica found that they shrink little. Uses only memory.
     pub fn files_to_compress(&self) -> Vec<Row> {
         let (catalog, mut kept) = (self.journal.catalog(), self.state.kept_plain.lock());
+        let totals = self.state.directory.totals(&catalog);
+        if totals.is_compressed.load(Relaxed) {
+            return Vec::new();
+        }
         let is_plain_and_local =
             |row: &Row, file: FileHash| row.segment.hash == file && !row.is_uploaded();
         kept.retain(|from, file| {
@@ -33,7 +38,9 @@ impl History<'_> {
                 && !kept.contains_key(&row.from)
                 && self.state.directory.has_files(row)
         };
-        catalog.rows.iter().filter(is_due).cloned().collect()
+        let due = Vec::from_iter(catalog.rows.iter().filter(is_due).cloned());
+        totals.is_compressed.store(due.is_empty(), Relaxed);
+        due
     }
 
     /// Compresses the file of `row`, as the leader of `term`, and returns the bytes saved: 0 if it would shrink little, and stays

@@ -3,6 +3,7 @@
 //! Only the copier gives or removes a final name, except for the eviction and repair of uploaded history files.
 
 mod tidy;
+mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -43,6 +44,8 @@ struct Inventory {
     intact: BTreeSet<FileHash>,
     /// Files that exist, and failed a check.
     damaged: BTreeSet<FileHash>,
+    /// Cleared by any change of those two.
+    totals: Option<Arc<totals::Totals>>,
     /// Files of which no replica had a good copy, with their manifest entries. Each stays until the file or a replacement is here.
     lost: BTreeMap<FileHash, Row>,
     to_check: BTreeSet<FileHash>,
@@ -180,12 +183,7 @@ impl Directory {
 
     /// The length of the files of `row` that are on this disk, intact or not.
     pub fn local_bytes(&self, row: &Row) -> u64 {
-        let inventory = self.inventory.lock();
-        let files = [row.segment, row.index].into_iter();
-        files
-            .filter(|file| inventory.exists(file.hash))
-            .map(|file| file.bytes)
-            .sum()
+        self.inventory.lock().local_bytes(row)
     }
 
     /// Whether `row` is uploaded, and neither of its files is here.
@@ -195,16 +193,12 @@ impl Directory {
 
     /// The files of `rows` that are absent or damaged, and not uploaded. Their manifest must be read first: see `take_unneeded`.
     pub(super) fn missing(&self, rows: &[Row]) -> Vec<FileRef> {
-        let inventory = self.inventory.lock();
-        let rows = rows.iter().filter(|row| !row.is_uploaded());
-        rows.flat_map(|row| [row.segment, row.index])
-            .filter(|file| !inventory.intact.contains(&file.hash))
-            .collect()
+        self.inventory.lock().missing(rows)
     }
 
     pub(super) fn status(&self) -> HistoryStatus {
         let manifest = self.journal.manifest();
-        let missing = self.missing(&manifest.rows);
+        let missing = &self.totals(&manifest).missing;
         let (start, step) = (self.journal.start_offset(), self.change_failure(&manifest));
         let inventory = self.inventory.lock();
         let copy_error = Some(&inventory.copy_error).filter(|error| !error.is_empty());
@@ -216,8 +210,12 @@ impl Directory {
             files
                 .any(|file| inventory.lost.contains_key(&file) && !inventory.intact.contains(&file))
         };
+        let rows = manifest
+            .rows
+            .iter()
+            .take_while(|_| !inventory.lost.is_empty());
         HistoryStatus {
-            lost: manifest.rows.iter().filter(is_lost).cloned().collect(),
+            lost: rows.filter(is_lost).cloned().collect(),
             missing_bytes: missing.iter().map(|file| file.bytes).sum(),
             missing: missing.iter().map(|file| file.hash).collect(),
             damaged: inventory.damaged.iter().copied().collect(),
@@ -300,6 +298,30 @@ impl Inventory {
             .collect()
     }
 
+    fn local_bytes(&self, row: &Row) -> u64 {
+        let files = [row.segment, row.index].into_iter();
+        files
+            .filter(|file| self.exists(file.hash))
+            .map(|file| file.bytes)
+            .sum()
+    }
+
+    fn missing(&self, rows: &[Row]) -> Vec<FileRef> {
+        let rows = rows.iter().filter(|row| !row.is_uploaded());
+        rows.flat_map(|row| [row.segment, row.index])
+            .filter(|file| !self.intact.contains(&file.hash))
+            .collect()
+    }
+
+    /// Returns whether the file was intact.
+    fn forget(&mut self, file: FileHash) -> bool {
+        let was_intact = self.intact.remove(&file);
+        if self.damaged.remove(&file) || was_intact {
+            self.totals = None;
+        }
+        was_intact
+    }
+
     fn exists(&self, file: FileHash) -> bool {
         self.intact.contains(&file) || self.damaged.contains(&file)
     }
@@ -374,9 +396,7 @@ impl Directory {
     }
 
     fn forget_vanished(&self, name: &str, file: FileHash) {
-        let mut inventory = self.inventory.lock();
-        inventory.damaged.remove(&file);
-        if inventory.intact.remove(&file) {
+        if self.inventory.lock().forget(file) {
             let group = self.journal.group();
             tracing::error!(group, name, "a history file was removed or moved");
         }
@@ -390,6 +410,7 @@ impl Directory {
         };
         add.insert(file);
         remove.remove(&file);
+        inventory.totals = None;
     }
 
     /// Hashes the files for which a check was requested. A check that fails stays requested.
@@ -532,10 +553,7 @@ impl Directory {
         let _comparing = self.comparing.lock();
         self.change_names(|disk| {
             for (name, file) in row.files().into_iter().rev() {
-                let mut inventory = self.inventory.lock();
-                inventory.intact.remove(&file.hash);
-                inventory.damaged.remove(&file.hash);
-                drop(inventory);
+                self.inventory.lock().forget(file.hash);
                 remove_if_there(disk, &self.path_of(&name))?;
             }
             Ok(())

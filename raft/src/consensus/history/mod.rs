@@ -59,6 +59,8 @@ use proposer::Proposer;
 
 /// The most history files that a node copies at once for pending manifest changes, and again for catch-up. Each holds about 1 MiB.
 const MAX_CONCURRENT_COPIES: usize = 4;
+/// The rows that an idle replica compares with its directory for each call of [`History::rescan`], on average.
+const ROWS_PER_RESCAN: usize = 256;
 
 /// The files that a replica's manifest names and the replica lacks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -106,6 +108,7 @@ pub(super) struct ReplicaHistory {
     pub node: Arc<NodeHistory>,
     pub directory: Arc<Directory>,
     has_copier: AtomicBool,
+    rescan_requests: AtomicU64,
     /// Held from before a Prepare until its manifest change has ended.
     change_lock: Arc<tokio::sync::Mutex<()>>,
     /// Held from counting copies until the Commit or membership entry that relies on the count is applied. Holds the last manifest
@@ -132,6 +135,7 @@ impl ReplicaHistory {
             node: Arc::clone(node),
             directory,
             has_copier: AtomicBool::new(false),
+            rescan_requests: AtomicU64::new(0),
             change_lock: Arc::default(),
             voters_lock: tokio::sync::Mutex::default(),
             copied_bytes: Mutex::default(),
@@ -177,9 +181,13 @@ impl History<'_> {
         }
     }
 
-    /// Has the copier, if there is one, list its directory again.
+    /// Has the copier, if there is one, list its directory again. Called periodically; a long history skips calls.
     pub fn rescan(&self) {
-        self.state.directory.copier_wake.notify_one();
+        let every = self.journal.manifest().rows.len().div_ceil(ROWS_PER_RESCAN);
+        let requests = self.state.rescan_requests.fetch_add(1, Ordering::Relaxed);
+        if requests.is_multiple_of(every.max(1) as u64) {
+            self.state.directory.copier_wake.notify_one();
+        }
     }
 
     pub fn status(&self) -> HistoryStatus {
@@ -195,8 +203,7 @@ impl History<'_> {
     /// The total length of the files that a new replica copies: the history files that are not uploaded.
     pub fn bytes_to_copy(&self) -> u64 {
         let manifest = self.journal.manifest();
-        let rows = manifest.rows.iter().filter(|row| !row.is_uploaded());
-        rows.map(|row| row.segment.bytes + row.index.bytes).sum()
+        self.state.directory.totals(&manifest).waiting_bytes
     }
 
     /// Has a history file hashed again, and replaced if it is damaged or gone. Never blocks.

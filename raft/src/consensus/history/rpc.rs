@@ -212,7 +212,7 @@ impl History<'_> {
     pub(super) fn own_state(&self, with_manifest: bool) -> HistoryStateReply {
         let (manifest, directory) = (self.journal.manifest(), &self.state.directory);
         let outputs = manifest.pending.as_ref().map(|p| &p.step.outputs[..]);
-        let of_files = directory.missing(&manifest.rows);
+        let of_files = &directory.totals(&manifest).missing;
         let of_outputs = directory.missing(outputs.unwrap_or_default());
         let failure = directory.change_failure(&manifest);
         let missing = of_files.iter().chain(&of_outputs).filter(|_| with_manifest);

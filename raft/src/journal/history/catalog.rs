@@ -90,12 +90,14 @@ impl Catalog {
         if !self.is_changed_by(pos, kind) {
             return Ok(());
         }
+        let mut at_stake = self.files_at_stake(kind);
         let (manifest, expansions) = (Arc::make_mut(&mut self.manifest), &mut self.expansions);
         match kind {
             ControlKind::Trim { upto } => manifest.trim(*upto),
             ControlKind::Void(payload) => match HistoryEntry::decode(payload.clone())? {
                 HistoryEntry::Prepare(step) => manifest.prepare(pos, step),
                 HistoryEntry::PrepareCompressed(prepare) => {
+                    at_stake.extend(prepare.expansions.files.iter().map(|(file, _)| *file));
                     expansions.extend(prepare.expansions.files);
                     manifest.prepare(pos, prepare.step);
                 }
@@ -107,8 +109,33 @@ impl Catalog {
         }
         manifest.last = Some(pos);
         debug_assert!(manifest.check().is_ok(), "{manifest:?}");
-        self.forget_unnamed_files();
+        at_stake.retain(|file| expansions.contains_key(file));
+        // Most steps concern the last rows.
+        let outputs = manifest.pending.iter().flat_map(|it| &it.step.outputs);
+        let mut named = outputs.chain(manifest.rows.iter().rev());
+        while !at_stake.is_empty()
+            && let Some(row) = named.next()
+        {
+            at_stake.remove(&row.segment.hash);
+        }
+        for file in at_stake {
+            expansions.remove(&file);
+        }
         Ok(())
+    }
+
+    /// The files that the manifest may no longer name after an entry of this kind.
+    fn files_at_stake(&self, kind: &ControlKind) -> BTreeSet<FileHash> {
+        let trimmed = match kind {
+            ControlKind::Trim { upto } => self.rows.partition_point(|row| row.to <= *upto),
+            _ => 0,
+        };
+        let steps = || self.pending.iter().map(|pending| &pending.step);
+        let rows = steps()
+            .flat_map(|step| &step.outputs)
+            .chain(&self.rows[..trimmed]);
+        let inputs = steps().flat_map(|step| step.inputs.iter().copied());
+        rows.map(|row| row.segment.hash).chain(inputs).collect()
     }
 
     fn forget_unnamed_files(&mut self) {

@@ -16,6 +16,7 @@ use imprint_proto::envelope;
 use parking_lot::Mutex;
 
 use super::file::invalid;
+use super::recent::Recent;
 use super::{FileHash, FileRef, Row};
 use crate::disk::{Cooling, Disk, ignore_media_error, read_file};
 use crate::journal::time_index::{Block, TimeBlock};
@@ -144,7 +145,10 @@ fn transactional_data(batch: &StampedBatch) -> Option<(u64, u64)> {
 
 /// A journal's decoded indexes, by their hash. The node's [`crate::disk::WarmFiles`] bounds their memory.
 #[derive(Debug, Default)]
-pub(crate) struct IndexCache(Mutex<BTreeMap<FileHash, Arc<CachedIndex>>>);
+pub(crate) struct IndexCache {
+    indexes: Mutex<BTreeMap<FileHash, Arc<CachedIndex>>>,
+    pub(super) recent: Mutex<Recent>,
+}
 
 #[derive(Debug)]
 struct CachedIndex {
@@ -167,12 +171,12 @@ impl Journal {
     pub(crate) fn cached_index(&self, row: &Row) -> Option<Arc<FileIndex>> {
         let cached = self
             .history_indexes
-            .0
+            .indexes
             .lock()
             .get(&row.index.hash)
             .cloned()?;
         let index = cached.index.lock().clone()?;
-        self.io.warm.touch(&cached, index.memory_bytes());
+        self.io.warm.touch_index(&cached, index.memory_bytes());
         Some(index)
     }
 
@@ -183,11 +187,11 @@ impl Journal {
             index: Mutex::new(Some(Arc::clone(&index))),
         });
         {
-            let mut all = self.history_indexes.0.lock();
+            let mut all = self.history_indexes.indexes.lock();
             all.retain(|_, known| known.index.lock().is_some());
             all.insert(row.index.hash, Arc::clone(&cached));
         }
-        self.io.warm.touch(&cached, index.memory_bytes());
+        self.io.warm.touch_index(&cached, index.memory_bytes());
         index
     }
 }

@@ -15,13 +15,15 @@
 //!
 //! Clients see the manifest's log start. The journal's start follows the history end, once this replica has the files.
 //!
-//! `manifest` and `catalog` are the state, `step` the entries that change it, and `store` keeps it on disk. `file` and `index` are a
-//! row's two files, `blocks` is the compressed form of the first, `reindex` makes the second again, and `read` serves clients from
-//! them or from the journal. `object` names them in the bucket, and `remote` is how a reader gets them from there.
+//! `manifest` and `catalog` are the state, `step` the entries that change it, and `store` keeps it on disk, in `copy_format`. `file`
+//! and `index` are a row's two files, `blocks` is the compressed form of the first, `reindex` makes the second again, and `read`
+//! serves clients from them or from the journal, with what `recent` remembers. `object` names them in the bucket, and `remote` is
+//! how a reader gets them from there.
 //! This module must not know consensus.
 
 mod blocks;
 mod catalog;
+mod copy_format;
 mod file;
 mod hasher;
 pub(crate) mod index;
@@ -29,6 +31,7 @@ mod lost_mark;
 mod manifest;
 mod object;
 mod read;
+mod recent;
 mod reindex;
 mod remote;
 mod sample;
@@ -54,11 +57,15 @@ pub(crate) use blocks::{
     BLOCK_HEADER_LEN, CompressedBuilder, MAGIC as BLOCK_MAGIC, StoredBlock, prove_expansion,
 };
 pub(crate) use catalog::Expansions;
+pub(crate) use copy_format::{ManifestChange, ManifestHead, ManifestRecord, StoredManifest};
 pub(crate) use lost_mark::LostMark;
 pub(crate) use object::object_dir;
 pub(crate) use reindex::IndexDraft;
 pub(crate) use step::{Commit, CompressedStep, HistoryEntry, HistoryVoid};
 pub(crate) use store::{
-    FoundCopy, ManifestCopies, ManifestRecord, ManifestStore, Replace, newest_copy,
-    store_for_next_start,
+    FoundCopy, ManifestCopies, ManifestStore, Replace, newest_copy, store_for_next_start,
 };
+
+/// The file in a Raft group's directory in which a node keeps what its segments and history files would take in Kafka.
+#[doc(hidden)]
+pub const KAFKA_BYTES_FILE: &str = "kafka-bytes";

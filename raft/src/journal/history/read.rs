@@ -12,10 +12,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use imprint_proto::batch::{BatchPrefix, PREFIX_LEN, StampedBatch};
 use imprint_proto::ids::NodeId;
+use parking_lot::MutexGuard;
 
 use super::blocks::{BLOCK_HEADER_LEN, MAX_SHARED_BYTES, Selection, StoredBlock};
 use super::file::{BatchStart, invalid, read_range};
 use super::index::FileIndex;
+use super::recent::{Bookmark, Recent};
 use super::{Catalog, FileHash, RemoteBytes, RemoteFiles, Row};
 use crate::disk::{OpenMode, is_damage, offloaded, os_error};
 use crate::journal::segment::INDEX_STEP;
@@ -143,7 +145,7 @@ impl<'a> LogReader<'a> {
                 Some(ranges) => (ranges, end),
                 None => {
                     let in_file = |file: RowFile<'a>| async move {
-                        let ranges = Vec::from_iter(file.index().await?.aborted_within(at..end));
+                        let ranges = file.aborted(at..end).await?;
                         Ok::<_, ReadError>((ranges, file.row.to))
                     };
                     let in_journal = move |journal: &Journal| Ok((journal.aborted(at..end)?, end));
@@ -230,6 +232,10 @@ impl<'a> LogReader<'a> {
         step.await.ok()?
     }
 
+    fn recent(&self) -> MutexGuard<'a, Recent> {
+        self.journal.history_indexes.recent.lock()
+    }
+
     /// The journal, unless `offset` is below the history end.
     fn journal_at(&self, offset: u64) -> Option<&'a Journal> {
         (offset >= self.journal.manifest().end()).then_some(self.journal.as_ref())
@@ -312,11 +318,29 @@ impl<'a> RowFile<'a> {
         Ok(self.log.journal.cache_index(row, index.await?))
     }
 
-    async fn batch_at(&self, offset: u64) -> Result<FoundBatch, ReadError> {
+    async fn aborted(&self, offsets: Range<u64>) -> Result<Vec<AbortedRange>, ReadError> {
+        if self.log.recent().has_no_aborted(self.row.segment.hash) {
+            return Ok(Vec::new());
+        }
+        Ok(self.index().await?.aborted_within(offsets).collect())
+    }
+
+    /// The batch that holds `offset`, and [`Bookmark::has_aborted`].
+    async fn batch_at(&self, offset: u64) -> Result<(FoundBatch, bool), ReadError> {
+        let bookmark = self.log.recent().bookmark(self.row.segment.hash, offset);
+        if let Some(Bookmark {
+            next, has_aborted, ..
+        }) = bookmark
+        {
+            let bytes = next.pos..self.row.segment.bytes.min(next.pos + PREFIX_LEN as u64);
+            let first =
+                self.load_segment(bytes, move |_: &Row, header: Vec<u8>| next.prefix(&header));
+            return Ok(((next, first.await?), has_aborted));
+        }
         let index = self.index().await?;
         let block = index.last_block(&self.row, |block| block.offset <= offset);
-        self.find(block, move |batch| batch.next_offset() > offset)
-            .await
+        let found = self.find(block, move |batch| batch.next_offset() > offset);
+        Ok((found.await?, !index.aborted.is_empty()))
     }
 
     /// The base offset of the first batch with a server time at or after `stamp_us`, which the row's last batch has.
@@ -374,10 +398,11 @@ impl<'a> RowFile<'a> {
         max_bytes: u64,
         max_first_bytes: u64,
     ) -> Result<Result<StampedRead, u64>, ReadError> {
-        let (row, index) = (&self.row, self.index().await?);
+        let row = &self.row;
         // Of an evicted file, the next range may still be loading.
         let end = match self.evicted(row.segment.hash) {
             Some(remote) => {
+                let index = self.index().await?;
                 let block = index.last_block(row, |block| block.offset <= offsets.start);
                 index.range_end(
                     row,
@@ -394,11 +419,11 @@ impl<'a> RowFile<'a> {
                 max_bytes,
                 max_first_bytes,
             };
-            let blocks = selection.blocks(&index, row, end);
+            let blocks = selection.blocks(&*self.index().await?, row, end);
             let (first, bytes) = blocks.ok_or_else(|| invalid("the index has no blocks"))?;
             self.load_selection(first, bytes, selection).await?
         } else {
-            let (start, first) = self.batch_at(offsets.start).await?;
+            let ((start, first), has_aborted) = self.batch_at(offsets.start).await?;
             if first.header().batch_length > max_first_bytes {
                 return Ok(Err(first.header().batch_length));
             }
@@ -407,9 +432,28 @@ impl<'a> RowFile<'a> {
                 .load_batches(start, bytes.start..bytes.end.min(end))
                 .await?;
             batches.retain(|batch| batch.next_offset() <= offsets.end);
+            self.note_read(start, &batches, has_aborted);
             Ok(batches)
         };
         Ok(batches.map(|batches| self.with_epochs(offsets.start, batches)))
+    }
+
+    /// Leaves a bookmark after `batches`, which begin at `start`.
+    fn note_read(&self, start: BatchStart, batches: &[StampedBatch], has_aborted: bool) {
+        let Some(last) = batches.last() else {
+            return;
+        };
+        let next = BatchStart {
+            pos: start.pos + batches.iter().map(StampedBatch::len).sum::<u64>(),
+            offset: last.next_offset(),
+            stamp_us: last.base_timestamp(),
+        };
+        let bookmark = Bookmark {
+            file: self.row.segment.hash,
+            next,
+            has_aborted,
+        };
+        self.log.recent().move_bookmark(start.offset, bookmark);
     }
 
     async fn step(&self, search: &TimeSearch) -> Result<Option<TimeStep>, ReadError> {

@@ -293,7 +293,8 @@ impl Manifest {
     pub(super) fn trim(&mut self, upto: u64) {
         let start = self.log_start.max(upto);
         self.log_start = start;
-        self.rows.retain(|row| row.to > start);
+        let below = self.rows.partition_point(|row| row.to <= start);
+        self.rows.drain(..below);
         self.drop_old_epochs();
         // The last entry stays, since it is the clean end.
         let trimmed = self.cleaned.partition_point(|(end, _)| *end <= start);

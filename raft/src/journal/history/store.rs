@@ -2,8 +2,9 @@
 //!
 //! # What can a crash leave?
 //!
-//! A change replaces `manifest.a`, then `manifest.b`. The first change is then marked in the state log. Only after that is the
-//! new manifest published, so nothing has acted on one that a start could miss.
+//! A change is appended to `manifest.a`, or replaces it, and then the same happens to `manifest.b`; either way a crash leaves the
+//! copy as it was before or after. The first change is then marked in the state log. Only after that is the new manifest
+//! published, so nothing has acted on one that a start could miss.
 //!
 //! | found at a start | decision |
 //! |---|---|
@@ -21,7 +22,10 @@ use imprint_proto::envelope;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{Catalog, Expansions, Manifest, ManifestError};
+use super::{
+    Catalog, Manifest, ManifestChange, ManifestError, ManifestHead, ManifestRecord, StoredManifest,
+    copy_format,
+};
 use crate::disk::{ClusterMark, Disk, Io, is_media_error, offloaded, read_if_file, replace_file};
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::{ControlKind, Journal, LogPos};
@@ -35,20 +39,6 @@ const COPY_NAMES: [&str; 2] = ["manifest.a", "manifest.b"];
 /// Whether a file in the history directory is a copy of the manifest, or an unfinished one.
 pub fn is_manifest_file(name: &str) -> bool {
     COPY_NAMES.contains(&name.strip_suffix(".new").unwrap_or(name))
-}
-
-imprint_proto::envelope! {
-    /// A copy of the manifest, and its owner.
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub(crate) struct ManifestRecord: version 1, compat 0 {
-        /// A [`ClusterMark`].
-        cluster: u64,
-        group: u64,
-        manifest: Manifest,
-        /// Older releases compress no file.
-        #[since(1)]
-        expansions: Expansions = Expansions::default(),
-    }
 }
 
 /// One replica's two manifest files. All methods block.
@@ -121,25 +111,50 @@ impl<'a> ManifestCopies<'a> {
     }
 
     fn decode(&self, bytes: bytes::Bytes) -> Result<Catalog, ManifestError> {
-        let record: ManifestRecord = envelope::decode_checked(bytes)?;
+        let stored = StoredManifest::decode(bytes)?;
+        let record = &stored.record;
         if record.group != self.group || !self.cluster.agrees(ClusterMark(record.cluster)) {
             return Err(ManifestError::WrongOwner);
         }
         record.manifest.check()?;
-        Ok(Catalog::of(record.manifest, record.expansions))
+        Ok(stored.into_catalog()?)
     }
 
-    /// Replaces one file and then the other.
-    fn write(&self, manifest: &Catalog) -> io::Result<()> {
-        let bytes = envelope::encode_checked(&ManifestRecord {
+    fn encode(&self, manifest: &Catalog) -> bytes::Bytes {
+        envelope::encode_checked(&ManifestRecord {
             cluster: self.cluster.0,
             group: self.group,
             manifest: Manifest::clone(manifest),
             expansions: manifest.expansions(),
-        });
+        })
+    }
+
+    /// Replaces one file and then the other, in the form that every release reads.
+    fn write(&self, manifest: &Catalog) -> io::Result<()> {
+        let bytes = self.encode(manifest);
         self.disk.create_dir_all(&self.group_dir.join(DIR_NAME))?;
         let replace = |path: &PathBuf| replace_file(self.disk, path, &[&bytes]);
         self.paths().iter().try_for_each(replace)
+    }
+
+    /// Appends `changes`, which lead from the entry `before` to `manifest`, to one file and then the other. A file that can't take
+    /// them is replaced by one that can take the next.
+    fn append(
+        &self,
+        before: LogPos,
+        changes: &[ManifestChange],
+        manifest: &Catalog,
+    ) -> io::Result<()> {
+        let mut record = None;
+        for path in self.paths() {
+            if !copy_format::append(self.disk, &path, before, changes)? {
+                let record = record.get_or_insert_with(|| self.encode(manifest));
+                let head = ManifestHead::before(record, manifest.last.unwrap_or(before));
+                self.disk.create_dir_all(&self.group_dir.join(DIR_NAME))?;
+                replace_file(self.disk, &path, &[&head, record])?;
+            }
+        }
+        Ok(())
     }
 
     /// Writes `manifest` unless both copies in `found` hold it, and returns whether it did. Quarantines an invalid copy.
@@ -317,17 +332,20 @@ impl Journal {
 
     /// Stores a peer's catalog, if it is newer than this one.
     pub(crate) async fn install_catalog(self: &Arc<Self>, catalog: Catalog) -> io::Result<()> {
-        self.change_manifest(|own| Ok((own.last < catalog.last).then_some(catalog)))
+        self.change_manifest(&[], |own| Ok((own.last < catalog.last).then_some(catalog)))
             .await
     }
 
     /// Applies committed control entries to the manifest, durably. Every earlier entry must have been applied.
     pub(crate) async fn apply_to_manifest(self: &Arc<Self>, entries: &[Control]) -> io::Result<()> {
-        self.change_manifest(|own| applied(own, entries)).await
+        self.change_manifest(entries, |own| applied(own, entries))
+            .await
     }
 
+    /// `change` applies `entries`, or else replaces the manifest.
     async fn change_manifest(
         self: &Arc<Self>,
+        entries: &[Control],
         change: impl FnOnce(&Catalog) -> io::Result<Option<Catalog>>,
     ) -> io::Result<()> {
         let store = &self.manifest_store;
@@ -335,11 +353,21 @@ impl Journal {
             return Err(io::Error::other("no copy of the manifest is valid"));
         }
         let _changing = store.changing.lock().await;
-        let Some(next) = change(&self.catalog())?.map(Arc::new) else {
+        let own = self.catalog();
+        let Some(next) = change(&own)?.map(Arc::new) else {
             return Ok(());
         };
-        self.write_manifest(Arc::clone(&next), |copies, next| copies.write(next))
-            .await?;
+        let entries = entries
+            .iter()
+            .filter(|(pos, kind)| own.is_changed_by(*pos, kind));
+        let changes =
+            Vec::from_iter(entries.filter_map(|(pos, kind)| ManifestChange::of(*pos, kind)));
+        let before = own.last.filter(|_| self.owner.appends_to_manifests());
+        let write = move |copies: &ManifestCopies<'_>, next: &Catalog| match before {
+            Some(before) => copies.append(before, &changes, next),
+            None => copies.write(next),
+        };
+        self.write_manifest(Arc::clone(&next), write).await?;
         self.owner.mark_history().await?;
         store.current.send_modify(|current| {
             *current = Arc::clone(next.manifest());
@@ -376,7 +404,7 @@ impl Journal {
     async fn write_manifest(
         self: &Arc<Self>,
         manifest: Arc<Catalog>,
-        write: fn(&ManifestCopies<'_>, &Catalog) -> io::Result<()>,
+        write: impl Fn(&ManifestCopies<'_>, &Catalog) -> io::Result<()> + Send + Sync + 'static,
     ) -> io::Result<()> {
         let journal = Arc::clone(self);
         let job = move || {

@@ -56,6 +56,8 @@ impl Log {
             index: self.entries.len() as u64,
         };
         self.manifest.apply(pos, &kind).unwrap();
+        let named = Catalog::of(Manifest::clone(&self.manifest), self.manifest.expansions());
+        assert_eq!(self.manifest.expansions(), named.expansions());
         self.entries.push((pos, kind));
         self.manifests.push(self.manifest.clone());
         pos
@@ -351,6 +353,12 @@ struct Replica {
 }
 
 impl Replica {
+    fn appending(disk: &SimDisk) -> Self {
+        let replica = Self::open(disk);
+        replica.state_log.append_to_manifests();
+        replica
+    }
+
     fn open(disk: &SimDisk) -> Self {
         let (offload, clock) = (Arc::new(InlineOffload), Arc::new(SystemClock));
         let io = Io::new(Arc::new(disk.clone()), offload, clock);
@@ -389,6 +397,13 @@ fn assert_equal_copies(disk: &SimDisk) {
     assert_eq!(a.unwrap(), b.unwrap());
 }
 
+fn assert_both_hold(journal: &Journal, manifest: &Catalog) {
+    let copies = super::ManifestCopies::of(journal.io(), journal.dir(), GROUP);
+    for copy in copies.read().unwrap().chunks(1) {
+        assert_eq!(super::newest_copy(copy), Some(manifest));
+    }
+}
+
 fn quarantined(disk: &SimDisk) -> usize {
     let names = disk.list(Path::new("/data/quarantine"));
     names.map_or(0, |names| names.len())
@@ -396,26 +411,37 @@ fn quarantined(disk: &SimDisk) -> usize {
 
 #[tokio::test]
 async fn a_power_cut_at_any_change_leaves_at_least_the_published_manifest() {
+    cut_the_power_at_each_change(Replica::open).await;
+    cut_the_power_at_each_change(Replica::appending).await;
+}
+
+async fn cut_the_power_at_each_change(open: fn(&SimDisk) -> Replica) {
     let log = eventful_log();
     for (change, loss) in (0..).flat_map(|n| [(n, Loss::DropAll), (n, Loss::KeepSome)]) {
         let disk = SimDisk::new();
-        let replica = Replica::open(&disk);
+        let replica = open(&disk);
         disk.power_off_at(disk.changes() + change);
         let has_finished = replica.apply(&log).await.is_ok();
         let published = replica.journal.catalog();
         disk.crash(change, loss);
 
-        let journal = Replica::open(&disk).journal;
+        let journal = open(&disk).journal;
         let found = journal.catalog();
+        assert_eq!(quarantined(&disk), 0, "change {change}");
         assert!(!journal.lacks_manifest(), "change {change}");
         assert!(found.last >= published.last, "change {change}");
         if let Some(last) = found.last {
             assert_eq!(*found, log.manifests[last.index as usize]);
-            assert_equal_copies(&disk);
+            assert_both_hold(&journal, &found);
         }
         if let Some(committed) = journal.committed() {
             assert!(found.last >= log.manifests[committed.index as usize].last);
         }
+        // The next changes overwrite any torn one.
+        for entry in log.entries.chunks(1) {
+            journal.apply_to_manifest(entry).await.unwrap();
+        }
+        assert_both_hold(&journal, &log.manifest);
         if has_finished {
             assert!(change > 50, "only {change} changes");
             return assert_eq!(*found, log.manifest);
@@ -502,4 +528,99 @@ async fn a_dropped_replica_starts_again_without_history() {
     disk.crash(0, Loss::DropAll);
     let journal = Replica::open(&disk).journal;
     assert!(!journal.lacks_manifest() && !journal.has_history());
+}
+
+#[tokio::test]
+async fn a_damaged_or_shortened_copy_with_changes_never_passes_for_an_older_one() {
+    let (log, disk) = (eventful_log(), SimDisk::new());
+    let replica = Replica::appending(&disk);
+    replica.apply(&log).await.unwrap();
+    let path = copy_path("manifest.a");
+    let good = disk.contents(&path).unwrap();
+    let decode = |bytes: &[u8]| super::StoredManifest::decode(bytes.to_vec().into());
+    assert_eq!(decode(&good).unwrap().changes.len(), 3);
+    for at in 0..good.len() {
+        assert!(decode(&good[..at]).is_err(), "cut at {at}");
+        let mut bytes = good.clone();
+        bytes[at] ^= 0x10;
+        // No checksum covers an envelope's version.
+        let found = decode(&bytes).and_then(super::StoredManifest::into_catalog);
+        assert!(found.ok().is_none_or(|it| it == log.manifest), "byte {at}");
+    }
+
+    disk.rot(&path, good.len() as u64 - 1).unwrap();
+    assert!(replica.journal.repair_manifest_copies().await.unwrap());
+    assert_both_hold(&replica.journal, &log.manifest);
+    assert_eq!(quarantined(&disk), 1);
+}
+
+#[tokio::test]
+async fn a_change_replaces_a_copy_that_is_missing_or_outdated() {
+    let (log, disk) = (eventful_log(), SimDisk::new());
+    let (journal, path) = (Replica::appending(&disk).journal, copy_path("manifest.b"));
+    let apply = async |n: usize| {
+        journal.apply_to_manifest(&log.entries[..=n]).await.unwrap();
+        assert_both_hold(&journal, &log.manifests[n]);
+    };
+    apply(0).await;
+    apply(1).await;
+    let outdated = disk.contents(&path).unwrap();
+    apply(2).await;
+    disk.rewrite(&path, |bytes| bytes.clone_from(&outdated))
+        .unwrap();
+    apply(3).await;
+    disk.remove_file(&path).unwrap();
+    apply(5).await;
+}
+
+/// The bytes that each further row writes while it is adopted and uploaded and the first is trimmed, on average.
+async fn bytes_per_tiered_row(replica: Replica, rows: u64) -> u64 {
+    const MORE: u64 = 100;
+    let numbered = |n: u64| Row {
+        segment: FileRef::of(&n.to_le_bytes()),
+        ..row(n, n + 1, 0)
+    };
+    let mut log = Log::default();
+    for from in (0..rows).step_by(50) {
+        assert!(log.run(Step::adopt((from..from + 50).map(numbered).collect())));
+    }
+    let (journal, first) = (&replica.journal, log.entries.len());
+    journal.apply_to_manifest(&log.entries).await.unwrap();
+    for n in rows..rows + MORE {
+        assert!(log.run(Step::adopt(vec![numbered(n)])));
+        assert!(log.run(Step::upload(&[numbered(n)], "cluster")));
+        log.trim(n + 1 - rows);
+    }
+    let written = || journal.io().watch.counts().written_bytes;
+    journal
+        .apply_to_manifest(&log.entries[..=first])
+        .await
+        .unwrap();
+    let before = written();
+    for entry in log.entries[first..].chunks(1) {
+        journal.apply_to_manifest(entry).await.unwrap();
+    }
+    assert_both_hold(journal, &log.manifest);
+    (written() - before) / MORE
+}
+
+#[tokio::test]
+async fn one_more_tiered_row_writes_about_its_own_size_however_many_there_are() {
+    let disk = SimDisk::new();
+    let few = bytes_per_tiered_row(Replica::appending(&disk), 100).await;
+    let many = bytes_per_tiered_row(Replica::appending(&SimDisk::new()), 1_000).await;
+    println!("{few} and {many} bytes");
+    assert!(few.max(many) < 4 << 10, "{few} and {many} bytes");
+    let copy = disk.contents(&copy_path("manifest.a")).unwrap();
+    assert!(copy.len() < 40_000, "the changes are folded in");
+}
+
+#[tokio::test]
+async fn until_it_may_append_a_replica_writes_what_older_releases_read() {
+    let disk = SimDisk::new();
+    Replica::open(&disk).apply(&eventful_log()).await.unwrap();
+    let bytes = disk.contents(&copy_path("manifest.a")).unwrap();
+    let record: super::ManifestRecord =
+        imprint_proto::envelope::decode_checked(bytes.into()).unwrap();
+    assert_eq!(record.manifest, *eventful_log().manifest);
 }

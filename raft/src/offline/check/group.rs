@@ -133,10 +133,15 @@ impl Checker<'_> {
         self.begun_cut(&known);
         self.snapshots(&known, &names.snapshots);
         self.producers(&known, names.producers);
-        for name in &names.other {
+        // Its records are checked when they are used.
+        let is_other = |name: &&String| *name != history::KAFKA_BYTES_FILE;
+        for name in names.other.iter().filter(is_other) {
             let path = dir.join(name);
             match name.strip_suffix(".new") {
-                Some(of) if SNAPSHOTS.contains(&of) || of == producers::FILE_NAME => {
+                Some(of)
+                    if SNAPSHOTS.contains(&of)
+                        || [producers::FILE_NAME, history::KAFKA_BYTES_FILE].contains(&of) =>
+                {
                     self.unfinished(Some(group), &path)
                 }
                 _ => self.stranger(&path),

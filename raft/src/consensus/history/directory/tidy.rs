@@ -120,8 +120,10 @@ impl Inventory {
         let files = rows.flat_map(Row::files);
         let (named, hashes): (BTreeSet<_>, BTreeSet<_>) =
             files.map(|(name, file)| (name, file.hash)).unzip();
-        self.intact.retain(|file| hashes.contains(file));
-        self.damaged.retain(|file| hashes.contains(file));
+        let known = self.intact.iter().chain(&self.damaged).copied();
+        for file in Vec::from_iter(known.filter(|file| !hashes.contains(file))) {
+            self.forget(file);
+        }
         let mut lost = std::mem::take(&mut self.lost);
         lost.retain(|file, row| {
             let now = manifest.row_at(row.to - 1);

@@ -34,10 +34,18 @@ impl History<'_> {
         is_protected: impl Fn(LogPos) -> bool + Send + Sync,
     ) -> Result<u64, TierError> {
         let (manifest, directory) = (self.journal.manifest(), &self.state.directory);
+        let totals = directory.totals(&manifest);
+        let may_evict = totals.evictable_bytes > 0 || Bug::EvictBeforeUpload.is_planted();
+        let Some(first) = totals.first_local.filter(|_| may_evict) else {
+            return Ok(0);
+        };
         let (local, mut freed) = (self.local_bytes(), 0);
         // A history file may share its disk space with a segment that the journal still serves.
         let released = self.journal.start_offset();
-        for row in manifest.rows.iter().take_while(|row| row.to <= released) {
+        for row in manifest.rows[first..]
+            .iter()
+            .take_while(|row| row.to <= released)
+        {
             let bytes = directory.local_bytes(row);
             if bytes == 0 || !row.is_uploaded() && !Bug::EvictBeforeUpload.is_planted() {
                 continue;

@@ -116,6 +116,11 @@ impl History<'_> {
         altered.map(|((file, _), _)| *file).collect()
     }
 
+    /// Whether any object is bad or suspect.
+    pub(super) fn has_faults(&self) -> bool {
+        !self.state.tier.faults.lock().is_empty()
+    }
+
     /// Whether an object of `row` is bad or suspect.
     pub(super) fn has_fault(&self, row: &Row) -> bool {
         let faults = self.state.tier.faults.lock();

@@ -5,7 +5,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::consensus::history::History;
-use crate::journal::history::Row;
+use crate::journal::SegmentInfo;
+use crate::journal::history::Manifest;
 
 /// How long a failed read is reported, unless another succeeds.
 const READ_FAILURE_SHOWN_FOR: Duration = Duration::from_secs(60);
@@ -37,38 +38,33 @@ pub struct TierStatus {
 impl History<'_> {
     /// Uses only memory.
     pub fn tier_status(&self) -> TierStatus {
-        let (manifest, segments) = (self.journal.manifest(), self.journal.segments());
-        let (uploaded, waiting): (Vec<&Row>, Vec<&Row>) =
-            manifest.rows.iter().partition(|row| row.is_uploaded());
-        let bytes = |rows: &[&Row]| -> u64 {
-            rows.iter()
-                .map(|row| row.segment.bytes + row.index.bytes)
-                .sum()
-        };
-        let sealed = segments
+        let manifest = self.journal.manifest();
+        let (totals, later) = (
+            self.state.directory.totals(&manifest),
+            self.segments_after(&manifest),
+        );
+        let bytes = |segment: &SegmentInfo| segment.bytes;
+        let sealed = later
             .iter()
             .filter(|s| s.sealed && s.end_offset > manifest.end());
-        let last_evicted = uploaded
-            .iter()
-            .rfind(|row| !self.state.directory.has(row.segment.hash));
+        let has_faults = self.has_faults();
+        let suspects = manifest.rows.iter().take_while(|_| has_faults);
         let failure = self.state.tier.read_failure.lock().clone();
         let failure = failure.filter(|(_, at)| at.elapsed() < READ_FAILURE_SHOWN_FOR);
         TierStatus {
             read_failure: failure.map(|(why, _)| why),
-            local_bytes: self.local_bytes(),
-            remote_bytes: bytes(&uploaded),
-            evictable_bytes: uploaded
-                .iter()
-                .map(|row| self.state.directory.local_bytes(row))
-                .sum(),
-            lag_bytes: bytes(&waiting) + sealed.map(|segment| segment.bytes).sum::<u64>(),
-            lag_since_us: waiting.first().map(|row| row.last_stamp_us),
-            local_start: last_evicted.map_or(self.journal.log_start(), |row| row.to),
-            remote_end: uploaded.last().map(|row| row.to),
-            bad_objects: uploaded
-                .iter()
-                .flat_map(|row| self.bad_objects(row))
-                .collect(),
+            local_bytes: totals.local_bytes + later.iter().map(bytes).sum::<u64>(),
+            remote_bytes: totals.uploaded_bytes,
+            evictable_bytes: totals.evictable_bytes,
+            lag_bytes: totals.waiting_bytes + sealed.map(bytes).sum::<u64>(),
+            lag_since_us: totals
+                .first_waiting
+                .map(|at| manifest.rows[at].last_stamp_us),
+            local_start: totals
+                .evicted_end
+                .unwrap_or_else(|| self.journal.log_start()),
+            remote_end: totals.uploaded_end,
+            bad_objects: suspects.flat_map(|row| self.bad_objects(row)).collect(),
         }
     }
 
@@ -78,14 +74,14 @@ impl History<'_> {
 
     /// See [`TierStatus::local_bytes`].
     pub fn local_bytes(&self) -> u64 {
-        let (manifest, segments) = (self.journal.manifest(), self.journal.segments());
-        let rows = manifest
-            .rows
-            .iter()
-            .map(|row| self.state.directory.local_bytes(row));
-        let later = segments
-            .iter()
-            .filter(|s| manifest.rows.is_empty() || s.end_offset > manifest.end());
-        rows.chain(later.map(|segment| segment.bytes)).sum()
+        let manifest = self.journal.manifest();
+        let later = self.segments_after(&manifest).into_iter().map(|s| s.bytes);
+        self.state.directory.totals(&manifest).local_bytes + later.sum::<u64>()
+    }
+
+    fn segments_after(&self, manifest: &Manifest) -> Vec<SegmentInfo> {
+        let mut segments = self.journal.segments();
+        segments.retain(|s| manifest.rows.is_empty() || s.end_offset > manifest.end());
+        segments
     }
 }

@@ -78,8 +78,16 @@ impl History<'_> {
                 && self.state.directory.has_files(row)
         };
         let (manifest, mut bytes) = (self.journal.manifest(), 0);
-        let rows = manifest.rows.iter().skip_while(|row| !is_due(row));
-        rows.take_while(is_due)
+        let totals = self.state.directory.totals(&manifest);
+        let first = match self.has_faults() || totals.local_prefixes.iter().any(|it| it != prefix) {
+            true => totals.first_local,
+            false => totals.first_waiting,
+        };
+        let rows = first
+            .map_or(&[][..], |first| &manifest.rows[first..])
+            .iter();
+        rows.skip_while(|row| !is_due(row))
+            .take_while(is_due)
             .take_while(|row| {
                 let fits = bytes < UPLOAD_BYTES;
                 bytes += row.segment.bytes;

@@ -528,3 +528,25 @@ async fn after_a_change_of_prefix_local_rows_are_uploaded_again_and_evicted_ones
     );
     assert_eq!(read_all(&leading).await, Ok(()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_replica_sums_its_rows_once() {
+    let tiered = Tiered::uploaded().await;
+    let group = tiered.leader();
+    let totals = || group.history.directory.totals(&group.journal().manifest());
+    let before = totals();
+    for _ in 0..3 {
+        assert_eq!(group.tier_status().evictable_bytes, before.uploaded_bytes);
+        assert_eq!(group.history_status(), HistoryStatus::default());
+        assert_eq!(group.evict(keep_all()).await, Ok(0));
+        assert_eq!(tiered.upload().await, Ok(0));
+        group.history().rescan();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    assert!(Arc::ptr_eq(&before, &totals()));
+    evict_all(&group).await;
+    assert_eq!(
+        (totals().evictable_bytes, totals().evicted_end),
+        (0, Some(24))
+    );
+}

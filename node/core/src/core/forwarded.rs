@@ -19,6 +19,7 @@ use crate::{
         wire::Forwarded,
     },
     request::context::CallContext,
+    retention::mirrored::{KafkaCountQuery, KafkaCounts},
     tiering::probe::BucketProbe,
 };
 use bytes::Bytes;

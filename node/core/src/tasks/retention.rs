@@ -31,6 +31,42 @@ const COUNT_FOR: Duration = Duration::from_secs(1);
 /// Looks at every partition that this node leads, again and again, until the node stops taking
 /// calls; at those of a topic also right after its settings changed, at those that grow more often.
 pub async fn run(core: Arc<Core>, every: Duration) {
+    tokio::select! {
+        biased;
+        () = lead(&core, every) => {}
+        () = follow_counts(&core, every) => {}
+    }
+}
+
+/// Gets Kafka's bytes of the partitions that other nodes lead, so that this one need not count them when it takes over.
+async fn follow_counts(core: &Core, every: Duration) {
+    loop {
+        tokio::time::sleep_until(timers::next_run(Instant::now(), every)).await;
+        let state = core.controller();
+        for (topic, index, partition) in state.indexed_partitions() {
+            let group = GroupId(partition.partition_id);
+            let Some(replica) = core
+                .parts
+                .replicas
+                .get(group)
+                .filter(|_| !topic.is_internal())
+            else {
+                continue;
+            };
+            let Some(leader) = replica.leader().filter(|_| !replica.is_leader()) else {
+                continue;
+            };
+            let rules = SourceRules::of(&state, (topic, index), replica.as_ref());
+            let retention = (Retention::of(&topic.settings), rules);
+            let ask = |query| core.admin.ask_kafka_counts(leader, query);
+            core.retention
+                .follow_counts(group, replica.as_ref(), retention, ask)
+                .await;
+        }
+    }
+}
+
+async fn lead(core: &Core, every: Duration) {
     let mut states = core.parts.controller.clone();
     let mut stopping = core.stopping();
     let mut seen = Arc::clone(&states.borrow_and_update());
@@ -53,11 +89,11 @@ pub async fn run(core: Arc<Core>, every: Duration) {
         match changed_topics {
             Some(topics) => {
                 let has_changed = |visit: &Visit<'_>| topics.contains(&visit.topic.topic_id);
-                pass(&core, &seen, has_changed).await;
+                pass(core, &seen, has_changed).await;
             }
-            None if Instant::now() < next => pass(&core, &seen, |visit| visit.has_new_tail()).await,
+            None if Instant::now() < next => pass(core, &seen, |visit| visit.has_new_tail()).await,
             None => {
-                pass(&core, &seen, |_| true).await;
+                pass(core, &seen, |_| true).await;
                 next = Instant::now() + every;
             }
         }

@@ -104,6 +104,8 @@ macro_rules! with_forwarded_calls {
                     { Box::pin(core.mirrors.verify(r, context)).await?, rights request }
                 PromoteMirrors = 113, promote_mirrors(proto v1::PromoteMirrorsRequest => proto v1::PromoteMirrorsResponse)
                     { Box::pin(core.mirrors.promote(r, context)).await?, rights request }
+                KafkaCounts = 114, kafka_counts(envelope KafkaCountQuery => envelope KafkaCounts)
+                    { core.retention.kafka_counts(&r), rights none }
                 ListSubjects = 120, list_subjects(proto v1::ListSubjectsRequest => proto v1::ListSubjectsResponse)
                     { Box::pin(core.schemas.list(r, context)).await?, rights request }
                 GetSchema = 121, get_schema(proto v1::GetSchemaRequest => proto v1::GetSchemaResponse)
@@ -239,6 +241,7 @@ mod tests {
             (111, "sealed_end", "none"),
             (112, "verify_mirrors", "request"),
             (113, "promote_mirrors", "request"),
+            (114, "kafka_counts", "none"),
             (120, "list_subjects", "request"),
             (121, "get_schema", "request"),
             (122, "find_schema", "request"),

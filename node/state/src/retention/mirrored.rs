@@ -8,6 +8,10 @@
 //! * in a compacted topic none of them count, since the source may have removed any;
 //! * records from Kafka age from the promotion.
 
+#[doc(hidden)]
+pub use super::kafka_bytes::{KafkaCount, KafkaCountQuery, KafkaCountRecord, KafkaCounts};
+
+use super::kafka_bytes::CountedLog;
 use super::{Decision, NextDeletion, Now, Retention, RetentionState, is_expired};
 use crate::{
     backend::{ReadError, Replica, SegmentSummary},
@@ -70,6 +74,19 @@ impl SourceRules {
         rules
     }
 
+    /// Whether the size limit needs Kafka's bytes, now or once it is reached.
+    fn needs_counts(&self, retention: Retention) -> bool {
+        self.counts_kafka_bytes && retention.bytes.is_some()
+    }
+
+    fn log<'a>(&self, group: GroupId, replica: &'a dyn Replica) -> CountedLog<'a> {
+        CountedLog {
+            group,
+            replica,
+            copied_end: self.copied_end,
+        }
+    }
+
     /// By base offset, what each segment counts towards the size limit.
     fn counted(
         &self,
@@ -101,14 +118,41 @@ impl RetentionState {
         turns: &crate::turns::Turns,
         until: Instant,
     ) -> bool {
-        let stored = || replica.segments().iter().map(|one| one.bytes).sum::<u64>();
-        let is_needed =
-            rules.counts_kafka_bytes && retention.bytes.is_some_and(|limit| stored() > limit);
-        !is_needed
-            || self
-                .kafka_bytes
-                .update(group, replica, rules.copied_end, turns, until)
-                .await
+        if !rules.needs_counts(retention) {
+            return true;
+        }
+        // Batches are counted while they are new and cached, but read from the bucket only when their count matters.
+        let stored = replica.segments().iter().map(|one| one.bytes).sum();
+        let from = match Some(stored) > retention.bytes {
+            true => 0,
+            false => replica.local_start(),
+        };
+        let log = rules.log(group, replica);
+        self.kafka_bytes.update(log, from, turns, until).await
+    }
+
+    /// On a follower, gets the counts that it lacks from `ask_leader`, and stores them.
+    #[doc(hidden)]
+    pub async fn follow_counts<Answer: Future<Output = Option<KafkaCounts>>>(
+        &self,
+        group: GroupId,
+        replica: &dyn Replica,
+        (retention, rules): (Retention, SourceRules),
+        ask_leader: impl FnOnce(KafkaCountQuery) -> Answer,
+    ) {
+        let log = rules.log(group, replica);
+        if rules.needs_counts(retention)
+            && let Some(query) = self.kafka_bytes.query(log).await
+            && let Some(answer) = ask_leader(query).await
+        {
+            self.kafka_bytes.learn(log, answer).await;
+        }
+    }
+
+    /// The leader's side of [`RetentionState::follow_counts`]. Uses only memory.
+    #[doc(hidden)]
+    pub fn kafka_counts(&self, query: &KafkaCountQuery) -> KafkaCounts {
+        self.kafka_bytes.answer(query)
     }
 
     /// As [`RetentionState::look`], but spares what the source would keep.
@@ -132,7 +176,7 @@ impl RetentionState {
             };
             let sizes = rules.counted(&replica.segments(), |segment| {
                 match rules.counts_kafka_bytes {
-                    true => self.kafka_bytes.bytes(group, segment),
+                    true => self.kafka_bytes.bytes(rules.log(group, replica), segment),
                     false => segment.bytes,
                 }
             });

@@ -8,6 +8,7 @@ mod describe;
 mod dry_run;
 mod give_up;
 mod history;
+mod kafka_counts;
 pub(crate) mod objects;
 mod partitions;
 mod tiering;

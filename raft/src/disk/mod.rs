@@ -283,7 +283,7 @@ impl Io {
         self.cluster.get().copied().unwrap_or_default()
     }
 
-    /// Has all journals write an index of record times beside each sealed segment, from now on. Call it only when no binary
+    /// Has all journals save an index beside each segment, from now on. Call it only when no binary
     /// that would leave those files behind can start in this directory.
     pub fn index_record_times(&self) {
         let _ = self.time_indexes.set(());

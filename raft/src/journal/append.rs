@@ -8,9 +8,10 @@ use std::sync::Arc;
 use imprint_proto::batch::{AdmittedBatch, StampedBatch};
 use imprint_proto::ids::Offset;
 
+use super::index::SegmentIndex;
 use super::log_metadata::LogMetadata;
 use super::producers::ProducerTable;
-use super::segment::{IndexEntry, Segment, SegmentName};
+use super::segment::{Segment, SegmentName};
 use super::writer::{Completion, Work};
 use super::{
     AppendError, ControlKind, Done, Journal, JournalState, LogPos, NewEntry, StoredEntry, Turn,
@@ -300,7 +301,7 @@ impl Journal {
                 term: pos.term,
             };
             let segment = Arc::new(Segment::new(&self.dir, name));
-            segment.with(|body| body.index = Some(Vec::new()));
+            segment.with(|body| body.index = Some(SegmentIndex::new(name).into()));
             let seal = shape.segments.back().cloned();
             shape.segments.push_back(Arc::clone(&segment));
             inner.write_queue.push(Work::Roll {
@@ -312,13 +313,7 @@ impl Journal {
             return;
         };
         let file_pos = active.len();
-        let spot = IndexEntry {
-            index: pos.index,
-            offset: batch.base_offset(),
-            pos: file_pos,
-            timestamp_us: batch.base_timestamp(),
-        };
-        active.with(|body| body.push(spot, batch.len()));
+        active.with(|body| body.push(&batch));
         shape.record_term_start(pos, batch.base_offset());
         shape.pointers.append(pos, Offset(batch.next_offset()));
         shape.last_timestamp_us = batch.base_timestamp();

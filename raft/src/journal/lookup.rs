@@ -1,4 +1,4 @@
-//! Finds a batch by index, offset or time, from the sparse index and a short scan of headers.
+//! Finds a batch by index, offset or time, from the segment's index and a short scan of headers.
 //!
 //! The scan checks that offsets are contiguous. Checksums are verified when a batch is read.
 
@@ -8,10 +8,28 @@ use std::sync::Arc;
 use imprint_proto::batch::{BatchHeader, BatchPrefix, PREFIX_LEN, StampedBatch};
 
 use super::config::ReadError;
+use super::index::{IndexReader, IndexRecord, NoAnswer, has_header};
 use super::integrity::damage::{BadRange, DamageKind};
-use super::segment::{IndexEntry, Seek, Segment};
+use super::segment::{Seek, Segment};
 use super::{Journal, StoredEntry};
 use crate::disk::ReadAheadBuffer;
+
+/// The batch at which a scan of headers begins.
+#[derive(Clone, Copy)]
+pub(super) struct ScanStart {
+    pub offset: u64,
+    /// Byte position in the segment file.
+    pub pos: u64,
+}
+
+impl ScanStart {
+    pub fn after(record: &IndexRecord) -> Self {
+        Self {
+            offset: record.end_offset,
+            pos: record.end_pos,
+        }
+    }
+}
 
 pub(super) struct LocatedBatch {
     /// Byte position in the segment file.
@@ -82,36 +100,40 @@ impl Journal {
     /// The offset of the first batch with a timestamp at or after `stamp_us`, or the log end offset. May block to read
     /// segments.
     pub fn offset_for_time(&self, stamp_us: u64) -> Result<u64, ReadError> {
-        let (start, segments, cuts) = {
+        let (start, mut candidates, cuts) = {
             let inner = self.inner.lock();
+            let shape = &inner.metadata;
             if let Some(found) = inner.tail_cache.offset_for_time(stamp_us) {
-                let found = found.unwrap_or(inner.metadata.next_offset());
+                let found = found.unwrap_or(shape.next_offset());
                 // The tail cache may still hold trimmed batches.
-                return Ok(found.max(inner.metadata.start_offset()));
+                return Ok(found.max(shape.start_offset()));
             }
-            (
-                inner.metadata.start_offset(),
-                inner.metadata.segments.iter().cloned().collect::<Vec<_>>(),
-                inner.metadata.truncation_count,
-            )
+            let start = shape.start_offset();
+            (start, start..shape.next_offset(), shape.truncation_count)
         };
-        let (mut low, mut high) = (0, segments.len());
-        while low < high {
-            let middle = low.midpoint(high);
-            let before = segments
-                .get(middle)
-                .map(|segment| {
-                    self.mark_damage_on_error(segment, cuts, self.first_timestamp(segment))
-                })
-                .transpose()?;
-            if before.is_some_and(|first| first < stamp_us) {
-                low = middle + 1
-            } else {
-                high = middle
+        // Bisects for the last segment that begins before the time. Retention mostly asks for a time before the first one.
+        let (mut before, mut probe) = (None, start);
+        while !candidates.is_empty() {
+            let (segment, end) = {
+                let shape = &self.inner.lock().metadata;
+                let segment = shape.segment_by_offset(probe);
+                let end = segment.as_ref().map_or(0, |it| shape.end_offset_of(it));
+                (segment, end.max(probe + 1))
+            };
+            // Without a segment, the offset was trimmed meanwhile.
+            let first = segment.as_ref().map(|segment| {
+                self.mark_damage_on_error(segment, cuts, self.first_timestamp(segment))
+            });
+            match (first.transpose()?, segment) {
+                (Some(first), Some(segment)) if first >= stamp_us => {
+                    candidates.end = segment.name.base_offset;
+                }
+                (_, segment) => (before, candidates.start) = (segment, end),
             }
+            probe = candidates.start.midpoint(candidates.end);
         }
-        let Some(segment) = low.checked_sub(1).and_then(|n| segments.get(n)) else {
-            return Ok(start);
+        let Some(segment) = &before else {
+            return Ok(start.max(self.start_offset()));
         };
         let found = self.offset_for_timestamp_in(segment, stamp_us);
         Ok(self.mark_damage_on_error(segment, cuts, found)?.max(start))
@@ -127,6 +149,7 @@ impl Journal {
             &mut ReadAheadBuffer::new(file.as_ref()),
             0,
             segment.name.base_offset,
+            0,
         )?
         .header;
         segment.with(|body| body.first_timestamp_us = Some(header.base_timestamp));
@@ -139,12 +162,12 @@ impl Journal {
         stamp_us: u64,
     ) -> Result<u64, ReadError> {
         let end = self.inner.lock().end_offset_on_disk(segment);
-        let spot = self.index_entry_before(segment, Seek::Timestamp(stamp_us))?;
+        let spot = self.scan_start(segment, Seek::Timestamp(stamp_us))?;
         let file = self.open_for_read(segment)?;
         let mut window = ReadAheadBuffer::new(file.as_ref());
         let (mut pos, mut offset) = (spot.pos, spot.offset);
         while offset < end {
-            let batch = header_at(segment, &mut window, pos, offset)?;
+            let batch = header_at(segment, &mut window, pos, offset, HEADER_READ_AHEAD_BYTES)?;
             if batch.header.base_timestamp >= stamp_us {
                 return Ok(offset);
             }
@@ -153,25 +176,48 @@ impl Journal {
         Ok(end)
     }
 
-    pub(super) fn index_entry_before(
+    /// The record of the last block that ends before `at`.
+    pub(super) fn record_before(
         &self,
         segment: &Arc<Segment>,
         at: Seek,
-    ) -> Result<IndexEntry, ReadError> {
-        let start = IndexEntry {
-            index: segment.name.first_index,
-            offset: segment.name.base_offset,
-            pos: 0,
-            timestamp_us: 0,
+    ) -> Result<IndexRecord, ReadError> {
+        let query = |index: &mut IndexReader<'_>| self.search_blocks(segment, index, at);
+        self.search_index(segment, query, || None)
+    }
+
+    fn scan_start(&self, segment: &Arc<Segment>, at: Seek) -> Result<ScanStart, ReadError> {
+        let query = |index: &mut IndexReader<'_>| {
+            Ok(ScanStart::after(&self.search_blocks(segment, index, at)?))
         };
-        // The LRU may evict the index between loading and using it, so retry.
-        for _ in 0..16 {
-            match segment.index_entry_before(at) {
-                Ok(spot) => return Ok(spot.unwrap_or(start)),
-                Err(_) => self.load_sparse_index(segment)?,
+        self.search_index(segment, query, || self.seek_in_earlier_index(segment, at))
+    }
+
+    fn search_blocks(
+        &self,
+        segment: &Arc<Segment>,
+        index: &mut IndexReader<'_>,
+        at: Seek,
+    ) -> Result<IndexRecord, NoAnswer> {
+        let blocks = match at {
+            Seek::Index(wanted) => index.count_upto(|it| it.next_index.into(), wanted.into()),
+            Seek::Offset(wanted) => index.count_upto(|it| it.end_offset.into(), wanted.into()),
+            // Strictly before: batches can share a timestamp.
+            Seek::Timestamp(wanted) => {
+                index.count_upto(|it| it.last_timestamp_us.into(), i128::from(wanted) - 1)
+            }
+        }?;
+        // The segment may have been replaced since the record was saved.
+        let nearest = blocks.saturating_sub(1);
+        if index.is_saved(nearest) {
+            let record = index.get(nearest)?;
+            let file = self.open_for_read(segment).map_err(NoAnswer::Io)?;
+            let is_marked = || self.damage.range_at(record.last_offset).is_some();
+            if !has_header(file.as_ref(), record.last_pos, record.last_header) && !is_marked() {
+                return Err(NoAnswer::Unusable);
             }
         }
-        Ok(start)
+        index.after(blocks)
     }
 
     pub(super) fn locate_index(
@@ -179,14 +225,14 @@ impl Journal {
         segment: &Arc<Segment>,
         index: u64,
     ) -> Result<LocatedBatch, ReadError> {
-        let spot = self.index_entry_before(segment, Seek::Index(index))?;
-        let mut skip = self.inner.lock().batches_between(spot, index);
+        let before = self.record_before(segment, Seek::Index(index))?;
+        let mut skip = self.inner.lock().batches_between(before.next_index, index);
         let mut enough = |_: &LocatedBatch| {
             let here = skip == 0;
             skip = skip.saturating_sub(1);
             here
         };
-        self.scan_headers_until(segment, spot, &mut enough)
+        self.scan_headers_until(segment, ScanStart::after(&before), &mut enough)
     }
 
     pub(super) fn locate_offset(
@@ -194,7 +240,16 @@ impl Journal {
         segment: &Arc<Segment>,
         offset: u64,
     ) -> Result<LocatedBatch, ReadError> {
-        let mut spot = self.index_entry_before(segment, Seek::Offset(offset))?;
+        let start = self.scan_start(segment, Seek::Offset(offset))?;
+        self.locate_offset_from(segment, start, offset)
+    }
+
+    pub(super) fn locate_offset_from(
+        &self,
+        segment: &Arc<Segment>,
+        mut spot: ScanStart,
+        offset: u64,
+    ) -> Result<LocatedBatch, ReadError> {
         if let Some((from, pos)) = self
             .damage
             .last_resume_point_before(segment.name.base_offset, offset)
@@ -222,7 +277,7 @@ impl Journal {
         if last.header.message_count == 1 && last.end() < segment.len() {
             let file = self.open_for_read(segment)?;
             let mut window = ReadAheadBuffer::new(file.as_ref());
-            if header_at(segment, &mut window, last.end(), offset).is_err() {
+            if header_at(segment, &mut window, last.end(), offset, 0).is_err() {
                 let len = usize::try_from(last.header.batch_length).map_err(io::Error::other)?;
                 let bytes = file.read_to_vec(len, last.pos)?;
                 StampedBatch::verify(bytes.into(), self.group)
@@ -255,17 +310,20 @@ impl Journal {
     fn scan_headers_until(
         &self,
         segment: &Arc<Segment>,
-        spot: IndexEntry,
+        spot: ScanStart,
         enough: &mut dyn FnMut(&LocatedBatch) -> bool,
     ) -> Result<LocatedBatch, ReadError> {
         let file = self.open_for_read(segment)?;
         let mut window = ReadAheadBuffer::new(file.as_ref());
         let (mut pos, mut offset) = (spot.pos, spot.offset);
+        // The first batch is mostly the wanted one.
+        let mut read_ahead = 0;
         loop {
-            let batch = header_at(segment, &mut window, pos, offset)?;
+            let batch = header_at(segment, &mut window, pos, offset, read_ahead)?;
             if enough(&batch) {
                 return Ok(batch);
             }
+            read_ahead = HEADER_READ_AHEAD_BYTES;
             (pos, offset) = (batch.end(), batch.next_offset);
         }
     }
@@ -291,15 +349,16 @@ pub(super) fn corruption_error(
     })
 }
 
-const HEADER_READ_AHEAD_BYTES: usize = 16 << 10;
+pub(super) const HEADER_READ_AHEAD_BYTES: usize = 16 << 10;
 
 pub(super) fn header_at(
     segment: &Segment,
     window: &mut ReadAheadBuffer<'_>,
     pos: u64,
     offset: u64,
+    read_ahead: usize,
 ) -> Result<LocatedBatch, ReadError> {
-    let bytes = window.get(pos, PREFIX_LEN, HEADER_READ_AHEAD_BYTES)?;
+    let bytes = window.get(pos, PREFIX_LEN, read_ahead)?;
     let prefix = BatchPrefix::decode_checked(bytes)
         .map_err(|e| corruption_error(segment, pos, offset, e.to_string()))?;
     prefix

@@ -16,7 +16,7 @@
 //!
 //! `pointers` and `log_metadata` are the log in memory. `scan` reads segments, `recovery` judges them at start-up, `integrity` detects
 //! corruption later, `repair` replaces it with another replica's bytes, `producers` deduplicates batches,
-//! `time_index` finds them by record time, and `history` holds a compacted partition's offsets below the first segment.
+//! `index` finds them, and `history` holds a compacted partition's offsets below the first segment.
 //!
 //! `inner` is locked briefly, and never during a callback or I/O. A segment's own locks are taken inside it. The journal must
 //! not know openraft, gRPC, or what messages mean apart from their times.
@@ -26,6 +26,7 @@ mod config;
 mod files;
 #[doc(hidden)]
 pub mod history;
+pub(crate) mod index;
 pub(crate) mod integrity;
 mod log_metadata;
 mod lookup;
@@ -35,6 +36,7 @@ pub(crate) mod position_resolver;
 pub(crate) mod producers;
 pub(crate) mod quarantine;
 mod read;
+mod read_ends;
 pub(crate) mod recovery;
 pub(crate) mod repair;
 mod roll;
@@ -172,8 +174,10 @@ pub struct Journal {
     unverified_segments: UnverifiedSegments,
     history_indexes: history::index::IndexCache,
     hashed_files: history::HashedFiles,
-    aborted_index_cache: transactions::AbortedIndexCache,
-    last_read_end: Mutex<Option<page_cache::ReadEnd>>,
+    read_ends: read_ends::ReadEnds,
+    running_hash: Mutex<Option<integrity::sealing::RunningHash>>,
+    /// Held while the producer table is saved.
+    producer_file: Mutex<()>,
     unsynced_bytes_freed: Notify,
     manifest_store: history::ManifestStore,
 }
@@ -187,7 +191,7 @@ struct JournalState {
     vote: Option<VoteRecord>,
 
     failure_reason: Option<Arc<str>>,
-    /// Offsets in the active segment whose checksums recovery did not verify, because the shutdown was clean.
+    /// Offsets in the active segment that recovery did not read, because the index covers them.
     unverified_range: Option<Range<u64>>,
 }
 
@@ -300,7 +304,7 @@ impl Journal {
             || inner.write_queue.unsynced_bytes < self.cfg.max_unsynced_bytes
     }
 
-    /// The offsets in the active segment that recovery did not verify after a clean shutdown. Later calls return `None`.
+    /// The offsets in the active segment that recovery did not read. Later calls return `None`.
     pub(crate) fn take_unverified_range(&self) -> Option<Range<u64>> {
         self.inner.lock().unverified_range.take()
     }

@@ -3,23 +3,17 @@
 use imprint_proto::batch::{BatchPrefix, PREFIX_LEN, StampedBatch};
 
 use super::Journal;
-use super::lookup::LocatedBatch;
+use super::index::IndexRecord;
+use super::lookup::{LocatedBatch, ScanStart};
 use super::read::{ReadBudget, SegmentRead};
-use super::segment::{INDEX_STEP, Seek, SegmentName};
+use super::read_ends::ReadPlace;
+use super::segment::{INDEX_STEP, Segment};
 
 /// The largest non-blocking read. Copying and verifying more would hold up other tasks for over a millisecond.
 pub(super) const MAX_NONBLOCKING_READ_BYTES: u64 = 4 << 20;
 
-/// Where the last read ended. A reader that continues there need not search from an entry of the sparse index.
-#[derive(Clone, Copy)]
-pub(super) struct ReadEnd {
-    /// The segment, the log's truncation count, and the offset.
-    key: (SegmentName, u64, u64),
-    pos: u64,
-}
-
 impl Journal {
-    /// As [`Journal::read_offsets`], if the segment is open and indexed, and its bytes are cached and valid.
+    /// As [`Journal::read_offsets`], if the segment is open, memory has the batch's place, and its bytes are cached and valid.
     pub(super) fn read_from_page_cache(
         &self,
         run: &SegmentRead,
@@ -33,18 +27,9 @@ impl Journal {
         let (file, sealed) = run
             .segment
             .with(|body| Some((body.file.clone()?, body.sealed)))?;
-        let mut spot = run
-            .segment
-            .index_entry_before(Seek::Offset(offset))
-            .ok()??;
-        let key = |offset| (run.segment.name, truncations, offset);
-        if let Some(end) = self
-            .last_read_end
-            .lock()
-            .filter(|end| end.key == key(offset))
-        {
-            (spot.offset, spot.pos) = (offset, end.pos);
-        }
+        let reader = ReadPlace::new(&run.segment, &file, truncations, offset);
+        let continued = self.read_ends.find(&reader, false);
+        let spot = continued.or_else(|| start_in_unsaved_index(&run.segment, offset))?;
         let ahead = if spot.offset == offset {
             0
         } else {
@@ -74,10 +59,22 @@ impl Journal {
         let batches = self
             .split_and_verify(&run, run.end_offset, &first, bytes)
             .ok()?;
-        *self.last_read_end.lock() = Some(ReadEnd {
-            key: key(batches.last()?.next_offset()),
-            pos: first.pos + batches.iter().map(StampedBatch::len).sum::<u64>(),
-        });
+        self.read_ends.remember(&reader, first.pos, &batches);
         Some(batches)
     }
+}
+
+/// The start of the block that holds `offset`, if the records in memory tell it.
+fn start_in_unsaved_index(segment: &Segment, offset: u64) -> Option<ScanStart> {
+    segment.with(|body| {
+        let index = body.index.as_ref()?.in_memory()?;
+        let blocks = index.unsaved.partition_point(|it| it.end_offset <= offset);
+        match blocks.checked_sub(1) {
+            Some(last) => Some(ScanStart::after(&index.unsaved[last])),
+            None if index.saved == 0 => {
+                Some(ScanStart::after(&IndexRecord::start_of(segment.name)))
+            }
+            None => None,
+        }
+    })
 }

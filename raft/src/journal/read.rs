@@ -12,7 +12,8 @@ use imprint_proto::batch::{BatchError, BatchHeader, HEADER_LEN, StampedBatch, pe
 use super::config::ReadError;
 use super::log_metadata::LogMetadata;
 use super::lookup::{LocatedBatch, corruption_error};
-use super::segment::{IndexEntry, Segment};
+use super::read_ends::ReadPlace;
+use super::segment::Segment;
 use super::{Journal, JournalState, LogPos, StoredEntry};
 
 /// The result of a client's read: whole batches that share memory with the log.
@@ -223,14 +224,10 @@ impl JournalState {
         self.metadata.end_offset_of(segment).min(unwritten)
     }
 
-    /// The number of batches from `spot` up to, but not including, the Raft index `index`.
-    pub(super) fn batches_between(&self, spot: IndexEntry, index: u64) -> u64 {
-        let controls = self
-            .metadata
-            .controls
-            .range(spot.index..index.max(spot.index))
-            .count() as u64;
-        index.saturating_sub(spot.index).saturating_sub(controls)
+    /// The number of batches from the Raft index `from` up to, but not including, `index`.
+    pub(super) fn batches_between(&self, from: u64, index: u64) -> u64 {
+        let controls = self.metadata.controls.range(from..index.max(from)).count() as u64;
+        index.saturating_sub(from).saturating_sub(controls)
     }
 
     fn check_offset_in_range(&self, offset: u64) -> Result<(), ReadError> {
@@ -446,7 +443,7 @@ impl Journal {
                 )
             };
             let read = match source {
-                ReadSource::Disk => self.read_offsets(&run, at, &budget),
+                ReadSource::Disk => self.read_offsets(&run, at, cuts, &budget),
                 ReadSource::PageCache => Ok(self
                     .read_from_page_cache(&run, at, cuts, &budget)
                     .ok_or(io::Error::from(io::ErrorKind::WouldBlock))?),
@@ -488,11 +485,21 @@ impl Journal {
         &self,
         run: &SegmentRead,
         offset: u64,
+        truncations: u64,
         budget: &ReadBudget,
     ) -> Result<Vec<StampedBatch>, ReadError> {
+        self.next_damaged_offset(offset)?;
+        let file = self.open_for_read(&run.segment)?;
+        let reader = ReadPlace::new(&run.segment, &file, truncations, offset);
+        let located = match self.read_ends.find(&reader, true) {
+            Some(start) => self.locate_offset_from(&run.segment, start, offset)?,
+            None => self.locate_offset(&run.segment, offset)?,
+        };
+        // Building the index may have marked damage.
         let below = self.next_damaged_offset(offset)?;
-        let located = self.locate_offset(&run.segment, offset)?;
-        self.read_within_budget(run, below, &located, budget)
+        let batches = self.read_within_budget(run, below, &located, budget)?;
+        self.read_ends.remember(&reader, located.pos, &batches);
+        Ok(batches)
     }
 
     /// As [`Journal::read_batches_from`], but avoids reading what `budget` would discard; empty if that is the first batch.

@@ -1,29 +1,26 @@
 //! A segment file and its metadata in memory.
 //!
 //! A segment holds batches back to back. Its name gives the offset, index and term of the first batch. Only the last segment of
-//! a log is written; it may end in preallocated zeros, which sealing removes. The index is sparse: an entry for the first batch
-//! and for each that is [`INDEX_STEP`] or [`INDEX_STEP_ENTRIES`] after the last entry. A sealed segment's file and index are loaded
-//! when it is read, and may be evicted again.
+//! a log is written; it may end in preallocated zeros, which sealing removes. A sealed segment's file is opened
+//! when it is read, and may be closed again. [`super::index`] finds its batches.
 //!
 //! # What does a cold segment cost?
 //!
 //! A log may have tens of thousands of segments, so one that is not in use keeps no path, file, index or other heap data. It
 //! takes at most 200 bytes, including its slot in the log's list. A test checks that figure.
 
-use std::mem::size_of;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use imprint_proto::batch::StampedBatch;
 use parking_lot::Mutex;
 
+use super::index::IndexState;
 use crate::disk::{Cooling, Disk, DiskFile};
 
-/// A batch this many bytes after the last entry of the sparse index gets an entry. A lookup scans at most this far, plus one batch.
+/// The size at which a block of an index ends. A lookup scans at most this far, plus one batch.
 pub const INDEX_STEP: u64 = 64 << 10;
-/// A batch this many Raft indexes after the last index entry also gets an entry, however few bytes lie between. This bounds the
-/// control entries that a lookup has to count.
-pub const INDEX_STEP_ENTRIES: u64 = 4_096;
 
 /// A segment's file name, parsed: the offset, index and term of its first batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,9 +63,9 @@ impl SegmentName {
     }
 }
 
-/// An entry of the sparse index: the location of one batch.
+/// The location of one batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct IndexEntry {
+pub struct BatchLocation {
     /// Raft index.
     pub index: u64,
     /// Offset of the first message.
@@ -89,10 +86,10 @@ pub struct Segment {
     pub(super) preallocation: Mutex<Preallocation>,
     lru_position: AtomicU64,
     /// Held while the segment's sidecar files are written or removed. The value counts changes to the segment file other than
-    /// appends. Taken before any other lock.
+    /// appends. Taken after `index_scan`, and before any other lock.
     pub(super) sidecar_lock: Mutex<u32>,
-    /// Held while a search rebuilds the index of record times. Never waited for.
-    pub(super) time_index_rebuild: Mutex<()>,
+    /// Held while the index is loaded or rebuilt, so that concurrent searches scan once.
+    pub(super) index_scan: Mutex<()>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -102,8 +99,8 @@ pub struct SegmentState {
     /// Timestamp of the first batch, if known.
     pub first_timestamp_us: Option<u64>,
 
-    /// The sparse index; `None` while it is not loaded.
-    pub index: Option<Vec<IndexEntry>>,
+    /// `None` until the index is built, or compared with the segment.
+    pub index: Option<IndexState>,
     /// Open while the segment is active or in the LRU of open files.
     pub file: Option<Arc<dyn DiskFile>>,
     /// Whether the segment is closed to writes.
@@ -140,7 +137,7 @@ impl Segment {
             preallocation: Mutex::new(Preallocation::default()),
             lru_position: AtomicU64::new(0),
             sidecar_lock: Mutex::default(),
-            time_index_rebuild: Mutex::default(),
+            index_scan: Mutex::default(),
         }
     }
 
@@ -157,20 +154,6 @@ impl Segment {
     pub fn len(&self) -> u64 {
         self.state.lock().len
     }
-
-    /// The index entry from which to scan for `at`: the last one at or before an index or offset, or the last one before a
-    /// time.
-    pub fn index_entry_before(&self, at: Seek) -> Result<Option<IndexEntry>, NotLoaded> {
-        let body = self.state.lock();
-        let index = body.index.as_ref().ok_or(NotLoaded)?;
-        let behind = match at {
-            Seek::Index(wanted) => index.partition_point(|spot| spot.index <= wanted),
-            Seek::Offset(wanted) => index.partition_point(|spot| spot.offset <= wanted),
-            // Strictly before: batches can share a timestamp, so the first match may precede an entry with that timestamp.
-            Seek::Timestamp(wanted) => index.partition_point(|spot| spot.timestamp_us < wanted),
-        };
-        Ok(behind.checked_sub(1).and_then(|at| index.get(at)).copied())
-    }
 }
 
 /// Eviction from the LRU closes only a sealed segment. The active one stays open for the writer.
@@ -183,13 +166,13 @@ impl Cooling for Segment {
         self.with(|body| {
             if body.sealed {
                 body.file = None;
-                body.index = None;
+                body.index.take_if(|index| index.in_memory().is_some());
             }
         });
     }
 }
 
-/// The key of a lookup in the sparse index.
+/// The key of a lookup in the index.
 #[derive(Debug, Clone, Copy)]
 pub enum Seek {
     /// Raft index.
@@ -199,44 +182,18 @@ pub enum Seek {
     Timestamp(u64),
 }
 
-/// The segment's index has to be loaded first.
-#[derive(Debug, Clone, Copy)]
-pub struct NotLoaded;
-
 impl SegmentState {
     pub fn index_bytes(&self) -> u64 {
-        let spots = self.index.as_ref().map_or(0, Vec::capacity);
-        spots as u64 * size_of::<IndexEntry>() as u64
+        let index = self.index.as_ref().and_then(IndexState::in_memory);
+        index.map_or(0, |index| index.memory_bytes())
     }
 
     /// Adds a batch at the end.
-    pub fn push(&mut self, spot: IndexEntry, batch_len: u64) {
+    pub fn push(&mut self, batch: &StampedBatch) {
         if self.len == 0 {
-            self.first_timestamp_us = Some(spot.timestamp_us);
+            self.first_timestamp_us = Some(batch.base_timestamp());
         }
-        self.len = spot.pos + batch_len;
-        if let Some(index) = self.index.as_mut() {
-            index_push(index, spot);
-        }
-    }
-
-    /// Drops the batches at and after byte `len` from the length and the index.
-    pub fn truncate(&mut self, len: u64) {
-        self.len = len;
-        if let Some(index) = self.index.as_mut() {
-            index.truncate(index.partition_point(|spot| spot.pos < len));
-        }
-    }
-}
-
-/// Adds a batch to a sparse index if it is far enough from the last one in it.
-pub fn index_push(index: &mut Vec<IndexEntry>, spot: IndexEntry) {
-    let far = index.last().is_none_or(|last| {
-        spot.pos.saturating_sub(last.pos) >= INDEX_STEP
-            || spot.index.saturating_sub(last.index) >= INDEX_STEP_ENTRIES
-    });
-    if far {
-        index.push(spot);
+        self.len += batch.len();
     }
 }
 

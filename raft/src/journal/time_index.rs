@@ -1,40 +1,21 @@
-//! `NAME.seg.idx`: the highest record time in each block of a sealed segment.
+//! Searches by record time.
 //!
-//! Record times are the producers' and in no order, so a search takes the first segment, then the first block, whose maximum
-//! reaches its target, and reads only that block. Each block has its own maximum: a running one would be wrong after a trim.
-//!
-//! The file is a [`TimeSummary`], then [`TimeBlocks`], so that skipping a whole segment reads a few bytes. Both carry the
-//! segment's hash, and count only while its digest has the same one. Every full check of the segment writes the file if it is
-//! missing or differs, and a search that finds no usable one rebuilds it.
+//! Record times are the producers' and in no order, so a search takes the first file, then the first block, whose maximum reaches
+//! its target, and reads only that block. Segments have these maxima in their [index](super::index), and history files in
+//! [`TimeBlock`]s.
 
 use std::ops::Range;
-use std::sync::Arc;
 
-use bytes::Bytes;
-use imprint_proto::batch::{StampedBatch, split_batches};
-use imprint_proto::envelope;
+use imprint_proto::batch::StampedBatch;
 use imprint_proto::kafka::max_timestamp;
 
 use super::Journal;
-use super::integrity::damage::Sidecar;
-use super::integrity::digest::SealedDigest;
+use super::index::{IndexReader, IndexRecord, NoAnswer};
 use super::read::StampedRead;
-use super::segment::{INDEX_STEP, Segment};
-use crate::disk::{OpenMode, read_if_file, replace_file};
+use super::segment::INDEX_STEP;
 
 /// The maximum of a batch whose times can't be read. A segment that has one is searched without its index.
 pub(super) const UNKNOWN: i64 = i64::MAX;
-
-imprint_proto::envelope! {
-    /// The start of an index file.
-    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-    pub(crate) struct TimeSummary: version 0, compat 0 {
-        /// The hash in the segment's digest.
-        xxh3: u64,
-        /// The highest record time in the segment, in milliseconds.
-        max_time_ms: i64,
-    }
-}
 
 imprint_proto::envelope! {
     /// The batches that begin less than [`INDEX_STEP`] after a first one.
@@ -51,7 +32,7 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// The rest of an index file.
+    /// The blocks of one file.
     #[derive(Debug, Clone, Default, PartialEq, Eq)]
     pub(crate) struct TimeBlocks: version 0, compat 0 {
         /// The hash in the segment's digest.
@@ -62,10 +43,6 @@ imprint_proto::envelope! {
 
 impl TimeBlocks {
     /// Adds the segment's next batch, which is at byte `pos`.
-    pub(super) fn push(&mut self, pos: u64, batch: &StampedBatch) {
-        self.push_cutting(pos, batch, false);
-    }
-
     /// With `starts_block`, the batch begins a block even if the last one has room.
     pub(super) fn push_cutting(&mut self, pos: u64, batch: &StampedBatch, starts_block: bool) {
         let max_time_ms = max_timestamp(batch).unwrap_or(UNKNOWN);
@@ -79,13 +56,6 @@ impl TimeBlocks {
                 stamp_us: batch.base_timestamp(),
                 max_time_ms,
             }),
-        }
-    }
-
-    fn summary(&self) -> TimeSummary {
-        TimeSummary {
-            xxh3: self.xxh3,
-            max_time_ms: self.max_time_ms(),
         }
     }
 
@@ -114,6 +84,16 @@ impl Block {
             stamp_us: block.stamp_us,
             max_time_ms: block.max_time_ms,
         })
+    }
+
+    /// The batches between two records of a segment's index.
+    fn between(before: &IndexRecord, last: &IndexRecord, max_time_ms: i64) -> Self {
+        Self {
+            offsets: before.end_offset..last.end_offset,
+            bytes: before.end_pos..last.end_pos,
+            stamp_us: before.last_timestamp_us,
+            max_time_ms,
+        }
     }
 
     fn len(&self) -> u64 {
@@ -194,6 +174,40 @@ impl TimeSearch {
         }
         (step, None)
     }
+
+    /// As [`TimeSearch::skip_blocks`], for a segment's index. `None` if that has nothing to say about the first offset.
+    fn skip_records(
+        &self,
+        index: &mut IndexReader<'_>,
+    ) -> Result<Option<(TimeStep, Option<Block>)>, NoAnswer> {
+        let end_offset = |record: &IndexRecord| record.end_offset.into();
+        let mut next = index.count_upto(end_offset, self.offsets.start.into())?;
+        if next == index.len() || index.after(index.len())?.max_time_ms == UNKNOWN {
+            return Ok(None);
+        }
+        let mut before = index.after(next)?;
+        let mut below_target = index.count_upto(end_offset, self.offsets.end.into())?;
+        if let Some(target) = self.target_ms {
+            let limit = i128::from(target) - 1;
+            below_target = below_target.min(index.count_upto(|it| it.max_time_ms.into(), limit)?);
+        }
+        // If the running maximum rises, it is that of the blocks between, and they are skipped as one.
+        let far = index.after(below_target)?;
+        let mut joined = None;
+        if before.end_offset == self.offsets.start && far.max_time_ms > before.max_time_ms {
+            joined = Some(Block::between(&before, &far, far.max_time_ms));
+            (next, before) = (below_target, far);
+        }
+        let mut failure = None;
+        let rest = (next..index.len()).map_while(|number| {
+            let record = index.get(number).map_err(|e| failure = Some(e)).ok()?;
+            let block = Block::between(&before, &record, record.block_max_time_ms);
+            before = record;
+            (block.offsets.start < self.offsets.end).then_some(block)
+        });
+        let step = self.skip_blocks(joined.into_iter().chain(rest));
+        failure.map_or(Ok(Some(step)), Err)
+    }
 }
 
 impl Journal {
@@ -201,123 +215,35 @@ impl Journal {
     /// that are wholly inside `offsets` and below the target, if there is one, and reads the next block unless it exceeds
     /// `max_bytes`. Blocks.
     ///
-    /// `None` if the segment has no usable index: it is active, damaged or without a digest, or another search is rebuilding
-    /// the index. The caller then reads its batches.
+    /// `None` if the segment is damaged, or its index does not reach that far. The caller then reads its batches.
     pub fn step_by_record_time(
         &self,
         offsets: Range<u64>,
         target_ms: Option<i64>,
         max_bytes: u64,
     ) -> Option<TimeStep> {
-        let (segment, digest) = self.indexable_segment(offsets.start)?;
+        let (segment, cuts) = {
+            let shape = &self.inner.lock().metadata;
+            let kept = (shape.start_offset()..shape.next_offset()).contains(&offsets.start);
+            let segment = shape.segment_by_offset(offsets.start).filter(|_| kept)?;
+            (segment, shape.truncation_count)
+        };
+        let is_intact = || self.damage.of_segment(segment.name.base_offset).is_empty();
+        if self.damage.range_at(offsets.start).is_some() || !is_intact() {
+            return None;
+        }
         let search = TimeSearch {
             offsets,
             target_ms,
             max_bytes,
         };
-        if let Some(TimeSummary { max_time_ms, .. }) = self.load_time_summary(&segment, &digest) {
-            if max_time_ms == UNKNOWN {
-                return None;
-            }
-            let whole = digest.base_offset..digest.end_offset;
-            if let Some(step) = search.skip_file(whole, digest.bytes, max_time_ms) {
-                return Some(step);
-            }
-        }
-        let index = self
-            .load_time_blocks(&segment, &digest)
-            .or_else(|| self.rebuild_time_index(&segment, &digest))
-            .filter(|index| index.max_time_ms() != UNKNOWN)?;
-        let blocks = Block::all(&index.blocks, digest.end_offset, digest.bytes);
-        let (mut step, block) = search.skip_blocks(blocks);
+        let earlier = || self.step_in_earlier_index(&segment, &search).map(Some);
+        let found = self.search_index(&segment, |index| search.skip_records(index), earlier);
+        let (mut step, block) = self.mark_damage_on_error(&segment, cuts, found).ok()??;
         if let Some(block) = block {
-            let Some(batches) = self.read_block(&segment, &block) else {
-                self.recheck_segment(digest.base_offset);
-                return None;
-            };
-            step.block = StampedRead::of(&self.inner.lock().metadata, block.offsets.start, batches);
+            let read = self.read_stamped(step.skipped_to, block.offsets.end, block.len());
+            step.block = read.ok()?;
         }
-        Some(step)
-    }
-
-    /// The sealed, undamaged segment that holds `offset`, and its digest.
-    fn indexable_segment(&self, offset: u64) -> Option<(Arc<Segment>, SealedDigest)> {
-        let segment = {
-            let shape = &self.inner.lock().metadata;
-            let kept = offset >= shape.start_offset();
-            shape.segment_by_offset(offset).filter(|_| kept)?
-        };
-        let damaged = !self.damage.of_segment(segment.name.base_offset).is_empty();
-        if damaged || !segment.with(|body| body.sealed) {
-            return None;
-        }
-        let digest = self.stored_digest(&segment, self.sealed_end_offset(&segment))?;
-        (offset < digest.end_offset).then_some((segment, digest))
-    }
-
-    fn load_time_summary(&self, segment: &Segment, digest: &SealedDigest) -> Option<TimeSummary> {
-        let path = Sidecar::TimeIndex.path(&segment.path());
-        let len = envelope::encode_checked(&TimeSummary::default()).len();
-        let file = self.io.disk.open(&path, OpenMode::Read).ok()?;
-        let front = file.read_to_vec(len, 0).ok()?;
-        let summary: TimeSummary = envelope::decode_checked(front.into()).ok()?;
-        (summary.xxh3 == digest.xxh3).then_some(summary)
-    }
-
-    fn load_time_blocks(&self, segment: &Segment, digest: &SealedDigest) -> Option<TimeBlocks> {
-        let path = Sidecar::TimeIndex.path(&segment.path());
-        let bytes = read_if_file(self.io.disk.as_ref(), &path).ok()??;
-        let (summary, rest): (TimeSummary, _) = envelope::decode_checked_prefix(bytes).ok()?;
-        let index: TimeBlocks = envelope::decode_checked(rest).ok()?;
-        (index.xxh3 == digest.xxh3 && index.summary() == summary).then_some(index)
-    }
-
-    /// Checks the whole segment, which writes its index or marks its damage. That continues when a search is cancelled, so
-    /// its retries must not start further checks.
-    fn rebuild_time_index(&self, segment: &Segment, digest: &SealedDigest) -> Option<TimeBlocks> {
-        if !self.io.indexes_record_times() || self.io.space.is_full() {
-            return None;
-        }
-        let _rebuilding = segment.time_index_rebuild.try_lock()?;
-        self.load_time_blocks(segment, digest).or_else(|| {
-            let index = self.check_for_times(digest.base_offset).ok()?;
-            index.filter(|index| index.xxh3 == digest.xxh3)
-        })
-    }
-
-    /// Reads and verifies a block; `None` if it is unreadable or not what the index describes.
-    fn read_block(&self, segment: &Arc<Segment>, block: &Block) -> Option<Vec<StampedBatch>> {
-        let file = self.open_for_read(segment).ok()?;
-        let bytes = file.read_to_vec(usize::try_from(block.len()).ok()?, block.bytes.start);
-        let (mut batches, mut offset) = (Vec::new(), block.offsets.start);
-        for batch in split_batches(Bytes::from(bytes.ok()?)) {
-            let batch = StampedBatch::verify(batch.ok()?, self.group).ok()?;
-            batch.verify_chain(offset, block.stamp_us).ok()?;
-            offset = batch.next_offset();
-            batches.push(batch);
-        }
-        let first_stamp_us = batches.first()?.base_timestamp();
-        ((first_stamp_us, offset) == (block.stamp_us, block.offsets.end)).then_some(batches)
-    }
-
-    /// Writes the index of a segment that was intact at `version`, unless the file has it already. A failure is only logged,
-    /// since the index can be rebuilt.
-    pub(super) fn save_time_index(&self, segment: &Segment, version: u32, index: &TimeBlocks) {
-        let current = segment.sidecar_lock.lock();
-        let is_current = *current == version && self.has_segment(segment.name.base_offset);
-        if !is_current || self.io.space.is_full() {
-            return;
-        }
-        let path = Sidecar::TimeIndex.path(&segment.path());
-        let summary = envelope::encode_checked(&index.summary());
-        let bytes = [summary, envelope::encode_checked(index)].concat();
-        let disk = self.io.disk.as_ref();
-        let saved = match read_if_file(disk, &path) {
-            Ok(Some(stored)) if stored == bytes => Ok(()),
-            _ => replace_file(disk, &path, &[&bytes]),
-        };
-        if let Err(error) = saved {
-            tracing::warn!(path = %path.display(), %error, "the index of record times could not be saved");
-        }
+        is_intact().then_some(step)
     }
 }

@@ -1,26 +1,17 @@
 //! Committed reads: the last stable offset and the index of aborted transactions. The rules for appends are in `producers`.
 //!
-//! An abort marker names its transaction's first offset, so the index is a function of the log. It is built per segment when a
-//! read first needs it, from committed batches only, and kept in `SEGMENT.aborted` once the segment is complete. A missing or
-//! corrupt file is rebuilt, and a damaged segment fails the read. A read after the last abort needs no index.
+//! An abort marker names its transaction's first offset, and has a record in its segment's [index](super::index). Batches that the
+//! index does not cover are scanned, and damage there fails the read. A read after the last abort needs neither.
 
-use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::Arc;
 
 use imprint_proto::batch::{AdmittedBatch, StampedBatch, Ticket};
-use imprint_proto::envelope;
-use parking_lot::Mutex;
 
-use super::integrity::damage::Sidecar;
-use super::segment::Segment;
-use super::{Journal, ProducerState, ReadError};
-use crate::disk::{ClusterMark, read_if_file, replace_file};
+use super::index::{IndexReader, NoAnswer};
+use super::{DamageKind, Journal, ProducerState, ReadError};
 
-/// How many segments' indexes of aborted transactions are cached in memory.
-const MAX_CACHED_INDEXES: usize = 4;
-/// Bytes read at a time to build an index.
-const SCAN_CHUNK_BYTES: u64 = 4 << 20;
+/// Bytes read at a time where there is no index.
+const SCAN_CHUNK_BYTES: u64 = 1 << 20;
 
 imprint_proto::envelope! {
     /// An aborted transaction: the producer's batches from `first_offset` up to the marker at `marker_offset`.
@@ -32,24 +23,6 @@ imprint_proto::envelope! {
         marker_offset: u64,
     }
 }
-
-imprint_proto::envelope! {
-    /// The abort markers at offsets `from..upto` of one segment.
-    #[derive(Debug, Clone, Default, PartialEq, Eq)]
-    pub(crate) struct AbortedIndex: version 0, compat 0 {
-        /// A [`ClusterMark`].
-        cluster: u64,
-        group: u64,
-        from: u64,
-        upto: u64,
-        /// The last stable offset after the last marker: no later marker ends a transaction that began below it.
-        stable_offset: u64,
-        aborted: Vec<AbortedRange>,
-    }
-}
-
-/// An LRU cache of indexes, keyed by their segment's base offset. The most recently used is last.
-pub(super) type AbortedIndexCache = Mutex<VecDeque<(u64, Arc<AbortedIndex>)>>;
 
 impl AbortedRange {
     /// `None` unless `batch` is a marker that aborts messages in this partition.
@@ -63,22 +36,62 @@ impl AbortedRange {
     }
 }
 
-impl AbortedIndex {
-    fn push(&mut self, batch: &StampedBatch) {
-        self.upto = batch.next_offset();
-        let Some(marker) = batch.marker() else { return };
-        self.stable_offset = marker.stable_offset;
-        self.aborted.extend(AbortedRange::ended_by(batch));
+/// A search of the markers for the aborted transactions that began below `below`.
+struct AbortSearch {
+    below: u64,
+    /// The offsets whose markers are still to be examined.
+    markers: Range<u64>,
+    found: Vec<AbortedRange>,
+}
+
+impl AbortSearch {
+    /// Advances to `next_offset`, past a marker after which the last stable offset is `stable_offset`.
+    fn pass(&mut self, abort: Option<AbortedRange>, stable_offset: u64, next_offset: u64) {
+        let overlapping = abort.filter(|abort| abort.first_offset < self.below);
+        self.found.extend(overlapping);
+        self.markers.start = match stable_offset >= self.below {
+            // No later marker ends a transaction that began below the last stable offset.
+            true => self.markers.end,
+            false => self.markers.start.max(next_offset),
+        };
     }
 
-    fn overlapping(&self, offsets: Range<u64>) -> impl Iterator<Item = AbortedRange> {
-        let first = self
-            .aborted
-            .partition_point(|range| range.marker_offset < offsets.start);
-        self.aborted[first..]
-            .iter()
-            .copied()
-            .filter(move |range| range.first_offset < offsets.end)
+    fn scan(&mut self, batches: &[StampedBatch]) {
+        for batch in batches {
+            if self.markers.is_empty() {
+                break;
+            }
+            let stable_offset = batch.marker().map_or(0, |marker| marker.stable_offset);
+            let abort = AbortedRange::ended_by(batch);
+            self.pass(abort, stable_offset, batch.next_offset());
+        }
+    }
+
+    /// This search's continuation through one segment's index, with only what it finds there.
+    fn through(&self, index: &mut IndexReader<'_>) -> Result<Self, NoAnswer> {
+        let mut search = Self {
+            markers: self.markers.clone(),
+            found: Vec::new(),
+            ..*self
+        };
+        let before = index.count_upto(|it| it.end_offset.into(), self.markers.start.into())?;
+        let mut record = index.after(before)?;
+        while !search.markers.is_empty() {
+            let next = index.count_upto(|it| it.aborts.into(), record.aborts.into())?;
+            if next == index.len() {
+                record = index.after(next)?;
+                search.pass(None, record.stable_offset, record.end_offset);
+                break;
+            }
+            record = index.get(next)?;
+            let abort = (record.last_offset < self.markers.end).then_some(AbortedRange {
+                producer_id: record.aborted_producer,
+                first_offset: record.aborted_from,
+                marker_offset: record.last_offset,
+            });
+            search.pass(abort, record.stable_offset, record.end_offset);
+        }
+        Ok(search)
     }
 }
 
@@ -134,23 +147,24 @@ impl Journal {
         self.inner.lock().producers.producer_states()
     }
 
+    fn abort_search(&self, offsets: Range<u64>) -> AbortSearch {
+        let end = self.inner.lock().producers.last_abort_end_offset();
+        AbortSearch {
+            below: offsets.end,
+            markers: offsets.start..end,
+            found: Vec::new(),
+        }
+    }
+
     /// As [`Journal::aborted`], but returns `None` if that would need a disk read. Never blocks.
     pub fn aborted_cached(&self, offsets: Range<u64>) -> Option<Vec<AbortedRange>> {
-        let end = self.inner.lock().producers.last_abort_end_offset();
-        if offsets.is_empty() || offsets.start >= end {
+        let mut search = self.abort_search(offsets.clone());
+        if offsets.is_empty() || search.markers.is_empty() {
             return Some(Vec::new());
         }
-        let mut index = AbortedIndex::default();
-        for batch in &self
-            .read_stamped_cached(offsets.start, end, u64::MAX)?
-            .batches
-        {
-            index.push(batch);
-            if index.stable_offset >= offsets.end || index.upto >= end {
-                return Some(index.overlapping(offsets).collect());
-            }
-        }
-        None
+        let read = self.read_stamped_cached(offsets.start, search.markers.end, u64::MAX)?;
+        search.scan(&read.batches);
+        search.markers.is_empty().then_some(search.found)
     }
 
     /// The aborted transactions that overlap `offsets`, which lie below the last stable offset. Blocks.
@@ -158,23 +172,16 @@ impl Journal {
     /// # Errors
     /// The offsets were trimmed, or a marker may lie in a damaged range.
     pub fn aborted(&self, offsets: Range<u64>) -> Result<Vec<AbortedRange>, ReadError> {
-        let end = self.inner.lock().producers.last_abort_end_offset();
-        let (mut found, mut at) = (Vec::new(), offsets.start);
-        while at < end {
-            let index = self.aborted_index(at, end)?;
-            found.extend(index.overlapping(at..offsets.end));
-            if index.stable_offset >= offsets.end {
-                break;
-            }
-            at = index.upto;
+        let mut search = self.abort_search(offsets);
+        while !search.markers.is_empty() {
+            self.search_segment_for_aborts(&mut search)?;
         }
-        Ok(found)
+        Ok(search.found)
     }
 
-    /// The index of the segment that holds `offset`. It covers from `offset` to the segment's end or `committed`, whichever is
-    /// lower.
-    fn aborted_index(&self, offset: u64, committed: u64) -> Result<Arc<AbortedIndex>, ReadError> {
-        let (segment, segment_end) = {
+    fn search_segment_for_aborts(&self, search: &mut AbortSearch) -> Result<(), ReadError> {
+        let offset = search.markers.start;
+        let (segment, segment_end, cuts) = {
             let shape = &self.inner.lock().metadata;
             let (start, end) = (shape.start_offset(), shape.next_offset());
             let segment = shape.segment_by_offset(offset).filter(|_| offset >= start);
@@ -183,92 +190,25 @@ impl Journal {
             if offset >= segment_end {
                 return Err(ReadError::AboveEnd { offset, start, end });
             }
-            (segment, segment_end)
+            (segment, segment_end, shape.truncation_count)
         };
-        let (base, version) = (segment.name.base_offset, *segment.sidecar_lock.lock());
-        let cached = self
-            .aborted_index_cache
-            .lock()
-            .iter()
-            .find(|(known, _)| *known == base)
-            .cloned();
-        let known = cached
-            .map(|(_, index)| index)
-            .or_else(|| self.load_aborted_index(&segment, segment_end));
-        let mut index = known
-            .filter(|index| index.from <= offset)
-            .unwrap_or_else(|| {
-                Arc::new(AbortedIndex {
-                    cluster: self.io.cluster().0,
-                    group: self.group,
-                    from: base,
-                    upto: base,
-                    ..AbortedIndex::default()
-                })
-            });
-        let upto = segment_end.min(committed);
-        if index.upto < upto {
-            self.extend_aborted_index(Arc::make_mut(&mut index), offset..upto)?;
-            if segment_end < committed {
-                self.save_aborted_index(&segment, version, &index);
-            }
+        let marks = self.damage.of_segment(segment.name.base_offset);
+        if marks.iter().all(|range| range.kind != DamageKind::Foreign) {
+            let indexed = self.search_index(&segment, |index| search.through(index), || None);
+            let indexed = self.mark_damage_on_error(&segment, cuts, indexed)?;
+            search.markers = indexed.markers;
+            search.found.extend(indexed.found);
         }
-        let mut cache = self.aborted_index_cache.lock();
-        cache.retain(|(known, _)| *known != base);
-        cache.push_back((base, Arc::clone(&index)));
-        if cache.len() > MAX_CACHED_INDEXES {
-            cache.pop_front();
-        }
-        Ok(index)
-    }
-
-    fn extend_aborted_index(
-        &self,
-        index: &mut AbortedIndex,
-        needed: Range<u64>,
-    ) -> Result<(), ReadError> {
-        while index.upto < needed.end {
-            match self.read_stamped(index.upto, needed.end, SCAN_CHUNK_BYTES) {
-                Ok(read) if read.batches.is_empty() => {
-                    let text = format!(
-                        "no batch ends between offsets {} and {}",
-                        index.upto, needed.end
-                    );
-                    return Err(std::io::Error::other(text).into());
-                }
-                Ok(read) => read.batches.iter().for_each(|batch| index.push(batch)),
-                // The trimmed or damaged range is before the offsets that this read needs, so skip it.
-                Err(_) if index.upto < needed.start => {
-                    (index.from, index.upto) = (needed.start, needed.start)
-                }
-                Err(error) => return Err(error),
+        let end = segment_end.min(search.markers.end);
+        while search.markers.start < end {
+            let from = search.markers.start;
+            let read = self.read_stamped(from, end, SCAN_CHUNK_BYTES)?;
+            if read.batches.is_empty() {
+                let text = format!("no batch ends between offsets {from} and {end}");
+                return Err(std::io::Error::other(text).into());
             }
+            search.scan(&read.batches);
         }
         Ok(())
-    }
-
-    fn load_aborted_index(&self, segment: &Segment, end: u64) -> Option<Arc<AbortedIndex>> {
-        let path = Sidecar::AbortedIndex.path(&segment.path());
-        let bytes = read_if_file(self.io.disk.as_ref(), &path).ok()??;
-        let index: AbortedIndex = envelope::decode_checked(bytes).ok()?;
-        let fits = (index.group, index.upto) == (self.group, end)
-            && self.io.cluster().agrees(ClusterMark(index.cluster));
-        fits.then(|| Arc::new(index))
-    }
-
-    /// Saves the index as a sidecar. A failure is only logged, since the index can be rebuilt.
-    fn save_aborted_index(&self, segment: &Segment, version: u32, index: &AbortedIndex) {
-        let current = segment.sidecar_lock.lock();
-        if *current != version || self.io.space.is_full() {
-            return;
-        }
-        let path = Sidecar::AbortedIndex.path(&segment.path());
-        if let Err(error) = replace_file(
-            self.io.disk.as_ref(),
-            &path,
-            &[&envelope::encode_checked(index)],
-        ) {
-            tracing::warn!(path = %path.display(), %error, "the index of aborted transactions could not be saved");
-        }
     }
 }

@@ -79,13 +79,14 @@ impl Journal {
     }
 
     /// Refuses further work, waits for earlier appends and for background jobs, and records a clean shutdown, which lets the
-    /// next start skip verifying the active segment's checksums. Does nothing more if the journal is closed already.
+    /// next start skip syncing the active segment. Does nothing more if the journal is closed already.
     pub async fn close(self: &Arc<Self>) -> io::Result<()> {
         let mut closed = Ok(());
         if let Ok(_admission) = self.owner.admit(gate::Work::Log) {
             self.owner.begin_close();
             let plan = Work::Plan(Box::new(|journal| {
                 journal.owner.wal().checkpoint_group(journal.group)?;
+                journal.save_active_index(true);
                 Ok(journal.plan_close())
             }));
             let work = vec![Self::relink_work(), plan];
@@ -163,7 +164,7 @@ impl Journal {
             );
         }
         if let Some(segment) = &kept {
-            segment.with(|body| body.truncate(len));
+            segment.with(|body| body.len = len);
         }
         let from_index = keep.map_or(0, |pos| pos.index + 1);
         let cut = PendingCut {
@@ -211,7 +212,8 @@ impl Journal {
         file.set_len(len)?;
         (extent.claimed_end, extent.zeroed_end, extent.stopped) = (len, len, false);
         drop(extent);
-        file.sync_all()
+        file.sync_all()?;
+        self.truncate_index(segment)
     }
 
     /// Makes the deletion of these segments durable. With history, their copies in the write-ahead log go too, since

@@ -156,6 +156,7 @@ fn a_new_segments_name_is_synced_before_its_first_batch_and_after_the_old_one() 
     let calls: Vec<_> = seen
         .lock()
         .iter()
+        .filter(|(_, path)| path.extension().is_none_or(|end| end != "idx"))
         .map(|(call, _)| *call)
         .filter(|call| !matches!(call, Call::Read | Call::Open))
         .collect();

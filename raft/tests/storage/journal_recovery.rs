@@ -503,7 +503,7 @@ fn ap_a_start_records_the_synced_offset_that_it_finds() {
 }
 
 #[test]
-fn ap_a_header_whose_checksum_was_not_verified_is_not_recorded() {
+fn ap_a_start_after_a_clean_stop_verifies_the_header_that_it_records() {
     let disk = SimDisk::new();
     let storage = open_sim(&disk, one_segment());
     append_ok(&storage.journal, vec![blank(1, 0), admit(1, 1, 2)]);
@@ -511,8 +511,7 @@ fn ap_a_header_whose_checksum_was_not_verified_is_not_recorded() {
     // As an earlier release left a replica that had returned.
     storage.state.note_synced(GROUP, 0, None);
     storage.state.flush_lazy();
-    let storage = reopen(&disk, storage).unwrap();
-    storage.state.flush_lazy();
-    let marks = storage.state.group(GROUP).unwrap().marks;
-    assert_eq!((marks.synced_offset, marks.last_header), (3, None));
+    // The origin timestamp, which only the checksum covers.
+    disk.rot(&last(&storage.journal), 24).unwrap();
+    assert!(matches!(reopen(&disk, storage), Err(OpenError::Corrupt(_))));
 }

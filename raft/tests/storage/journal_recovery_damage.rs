@@ -11,7 +11,8 @@ use imprint_raft::disk::{Disk, InlineOffload, RealDisk};
 use imprint_raft::journal::{DamageKind, Journal, JournalConfig, OpenError, Rescue, StateLog};
 
 const TABLE: &str = include_str!("../../src/journal/recovery/mod.rs");
-const TESTS: [&str; 4] = [
+const TESTS: [&str; 5] = [
+    include_str!("journal_index.rs"),
     include_str!("journal_recovery.rs"),
     include_str!("journal_producers.rs"),
     include_str!("journal_recovery_damage.rs"),

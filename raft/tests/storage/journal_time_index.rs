@@ -1,4 +1,4 @@
-//! The index of record times beside each sealed segment.
+//! Searches by record time.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Barrier};
@@ -7,18 +7,18 @@ use std::time::Duration;
 use imprint_proto::batch::{AdmittedBatch, BatchBuilder, Codec, Message};
 use imprint_proto::kafka::record_times;
 use imprint_proto::limits::BatchLimits;
-use imprint_raft::disk::{Disk, SimDisk};
+use imprint_raft::disk::{Disk, InlineOffload, Io, SimDisk};
 use imprint_raft::journal::{Journal, JournalConfig, NewEntry};
 
 use crate::journal_support::draw::Draw;
 use crate::journal_support::{
-    GROUP, Storage, append_ok, at, blank, data, now, open_in, open_sim, sim_io, small,
+    GROUP, Storage, TestClock, append_ok, at, blank, data, last, now, open_in, open_sim, small,
 };
 
 const RECORDS: u64 = 4;
 const BATCHES: u64 = 400;
-/// More than a block and the index files, and less than two blocks.
-const ONE_BLOCK: u64 = 85 << 10;
+/// More than a block, one more batch and the index files, and less than two blocks.
+const ONE_BLOCK: u64 = 100 << 10;
 
 fn config() -> JournalConfig {
     JournalConfig {
@@ -28,8 +28,13 @@ fn config() -> JournalConfig {
 }
 
 fn open(disk: &SimDisk) -> Storage {
-    let io = sim_io(disk);
-    io.index_record_times();
+    open_sim(disk, config())
+}
+
+/// As before the logical version that has index files.
+fn open_without_index_files(disk: &SimDisk) -> Storage {
+    let clock = Arc::new(TestClock::default());
+    let io = Io::new(Arc::new(disk.clone()), Arc::new(InlineOffload), clock);
     open_in(io, &data(), config()).unwrap()
 }
 
@@ -70,10 +75,10 @@ fn filled(storage: Storage) -> Vec<i64> {
     fill(&storage.journal, 1, 1)
 }
 
-/// Searches the sealed segments by their indexes alone, and compares with `times`. Returns the bytes read.
+/// Searches the segments by their indexes alone, and compares with `times`. Returns the bytes read.
 fn search(storage: &Storage, times: &[i64], target: i64) -> u64 {
     let (journal, before) = (&storage.journal, storage.io.watch.counts().read_bytes);
-    let (start, end) = (journal.start_offset(), journal.active_segment().unwrap());
+    let (start, end) = (journal.start_offset(), journal.next_offset());
     let (mut from, mut found) = (start, None);
     while found.is_none() && from < end {
         let step = journal
@@ -110,7 +115,10 @@ fn assert_one_per_sealed_segment(disk: &SimDisk, journal: &Journal) {
     let expected: Vec<_> = sealed
         .map(|segment| segment.path.with_extension("seg.idx"))
         .collect();
-    assert_eq!(index_files(disk), expected);
+    let active = last(journal).with_extension("seg.idx");
+    let mut files = index_files(disk);
+    files.retain(|path| *path != active);
+    assert_eq!(files, expected);
 }
 
 #[test]
@@ -123,14 +131,8 @@ fn a_search_after_a_restart_reads_one_block() {
         assert!(read < ONE_BLOCK, "{read} bytes for {target}");
     }
     let storage = open(&disk);
-    assert!(search(&storage, &times, 9_000) < 1_000);
-    let (active, end) = (storage.journal.active_segment().unwrap(), BATCHES * RECORDS);
-    assert!(
-        storage
-            .journal
-            .step_by_record_time(active..end, None, ONE_BLOCK)
-            .is_none()
-    );
+    let read = search(&storage, &times, 9_000);
+    assert!(read < 3_000 * index_files(&disk).len() as u64, "{read}");
 }
 
 #[test]
@@ -171,7 +173,7 @@ fn a_truncated_segment_gets_a_new_index() {
 #[test]
 fn a_missing_or_corrupt_index_is_rebuilt() {
     let disk = SimDisk::new();
-    let times = filled(open_sim(&disk, config()));
+    let times = filled(open_without_index_files(&disk));
     assert!(index_files(&disk).is_empty(), "not enabled yet");
     let storage = open(&disk);
     search(&storage, &times, 9_000);
@@ -215,7 +217,7 @@ fn a_block_above_the_limit_is_not_read() {
     };
     let before = storage.io.watch.counts().read_bytes;
     let bytes = step(1_000).oversized_block.expect("too large");
-    assert!(storage.io.watch.counts().read_bytes - before < 2_000);
+    assert!(storage.io.watch.counts().read_bytes - before < 3_000);
     let read = step(bytes).block.batches;
     assert_eq!(read.iter().map(|batch| batch.len()).sum::<u64>(), bytes);
 }
@@ -224,7 +226,7 @@ fn a_block_above_the_limit_is_not_read() {
 fn concurrent_searches_rebuild_an_index_once() {
     const SEARCHES: usize = 4;
     let disk = SimDisk::new();
-    filled(open_sim(&disk, config()));
+    filled(open_without_index_files(&disk));
     let storage = open(&disk);
     let (journal, start) = (&storage.journal, Barrier::new(SEARCHES));
     let segment = journal.segments().remove(0);

@@ -244,7 +244,7 @@ fn aborted_ranges_survive_a_crash_the_loss_of_their_files_and_a_trim() {
 
     let dir = group_dir(&data());
     let mut files = disk.list(&dir).unwrap();
-    files.retain(|name| name.ends_with(".aborted"));
+    files.retain(|name| name.ends_with(".idx"));
     assert!(files.len() > 5, "{files:?}");
     disk.remove_file(&dir.join(&files[2])).unwrap();
     replace_file(&disk, &dir.join(&files[3]), &[]).unwrap();

@@ -78,7 +78,7 @@ impl Groups {
 
     /// Closes and reopens a replica, so that recovery runs and any damage in its active segment goes to repair.
     pub(crate) async fn close_for_repair(&self, group: &Arc<Group>) -> Result<(), String> {
-        // Drain without recording a clean shutdown, so that the next open checks the whole active segment. Unless the disk
+        // Drain without recording a clean shutdown, so that the next open trusts no cached page. Unless the disk
         // failed, an error means that writes waiting for disk space were dropped; those were never acknowledged.
         self.reopen_after(group, async |journal| match journal.drain().await {
             Err(_) if !journal.io().has_failed() => Ok(()),

@@ -1,6 +1,6 @@
 //! The scrub: rereads every sealed segment and history file within a fixed period, at a bounded rate.
 //!
-//! It starts with the last batches before a clean shutdown, which start-up does not check. It then takes one segment at
+//! It starts with the parts of the active segments that start-up did not read. It then takes one segment at
 //! a time, by Raft group id and offset. The pace follows from the amount of data and the period, and never exceeds the
 //! configured rate. The position is kept in the meta store; losing it restarts the round.
 //!
@@ -26,7 +26,7 @@ const CURSOR_KEY: &[u8] = b"scrub/cursor";
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
 /// The slowest pace in bytes per second, unless the configured rate is lower.
 const MIN_BYTES_PER_SECOND: u64 = 256 << 10;
-/// Bytes per read when checking a log's tail after a clean shutdown.
+/// Bytes per read when checking an active segment.
 const TAIL_READ_BYTES: u64 = 1 << 20;
 /// The longest uninterrupted sleep of a scrub job, so that the job does not delay shutdown.
 const MAX_SLEEP: Duration = Duration::from_millis(20);
@@ -185,7 +185,7 @@ impl Groups {
         }
     }
 
-    /// Checks, once, the newest batches of each log, which the open after a clean shutdown does not read.
+    /// Checks, once, the batches of each active segment that recovery did not read.
     pub(crate) async fn check_unverified_tails(&self) {
         for group in self.iter_open() {
             let Some(unread) = group.journal().take_unverified_range() else {

@@ -1,7 +1,7 @@
 //! Verifies a sealed segment in full and compares it with its digest.
 //!
-//! Damage is marked, and an intact segment loses its marks. The first check after sealing runs in the background, reads from
-//! the page cache and writes the digest and the index of record times. Later checks bypass the cache.
+//! Damage is marked, and an intact segment loses its marks. A check also rewrites an index that differs. It bypasses the page
+//! cache, unless it computes the first digest of a segment that was just sealed.
 
 use std::io;
 use std::sync::Arc;
@@ -9,12 +9,12 @@ use std::sync::Arc;
 use crate::disk::gate::Work;
 use crate::disk::{OpenMode, is_media_error};
 use crate::journal::config::ReadError;
+use crate::journal::index::SegmentIndex;
 use crate::journal::integrity::damage::{BadRange, DamageKind, Sidecar, lost_segment_range};
 use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::scan::survey::{Pace, Piece, ScanTarget, SegmentScan, scan_segment_throttled};
 use crate::journal::scan::valid_prefix::ValidPrefix;
 use crate::journal::segment::Segment;
-use crate::journal::time_index::TimeBlocks;
 use crate::journal::{Journal, SegmentDigest};
 
 /// The result of verifying a sealed segment.
@@ -77,20 +77,7 @@ impl Journal {
     /// Verifies a whole sealed segment, bypassing the page cache, and marks any damage. `pace` throttles the reads. Blocks.
     pub fn check_segment(&self, base_offset: u64, pace: Pace<'_>) -> Result<Checked, CheckError> {
         let sealed = self.sealed_segment(base_offset)?;
-        Ok(self
-            .check_sealed_segment(CheckSource::Device, &sealed, pace)?
-            .0)
-    }
-
-    /// As [`Journal::check_segment`], for the index of record times of an intact segment.
-    pub(in crate::journal) fn check_for_times(
-        &self,
-        base_offset: u64,
-    ) -> Result<Option<TimeBlocks>, CheckError> {
-        let sealed = self.sealed_segment(base_offset)?;
-        Ok(self
-            .check_sealed_segment(CheckSource::Device, &sealed, &mut |_| true)?
-            .1)
+        self.check_sealed_segment(CheckSource::Device, &sealed, pace)
     }
 
     /// Lists a sealed segment's valid and damaged ranges, without marking any. Blocks; reads the whole segment.
@@ -125,7 +112,7 @@ impl Journal {
         .ok()?
     }
 
-    /// Compares the length and timestamps from a header scan with the segment's digest. A segment without one is recorded as
+    /// Compares the length and timestamps from a scan or an index with the segment's digest. A segment without one is recorded as
     /// unproved.
     pub(in crate::journal) fn compare_headers_with_digest(
         &self,
@@ -205,22 +192,32 @@ impl Journal {
         Some(self.check_segment(base_offset, &mut |_| true).ok()?.damage)
     }
 
-    /// Verifies a newly sealed segment and writes its digest, in the background.
-    pub(in crate::journal) fn spawn_digest_job(self: &Arc<Self>, segment: &Arc<Segment>) {
-        let (journal, base) = (Arc::clone(self), segment.name.base_offset);
-        // The digest is a step of the roll, so a close waits for it.
-        let Ok(admission) = self.owner.admit(Work::Step) else {
-            return;
+    /// Writes the digest of a segment that was just sealed. Reads the segment unless the writer has `computed` it, at the
+    /// segment's current change count.
+    pub(super) fn write_first_digest(
+        &self,
+        segment: &Arc<Segment>,
+        computed: Option<(SealedDigest, u32)>,
+    ) -> Result<(), CheckError> {
+        let base_offset = segment.name.base_offset;
+        let sealed = self.sealed_segment(base_offset)?;
+        let from = CheckSource::PageCache;
+        let is_plain = |(digest, changes): &(SealedDigest, u32)| {
+            Arc::ptr_eq(segment, &sealed.segment)
+                && (digest.end_offset, *changes) == (sealed.end_offset, sealed.change_count)
+                && self.damage.of_segment(base_offset).is_empty()
+                && self
+                    .stored_digest(&sealed.segment, digest.end_offset)
+                    .is_none()
         };
-        self.io.run_admitted(admission, move || {
-            let checked = journal.sealed_segment(base).and_then(|sealed| {
-                journal.check_sealed_segment(CheckSource::PageCache, &sealed, &mut |_| true)
-            });
-            if let Err(error) = checked {
-                tracing::debug!(group = journal.group, base, %error, "no digest yet");
-                journal.unverified_segments.add(base);
+        match computed.filter(is_plain) {
+            Some((digest, _)) => {
+                self.record_check_result(&sealed, Some((digest, from)), None, vec![])
             }
-        });
+            None => self
+                .check_sealed_segment(from, &sealed, &mut |_| true)
+                .map(drop),
+        }
     }
 
     /// Deletes the sidecars and in-memory damage marks of a segment that is being removed.
@@ -232,13 +229,15 @@ impl Journal {
         Sidecar::remove_all(self.io.disk.as_ref(), &segment.path())
     }
 
-    /// Prepares a truncated segment for new writes: deletes its derived sidecars, and saves its remaining damage marks.
+    /// Prepares a truncated segment for new writes: deletes its digest, and saves its remaining damage marks.
     pub(in crate::journal) fn invalidate_sidecars(&self, segment: &Segment) -> io::Result<()> {
         let mut version = segment.sidecar_lock.lock();
         *version += 1;
         self.unverified_segments.forget(segment.name.base_offset);
-        self.aborted_index_cache.lock().clear();
-        Sidecar::remove_derived(self.io.disk.as_ref(), &segment.path())?;
+        *self.running_hash.lock() = None;
+        for sidecar in [Sidecar::AbortedIndex, Sidecar::Digest] {
+            sidecar.remove(self.io.disk.as_ref(), &segment.path)?;
+        }
         self.save_damaged_ranges(&segment.path(), segment.name.base_offset);
         self.io.disk.sync_dir(&self.dir)
     }
@@ -268,13 +267,12 @@ impl Journal {
         })
     }
 
-    /// Also returns the index of record times, if the segment is intact and the node keeps such indexes.
     fn check_sealed_segment(
         &self,
         from: CheckSource,
         sealed: &SealedSegment,
         pace: Pace<'_>,
-    ) -> Result<(Checked, Option<TimeBlocks>), CheckError> {
+    ) -> Result<Checked, CheckError> {
         let result = self.scan_and_compare(from, sealed, pace);
         match &result {
             Ok(_) => self.note_check(&sealed.segment.path(), None),
@@ -289,19 +287,19 @@ impl Journal {
         from: CheckSource,
         sealed: &SealedSegment,
         pace: Pace<'_>,
-    ) -> Result<(Checked, Option<TimeBlocks>), CheckError> {
+    ) -> Result<Checked, CheckError> {
         let SealedSegment {
             segment,
             end_offset,
             ..
         } = sealed;
         let end_offset = *end_offset;
-        let mut times = self.io.indexes_record_times().then(TimeBlocks::default);
+        let mut index = SegmentIndex::new(segment.name);
         let surveyed =
-            match self.scan_sealed_segment(from, segment, end_offset, pace, times.as_mut()) {
+            match self.scan_sealed_segment(from, segment, end_offset, pace, Some(&mut index)) {
                 Ok(surveyed) => surveyed,
                 Err(CheckError::Io(error)) if is_media_error(&error) => {
-                    return Ok((self.mark_segment_lost(sealed, &error)?, None));
+                    return self.mark_segment_lost(sealed, &error);
                 }
                 Err(error) => return Err(error),
             };
@@ -336,21 +334,17 @@ impl Journal {
             damage.clone(),
         )?;
         let intact = found.filter(|_| damage.is_empty());
-        let times = times.zip(intact).map(|(times, digest)| TimeBlocks {
-            xxh3: digest.xxh3,
-            ..times
-        });
-        if let Some(times) = &times {
-            self.save_time_index(segment, sealed.change_count, times);
+        if intact.is_some() && self.damage.of_segment(base_offset).is_empty() {
+            index.end_block();
+            self.replace_index(segment, sealed.change_count, &index);
         }
-        let checked = Checked {
+        Ok(Checked {
             base_offset,
             end_offset,
             bytes: surveyed.file_len,
             digest: intact.map(|digest| digest.as_segment_digest()),
             damage,
-        };
-        Ok((checked, times))
+        })
     }
 
     fn scan_sealed_segment(
@@ -359,7 +353,7 @@ impl Journal {
         segment: &Segment,
         end_offset: u64,
         pace: Pace<'_>,
-        mut times: Option<&mut TimeBlocks>,
+        mut index: Option<&mut SegmentIndex>,
     ) -> Result<SegmentScan, CheckError> {
         let file = self.io.disk.open(&segment.path(), OpenMode::Read)?;
         if from == CheckSource::Device {
@@ -372,9 +366,10 @@ impl Journal {
             sealed: true,
         };
         let pace = |bytes| pace(bytes).then_some(()).ok_or(CheckError::Stopped);
-        scan_segment_throttled(file.as_ref(), &order, pace, |pos, batch| {
-            if let Some(times) = &mut times {
-                times.push(pos, batch);
+        scan_segment_throttled(file.as_ref(), &order, pace, |_, batch| {
+            if let Some(index) = &mut index {
+                let next = self.inner.lock().next_batch_index(index.last.next_index);
+                index.push(next, batch);
             }
         })
     }

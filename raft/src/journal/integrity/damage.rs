@@ -146,9 +146,9 @@ pub(crate) enum Sidecar {
     /// The sealed segment's length and hash.
     Digest,
     DamagedRanges,
+    /// The abort markers, which releases up to 0.1.6 kept apart from the index.
     AbortedIndex,
-    /// The sealed segment's index of record times.
-    TimeIndex,
+    Index,
     /// The replacement file that a repair is writing.
     RepairOutput,
     /// The temporary `.new` file of any other sidecar.
@@ -167,7 +167,7 @@ impl Sidecar {
             "digest" => Self::Digest,
             "damaged" => Self::DamagedRanges,
             "aborted" => Self::AbortedIndex,
-            "idx" => Self::TimeIndex,
+            "idx" => Self::Index,
             "mend" => Self::RepairOutput,
             _ => return None,
         };
@@ -180,7 +180,7 @@ impl Sidecar {
             Self::Digest => ".digest",
             Self::DamagedRanges => ".damaged",
             Self::AbortedIndex => ".aborted",
-            Self::TimeIndex => ".idx",
+            Self::Index => ".idx",
             Self::RepairOutput => ".mend",
             Self::Temporary => ".new",
         };
@@ -197,7 +197,7 @@ impl Sidecar {
     /// Deletes the digest and the indexes, which a change to the segment invalidates. The caller syncs the directory.
     pub fn remove_derived(disk: &dyn Disk, segment: &Path) -> io::Result<()> {
         Self::AbortedIndex.remove(disk, segment)?;
-        Self::TimeIndex.remove(disk, segment)?;
+        Self::Index.remove(disk, segment)?;
         Self::Digest.remove(disk, segment)
     }
 
@@ -539,8 +539,8 @@ impl Journal {
         };
         let Some(ranges) = ranges else { return range };
         if ranges.is_empty() {
-            // The file was replaced during the read, or the error was transient. Evict the file and index, so that the next
-            // read reloads them.
+            // The file was replaced during the read, or the error was transient. Close the file, so that the next
+            // read opens it again.
             tracing::warn!(path = %range.path.display(), found = range.found, "a read failed, but its segment is intact");
             segment.cool_down();
             return range;
@@ -554,6 +554,8 @@ impl Journal {
         let covered = covered.unwrap_or(range);
         if !sealed {
             self.set_damaged_ranges(segment, ranges);
+            // Recovery must not skip the damage, even if a full disk kept the mark from being saved.
+            drop(Sidecar::Index.remove(self.io.disk.as_ref(), &segment.path));
         }
         covered
     }

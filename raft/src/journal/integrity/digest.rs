@@ -1,7 +1,7 @@
 //! `NAME.seg.digest`: a sealed segment's length and hash.
 //!
-//! It detects an older copy or another log's segment, whose own checksums are valid. It is written after every batch was
-//! verified, and removed before the segment changes. An unusable digest is rebuilt once other replicas confirm the segment: see
+//! It detects an older copy or another log's segment, whose own checksums are valid. It is written when the segment is
+//! sealed, and removed before the segment changes. An unusable digest is rebuilt once other replicas confirm the segment: see
 //! [`super::unverified`].
 
 use std::io;
@@ -11,8 +11,8 @@ use imprint_proto::envelope;
 
 use crate::disk::ClusterMark;
 use crate::disk::{self, Disk};
-use crate::journal::integrity::damage::Sidecar;
 use crate::journal::SegmentDigest;
+use crate::journal::integrity::damage::Sidecar;
 
 imprint_proto::envelope! {
     /// The content of a digest file. `group`, `base_offset` and `cluster` reveal a file that was copied from another segment.

@@ -9,4 +9,5 @@ pub(crate) mod damage;
 pub(crate) mod digest;
 mod failed;
 pub(crate) mod hash;
+pub(super) mod sealing;
 pub(crate) mod unverified;

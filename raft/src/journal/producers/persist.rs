@@ -1,7 +1,7 @@
 //! Saves the producer table to the file `producers`, and restores it when the journal opens.
 //!
 //! The file covers a committed prefix of the log; later entries are replayed. To keep that short it is written when a sealed
-//! segment is committed, every [`SAVE_EVERY_BYTES`], and at close. If it is lost and the state log says that idempotent
+//! segment is committed, every few MiB, and at close. If it is lost and the state log says that idempotent
 //! producers wrote here, the table is rebuilt from a snapshot or the whole log.
 //!
 //! The file may be ahead of the log. Committed entries are the same on every replica, and a replica can't lead until it has
@@ -9,6 +9,7 @@
 
 use std::io;
 use std::num::NonZeroU32;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use bytes::Bytes;
 use super::record::{TableError, decode, encode};
 use super::table::CommittedProducers;
 use super::{Judgement, ProducerTable};
-use crate::disk::{is_no_space, read_if_there, remove_if_there, replace_file};
+use crate::disk::{gate, is_no_space, read_if_there, remove_if_there, replace_file};
 use crate::journal::config::OpenError;
 use crate::journal::writer::Work;
 use crate::journal::{Cut, Journal, JournalState, LogPos, StoredEntry};
@@ -27,8 +28,10 @@ use imprint_proto::batch::AdmittedBatch;
 /// The file's name in a group's directory.
 pub(crate) const FILE_NAME: &str = "producers";
 
-/// Bytes appended between saves of the table. This roughly bounds the replay after a crash.
-const SAVE_EVERY_BYTES: u64 = 64 << 20;
+/// Bytes appended between saves of the table, which is what a start after a crash replays: [`APPENDED_BYTES_PER_SAVED_BYTE`] times
+/// the table's size, within these limits.
+const SAVE_EVERY_BYTES: RangeInclusive<u64> = 4 << 20..=64 << 20;
+const APPENDED_BYTES_PER_SAVED_BYTE: u64 = 32;
 
 /// Bytes read at a time when the table is rebuilt from the log.
 const REPLAY_CHUNK_BYTES: u64 = 4 << 20;
@@ -40,10 +43,12 @@ pub(in crate::journal) struct PersistState {
     producers_recorded_in_state_log: bool,
     /// The last entry that the saved file covers.
     saved_upto: Option<LogPos>,
-    /// The next save is due when the entry at this index is committed.
-    next_save_index: Option<u64>,
+    /// The indexes of the first and the last entry whose commit makes a save due.
+    due_saves: Option<(u64, u64)>,
     /// Bytes appended since a save was last scheduled.
     bytes_since_save: u64,
+    /// The size of the file that was saved last.
+    saved_bytes: u64,
     /// The table is incomplete, because entries that it must be rebuilt from are damaged.
     is_incomplete: bool,
 }
@@ -67,13 +72,19 @@ impl PersistState {
     /// Counts appended bytes. Returns whether a save is due.
     pub fn count_appended(&mut self, bytes: u64) -> bool {
         self.bytes_since_save += bytes;
-        self.bytes_since_save >= SAVE_EVERY_BYTES
+        let (least, most) = SAVE_EVERY_BYTES.into_inner();
+        let due = self.saved_bytes * APPENDED_BYTES_PER_SAVED_BYTE;
+        self.bytes_since_save >= due.clamp(least, most)
     }
 
     /// Schedules a save for when the entry at `index` is committed.
     pub fn schedule_save_at(&mut self, index: u64) {
         self.bytes_since_save = 0;
-        self.next_save_index = Some(index).filter(|_| self.producers_recorded_in_state_log);
+        if self.producers_recorded_in_state_log {
+            // The first one stays, or appends that are always ahead of the commits would put off the save for ever.
+            let first = self.due_saves.map_or(index, |(first, _)| first.min(index));
+            self.due_saves = Some((first, index));
+        }
     }
 }
 
@@ -85,14 +96,12 @@ impl JournalState {
             return false;
         }
         self.producers.commit(upto);
-        let due = self
-            .producer_persistence
-            .next_save_index
-            .is_some_and(|at| at <= upto.index);
-        if due {
-            self.producer_persistence.next_save_index = None;
-        }
-        due
+        let saves = &mut self.producer_persistence.due_saves;
+        let Some((_, last)) = saves.take_if(|(first, _)| *first <= upto.index) else {
+            return false;
+        };
+        *saves = (last > upto.index).then_some((last, last));
+        true
     }
 }
 
@@ -166,8 +175,20 @@ impl Journal {
             .has_producers_record(&inner.producers, self.group)
     }
 
+    /// Saves the table beside the writer, so that no append waits for it.
     pub(in crate::journal) fn queue_producer_save(self: &Arc<Self>) {
-        self.enqueue(vec![Work::FileOp(Box::new(Self::write_producer_table))]);
+        let Ok(admission) = self.owner.admit(gate::Work::Log) else {
+            return;
+        };
+        let journal = Arc::clone(self);
+        self.io.run_admitted(admission, move || {
+            if let Err(error) = journal.write_producer_table() {
+                let reason = error.to_string();
+                journal.enqueue(vec![Work::FileOp(Box::new(|_| {
+                    Err(io::Error::other(reason))
+                }))]);
+            }
+        });
     }
 
     /// Returns the work that records in the state log, once, that idempotent producers wrote here. The table's file is written
@@ -209,6 +230,7 @@ impl Journal {
     /// Writes the committed table to its file. On a full disk the save is skipped: the old file stays valid, with more to
     /// replay.
     fn write_producer_table(&self) -> io::Result<()> {
+        let _one_save = self.producer_file.lock();
         let (bytes, upto) = {
             let inner = self.inner.lock();
             let committed = inner.producers.committed();
@@ -222,7 +244,10 @@ impl Journal {
         }
         let (disk, path) = (self.io.disk.as_ref(), self.producers_path());
         match replace_file(disk, &path, &[&bytes]) {
-            Ok(()) => self.inner.lock().producer_persistence.saved_upto = upto,
+            Ok(()) => {
+                let persistence = &mut self.inner.lock().producer_persistence;
+                (persistence.saved_upto, persistence.saved_bytes) = (upto, bytes.len() as u64);
+            }
             Err(error) if is_no_space(&error) => {
                 tracing::warn!(group = self.group, %error, "the producer table could not be saved");
                 // Free the space that the partial file takes.
@@ -376,7 +401,10 @@ impl Journal {
             let mut inner = self.inner.lock();
             for entry in &entries {
                 match entry {
-                    StoredEntry::Data { pos, batch } => inner.producers.record(pos.index, batch),
+                    StoredEntry::Data { pos, batch } => {
+                        inner.producers.record(pos.index, batch);
+                        inner.producer_persistence.count_appended(batch.len());
+                    }
                     StoredEntry::Control { pos, kind } => {
                         inner.producers.record_control(pos.index, kind);
                     }

@@ -5,19 +5,21 @@ use std::sync::Arc;
 
 use super::Recovery;
 use crate::disk::{DiskFile, OpenMode, ReadAheadBuffer, is_media_error};
+use crate::journal::index::{IndexFile, SegmentIndex, term_in};
 use crate::journal::integrity::damage::{BadRange, DamageKind, Sidecar};
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::recovery::verdict::{TailVerdict, judge_tail};
 use crate::journal::scan::valid_prefix::{ScanDepth, ValidPrefix, walk_log};
 use crate::journal::segment::Segment;
+use crate::statelog::CleanStop;
 
 /// A segment at the end of the log, and the verdict on it.
 pub(crate) struct TailSegment {
     pub segment: Arc<Segment>,
     pub valid_prefix: ValidPrefix,
     pub verdict: TailVerdict,
-    /// Only batch headers were read, so checksums were not verified.
-    pub headers_only: bool,
+    /// The offset at which the scan began. The segment's index vouches for the batches before it.
+    pub scanned_from: u64,
     /// The error from reading the file, which was then judged as if it were empty.
     pub read_error: Option<io::Error>,
     /// Everything below this offset was synced.
@@ -52,14 +54,11 @@ impl Recovery<'_> {
         let mut tail = Vec::new();
         for segment in segments.iter().rev() {
             let next_offset = segment.name.base_offset;
-            let (walked, check, unreadable) = match self.scan_valid_prefix(segment) {
-                Ok((walked, check)) => (walked, check, None),
+            let (walked, scanned_from, unreadable) = match self.scan_tail(segment, synced) {
+                Ok((walked, from)) => (walked, from, None),
                 Err(error) if is_media_error(&error) => {
-                    let empty = ValidPrefix {
-                        next_offset,
-                        ..ValidPrefix::default()
-                    };
-                    (empty, ScanDepth::Full, Some(error))
+                    let empty = ValidPrefix::of(SegmentIndex::new(segment.name));
+                    (empty, next_offset, Some(error))
                 }
                 Err(error) => return Err(error),
             };
@@ -67,7 +66,7 @@ impl Recovery<'_> {
                 segment: Arc::clone(segment),
                 verdict: judge_tail(&walked, synced),
                 valid_prefix: walked,
-                headers_only: check == ScanDepth::Headers,
+                scanned_from,
                 read_error: unreadable,
                 synced_offset: synced,
             };
@@ -82,40 +81,50 @@ impl Recovery<'_> {
         Ok(tail)
     }
 
-    /// Scans a segment. A node reads only the batch headers if they end where its clean shutdown recorded and no damage is
-    /// marked; otherwise it verifies everything.
-    pub(crate) fn scan_valid_prefix(
-        &self,
-        segment: &Segment,
-    ) -> io::Result<(ValidPrefix, ScanDepth)> {
+    /// Scans a whole segment.
+    pub(crate) fn scan_valid_prefix(&self, segment: &Segment) -> io::Result<ValidPrefix> {
         let file = self.disk.open(&segment.path(), OpenMode::Read)?;
-        let walk = |check| {
-            walk_log(
-                file.as_ref(),
-                self.group,
-                segment.name,
-                self.group_state,
-                check,
-            )
-        };
-        if let Some(check) = self.offline_scan_depth {
-            return Ok((walk(check)?, check));
+        self.scan_after(file.as_ref(), SegmentIndex::new(segment.name))
+    }
+
+    fn scan_after(&self, file: &dyn DiskFile, known: SegmentIndex) -> io::Result<ValidPrefix> {
+        let depth = self.offline_scan_depth.unwrap_or(ScanDepth::Full);
+        walk_log(file, self.group, known, self.group_state, depth)
+    }
+
+    /// Scans a segment at the end of the log. Also returns the offset at which the scan began.
+    ///
+    /// A node starts after a record of the index, and before the last batch that the state log records as synced. So it reads
+    /// every byte that could be torn. If the result is not a good log, it scans everything: an index never decides on damage.
+    fn scan_tail(&self, segment: &Segment, synced: u64) -> io::Result<(ValidPrefix, u64)> {
+        let (name, kept) = (segment.name, self.group_state);
+        if self.offline_scan_depth.is_some() {
+            return Ok((self.scan_valid_prefix(segment)?, name.base_offset));
         }
-        let base = segment.name.base_offset;
-        if let Some(stop) = self.clean_shutdown
-            && stop.segment == base
-            && self.damage.of_segment(base).is_empty()
+        let file = self.disk.open(&segment.path(), OpenMode::Read)?;
+        if self.clean_shutdown.is_none() {
+            // The page cache may hold bytes that never reached the disk.
+            file.drop_cached()?;
+        }
+        let index = IndexFile {
+            disk: self.disk,
+            cluster: self.cluster,
+            group: self.group,
+            segment,
+            term_of: Box::new(|index| term_in(&kept.controls, name, index)),
+        };
+        if self.damage.of_segment(name.base_offset).is_empty()
+            && let Ok(known) = index.load(&*file, kept.marks.synced_offset.saturating_sub(1))
         {
-            let walked = walk(ScanDepth::Headers)?;
-            if walked.invalid_reason.is_none()
-                && (walked.end_byte, walked.next_offset) == (stop.len, stop.next_offset)
-            {
-                return Ok((walked, ScanDepth::Headers));
+            let from = known.last.end_offset;
+            let walked = self.scan_after(&*file, known)?;
+            let verdict = judge_tail(&walked, synced);
+            if matches!(verdict, TailVerdict::Intact | TailVerdict::Torn) {
+                return Ok((walked, from));
             }
         }
-        // The page cache may hold bytes that never reached the disk.
-        file.drop_cached()?;
-        Ok((walk(ScanDepth::Full)?, ScanDepth::Full))
+        let walked = self.scan_after(&*file, SegmentIndex::new(name))?;
+        Ok((walked, name.base_offset))
     }
 
     /// Acts on the verdict: truncates a torn tail, then removes the segment if it is empty, or else opens it for writing.
@@ -131,7 +140,12 @@ impl Recovery<'_> {
             self.disk.remove_file(&segment.path())?;
             return self.disk.sync_dir(self.dir);
         }
-        if !found.headers_only {
+        let end = CleanStop {
+            segment: segment.name.base_offset,
+            len: walked.end_byte,
+            next_offset: walked.next_offset,
+        };
+        if self.clean_shutdown != Some(end) {
             // After a kill, the last writes may still be in the page cache only.
             file.sync_all()?;
             self.disk.sync_dir(self.dir)?;
@@ -143,7 +157,7 @@ impl Recovery<'_> {
         }
         segment.with(|body| {
             (body.len, body.first_timestamp_us) = (walked.end_byte, walked.first_timestamp_us);
-            (body.index, body.file) = (Some(walked.index), Some(file));
+            (body.index, body.file) = (Some(walked.index.into()), Some(file));
         });
         self.clear_stale_damage(&segment)
     }

@@ -11,6 +11,7 @@ use imprint_proto::batch::{BatchHeader, HEADER_LEN};
 
 use super::Recovery;
 use crate::disk::{OpenMode, ignore_media_error};
+use crate::journal::index::SegmentIndex;
 use crate::journal::integrity::damage::Sidecar;
 use crate::journal::position_resolver::batch_index_at;
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
@@ -353,7 +354,8 @@ impl Recovery<'_> {
         let Some(file) = ignore_media_error(self.disk.open(&path, OpenMode::Read))? else {
             return Ok(None);
         };
-        let walked = walk_log(file.as_ref(), self.group, name, kept, ScanDepth::Headers)?;
+        let start = SegmentIndex::new(name);
+        let walked = walk_log(file.as_ref(), self.group, start, kept, ScanDepth::Headers)?;
         let last = walked.last.filter(|_| walked.invalid_reason.is_none());
         let next =
             last.map(|last| batch_index_at(&kept.controls, last.index + 1, walked.next_offset));

@@ -2,8 +2,8 @@
 //!
 //! # Which recovery decision follows from what is found?
 //!
-//! A sealed segment was synced before the next one was created, and is verified when it is read. The active segment is scanned
-//! to the end of its file: only the headers after a clean shutdown, otherwise in full. In the table:
+//! A sealed segment was synced before the next one was created, and is verified when it is read. The active segment is verified
+//! from a record of its index, which lies below the recorded synced offset, to the end of its file. In the table:
 //!
 //! * `E` is the offset after the active segment's valid batches.
 //! * `B` means that bytes other than zeros follow them.
@@ -44,7 +44,7 @@
 //! | ad | the last segment is unreadable | an error; nothing is changed, and the log is never shortened |
 //! | ae | a temporary file of an unfinished repair or sidecar write | removed: the file that it would replace still exists |
 //! | af | a repaired segment still has its damage mark, after a power loss | good; the next check removes the mark |
-//! | ag | the active segment has a damage mark | verified in full even after a clean shutdown; the marked range was synced, so it raises `S`; if all is valid, the mark is removed |
+//! | ag | the active segment has a damage mark | verified in full, whatever its index says; the marked range was synced, so it raises `S`; if all is valid, the mark is removed |
 //! | ah | the file `producers` is behind the log | good: the later entries are replayed |
 //! | ai | idempotent producers wrote, and the file `producers` is missing, unreadable, another Raft group's, or ends before the first entry | good: the table comes from a snapshot, or else from the whole retained log |
 //! | aj | the file `producers` is ahead of the log | good: the entries that it covers are committed, and are skipped when they arrive again |
@@ -54,6 +54,8 @@
 //! | an | the active segment is valid but has another batch in place of the last synced one: an older copy, or another log's | quarantined, as am; its offsets are then missing, and are fetched |
 //! | ao | a committed trim entry above the log start offset | the log start offset rises to it, durably |
 //! | ap | the recorded synced offset is below `E` | good: it is raised to `E`, so that later damage can't pass for a torn tail |
+//! | aq | the active segment is damaged before the record at which its scan began | good: the first read or the scrub marks the range, and the replica is reopened, as ag |
+//! | ar | the active segment's index is missing, damaged, stale or foreign | the scan begins at an earlier record, or at the first batch |
 //!
 //! [`verdict`] decides the rows about the active segment, for `log check` too. `history::store` has the table for the manifest.
 //!
@@ -116,11 +118,11 @@ pub(crate) struct Recovery<'a> {
 /// The result of recovering a journal's files.
 struct Recovered {
     metadata: LogMetadata,
-    /// Whether the active segment has a batch of an idempotent producer. Always false if only headers were read.
+    /// Whether the active segment has a batch of an idempotent producer.
     has_idempotent_batch: bool,
     /// The hash of the last batch's header, if the log has a batch.
     last_header: Option<u64>,
-    /// The active segment's offsets, if only its headers were read.
+    /// The offsets in the active segment that were not read.
     unverified_range: Option<Range<u64>>,
     /// Base offsets of the sealed segments without a digest.
     unverified_segments: BTreeSet<u64>,
@@ -220,9 +222,7 @@ impl Journal {
             recovered => recovered?,
         };
         if kept.marks.synced_offset < shape.next_offset() && last_header.is_some() {
-            // An unverified header may be damaged. Its hash would then make the repaired segment a foreign one.
-            let verified = last_header.filter(|_| unread.is_none());
-            owner.note_synced(shape.next_offset(), verified);
+            owner.note_synced(shape.next_offset(), last_header);
         }
         let copies = ManifestCopies::of(&io, &dir, group);
         let committed = shape.trims_and_voids(shape.pointers.committed());
@@ -257,8 +257,9 @@ impl Journal {
             unverified_segments: UnverifiedSegments::new(unproved),
             history_indexes: Default::default(),
             hashed_files: Default::default(),
-            aborted_index_cache: Mutex::default(),
-            last_read_end: Mutex::default(),
+            read_ends: Default::default(),
+            running_hash: Mutex::default(),
+            producer_file: Mutex::default(),
             unsynced_bytes_freed: Notify::new(),
             manifest_store,
         });
@@ -269,6 +270,7 @@ impl Journal {
             }
         });
         journal.finish_trim()?;
+        journal.save_active_index(false);
         journal.restore_producers(kept.producers, names_producer, spare)?;
         Ok(journal)
     }
@@ -351,11 +353,11 @@ impl<'a> Recovery<'a> {
         let active = tail
             .last()
             .filter(|found| found.valid_prefix.last.is_some());
-        let names_producer = active.is_some_and(|active| active.valid_prefix.has_idempotent_batch);
+        let names_producer =
+            active.is_some_and(|active| active.valid_prefix.index.last.has_producer);
         let last_header = active.and_then(|active| active.valid_prefix.last_header);
-        let unread = active.filter(|active| active.headers_only);
-        let unread =
-            unread.map(|active| active.segment.name.base_offset..active.valid_prefix.next_offset);
+        let unread = active.map(|active| active.segment.name.base_offset..active.scanned_from);
+        let unread = unread.filter(|offsets| !offsets.is_empty());
         for found in tail {
             self.apply_tail_verdict(found).map_err(wrap)?;
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::disk::{OpenMode, ReadAheadBuffer};
 use crate::journal::config::ReadError;
 use crate::journal::integrity::damage::DamageKind;
-use crate::journal::lookup::{corruption_error, header_at};
+use crate::journal::lookup::{HEADER_READ_AHEAD_BYTES, corruption_error, header_at};
 use crate::journal::position_resolver::{PositionResolver, batch_index_at};
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::read::{ReadBudget, SegmentRead};
@@ -186,7 +186,7 @@ impl Journal {
         }
     }
 
-    /// Reads batches of one segment, and derives their Raft indexes by counting from the nearest entry of the sparse index.
+    /// Reads batches of one segment, and derives their Raft indexes by counting from the nearest record of the index.
     fn read_with_positions(
         &self,
         run: &SegmentRead,
@@ -194,17 +194,17 @@ impl Journal {
     ) -> Result<Vec<RepairBatch>, ReadError> {
         let below = self.next_damaged_offset(offset)?;
         let segment = &run.segment;
-        let spot = self.index_entry_before(segment, Seek::Offset(offset))?;
+        let before = self.record_before(segment, Seek::Offset(offset))?;
         let file = self.open_for_read(segment)?;
         let mut window = ReadAheadBuffer::new(file.as_ref());
-        let (mut pos, mut from, mut index) = (spot.pos, spot.offset, spot.index);
+        let (mut pos, mut from, mut index) = (before.end_pos, before.end_offset, before.next_index);
         let first = loop {
-            let batch = header_at(segment, &mut window, pos, from)?;
+            let batch = header_at(segment, &mut window, pos, from, HEADER_READ_AHEAD_BYTES)?;
             if batch.next_offset > offset {
                 break batch;
             }
+            index = self.batch_position(segment, index, from, pos)?.index + 1;
             (pos, from) = (batch.end(), batch.next_offset);
-            index = self.batch_position(segment, index + 1, from, pos)?.index;
         };
         let batches = self.read_batches_from(run, below, &first)?;
         let mut placed = Vec::with_capacity(batches.len());

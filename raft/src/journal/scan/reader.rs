@@ -10,6 +10,7 @@ use imprint_proto::batch::{BatchHeader, BatchPrefix, HEADER_LEN, PREFIX_LEN, Sta
 
 use crate::disk::{DiskFile, ReadAheadBuffer, SCAN_CHUNK_BYTES, scan_len};
 use crate::journal::SegmentName;
+use crate::journal::index::IndexRecord;
 
 /// A part of a segment file.
 #[derive(Debug, Clone)]
@@ -142,6 +143,18 @@ impl<'a> SegmentReader<'a> {
             },
             read_ahead: SCAN_CHUNK_BYTES,
         })
+    }
+
+    /// A reader of the batches after those that `known` describes.
+    pub(crate) fn after(
+        file: &'a dyn DiskFile,
+        group: u64,
+        known: &IndexRecord,
+    ) -> io::Result<Self> {
+        let mut reader = Self::new(file, None, Some(group))?;
+        (reader.pos, reader.expected.offset) = (known.end_pos, Some(known.end_offset));
+        reader.expected.min_timestamp_us = known.last_timestamp_us;
+        Ok(reader)
     }
 
     /// A reader of the batches with `offsets`, the first of which is at byte `pos` and not older than `stamp`. Unreadable

@@ -1,4 +1,4 @@
-//! The valid prefix of a segment: where it ends, its sparse index, and what comes after it.
+//! The valid prefix of a segment: where it ends, its index, and what comes after it.
 
 use std::cell::Cell;
 use std::io;
@@ -8,16 +8,17 @@ use imprint_proto::batch::{BatchHeader, BatchPrefix, HEADER_LEN, StampedBatch, w
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::disk::{DiskFile, ReadAheadBuffer};
+use crate::journal::index::SegmentIndex;
 use crate::journal::integrity::damage::{BadRange, DamageKind};
 use crate::journal::position_resolver::batch_index_at;
 use crate::journal::scan::reader::SegmentReader;
-use crate::journal::segment::{IndexEntry, Segment, SegmentName, index_push};
+use crate::journal::segment::{BatchLocation, Segment, SegmentName};
 use crate::statelog::{GroupState, Marks};
 
 /// How thoroughly a scan verifies batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ScanDepth {
-    /// Only headers, and that offsets and timestamps are continuous. Enough to index a file that was synced.
+    /// Only headers, and that offsets and timestamps are continuous. Enough to find a batch in a file that was synced.
     Headers,
     /// All checksums too, for data that may be torn or corrupt.
     Full,
@@ -31,27 +32,45 @@ pub struct ValidPrefix {
     /// The offset after the last valid batch.
     pub next_offset: u64,
     /// The last valid batch.
-    pub last: Option<IndexEntry>,
-    /// The header of that batch.
+    pub last: Option<BatchLocation>,
+    /// The header of that batch, if the scan read it.
     pub last_header: Option<BatchHeader>,
-    /// The sparse index of the valid batches.
-    pub index: Vec<IndexEntry>,
+    /// The index of the valid batches. Extended only by [`ScanDepth::Full`].
+    pub index: SegmentIndex,
     pub first_timestamp_us: Option<u64>,
     /// Why the bytes after the valid prefix are invalid; `None` if there are none, or only zeros.
     pub invalid_reason: Option<String>,
     /// Whether the invalid batch was written in full and corrupted later; see [`is_corrupted_after_write`]. Set only by [`ScanDepth::Full`].
     pub corrupted_after_write: bool,
-    /// Whether any valid batch is from an idempotent producer. Set only by [`ScanDepth::Full`].
-    pub has_idempotent_batch: bool,
     /// Whether a different batch is in the place of the last synced one. Set only by [`walk_log`].
     pub foreign: bool,
+    /// The number of batches that the scan read.
     pub batches: u64,
-    /// XXH3-64 of the valid batches. Computed only by [`ScanDepth::Full`].
+    /// XXH3-64 of those batches. Computed only by [`ScanDepth::Full`].
     pub xxh3: u64,
     pub file_len: u64,
 }
 
 impl ValidPrefix {
+    /// The batches that `index` covers.
+    pub fn of(index: SegmentIndex) -> Self {
+        let known = index.last;
+        let last = (known.end_pos > 0).then(|| BatchLocation {
+            index: known.next_index - 1,
+            offset: known.last_offset,
+            pos: known.last_pos,
+            timestamp_us: known.last_timestamp_us,
+        });
+        Self {
+            end_byte: known.end_pos,
+            next_offset: known.end_offset,
+            last,
+            first_timestamp_us: last.map(|_| known.first_timestamp_us),
+            index,
+            ..Self::default()
+        }
+    }
+
     /// The range from the end of the valid prefix to `to_offset`.
     pub fn bad_range(&self, segment: &Segment, to_offset: u64) -> BadRange {
         let (kind, found) = match &self.invalid_reason {
@@ -71,34 +90,28 @@ impl ValidPrefix {
     }
 }
 
-/// Scans a segment up to the first invalid batch. `index_of` gets each batch's lowest possible Raft index and its prefix, and
-/// returns the actual index, or an error that ends the scan.
+/// Scans the batches after those in `known`, up to the first invalid one. `index_of` gets each batch's lowest possible Raft index and
+/// its prefix, and returns the actual index, or an error that ends the scan.
 pub fn walk_segment(
     file: &dyn DiskFile,
     group: u64,
-    name: SegmentName,
+    known: SegmentIndex,
     check: ScanDepth,
     mut index_of: impl FnMut(u64, &BatchPrefix) -> Result<u64, String>,
 ) -> io::Result<ValidPrefix> {
-    let mut reader = SegmentReader::new(file, Some(name), Some(group))?;
-    let (mut hash, file_len) = (Xxh3::new(), reader.file_len());
+    let mut reader = SegmentReader::after(file, group, &known.last)?;
+    let (mut hash, file_len, mut from) = (Xxh3::new(), reader.file_len(), known.last.next_index);
     let mut walked = ValidPrefix {
-        next_offset: name.base_offset,
         file_len,
-        ..ValidPrefix::default()
+        ..ValidPrefix::of(known)
     };
     walked.invalid_reason = loop {
         let next = match check {
-            ScanDepth::Headers => reader.next_header()?,
-            ScanDepth::Full => reader.next_batch()?.map(|batch| {
-                walked.has_idempotent_batch |= batch.producer().is_some();
-                hash.update(batch.parts().0);
-                hash.update(batch.parts().1);
-                *batch.prefix()
-            }),
+            ScanDepth::Headers => reader.next_header()?.map(|prefix| (prefix, None)),
+            ScanDepth::Full => reader.next_batch()?.map(|it| (*it.prefix(), Some(it))),
         };
-        let prefix = match next {
-            Ok(prefix) => prefix,
+        let (prefix, batch) = match next {
+            Ok(next) => next,
             Err(_) if reader.window.is_zero(walked.end_byte, file_len)? => break None,
             Err(found) => {
                 walked.corrupted_after_write = check == ScanDepth::Full
@@ -106,11 +119,17 @@ pub fn walk_segment(
                 break Some(found);
             }
         };
-        let from = walked.last.map_or(name.first_index, |last| last.index + 1);
-        match index_of(from, &prefix) {
-            Ok(index) => extend_prefix(&mut walked, index, &prefix),
+        let index = match index_of(from, &prefix) {
+            Ok(index) => index,
             Err(found) => break Some(found),
+        };
+        extend_prefix(&mut walked, index, &prefix);
+        if let Some(batch) = batch {
+            hash.update(batch.parts().0);
+            hash.update(batch.parts().1);
+            walked.index.push(index, &batch);
         }
+        from = index + 1;
     };
     walked.xxh3 = hash.digest();
     Ok(walked)
@@ -121,12 +140,12 @@ pub fn walk_segment(
 pub fn walk_log(
     file: &dyn DiskFile,
     group: u64,
-    name: SegmentName,
+    known: SegmentIndex,
     kept: &GroupState,
     check: ScanDepth,
 ) -> io::Result<ValidPrefix> {
     let (synced, mut foreign) = (kept.marks.synced_offset, false);
-    let walked = walk_segment(file, group, name, check, |from, prefix| {
+    let walked = walk_segment(file, group, known.clone(), check, |from, prefix| {
         let header = prefix.header();
         if header.base_offset < synced && prefix.next_offset() >= synced {
             let found = hash_of_header(&header.encode());
@@ -136,7 +155,7 @@ pub fn walk_log(
     })?;
     if foreign && check == ScanDepth::Headers {
         // A corrupt span or header looks the same. That costs one batch, and a foreign segment all of them.
-        return walk_log(file, group, name, kept, ScanDepth::Full);
+        return walk_log(file, group, known, kept, ScanDepth::Full);
     }
     Ok(ValidPrefix { foreign, ..walked })
 }
@@ -154,14 +173,20 @@ pub fn walk_below(
 ) -> io::Result<ValidPrefix> {
     let reached = Cell::new(false);
     let walk = |depth| {
-        walk_segment(file, group, name, depth, |from, prefix| {
-            let header = prefix.header();
-            if header.base_offset >= offset {
-                reached.set(true);
-                return Err("after the truncation point".to_owned());
-            }
-            batch_index_at(&kept.controls, from, header.base_offset)
-        })
+        walk_segment(
+            file,
+            group,
+            SegmentIndex::new(name),
+            depth,
+            |from, prefix| {
+                let header = prefix.header();
+                if header.base_offset >= offset {
+                    reached.set(true);
+                    return Err("after the truncation point".to_owned());
+                }
+                batch_index_at(&kept.controls, from, header.base_offset)
+            },
+        )
     };
     let walked = walk(ScanDepth::Headers)?;
     if walked.next_offset == offset && (reached.get() || walked.invalid_reason.is_none()) {
@@ -182,18 +207,18 @@ pub fn is_foreign(
         ..GroupState::default()
     };
     // Checksums are verified too, so that a batch with a changed header counts as corrupt, not as foreign.
-    Ok(marks.last_header.is_some() && walk_log(file, group, name, &kept, ScanDepth::Full)?.foreign)
+    let walk = || walk_log(file, group, SegmentIndex::new(name), &kept, ScanDepth::Full);
+    Ok(marks.last_header.is_some() && walk()?.foreign)
 }
 
 fn extend_prefix(walked: &mut ValidPrefix, index: u64, prefix: &BatchPrefix) {
     let header = prefix.header();
-    let spot = IndexEntry {
+    let spot = BatchLocation {
         index,
         offset: header.base_offset,
         pos: walked.end_byte,
         timestamp_us: header.base_timestamp,
     };
-    index_push(&mut walked.index, spot);
     walked.first_timestamp_us.get_or_insert(spot.timestamp_us);
     walked.end_byte += header.batch_length;
     walked.next_offset = prefix.next_offset();

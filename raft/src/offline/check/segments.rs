@@ -96,7 +96,7 @@ impl Checker<'_> {
         }
         let walked = match judged {
             Some(judged) => &judged.valid_prefix,
-            None => &known.log.scan_valid_prefix(segment)?.0,
+            None => &known.log.scan_valid_prefix(segment)?,
         };
         (self.options.progress)(walked.file_len);
         let count = self.items.len();

@@ -64,7 +64,9 @@ pub struct Storage {
 }
 
 pub fn io_on(disk: Arc<dyn Disk>, offload: Arc<dyn Offload>) -> Io {
-    Io::new(disk, offload, Arc::new(TestClock::default()))
+    let io = Io::new(disk, offload, Arc::new(TestClock::default()));
+    io.index_record_times();
+    io
 }
 
 pub fn sim_io(disk: &SimDisk) -> Io {

@@ -1,0 +1,399 @@
+//! `NAME.seg.idx`: one index for each segment, which answers searches by offset, Raft index, append time and record time, and for
+//! aborted transactions.
+//!
+//! The segment is divided into blocks of about [`INDEX_STEP`](super::segment::INDEX_STEP) bytes. The file has one record of a fixed
+//! size for each, and is searched on disk. So a sealed segment keeps only the number of its records in memory, and the active one
+//! also those that are not saved yet.
+//!
+//! The writer adds batches once they are synced. It appends to the file every [`SAVE_EVERY_BYTES`], at a seal and at a close, and
+//! never syncs it: what is lost is derived again. Recovery starts its scan after a saved record.
+//!
+//! An index may cover only the start of its segment, and the caller then scans the rest. One that is missing, damaged, stale or
+//! foreign is rebuilt by the first search that notices, or by the scrub.
+
+mod earlier;
+mod file;
+mod record;
+
+use std::io;
+use std::sync::Arc;
+
+use imprint_proto::batch::StampedBatch;
+
+pub(crate) use earlier::TimeSummary;
+pub(super) use file::{IndexFile, IndexReader, NoAnswer, has_header, term_in};
+pub(crate) use record::{IndexRecord, SegmentIndex};
+
+use super::config::ReadError;
+use super::integrity::damage::{BadRange, DamageKind, Sidecar};
+use super::scan::valid_prefix::{ScanDepth, ValidPrefix, walk_segment};
+use super::segment::Segment;
+use super::{Journal, JournalState};
+use crate::disk::{read_if_file, replace_file};
+
+/// The most bytes of the active segment whose records wait in memory. A start after a crash reads these again.
+const SAVE_EVERY_BYTES: u64 = 1 << 20;
+/// The most records that wait in memory, however short their blocks are.
+const SAVE_EVERY_RECORDS: usize = 16;
+
+/// What a segment keeps of its index, once that was built or compared with the segment.
+#[derive(Debug, Clone)]
+pub(crate) enum IndexState {
+    /// The file has all of a sealed segment's records: this many.
+    Saved(usize),
+    InMemory(Arc<SegmentIndex>),
+}
+
+impl From<SegmentIndex> for IndexState {
+    fn from(index: SegmentIndex) -> Self {
+        Self::InMemory(Arc::new(index))
+    }
+}
+
+impl IndexState {
+    pub fn in_memory(&self) -> Option<&Arc<SegmentIndex>> {
+        match self {
+            Self::Saved(_) => None,
+            Self::InMemory(index) => Some(index),
+        }
+    }
+}
+
+/// An index that a scan has built or completed.
+struct Scanned {
+    index: SegmentIndex,
+    /// The log's truncation count and the segment's change count before the scan.
+    counts: (u64, u32),
+}
+
+impl JournalState {
+    /// The first index at or after `from` that is not a control entry's, which is the next batch's index.
+    pub(super) fn next_batch_index(&self, from: u64) -> u64 {
+        let mut index = from;
+        while self.metadata.controls.contains_key(&index) {
+            index += 1;
+        }
+        index
+    }
+}
+
+impl Journal {
+    fn index_file<'a>(&'a self, segment: &'a Segment) -> IndexFile<'a> {
+        let term_of = |index| term_in(&self.inner.lock().metadata.controls, segment.name, index);
+        IndexFile {
+            disk: self.io.disk.as_ref(),
+            cluster: self.io.cluster(),
+            group: self.group,
+            segment,
+            term_of: Box::new(term_of),
+        }
+    }
+
+    /// Answers `query` from the segment's index, which is loaded or rebuilt if necessary. `instead_of_scan` may answer for a
+    /// segment that has none. Blocks.
+    pub(super) fn search_index<T>(
+        &self,
+        segment: &Arc<Segment>,
+        query: impl Fn(&mut IndexReader<'_>) -> Result<T, NoAnswer>,
+        instead_of_scan: impl FnOnce() -> Option<T>,
+    ) -> Result<T, ReadError> {
+        let file = self.index_file(segment);
+        let ask = |state: Option<IndexState>| {
+            let (saved, in_memory) = match &state {
+                None => return Ok(None),
+                Some(IndexState::Saved(saved)) => (*saved, None),
+                Some(IndexState::InMemory(index)) => (index.saved, Some(index.as_ref())),
+            };
+            if_usable(query(&mut IndexReader::new(&file, saved, in_memory)))
+        };
+        let current = || segment.with(|body| body.index.clone());
+        if let Some(answer) = ask(current())? {
+            return Ok(answer);
+        }
+        let _one_scan = segment.index_scan.lock();
+        let state = current();
+        let is_loaded = state.is_some();
+        if let Some(answer) = ask(state)? {
+            return Ok(answer);
+        }
+        if !is_loaded {
+            let answer = match self.load_index(segment)? {
+                Some(stored) => ask(Some(self.install_index(segment, stored)))?,
+                None => instead_of_scan(),
+            };
+            if let Some(answer) = answer {
+                return Ok(answer);
+            }
+        }
+        let rebuilt = self.scan_into_index(segment, |_| Ok(SegmentIndex::new(segment.name)))?;
+        // If the segment was at fault, its damage is marked now. The old index is then the better one: it goes on after the damage.
+        let is_damaged = !self.damage.of_segment(segment.name.base_offset).is_empty();
+        if let Some(answer) = ask(current().filter(|_| is_damaged))? {
+            return Ok(answer);
+        }
+        let answer = ask(rebuilt.map(|rebuilt| self.install_index(segment, rebuilt)))?;
+        Ok(answer.ok_or_else(|| io::Error::other("the segment changed while it was indexed"))?)
+    }
+
+    /// The stored index, completed by a scan of what it lacks. `None` if there is no usable one.
+    fn load_index(&self, segment: &Arc<Segment>) -> Result<Option<Scanned>, ReadError> {
+        let file = self.open_for_read(segment)?;
+        self.scan_into_index(segment, |end| {
+            self.index_file(segment).load(file.as_ref(), end)
+        })
+    }
+
+    /// Extends the index that `start` returns for the segment's end offset to that end, and compares a sealed segment with its
+    /// digest. After damage, the index covers the batches before it.
+    fn scan_into_index(
+        &self,
+        segment: &Arc<Segment>,
+        start: impl FnOnce(u64) -> Result<SegmentIndex, NoAnswer>,
+    ) -> Result<Option<Scanned>, ReadError> {
+        let changes = *segment.sidecar_lock.lock();
+        let (cuts, sealed, on_disk) = {
+            let inner = self.inner.lock();
+            let shape = &inner.metadata;
+            // A truncation shortens the log in memory before it unseals the segment.
+            let is_last = shape.end_offset_of(segment) == shape.next_offset();
+            let sealed = segment.with(|body| body.sealed) && !is_last;
+            let on_disk = inner.end_offset_on_disk(segment);
+            (shape.truncation_count, sealed, on_disk)
+        };
+        let end = match sealed {
+            true => self.sealed_end_offset(segment),
+            false => on_disk,
+        };
+        let Some(index) = if_usable(start(end))? else {
+            return Ok(None);
+        };
+        let walked = self.walk_into(segment, index, if sealed { u64::MAX } else { end })?;
+        let ends_well = match sealed {
+            true => walked.invalid_reason.is_none() && walked.next_offset == end,
+            false => walked.next_offset >= end,
+        };
+        let marks = || self.damage.of_segment(segment.name.base_offset);
+        let explains = |range: &BadRange| range.from_offset <= walked.next_offset;
+        if !ends_well && !marks().iter().any(explains) {
+            let corrupt = Err(ReadError::Corrupt(walked.bad_range(segment, end)));
+            let marked = self.mark_damage_on_error(segment, cuts, corrupt);
+            // The search may not concern the damaged range, unless that is the whole segment.
+            let is_local = |range: &BadRange| explains(range) && range.kind != DamageKind::Foreign;
+            if !marks().iter().any(is_local) {
+                return marked;
+            }
+        }
+        if sealed && marks().is_empty() {
+            self.compare_headers_with_digest(segment, end, &walked)?;
+        }
+        let mut index = walked.index;
+        if sealed {
+            index.end_block();
+        }
+        let counts = (cuts, changes);
+        Ok(Some(Scanned { index, counts }))
+    }
+
+    /// Adds the valid batches below offset `below` that follow `index`.
+    fn walk_into(
+        &self,
+        segment: &Arc<Segment>,
+        index: SegmentIndex,
+        below: u64,
+    ) -> io::Result<ValidPrefix> {
+        if index.last.end_offset >= below {
+            return Ok(ValidPrefix::of(index));
+        }
+        let file = self.open_for_read(segment)?;
+        let depth = ScanDepth::Full;
+        let walked = walk_segment(file.as_ref(), self.group, index, depth, |from, prefix| {
+            self.owner.check_wanted().map_err(|e| e.to_string())?;
+            match prefix.header().base_offset < below {
+                true => Ok(self.inner.lock().next_batch_index(from)),
+                false => Err("after the end".to_owned()),
+            }
+        })?;
+        // A scan that a close has ended is no sign of damage.
+        self.owner.check_wanted()?;
+        Ok(walked)
+    }
+
+    /// Makes a scanned index the segment's and saves it, unless the segment has changed meanwhile.
+    fn install_index(&self, segment: &Arc<Segment>, scanned: Scanned) -> IndexState {
+        let Scanned { index, counts } = scanned;
+        let first_timestamp_us = (index.last.end_pos > 0).then_some(index.last.first_timestamp_us);
+        let state = IndexState::from(index);
+        let changes = segment.sidecar_lock.lock();
+        if counts == (self.inner.lock().metadata.truncation_count, *changes) {
+            segment.with(|body| {
+                body.index = Some(state.clone());
+                body.first_timestamp_us = body.first_timestamp_us.or(first_timestamp_us);
+            });
+            self.write_unsaved_records(segment);
+        }
+        state
+    }
+
+    /// Whether index files may be written.
+    fn can_save_indexes(&self) -> bool {
+        self.io.indexes_record_times() && !self.io.space.is_full()
+    }
+
+    /// Writes a segment's unsaved records. A failure is only logged, since the index can be rebuilt.
+    pub(super) fn save_index(&self, segment: &Arc<Segment>) {
+        let _unchanged = segment.sidecar_lock.lock();
+        self.write_unsaved_records(segment);
+    }
+
+    /// The caller holds the segment's sidecar lock.
+    fn write_unsaved_records(&self, segment: &Arc<Segment>) {
+        let index = segment.with(|body| body.index.as_ref()?.in_memory().cloned());
+        let due = index.filter(|index| !index.unsaved.is_empty() && self.can_save_indexes());
+        let file = self.index_file(segment);
+        let written = match due.map(|index| file.append(&index).map(|()| index.unsaved.len())) {
+            None => 0,
+            Some(Ok(written)) => written,
+            Some(Err(error)) => {
+                tracing::warn!(path = %file.path().display(), %error, "a segment's index could not be saved");
+                // The writer stops adding records, which would otherwise pile up. The next search builds them again.
+                if !segment.with(|body| body.sealed) {
+                    segment.with(|body| body.index = None);
+                }
+                0
+            }
+        };
+        let sealed = segment.with(|body| {
+            if let Some(IndexState::InMemory(index)) = &mut body.index {
+                if written > 0 {
+                    let index = Arc::make_mut(index);
+                    index.unsaved = index.unsaved.split_off(written);
+                    index.saved += written;
+                }
+                if body.sealed && index.unsaved.is_empty() && index.open_record().is_none() {
+                    body.index = Some(IndexState::Saved(index.saved));
+                }
+            }
+            body.sealed
+        });
+        if sealed {
+            self.touch_lru(segment);
+        }
+    }
+
+    /// Adds batches that were just synced at byte `pos` to the segment's index and digest. Called by the writer.
+    pub(super) fn index_synced(&self, segment: &Arc<Segment>, pos: u64, batches: &[StampedBatch]) {
+        self.hash_synced(segment, pos, batches);
+        let known = segment.with(|body| Some(body.index.as_ref()?.in_memory()?.continuation()));
+        let (Some(mut more), Some(first)) = (known, batches.first()) else {
+            return;
+        };
+        let before = more.last;
+        if before.end_pos != pos {
+            // A rebuild has ended before the newest batches.
+            match self.walk_into(segment, more, first.base_offset()) {
+                Ok(walked) if walked.end_byte == pos => more = walked.index,
+                _ => return segment.with(|body| body.index = None),
+            }
+        }
+        // A control entry ends a group commit, so these batches have consecutive indexes.
+        let first_index = self.inner.lock().next_batch_index(more.last.next_index);
+        for (index, batch) in (first_index..).zip(batches) {
+            more.push(index, batch);
+        }
+        let is_due = segment.with(|body| match &mut body.index {
+            Some(IndexState::InMemory(index)) if index.last == before => {
+                Arc::make_mut(index).extend(more);
+                is_save_due(index)
+            }
+            _ => false,
+        });
+        if is_due && self.can_save_indexes() {
+            self.save_index(segment);
+        }
+    }
+
+    /// Completes and saves the index of a segment that was just sealed. Returns its last record, if it covers every batch.
+    pub(super) fn seal_index(&self, segment: &Arc<Segment>) -> Option<IndexRecord> {
+        let _unchanged = segment.sidecar_lock.lock();
+        let last = segment.with(|body| match &mut body.index {
+            Some(IndexState::InMemory(index)) if index.last.end_pos == body.len => {
+                Arc::make_mut(index).end_block();
+                Some(index.last)
+            }
+            other => other.take().and(None),
+        });
+        self.write_unsaved_records(segment);
+        last
+    }
+
+    /// Shortens the index of a segment that was truncated and is active again.
+    pub(super) fn truncate_index(&self, segment: &Arc<Segment>) -> io::Result<()> {
+        let _one_scan = segment.index_scan.lock();
+        let file = self.index_file(segment);
+        let kept = {
+            let mut changes = segment.sidecar_lock.lock();
+            *changes += 1;
+            let end = self.inner.lock().metadata.end_offset_of(segment);
+            let stored = file.load(self.open_for_read(segment)?.as_ref(), end).ok();
+            let kept = stored.filter(|stored| file.truncate(stored.saved).is_ok());
+            if kept.is_none() {
+                Sidecar::Index.remove(file.disk, &segment.path)?;
+                file.disk.sync_dir(&self.dir)?;
+            }
+            kept.unwrap_or_else(|| SegmentIndex::new(segment.name))
+        };
+        let end = self.inner.lock().metadata.end_offset_of(segment);
+        let walked = self.walk_into(segment, kept, end).ok();
+        let _unchanged = segment.sidecar_lock.lock();
+        segment.with(|body| body.index = walked.map(|walked| walked.index.into()));
+        Ok(())
+    }
+
+    /// Replaces the file with the `index` from a full check of a sealed segment, if they differ. `changes` is the segment's change
+    /// count before the check.
+    pub(super) fn replace_index(&self, segment: &Segment, changes: u32, index: &SegmentIndex) {
+        let current = segment.sidecar_lock.lock();
+        let is_current = *current == changes && self.has_segment(segment.name.base_offset);
+        if !is_current || !self.can_save_indexes() {
+            return;
+        }
+        let file = self.index_file(segment);
+        let (path, bytes) = (file.path(), file.encode(index));
+        let saved = match read_if_file(file.disk, &path) {
+            Ok(Some(stored)) if stored == bytes => Ok(()),
+            _ => replace_file(file.disk, &path, &[&bytes]),
+        };
+        match saved {
+            Ok(()) => {
+                segment.with(|body| body.index = Some(IndexState::Saved(index.unsaved.len())))
+            }
+            Err(error) => {
+                tracing::warn!(path = %path.display(), %error, "a segment's index could not be saved");
+            }
+        }
+    }
+
+    /// Saves the active segment's index, after a recovery that had to scan much, or with `at_close` whatever is unsaved.
+    pub(super) fn save_active_index(&self, at_close: bool) {
+        let Some(active) = self.inner.lock().metadata.segments.back().cloned() else {
+            return;
+        };
+        let is_due = |state: &IndexState| state.in_memory().is_some_and(|it| is_save_due(it));
+        if at_close || active.with(|body| body.index.as_ref().is_some_and(is_due)) {
+            self.save_index(&active);
+        }
+    }
+}
+
+fn is_save_due(index: &SegmentIndex) -> bool {
+    let is_far = |first: &IndexRecord| index.last.end_pos - first.last_pos >= SAVE_EVERY_BYTES;
+    index.unsaved.len() >= SAVE_EVERY_RECORDS || index.unsaved.first().is_some_and(is_far)
+}
+
+fn if_usable<T>(answer: Result<T, NoAnswer>) -> io::Result<Option<T>> {
+    match answer {
+        Ok(answer) => Ok(Some(answer)),
+        Err(NoAnswer::Unusable) => Ok(None),
+        Err(NoAnswer::Io(error)) => Err(error),
+    }
+}

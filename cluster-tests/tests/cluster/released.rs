@@ -1,6 +1,7 @@
 //! Today's binary beside the releases, which `scripts/released-binary.sh` builds from git history.
 
 mod forwarded;
+mod indexes;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

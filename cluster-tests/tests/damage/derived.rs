@@ -24,7 +24,6 @@ const DERIVED: [&[&str]; 2] = [
         "/a.log",
         "/manifest.a",
         ".idx",
-        ".aborted",
         "/producers",
         "/lock",
         "/reserve",
@@ -138,19 +137,20 @@ async fn assert_well(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lone_node_rebuilds_every_derived_file() {
     let mut cluster = lone_node().await;
-    // The index of aborted transactions is written by a read that misses the cache.
-    assert_eq!(cluster.stop(1), Some(0));
-    cluster.start_all().await;
     assert_well(&cluster).await;
     let constant = [
         ".idx",
         ".digest",
-        ".aborted",
         "/formation",
         "/manifest.a",
         "/manifest.b",
     ];
     let constant = constant.iter().flat_map(|end| files(&cluster, 1, "", end));
+    // An active segment's index is saved only now and then.
+    let is_active = |path: &PathBuf| {
+        path.to_string_lossy().ends_with(".seg.idx") && !path.with_extension("digest").exists()
+    };
+    let constant = constant.filter(|path| !is_active(path));
     let constant = BTreeMap::from_iter(constant.map(|path| (path.clone(), fs::read(path).ok())));
     let harms: [fn(&Path); 2] = [
         |path| flip_bit(path, path.metadata().unwrap().len() / 2),

@@ -11,7 +11,7 @@ use crate::core::Core;
 use crate::disk_space::{Floors, FloorsError};
 use crate::tasks::{disk_monitor::keep_reserve, tiering::hold_if_restored};
 use crate::version::{
-    EARLIEST, LATEST, MANIFEST_CHANGES, RECORD_TIME_INDEX, SHARED_SYNCS,
+    EARLIEST, LATEST, MANIFEST_CHANGES, RECORD_TIME_INDEX, SHARED_SYNCS, feature,
     mark::{self, StartError},
 };
 use imprint_proto::ids::NodeId;
@@ -106,6 +106,10 @@ impl Storage {
                 again
             };
             mark::check(mark, &dir, latest, LATEST)?;
+            // Replicas save the indexes that their recovery builds.
+            if feature(RECORD_TIME_INDEX).is_some_and(|index| index.since <= mark.active) {
+                io.index_record_times();
+            }
             Ok(Self { mark, ..opened })
         })
         .await
@@ -131,7 +135,7 @@ pub(super) async fn share_syncs(state: Arc<StateLog>, core: Arc<Core>, wal_bytes
     }
 }
 
-/// Enables the indexes of record times once no binary without them can start in this directory.
+/// Enables the segments' index files once no binary without them can start in this directory.
 pub(super) async fn index_record_times(io: Io, core: Arc<Core>) {
     let mut states = core.parts.controller.clone();
     let active = states.wait_for(|state| state.versions.is_on(RECORD_TIME_INDEX));

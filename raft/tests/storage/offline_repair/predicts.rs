@@ -69,7 +69,7 @@ fn assert_predicted(disk: &SimDisk) -> bool {
             return false;
         }
     };
-    // A start skips sealed segments, and payloads after a clean shutdown: the scrub and readers find the rest.
+    // A start reads only the end of the log: the scrub and readers find the rest.
     for sealed in journal.segments().iter().filter(|segment| segment.sealed) {
         journal
             .check_segment(sealed.base_offset, &mut |_| true)

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use crate::consensus::group::Group;
 use crate::consensus::groups::Groups;
+use crate::consensus::repair::RepairSources;
 use crate::disk::offloaded;
 use crate::journal::{CheckError, SegmentDigest};
 
@@ -88,17 +89,30 @@ impl Groups {
 
     /// Compares local digests, sorted by offset, with those of the other replicas, and acts on each result.
     pub(crate) async fn compare_with_replicas(&self, group: &Arc<Group>, own: &[SegmentDigest]) {
-        let Some(first) = own.first() else {
-            return;
-        };
-        let sources = self.repair_sources(group);
+        let mut sources = self.repair_sources(group);
+        let replicas = sources.nodes.len() + 1;
+        // A peer reads a file for each segment in the range that it is asked for.
+        for adjacent in own.chunk_by(|one, next| one.end_offset == next.base_offset) {
+            self.compare_adjacent(group, adjacent, &mut sources, replicas)
+                .await;
+        }
+    }
+
+    /// Removes the nodes that do not answer from `sources`, so that each delays a comparison only once.
+    async fn compare_adjacent(
+        &self,
+        group: &Arc<Group>,
+        own: &[SegmentDigest],
+        sources: &mut RepairSources,
+        replicas: usize,
+    ) {
+        let offsets = own[0].base_offset..own[own.len() - 1].end_offset;
         let mut heard: BTreeMap<(u64, u64), PeerHashes> = BTreeMap::new();
-        let mut answered = 0;
-        for node in &sources.nodes {
-            let Ok(reply) = sources.digests(*node, first.base_offset).await else {
+        for node in std::mem::take(&mut sources.nodes) {
+            let Ok(reply) = sources.digests(node, offsets.clone()).await else {
                 continue;
             };
-            answered += 1;
+            sources.nodes.push(node);
             for other in reply.segments {
                 let of = heard.entry((other.base_offset, other.end_offset));
                 of.or_default().verified.push(other.xxh3);
@@ -108,7 +122,7 @@ impl Groups {
                 of.or_default().unverified.push(other.xxh3);
             }
         }
-        let replicas = sources.nodes.len() + 1;
+        let answered = sources.nodes.len();
         for one in own {
             let others = heard.remove(&(one.base_offset, one.end_offset));
             let others = others.unwrap_or_default();

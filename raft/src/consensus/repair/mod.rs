@@ -22,7 +22,7 @@ mod fetch;
 mod free_space;
 mod offline_replica;
 mod serve;
-mod sources;
+pub(super) mod sources;
 mod stats;
 pub(crate) mod wire;
 

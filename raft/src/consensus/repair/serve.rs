@@ -1,7 +1,7 @@
 //! Serves repair requests, from an open log or from the intact part of a replica that is down.
 //!
 //! A replica serves only validated batches and stops before its own damage. Concurrent reads are limited, so memory and
-//! disk load do not grow with the number of requests.
+//! disk load do not grow with the number of requests. They share the rate limit of catch-up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +26,8 @@ const MAX_REPLY_BYTES: u64 = 1 << 20;
 const CONFIRM_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most repair requests served at once. Further ones wait without holding any batches.
 pub(crate) const MAX_CONCURRENT_REPAIR_READS: usize = 4;
+/// The longest wait of one read for the catch-up limit. A limit that is set very low must not keep a replica damaged.
+const MAX_PACE_WAIT: Duration = Duration::from_millis(250);
 /// The timeout assumed for requests from older nodes, which send none.
 const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -56,11 +58,22 @@ pub(crate) async fn serve_read_log(groups: Arc<Groups>, payload: Bytes, reply: R
     let Some((message, reply)) = reply.decode::<ReadLogMessage>(payload) else {
         return;
     };
+    let limit = &groups.catch_up_limit;
+    let is_paced = message.from_offset != START_ONLY
+        && timeout(MAX_PACE_WAIT, limit.wait_until_allowed())
+            .await
+            .is_ok();
     let Some((_turn, reply)) = acquire_permit(&groups, message.timeout_ms, reply).await else {
         return;
     };
     match read_log_reply(&groups, message).await {
-        Ok(parts) => reply.ok(parts),
+        Ok(parts) => {
+            // A read that did not wait for its turn leaves no debt, which would starve the catch-up.
+            if is_paced {
+                limit.charge(parts.iter().map(|part| part.len() as u64).sum());
+            }
+            reply.ok(parts);
+        }
         Err(reason) => reply.error(status::NOT_READY, &reason),
     }
 }
@@ -115,9 +128,11 @@ pub(crate) async fn serve_segment_digests(groups: Arc<Groups>, payload: Bytes, r
         return reply.error(status::NOT_READY, &reason);
     };
     let journal = Arc::clone(group.journal());
-    let from = message.from_offset;
+    let offsets = message.from_offset..message.to_offset;
     let read = offloaded(group.journal().io(), move || {
-        journal.kept_digests(from, MAX_DIGESTS)
+        let segments = journal.segments().into_iter();
+        let wanted = segments.filter(|segment| offsets.contains(&segment.base_offset));
+        journal.kept_digests(offsets.start, wanted.count().min(MAX_DIGESTS))
     })
     .await;
     match read {

@@ -3,6 +3,7 @@
 //! Any replica may be asked, because entries with the term and index that the local control log expects are identical
 //! everywhere. Only a leader that has just confirmed its leadership can say that an entry was never committed.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -108,16 +109,17 @@ impl RepairSources {
         Err("no leader could confirm its leadership".to_owned())
     }
 
-    /// Fetches the digests of the sealed segments on `node`, from `from_offset` on.
+    /// Fetches the digests of the sealed segments on `node` that begin within `offsets`.
     pub(crate) async fn digests(
         &self,
         node: NodeId,
-        from_offset: u64,
+        offsets: Range<u64>,
     ) -> Result<DigestsReply, RepairRequestError> {
         let message = DigestsMessage {
             group: self.group,
-            from_offset,
+            from_offset: offsets.start,
             timeout_ms: REQUEST_TIMEOUT_MS,
+            to_offset: offsets.end,
         };
         let reply = self
             .call(node, methods::SEGMENT_DIGESTS, envelope::encode(&message))
@@ -131,6 +133,7 @@ impl RepairSources {
             group: self.group,
             from_offset: 0,
             timeout_ms: REQUEST_TIMEOUT_MS,
+            to_offset: u64::MAX,
         };
         self.call(leader, methods::READ_CUT, envelope::encode(&message))
             .await

@@ -58,12 +58,15 @@ imprint_proto::envelope! {
 imprint_proto::envelope! {
     /// Asks for the digests of a group's sealed segments from one offset on. Also the request for the leader's snapshot.
     #[derive(Clone, Debug, PartialEq)]
-    pub(crate) struct DigestsMessage: version 1, compat 0 {
+    pub(crate) struct DigestsMessage: version 2, compat 0 {
         group: u64,
         from_offset: u64,
         /// The sender's timeout in milliseconds; 0 from older senders.
         #[since(1)]
         timeout_ms: u32 = 0,
+        /// Only the segments that begin below this offset are wanted. Older receivers ignore this and send more.
+        #[since(2)]
+        to_offset: u64 = u64::MAX,
     }
 }
 

@@ -3,14 +3,17 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use super::super::{Group, Groups, GroupsConfig, OpenGroupError};
 use super::cluster::{TestCluster, batch, deadline, disks, elected, io_on, leader};
-use crate::consensus::repair::{MAX_CONCURRENT_REPAIR_READS, wire::ReadLogMessage};
-use crate::disk::{Disk, SimDisk};
+use crate::consensus::repair::{
+    MAX_CONCURRENT_REPAIR_READS, sources::RepairReadMode, wire::ReadLogMessage,
+};
+use crate::disk::{Disk, SimDisk, sim::Call};
 use crate::journal::integrity::damage::Sidecar;
-use crate::journal::{Journal, LogPos, ReadError, SegmentName};
+use crate::journal::{Journal, LogPos, ReadError, Rescue, RollSettings, SegmentName};
 use crate::rpc::{CallOptions, Class, RpcError, methods, status};
 use crate::statelog::StateLog;
 use imprint_proto::{envelope, ids::NodeId};
@@ -139,6 +142,112 @@ async fn a_flipped_bit_in_a_sealed_segment_is_found_refused_and_repaired() {
     let read = read.expect("it is repaired");
     assert!(!read.batches.is_empty());
     eventually!("it is fit to lead again", replicas[&node].may_lead()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_comparison_has_each_peer_read_only_the_digests_that_are_compared() {
+    let fixture = Fixture::start().await;
+    let replicas = fixture.cluster.open_group(GROUP).await;
+    write_batches(&leader(&replicas), 200, 4 << 10).await;
+    caught_up(&replicas).await;
+    let mut digests = Vec::new();
+    for group in replicas.values() {
+        digests = eventually!("it has the digests", {
+            let kept = group.journal().kept_digests(0, usize::MAX);
+            kept.unproved.is_empty().then_some(kept.proved)
+        })
+        .await;
+    }
+    assert!(digests.len() > 10);
+    let opened = Arc::new(AtomicU64::new(0));
+    for peer in [2, 3] {
+        let opened = Arc::clone(&opened);
+        fixture.disks[&peer].observe_calls(move |call, path| {
+            let is_digest = path.extension().is_some_and(|ext| ext == "digest");
+            opened.fetch_add(u64::from(call == Call::Open && is_digest), Relaxed);
+        });
+    }
+    for chosen in [&[0][..], &[1, 2, 9]] {
+        let own = Vec::from_iter(chosen.iter().map(|nth| digests[*nth]));
+        let groups = &fixture.cluster.nodes[&1].groups;
+        groups.compare_with_replicas(&replicas[&1], &own).await;
+        assert_eq!(opened.swap(0, Relaxed), 2 * own.len() as u64);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repair_waits_for_the_catch_up_limit_but_not_for_ever() {
+    let disks = disks();
+    let config = GroupsConfig {
+        catch_up_bytes_per_second: 1 << 20,
+        ..GroupsConfig::default()
+    };
+    let cluster = TestCluster::start_on(3, config, |id| io_on(&disks[&id])).await;
+    let replicas = cluster.open_group(GROUP).await;
+    write(&leader(&replicas)).await;
+    caught_up(&replicas).await;
+    let sources = cluster.nodes[&1].groups.repair_sources(&replicas[&1]);
+    let read = async || {
+        let began = tokio::time::Instant::now();
+        let reply = sources
+            .read(NodeId(2), 0, RepairReadMode::VerifiedOnly)
+            .await;
+        let batches = reply.expect("it is served").batches;
+        (
+            batches.iter().map(|one| one.batch.len()).sum::<u64>(),
+            began.elapsed(),
+        )
+    };
+    let (bytes, _) = read().await;
+    let (_, took) = read().await;
+    assert!(
+        bytes > 200_000 && took >= Duration::from_millis(150),
+        "{bytes}, {took:?}"
+    );
+    cluster.nodes[&2].groups.catch_up_limit.charge(1 << 30);
+    assert_eq!(read().await.0, bytes);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_is_down_does_not_scan_its_segment_again_for_a_repeated_request() {
+    let mut fixture = Fixture::start().await;
+    let replicas = fixture.cluster.open_group(GROUP).await;
+    let roll = RollSettings {
+        segment_bytes: 1 << 30,
+        segment_span_us: None,
+    };
+    let leading = leader(&replicas);
+    leading
+        .change_roll(roll, deadline())
+        .await
+        .expect("all nodes are up");
+    write_batches(&leading, 20, 512 << 10).await;
+    caught_up(&replicas).await;
+    let last = leading.journal().next_offset() - 1;
+    drop((leading, replicas));
+    fixture.cluster.nodes[&1].groups.flush_checkpoints();
+    let dir = fixture.segments(1)[0]
+        .parent()
+        .expect("a directory")
+        .to_owned();
+    fixture.cluster.kill(1).await;
+    let io = io_on(&fixture.disks[&1]);
+    let state = StateLog::open(io.clone(), &fixture.cluster.path_of(1).join("state"));
+    let rescue = Rescue::open(io, dir, state.expect("a state log"), GROUP).expect("a log");
+    let reads = Arc::new(AtomicU64::new(0));
+    let counted = Arc::clone(&reads);
+    fixture.disks[&1].observe_calls(move |call, _| {
+        counted.fetch_add(u64::from(call == Call::Read), Relaxed);
+    });
+    let read = || {
+        (
+            rescue.read(last, 1).expect("it is intact"),
+            reads.swap(0, Relaxed),
+        )
+    };
+    let (first, again) = (read(), read());
+    assert!(first.0 == again.0 && !first.0.is_empty());
+    assert!(again.1 * 2 < first.1, "{} reads, then {}", first.1, again.1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,6 +6,7 @@
 //!
 //! Damage in the middle of a log does not prevent opening, and is repaired while the journal runs.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,6 +26,9 @@ use crate::journal::segment::{Segment, SegmentName};
 use crate::journal::{LogPos, RollSettings};
 use crate::owner::ReplicaOwner;
 use crate::statelog::{Control, ControlKind, GroupState, PendingCut, Record, StateLog};
+
+/// A scan towards the offset that a peer wants notes its place this often.
+const WAYPOINT_BYTES: u64 = 4 << 20;
 
 /// Why a [`Rescue`] could not read or change the log.
 #[derive(Debug, thiserror::Error)]
@@ -99,6 +103,8 @@ pub struct Rescue {
     unrecoverable_ranges: Vec<UnrecoverableRange>,
     position_resolver: PositionResolver,
     cursor: Mutex<Option<VerifyCursor>>,
+    /// By offset. The scan of a large segment outlasts the peer's request, which must find its work done when it is repeated.
+    waypoints: Mutex<BTreeMap<u64, VerifyCursor>>,
 }
 
 impl std::fmt::Debug for Rescue {
@@ -130,6 +136,7 @@ impl Rescue {
             unrecoverable_ranges: Vec::new(),
             position_resolver: PositionResolver::default(),
             cursor: Mutex::default(),
+            waypoints: Mutex::default(),
         };
         rescue
             .owner
@@ -317,7 +324,7 @@ impl Rescue {
         }
     }
 
-    /// Verifies batches from the cursor, or from the segment's start, and adds those that end after offset `from` to `out`.
+    /// Verifies batches from the nearest known place, or from the segment's start, and adds those that end after offset `from` to `out`.
     fn read_segment(
         &self,
         segment: &Segment,
@@ -325,9 +332,16 @@ impl Rescue {
         left: &mut u64,
         out: &mut Vec<RepairBatch>,
     ) -> Result<(), RescueError> {
-        let known = *self.cursor.lock();
+        let waypoint = self
+            .waypoints
+            .lock()
+            .range(..=from)
+            .next_back()
+            .map(|(_, at)| *at);
+        let known = [*self.cursor.lock(), waypoint].into_iter().flatten();
         let known =
             known.filter(|c| c.segment_base == segment.name.base_offset && c.offset <= from);
+        let known = known.max_by_key(|c| c.offset);
         let mut cursor = known.unwrap_or_else(|| Self::cursor_at_start(segment));
         let Some(file) = ignore_media_error(self.io.disk.open(&segment.path(), OpenMode::Read))?
         else {
@@ -363,6 +377,8 @@ impl Rescue {
                     segment_base: segment.name.base_offset,
                     batch: batch.clone(),
                 });
+            } else if cursor.byte_position % WAYPOINT_BYTES + batch.len() >= WAYPOINT_BYTES {
+                self.waypoints.lock().insert(cursor.offset, cursor);
             }
             cursor.byte_position += batch.len();
             cursor.offset = batch.next_offset();
@@ -424,6 +440,7 @@ impl Rescue {
             .segment_of(last)
             .ok_or_else(|| nowhere(offset, offset))?;
         *self.cursor.lock() = None;
+        self.waypoints.lock().clear();
         let mut out = Vec::new();
         self.read_segment(segment, last, &mut 0, &mut out)?;
         let reached = *self.cursor.lock();

@@ -24,6 +24,8 @@ pub mod rpc;
 pub mod seams;
 pub mod statelog;
 #[doc(hidden)]
+pub mod throttle;
+#[doc(hidden)]
 pub mod timers;
 
 // Paths of earlier releases.

@@ -8,6 +8,7 @@ use imprint_proto::batch::split_batches;
 use imprint_raft::disk::sim::{Call, Loss, SimDisk};
 use imprint_raft::disk::{Disk, OpenMode};
 use imprint_raft::journal::{CheckError, DamageKind, Journal, JournalConfig, ReadError};
+use imprint_raft::throttle::Throttle;
 
 /// About five batches to a segment.
 fn wide() -> JournalConfig {
@@ -358,6 +359,55 @@ fn an_unreadable_file_is_excluded_and_never_a_smaller_end() {
             "it was the disk's mood"
         );
     }
+}
+
+/// Runs a function before each read, with the number of that read. False stops the job.
+struct BeforeRead<F>(F, AtomicU32, std::sync::atomic::AtomicBool);
+
+fn before_read(step: impl Fn(u32) -> bool + Send + Sync) -> impl Throttle {
+    BeforeRead(step, 0.into(), true.into())
+}
+
+impl<F: Fn(u32) -> bool + Send + Sync> Throttle for BeforeRead<F> {
+    fn charge(&self, _bytes: u64) -> std::time::Duration {
+        self.2.store(self.0(self.1.fetch_add(1, Relaxed)), Relaxed);
+        std::time::Duration::ZERO
+    }
+
+    fn is_wanted(&self) -> bool {
+        self.2.load(Relaxed)
+    }
+}
+
+#[test]
+fn a_digest_stops_with_its_caller_and_marks_nothing() {
+    let disk = SimDisk::new();
+    let journal = &filled(&disk).journal;
+    for last in 0..journal.segments().len() as u32 {
+        let throttle = before_read(|read| {
+            assert!(read <= last + 1, "it reads on");
+            read < last
+        });
+        let stopped = journal.digest_throttled(journal.next_offset(), &throttle);
+        assert!(matches!(stopped, Err(ReadError::Io(_))), "{stopped:?}");
+        assert!(!journal.is_damaged());
+    }
+}
+
+#[test]
+fn a_slow_digest_is_the_same_if_the_active_segment_is_sealed_meanwhile() {
+    let disk = SimDisk::new();
+    let journal = &filled(&disk).journal;
+    let (end, active) = (journal.next_offset(), journal.active_segment());
+    let at_once = journal.digest(end).unwrap();
+    let throttle = before_read(|_| {
+        while journal.active_segment() == active {
+            let last = journal.last().unwrap();
+            append_ok(journal, vec![admit(last.term, last.index + 1, 0)]);
+        }
+        true
+    });
+    assert_eq!(journal.digest_throttled(end, &throttle).unwrap(), at_once);
 }
 
 #[test]

@@ -55,6 +55,7 @@ use super::repair::RepairStats;
 use crate::journal::history::{FileHash, Row};
 use crate::journal::{Journal, LogPos};
 use crate::rpc::PeerTable;
+use crate::throttle::Throttle;
 use proposer::Proposer;
 
 /// The most history files that a node copies at once for pending manifest changes, and again for catch-up. Each holds about 1 MiB.
@@ -214,13 +215,17 @@ impl History<'_> {
     }
 
     /// Hashes all local history files, and returns the damaged and the absent ones, unless evicted. Their repair follows.
-    pub async fn check_files(&self) -> Vec<FileHash> {
+    pub async fn check_files(&self, throttle: Arc<dyn Throttle>) -> Vec<FileHash> {
         let mut bad = Vec::new();
         let mut rows = self.journal.manifest().rows.clone();
         rows.retain(|row| !self.state.directory.is_evicted(row));
         for row in rows {
             let all: Vec<_> = row.files().map(|(_, file)| file.hash).into();
-            let check = move |directory: &Directory| Ok(directory.scrub(&row, &mut |_| true));
+            let throttle = Arc::clone(&throttle);
+            let check = move |directory: &Directory| {
+                let mut pace = |bytes| directory.journal().pace(&*throttle, bytes);
+                Ok(directory.scrub(&row, &mut pace))
+            };
             bad.extend(self.state.directory.run(check).await.unwrap_or(all));
         }
         // A manifest change or a trim may have removed files meanwhile.

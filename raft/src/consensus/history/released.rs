@@ -15,6 +15,7 @@ use super::{History, HistoryState, HistoryStatus, Scratch, StepError};
 use super::{LocalRetention, Swept, TierError, TierStatus};
 use crate::consensus::Group;
 use crate::journal::history::{FileCopies, FileHash, LogReader, Manifest, RemoteFiles, Row, Step};
+use crate::throttle::{Throttle, Unthrottled};
 
 #[doc(hidden)]
 impl Group {
@@ -42,7 +43,20 @@ impl Group {
     }
 
     pub async fn check_history_files(&self) -> Vec<FileHash> {
-        self.history().check_files().await
+        self.history().check_files(Arc::new(Unthrottled)).await
+    }
+
+    #[doc(hidden)]
+    pub async fn check_history_files_throttled(
+        &self,
+        throttle: Arc<dyn Throttle>,
+    ) -> Vec<FileHash> {
+        self.history().check_files(throttle).await
+    }
+
+    #[doc(hidden)]
+    pub fn downloaded_bytes(&self) -> u64 {
+        self.history().downloaded_bytes()
     }
 
     pub async fn history_scratch(&self) -> io::Result<Scratch> {

@@ -2,11 +2,17 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::journal::segment::Segment;
 use crate::journal::{CheckError, Journal, ReadError};
+use crate::throttle::{Throttle, Unthrottled};
+
+const READ_BYTES: u64 = 256 << 10;
+/// The longest uninterrupted sleep of a job, so that it does not delay its replica's close.
+const MAX_SLEEP: Duration = Duration::from_millis(20);
 
 /// XXH3-64 over one segment's bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,91 +40,141 @@ pub struct GroupDigest {
 impl Journal {
     /// Hashes the retained segments up to `upto_offset`, which must be synced. Blocks; reads all of them.
     pub fn digest(self: &Arc<Self>, upto_offset: u64) -> Result<GroupDigest, ReadError> {
+        self.digest_throttled(upto_offset, &Unthrottled)
+    }
+
+    /// As [`Journal::digest`]. This may take hours, during which the log is appended to, trimmed and repaired.
+    #[doc(hidden)]
+    pub fn digest_throttled(
+        self: &Arc<Self>,
+        upto_offset: u64,
+        throttle: &dyn Throttle,
+    ) -> Result<GroupDigest, ReadError> {
         loop {
-            let begin = self.first_retained_index();
-            match self.digest_from(begin, upto_offset) {
-                // Trimmed while it was read.
-                Err(_) if self.is_trimmed_index(begin) => {}
-                digest => return digest,
+            if let Some(digest) = self.digest_retained(upto_offset, throttle)? {
+                return Ok(digest);
             }
         }
     }
 
-    /// Hashes the segments from `first_index` on. Earlier ones are trimmed and await deletion, so damage in them does not
-    /// matter.
-    fn digest_from(
-        self: &Arc<Self>,
-        first_index: u64,
-        upto_offset: u64,
-    ) -> Result<GroupDigest, ReadError> {
-        let (segments, base_offset, cuts) = {
-            let inner = self.inner.lock();
-            if upto_offset > inner.metadata.pointers.synced_offset().get() {
-                let what = format!("offset {upto_offset} is not synced yet");
-                return Err(io::Error::new(io::ErrorKind::InvalidInput, what).into());
-            }
-            let wanted = inner.metadata.segments.iter().filter(|segment| {
-                segment.name.first_index >= first_index && segment.name.base_offset < upto_offset
-            });
-            let segments: Vec<_> = wanted
-                .map(|s| (Arc::clone(s), inner.metadata.end_offset_of(s)))
-                .collect();
-            let base = segments
-                .first()
-                .map_or(upto_offset, |(segment, _)| segment.name.base_offset);
-            (segments, base, inner.metadata.truncation_count)
-        };
-        let mut whole = Xxh3::new();
-        let mut digests = Vec::with_capacity(segments.len());
-        let mut segment_bytes = Vec::with_capacity(segments.len());
-        for (segment, end) in segments {
-            let end_offset = end.min(upto_offset);
-            let sealed = segment.with(|body| body.sealed);
-            if !sealed {
-                self.verify_active_segment(&segment, cuts)?;
-            }
-            let whole_segment = end_offset == end && sealed;
-            let len = if whole_segment {
-                segment.len()
-            } else {
-                let last = self.locate_offset(&segment, end_offset - 1);
-                self.mark_damage_on_error(&segment, cuts, last)?.end()
-            };
-            let mut own = Xxh3::new();
-            let hashed = self.hash_segment(&segment, len, &mut [&mut whole, &mut own]);
-            self.mark_damage_on_error(&segment, cuts, hashed.map_err(ReadError::Io))?;
-            let found = SegmentDigest {
-                base_offset: segment.name.base_offset,
-                end_offset,
-                xxh3: own.digest(),
-            };
-            if whole_segment {
-                self.compare_with_digest_file(&found)?;
-            }
-            digests.push(found);
-            segment_bytes.push(len);
+    /// Charges a read, and pauses. False if the job must stop: its caller has gone, or the replica is closing. Blocks.
+    pub(crate) fn pace(&self, throttle: &dyn Throttle, bytes: u64) -> bool {
+        let is_wanted = || throttle.is_wanted() && self.owner.check_wanted().is_ok();
+        let mut left = throttle.charge(bytes);
+        while is_wanted() && !left.is_zero() {
+            let some = left.min(MAX_SLEEP);
+            self.io.offload.pause(some);
+            left -= some;
         }
-        Ok(GroupDigest {
-            base_offset,
+        is_wanted()
+    }
+
+    /// `None` if a trim overtook the reading, so that nothing that was hashed is retained.
+    fn digest_retained(
+        self: &Arc<Self>,
+        upto_offset: u64,
+        throttle: &dyn Throttle,
+    ) -> Result<Option<GroupDigest>, ReadError> {
+        // Earlier segments are trimmed and await deletion, so damage in them does not matter.
+        let first_index = self.first_retained_index();
+        let names =
+            {
+                let inner = self.inner.lock();
+                if upto_offset > inner.metadata.pointers.synced_offset().get() {
+                    let what = format!("offset {upto_offset} is not synced yet");
+                    return Err(io::Error::new(io::ErrorKind::InvalidInput, what).into());
+                }
+                let names = inner.metadata.segments.iter().map(|segment| segment.name);
+                Vec::from_iter(names.filter(|name| {
+                    name.first_index >= first_index && name.base_offset < upto_offset
+                }))
+            };
+        let (mut whole, mut segments, mut segment_bytes) = (Xxh3::new(), Vec::new(), Vec::new());
+        for name in &names {
+            match self.digest_segment(name.base_offset, upto_offset, &mut whole, throttle) {
+                Ok((digest, bytes)) => {
+                    segments.push(digest);
+                    segment_bytes.push(bytes);
+                }
+                Err(_) if self.is_trimmed_index(name.first_index) => return Ok(None),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Some(GroupDigest {
+            base_offset: names.first().map_or(upto_offset, |name| name.base_offset),
             end_offset: upto_offset,
             xxh3: whole.digest(),
-            segments: digests,
+            segments,
             segment_bytes,
-        })
+        }))
+    }
+
+    /// Hashes one segment as it is now, also into `whole`. Returns its digest and the number of bytes hashed.
+    fn digest_segment(
+        self: &Arc<Self>,
+        base_offset: u64,
+        upto_offset: u64,
+        whole: &mut Xxh3,
+        throttle: &dyn Throttle,
+    ) -> Result<(SegmentDigest, u64), ReadError> {
+        let (segment, sealed, end, cuts) = {
+            let shape = &self.inner.lock().metadata;
+            let segment = shape.segment_by_offset(base_offset);
+            let segment = segment.filter(|segment| segment.name.base_offset == base_offset);
+            let segment =
+                segment.ok_or_else(|| io::Error::other(CheckError::NoSegment(base_offset)))?;
+            let (sealed, end) = (
+                segment.with(|body| body.sealed),
+                shape.end_offset_of(&segment),
+            );
+            (segment, sealed, end, shape.truncation_count)
+        };
+        let (end_offset, is_whole) = (end.min(upto_offset), sealed && end <= upto_offset);
+        let len = match is_whole {
+            true => Ok(segment.len()),
+            false => self
+                .locate_offset(&segment, end_offset - 1)
+                .map(|last| last.end()),
+        };
+        let mut own = Xxh3::new();
+        let hashed = len.and_then(|len| {
+            self.hash_segment(&segment, len, &mut [whole, &mut own], throttle)?;
+            Ok(len)
+        });
+        // After the throttled read, so that it finds the bytes in the page cache. Before any damage is marked: it may mend that.
+        if !sealed {
+            self.pace(throttle, 0).then_some(()).ok_or_else(stopped)?;
+            self.verify_active_segment(&segment, cuts)?;
+        }
+        let len = self.mark_damage_on_error(&segment, cuts, hashed)?;
+        let found = SegmentDigest {
+            base_offset,
+            end_offset,
+            xxh3: own.digest(),
+        };
+        if is_whole {
+            self.compare_with_digest_file(&found, throttle)?;
+        }
+        Ok((found, len))
     }
 
     /// Checks a sealed segment in full if `found` differs from its digest file or there is none, so that any damage is marked
     /// and repaired.
-    fn compare_with_digest_file(&self, found: &SegmentDigest) -> Result<(), ReadError> {
+    fn compare_with_digest_file(
+        &self,
+        found: &SegmentDigest,
+        throttle: &dyn Throttle,
+    ) -> Result<(), ReadError> {
         if self.known_digest(found.base_offset).as_ref() == Some(found) {
             return Ok(());
         }
-        match self.check_segment(found.base_offset, &mut |_| true) {
+        match self.check_segment(found.base_offset, &mut |bytes| self.pace(throttle, bytes)) {
             Ok(checked) => match checked.damage.into_iter().next() {
                 Some(range) => Err(ReadError::Corrupt(range)),
                 None => Ok(()),
             },
             Err(CheckError::Io(error)) => Err(error.into()),
+            Err(CheckError::Stopped) => Err(stopped().into()),
             // The segment was trimmed or truncated meanwhile.
             Err(_) => Ok(()),
         }
@@ -129,19 +185,23 @@ impl Journal {
         segment: &Arc<Segment>,
         len: u64,
         into: &mut [&mut Xxh3],
+        throttle: &dyn Throttle,
     ) -> io::Result<()> {
         let file = self.open_for_read(segment)?;
-        let mut buf = vec![0; 256 << 10];
-        let mut pos = 0;
-        while pos < len {
-            self.owner.check_wanted()?;
-            let want = buf
-                .len()
-                .min(usize::try_from(len - pos).unwrap_or(buf.len()));
-            crate::disk::read_exact_at(file.as_ref(), &mut buf[..want], pos)?;
-            into.iter_mut().for_each(|hash| hash.update(&buf[..want]));
-            pos += want as u64;
+        let mut buf = vec![0; READ_BYTES.min(len) as usize];
+        for pos in (0..len).step_by(READ_BYTES as usize) {
+            let bytes = READ_BYTES.min(len - pos);
+            if !self.pace(throttle, bytes) {
+                return Err(stopped());
+            }
+            let part = &mut buf[..bytes as usize];
+            crate::disk::read_exact_at(file.as_ref(), part, pos)?;
+            into.iter_mut().for_each(|hash| hash.update(part));
         }
         Ok(())
     }
+}
+
+fn stopped() -> io::Error {
+    io::Error::new(io::ErrorKind::Interrupted, CheckError::Stopped)
 }

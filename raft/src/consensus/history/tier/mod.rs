@@ -191,6 +191,11 @@ impl Groups {
 }
 
 impl History<'_> {
+    /// What the whole node has read from buckets.
+    pub fn downloaded_bytes(&self) -> u64 {
+        self.tier_store().counts.lock().downloaded_bytes
+    }
+
     fn tier_store(&self) -> Arc<Store> {
         self.state.node.tier.store()
     }

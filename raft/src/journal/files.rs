@@ -20,6 +20,9 @@ impl Journal {
                     OpenMode::Write
                 };
                 let file = self.io.disk.open(&segment.path(), mode)?;
+                if sealed {
+                    self.forget_if_replaced(segment, file.as_ref());
+                }
                 segment.with(|body| body.file = Some(Arc::clone(&file)));
                 file
             }
@@ -28,6 +31,15 @@ impl Journal {
             self.touch_lru(segment);
         }
         Ok(file)
+    }
+
+    /// Drops what is known of a sealed segment unless `file` ends as it did before, so that the next read compares it with its digest.
+    fn forget_if_replaced(&self, segment: &Segment, file: &dyn DiskFile) {
+        let (last, len) = segment.with(|body| (body.last_batch, body.len));
+        if !last.is_some_and(|last| last.is_in(file, len)) {
+            segment.with(|body| (body.index, body.last_batch) = (None, None));
+            self.read_ends.forget(segment);
+        }
     }
 
     /// Records a use of a sealed segment in the node's LRU of open files, which may close another. Call this after setting the
@@ -43,7 +55,6 @@ impl Journal {
         // The write-ahead log syncs through the writer's handles. It reports a failure itself.
         let _ = self.owner.wal().checkpoint_group(self.group);
         self.evict_tail(0);
-        self.read_ends.clear();
         let segments = self.inner.lock().metadata.segments.clone();
         for segment in segments {
             drop(segment.with(|body| body.file.take()));

@@ -27,8 +27,8 @@ impl Journal {
         let (file, sealed) = run
             .segment
             .with(|body| Some((body.file.clone()?, body.sealed)))?;
-        let reader = ReadPlace::new(&run.segment, &file, truncations, offset);
-        let continued = self.read_ends.find(&reader, false);
+        let reader = ReadPlace::new(&run.segment, truncations, offset);
+        let continued = self.read_ends.find(reader);
         let spot = continued.or_else(|| start_in_unsaved_index(&run.segment, offset))?;
         let ahead = if spot.offset == offset {
             0
@@ -59,7 +59,7 @@ impl Journal {
         let batches = self
             .split_and_verify(&run, run.end_offset, &first, bytes)
             .ok()?;
-        self.read_ends.remember(&reader, first.pos, &batches);
+        self.read_ends.remember(reader, first.pos, &batches);
         Some(batches)
     }
 }

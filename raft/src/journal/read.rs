@@ -489,16 +489,16 @@ impl Journal {
         budget: &ReadBudget,
     ) -> Result<Vec<StampedBatch>, ReadError> {
         self.next_damaged_offset(offset)?;
-        let file = self.open_for_read(&run.segment)?;
-        let reader = ReadPlace::new(&run.segment, &file, truncations, offset);
-        let located = match self.read_ends.find(&reader, true) {
+        self.open_for_read(&run.segment)?;
+        let reader = ReadPlace::new(&run.segment, truncations, offset);
+        let located = match self.read_ends.find(reader) {
             Some(start) => self.locate_offset_from(&run.segment, start, offset)?,
             None => self.locate_offset(&run.segment, offset)?,
         };
         // Building the index may have marked damage.
         let below = self.next_damaged_offset(offset)?;
         let batches = self.read_within_budget(run, below, &located, budget)?;
-        self.read_ends.remember(&reader, located.pos, &batches);
+        self.read_ends.remember(reader, located.pos, &batches);
         Ok(batches)
     }
 

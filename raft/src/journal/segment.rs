@@ -9,14 +9,16 @@
 //! A log may have tens of thousands of segments, so one that is not in use keeps no path, file, index or other heap data. It
 //! takes at most 200 bytes, including its slot in the log's list. A test checks that figure.
 
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use imprint_proto::batch::StampedBatch;
+use imprint_proto::batch::{HEADER_LEN, StampedBatch};
 use parking_lot::Mutex;
 
-use super::index::IndexState;
+use super::index::{IndexRecord, IndexState};
+use super::scan::valid_prefix::hash_of_header;
 use crate::disk::{Cooling, Disk, DiskFile};
 
 /// The size at which a block of an index ends. A lookup scans at most this far, plus one batch.
@@ -101,10 +103,40 @@ pub struct SegmentState {
 
     /// `None` until the index is built, or compared with the segment.
     pub index: Option<IndexState>,
+    /// A sealed segment's last batch, once the file was compared with its digest. A file that is opened again must still have it.
+    pub last_batch: Option<LastBatch>,
     /// Open while the segment is active or in the LRU of open files.
     pub file: Option<Arc<dyn DiskFile>>,
     /// Whether the segment is closed to writes.
     pub sealed: bool,
+}
+
+/// Identifies a segment's last batch in few bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LastBatch {
+    len: NonZeroU32,
+    /// The low bits of its header's hash.
+    header: u32,
+}
+
+impl LastBatch {
+    pub fn new(len: u64, header_hash: u64) -> Option<Self> {
+        Some(Self {
+            len: u32::try_from(len).ok()?.try_into().ok()?,
+            header: header_hash as u32,
+        })
+    }
+
+    pub fn of(record: &IndexRecord) -> Option<Self> {
+        Self::new(record.end_pos - record.last_pos, record.last_header)
+    }
+
+    /// Whether `file` has this batch just before byte `end`.
+    pub fn is_in(self, file: &dyn DiskFile, end: u64) -> bool {
+        let len = u64::from(self.len.get());
+        let found = file.read_to_vec(HEADER_LEN, end.saturating_sub(len));
+        found.is_ok_and(|found| Self::new(len, hash_of_header(&found)) == Some(self))
+    }
 }
 
 /// Divides the active segment's file between the writer and the job that preallocates zeros.

@@ -185,7 +185,7 @@ impl TimeSearch {
         if next == index.len() || index.after(index.len())?.max_time_ms == UNKNOWN {
             return Ok(None);
         }
-        let mut before = index.after(next)?;
+        let before = index.after(next)?;
         let mut below_target = index.count_upto(end_offset, self.offsets.end.into())?;
         if let Some(target) = self.target_ms {
             let limit = i128::from(target) - 1;
@@ -196,13 +196,12 @@ impl TimeSearch {
         let mut joined = None;
         if before.end_offset == self.offsets.start && far.max_time_ms > before.max_time_ms {
             joined = Some(Block::between(&before, &far, far.max_time_ms));
-            (next, before) = (below_target, far);
+            next = below_target;
         }
         let mut failure = None;
         let rest = (next..index.len()).map_while(|number| {
-            let record = index.get(number).map_err(|e| failure = Some(e)).ok()?;
+            let [before, record] = index.block(number).map_err(|e| failure = Some(e)).ok()?;
             let block = Block::between(&before, &record, record.block_max_time_ms);
-            before = record;
             (block.offsets.start < self.offsets.end).then_some(block)
         });
         let step = self.skip_blocks(joined.into_iter().chain(rest));

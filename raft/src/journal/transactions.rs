@@ -83,7 +83,7 @@ impl AbortSearch {
                 search.pass(None, record.stable_offset, record.end_offset);
                 break;
             }
-            record = index.get(next)?;
+            [_, record] = index.block(next)?;
             let abort = (record.last_offset < self.markers.end).then_some(AbortedRange {
                 producer_id: record.aborted_producer,
                 first_offset: record.aborted_from,

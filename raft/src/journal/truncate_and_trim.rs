@@ -36,10 +36,14 @@ impl Journal {
     /// Removes all entries after index `last`, or with `None` all that are not purged. Returns when the truncation is durable.
     /// The caller must not append meanwhile.
     pub async fn truncate_after(self: &Arc<Self>, last: Option<u64>) -> io::Result<()> {
+        let (refuse, mut refused) = tokio::sync::oneshot::channel();
         self.enqueue_and_wait(vec![Work::Plan(Box::new(move |journal| {
-            journal.plan_truncate(last)
+            // A plan fails only on a read, before it has changed anything. That concerns this replica, not the disk.
+            let planned = journal.plan_truncate(last);
+            Ok(planned.map_err(|e| refuse.send(e)).unwrap_or_default())
         }))])
-        .await
+        .await?;
+        refused.try_recv().map_or(Ok(()), Err)
     }
 
     /// Records that Raft no longer needs the entries up to `upto`. A segment is deleted only once it is both purged and
@@ -164,7 +168,8 @@ impl Journal {
             );
         }
         if let Some(segment) = &kept {
-            segment.with(|body| body.len = len);
+            // A search that met the index's truncated records would rebuild it. One that loads it stops before them.
+            segment.with(|body| (body.len, body.index, body.last_batch) = (len, None, None));
         }
         let from_index = keep.map_or(0, |pos| pos.index + 1);
         let cut = PendingCut {

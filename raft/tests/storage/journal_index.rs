@@ -6,9 +6,9 @@ use std::sync::Arc;
 use imprint_proto::batch::{AdmittedBatch, StampedBatch};
 use imprint_proto::envelope;
 use imprint_proto::kafka::max_timestamp;
-use imprint_raft::disk::sim::{Loss, SimDisk};
+use imprint_raft::disk::sim::{Call, Loss, SimDisk};
 use imprint_raft::disk::{Disk, WarmFiles};
-use imprint_raft::journal::{Journal, JournalConfig, NewEntry, OpenError, StoredEntry};
+use imprint_raft::journal::{DamageKind, Journal, JournalConfig, NewEntry, OpenError, StoredEntry};
 
 use crate::journal_support::draw::{Draw, number};
 use crate::journal_support::recovery::{put, quarantined};
@@ -169,15 +169,59 @@ fn aq_damage_that_a_start_does_not_read_is_not_served_and_is_no_torn_tail() {
         let read = storage.journal.read_stamped(offset, u64::MAX, 1);
         assert_eq!(read.is_err(), offset == 9, "{offset}");
     }
+    let journal = &storage.journal;
+    assert_eq!(journal.offset_after(40).unwrap(), Some(40));
+    assert!(now(journal.truncate_after(Some(9))).is_err());
+    assert!(!storage.io.has_failed(), "other replicas go on");
     drop(storage);
-    // The mark could not be saved.
-    disk.remove_file(&path.with_extension("seg.damaged"))
-        .unwrap();
     match open(&disk, 8 * MIB) {
         Err(OpenError::Corrupt(range)) => assert_eq!(range.from_offset, 9),
         other => panic!("{other:?}"),
     }
     assert_eq!(quarantined(&disk), 0);
+}
+
+#[test]
+fn aq_a_mark_that_a_full_disk_refused_does_not_let_a_start_skip_the_damage() {
+    let disk = SimDisk::new();
+    let storage = filled(&disk, 8 * MIB, 2 * MIB);
+    disk.rot(&last(&storage.journal), 1_000).unwrap();
+    disk.set_fault(Some(Box::new(|call, _| {
+        (call == Call::Create).then(|| std::io::ErrorKind::StorageFull.into())
+    })));
+    assert!(storage.journal.read_stamped(0, 1, 1).is_err());
+    drop(storage);
+    disk.set_fault(None);
+    assert!(matches!(open(&disk, 8 * MIB), Err(OpenError::Corrupt(_))));
+}
+
+#[test]
+fn the_active_segment_is_read_without_a_free_file_descriptor() {
+    let disk = SimDisk::new();
+    let journal = filled(&disk, 8 * MIB, 2 * MIB).journal;
+    disk.set_fault(Some(Box::new(|call, _| {
+        (call == Call::Open).then(|| std::io::Error::from_raw_os_error(24))
+    })));
+    assert_eq!(journal.read(9, 10, 0).unwrap()[0].pos(), at(1, 9));
+}
+
+#[test]
+fn an_older_copy_that_replaces_a_closed_file_is_not_served() {
+    let disk = SimDisk::new();
+    let journal = filled(&disk, MIB, MIB + 64 * KIB).journal;
+    let path = journal.segments().remove(0).path;
+    let older = disk.contents(&path).unwrap();
+    now(journal.truncate_after(Some(20))).unwrap();
+    append_ok(&journal, vec![blank(2, 21)]);
+    for tag in 0..80 {
+        add(&journal, batch(tag, 1, 32 * KIB as usize));
+    }
+    assert_eq!(disk.contents(&path).unwrap().len(), older.len());
+    first_batch(&journal, 5);
+    first_batch(&journal, 40);
+    put(&disk, &path, &older);
+    assert!(journal.read_stamped(6, u64::MAX, MIB).is_err());
+    assert_eq!(journal.damage()[0].kind, DamageKind::Foreign);
 }
 
 #[test]

@@ -12,7 +12,8 @@ use crate::journal::Journal;
 use crate::journal::integrity::damage::Sidecar;
 use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::lookup::{ScanStart, header_at};
-use crate::journal::segment::{Seek, Segment};
+use crate::journal::scan::valid_prefix::hash_of_header;
+use crate::journal::segment::{LastBatch, Seek, Segment};
 use crate::journal::time_index::{Block, TimeBlocks, TimeSearch, TimeStep, UNKNOWN};
 
 imprint_proto::envelope! {
@@ -26,6 +27,13 @@ imprint_proto::envelope! {
     }
 }
 
+fn start_of(block: &Block) -> ScanStart {
+    ScanStart {
+        offset: block.offsets.start,
+        pos: block.bytes.start,
+    }
+}
+
 impl Journal {
     /// The batch from which to scan for `at`.
     pub(in crate::journal) fn seek_in_earlier_index(
@@ -33,15 +41,26 @@ impl Journal {
         segment: &Arc<Segment>,
         at: Seek,
     ) -> Option<ScanStart> {
-        let blocks = self.earlier_blocks(segment, &self.digest_if_intact(segment)?)?;
+        let digest = self.digest_if_intact(segment)?;
+        let blocks = self.earlier_blocks(segment, &digest)?;
         let behind = match at {
             Seek::Index(_) => return None,
             Seek::Offset(wanted) => blocks.partition_point(|it| it.offsets.start <= wanted),
             Seek::Timestamp(wanted) => blocks.partition_point(|it| it.stamp_us < wanted),
         };
         let block = blocks.get(behind.saturating_sub(1))?;
-        let (offset, pos) = (block.offsets.start, block.bytes.start);
+        let ScanStart { offset, pos } = start_of(block);
         let file = self.open_for_read(segment).ok()?;
+        if segment.with(|body| body.last_batch.is_none()) {
+            // An older copy of the segment has the same first batches.
+            let start = blocks.last().map(start_of)?;
+            let last = self.locate_offset_from(segment, start, digest.end_offset - 1);
+            let last = last.ok().filter(|last| {
+                (last.end(), last.header.base_timestamp) == (digest.bytes, digest.last_stamp_us)
+            })?;
+            let hash = hash_of_header(&last.header.encode());
+            segment.with(|body| body.last_batch = LastBatch::new(last.header.batch_length, hash));
+        }
         let found = header_at(segment, &mut ReadAheadBuffer::new(&*file), pos, offset, 0).ok()?;
         (found.header.base_timestamp == block.stamp_us).then_some(ScanStart { offset, pos })
     }

@@ -18,7 +18,7 @@ use crate::journal::segment::{Segment, SegmentName};
 use crate::statelog::Control;
 
 /// The size of a stored [`IndexRecord`].
-pub(super) const RECORD_BYTES: usize = CHECKED_HEADER_LEN + 15 * 8 + 1;
+pub(super) const RECORD_BYTES: usize = CHECKED_HEADER_LEN + 16 * 8 + 1;
 /// Records read at a time: about a page.
 const WINDOW_RECORDS: usize = 32;
 
@@ -183,6 +183,16 @@ impl<'a> IndexReader<'a> {
         match blocks.checked_sub(1) {
             Some(number) => self.get(number),
             None => Ok(IndexRecord::start_of(self.file.segment.name)),
+        }
+    }
+
+    /// A block's record, and the one before it. They must adjoin: a segment that was sealed and then truncated has had other blocks,
+    /// whose records are valid too.
+    pub fn block(&mut self, number: usize) -> Result<[IndexRecord; 2], NoAnswer> {
+        let (before, record) = (self.after(number)?, self.get(number)?);
+        match before.end_pos == record.start_pos {
+            true => Ok([before, record]),
+            false => Err(NoAnswer::Unusable),
         }
     }
 

@@ -27,7 +27,7 @@ pub(crate) use record::{IndexRecord, SegmentIndex};
 use super::config::ReadError;
 use super::integrity::damage::{BadRange, DamageKind, Sidecar};
 use super::scan::valid_prefix::{ScanDepth, ValidPrefix, walk_segment};
-use super::segment::Segment;
+use super::segment::{LastBatch, Segment};
 use super::{Journal, JournalState};
 use crate::disk::{read_if_file, replace_file};
 
@@ -104,8 +104,20 @@ impl Journal {
                 Some(IndexState::Saved(saved)) => (*saved, None),
                 Some(IndexState::InMemory(index)) => (index.saved, Some(index.as_ref())),
             };
-            if_usable(query(&mut IndexReader::new(&file, saved, in_memory)))
+            if_usable(
+                match query(&mut IndexReader::new(&file, saved, in_memory)) {
+                    // Out of file descriptors. Raft must still read an open segment, so that is scanned from its start.
+                    Err(NoAnswer::Io(_)) if segment.with(|body| body.file.is_some()) => {
+                        query(&mut IndexReader::new(&file, 0, None))
+                    }
+                    answer => answer,
+                },
+            )
         };
+        if segment.with(|body| body.sealed) {
+            // This drops an index that no longer fits the file.
+            self.open_for_read(segment)?;
+        }
         let current = || segment.with(|body| body.index.clone());
         if let Some(answer) = ask(current())? {
             return Ok(answer);
@@ -206,28 +218,31 @@ impl Journal {
         }
         let file = self.open_for_read(segment)?;
         let depth = ScanDepth::Full;
-        let walked = walk_segment(file.as_ref(), self.group, index, depth, |from, prefix| {
-            self.owner.check_wanted().map_err(|e| e.to_string())?;
-            match prefix.header().base_offset < below {
+        walk_segment(
+            file.as_ref(),
+            self.group,
+            index,
+            depth,
+            |from, prefix| match prefix.header().base_offset < below {
                 true => Ok(self.inner.lock().next_batch_index(from)),
                 false => Err("after the end".to_owned()),
-            }
-        })?;
-        // A scan that a close has ended is no sign of damage.
-        self.owner.check_wanted()?;
-        Ok(walked)
+            },
+        )
     }
 
     /// Makes a scanned index the segment's and saves it, unless the segment has changed meanwhile.
     fn install_index(&self, segment: &Arc<Segment>, scanned: Scanned) -> IndexState {
         let Scanned { index, counts } = scanned;
-        let first_timestamp_us = (index.last.end_pos > 0).then_some(index.last.first_timestamp_us);
+        let last = index.last;
         let state = IndexState::from(index);
         let changes = segment.sidecar_lock.lock();
         if counts == (self.inner.lock().metadata.truncation_count, *changes) {
             segment.with(|body| {
                 body.index = Some(state.clone());
-                body.first_timestamp_us = body.first_timestamp_us.or(first_timestamp_us);
+                if last.end_pos > 0 {
+                    body.first_timestamp_us = Some(last.first_timestamp_us);
+                }
+                body.last_batch = LastBatch::of(&last).filter(|_| last.end_pos == body.len);
             });
             self.write_unsaved_records(segment);
         }
@@ -255,10 +270,14 @@ impl Journal {
             Some(Ok(written)) => written,
             Some(Err(error)) => {
                 tracing::warn!(path = %file.path().display(), %error, "a segment's index could not be saved");
-                // The writer stops adding records, which would otherwise pile up. The next search builds them again.
-                if !segment.with(|body| body.sealed) {
-                    segment.with(|body| body.index = None);
-                }
+                segment.with(|body| match &mut body.index {
+                    // The saved records are gone, so the next search builds all of them again.
+                    index if error.kind() == io::ErrorKind::NotFound => *index = None,
+                    Some(IndexState::InMemory(index)) => {
+                        Arc::make_mut(index).refused = index.unsaved.len();
+                    }
+                    _ => {}
+                });
                 0
             }
         };
@@ -267,7 +286,7 @@ impl Journal {
                 if written > 0 {
                     let index = Arc::make_mut(index);
                     index.unsaved = index.unsaved.split_off(written);
-                    index.saved += written;
+                    (index.saved, index.refused) = (index.saved + written, 0);
                 }
                 if body.sealed && index.unsaved.is_empty() && index.open_record().is_none() {
                     body.index = Some(IndexState::Saved(index.saved));
@@ -318,6 +337,7 @@ impl Journal {
         let last = segment.with(|body| match &mut body.index {
             Some(IndexState::InMemory(index)) if index.last.end_pos == body.len => {
                 Arc::make_mut(index).end_block();
+                body.last_batch = LastBatch::of(&index.last);
                 Some(index.last)
             }
             other => other.take().and(None),
@@ -364,9 +384,11 @@ impl Journal {
             _ => replace_file(file.disk, &path, &[&bytes]),
         };
         match saved {
-            Ok(()) => {
-                segment.with(|body| body.index = Some(IndexState::Saved(index.unsaved.len())))
-            }
+            Ok(()) => segment.with(|body| {
+                // A file that is still open may be another than the one that was checked.
+                (body.file, body.last_batch) = (None, LastBatch::of(&index.last));
+                body.index = Some(IndexState::Saved(index.unsaved.len()));
+            }),
             Err(error) => {
                 tracing::warn!(path = %path.display(), %error, "a segment's index could not be saved");
             }
@@ -387,7 +409,9 @@ impl Journal {
 
 fn is_save_due(index: &SegmentIndex) -> bool {
     let is_far = |first: &IndexRecord| index.last.end_pos - first.last_pos >= SAVE_EVERY_BYTES;
-    index.unsaved.len() >= SAVE_EVERY_RECORDS || index.unsaved.first().is_some_and(is_far)
+    let waiting = index.unsaved.len();
+    waiting >= 2 * index.refused
+        && (waiting >= SAVE_EVERY_RECORDS || index.unsaved.first().is_some_and(is_far))
 }
 
 fn if_usable<T>(answer: Result<T, NoAnswer>) -> io::Result<Option<T>> {

@@ -14,12 +14,14 @@ use crate::journal::time_index::UNKNOWN;
 const MAX_BLOCK_ENTRIES: u64 = 4_096;
 
 imprint_proto::envelope! {
-    /// One block of a segment. Apart from `block_max_time_ms`, it describes the whole segment up to the block's end, so every
+    /// One block of a segment. Apart from `start_pos` and `block_max_time_ms`, it describes the whole segment up to the block's end, so every
     /// search is one for a rising field, and a scan can continue after any record.
     #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
     pub(crate) struct IndexRecord: version 0, compat 0 {
         /// Ties a stored record to its place in this log; see [`super::file::IndexFile`]. 0 in memory.
         tag: u64,
+        /// The block's first byte.
+        start_pos: u64,
         /// The Raft index after the last batch.
         next_index: u64,
         end_offset: u64,
@@ -65,8 +67,10 @@ pub(crate) struct SegmentIndex {
     pub unsaved: Vec<IndexRecord>,
     /// The record of the last block, which may still grow.
     pub last: IndexRecord,
-    /// The byte position and Raft index at which the last block begins; `None` once it has ended.
-    open_block: Option<(u64, u64)>,
+    /// The Raft index at which the last block begins; `None` once it has ended.
+    open_block: Option<u64>,
+    /// How many records were unsaved when a save last failed.
+    pub refused: usize,
 }
 
 impl SegmentIndex {
@@ -81,6 +85,7 @@ impl SegmentIndex {
             unsaved: Vec::new(),
             last: IndexRecord { tag: 0, ..last },
             open_block: None,
+            refused: 0,
         }
     }
 
@@ -91,9 +96,9 @@ impl SegmentIndex {
             last.first_timestamp_us = batch.base_timestamp();
         }
         if self.open_block.is_none() {
-            last.block_max_time_ms = i64::MIN;
+            (last.start_pos, last.block_max_time_ms) = (last.end_pos, i64::MIN);
         }
-        let (block_pos, block_index) = *self.open_block.get_or_insert((last.end_pos, index));
+        let block_index = *self.open_block.get_or_insert(index);
         let time_ms = max_timestamp(batch).unwrap_or(UNKNOWN);
         *last = IndexRecord {
             next_index: index + 1,
@@ -117,7 +122,7 @@ impl SegmentIndex {
             (last.aborted_producer, last.aborted_from) = (abort.producer_id, abort.first_offset);
         }
         if abort.is_some()
-            || last.end_pos - block_pos >= INDEX_STEP
+            || last.end_pos - last.start_pos >= INDEX_STEP
             || last.next_index - block_index >= MAX_BLOCK_ENTRIES
         {
             self.end_block();

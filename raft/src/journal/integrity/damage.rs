@@ -554,8 +554,11 @@ impl Journal {
         let covered = covered.unwrap_or(range);
         if !sealed {
             self.set_damaged_ranges(segment, ranges);
-            // Recovery must not skip the damage, even if a full disk kept the mark from being saved.
-            drop(Sidecar::Index.remove(self.io.disk.as_ref(), &segment.path));
+            let (disk, path) = (self.io.disk.as_ref(), &segment.path);
+            if disk.exists(&Sidecar::DamagedRanges.path(path)).ok() != Some(true) {
+                // The disk is full. Without the mark or the index, recovery still scans the whole segment.
+                drop(Sidecar::Index.remove(disk, path));
+            }
         }
         covered
     }

@@ -47,6 +47,8 @@ pub(in crate::journal) struct PersistState {
     due_saves: Option<(u64, u64)>,
     /// Bytes appended since a save was last scheduled.
     bytes_since_save: u64,
+    /// A save has been started, and has not taken the table yet.
+    is_save_queued: bool,
     /// The size of the file that was saved last.
     saved_bytes: u64,
     /// The table is incomplete, because entries that it must be rebuilt from are damaged.
@@ -101,7 +103,7 @@ impl JournalState {
             return false;
         };
         *saves = (last > upto.index).then_some((last, last));
-        true
+        !std::mem::replace(&mut self.producer_persistence.is_save_queued, true)
     }
 }
 
@@ -232,7 +234,8 @@ impl Journal {
     fn write_producer_table(&self) -> io::Result<()> {
         let _one_save = self.producer_file.lock();
         let (bytes, upto) = {
-            let inner = self.inner.lock();
+            let mut inner = self.inner.lock();
+            inner.producer_persistence.is_save_queued = false;
             let committed = inner.producers.committed();
             (
                 encode(self.group, self.io.cluster(), committed),

@@ -9,8 +9,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -59,32 +57,20 @@ func (c cluster) startNodes() {
 	log.Printf("%s has the processes %s", c.name, c.pidList())
 }
 
-// startNode ends the run if the node exits by itself, since the client would retry for ever.
 func (c cluster) startNode(i int) {
+	id := fmt.Sprint(i + 1)
+	s := startServer("node "+id+" of "+c.name, c.dir+"-"+id+".log", c.nodeCommand(i))
+	c.pids[i], c.imprint.kill[i] = s.process.Pid, func() { s.stop(syscall.SIGKILL) }
+}
+
+func (c cluster) nodeCommand(i int) *exec.Cmd {
 	n, id := c.imprint, fmt.Sprint(i+1)
-	output, err := os.OpenFile(c.dir+"-"+id+".log", os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
-	must(err)
-	defer output.Close()
 	command := exec.Command(n.binary, "serve", "--node-id", id, "--data-dir", filepath.Join(c.dir, id),
 		"--seeds", strings.Join(n.addresses(peerPort), ","), "--listen-client", n.addresses(clientPort)[i],
 		"--listen-peer", n.addresses(peerPort)[i], "--listen-http", n.addresses(httpPort)[i],
 		"--set", "kafka.listeners="+n.addresses(kafkaPort)[i])
 	command.Args = append(command.Args, tlsFlags(id)...)
-	// Linux may divide the CPU time among sessions, and each of Kafka's brokers has its own.
-	command.Stderr, command.SysProcAttr = output, &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
-	must(command.Start())
-	var isKilled atomic.Bool
-	var running sync.WaitGroup
-	running.Go(func() {
-		if err := command.Wait(); !isKilled.Load() {
-			log.Fatalf("node %s of %s exited: %v", id, c.name, err)
-		}
-	})
-	c.pids[i], n.kill[i] = command.Process.Pid, sync.OnceFunc(func() {
-		isKilled.Store(true)
-		must(command.Process.Kill())
-		running.Wait()
-	})
+	return command
 }
 
 // replaceNodes starts a new, empty cluster in place of this one.

@@ -13,13 +13,17 @@ import (
 	"time"
 )
 
-// java returns a function that runs one command of DefaultClients.java. One JVM serves all rounds, so that it stays warm.
-var java = sync.OnceValue(func() func(c cluster, verb, topic string, records int) {
+var kafkaClassPath = sync.OnceValue(func() string {
 	jars := exec.Command(filepath.Join(*sourceDir, "scripts/kafka-jars.sh"))
 	jars.Stderr = os.Stderr
 	dir, err := jars.Output()
 	must(err)
-	command := exec.Command("java", "-Xmx1G", "-cp", strings.TrimSpace(string(dir))+"/*", filepath.Join(*sourceDir, "apache-kafka/DefaultClients.java"))
+	return strings.TrimSpace(string(dir)) + "/*"
+})
+
+// java returns a function that runs one command of DefaultClients.java. One JVM serves all rounds, so that it stays warm.
+var java = sync.OnceValue(func() func(c cluster, verb, topic string, records int) {
+	command := exec.Command("java", "-Xmx1G", "-cp", kafkaClassPath(), filepath.Join(*sourceDir, "apache-kafka/DefaultClients.java"))
 	command.Stderr, command.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	input, err := command.StdinPipe()
 	must(err)

@@ -1,5 +1,5 @@
 // Kload measures Imprint on this machine with one Kafka client, franz-go: alone, or beside Kafka or another Imprint binary.
-// scripts/compare-with-kafka.sh builds and runs it, and starts Kafka. It needs Linux.
+// scripts/compare-with-kafka.sh builds and runs it, and starts Kafka. scripts/aged-cluster.sh runs the part in aged.go. It needs Linux.
 package main
 
 import (
@@ -54,6 +54,10 @@ func main() {
 		runLightClient(fields[0], fields[1:])
 		return
 	}
+	if *volumeDevices != "" {
+		compareAged(flag.Args())
+		return
+	}
 	names := flag.Args()
 	if len(names) == 0 {
 		names = standard
@@ -90,12 +94,16 @@ func main() {
 
 func run(c cluster, name string, scale float64) figures {
 	f := workloads[name](c, scale)
+	f.log(c, name)
+	return f
+}
+
+func (f figures) log(c cluster, name string) {
 	var cells []string
 	for _, figure := range slices.Sorted(maps.Keys(f)) {
 		cells = append(cells, fmt.Sprintf("%s %s", figure, number(f[figure])))
 	}
 	log.Printf("%s %s: %s", c.name, name, strings.Join(cells, "; "))
-	return f
 }
 
 // compare returns each workload's rounds, and in each round the figures of each cluster. The clusters take turns to go first.

@@ -110,9 +110,7 @@ func (c cluster) failOver(partitions int) time.Duration {
 
 // leaderCounts asks a broker how many of the topic's partitions each node leads.
 func leaderCounts(broker *kgo.Broker, topic string) (led [replicas]int) {
-	request := kmsg.NewPtrMetadataRequest()
-	request.Topics = []kmsg.MetadataRequestTopic{{Topic: &topic}}
-	response, err := request.RequestWith(ctx, broker)
+	response, err := metadataRequest(topic).RequestWith(ctx, broker)
 	if err != nil {
 		log.Fatalf("metadata of %s: %v", topic, err)
 	}
@@ -122,4 +120,10 @@ func leaderCounts(broker *kgo.Broker, topic string) (led [replicas]int) {
 		}
 	}
 	return led
+}
+
+func metadataRequest(topic string) *kmsg.MetadataRequest {
+	request := kmsg.NewPtrMetadataRequest()
+	request.Topics = []kmsg.MetadataRequestTopic{{Topic: &topic}}
+	return request
 }

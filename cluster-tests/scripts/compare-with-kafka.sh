@@ -47,7 +47,7 @@ remove_brokers() {
 }
 
 # A topic's files are deleted promptly, so that this does not fall into a later round, and the idle cleaner looks for work often.
-# A broker's session outlasts a pause. The JVM options are those of Kafka's start script.
+# A broker's session outlasts a pause.
 start_broker() {
   local files=$kafka/broker-$1
   cat "$kafka/tls/node-$1".{key,crt} >"$files.pem"
@@ -67,8 +67,7 @@ log.cleaner.backoff.ms=100
 broker.session.timeout.ms=604800000
 END
   quietly java -XX:TieredStopAtLevel=1 -cp "$jars/*" kafka.tools.StorageTool format -t aW1wcmludC1iZW5jaG1hcg -c "$files.properties"
-  setsid java -Xms1G -Xmx1G -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35 -XX:+ExplicitGCInvokesConcurrent \
-    -cp "$jars/*" kafka.Kafka "$files.properties" >"$files.log" 2>&1 9>&- &
+  setsid java "@$ROOT/cluster-tests/apache-kafka/jvm-options" -cp "$jars/*" kafka.Kafka "$files.properties" >"$files.log" 2>&1 9>&- &
   brokers+=($!)
   disown
   echo $! >>"$kafka/pids"

@@ -10,7 +10,7 @@ use imprint_proto::envelope::{self, Decoder, Kind};
 use imprint_proto::limits::BatchLimits;
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, AppendError};
+use openraft::raft::{AppendEntriesRequest, AppendError, ConflictHint};
 
 use crate::consensus::codec::{self, AppendMessage, StreamResult};
 use crate::consensus::history::rpc as history_rpc;
@@ -323,18 +323,31 @@ fn append_seeds() -> Vec<Bytes> {
 }
 
 fn append_reply_seeds() -> Vec<Bytes> {
-    let results: [StreamResult; 3] = [
-        Ok(Some(types::log_id(pos(4)))),
-        Err(AppendError::Conflict {
-            log_id: types::log_id(pos(3)),
-            hint: None,
-        }),
-        Err(AppendError::HigherVote(vote())),
+    let hint = || {
+        Some(ConflictHint::new(vec![
+            types::log_id(pos(2)),
+            types::log_id(pos(6)),
+        ]))
+    };
+    let conflict = |hint| {
+        let log_id = types::log_id(pos(7));
+        Err(AppendError::Conflict { log_id, hint })
+    };
+    let answers: [(StreamResult, _); 5] = [
+        (Ok(Some(types::log_id(pos(4)))), None),
+        (Ok(Some(types::log_id(pos(4)))), hint()),
+        (conflict(None), None),
+        (conflict(hint()), None),
+        (Err(AppendError::HigherVote(vote())), None),
     ];
-    results
-        .iter()
-        .map(|result| codec::encode_append_reply(result, false))
-        .collect()
+    let encode = |(result, ahead)| {
+        codec::encode_append_reply(&codec::AppendAnswer {
+            result,
+            ahead,
+            has_no_readers: false,
+        })
+    };
+    answers.map(encode).into()
 }
 
 fn repair_seeds() -> Vec<Bytes> {

@@ -8,7 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use imprint_proto::batch::StampedBatch;
 use imprint_proto::envelope::{self, EnvelopeError};
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, ConflictHint, VoteRequest, VoteResponse};
 use openraft::{EntryPayload, impls};
 
 use super::types::{
@@ -64,13 +64,17 @@ imprint_proto::envelope! {
     /// The answer to AppendEntries. `result`: 0 matched up to `log_id`, 1 conflict at `log_id`,
     /// 2 a higher vote.
     #[derive(Clone, Debug, PartialEq)]
-    pub(crate) struct AppendReply: version 1, compat 0 {
+    pub(crate) struct AppendReply: version 2, compat 0 {
         result: u8,
         log_id: Option<LogIdWire>,
         vote: Option<VoteWire>,
         /// True if the leader may delay commit notices to this follower. Older leaders ignore this and send them at once.
         #[since(1)]
         has_no_readers: bool = false,
+        /// Some of the follower's entries, ascending, which tell the leader where to probe next; see [`super::hints`]. Older
+        /// nodes omit and ignore this, and the leader then bisects its log.
+        #[since(2)]
+        hint: Option<Vec<LogIdWire>> = None,
     }
 }
 
@@ -484,30 +488,41 @@ fn entry_from_wire(wire: EntryWire, group: u64) -> Result<Entry, CodecError> {
 
 pub(crate) type StreamResult = Result<Option<LogId>, AppendError<TypeConfig>>;
 
-pub(crate) fn encode_append_reply(result: &StreamResult, has_no_readers: bool) -> Bytes {
-    let (result, log_id, vote) = match result {
-        Ok(matched) => (0, optional_log_id_to_wire(matched.as_ref()), None),
-        Err(AppendError::Conflict { log_id, .. }) => (1, Some(LogIdWire::from(log_id)), None),
-        Err(AppendError::HigherVote(vote)) => (2, None, Some(VoteWire::from(vote))),
+/// A follower's answer to AppendEntries.
+#[derive(Debug)]
+pub(crate) struct AppendAnswer {
+    pub(crate) result: StreamResult,
+    /// With a match: the follower has more entries than were sent. A conflict holds its own hint.
+    pub(crate) ahead: Option<ConflictHint<TypeConfig>>,
+    /// See [`AppendReply::has_no_readers`].
+    pub(crate) has_no_readers: bool,
+}
+
+pub(crate) fn encode_append_reply(answer: &AppendAnswer) -> Bytes {
+    let (result, log_id, vote, hint) = match &answer.result {
+        Ok(matched) => (0, matched.as_ref(), None, answer.ahead.as_ref()),
+        Err(AppendError::Conflict { log_id, hint }) => (1, Some(log_id), None, hint.as_ref()),
+        Err(AppendError::HigherVote(vote)) => (2, None, Some(VoteWire::from(vote)), None),
     };
     envelope::encode(&AppendReply {
         result,
-        log_id,
+        log_id: optional_log_id_to_wire(log_id),
         vote,
-        has_no_readers,
+        has_no_readers: answer.has_no_readers,
+        hint: hint.map(|hint| hint.log_ids.iter().map(LogIdWire::from).collect()),
     })
 }
 
-/// The result, and [`AppendReply::has_no_readers`].
-pub(crate) fn decode_append_reply(bytes: Bytes) -> Result<(StreamResult, bool), CodecError> {
+pub(crate) fn decode_append_reply(bytes: Bytes) -> Result<AppendAnswer, CodecError> {
     let reply: AppendReply = envelope::decode(bytes)?;
+    let mut hint = reply.hint.as_deref().and_then(hint_from_wire);
     let result = match reply.result {
         0 => Ok(optional_log_id_from_wire(reply.log_id)),
         1 => {
             let id = reply.log_id.ok_or(CodecError::MissingField(1))?;
             Err(AppendError::Conflict {
                 log_id: id.log_id(),
-                hint: None,
+                hint: hint.take(),
             })
         }
         2 => {
@@ -516,7 +531,18 @@ pub(crate) fn decode_append_reply(bytes: Bytes) -> Result<(StreamResult, bool), 
         }
         other => return Err(CodecError::UnknownResult(other)),
     };
-    Ok((result, reply.has_no_readers))
+    Ok(AppendAnswer {
+        result,
+        ahead: hint,
+        has_no_readers: reply.has_no_readers,
+    })
+}
+
+/// `None` unless a log could hold these entries. Replication works without a hint.
+fn hint_from_wire(ids: &[LogIdWire]) -> Option<ConflictHint<TypeConfig>> {
+    let is_ascending = ids.is_sorted_by(|a, b| a.index < b.index && a.term <= b.term);
+    let is_valid = is_ascending && ids.last().is_none_or(|last| last.index < u64::MAX);
+    is_valid.then(|| ConflictHint::new(ids.iter().map(LogIdWire::log_id).collect()))
 }
 
 pub(crate) fn vote_message(

@@ -32,6 +32,7 @@ use super::machine::GroupMachine;
 use super::membership::assignments::ReplicaAssignments;
 use super::network::Followers;
 use super::store::{DamagedReadPolicy, SnapshotInstallLock};
+use super::times::{KnownTimes, Times};
 use super::types::{AppRecord, Applied, LogId, TypeConfig, log_pos};
 use crate::journal::{
     Journal, Judgement, ProducerRefusal, RollSettings, StoredBefore, TransactionRefusal,
@@ -128,6 +129,7 @@ pub struct Group {
     pub(super) has_state_machine: bool,
     pub(super) machine: GroupMachine,
     pub(super) history: ReplicaHistory,
+    pub(super) known_times: KnownTimes,
     pub(super) assignments: Arc<ReplicaAssignments>,
     /// The reasons, if any, why this replica must not lead.
     pub(crate) leader_eligibility: LeaderEligibility,
@@ -201,6 +203,12 @@ impl Group {
         let pos = log_pos(id);
         let purged = self.journal.purged();
         purged >= Some(pos) || self.journal.term_at(pos.index) == Some(pos.term)
+    }
+
+    /// Lookups by server time, which read nothing when they are repeated.
+    #[doc(hidden)]
+    pub fn times(self: &Arc<Self>) -> Times<'_> {
+        Times(self)
     }
 
     pub(crate) fn raft(&self) -> &GroupRaft {

@@ -10,10 +10,11 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use openraft::entry::RaftEntry;
 use openraft::errors::RaftError;
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, ConflictHint};
 
-use super::codec::{StreamResult, encode_append_reply};
+use super::codec::{AppendAnswer, StreamResult, encode_append_reply};
 use super::group::Group;
+use super::hints;
 use super::types::{TypeConfig, log_pos};
 use crate::rpc::{Replier, status};
 
@@ -28,7 +29,11 @@ pub(super) fn answer_append(group: Arc<Group>, request: Request, reply: Replier)
     if has_diverged(&group, &request) {
         return reject_as_diverged(reply);
     }
-    start_now(async move { send_reply(&group, group.raft().append_entries(request).await, reply) });
+    let ahead = hints::ahead(&group, &request);
+    start_now(async move {
+        let answer = group.raft().append_entries(request).await;
+        send_reply(&group, answer, ahead, reply);
+    });
 }
 
 /// Whether a request carries no entries and follows an entry that is synced here, so that it depends on no earlier request.
@@ -56,7 +61,7 @@ pub(super) fn answer_heartbeat(group: Arc<Group>, request: Request, reply: Repli
         saved.committed && saved.term == leader.term && saved.voted_for == Some(leader.voted_for)
     });
     let reply = if follows && !group.has_stopped() {
-        send_reply(&group, Ok(Ok(request.prev_log_id)), reply);
+        send_reply(&group, Ok(Ok(request.prev_log_id)), None, reply);
         None
     } else {
         Some(reply)
@@ -67,7 +72,7 @@ pub(super) fn answer_heartbeat(group: Arc<Group>, request: Request, reply: Repli
         if let Some(reply) = reply {
             let patience = Duration::from_millis(group.raft().config().election_timeout_min);
             if let Ok(answer) = tokio::time::timeout(patience, &mut answer).await {
-                return send_reply(&group, answer, reply);
+                return send_reply(&group, answer, None, reply);
             }
             reply.error(status::NOT_READY, DISK_BUSY_MESSAGE);
         }
@@ -95,9 +100,18 @@ fn reject_as_diverged(reply: Replier) {
     reply.error(status::NOT_READY, reason);
 }
 
-fn send_reply(group: &Group, answer: Answer, reply: Replier) {
+fn send_reply(
+    group: &Group,
+    answer: Answer,
+    ahead: Option<ConflictHint<TypeConfig>>,
+    reply: Replier,
+) {
     match answer {
-        Ok(result) => reply.ok(vec![encode_append_reply(&result, !group.has_readers())]),
+        Ok(result) => reply.ok(vec![encode_append_reply(&AppendAnswer {
+            result,
+            ahead,
+            has_no_readers: !group.has_readers(),
+        })]),
         Err(fatal) => reply.error(
             status::HANDLER_FAILED,
             &format!("the replica stopped: {fatal}"),

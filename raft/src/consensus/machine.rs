@@ -86,12 +86,18 @@ impl Machine for NoMachine {
     }
 }
 
-/// A state machine is snapshotted once the log has grown by either amount since the last snapshot.
+/// A state machine is snapshotted once the log has grown by either amount since the last snapshot. The amounts are multiplied for a
+/// large state, so that the cost of snapshots for each entry does not grow with it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SnapshotThreshold {
     pub(crate) bytes: u64,
     pub(crate) entries: u64,
 }
+
+/// [`SnapshotThreshold::entries`] counts once for each this many bytes of state. By default an entry then pays for 256 to 512 bytes.
+const STATE_BYTES_PER_ENTRY_THRESHOLD: u64 = 1 << 20;
+/// The same for [`SnapshotThreshold::bytes`]. By default the log then grows by about the size of the state.
+const STATE_BYTES_PER_BYTE_THRESHOLD: u64 = 4 << 20;
 
 /// Why a state machine cannot be restored at open.
 #[derive(Debug, thiserror::Error)]
@@ -111,6 +117,8 @@ pub(crate) struct GroupMachine(Arc<MachineCore>);
 struct MachineCore {
     journal: Arc<Journal>,
     state: Mutex<MachineState>,
+    /// Held while a job encodes the state. An entry waits for it, since waiting for `state` would block a thread of the runtime.
+    encoding: tokio::sync::Mutex<()>,
     /// `None` once the replica has stopped.
     high_watermark: Mutex<Option<watch::Sender<u64>>>,
     snapshot_files: Arc<SnapshotFiles>,
@@ -136,6 +144,17 @@ struct MachineState {
 struct LogGrowth {
     bytes: u64,
     entries: u64,
+    /// The size of the state in that snapshot.
+    state_bytes: u64,
+}
+
+impl LogGrowth {
+    fn after(snap: &DecodedSnapshot) -> Self {
+        Self {
+            state_bytes: snap.machine_state.len() as u64,
+            ..Self::default()
+        }
+    }
 }
 
 impl GroupMachine {
@@ -170,6 +189,7 @@ impl GroupMachine {
         let machine = GroupMachine(Arc::new(MachineCore {
             journal: Arc::clone(journal),
             state: Mutex::new(state),
+            encoding: tokio::sync::Mutex::default(),
             high_watermark: Mutex::new(Some(commit)),
             snapshot_files: files,
             newest_snapshot: watch::Sender::new(newest),
@@ -287,7 +307,7 @@ impl GroupMachine {
         state.membership = snap.membership.clone();
         state.next_offset = snap.next_offset;
         state.last_timestamp_us = snap.last_timestamp_us;
-        state.since_snapshot = LogGrowth::default();
+        state.since_snapshot = LogGrowth::after(snap);
         self.raise_high_watermark(snap.next_offset);
     }
 
@@ -422,7 +442,11 @@ impl GroupMachine {
     /// Builds a snapshot: of the state machine if there is one, or else of the point where the retained log starts.
     async fn create_snapshot(&self) -> io::Result<Option<DecodedSnapshot>> {
         if self.0.has_state_machine {
-            return Ok(self.snapshot_state_machine());
+            let (_encoding, machine) = (self.0.encoding.lock().await, self.clone());
+            return offloaded(self.0.journal.io(), move || {
+                machine.snapshot_state_machine()
+            })
+            .await;
         }
         let applied = self.0.state.lock().applied.as_ref().map(log_pos);
         let journal = Arc::clone(&self.0.journal);
@@ -493,7 +517,9 @@ impl GroupMachine {
 
 impl SnapshotThreshold {
     fn is_reached(&self, grown: &LogGrowth) -> bool {
-        grown.bytes >= self.bytes || grown.entries >= self.entries
+        let share = |amount: u64, unit: u64| amount / (grown.state_bytes / unit).max(1);
+        share(grown.bytes, STATE_BYTES_PER_BYTE_THRESHOLD) >= self.bytes
+            || share(grown.entries, STATE_BYTES_PER_ENTRY_THRESHOLD) >= self.entries
     }
 }
 
@@ -519,6 +545,10 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
                 }
                 EntryPayload::Normal(AppRecord::Void(payload)) if HistoryEntry::is_in(payload) => {
                     Box::pin(self.apply_history(entry.log_id(), payload.clone())).await?
+                }
+                _ if self.0.has_state_machine => {
+                    let _not_encoding = self.0.encoding.lock().await;
+                    self.apply_entry(&entry)
                 }
                 _ => self.apply_entry(&entry),
             };
@@ -594,7 +624,7 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupMachine {
         // Sync the log first, so that a power cut cannot leave the snapshot ahead of it.
         self.0.journal.drain().await?;
         self.write_snapshot(snap.clone()).await?;
-        self.0.state.lock().since_snapshot = LogGrowth::default();
+        self.0.state.lock().since_snapshot = LogGrowth::after(&snap);
         self.0.snapshot_due.notify_one();
         Ok(snap.into_openraft())
     }

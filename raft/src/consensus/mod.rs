@@ -22,6 +22,7 @@ mod dispatch;
 mod freshness;
 mod group;
 mod groups;
+mod hints;
 #[doc(hidden)]
 pub mod history;
 mod inbound;
@@ -43,6 +44,7 @@ mod snapshot_task;
 mod space;
 mod steps;
 mod store;
+mod times;
 pub(crate) mod types;
 
 #[cfg(test)]
@@ -64,4 +66,6 @@ pub use membership::volume_replacement::RenewError;
 pub use repair::{DownGroup, RepairCounts};
 pub use runtime::seed_this_thread;
 pub use settings::GroupsConfig;
+#[doc(hidden)]
+pub use times::Times;
 pub use types::ReplicaNode;

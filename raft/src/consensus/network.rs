@@ -36,6 +36,7 @@ use super::codec::{
     self, SnapshotMessage, StreamResult, TransferMessage, VoteReply, VoteWire, decode_append_reply,
     encode_append, optional_log_id_to_wire,
 };
+use super::hints::Redirect;
 use super::leadership::{AssumedReplies, Confirmations};
 use super::learner_throttle::LearnerThrottle;
 use super::outbound::{CoalescingStream, FollowerFeedback, Pacing};
@@ -101,6 +102,7 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
             pre_vote_permits: Arc::clone(&self.pre_vote_permits),
             followers: Arc::clone(&self.followers),
             connection_class: Class::Bulk,
+            redirect: Redirect::default(),
         }
     }
 
@@ -123,6 +125,7 @@ pub(crate) struct ReplicaNetwork {
     followers: Arc<Followers>,
     /// The connection for appends: urgent for heartbeats, bulk otherwise.
     connection_class: Class,
+    redirect: Redirect,
 }
 
 impl ReplicaNetwork {
@@ -202,15 +205,18 @@ impl ReplicaNetwork {
             Ok(Err(error)) => Err(codec_error(error)),
             Err(interrupted) => Err(unreachable_error(interrupted.to_string())),
         };
-        let sent = Instant::now();
+        let (sent, has_entries) = (Instant::now(), !request.entries.is_empty());
         async move {
             let reply = call?.await?;
-            let (result, has_no_readers) = decode_append_reply(reply).map_err(codec_error)?;
-            feedback.record_reply(sent.elapsed(), has_no_readers);
-            if !matches!(result, Err(AppendError::HigherVote(_))) {
+            let answer = decode_append_reply(reply).map_err(codec_error)?;
+            feedback.record_reply(sent.elapsed(), answer.has_no_readers);
+            if !matches!(answer.result, Err(AppendError::HigherVote(_))) {
                 self.followers.confirmations.record(self.replica, begun);
             }
-            Ok(result)
+            Ok(match has_entries {
+                true => self.redirect.result_of(answer),
+                false => answer.result,
+            })
         }
     }
 

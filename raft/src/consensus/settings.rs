@@ -24,7 +24,7 @@ pub struct GroupsConfig {
     /// not limited.
     pub catch_up_bytes_per_second: u64,
     /// A state machine is snapshotted when its log has grown by this many bytes. The default replays in a fraction of a
-    /// second.
+    /// second. This and the next amount are multiplied for a state of several MiB.
     pub snapshot_after_bytes: u64,
     /// A state machine is also snapshotted after this many entries, because replaying small entries has a cost per entry.
     pub snapshot_after_entries: u64,

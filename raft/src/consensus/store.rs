@@ -35,6 +35,10 @@ use crate::journal::{Journal, LogPos, StoredEntry, VoteRecord};
 /// The most that one AppendEntries carries, unless a single batch is larger. Bytes.
 pub(crate) const APPEND_ENTRIES_MAX_BYTES: u64 = 1 << 20;
 
+/// The most that is read from the disk for a follower, unless the read continues the one before it. Any other may be a probe, whose
+/// entries the follower already has or cannot use.
+const PROBE_MAX_BYTES: u64 = 4 << 10;
+
 /// How a log read handles a damaged range. openraft stops the replica on any read error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DamagedReadPolicy {
@@ -62,6 +66,8 @@ pub(crate) struct LogStore {
     /// terms.
     is_starting: Arc<AtomicBool>,
     pub(super) latest_term: Arc<LatestTerm>,
+    /// The index after the last read for replication. openraft has a clone for each follower.
+    next_for_peer: Option<u64>,
 }
 
 impl LogStore {
@@ -79,6 +85,7 @@ impl LogStore {
             install_lock,
             is_starting: Arc::default(),
             latest_term: Arc::default(),
+            next_for_peer: None,
         }
     }
 
@@ -163,11 +170,17 @@ impl LogStore {
 
     /// Reads entries for replication. Reads near the log end are not throttled, since producers may be waiting. Older ones
     /// obey the catch-up limit, and uncached reads for learners obey the move throttle.
-    async fn read_for_peer(&self, from: u64, to: u64, max_bytes: u64) -> io::Result<Vec<Entry>> {
-        match self.journal.read_cached(from, to, max_bytes) {
-            Some(entries) => to_entries(entries),
-            None => Box::pin(self.read_from_disk_for_peer(from, to, max_bytes)).await,
-        }
+    async fn read_for_peer(&mut self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
+        let max_disk_bytes = match self.next_for_peer == Some(from) {
+            true => APPEND_ENTRIES_MAX_BYTES,
+            false => PROBE_MAX_BYTES,
+        };
+        let entries = match self.journal.read_cached(from, to, APPEND_ENTRIES_MAX_BYTES) {
+            Some(entries) => to_entries(entries)?,
+            None => Box::pin(self.read_from_disk_for_peer(from, to, max_disk_bytes)).await?,
+        };
+        self.next_for_peer = entries.last().map(|last| last.log_id.index + 1);
+        Ok(entries)
     }
 
     async fn read_from_disk_for_peer(
@@ -373,8 +386,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        self.read_for_peer(start, end, APPEND_ENTRIES_MAX_BYTES)
-            .await
+        self.read_for_peer(start, end).await
     }
 
     async fn get_key_log_ids(

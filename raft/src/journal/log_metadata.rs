@@ -13,6 +13,7 @@ use imprint_proto::ids::Offset;
 
 use super::pointers::LogPointers;
 use super::segment::Segment;
+use super::sizes::ClosedBytes;
 use crate::statelog::{Control, ControlKind, LogPos, RollSettings};
 
 /// The first entry of a term that this log still knows of.
@@ -37,6 +38,8 @@ pub struct LogMetadata {
     pub terms: Vec<TermStart>,
     /// In offset order.
     pub segments: VecDeque<Arc<Segment>>,
+    /// Clear this after correcting the length of a closed segment, unless `truncation_count` rises.
+    pub closed_bytes: Option<ClosedBytes>,
     /// Where the log starts and ends, and how much of it is synced and committed.
     pub pointers: LogPointers,
     pub last_timestamp_us: u64,
@@ -60,6 +63,7 @@ impl LogMetadata {
             controls: BTreeMap::new(),
             terms: Vec::new(),
             segments: VecDeque::new(),
+            closed_bytes: None,
             pointers: LogPointers::default(),
             last_timestamp_us: 0,
             purged_timestamp_us: 0,

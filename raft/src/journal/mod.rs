@@ -42,6 +42,7 @@ pub(crate) mod repair;
 mod roll;
 pub(crate) mod scan;
 pub(crate) mod segment;
+mod sizes;
 mod snapshot;
 mod tail_cache;
 pub(crate) mod time_index;
@@ -76,6 +77,8 @@ pub use recovery::{Rescue, RescueError, StartCut};
 pub use repair::{Mend, MendError, Mended, OfferError, RepairBatch, Wanted};
 pub use scan::survey::{GoodRun, Pace, Piece};
 pub use segment::SegmentName;
+#[doc(hidden)]
+pub use sizes::SegmentTotals;
 pub use snapshot::Cut;
 pub use time_index::TimeStep;
 pub use transactions::AbortedRange;
@@ -324,36 +327,11 @@ impl Journal {
         })
     }
 
-    /// All segments, in order.
-    pub fn segments(&self) -> Vec<SegmentInfo> {
-        let inner = self.inner.lock();
-        let shape = &inner.metadata;
-        let info = |segment: &Arc<segment::Segment>| SegmentInfo {
-            base_offset: segment.name.base_offset,
-            end_offset: shape.end_offset_of(segment),
-            bytes: segment.len(),
-            sealed: segment.with(|body| body.sealed),
-            path: segment.path(),
-        };
-        shape.segments.iter().map(info).collect()
-    }
-
     /// First offset of the active segment, once there is one.
     pub fn active_segment(&self) -> Option<u64> {
         let inner = self.inner.lock();
         let active = inner.metadata.segments.back();
         active.map(|segment| segment.name.base_offset)
-    }
-
-    /// Total size of the batches in all segments.
-    pub fn total_bytes(&self) -> u64 {
-        self.inner
-            .lock()
-            .metadata
-            .segments
-            .iter()
-            .map(|segment| segment.len())
-            .sum()
     }
 
     /// The Raft group id.

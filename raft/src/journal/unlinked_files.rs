@@ -10,7 +10,7 @@ use super::integrity::damage::Sidecar;
 use super::quarantine::{Quarantine, QuarantineReason};
 use super::segment::Segment;
 use super::writer::Work;
-use super::{CheckError, Journal};
+use super::{CheckError, Journal, SegmentInfo};
 use crate::disk::{DiskFile, OpenMode, is_no_space};
 
 /// Bytes copied between syncs. A single sync of a large file could be mistaken for a hung disk.
@@ -53,7 +53,12 @@ impl Journal {
     /// Marks sealed segments whose files were removed or replaced as damaged, and returns how many it marked. Only a file that
     /// is missing or has the wrong length is checked in full. Blocks.
     pub fn mark_vanished(&self) -> io::Result<usize> {
-        let sealed = self.segments().into_iter().filter(|s| s.sealed);
+        self.mark_vanished_among(&self.segments())
+    }
+
+    /// As [`Journal::mark_vanished`], for only these segments.
+    pub(crate) fn mark_vanished_among(&self, segments: &[SegmentInfo]) -> io::Result<usize> {
+        let sealed = segments.iter().filter(|s| s.sealed);
         let disk = self.io.disk.as_ref();
         let mut found = 0;
         for segment in sealed {
@@ -77,7 +82,9 @@ impl Journal {
     pub(super) fn active_file_if_open(&self) -> Option<ActiveFile> {
         let inner = self.inner.lock();
         let segments = inner.metadata.segments.iter().rev();
-        segments.cloned().find_map(|segment| {
+        // Segments are sealed in order.
+        let unsealed = segments.take_while(|segment| !segment.with(|body| body.sealed));
+        unsealed.cloned().find_map(|segment| {
             let file = segment.with(|body| body.file.clone().filter(|_| !body.sealed))?;
             Some((segment, file))
         })

@@ -29,6 +29,7 @@ use crate::consensus::repair::{DamagedLog, DownGroup, OfflineReplica};
 use crate::consensus::snapshot::{SnapshotOwner, producer_tables};
 use crate::consensus::snapshot_task;
 use crate::consensus::store::{DamagedReadPolicy, LogStore, SnapshotInstallLock};
+use crate::consensus::times::KnownTimes;
 use crate::disk::offloaded;
 use crate::journal::{BadRange, Journal, JournalConfig, OpenError, Rescue, set_aside_leftovers};
 use crate::owner::ReplicaOwner;
@@ -315,6 +316,7 @@ impl Groups {
             assignments: Arc::clone(&self.assignments),
             machine,
             history: history.owned_by(group),
+            known_times: KnownTimes::default(),
             leader_eligibility: LeaderEligibility::default(),
             has_diverged: AtomicBool::new(false),
             repair_error: parking_lot::Mutex::default(),

@@ -26,6 +26,45 @@ use crate::{identity, version_mark};
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Sealed segments are checked only once in this many rounds.
 const SEALED_CHECK_EVERY_ROUNDS: u64 = 5;
+/// The most segments in one such check, for all replicas together: 25 a second, or 2 TB of default segments in ten minutes.
+const SEGMENTS_PER_CHECK: usize = 250;
+
+/// Where the check of sealed segments continues. It goes through the Raft groups in the order of their ids.
+#[derive(Clone, Copy, Default)]
+struct Patrol {
+    group: u64,
+    offset: u64,
+}
+
+impl Patrol {
+    /// Checks the next `count` segments, or all that are left, and returns where to continue. Blocks.
+    fn advance(self, journals: &[Arc<Journal>], mut count: usize) -> Self {
+        for journal in journals.iter().filter(|it| it.group() >= self.group) {
+            let Ok(_admission) = journal.owner().admit(Work::Background) else {
+                continue;
+            };
+            let group = journal.group();
+            let from = if group == self.group { self.offset } else { 0 };
+            let segments = journal.segments_after(from, count);
+            if !matches!(journal.mark_vanished_among(&segments), Ok(0)) {
+                check_all_segments(journal);
+            }
+            count -= segments.len();
+            if let (0, Some(last)) = (count, segments.last()) {
+                let offset = last.end_offset;
+                return Self { group, offset };
+            }
+        }
+        Self::default()
+    }
+}
+
+/// For a journal that has lost one file, and so may have lost more. Blocks.
+fn check_all_segments(journal: &Journal) {
+    if let Err(error) = journal.mark_vanished() {
+        tracing::warn!(group = journal.group(), %error, "the segments' files could not be listed");
+    }
+}
 
 /// The last seen contents of the files that only start-up reads. The node never removes them, so a missing one is rewritten.
 #[derive(Default)]
@@ -63,6 +102,7 @@ impl Groups {
     /// Checks periodically for removed or moved files and restores them. Runs until the node stops; spawn it once.
     pub async fn watch_names(self: Arc<Self>) {
         let mut small = self.restore_startup_files(StartupFiles::default()).await;
+        let mut patrol = Patrol::default();
         for look in 1_u64.. {
             tokio::time::sleep(FILE_CHECK_INTERVAL).await;
             let io = self.io().clone();
@@ -74,8 +114,10 @@ impl Groups {
             small = self.restore_startup_files(small).await;
             let every = u64::from(self.pause_factor());
             if look.is_multiple_of(every) {
-                self.check_log_files(look.is_multiple_of(every * SEALED_CHECK_EVERY_ROUNDS))
-                    .await;
+                self.check_active_files().await;
+            }
+            if look.is_multiple_of(every * SEALED_CHECK_EVERY_ROUNDS) {
+                patrol = self.check_sealed_files(patrol).await;
             }
         }
     }
@@ -90,12 +132,21 @@ impl Groups {
         kept.await.unwrap_or_default()
     }
 
-    async fn check_log_files(&self, sealed_too: bool) {
-        if sealed_too {
-            self.all().iter().for_each(|group| group.history().rescan());
-        }
-        let state = Arc::clone(&self.state_log);
-        let journals: Vec<_> = self.all().iter().map(|g| Arc::clone(g.journal())).collect();
+    fn journals(&self) -> Vec<Arc<Journal>> {
+        self.all().iter().map(|g| Arc::clone(g.journal())).collect()
+    }
+
+    async fn check_sealed_files(&self, patrol: Patrol) -> Patrol {
+        self.all().iter().for_each(|group| group.history().rescan());
+        // The rate is the same where the pauses are longer.
+        let count = SEGMENTS_PER_CHECK * self.pause_factor() as usize;
+        let journals = self.journals();
+        let advanced = offloaded(self.io(), move || patrol.advance(&journals, count));
+        advanced.await.unwrap_or(patrol)
+    }
+
+    async fn check_active_files(&self) {
+        let (state, journals) = (Arc::clone(&self.state_log), self.journals());
         let looked = offloaded(self.io(), move || {
             state.keep_names();
             let mut nameless = Vec::new();
@@ -104,16 +155,9 @@ impl Groups {
                     continue;
                 };
                 let lost = journal.writes_without_name();
-                let vanished = match lost {
-                    // If the active segment was removed, sealed ones may have been too.
-                    Ok(lost) if lost || sealed_too => journal.mark_vanished(),
-                    _ => Ok(0),
-                };
-                if let Err(error) = vanished {
-                    tracing::warn!(group = journal.group(), %error, "the segments' files could not be listed");
-                }
                 journal.note_check(journal.dir(), lost.as_ref().err());
                 if matches!(lost, Ok(true)) {
+                    check_all_segments(&journal);
                     nameless.push(journal);
                 }
             }

@@ -9,6 +9,7 @@ macro_rules! eventually {
     ($($rest:tt)+) => { eventually!(within = std::time::Duration::from_secs(20), $($rest)+) };
 }
 
+mod aged;
 mod cluster;
 mod compressed_history;
 mod compression;

@@ -437,7 +437,9 @@ impl Journal {
         }
         if let Some((found, from)) = found {
             // The length is still unknown if the file was unreadable at start-up.
-            segment.with(|body| body.len = found.bytes);
+            if segment.with(|body| std::mem::replace(&mut body.len, found.bytes)) != found.bytes {
+                self.inner.lock().metadata.closed_bytes = None;
+            }
             let sealed_now = from == CheckSource::PageCache && !self.is_unverified(segment);
             match known {
                 Some(_) => {}

@@ -1,0 +1,101 @@
+//! Lists and sizes of a journal's segments. A log may have tens of thousands, so periodic work asks for a few and a total.
+
+use std::sync::Arc;
+
+use super::log_metadata::LogMetadata;
+use super::segment::Segment;
+use super::{Journal, SegmentInfo};
+
+/// The number of some segments, and the size of their batches.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SegmentTotals {
+    pub count: usize,
+    pub bytes: u64,
+}
+
+/// The size of all segments but the last. It is summed again only after the list has changed.
+#[derive(Debug, Clone, Copy)]
+pub struct ClosedBytes {
+    /// The first segment's offset, the number of segments, and [`LogMetadata::truncation_count`].
+    list: (u64, usize, u64),
+    bytes: u64,
+}
+
+impl LogMetadata {
+    fn total_bytes(&mut self) -> u64 {
+        let (Some(first), Some(last)) = (self.segments.front(), self.segments.back()) else {
+            return 0;
+        };
+        let count = self.segments.len();
+        let list = (first.name.base_offset, count, self.truncation_count);
+        let known = self.closed_bytes.filter(|known| known.list == list);
+        let closed = known.unwrap_or_else(|| ClosedBytes {
+            list,
+            bytes: self.bytes_of_first(count - 1),
+        });
+        self.closed_bytes = Some(closed);
+        closed.bytes + last.len()
+    }
+
+    fn bytes_of_first(&self, count: usize) -> u64 {
+        self.segments.range(..count).map(|it| it.len()).sum()
+    }
+
+    /// How many segments end at or before `offset`.
+    fn segments_before(&self, offset: u64) -> usize {
+        let begun = self
+            .segments
+            .partition_point(|it| it.name.base_offset <= offset);
+        match offset < self.next_offset() {
+            true => begun.saturating_sub(1),
+            false => self.segments.len(),
+        }
+    }
+
+    fn info(&self, segment: &Arc<Segment>) -> SegmentInfo {
+        SegmentInfo {
+            base_offset: segment.name.base_offset,
+            end_offset: self.end_offset_of(segment),
+            bytes: segment.len(),
+            sealed: segment.with(|body| body.sealed),
+            path: segment.path(),
+        }
+    }
+}
+
+impl Journal {
+    /// All segments, in order.
+    pub fn segments(&self) -> Vec<SegmentInfo> {
+        let shape = &self.inner.lock().metadata;
+        shape.segments.iter().map(|it| shape.info(it)).collect()
+    }
+
+    /// The first `max` segments that end after `offset`.
+    pub(crate) fn segments_after(&self, offset: u64, max: usize) -> Vec<SegmentInfo> {
+        let shape = &self.inner.lock().metadata;
+        let later = shape.segments.range(shape.segments_before(offset)..);
+        later.take(max).map(|it| shape.info(it)).collect()
+    }
+
+    /// The first `max` segments that end after `offset`, and the totals of those that follow them. Visits none of the latter.
+    #[doc(hidden)]
+    pub fn oldest_segments(&self, offset: u64, max: usize) -> (Vec<SegmentInfo>, SegmentTotals) {
+        let shape = &mut self.inner.lock().metadata;
+        let (from, count) = (shape.segments_before(offset), shape.segments.len());
+        let to = from.saturating_add(max).min(count);
+        let rest = match count - to {
+            0 => SegmentTotals::default(),
+            count => SegmentTotals {
+                count,
+                bytes: shape.total_bytes().saturating_sub(shape.bytes_of_first(to)),
+            },
+        };
+        let listed = shape.segments.range(from..to).map(|it| shape.info(it));
+        (listed.collect(), rest)
+    }
+
+    /// Total size of the batches in all segments.
+    pub fn total_bytes(&self) -> u64 {
+        self.inner.lock().metadata.total_bytes()
+    }
+}

@@ -14,6 +14,7 @@ pub(super) use replicas::RaftReplicas;
 
 use crate::backend::{lane::*, *};
 use async_trait::async_trait;
+use imprint_node_state::compaction::bytes_of;
 use imprint_proto::{
     batch::{AdmittedBatch, Ticket},
     ids::{NodeId, ReplicaId},
@@ -24,7 +25,10 @@ use imprint_raft::disk::offloaded;
 use imprint_raft::{
     consensus::{self, Group},
     disk::Io,
-    journal::{self, BadRange, Journal, SegmentInfo, history::LogReader},
+    journal::{
+        self, BadRange, Journal, SegmentInfo,
+        history::{Catalog, LogReader},
+    },
     rpc::PeerTable,
 };
 use std::{ops::Range, sync::Arc, time::Duration};
@@ -73,6 +77,20 @@ fn in_pieces(read: journal::StampedRead) -> ReadBatches {
         next_offset: read.next_offset,
         epochs: read.epochs,
     }
+}
+
+fn summary(info: SegmentInfo) -> SegmentSummary {
+    SegmentSummary {
+        base_offset: info.base_offset,
+        end_offset: info.end_offset,
+        bytes: info.bytes,
+        sealed: info.sealed,
+    }
+}
+
+/// The offset from which the journal's segments count, instead of history files.
+fn segments_from(catalog: &Catalog) -> u64 {
+    catalog.rows.last().map_or(0, |row| row.to)
 }
 
 fn damaged_range(bad: BadRange) -> DamagedRange {
@@ -125,19 +143,25 @@ impl Replica for RaftReplica {
     }
 
     fn size(&self) -> (u64, u32) {
-        let mut segments = self.log().segments();
         let catalog = self.journal().catalog();
-        let later = segments
-            .iter()
-            .filter(|s| catalog.rows.is_empty() || s.end_offset > catalog.end());
-        let files = catalog.rows.iter().map(|row| row.segment.bytes);
-        let mut bytes = files.chain(later.map(|segment| segment.bytes)).sum();
-        if catalog.has_uploads() {
-            let status = self.group.tier_status();
-            segments.retain(|segment| segment.end_offset > status.local_start);
-            bytes = status.local_bytes;
-        }
-        (bytes, u32::try_from(segments.len()).unwrap_or(u32::MAX))
+        let later = self.journal().oldest_segments(segments_from(&catalog), 0).1;
+        let (bytes, files) = match catalog.has_uploads() {
+            true => {
+                let status = self.group.tier_status();
+                let evicted = catalog
+                    .rows
+                    .partition_point(|row| row.to <= status.local_start);
+                (status.local_bytes, catalog.rows.len() - evicted)
+            }
+            false => {
+                let files = catalog.rows.iter().map(|row| row.segment.bytes);
+                (files.sum::<u64>() + later.bytes, catalog.rows.len())
+            }
+        };
+        (
+            bytes,
+            u32::try_from(files + later.count).unwrap_or(u32::MAX),
+        )
     }
 
     fn producers(&self) -> u64 {
@@ -304,7 +328,7 @@ impl Replica for RaftReplica {
     }
 
     async fn offset_for_time(&self, timestamp_us: u64) -> Result<u64, ReadError> {
-        let found = self.log().offset_for_time(timestamp_us).await;
+        let found = self.group.times().offset_for_time(timestamp_us).await;
         found.map_err(read_error)
     }
 
@@ -319,13 +343,23 @@ impl Replica for RaftReplica {
     }
 
     fn segments(&self) -> Vec<SegmentSummary> {
-        let summary = |info: SegmentInfo| SegmentSummary {
-            base_offset: info.base_offset,
-            end_offset: info.end_offset,
-            bytes: info.bytes,
-            sealed: info.sealed,
-        };
         self.log().segments().into_iter().map(summary).collect()
+    }
+
+    fn oldest_segments(&self, offset: u64, max: usize) -> (Vec<SegmentSummary>, u64) {
+        let catalog = self.journal().catalog();
+        let rows = &catalog.rows[catalog.rows.partition_point(|row| row.to <= offset)..];
+        let (first, others) = rows.split_at(max.min(rows.len()));
+        let from = offset.max(segments_from(&catalog));
+        let (segments, rest) = self.journal().oldest_segments(from, max - first.len());
+        let files = first.iter().map(|row| SegmentSummary {
+            base_offset: row.from,
+            end_offset: row.to,
+            bytes: catalog.plain_bytes(row),
+            sealed: true,
+        });
+        let listed = files.chain(segments.into_iter().map(summary));
+        (listed.collect(), bytes_of(&catalog, others) + rest.bytes)
     }
 
     fn active_segment(&self) -> Option<u64> {
@@ -341,11 +375,8 @@ impl Replica for RaftReplica {
         {
             return Ok(Some(history::estimate_stamp(row, offset)));
         }
-        match self.log().read(offset, u64::MAX, 1).await {
-            Ok(read) => Ok(read.batches.first().map(|batch| batch.base_timestamp())),
-            Err(journal::ReadError::BelowStart { .. }) => Ok(None),
-            Err(error) => Err(read_error(error)),
-        }
+        let found = self.group.times().stamp_at(offset).await;
+        found.map_err(read_error)
     }
 
     fn roll_settings(&self) -> RollSettings {

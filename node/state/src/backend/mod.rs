@@ -304,6 +304,15 @@ pub trait Replica: Send + Sync {
     }
     /// The segments that are stored, in order, with history files as sealed ones. A trimmed one may still be among them.
     fn segments(&self) -> Vec<SegmentSummary>;
+    /// The first `max` of those that end after `offset`, and the bytes of the ones that follow them.
+    #[doc(hidden)]
+    fn oldest_segments(&self, offset: u64, max: usize) -> (Vec<SegmentSummary>, u64) {
+        let mut listed = self.segments();
+        listed.retain(|segment| segment.end_offset > offset);
+        let rest = listed.drain(max.min(listed.len())..);
+        let bytes = rest.map(|segment| segment.bytes).sum();
+        (listed, bytes)
+    }
     /// First offset of the segment that is written; `None` before the first message.
     fn active_segment(&self) -> Option<u64>;
     /// Server time of the batch that holds this offset, microseconds; `None` if it isn't there. An estimate inside a file that

@@ -28,6 +28,9 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use tokio::time::Instant;
 
+/// A check lists this many of the oldest segments. If they all go, it tries again with this many times as many.
+const SEGMENTS_AT_FIRST: usize = 4;
+
 /// The end of a log. A change calls for a check before the next regular one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tail {
@@ -53,9 +56,9 @@ pub struct RetentionState {
     /// Each partition's tail at its last check. One entry for each partition led here at some time.
     #[doc(hidden)]
     pub active: Mutex<HashMap<GroupId, Tail>>,
-    /// The end offset and last stamp of each partition's oldest segment: finding that out may mean to walk
-    /// through the segment. One entry for each partition led here at some time.
-    oldest: Mutex<HashMap<GroupId, (u64, u64)>>,
+    /// The end offset and last stamp of each partition's newest expired segment. A mirror may keep many of those, and each check
+    /// would read them all. One entry for each partition led here at some time.
+    expired: Mutex<HashMap<GroupId, (u64, u64)>>,
     kafka_bytes: kafka_bytes::Counts,
 }
 
@@ -68,14 +71,14 @@ impl RetentionState {
 
     pub fn forget(&self, group: GroupId) {
         self.active.lock().remove(&group);
-        self.oldest.lock().remove(&group);
+        self.expired.lock().remove(&group);
         self.kafka_bytes.forget(group);
     }
 
     #[doc(hidden)]
     pub fn retain(&self, keep: impl Fn(GroupId) -> bool) {
         self.active.lock().retain(|group, _| keep(*group));
-        self.oldest.lock().retain(|group, _| keep(*group));
+        self.expired.lock().retain(|group, _| keep(*group));
         self.kafka_bytes.retain(keep);
     }
 
@@ -87,13 +90,29 @@ impl RetentionState {
         retention: Retention,
         now: Now,
     ) -> Result<Decision, ReadError> {
-        self.look_with(
-            group,
-            replica,
-            (retention, |segment: SegmentSummary| segment.bytes),
-            now,
-        )
-        .await
+        let mut max = SEGMENTS_AT_FIRST;
+        loop {
+            let offsets = stable_offsets(replica);
+            let (oldest, rest_bytes) = replica.oldest_segments(offsets.start, max);
+            let mut facts = Vec::from_iter(oldest.iter().map(|one| facts_of(one, one.bytes)));
+            // The others count as one active segment, which is never deleted.
+            let rest = oldest.last().filter(|_| rest_bytes > 0);
+            let rest_from = rest.map(|last| last.end_offset);
+            facts.extend(rest_from.map(|base_offset| SegmentFacts {
+                base_offset,
+                end_offset: u64::MAX,
+                bytes: rest_bytes,
+                sealed: false,
+                last_stamp_us: None,
+            }));
+            let decision = self
+                .judge(group, replica, (offsets, facts), retention, now)
+                .await?;
+            if rest_from.is_none_or(|from| decision.next.up_to_offset < from) {
+                return Ok(decision);
+            }
+            max = max.saturating_mul(SEGMENTS_AT_FIRST);
+        }
     }
 
     /// As [`RetentionState::look`], with the size limit applied to `size_of` each segment.
@@ -104,27 +123,31 @@ impl RetentionState {
         (retention, size_of): (Retention, impl Fn(SegmentSummary) -> u64),
         now: Now,
     ) -> Result<Decision, ReadError> {
-        let mut offsets = replica.offsets();
-        // Open transactions are kept.
-        offsets.commit = replica
-            .stable_offset(offsets.commit)
-            .unwrap_or(offsets.start);
-        let mut facts =
-            Vec::from_iter(replica.segments().into_iter().map(|segment| SegmentFacts {
-                base_offset: segment.base_offset,
-                end_offset: segment.end_offset,
-                sealed: segment.sealed,
-                last_stamp_us: None,
-                bytes: size_of(segment),
-            }));
+        let (offsets, segments) = (stable_offsets(replica), replica.segments());
+        let facts = Vec::from_iter(segments.iter().map(|one| facts_of(one, size_of(*one))));
+        self.judge(group, replica, (offsets, facts), retention, now)
+            .await
+    }
+
+    /// Looks up the times that the decision depends on, and decides.
+    async fn judge(
+        &self,
+        group: GroupId,
+        replica: &dyn Replica,
+        (offsets, mut facts): (LogOffsets, Vec<SegmentFacts>),
+        retention: Retention,
+        now: Now,
+    ) -> Result<Decision, ReadError> {
         if let Some(age_us) = retention.age_us {
             let may_go = |s: &&mut SegmentFacts| s.sealed && s.end_offset <= offsets.commit;
             let kept = facts.iter_mut().filter(|s| s.end_offset > offsets.start);
             for segment in kept.take_while(may_go) {
-                segment.last_stamp_us = self.last_stamp(group, replica, segment).await?;
+                let has_expired = |stamp| decide::is_expired(stamp, age_us, now);
+                segment.last_stamp_us = self
+                    .last_stamp(group, replica, segment, has_expired)
+                    .await?;
                 // Later ones are younger.
-                let stays = |stamp| !decide::is_expired(stamp, age_us, now);
-                if segment.last_stamp_us.is_none_or(stays) {
+                if !segment.last_stamp_us.is_some_and(has_expired) {
                     break;
                 }
             }
@@ -146,28 +169,49 @@ impl RetentionState {
         Ok(decision)
     }
 
-    /// Stamp of a sealed and committed segment's last batch. It is cached by the end offset: a history file keeps its base offset
-    /// when compaction merges it with later ones.
+    /// Stamp of a sealed and committed segment's last batch, or that of a later segment which has expired.
     async fn last_stamp(
         &self,
         group: GroupId,
         replica: &dyn Replica,
         segment: &SegmentFacts,
+        has_expired: impl Fn(u64) -> bool,
     ) -> Result<Option<u64>, ReadError> {
-        let known = self.oldest.lock().get(&group).copied();
+        let known = self.expired.lock().get(&group).copied();
         if let Some((end_offset, stamp)) = known
-            && end_offset == segment.end_offset
+            && segment.end_offset <= end_offset
+            && has_expired(stamp)
         {
             return Ok(Some(stamp));
         }
         let stamp = replica
             .stamp_at(segment.end_offset.saturating_sub(1))
             .await?;
-        if let Some(stamp) = stamp {
-            self.oldest
+        if let Some(stamp) = stamp.filter(|stamp| has_expired(*stamp)) {
+            self.expired
                 .lock()
                 .insert(group, (segment.end_offset, stamp));
         }
         Ok(stamp)
+    }
+}
+
+/// With the last stable offset as the commit point, since open transactions are kept.
+fn stable_offsets(replica: &dyn Replica) -> LogOffsets {
+    let offsets = replica.offsets();
+    let commit = replica.stable_offset(offsets.commit);
+    LogOffsets {
+        commit: commit.unwrap_or(offsets.start),
+        ..offsets
+    }
+}
+
+fn facts_of(segment: &SegmentSummary, bytes: u64) -> SegmentFacts {
+    SegmentFacts {
+        base_offset: segment.base_offset,
+        end_offset: segment.end_offset,
+        bytes,
+        sealed: segment.sealed,
+        last_stamp_us: None,
     }
 }

@@ -56,6 +56,20 @@ async fn next_deletion(cluster: &FakeCluster) -> v1::NextDeletion {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_check_lists_a_few_segments_and_still_counts_and_deletes_any_number() {
+    let cluster = with_five_segments().await;
+    for _ in 5..40 {
+        let sent = cluster.core(1).send(send(batch(2)), &context()).await;
+        sent.expect("sent");
+    }
+    let size = segment_bytes(&cluster);
+    for (kept, trimmed) in [(40, &[][..]), (39, &[2]), (35, &[2, 10]), (3, &[2, 10, 74])] {
+        set(&cluster, &[("retention_bytes", (kept * size).to_string())]).await;
+        assert_eq!(trims(&cluster), trimmed);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn changed_settings_are_looked_at_right_away() {
     let cluster = with_five_segments().await;
     assert_eq!(next_deletion(&cluster).await.why_not, "retention is off");

@@ -14,8 +14,19 @@ pub struct Backlog {
     pub cleanable: Range<u64>,
     /// The files that hold those offsets.
     pub rows: Vec<Row>,
-    /// The dirty ratio or the maximum lag is reached, or a tombstone has expired.
-    pub is_due: bool,
+    /// The dirty ratio or the maximum lag is reached.
+    is_ripe: bool,
+    /// The clean offsets that may hold expired tombstones.
+    expired: Option<Range<u64>>,
+}
+
+/// The work of one pass.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DuePass {
+    /// Maps the keys of the backlog, and rewrites the files up to its end.
+    Whole,
+    /// Only removes the tombstones at these offsets. Earlier passes have removed the values that they superseded.
+    Tombstones(Range<u64>),
 }
 
 impl Backlog {
@@ -39,12 +50,22 @@ impl Backlog {
         let tombstone = manifest
             .first_tombstone
             .filter(|offset| offset + 1 < manifest.end());
-        let cleaned_us = tombstone.and_then(|offset| manifest.cleaned_at(offset));
-        let has_expired = cleaned_us.is_some_and(|us| is_older(us, topic.delete_retention_ms));
+        let cleaned = manifest.cleaned.iter();
+        let old = cleaned.take_while(|(_, time_us)| is_older(*time_us, topic.delete_retention_ms));
+        let expired = tombstone.zip(old.last()).map(|(from, (to, _))| from..*to);
         Self {
             cleanable: from..rows.last().map_or(from, |row| row.to),
             rows,
-            is_due: is_dirty || is_late || (has_expired && !manifest.rows.is_empty()),
+            is_ripe: is_dirty || is_late,
+            expired: expired.filter(|offsets| !offsets.is_empty() && !manifest.rows.is_empty()),
+        }
+    }
+
+    /// The pass that is due, if an operator wants the offsets below `requested` compacted.
+    pub fn due_pass(&self, requested: u64) -> Option<DuePass> {
+        match self.is_ripe || self.cleanable.start < self.cleanable.end.min(requested) {
+            true => Some(DuePass::Whole),
+            false => self.expired.clone().map(DuePass::Tombstones),
         }
     }
 }
@@ -105,10 +126,22 @@ mod tests {
         ] {
             let found = backlog(clean_end, tombstone, setting);
             assert_eq!(
-                (found.cleanable, found.is_due),
+                (found.cleanable.clone(), found.due_pass(0).is_some()),
                 (cleanable, is_due),
                 "{clean_end} {setting:?}"
             );
         }
+    }
+
+    #[test]
+    fn an_expired_tombstone_alone_makes_only_clean_offsets_due() {
+        let expiry = ("delete_retention_ms", "9000");
+        let mostly_clean = backlog(30, Some(25), expiry);
+        assert_eq!(mostly_clean.due_pass(0), Some(DuePass::Tombstones(25..30)));
+        assert_eq!(mostly_clean.due_pass(40), Some(DuePass::Whole));
+        assert_eq!(
+            backlog(10, Some(5), expiry).due_pass(0),
+            Some(DuePass::Whole)
+        );
     }
 }

@@ -18,7 +18,7 @@ mod inputs;
 mod key_map;
 mod rewrite;
 
-pub use backlog::{Backlog, bytes_of};
+pub use backlog::{Backlog, DuePass, bytes_of};
 pub use board::{Board, IN_BUCKET, Progress};
 pub use fates::{Fates, Scan, Survey};
 pub use inputs::{Inputs, Job};

@@ -4,7 +4,7 @@ use super::*;
 use crate::kafka::{batch, record};
 use bytes::Bytes;
 use imprint_corpus::eventually;
-use std::time::Duration;
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 /// A record as a Kafka consumer gets it: offset, key, and value unless it is a tombstone.
 type Entry = (i64, Bytes, Option<Bytes>);
@@ -165,6 +165,44 @@ async fn every_replica_ends_with_the_same_table_and_files_even_one_that_missed_t
         (files.len() == 1).then_some(())
     })
     .await;
+    cluster.stop(&NODES).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expired_tombstone_costs_its_own_file_and_later_ones_expire_in_their_turn() {
+    let (mut cluster, mut table) = (Cluster::new().await, BTreeMap::new());
+    let compacted = [
+        ("cleanup_policy", "compact"),
+        ("min_compaction_lag_ms", "0"),
+    ];
+    cluster.alter(&compacted).await;
+    // Each value fills more than half a segment, so no two files merge.
+    let large = |key: u32| (format!("k{key}"), Some("v".repeat(40_000)));
+    for key in 0..12 {
+        cluster.put(&mut table, &[large(key)]).await;
+    }
+    cluster
+        .put(&mut table, &[("early".into(), None), large(12)])
+        .await;
+    cluster.compact().await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    cluster.put(&mut table, &[large(13)]).await;
+    cluster
+        .put(&mut table, &[("late".into(), None), large(14)])
+        .await;
+    cluster.compact().await;
+
+    let read_bytes = || -> u64 {
+        let boards = cluster.nodes.values().map(|node| &node.core().compaction);
+        boards.map(|board| board.read_bytes.load(Relaxed)).sum()
+    };
+    let before = read_bytes();
+    cluster.alter(&[("delete_retention_ms", "3000")]).await;
+    table.retain(|_, (_, _, value)| value.is_some());
+    cluster.wait_for_only(&table).await;
+    // The last three files, each at most twice. The table has fifteen.
+    let read = read_bytes() - before;
+    assert!(read < 6 * 41_000, "{read}");
     cluster.stop(&NODES).await;
 }
 

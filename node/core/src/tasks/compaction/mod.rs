@@ -124,11 +124,8 @@ impl Visit<'_> {
         let now = core.retention.now(core.parts.clock.as_ref());
         let manifest = self.replica.history().map(|history| history.catalog());
         let is_due = manifest.as_ref().is_some_and(|manifest| {
-            let Backlog {
-                cleanable, is_due, ..
-            } = Backlog::of(manifest, &topic, now);
-            let is_requested = cleanable.start < cleanable.end.min(self.requested());
-            is_due || is_requested
+            let backlog = Backlog::of(manifest, &topic, now);
+            backlog.due_pass(self.requested()).is_some()
         });
         let is_blocked = is_due && manifest.is_some_and(|manifest| manifest.has_uploads());
         core.compaction.update(self.group, |status| {
@@ -147,6 +144,7 @@ impl Visit<'_> {
             history,
             term: history.leader_term().ok_or(StepError::NotLeader)?,
             is_wanted: &|| self.may_compact(),
+            requested: self.requested(),
             compresses: topic.compress_history,
         };
         pass.run(&topic, self.replica.roll_settings().segment_bytes)

@@ -3,7 +3,8 @@
 use crate::{
     backend::{History, IsWanted},
     compaction::{
-        Backlog, Fates, Inputs, Job, KeyMap, PassError, Progress, Rewrite, Scan, Survey, bytes_of,
+        Backlog, DuePass, Fates, Inputs, Job, KeyMap, PassError, Progress, Rewrite, Scan, Survey,
+        bytes_of,
     },
     config::keys,
     controller::settings::TopicSettings,
@@ -30,6 +31,8 @@ pub(super) struct Pass<'a> {
     /// The term in which this replica leads. No step takes effect in another.
     pub term: u64,
     pub is_wanted: IsWanted<'a>,
+    /// The offset below which an operator wants the log compacted.
+    pub requested: u64,
     /// Whether the topic has the setting `compress_history`.
     pub compresses: bool,
 }
@@ -41,15 +44,28 @@ struct Rewritten {
 }
 
 impl Pass<'_> {
-    /// Compacts as much of the backlog as the key map covers. Neighbouring files are merged up to `segment_bytes`.
+    /// Compacts as much of the backlog as the key map covers, or only removes expired tombstones if nothing else is due.
+    /// Neighbouring files are merged up to `segment_bytes`.
     pub async fn run(&self, topic: &TopicSettings, segment_bytes: u64) -> Result<(), PassError> {
         let (core, manifest) = (self.core, self.history.catalog());
         let now = core.retention.now(core.parts.clock.as_ref());
-        let backlog = Backlog::of(&manifest, topic, now);
-        let before =
-            |end: u64| &manifest.rows[..manifest.rows.partition_point(|row| row.from < end)];
+        let mut backlog = Backlog::of(&manifest, topic, now);
+        let scope = match backlog.due_pass(self.requested) {
+            None => return Ok(()),
+            Some(DuePass::Whole) => 0..backlog.cleanable.end,
+            Some(DuePass::Tombstones(offsets)) => {
+                backlog.rows.clear();
+                backlog.cleanable.end = backlog.cleanable.start;
+                offsets
+            }
+        };
+        let files_below = |end: u64| {
+            let later =
+                &manifest.rows[manifest.rows.partition_point(|row| row.to <= scope.start)..];
+            &later[..later.partition_point(|row| row.from < end.min(scope.end))]
+        };
         let total =
-            bytes_of(&manifest, &backlog.rows) + bytes_of(&manifest, before(backlog.cleanable.end));
+            bytes_of(&manifest, &backlog.rows) + bytes_of(&manifest, files_below(scope.end));
         let progress = Progress { done: 0, total };
         core.compaction
             .update(self.group, |status| status.pass = Some(progress));
@@ -72,7 +88,11 @@ impl Pass<'_> {
             now,
         ));
 
-        let mut groups = neighbours(&manifest, before(fates.map_end), segment_bytes);
+        let files = files_below(fates.map_end);
+        // Clean files after these may hold tombstones too. They are read when those would expire.
+        let unread = files.last().map_or(scope.end, |row| row.to);
+        let unread = Some(unread).filter(|offset| *offset < fates.map_end);
+        let mut groups = neighbours(&manifest, files, segment_bytes);
         if Bug::NewestFileFirst.is_planted() {
             groups.reverse();
         }
@@ -84,7 +104,7 @@ impl Pass<'_> {
         }
         if has_changed || !Bug::CleanEndStays.is_planted() {
             let step = Step {
-                first_tombstone: fates.first_tombstone(),
+                first_tombstone: fates.first_tombstone().or(unread),
                 ..Step::clean_to(fates.map_end)
             };
             self.history

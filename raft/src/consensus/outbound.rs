@@ -1,8 +1,8 @@
 //! Paces the AppendEntries to one follower, since a small request costs both nodes more CPU than the entries in it.
 //!
 //! * **Coalescing.** While a small append is in flight to a nearby follower, new entries wait for its reply and then travel
-//!   together. The follower syncs one group at a time, so they would have waited there. Large appends and distant followers are
-//!   pipelined.
+//!   together. The follower syncs one group at a time, so they would have waited there. Large appends, full batches, which the
+//!   follower may be waiting for, and distant followers are pipelined.
 //! * **Commit notices.** openraft follows each commit with an empty request. Under load, and to a follower without readers, that
 //!   lingers until an append carries the commit index.
 //! * **The standby.** A majority commits without the last follower. So one follower's small appends linger too, as long as the others
@@ -26,6 +26,7 @@ use super::leadership::Crowd;
 use super::store::data_bytes;
 use super::types::{LogId, TypeConfig};
 use super::{Group, Groups};
+use crate::disk::FULL_BATCH_BYTES;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
@@ -282,7 +283,8 @@ impl<S: Stream> CoalescingStream<S> {
     fn release(&mut self) -> Option<Request> {
         let held = self.held.take()?;
         self.sent_count += 1;
-        self.last_was_small = (1..SMALL_APPEND_BYTES).contains(&held.bytes);
+        let full_bytes = FULL_BATCH_BYTES * held.request.entries.len() as u64;
+        self.last_was_small = (1..SMALL_APPEND_BYTES.min(full_bytes)).contains(&held.bytes);
         if held.bytes > 0 {
             self.prompt_appends = self.prompt_appends.saturating_sub(1);
         }

@@ -16,6 +16,7 @@ mod failure;
 pub(crate) mod gate;
 mod gated;
 mod offload;
+mod pacer;
 mod read_ahead;
 mod real;
 #[cfg(target_os = "linux")]
@@ -35,6 +36,7 @@ use bytes::Bytes;
 pub use cluster_mark::ClusterMark;
 pub(crate) use offload::offloaded_on;
 pub use offload::{InlineOffload, Offload, RealOffload, offloaded};
+pub(crate) use pacer::{FULL_BATCH_BYTES, SyncPacer, Ticket};
 pub(crate) use read_ahead::{
     ReadAheadBuffer, SCAN_CHUNK_BYTES, ignore_media_error, is_damage, is_media_error, scan_len,
 };
@@ -217,6 +219,7 @@ pub struct Io {
     /// The cache of open segments; one for all logs of a node.
     pub warm: Arc<WarmFiles>,
     pub(crate) tail_cache_budget: Arc<TailBudget>,
+    pub(crate) pacer: Arc<SyncPacer>,
     /// Disk counters and the operations in flight.
     pub watch: Arc<DiskWatch>,
     /// The free space level, and the writes that wait for disk space.
@@ -246,6 +249,7 @@ impl Io {
             on_fatal: Arc::new(|_| {}),
             warm: Arc::default(),
             tail_cache_budget: Arc::new(TailBudget::new(u64::MAX)),
+            pacer: Arc::default(),
             watch,
             space: Arc::default(),
             data_dir: home,

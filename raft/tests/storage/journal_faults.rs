@@ -163,6 +163,7 @@ fn a_new_segments_name_is_synced_before_its_first_batch_and_after_the_old_one() 
     assert_eq!(
         calls,
         [
+            Call::SetLen,
             Call::Sync,
             Call::Create,
             Call::SyncDir,

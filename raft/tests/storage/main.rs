@@ -29,6 +29,7 @@ mod journal_transactions;
 mod journal_unknown;
 mod journal_wal;
 mod journal_wide;
+mod journal_write_costs;
 mod meta_damage;
 mod offline;
 mod offline_repair;

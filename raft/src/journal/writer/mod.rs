@@ -3,6 +3,7 @@
 //! A journal's appends, rolls, truncations and state log records pass through one queue, in order. Preallocation, digests and
 //! repairs of sealed segments run beside it. Consecutive writes share one vectored call and one sync. For a state log record the
 //! job ends and the state log's callback restarts it, so no thread waits for another and inline jobs can't deadlock.
+//! `policy` decides when a commit is synced, and how.
 //!
 //! # What happens when the disk is full?
 //!
@@ -10,7 +11,9 @@
 //! Repeating the write is safe because no sync came between; a sync is never retried. [`Journal::stop_waiting`] or a shutdown
 //! fails the waiting appends without ending the process.
 
+mod policy;
 mod preallocate;
+mod wait;
 mod wal_writes;
 
 use std::collections::VecDeque;
@@ -27,6 +30,7 @@ use super::{AppendError, Done, Journal, JournalState, LogPos, journal_failed_err
 use crate::disk::gate::{self, Admission};
 use crate::disk::{DiskFile, OpenMode};
 use crate::statelog::Record;
+use policy::{RecentCommits, Wait};
 
 /// Runs when all earlier work is done, and returns the work to do next. May change the log in memory.
 pub(super) type PlanFn = Box<dyn FnOnce(&Arc<Journal>) -> io::Result<Vec<Work>> + Send>;
@@ -62,18 +66,20 @@ pub(super) struct WriteQueue {
     work: VecDeque<Work>,
     /// Bytes of batches that are not synced.
     pub unsynced_bytes: u64,
+    unsynced_batches: u32,
     /// Set while the writer job exists, so that a close waits for the whole queue.
     writer: Option<Admission>,
     /// The step that found the disk full. It is retried before anything else.
     step_awaiting_space: Option<Step>,
-    /// A moving average of the bytes per group commit.
-    avg_group_commit_bytes: u64,
+    wait: Wait,
+    recent_commits: RecentCommits,
 }
 
 impl WriteQueue {
     pub fn push(&mut self, work: Work) {
         if let Work::Write { batch, .. } = &work {
             self.unsynced_bytes += batch.len();
+            self.unsynced_batches += 1;
         }
         self.work.push_back(work);
     }
@@ -94,6 +100,13 @@ impl WriteQueue {
             }
         }
         finished
+    }
+
+    fn count_synced(&mut self, run: &GroupCommit) {
+        let (bytes, batches) = (run.end - run.pos, run.batches.len() as u32);
+        self.recent_commits.record(bytes, self.unsynced_batches);
+        self.unsynced_bytes = self.unsynced_bytes.saturating_sub(bytes);
+        self.unsynced_batches = self.unsynced_batches.saturating_sub(batches);
     }
 
     fn push_front(&mut self, more: Vec<Work>) {
@@ -187,6 +200,7 @@ impl JournalState {
         batch: StampedBatch,
         max_bytes: u64,
     ) -> GroupCommit {
+        self.write_queue.wait = Wait::NotBegun;
         let mut end = pos + batch.len();
         let mut batches = vec![batch];
         let finished = self
@@ -251,16 +265,18 @@ impl Journal {
     ) {
         if inner.write_queue.writer.is_none() {
             inner.write_queue.writer = Some(admission);
-            drop(inner);
-            self.spawn_writer();
+        } else if !self.end_wait_if_complete(&mut inner.write_queue) {
+            return;
         }
+        drop(inner);
+        self.spawn_writer();
     }
 
     fn spawn_writer(self: &Arc<Self>) {
-        if self.submit_to_wal() {
+        if self.wait_for_more_batches() || self.submit_to_wal() {
             return;
         }
-        let is_small = self.inner.lock().has_small_write_next();
+        let is_small = self.has_small_write_next(&self.inner.lock().write_queue);
         let contender = is_small.then(|| self.owner.wal().register_syncer());
         let journal = Arc::clone(self);
         self.io.node_offload().run(Box::new(move || {
@@ -329,10 +345,10 @@ impl Journal {
         }
     }
 
-    /// The writer job. While `WriteQueue::writer` is set, exactly one exists: running, or waiting for the state log, the
-    /// write-ahead log or disk space.
+    /// The writer job. While `WriteQueue::writer` is set, exactly one exists: running, or waiting for more batches, the
+    /// state log, the write-ahead log or disk space.
     fn run_writer(self: Arc<Self>) {
-        while !self.submit_to_wal() {
+        while !self.wait_for_more_batches() && !self.submit_to_wal() {
             let step = self.inner.lock().next_step(self.cfg.sync_group_bytes);
             let result = match step {
                 None => return,
@@ -439,13 +455,22 @@ impl Journal {
     fn sync(self: &Arc<Self>, run: GroupCommit, file: &dyn DiskFile) {
         let synced = match crate::planted::Bug::AckBeforeSync.is_planted() {
             true => Ok(()),
-            false => file.sync_data(),
+            false => self.sync_timed(file),
         };
         let segment = synced.is_ok().then(|| Arc::clone(&run.segment));
+        let (range, load) = (run.pos..run.end, self.load_of(&run));
         self.handle_sync_result(run, synced);
         if let Some(segment) = segment {
-            self.preallocate_if_needed(&segment);
+            self.preallocate_if_needed(&segment, file, range, load);
         }
+    }
+
+    fn sync_timed(&self, file: &dyn DiskFile) -> io::Result<()> {
+        let begun_us = self.io.clock.steady_micros();
+        let synced = file.sync_data();
+        let micros = self.io.clock.steady_micros().saturating_sub(begun_us);
+        self.io.pacer.count_sync(micros);
+        synced
     }
 
     /// Reports the result of a run's sync.
@@ -453,11 +478,10 @@ impl Journal {
         if let Err(error) = synced {
             return self.fail(&error.to_string(), run.completions);
         }
-        {
-            let queue = &mut self.inner.lock().write_queue;
-            queue.unsynced_bytes = queue.unsynced_bytes.saturating_sub(run.end - run.pos);
-            queue.avg_group_commit_bytes =
-                (queue.avg_group_commit_bytes * 3 + (run.end - run.pos)) / 4;
+        self.inner.lock().write_queue.count_synced(&run);
+        if run.has_full_batches() {
+            let now_us = self.io.clock.steady_micros();
+            self.io.pacer.count_bytes(run.end - run.pos, now_us);
         }
         self.index_synced(&run.segment, run.pos, &run.batches);
         self.complete_synced(run.completions, run.batches.last());
@@ -548,14 +572,11 @@ impl Journal {
         self.io.disk.sync_dir(&self.dir)
     }
 
-    /// Truncates the preallocated zeros and syncs the segment, whose bytes are then final.
+    /// Frees what was preallocated, which may lie beyond the file's length, and syncs the segment, whose bytes are then final.
     fn seal(&self, segment: &Arc<Segment>) -> io::Result<()> {
         segment.preallocation.lock().stopped = true;
         let file = self.active_file(segment)?;
-        let len = segment.len();
-        if file.len()? != len {
-            file.set_len(len)?;
-        }
+        file.set_len(segment.len())?;
         file.sync_all()?;
         segment.with(|body| body.sealed = true);
         self.touch_lru(segment);

@@ -1,14 +1,12 @@
-//! Preallocates the active segment with zeros, so that the sync of a small append changes no metadata.
+//! Preallocates the active segment with zeros, so that a sync changes no metadata, or with disk space, so that it changes less.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
+use super::policy::{Load, Preparation};
 use super::{Journal, Segment};
 use crate::disk::{DiskFile, OpenMode, SpaceLevel, is_no_space};
-
-/// Preallocate only while group commits average less than this. For larger ones the metadata sync is relatively cheap, and
-/// writing every byte twice would cost more than it saves.
-const PREALLOCATE_BELOW_COMMIT_BYTES: u64 = 256 << 10;
 
 /// One preallocation covers this many average group commits, rounded up to [`PREALLOCATION_UNIT_BYTES`]. An append may have to wait for the
 /// zeros' sync, so it is kept small.
@@ -26,25 +24,53 @@ const ZERO_CHUNK_BYTES: usize = 128 << 10;
 static ZEROS: [u8; ZERO_CHUNK_BYTES] = [0; ZERO_CHUNK_BYTES];
 
 impl Journal {
-    /// Starts a preallocation job if at most half a step of zeros is left after the last batch.
-    pub(super) fn preallocate_if_needed(self: &Arc<Self>, segment: &Arc<Segment>) {
+    /// Prepares the file for the commits after `synced`.
+    pub(super) fn preallocate_if_needed(
+        self: &Arc<Self>,
+        segment: &Arc<Segment>,
+        file: &dyn DiskFile,
+        synced: Range<u64>,
+        load: Load,
+    ) {
         let (group_bytes, log_bytes) = {
             let inner = self.inner.lock();
             // Only the newest segments count, since this runs after every commit.
             let newest = inner.metadata.segments.iter().rev().take(4);
             let log_bytes = newest.map(|segment| segment.len()).sum();
-            (inner.write_queue.avg_group_commit_bytes, log_bytes)
+            (inner.write_queue.recent_commits.avg_bytes, log_bytes)
         };
-        let segment_bytes = self.roll_settings().segment_bytes;
         let step = step_for(group_bytes, log_bytes).min(self.cfg.zero_step_bytes);
+        // When disk space is low, leave it for data.
+        if step == 0 || self.io.space.level() != SpaceLevel::Enough {
+            return;
+        }
+        match load.preparation(group_bytes, self.owner.wal().is_in_use()) {
+            Preparation::Nothing => {}
+            Preparation::Zeros => self.start_zeros_if_needed(segment, step),
+            Preparation::Space => self.reserve_space_if_needed(file, synced, step),
+        }
+    }
+
+    /// Reserves up to a step whenever the file's end has passed a multiple of half as much.
+    fn reserve_space_if_needed(&self, file: &dyn DiskFile, synced: Range<u64>, step: u64) {
+        // A power of two, so that the multiples stay in place while the step varies.
+        let half = (step / 2).max(1).ilog2();
+        let to = (synced.end + step).min(self.roll_settings().segment_bytes);
+        if synced.start >> half != synced.end >> half && to > synced.end {
+            // A failure is ignored here: a later write reports it, or the full disk.
+            let _ = file.keep_room(synced.end, to - synced.end);
+        }
+    }
+
+    /// Starts a preallocation job if at most half a step of zeros is left after the last batch.
+    fn start_zeros_if_needed(self: &Arc<Self>, segment: &Arc<Segment>, step: u64) {
+        let segment_bytes = self.roll_settings().segment_bytes;
         {
             let mut extent = segment.preallocation.lock();
             let left = extent.zeroed_end.saturating_sub(extent.claimed_end);
             let busy = extent.job_running || extent.stopped;
-            // When disk space is low, leave it for data.
-            let short = self.io.space.level() != SpaceLevel::Enough;
             let complete = extent.zeroed_end.max(extent.claimed_end) >= segment_bytes;
-            if step == 0 || busy || short || left > step / 2 || complete {
+            if busy || left > step / 2 || complete {
                 return;
             }
             extent.job_running = true;
@@ -90,8 +116,7 @@ fn step_for(group_commit_bytes: u64, log_bytes: u64) -> u64 {
     let step = (group_commit_bytes * PREALLOCATED_COMMITS)
         .min(limit)
         .next_multiple_of(PREALLOCATION_UNIT_BYTES);
-    let pays = group_commit_bytes < PREALLOCATE_BELOW_COMMIT_BYTES
-        && step >= group_commit_bytes * MIN_PREALLOCATED_COMMITS;
+    let pays = step >= group_commit_bytes * MIN_PREALLOCATED_COMMITS;
     if pays { step } else { 0 }
 }
 
@@ -126,7 +151,6 @@ mod tests {
             (120, 12, 0),
             (120, 64, 1024),
             (120, 1024, 3840),
-            (256, 1024, 0),
         ] {
             assert_eq!(
                 step_for(commit_kib * KIB, log_mib * KIB * KIB),

@@ -5,20 +5,11 @@
 use std::io;
 use std::sync::Arc;
 
+use super::policy::MAX_WAL_WRITE_BYTES;
 use super::{GroupCommit, Journal, JournalState, Work};
 use crate::statelog::wal::{UnsyncedWrite, WalOutcome};
 
-/// Above this, writing the bytes twice costs more than a sync.
-const MAX_WAL_WRITE_BYTES: u64 = 32 << 10;
-
 impl JournalState {
-    pub(super) fn has_small_write_next(&self) -> bool {
-        let queue = &self.write_queue;
-        queue.step_awaiting_space.is_none()
-            && queue.unsynced_bytes <= MAX_WAL_WRITE_BYTES
-            && matches!(queue.work.front(), Some(Work::Write { .. }))
-    }
-
     fn next_small_group_commit(&mut self) -> Option<GroupCommit> {
         let Work::Write {
             segment,
@@ -39,7 +30,8 @@ impl Journal {
     /// Hands the writer job to the write-ahead log if that is in use and the next step is a small write. Returns whether it
     /// did.
     pub(super) fn submit_to_wal(self: &Arc<Self>) -> bool {
-        let shares = self.owner.wal().is_in_use() && self.inner.lock().has_small_write_next();
+        let shares = self.owner.wal().is_in_use()
+            && self.has_small_write_next(&self.inner.lock().write_queue);
         if shares {
             let journal = Arc::clone(self);
             self.owner
@@ -72,7 +64,7 @@ impl Journal {
                     WalOutcome::Declined => {
                         let journal = Arc::clone(&self);
                         return self.io.node_offload().run(Box::new(move || {
-                            journal.handle_sync_result(run, file.sync_data());
+                            journal.handle_sync_result(run, journal.sync_timed(file.as_ref()));
                             journal.run_writer();
                         }));
                     }

@@ -8,6 +8,8 @@ pub mod history;
 pub mod names;
 pub mod packed;
 pub mod recovery;
+pub mod timeline;
+pub mod volume;
 
 use std::io;
 use std::path::{Path, PathBuf};

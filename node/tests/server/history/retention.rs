@@ -3,7 +3,7 @@
 use super::{compaction::values, *};
 use imprint_corpus::eventually;
 use imprint_node_state::retention::mirrored::KafkaCountRecord;
-use imprint_proto::envelope::decode_checked_prefix;
+use imprint_proto::envelope::{decode_checked_prefix, encode_checked};
 
 impl Cluster {
     /// Waits until every replica starts at `start`, and has no file of an earlier row.
@@ -64,44 +64,91 @@ async fn retention_drops_compacted_files_by_size_and_by_age_and_compaction_goes_
     cluster.stop(&NODES).await;
 }
 
-impl Cluster {
-    /// The offset up to which the file of `node` has counted without a gap.
-    async fn counted_end(&self, node: u64) -> u64 {
-        let path = self.journal(node).await.dir().join("kafka-bytes");
-        let (mut bytes, mut ends) = (
-            bytes::Bytes::from(std::fs::read(path).unwrap_or_default()),
-            BTreeMap::new(),
-        );
-        while let Ok((record, rest)) = decode_checked_prefix::<KafkaCountRecord>(bytes) {
-            ends.insert(record.count.base_offset, record.count.next);
-            bytes = rest;
-        }
-        std::iter::successors(Some(0), |base| ends.get(base).copied())
-            .last()
-            .unwrap()
+/// The newest record of each segment in a replica's directory.
+fn stored_counts(dir: &std::path::Path) -> BTreeMap<u64, KafkaCountRecord> {
+    let bytes = std::fs::read(dir.join("kafka-bytes")).unwrap_or_default();
+    let (mut bytes, mut records) = (bytes::Bytes::from(bytes), BTreeMap::new());
+    while let Ok((record, rest)) = decode_checked_prefix::<KafkaCountRecord>(bytes) {
+        records.insert(record.count.base_offset, record);
+        bytes = rest;
     }
+    records
+}
+
+impl Cluster {
+    /// Writes six segments, waits until every replica has stored their counts, and returns the replicas' directories.
+    async fn write_counted(&mut self) -> Vec<std::path::PathBuf> {
+        self.stop(&NODES).await;
+        for config in &mut self.configs {
+            config.storage.retention_check = std::time::Duration::from_millis(200);
+        }
+        self.start(&NODES).await;
+        self.alter(&[
+            ("retention_in_kafka_bytes", "true"),
+            ("retention_bytes", "100000000"),
+        ])
+        .await;
+        for round in 0..2 {
+            self.write_transactions(round).await;
+        }
+        let mut dirs = Vec::new();
+        for node in NODES {
+            let dir = self.journal(node).await.dir().to_owned();
+            eventually!("all is counted", {
+                let counts = stored_counts(&dir);
+                let ends =
+                    std::iter::successors(Some(0), |base| Some(counts.get(base)?.count.next));
+                ends.last() == Some(self.partition().await.end_offset)
+            })
+            .await;
+            dirs.push(dir);
+        }
+        dirs
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_count_of_other_batches_deletes_nothing_and_is_made_again() {
+    let mut cluster = Cluster::new().await;
+    let dirs = cluster.write_counted().await;
+    let bytes_in = |dir: &std::path::Path| {
+        Vec::from_iter(stored_counts(dir).values().map(|it| it.count.bytes))
+    };
+    let right = bytes_in(&dirs[0]);
+    let limit = right.iter().sum::<u64>().to_string();
+    cluster.alter(&[("retention_bytes", &limit)]).await;
+    cluster.stop(&NODES).await;
+    let faults: [fn(&mut KafkaCountRecord); 6] = [
+        |it| it.cluster += 1,
+        |it| it.group += 1,
+        |it| it.count.epoch = 0,
+        |it| it.count.generation += 1,
+        |it| it.count.stored += 1,
+        |it| it.count.next += 1,
+    ];
+    assert!(right.len() >= faults.len(), "{right:?}");
+    for dir in &dirs {
+        let records = stored_counts(dir).into_values().zip(faults.iter().cycle());
+        let records = Vec::from_iter(records.map(|(mut record, fault)| {
+            record.count.bytes *= 100;
+            fault(&mut record);
+            encode_checked(&record)
+        }));
+        std::fs::write(dir.join("kafka-bytes"), records.concat()).unwrap();
+    }
+    cluster.start(&NODES).await;
+    for dir in &dirs {
+        eventually!("the counts are right again", bytes_in(dir) == right).await;
+    }
+    assert_eq!(cluster.journal(1).await.log_start(), 0);
+    cluster.stop(&NODES).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kafkas_bytes_are_counted_once_for_all_replicas_and_starts() {
     let mut cluster = Cluster::new().await;
     cluster.set_bucket();
-    cluster
-        .alter(&[
-            ("retention_in_kafka_bytes", "true"),
-            ("retention_bytes", "100000000"),
-        ])
-        .await;
-    for round in 0..2 {
-        cluster.write_transactions(round).await;
-    }
-    for node in NODES {
-        eventually!(
-            "all is counted",
-            cluster.counted_end(node).await == cluster.partition().await.end_offset
-        )
-        .await;
-    }
+    cluster.write_counted().await;
     let before = cluster.tier_all().await;
     let rows = cluster
         .journal(before.leader_node)

@@ -425,9 +425,16 @@ async fn cut_the_power_at_each_change(open: fn(&SimDisk) -> Replica) {
         let published = replica.journal.catalog();
         disk.crash(change, loss);
 
+        let copies =
+            super::ManifestCopies::new(&disk, Path::new(GROUP_DIR), GROUP, Default::default());
+        for (path, copy) in copies.read().unwrap() {
+            assert!(
+                !matches!(copy, super::FoundCopy::Invalid(_)),
+                "change {change}: {path:?}"
+            );
+        }
         let journal = open(&disk).journal;
         let found = journal.catalog();
-        assert_eq!(quarantined(&disk), 0, "change {change}");
         assert!(!journal.lacks_manifest(), "change {change}");
         assert!(found.last >= published.last, "change {change}");
         if let Some(last) = found.last {

@@ -574,6 +574,9 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
         snapshot: Bytes,
     ) -> Result<(), io::Error> {
         let mut snap = DecodedSnapshot::from_openraft(meta, snapshot).map_err(io::Error::other)?;
+        // Until the end, the machine's state and its last applied entry do not belong together.
+        let shared = Arc::clone(&self.0);
+        let _not_encoding = shared.encoding.lock().await;
         {
             let mut state = self.0.state.lock();
             if state.applied >= Some(snap.last) {

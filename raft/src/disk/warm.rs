@@ -1,6 +1,6 @@
 //! The cache of open segments: one least-recently-used list for all logs of a node.
 //!
-//! A segment that was read recently keeps its file open and its index in memory. The cache bounds both for the whole node, so
+//! A segment that was read recently keeps its file open, and any index that could not be saved. The cache bounds both for the whole node, so
 //! that neither grows with the number of logs. An evicted segment reopens its file at the next read.
 //!
 //! The indexes of history files hold no file. They have a second list, which only their bytes bound.

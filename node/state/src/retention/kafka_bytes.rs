@@ -18,6 +18,7 @@ use imprint_proto::{
     ids::GroupId,
     pacing::transfer_time,
 };
+use imprint_raft::disk::SpaceLevel;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -107,6 +108,8 @@ pub(super) struct Counts {
 #[derive(Default)]
 struct Table {
     replica: u64,
+    /// The file has been read. Until then it is not written, and counting starts anew.
+    is_loaded: bool,
     /// By base offset.
     counts: BTreeMap<u64, KafkaCount>,
     unsaved: BTreeSet<u64>,
@@ -171,19 +174,28 @@ impl Counts {
         self.get(log, segment).map_or(0, |count| count.bytes)
     }
 
-    /// Loads the replica's file at the first call, and returns its segments. The counts of others are dropped.
+    /// Loads the replica's file unless that is done, and returns its segments. The counts of others are dropped.
     async fn open(&self, log: CountedLog<'_>) -> Vec<SegmentSummary> {
         let replica = log.replica.replica_id().0;
         if self.with(log.group, |table| table.replica) != Some(replica) {
-            let counts = file::load(log.replica).await;
-            self.tables.lock().insert(
-                log.group,
-                Table {
-                    replica,
-                    counts,
-                    ..Table::default()
-                },
-            );
+            let table = Table {
+                replica,
+                ..Table::default()
+            };
+            self.tables.lock().insert(log.group, table);
+        }
+        if self.with(log.group, |table| table.is_loaded) == Some(false)
+            && let Ok(mut stored) = file::load(log.replica).await
+        {
+            self.with(log.group, |table| {
+                let is_further = |base: &u64, count: &mut KafkaCount| {
+                    let counted = table.counts.get(base);
+                    counted.is_none_or(|counted| counted.next < count.next)
+                };
+                stored.retain(is_further);
+                table.counts.append(&mut stored);
+                table.is_loaded = true;
+            });
         }
         let segments = log.replica.segments();
         let exists = |base: &u64| {
@@ -201,8 +213,8 @@ impl Counts {
     /// What fails to be stored is tried again at the next call.
     async fn save(&self, log: CountedLog<'_>) {
         let taken = self.with(log.group, |table| {
-            let unsaved = std::mem::take(&mut table.unsaved);
-            (!unsaved.is_empty()).then(|| (table.counts.clone(), unsaved))
+            let is_due = table.is_loaded && !table.unsaved.is_empty();
+            is_due.then(|| (table.counts.clone(), std::mem::take(&mut table.unsaved)))
         });
         let Some((counts, unsaved)) = taken.flatten() else {
             return;
@@ -262,7 +274,8 @@ impl Counts {
         count.copied_end = log.copied_end;
         let end = segment.end_offset.min(offsets.commit);
         while count.next < end {
-            let is_old = count.next < old_end;
+            // Deletion waits for the count, so a disk that is filling up lifts the rate limit.
+            let is_old = count.next < old_end && !is_short_of_space(replica);
             if Instant::now() >= until || is_old && *self.paid_at.lock() > Some(Instant::now()) {
                 return false;
             }
@@ -327,6 +340,11 @@ impl Counts {
         }
         self.save(log).await;
     }
+}
+
+fn is_short_of_space(replica: &dyn Replica) -> bool {
+    let journal = replica.history().map(|history| history.local_journal());
+    journal.is_some_and(|journal| journal.io().space.level() != SpaceLevel::Enough)
 }
 
 async fn read(replica: &dyn Replica, from: u64, end: u64) -> Option<Vec<StampedBatch>> {

@@ -56,9 +56,10 @@ pub struct RetentionState {
     /// Each partition's tail at its last check. One entry for each partition led here at some time.
     #[doc(hidden)]
     pub active: Mutex<HashMap<GroupId, Tail>>,
-    /// The end offset and last stamp of each partition's newest expired segment. A mirror may keep many of those, and each check
-    /// would read them all. One entry for each partition led here at some time.
-    expired: Mutex<HashMap<GroupId, (u64, u64)>>,
+    /// The leader epoch, and the end offset and last stamp of each partition's newest expired segment. A mirror may keep many of those,
+    /// and each check would read them all. In another epoch, these offsets may hold other batches.
+    /// One entry for each partition led here at some time.
+    expired: Mutex<HashMap<GroupId, (u64, u64, u64)>>,
     kafka_bytes: kafka_bytes::Counts,
 }
 
@@ -178,7 +179,9 @@ impl RetentionState {
         has_expired: impl Fn(u64) -> bool,
     ) -> Result<Option<u64>, ReadError> {
         let known = self.expired.lock().get(&group).copied();
-        if let Some((end_offset, stamp)) = known
+        let epoch = replica.epoch();
+        if let Some((known_in, end_offset, stamp)) = known
+            && known_in == epoch
             && segment.end_offset <= end_offset
             && has_expired(stamp)
         {
@@ -190,7 +193,7 @@ impl RetentionState {
         if let Some(stamp) = stamp.filter(|stamp| has_expired(*stamp)) {
             self.expired
                 .lock()
-                .insert(group, (segment.end_offset, stamp));
+                .insert(group, (epoch, segment.end_offset, stamp));
         }
         Ok(stamp)
     }

@@ -333,8 +333,10 @@ impl<'a> RowFile<'a> {
         }) = bookmark
         {
             let bytes = next.pos..self.row.segment.bytes.min(next.pos + PREFIX_LEN as u64);
-            let first =
-                self.load_segment(bytes, move |_: &Row, header: Vec<u8>| next.prefix(&header));
+            let first = self.load_segment(bytes, move |row: &Row, header: Vec<u8>| {
+                let (mut after, batch) = (next, next.prefix(&header)?);
+                after.advance(&batch, row).map(|()| batch)
+            });
             return Ok(((next, first.await?), has_aborted));
         }
         let index = self.index().await?;

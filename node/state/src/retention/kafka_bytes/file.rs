@@ -36,9 +36,9 @@ envelope! {
 /// By base offset.
 type Counts = BTreeMap<u64, KafkaCount>;
 
-/// Empty if the file can't be read.
-pub(super) async fn load(replica: &dyn Replica) -> Counts {
-    run(replica, |file| file.load()).await.unwrap_or_default()
+/// Empty if there is no file.
+pub(super) async fn load(replica: &dyn Replica) -> io::Result<Counts> {
+    run(replica, |file| file.load()).await
 }
 
 /// Stores those of `counts` that have `changed`.

@@ -5,8 +5,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::consensus::history::History;
-use crate::journal::SegmentInfo;
-use crate::journal::history::Manifest;
 
 /// How long a failed read is reported, unless another succeeds.
 const READ_FAILURE_SHOWN_FOR: Duration = Duration::from_secs(60);
@@ -39,24 +37,20 @@ impl History<'_> {
     /// Uses only memory.
     pub fn tier_status(&self) -> TierStatus {
         let manifest = self.journal.manifest();
-        let (totals, later) = (
-            self.state.directory.totals(&manifest),
-            self.segments_after(&manifest),
-        );
-        let bytes = |segment: &SegmentInfo| segment.bytes;
-        let sealed = later
-            .iter()
-            .filter(|s| s.sealed && s.end_offset > manifest.end());
+        let totals = self.state.directory.totals(&manifest);
+        let later_bytes = self.bytes_after(manifest.rows.last().map_or(0, |row| row.to));
+        let active = self.journal.active_segment();
+        let active_bytes = active.map_or(0, |base| self.bytes_after(base));
         let has_faults = self.has_faults();
         let suspects = manifest.rows.iter().take_while(|_| has_faults);
         let failure = self.state.tier.read_failure.lock().clone();
         let failure = failure.filter(|(_, at)| at.elapsed() < READ_FAILURE_SHOWN_FOR);
         TierStatus {
             read_failure: failure.map(|(why, _)| why),
-            local_bytes: totals.local_bytes + later.iter().map(bytes).sum::<u64>(),
+            local_bytes: totals.local_bytes + later_bytes,
             remote_bytes: totals.uploaded_bytes,
             evictable_bytes: totals.evictable_bytes,
-            lag_bytes: totals.waiting_bytes + sealed.map(bytes).sum::<u64>(),
+            lag_bytes: totals.waiting_bytes + later_bytes.saturating_sub(active_bytes),
             lag_since_us: totals
                 .first_waiting
                 .map(|at| manifest.rows[at].last_stamp_us),
@@ -75,13 +69,12 @@ impl History<'_> {
     /// See [`TierStatus::local_bytes`].
     pub fn local_bytes(&self) -> u64 {
         let manifest = self.journal.manifest();
-        let later = self.segments_after(&manifest).into_iter().map(|s| s.bytes);
-        self.state.directory.totals(&manifest).local_bytes + later.sum::<u64>()
+        let later_bytes = self.bytes_after(manifest.rows.last().map_or(0, |row| row.to));
+        self.state.directory.totals(&manifest).local_bytes + later_bytes
     }
 
-    fn segments_after(&self, manifest: &Manifest) -> Vec<SegmentInfo> {
-        let mut segments = self.journal.segments();
-        segments.retain(|s| manifest.rows.is_empty() || s.end_offset > manifest.end());
-        segments
+    /// The size of the segments that end after `offset`.
+    fn bytes_after(&self, offset: u64) -> u64 {
+        self.journal.oldest_segments(offset, 0).1.bytes
     }
 }

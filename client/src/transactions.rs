@@ -95,12 +95,23 @@ impl Transactions {
         topic: &str,
         partition: u32,
     ) -> Result<(), ClientError> {
+        self.add_all(producer, topic, &[partition]).await
+    }
+
+    /// As [`Transactions::add`], for several partitions of a topic.
+    pub(crate) async fn add_all(
+        &self,
+        producer: &v1::TransactionalIdentity,
+        topic: &str,
+        partitions: &[u32],
+    ) -> Result<(), ClientError> {
+        let named = partitions.iter().map(|&partition| v1::PartitionRef {
+            topic: topic.to_owned(),
+            partition,
+        });
         let request = v1::AddToTransactionRequest {
             producer: Some(producer.clone()),
-            partitions: vec![v1::PartitionRef {
-                topic: topic.to_owned(),
-                partition,
-            }],
+            partitions: named.collect(),
         };
         self.client.ask(request).await.map(drop)
     }

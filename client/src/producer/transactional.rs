@@ -10,17 +10,18 @@ use crate::partitioner::Partitioner;
 use futures_util::future::join_all;
 use imprint_proto::limits::{BatchLimits, REMEMBERED_BATCHES};
 use imprint_proto::v1;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::Instant;
 use tonic::Code;
 
 /// How long a topic's partitions and limits are reused for new transactions.
 const METADATA_MAX_AGE: Duration = Duration::from_secs(5);
-/// Partitions that are added to a transaction at a time. More would only queue at the coordinator while their timeouts run.
+/// Requests that add partitions to a transaction at a time. More would only queue at the coordinator while their timeouts run.
 const MAX_CONCURRENT_ADDS: usize = 64;
 
 /// Settings of a [`TransactionalProducer`].
@@ -53,6 +54,15 @@ pub(super) struct Transaction {
     /// Set before the first request that may open the transaction at the coordinator.
     may_be_open: AtomicBool,
     adds: Semaphore,
+    /// By topic: the request that further partitions can still join.
+    unsent: Mutex<BTreeMap<String, Arc<SharedAdd>>>,
+}
+
+/// One request for partitions of a topic. If the task that sends it is cancelled, another that waits for it takes over.
+#[derive(Debug, Default)]
+struct SharedAdd {
+    partitions: Mutex<Vec<u32>>,
+    result: OnceCell<Result<(), ClientError>>,
 }
 
 impl Transaction {
@@ -61,6 +71,7 @@ impl Transaction {
             identity,
             may_be_open: AtomicBool::new(false),
             adds: Semaphore::new(MAX_CONCURRENT_ADDS),
+            unsent: Mutex::default(),
         })
     }
 
@@ -72,16 +83,35 @@ impl Transaction {
         partition: u32,
     ) -> Result<ProducerIdentity, ClientError> {
         self.may_be_open.store(true, Ordering::Release);
-        let _turn = self.adds.acquire().await;
-        client
-            .transactions()
-            .add(&self.identity, topic, partition)
-            .await?;
+        let shared = self.join_unsent(topic, partition);
+        let send = || self.send(client, topic, &shared);
+        shared.result.get_or_init(send).await.clone()?;
         Ok(ProducerIdentity {
             producer_id: self.identity.producer_id,
             epoch: u16::try_from(self.identity.epoch).unwrap_or(u16::MAX),
             dedup_window_batches: REMEMBERED_BATCHES as u32,
         })
+    }
+
+    fn join_unsent(&self, topic: &str, partition: u32) -> Arc<SharedAdd> {
+        let mut unsent = self.unsent.lock();
+        let shared = unsent.entry(topic.to_owned()).or_default();
+        shared.partitions.lock().push(partition);
+        Arc::clone(shared)
+    }
+
+    async fn send(
+        &self,
+        client: &Client,
+        topic: &str,
+        shared: &Arc<SharedAdd>,
+    ) -> Result<(), ClientError> {
+        // A flush wakes the senders of all partitions at once.
+        tokio::task::yield_now().await;
+        let _turn = self.adds.acquire().await;
+        self.unsent.lock().retain(|_, it| !Arc::ptr_eq(it, shared));
+        let (calls, partitions) = (client.transactions(), shared.partitions.lock().clone());
+        calls.add_all(&self.identity, topic, &partitions).await
     }
 }
 

@@ -60,6 +60,7 @@ pub use routing::{
     query::ask_each,
 };
 pub use streams::Items;
+pub use verifier::{Confirmation, Confirmations};
 
 #[cfg(test)]
 mod fake;

@@ -136,6 +136,7 @@ impl Detector<'_> {
             producer: held.producer?,
             partition_id,
             marker_number: None,
+            others: Vec::new(),
         };
         let answer = self.verifier.verify(&query, &context()).await;
         held.denials = match answer.is_err_and(|failure| has_ended(&failure)) {

@@ -6,6 +6,10 @@
 //! Only the coordinator knows a producer's transactional id, so it also checks the user's right on it. A batch that needs no ticket
 //! is therefore verified too, unless the same user was authorized for that producer recently.
 
+mod together;
+
+pub use together::{Confirmation, Confirmations};
+
 use super::{
     CoreParts,
     access::AuthorizedProducers,
@@ -34,17 +38,23 @@ use std::sync::Arc;
 envelope! {
     /// Is this partition in the producer's open transaction? Or, for a marker: is that transaction still incomplete?
     #[derive(Debug, Clone, PartialEq)]
-    pub struct VerifyTransaction: version 0, compat 0 {
+    pub struct VerifyTransaction: version 1, compat 0 {
         producer: ProducerEpoch,
         partition_id: u64,
         marker_number: Option<u64>,
+        /// Further partitions. They are answered only if `partition_id` is confirmed.
+        #[since(1)]
+        others: Vec<u64> = Vec::new(),
     }
 }
 
 envelope! {
     #[derive(Debug, Clone, PartialEq)]
-    pub struct Verified: version 0, compat 0 {
+    pub struct Verified: version 1, compat 0 {
         number: u64,
+        /// Those of the query's `others` that are confirmed too. An older coordinator names none.
+        #[since(1)]
+        others: Vec<u64> = Vec::new(),
     }
 }
 
@@ -66,10 +76,12 @@ impl Verifier {
     }
 
     /// Gives a transactional batch or a marker its ticket, if it needs one. Refuses a batch in another user's transaction.
+    /// The partition's `confirmation` spares the question.
     pub async fn verify_batch(
         &self,
         batch: AdmittedBatch,
         replica: &dyn Replica,
+        confirmation: Option<&Confirmation>,
         context: &CallContext,
     ) -> Result<AdmittedBatch, Failure> {
         let Some(stamp) = batch.producer().filter(|_| batch.is_transactional()) else {
@@ -93,23 +105,27 @@ impl Verifier {
             },
             partition_id: batch.partition_id(),
             marker_number: batch.marker().map(|marker| marker.number),
+            others: Vec::new(),
         };
-        if !Bug::UnverifiedTransaction.is_planted() {
-            match self.verify(&query, context).await {
-                Ok(_) => unauthorized
-                    .into_iter()
-                    .for_each(|key| self.authorized.insert(key)),
-                // A retry may arrive after its transaction has ended. It appends nothing, and the log has its answer.
-                Err(failure) if has_ended(&failure) && replica.has_judged(&batch) => {
-                    return Ok(batch);
+        let known = confirmation.filter(|known| known.producer == query.producer);
+        let answer = match known.map(|known| &known.answer) {
+            _ if Bug::UnverifiedTransaction.is_planted() => Ok(ticket),
+            Some(Err(failure)) => Err(failure.clone()),
+            Some(Ok(ticket)) if unauthorized.is_none() => Ok(Some(*ticket)),
+            _ => self.verify(&query, context).await.map(|_| {
+                if let Some(key) = unauthorized {
+                    self.authorized.insert(key);
                 }
-                Err(failure) => return Err(failure),
-            }
+                ticket
+            }),
+        };
+        match answer {
+            Ok(Some(ticket)) => Ok(batch.with_ticket(ticket)),
+            Ok(None) => Ok(batch),
+            // A retry may arrive after its transaction has ended. It appends nothing, and the log has its answer.
+            Err(failure) if has_ended(&failure) && replica.has_judged(&batch) => Ok(batch),
+            Err(failure) => Err(failure),
         }
-        Ok(match ticket {
-            Some(ticket) => batch.with_ticket(ticket),
-            None => batch,
-        })
     }
 
     pub async fn verify(
@@ -156,8 +172,7 @@ impl Verifier {
             let id = id.ok_or_else(|| query.refusal())?;
             self.authorize(&id, context).await?;
         }
-        let number = shard.read(|state| query.answer(state))?;
-        Ok(Verified { number })
+        shard.read(|state| query.answer(state))
     }
 
     /// Refuses a caller who may not write to the transactional id.
@@ -208,7 +223,7 @@ pub(super) fn has_ended(failure: &Failure) -> bool {
 }
 
 impl VerifyTransaction {
-    fn answer(&self, state: &TransactionsState) -> Result<u64, Failure> {
+    fn answer(&self, state: &TransactionsState) -> Result<Verified, Failure> {
         let transaction = state
             .of_producer(self.producer.id)
             .ok_or_else(|| self.refusal())?;
@@ -219,8 +234,12 @@ impl VerifyTransaction {
                 transaction.phase == Phase::Open
             }
         };
-        match is_current && transaction.participants.contains_key(&self.partition_id) {
-            true => Ok(transaction.number),
+        let is_added = |id: &u64| transaction.participants.contains_key(id);
+        match is_current && is_added(&self.partition_id) {
+            true => Ok(Verified {
+                number: transaction.number,
+                others: self.others.iter().copied().filter(is_added).collect(),
+            }),
             false => Err(self.refusal()),
         }
     }

@@ -11,6 +11,7 @@ use super::Produce;
 use crate::{
     backend::{Appended, Lane, ProducerRefusal, ProposeError, Proposed, Replica},
     controller::ControllerState,
+    core::Confirmation,
     core::routing::{
         leader::{propose_failure, transaction_failure},
         lookup::Found,
@@ -41,6 +42,7 @@ pub(super) struct Target<'a> {
     /// Orders the batch after others in flight. Without a lane, it is proposed when its outcome is awaited.
     pub lane: Option<&'a mut (dyn Lane + 'static)>,
     pub expected_offset: Option<u64>,
+    pub confirmation: Option<&'a Confirmation>,
 }
 
 /// Why nothing was appended.
@@ -84,7 +86,7 @@ impl Produce {
             .await?;
         let batch = self
             .verifier
-            .verify_batch(batch, replica.as_ref(), context)
+            .verify_batch(batch, replica.as_ref(), target.confirmation, context)
             .await?;
         let (bytes, messages) = (batch.batch_length(), batch.span());
         let (expected, deadline) = (target.expected_offset, context.deadline);

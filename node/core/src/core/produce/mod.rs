@@ -37,7 +37,7 @@ pub struct Produce {
     router: Arc<Router>,
     control: Arc<Control>,
     disks: Arc<DiskGuard>,
-    verifier: Verifier,
+    pub(super) verifier: Verifier,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
     /// Bounds the bytes of batches in flight.

@@ -12,10 +12,11 @@ use super::{
 use crate::{
     backend::{Lane, Proposed, Replica},
     controller::settings::TopicSettings,
-    core::routing::lookup::Found,
+    core::{Confirmation, Confirmations, routing::lookup::Found},
     failure::Failure,
     permits::AppendPermit,
     request::context::CallContext,
+    transactions::ProducerEpoch,
 };
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -67,6 +68,17 @@ impl Pipeline {
         }
     }
 
+    /// Asks once for all partitions in which a request's batches would open the producer's transaction.
+    pub async fn confirm(
+        &self,
+        producer: ProducerEpoch,
+        partitions: &[Found],
+        context: &CallContext,
+    ) -> Confirmations {
+        let verifier = &self.produce.verifier;
+        verifier.confirm_writes(producer, partitions, context).await
+    }
+
     /// Admits a record batch and proposes it. Waits for the byte budgets, but not for the outcome. `topic` is the name or id in the request.
     ///
     /// # Errors
@@ -76,6 +88,7 @@ impl Pipeline {
         topic: &[u8],
         found: &Found,
         records: &Bytes,
+        confirmation: Option<&Confirmation>,
         context: &CallContext,
     ) -> Result<Submission, Failure> {
         let records = RecordBatch::parse(records).map_err(|error| Refused::from(error).failure)?;
@@ -93,7 +106,9 @@ impl Pipeline {
         if stamp.is_some_and(|stamp| self.retries.lock().arrive(key, stamp)) {
             batch = batch.starting_anywhere();
         }
-        let proposed = self.propose(found, batch, permit, context).await;
+        let proposed = self
+            .propose(found, batch, permit, confirmation, context)
+            .await;
         let group = found.group();
         let outcome = self.outcome(key, stamp, proposed, move |producer_id| {
             let replica = produce.node.replica(group);
@@ -157,6 +172,7 @@ impl Pipeline {
         found: &Found,
         batch: AdmittedBatch,
         permit: AppendPermit,
+        confirmation: Option<&Confirmation>,
         context: &CallContext,
     ) -> Result<JoinHandle<Appended>, Failure> {
         let produce = Arc::clone(&self.produce);
@@ -170,6 +186,7 @@ impl Pipeline {
             replica,
             lane: Some(lane.as_mut()),
             expected_offset: None,
+            confirmation,
         };
         let pending = produce.append(batch, target, context).await;
         drop(lane);

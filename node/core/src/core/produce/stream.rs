@@ -242,6 +242,7 @@ impl Reader {
             replica,
             lane: Some(lane.as_mut()),
             expected_offset: request.expected_offset,
+            confirmation: None,
         };
         let appended = self.produce.append(batch, target, &context).await;
         match appended {

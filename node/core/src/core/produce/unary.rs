@@ -73,6 +73,7 @@ impl Produce {
             replica,
             lane: None,
             expected_offset: request.expected_offset,
+            confirmation: None,
         };
         let pending = self.append(batch, target, context).await;
         let pending = pending.map_err(|refused| refused.failure)?;

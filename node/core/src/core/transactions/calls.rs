@@ -59,15 +59,18 @@ envelope! {
 }
 
 envelope! {
-    /// To a participant.
+    /// To a participant. The reply has a byte for each of `others`, which is 1 if it has its marker; an older node's is empty.
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct WriteMarker: version 0, compat 0 {
+    pub(crate) struct WriteMarker: version 1, compat 0 {
         producer: ProducerEpoch,
         number: u64,
         committed: bool,
         coordinator_term: u64,
         /// The participant is a partition of `@groups`.
         for_offsets: bool,
+        /// Further participants, which the same node probably leads.
+        #[since(1)]
+        others: Vec<u64> = Vec::new(),
     }
 }
 

@@ -9,6 +9,7 @@ use crate::{
     consumer_groups::partition_of,
     controller::{ControllerState, TRANSACTIONS_TOPIC, settings},
     core::{
+        Confirmations,
         routing::lookup::{Found, check_not_internal, partition_in},
         verifier::{coordinator_unavailable, has_ended},
     },
@@ -133,20 +134,36 @@ impl Transactions {
         })
     }
 
-    /// Adds partitions for a write of transaction version 2, which reaches their leader and not the coordinator.
+    /// As [`Transactions::add_for_write`], for batches to partitions that this node leads. They need no further question.
+    pub async fn add_for_batches(
+        &self,
+        id: &str,
+        producer: ProducerEpoch,
+        partitions: &[Found],
+        context: &CallContext,
+    ) -> Result<Confirmations, Failure> {
+        let add = self.add_for_write(id, producer, partitions, context);
+        let verifier = &self.produce.verifier;
+        verifier
+            .confirm_by_adding(id, producer, partitions, add, context)
+            .await
+    }
+
+    /// Adds partitions for a write of transaction version 2, which reaches their leader and not the coordinator. False if the
+    /// transaction has ended.
     pub async fn add_for_write(
         &self,
         id: &str,
         producer: ProducerEpoch,
         partitions: &[Found],
         context: &CallContext,
-    ) -> Result<(), Failure> {
+    ) -> Result<bool, Failure> {
         let act = Act::new(id.to_owned(), Self::add_action(producer, partitions, None));
         match Box::pin(self.act(act, context)).await {
             // The write's own checks refuse it, unless it is the retry of a stored batch.
-            Err(failure) if has_ended(&failure) => Ok(()),
+            Err(failure) if has_ended(&failure) => Ok(false),
             Err(failure) if failure.is_safe_to_retry() => Err(coordinator_unavailable(&failure)),
-            added => added.map(drop),
+            added => added.map(|_| true),
         }
     }
 

@@ -12,22 +12,24 @@ use crate::{
     controller::GROUPS_TOPIC,
     core::{
         Core,
-        routing::{lookup::partition_in, query::QUESTIONS_AT_A_TIME},
+        routing::{
+            lookup::{Found, partition_in},
+            query::QUESTIONS_AT_A_TIME,
+        },
     },
     failure::Failure,
     replicated::StateMachine as _,
     request::context::CallContext,
     retention::is_expired,
-    transactions::{
-        AbortOpen, Action, Complete, Expire, Participant, Transaction, TransactionsState,
-    },
+    support::fan_out::join_all,
+    transactions::{AbortOpen, Action, Complete, Expire, Transaction, TransactionsState},
 };
 use futures_util::{
     StreamExt,
     future::BoxFuture,
     stream::{self, FuturesUnordered},
 };
-use imprint_proto::ids::GroupId;
+use imprint_proto::ids::{GroupId, NodeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -40,6 +42,8 @@ const EXPIRE_AT_ONCE: usize = 1000;
 /// The deadline of one attempt, and the pause after a failed one.
 const ATTEMPT: Duration = Duration::from_secs(3);
 const BACKOFF: Duration = Duration::from_millis(100);
+/// The deadline of a request with several markers. It is short, since those that have moved wait for one that is stuck.
+const JOINT_ATTEMPT: Duration = Duration::from_secs(1);
 /// The producer's next Add also records a commit's completion. It gets this long to go first, so that it does not wait for
 /// the sync of a separate command.
 const ADD_HEAD_START: Duration = Duration::from_millis(5);
@@ -192,17 +196,7 @@ impl Driver<'_> {
     async fn complete(&self, id: &str, number: u64) -> Result<(), Failure> {
         let mut marked = BTreeSet::new();
         while let Some(decided) = self.decided(id, number) {
-            let mut writes = Vec::new();
-            for (partition_id, participant) in &decided.participants {
-                if !marked.contains(partition_id) {
-                    writes.push(self.mark(&decided, *partition_id, participant));
-                }
-            }
-            let written: Vec<_> = stream::iter(writes)
-                .buffer_unordered(QUESTIONS_AT_A_TIME)
-                .collect()
-                .await;
-            marked.extend(written.into_iter().flatten());
+            self.mark_rest(&decided, &mut marked).await;
             if marked.len() == decided.participants.len() {
                 let producer_id = decided.marker.id;
                 let shard = &self.coordinator.shard;
@@ -227,28 +221,78 @@ impl Driver<'_> {
         Ok(())
     }
 
-    /// Returns the partition id if the participant has its marker or is deleted.
-    async fn mark(
+    /// Tries the participants that are not in `marked`, and adds those that have their marker or are deleted.
+    async fn mark_rest(&self, decided: &Transaction, marked: &mut BTreeSet<u64>) {
+        let (state, router) = (self.core.controller(), &self.transactions.router);
+        let mut by_leader = BTreeMap::<Option<NodeId>, Vec<Found>>::new();
+        for (id, participant) in &decided.participants {
+            let group = GroupId(*id);
+            let found = partition_in(&state, &participant.topic, participant.partition);
+            match found.ok().filter(|found| found.group() == group) {
+                _ if marked.contains(id) => {}
+                Some(place) => {
+                    let leader = router.leader_guess(group, &place.nodes(), 0);
+                    let leader = leader.filter(|_| participant.topic != GROUPS_TOPIC);
+                    by_leader.entry(leader).or_default().push(place);
+                }
+                None => marked.extend(state.was_deleted(group).then_some(*id)),
+            }
+        }
+        let mut writes = Vec::new();
+        for (leader, places) in &by_leader {
+            writes.push(self.mark_at(*leader, places, decided));
+        }
+        marked.extend(join_all(writes).await.into_iter().flatten());
+    }
+
+    /// Sends one request for all partitions of a leader, and then one for each that is left.
+    async fn mark_at(
         &self,
+        leader: Option<NodeId>,
+        places: &[Found],
         decided: &Transaction,
-        partition_id: u64,
-        participant: &Participant,
-    ) -> Option<u64> {
-        let (state, group) = (self.core.controller(), GroupId(partition_id));
-        let found = partition_in(&state, &participant.topic, participant.partition);
-        let Some(place) = found.ok().filter(|found| found.group() == group) else {
-            return state.was_deleted(group).then_some(partition_id);
+    ) -> BTreeSet<u64> {
+        let mut marked = BTreeSet::new();
+        if leader.is_some() && places.len() > 1 {
+            marked.extend(self.mark(places, decided, JOINT_ATTEMPT).await);
+        }
+        let mut writes = Vec::new();
+        for place in places {
+            if !marked.contains(&place.group().0) {
+                writes.push(self.mark(std::slice::from_ref(place), decided, ATTEMPT));
+            }
+        }
+        let written = stream::iter(writes).buffer_unordered(QUESTIONS_AT_A_TIME);
+        marked.extend(written.concat().await);
+        marked
+    }
+
+    /// Asks the first partition's leader. Returns the ids of those that have their marker.
+    async fn mark(&self, places: &[Found], decided: &Transaction, within: Duration) -> Vec<u64> {
+        let coordinator = self.core.node.replica(self.coordinator.log.id);
+        let (Some(coordinator), [place, others @ ..]) = (coordinator, places) else {
+            return Vec::new();
         };
+        let partition_id = place.group().0;
+        let others = Vec::from_iter(others.iter().map(|other| other.group().0));
         let request = TransactionRequest::Mark(WriteMarker {
             producer: decided.marker,
             number: decided.number,
             committed: decided.committed,
-            coordinator_term: self.core.node.replica(self.coordinator.log.id)?.epoch(),
-            for_offsets: participant.topic == GROUPS_TOPIC,
+            coordinator_term: coordinator.epoch(),
+            for_offsets: place.topic.name == GROUPS_TOPIC,
+            others: others.clone(),
         });
-        let context = CallContext::node(ATTEMPT);
-        let written = self.transactions.ask(&place, request, &context).await;
-        let written = written.inspect_err(|failure| tracing::debug!(partition_id, %failure, "a transaction marker was not written"));
-        written.is_ok().then_some(partition_id)
+        let context = CallContext::node(within);
+        match self.transactions.ask(place, request, &context).await {
+            Ok(reply) => {
+                let written = others.into_iter().zip(reply).filter(|(_, byte)| *byte == 1);
+                written.map(|(id, _)| id).chain([partition_id]).collect()
+            }
+            Err(failure) => {
+                tracing::debug!(partition_id, %failure, "a transaction marker was not written");
+                Vec::new()
+            }
+        }
     }
 }

@@ -112,10 +112,7 @@ impl Transactions {
                     Ok(envelope::encode(&self.act_here(log, act, context).await?))
                 }
                 TransactionRequest::Inspect(query) => self.inspect_here(log, query, context).await,
-                TransactionRequest::Mark(marker) => self
-                    .mark_here(log, marker, context)
-                    .await
-                    .map(|()| Bytes::new()),
+                TransactionRequest::Mark(marker) => self.mark_here(log, marker, context).await,
                 TransactionRequest::Stage(stage) => self
                     .stage_here(log, stage, context)
                     .await

@@ -11,6 +11,7 @@ use crate::{
         pending::{AnyCommit, OffsetsMarker, StageOffsets},
     },
     core::{
+        Confirmation,
         routing::{
             leader::{propose_failure, transaction_failure},
             lookup::Found,
@@ -20,10 +21,16 @@ use crate::{
     },
     failure::Failure,
     request::context::CallContext,
+    support::fan_out::join_all,
     transactions::ProducerEpoch,
 };
-use imprint_proto::{batch::Marker, ids::GroupId};
+use bytes::Bytes;
+use imprint_proto::{
+    batch::{AdmittedBatch, Marker},
+    ids::GroupId,
+};
 use imprint_raft::consensus::RESERVE_COMMAND_ID;
+use std::collections::BTreeMap;
 
 impl Transactions {
     /// Makes offsets pending in `place`, a partition of `@groups` that was added to the producer's transaction.
@@ -50,6 +57,7 @@ impl Transactions {
             producer: write.producer,
             partition_id: log.0,
             marker_number: None,
+            others: Vec::new(),
         };
         let number = self.verifier.verify(&query, context).await?.number;
         let command = StageOffsets {
@@ -60,29 +68,57 @@ impl Transactions {
         group_result(propose(&leader, command.encode(), 0, context).await?)
     }
 
+    /// Fails only if `log` has no marker. See [`WriteMarker`] for the reply.
     pub(super) async fn mark_here(
         &self,
         log: GroupId,
         write: &WriteMarker,
         context: &CallContext,
-    ) -> Result<(), Failure> {
-        let WriteMarker {
-            producer,
-            number,
-            committed,
-            coordinator_term,
-            for_offsets,
-        } = *write;
-        if for_offsets {
+    ) -> Result<Bytes, Failure> {
+        let (producer, number) = (write.producer, write.number);
+        if write.for_offsets {
             let leader = self.host.leader::<GroupsState>(log)?;
             let command = OffsetsMarker {
                 transaction: (producer.id, number),
-                committed,
+                committed: write.committed,
             };
-            return group_result(
-                propose(&leader, command.encode(), RESERVE_COMMAND_ID, context).await?,
-            );
+            let answer = propose(&leader, command.encode(), RESERVE_COMMAND_ID, context).await?;
+            return group_result(answer).map(|()| Bytes::new());
         }
+        let (mut tickets, mut markers) = (BTreeMap::new(), Vec::new());
+        for log in std::iter::once(log).chain(write.others.iter().copied().map(GroupId)) {
+            let batch = self.marker_for(log, write)?;
+            if let Some(ticket) = self.node.replica(log).and_then(|it| it.ticket_for(&batch)) {
+                tickets.insert(log, ticket);
+            }
+            markers.push((log, batch));
+        }
+        let confirming = self
+            .verifier
+            .confirm(producer, Some(number), tickets, context);
+        let confirmations = confirming.await;
+        let append =
+            |(log, batch)| self.append_marker(log, batch, confirmations.get(&log), context);
+        let mut results = join_all(markers.into_iter().map(append)).await.into_iter();
+        results.next().transpose()?;
+        Ok(results.map(|result| u8::from(result.is_ok())).collect())
+    }
+
+    fn marker_for(&self, log: GroupId, write: &WriteMarker) -> Result<AdmittedBatch, Failure> {
+        let ProducerEpoch { id, epoch } = write.producer;
+        let mut marker = Marker::abort(id, epoch, write.number);
+        (marker.committed, marker.coordinator_term) = (write.committed, write.coordinator_term);
+        let batch = marker.batch(log.0, self.clock.now_micros());
+        batch.ok_or_else(|| Failure::internal(format!("a marker has the invalid epoch {epoch}")))
+    }
+
+    async fn append_marker(
+        &self,
+        log: GroupId,
+        batch: AdmittedBatch,
+        confirmation: Option<&Confirmation>,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
         let replica = self.host.leading_replica(log)?;
         // A mirror has taken no batch of the transaction, and a marker would take one of the source's offsets.
         let is_mirror = || {
@@ -99,15 +135,9 @@ impl Transactions {
                 return Ok(());
             }
         }
-        let mut marker = Marker::abort(producer.id, producer.epoch, number);
-        (marker.committed, marker.coordinator_term) = (committed, coordinator_term);
-        let batch = marker.batch(log.0, self.clock.now_micros());
-        let batch = batch.ok_or_else(|| {
-            Failure::internal(format!("a marker has the invalid epoch {}", producer.epoch))
-        })?;
         let batch = self
             .verifier
-            .verify_batch(batch, replica.as_ref(), context)
+            .verify_batch(batch, replica.as_ref(), confirmation, context)
             .await?;
         let appended = replica.append(batch, None, context.deadline).await;
         let appended = appended.map_err(propose_failure)?;

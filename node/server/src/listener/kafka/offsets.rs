@@ -11,7 +11,7 @@ use crate::{
     failure::Failure,
     request::context::CallContext,
 };
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use imprint_raft::planted::Bug;
 use kafka_protocol::{
     ResponseError,
@@ -24,6 +24,7 @@ use kafka_protocol::{
         offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult},
     },
 };
+use tokio::sync::Semaphore;
 
 /// Timestamps with a special meaning.
 const LATEST: i64 = -1;
@@ -35,21 +36,42 @@ const LATEST_TIERED: i64 = -5;
 /// The replica id with which a tool asks any replica for its own offsets.
 const DEBUGGING_REPLICA: i32 = -2;
 
-const PARTITIONS_AT_A_TIME: usize = 32;
+/// Each costs a round trip, to confirm its leader.
+const PARTITIONS_AT_A_TIME: usize = 256;
+/// Each may read the disk.
+const LOOKUPS_AT_A_TIME: usize = 32;
+
+/// Answers the partitions of all topics concurrently. `answer` gets the topic's position.
+async fn answer_all<P, F: Future>(
+    topics: Vec<Vec<P>>,
+    answer: impl Fn(usize, P) -> F,
+) -> Vec<Vec<F::Output>> {
+    let (mut all, mut answers) = (Vec::new(), Vec::new());
+    for (at, partitions) in topics.into_iter().enumerate() {
+        answers.push(Vec::with_capacity(partitions.len()));
+        all.extend(partitions.into_iter().map(|wanted| (at, wanted)));
+    }
+    let asks = stream::iter(all).map(|(at, wanted)| answer(at, wanted).map(move |it| (at, it)));
+    let mut answered = asks.buffered(PARTITIONS_AT_A_TIME);
+    while let Some((at, answer)) = answered.next().await {
+        answers[at].push(answer);
+    }
+    answers
+}
 
 pub(super) async fn list(call: &Call, mut request: ListOffsetsRequest) -> ListOffsetsResponse {
-    let (context, mut response) = (call.context(), ListOffsetsResponse::default());
-    for topic in std::mem::take(&mut request.topics) {
-        let partitions = stream::iter(topic.partitions)
-            .map(|wanted| list_one(call, &topic.name, wanted, &request, &context));
-        let partitions = partitions.buffered(PARTITIONS_AT_A_TIME).collect().await;
-        response.topics.push(
-            ListOffsetsTopicResponse::default()
-                .with_name(topic.name)
-                .with_partitions(partitions),
-        );
-    }
-    response
+    let (context, lookups) = (call.context(), Semaphore::new(LOOKUPS_AT_A_TIME));
+    let topics = std::mem::take(&mut request.topics).into_iter();
+    let (names, wanted): (Vec<_>, _) = topics.map(|it| (it.name, it.partitions)).unzip();
+    let answer =
+        |at: usize, wanted| list_one(call, &names[at], wanted, &request, &lookups, &context);
+    let answers = answer_all(wanted, answer).await;
+    let topics = names.into_iter().zip(answers).map(|(name, partitions)| {
+        ListOffsetsTopicResponse::default()
+            .with_name(name)
+            .with_partitions(partitions)
+    });
+    ListOffsetsResponse::default().with_topics(topics.collect())
 }
 
 async fn list_one(
@@ -57,11 +79,12 @@ async fn list_one(
     topic: &str,
     wanted: ListOffsetsPartition,
     request: &ListOffsetsRequest,
+    lookups: &Semaphore,
     context: &CallContext,
 ) -> ListOffsetsPartitionResponse {
     let response =
         ListOffsetsPartitionResponse::default().with_partition_index(wanted.partition_index);
-    match locate(call, topic, &wanted, request, context).await {
+    match locate(call, topic, &wanted, request, lookups, context).await {
         Ok(Some((found, epochs))) => {
             let term = found.term.filter(|_| call.version >= 4);
             response
@@ -82,6 +105,7 @@ async fn locate(
     topic: &str,
     wanted: &ListOffsetsPartition,
     request: &ListOffsetsRequest,
+    lookups: &Semaphore,
     context: &CallContext,
 ) -> Result<Option<(Located, Epochs)>, ResponseError> {
     let named = Named {
@@ -102,6 +126,7 @@ async fn locate(
         time @ 0.. => Lookup::AtOrAfter(time),
         _ => return Err(ResponseError::UnsupportedVersion),
     };
+    let _turn = lookups.acquire().await;
     let found = call
         .core
         .locate(&hosted, lookup, isolation(request.isolation_level), context)
@@ -143,18 +168,16 @@ pub(super) async fn for_leader_epoch(
     call: &Call,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
-    let (context, mut response) = (call.context(), OffsetForLeaderEpochResponse::default());
-    for topic in request.topics {
-        let partitions = stream::iter(topic.partitions)
-            .map(|wanted| end_of_epoch(call, &topic.topic, wanted, &context));
-        let partitions = partitions.buffered(PARTITIONS_AT_A_TIME).collect().await;
-        response.topics.push(
-            OffsetForLeaderTopicResult::default()
-                .with_topic(topic.topic)
-                .with_partitions(partitions),
-        );
-    }
-    response
+    let (context, topics) = (call.context(), request.topics.into_iter());
+    let (names, wanted): (Vec<_>, _) = topics.map(|it| (it.topic, it.partitions)).unzip();
+    let answer = |at: usize, wanted| end_of_epoch(call, &names[at], wanted, &context);
+    let answers = answer_all(wanted, answer).await;
+    let topics = names.into_iter().zip(answers).map(|(name, partitions)| {
+        OffsetForLeaderTopicResult::default()
+            .with_topic(name)
+            .with_partitions(partitions)
+    });
+    OffsetForLeaderEpochResponse::default().with_topics(topics.collect())
 }
 
 async fn end_of_epoch(

@@ -8,7 +8,7 @@ use super::{
     errors,
     leaders::{Hints, endpoint},
     partitions::broker_id,
-    produce_transaction::{self, ADDS_PARTITIONS, Participants},
+    produce_transaction::Participants,
     throttle,
     topic_ids::TopicRef,
     transactions,
@@ -72,12 +72,9 @@ pub(super) async fn submit(
             .max(limits.default_deadline)
             .min(limits.max_deadline),
     );
-    let added = match &request.transactional_id {
-        Some(id) if call.version >= ADDS_PARTITIONS => {
-            let adding = produce_transaction::add_partitions(call, id, &request, &context);
-            Some(Box::pin(adding).await)
-        }
-        _ => None,
+    let participants = match &request.transactional_id {
+        Some(id) => Box::pin(Participants::of(call, pipeline, id, &request, &context)).await,
+        None => Participants::default(),
     };
     let mut topics = Vec::with_capacity(request.topic_data.len());
     let mut reportable = MAX_REPORTED_RECORDS;
@@ -89,8 +86,7 @@ pub(super) async fn submit(
                 .with_index(data.index)
                 .with_base_offset(-1);
             let mut in_flight = if matches!(request.acks, -1..=1) {
-                let proposed =
-                    propose(call, pipeline, &named, data, added.as_ref(), &context).await;
+                let proposed = propose(call, pipeline, &named, data, &participants, &context).await;
                 proposed
                     .inspect_err(|failure| fail(call, &named, &mut response, failure))
                     .ok()
@@ -126,19 +122,17 @@ async fn propose(
     pipeline: &mut Pipeline,
     topic: &TopicRef,
     data: PartitionProduceData,
-    added: Option<&Participants>,
+    participants: &Participants,
     context: &CallContext,
 ) -> Result<InFlight, Failure> {
     let (index, records) = (data.index, data.records.unwrap_or_default());
     let found = topic.partition(call, Right::Write, index, context).await;
-    let checked = match (&found, added) {
-        (Ok(found), Some(added)) => added.check(found).map(|()| found),
-        (found, _) => found.as_ref().map_err(Failure::clone),
-    };
+    let checked = found.as_ref().map_err(Failure::clone);
+    let checked = checked.and_then(|found| Ok((found, participants.check(found)?)));
     let batch = match checked {
-        Ok(found) => {
+        Ok((found, confirmation)) => {
             pipeline
-                .submit(topic.as_bytes(), found, &records, context)
+                .submit(topic.as_bytes(), found, &records, confirmation, context)
                 .await?
         }
         Err(failure) if errors::error(&failure).is_retriable() => {

@@ -1,51 +1,77 @@
-//! Transaction version 2 (KIP-890): a Produce request adds its partitions to the producer's transaction.
+//! The partitions in which a Produce request opens its producer's transaction. The coordinator is asked once for all of them.
 //!
-//! Each batch is then verified as in version 1. Every transaction has an epoch of its own, so a late request adds nothing to the next.
+//! In transaction version 2 (KIP-890) the request also adds them. Every transaction then has an epoch of its own, so a late request
+//! adds nothing to the next.
 
 use super::Call;
 use crate::{
     access::Right,
-    core::Found,
+    core::{Confirmation, Confirmations, Found, Pipeline},
     failure::{Failure, Reason},
     request::context::CallContext,
     transactions::ProducerEpoch,
 };
-use imprint_proto::{ids::GroupId, kafka::RecordBatch};
+use imprint_proto::{batch::ProducerStamp, ids::GroupId, kafka::RecordBatch};
 use imprint_raft::planted::Bug;
 use kafka_protocol::messages::ProduceRequest;
 use std::collections::BTreeMap;
 
 /// The first version of Produce that adds partitions.
-pub(super) const ADDS_PARTITIONS: i16 = 12;
+const ADDS_PARTITIONS: i16 = 12;
+/// Where a record batch states its producer id, which the epoch follows.
+const PRODUCER_AT: usize = 43;
 
 /// For each partition that this node led when the request arrived, whether its batch may be proposed.
+type Led = BTreeMap<GroupId, Result<(), Failure>>;
+
 #[derive(Default)]
-pub(super) struct Participants(BTreeMap<GroupId, Result<(), Failure>>);
+pub(super) struct Participants {
+    /// `None` if the request adds no partitions.
+    led: Option<Led>,
+    confirmations: Confirmations,
+}
 
 impl Participants {
-    /// Any other partition was not added. If this node leads it by now, its batch would fail verification, which no client retries.
-    pub fn check(&self, found: &Found) -> Result<(), Failure> {
-        self.0.get(&found.group()).cloned().unwrap_or_else(|| {
-            if Bug::NewLeaderSkipsAdd.is_planted() {
-                return Ok(());
+    /// Adds the partitions in which the transaction is not open yet, or in version 1 has them confirmed.
+    pub async fn of(
+        call: &Call,
+        pipeline: &Pipeline,
+        id: &str,
+        request: &ProduceRequest,
+        context: &CallContext,
+    ) -> Self {
+        let (adds, mut led) = (call.version >= ADDS_PARTITIONS, Led::new());
+        let confirmations = match new_partitions(call, request, &mut led, context).await {
+            Some((producer, new)) if adds => add(call, id, producer, &new, &mut led, context).await,
+            Some((producer, new)) => pipeline.confirm(producer, &new, context).await,
+            None => Confirmations::new(),
+        };
+        let led = adds.then_some(led);
+        Self { led, confirmations }
+    }
+
+    /// A partition that was not led here was not added. If it is by now, its batch would fail verification, which no client retries.
+    pub fn check(&self, found: &Found) -> Result<Option<&Confirmation>, Failure> {
+        match self.led.as_ref().map(|led| led.get(&found.group())) {
+            Some(Some(Err(failure))) => Err(failure.clone()),
+            Some(None) if !Bug::NewLeaderSkipsAdd.is_planted() => {
+                let message = "this node did not lead the partition when the request arrived";
+                Err(Failure::new(Reason::NotLeader, message))
             }
-            let message = "this node did not lead the partition when the request arrived";
-            Err(Failure::new(Reason::NotLeader, message))
-        })
+            _ => Ok(self.confirmations.get(&found.group())),
+        }
     }
 }
 
-/// Adds, with one command, the partitions in which the transaction is not open yet.
-pub(super) async fn add_partitions(
+/// Adds partitions with one command, and notes their results in `led`.
+async fn add(
     call: &Call,
     id: &str,
-    request: &ProduceRequest,
+    producer: ProducerEpoch,
+    new: &[Found],
+    led: &mut Led,
     context: &CallContext,
-) -> Participants {
-    let mut led = Participants::default();
-    let Some((producer, new)) = new_partitions(call, request, &mut led, context).await else {
-        return led;
-    };
+) -> Confirmations {
     let added = async {
         let transactions = call.transactions(Right::Write, id)?;
         let names = new.iter().map(|one| (one.topic.name.as_str(), one.index));
@@ -55,28 +81,29 @@ pub(super) async fn add_partitions(
         for (found, checked) in new.iter().zip(checked) {
             match checked {
                 Ok(_) => accepted.push(found.clone()),
-                Err(failure) => drop(led.0.insert(found.group(), Err(failure))),
+                Err(failure) => drop(led.insert(found.group(), Err(failure))),
             }
         }
         if accepted.is_empty() {
-            return Ok(());
+            return Ok(Confirmations::new());
         }
         transactions
-            .add_for_write(id, producer, &accepted, context)
+            .add_for_batches(id, producer, &accepted, context)
             .await
     };
     let added = added.await;
-    for found in &new {
-        led.0.entry(found.group()).or_insert_with(|| added.clone());
+    for found in new {
+        led.entry(found.group())
+            .or_insert_with(|| added.as_ref().map(drop).map_err(Failure::clone));
     }
-    led
+    added.unwrap_or_default()
 }
 
-/// The partitions led here that must be added; the others led here go into `led`. A request has one producer.
+/// The partitions led here in which the transaction is not open yet; the others led here go into `led`. A request has one producer.
 async fn new_partitions(
     call: &Call,
     request: &ProduceRequest,
-    led: &mut Participants,
+    led: &mut Led,
     context: &CallContext,
 ) -> Option<(ProducerEpoch, Vec<Found>)> {
     let (mut producer, mut new) = (None, Vec::new());
@@ -94,19 +121,30 @@ async fn new_partitions(
             let Some(replica) = replica.filter(|replica| replica.is_leader()) else {
                 continue;
             };
-            let batch = data.records.as_ref().map(RecordBatch::parse);
+            let stated = data.records.as_deref().and_then(stated_producer);
+            let is_open = stated.is_some_and(|stamp| replica.has_open_transaction(stamp));
+            let records = data.records.as_ref().filter(|_| !is_open);
+            let batch = records.map(RecordBatch::parse);
             let batch = batch.and_then(Result::ok);
             let batch = batch.filter(RecordBatch::is_transactional);
-            if let Some(stamp) = batch.and_then(|batch| batch.producer())
-                && !replica.has_open_transaction(stamp)
-            {
+            if let Some(stamp) = batch.and_then(|batch| batch.producer()) {
                 let (id, epoch) = (stamp.producer_id, stamp.epoch);
                 producer.get_or_insert(ProducerEpoch { id, epoch });
                 new.push(found);
             } else {
-                led.0.insert(found.group(), Ok(()));
+                led.insert(found.group(), Ok(()));
             }
         }
     }
     Some((producer?, new))
+}
+
+/// The producer and epoch of a batch that is not checked yet. Most batches continue a transaction, and this spares them a checksum.
+fn stated_producer(records: &[u8]) -> Option<ProducerStamp> {
+    let (id, rest) = records.get(PRODUCER_AT..)?.split_first_chunk()?;
+    Some(ProducerStamp {
+        producer_id: u64::from_be_bytes(*id),
+        epoch: u16::from_be_bytes(*rest.first_chunk()?),
+        first_sequence: 0,
+    })
 }

@@ -18,6 +18,7 @@ mod queues;
 mod readiness;
 mod registry;
 mod registry_identity;
+mod round_trips;
 mod rust_client;
 mod stock_clients;
 mod streams;

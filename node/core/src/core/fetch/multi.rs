@@ -2,7 +2,10 @@
 //!
 //! Each partition is read by Poll's rules, and each batch goes to its cursor's [`Sink`] once. The caller runs rounds over the cursors
 //! that may have news, and waits between them while the response is below `min_bytes`. A read never waits for the bucket alone: a
-//! range is loaded in the background, and its partition joins this response or a later one.
+//! range is loaded in the background, and its partition joins this response or a later one. Partitions that need the disk are
+//! read together (`cold`).
+
+mod cold;
 
 use super::{
     Fetch,
@@ -17,7 +20,7 @@ use crate::{
     access::{Resource, Right},
     backend::LogOffsets,
     controller::settings::TopicSettings,
-    core::{Hosted, access::Direction},
+    core::{Found, Hosted, access::Direction},
     failure::{Failure, Reason, Subreason},
     permits::{Budget, Permit},
     request::context::CallContext,
@@ -93,6 +96,16 @@ pub struct Cursor<S> {
     is_full: bool,
     /// Set if the last read left both batches and space: the stored bytes to read next.
     top_up_bytes: Option<usize>,
+    next_read: NextRead,
+}
+
+/// What the current round still does with a cursor.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NextRead {
+    /// If it is cold, it may be read together with others.
+    Any,
+    Alone,
+    None,
 }
 
 /// One response in the making.
@@ -106,6 +119,8 @@ pub struct MultiRead<'a> {
     /// The bytes in all sinks, and their share of the read budget.
     total: usize,
     held: Permit,
+    /// The offsets that `total` covers.
+    offsets: u64,
     read_in_vain: u64,
     loads: Loads,
 }
@@ -123,15 +138,14 @@ impl MultiRead<'_> {
         }
         self.loads.clear();
         for cursor in cursors.iter_mut() {
-            cursor.top_up_bytes = None;
-            while cursor.should_read()
-                && !cursor.waits_for_bucket(&mut self.loads, context.reader())
+            (cursor.top_up_bytes, cursor.next_read) = (None, NextRead::Any);
+        }
+        for at in 0..cursors.len() {
+            while cursors[at].should_read()
+                && !cursors[at].waits_for_bucket(&mut self.loads, context.reader())
             {
-                if !self.read(cursor, &mut context).await {
+                if !self.read(&mut cursors[at..], &mut context).await {
                     return true;
-                }
-                if cursor.top_up_bytes.is_none() {
-                    break;
                 }
             }
         }
@@ -165,19 +179,24 @@ impl MultiRead<'_> {
         }
     }
 
-    /// Reads one partition. False if the read budget has no room for more.
-    async fn read<S: Sink>(&mut self, cursor: &mut Cursor<S>, context: &mut CallContext) -> bool {
-        let (fetch, total) = (self.fetch, self.total);
+    /// What the response's limit leaves.
+    fn left(&self) -> usize {
+        self.max_bytes.saturating_sub(self.total)
+    }
+
+    /// Reads the first cursor, and later ones with it if they are cold. False if the read budget has no room for more.
+    async fn read<S: Sink>(
+        &mut self,
+        cursors: &mut [&mut Cursor<S>],
+        context: &mut CallContext,
+    ) -> bool {
+        let (fetch, total, cursor) = (self.fetch, self.total, &mut *cursors[0]);
         let (budget, sizes) = (&fetch.read_budget, &fetch.node.batch_sizes);
         self.max_bytes = self
             .max_bytes
             .min(budget.reply_bytes(total as u64) as usize);
-        let left = self.max_bytes.saturating_sub(total);
-        let space = cursor
-            .max_bytes
-            .saturating_sub(cursor.sink.bytes())
-            .min(left);
-        let top_up = cursor.top_up_bytes.take();
+        let (left, top_up) = (self.left(), cursor.top_up_bytes);
+        let space = cursor.space().min(left);
         let wanted = top_up.map_or(space, |bytes| bytes.min(self.max_bytes)) as u64;
         // Never wait for the budget while holding a part of it. The ceiling saves parsing the topic's settings.
         let may_wait = |batch: u64| !budget.has_room(batch.max(wanted));
@@ -188,7 +207,8 @@ impl MultiRead<'_> {
         {
             return false;
         }
-        let may_waste = match left < cursor.max_bytes {
+        let is_nearly_full = left < cursor.max_bytes;
+        let may_waste = match is_nearly_full {
             true => SEARCH_BYTES,
             false => fetch.node.limits().max_poll_bytes,
         };
@@ -208,6 +228,17 @@ impl MultiRead<'_> {
             }
             false => None,
         };
+        if cached.is_none() && cursor.is_cold() {
+            // The search for a batch that still fits is not worth a wait for the disk.
+            if total > 0 && is_nearly_full && self.read_in_vain > 0 {
+                cursor.is_full = true;
+                return true;
+            }
+            if Box::pin(self.read_together(cursors, context)).await {
+                return true;
+            }
+        }
+        let cursor = &mut *cursors[0];
         let read = match cached {
             Some(read) => Ok(read),
             None => {
@@ -216,6 +247,17 @@ impl MultiRead<'_> {
                     .await
             }
         };
+        self.accept(cursor, read)
+    }
+
+    /// Puts what fits of a read into its cursor's sink. False if the read budget had no room for it.
+    fn accept<S: Sink>(
+        &mut self,
+        cursor: &mut Cursor<S>,
+        read: Result<PolledBatches, Failure>,
+    ) -> bool {
+        let (space, offset) = (cursor.space().min(self.left()), cursor.offset);
+        let top_up = cursor.top_up_bytes.take();
         if cursor.may_have_lost_marker() {
             cursor.is_full = true;
             return true;
@@ -224,7 +266,7 @@ impl MultiRead<'_> {
             .as_ref()
             .map_or(0, |polled| byte_count(&polled.batches));
         let is_failed_top_up = top_up.is_some() && read.is_err();
-        match read.and_then(|read| cursor.take(read, space, total, &fetch.lent_budget)) {
+        match read.and_then(|read| cursor.take(read, space, self.total, &self.fetch.lent_budget)) {
             Ok(0) => self.read_in_vain += read_bytes,
             Ok(bytes) => self.total += bytes,
             Err(failure) if failure.reason == Reason::OverloadedBytes => return false,
@@ -238,6 +280,10 @@ impl MultiRead<'_> {
             }
             Err(failure) => cursor.failure = Some(failure),
         }
+        if cursor.top_up_bytes.is_none() {
+            cursor.next_read = NextRead::None;
+        }
+        self.offsets += cursor.offset.saturating_sub(offset);
         self.held.settle(self.total as u64);
         true
     }
@@ -261,6 +307,7 @@ impl Fetch {
             is_throttled: allowed == Some(0),
             total: 0,
             held: self.read_budget.take_anyway(0),
+            offsets: 0,
             read_in_vain: 0,
             loads: Loads::new(),
         }
@@ -276,17 +323,27 @@ impl Fetch {
         isolation: Isolation,
         context: &CallContext,
     ) -> Result<PolledBatches, Failure> {
-        let request = v1::PollRequest {
-            topic: hosted.found.topic.name.clone(),
-            partition: hosted.found.index,
-            isolation: isolation.into(),
-            position: Some(at_offset(offset)),
-            max_bytes: u32::try_from(max_bytes.max(1)).unwrap_or(u32::MAX),
-            packed: form == Form::Stored,
-            gaps: true,
-            ..Default::default()
-        };
+        let request = poll_request(form, &hosted.found, offset, max_bytes, isolation);
         Box::pin(self.poll_as(form, request, context)).await
+    }
+}
+
+fn poll_request(
+    form: Form,
+    found: &Found,
+    offset: u64,
+    max_bytes: u64,
+    isolation: Isolation,
+) -> v1::PollRequest {
+    v1::PollRequest {
+        topic: found.topic.name.clone(),
+        partition: found.index,
+        isolation: isolation.into(),
+        position: Some(at_offset(offset)),
+        max_bytes: u32::try_from(max_bytes.max(1)).unwrap_or(u32::MAX),
+        packed: form == Form::Stored,
+        gaps: true,
+        ..Default::default()
     }
 }
 
@@ -312,6 +369,7 @@ impl<S: Sink> Cursor<S> {
             max_bytes,
             is_full: false,
             top_up_bytes: None,
+            next_read: NextRead::Any,
         };
         cursor.see_end();
         cursor
@@ -363,7 +421,10 @@ impl<S: Sink> Cursor<S> {
 
     /// An offset above the high watermark is read too, since Poll decides whether it is out of range.
     fn should_read(&self) -> bool {
-        self.seen_end != self.offset && !self.is_full && self.failure.is_none()
+        self.seen_end != self.offset
+            && !self.is_full
+            && self.failure.is_none()
+            && self.next_read != NextRead::None
     }
 
     /// The common read: visible batches that this replica has in memory, with no aborted transactions to list. `None` leaves
@@ -424,9 +485,18 @@ impl<S: Sink> Cursor<S> {
     }
 
     /// Queues the load of the next batches if they are only in the bucket.
-    fn waits_for_bucket(&self, loads: &mut Loads, reader: u64) -> bool {
-        let load = self.hosted.replica.remote_wait(self.offset, reader);
-        load.map(|load| loads.push(load)).is_some()
+    fn waits_for_bucket(&mut self, loads: &mut Loads, reader: u64) -> bool {
+        let Some(load) = self.hosted.replica.remote_wait(self.offset, reader) else {
+            return false;
+        };
+        loads.push(load);
+        self.next_read = NextRead::None;
+        true
+    }
+
+    /// What the partition's own limit leaves.
+    fn space(&self) -> usize {
+        self.max_bytes.saturating_sub(self.sink.bytes())
     }
 
     /// A client repeats its read at once, so the bucket's failure is reported only when the wait is over.

@@ -122,7 +122,8 @@ impl Fetch {
         let (found, request) = (&found, &request);
         let poll_at = |node: NodeId| async move {
             if node == self.node.node_id() {
-                self.poll_here(found, request, form, context).await
+                self.poll_here(found, request, form, FirstBatch::Whole, context)
+                    .await
             } else {
                 self.poll_there(found, node, request, context).await
             }
@@ -135,12 +136,31 @@ impl Fetch {
             .await
     }
 
+    /// Polls this node's replica, and reads no more of its disk than the request's limit. `None` leaves the rest, and every failure,
+    /// to [`Fetch::poll_as`].
+    pub(super) async fn try_poll(
+        &self,
+        found: &Found,
+        form: Form,
+        request: v1::PollRequest,
+        context: &CallContext,
+    ) -> Option<PolledBatches> {
+        let own = self.node.node_id();
+        (self.router.read_target(found, 0) == Some(own)).then_some(())?;
+        tokio::select! {
+            biased;
+            polled = self.poll_here(found, &request, form, FirstBatch::WithinLimit, context) => polled.ok(),
+            _ = self.node.disk_given_up(own, found) => None,
+        }
+    }
+
     /// Serves a poll from this node's replica.
     async fn poll_here(
         &self,
         found: &Found,
         request: &v1::PollRequest,
         form: Form,
+        first_batch: FirstBatch,
         context: &CallContext,
     ) -> Result<PolledBatches, Failure> {
         let replica = self.node.open_replica(found.group())?;
@@ -150,6 +170,7 @@ impl Fetch {
         checked_staleness(found, replica.as_ref())?;
         let want = Wanted {
             form,
+            first_batch,
             ..self.wanted(request, context)
         };
         let (offset, generation, (read, held, aborted)) = loop {
@@ -333,6 +354,7 @@ impl Fetch {
             .unwrap_or(context.deadline);
         Wanted {
             form: Form::of(request),
+            first_batch: FirstBatch::Whole,
             isolation: request.isolation(),
             max_bytes,
             min_bytes: u64::from(request.min_bytes).min(max_bytes),
@@ -457,9 +479,18 @@ fn out_of_range(offset: u64, start: u64, end: u64) -> Failure {
     Failure::new(Reason::OffsetOutOfRange, message).with_range(start, end)
 }
 
+/// How large a read's first batch from the disk may be.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FirstBatch {
+    Whole,
+    /// Otherwise the read fails.
+    WithinLimit,
+}
+
 /// A poll's request, within the node's limits.
 pub(super) struct Wanted {
     pub form: Form,
+    pub first_batch: FirstBatch,
     pub isolation: v1::Isolation,
     pub max_bytes: u64,
     pub min_bytes: u64,

@@ -2,11 +2,11 @@
 
 use super::{
     Fetch,
-    poll::{Wanted, failed_read},
+    poll::{FirstBatch, Wanted, failed_read},
 };
 use crate::{
     backend::Replica,
-    failure::{Failure, Subreason},
+    failure::{Failure, Reason, Subreason},
     permits::Permit,
     turns::{SMALL_BYTES, Work},
 };
@@ -24,7 +24,7 @@ pub(super) fn byte_count(batches: &[StampedBatch]) -> u64 {
 }
 
 impl Fetch {
-    /// Reads once the budget allows it. The first batch comes whole, however little was asked for.
+    /// Reads once the budget allows it.
     pub(super) async fn read_in_budget(
         &self,
         replica: &dyn Replica,
@@ -70,7 +70,11 @@ impl Fetch {
             }
             match read {
                 Ok(read) => return Ok((read, held)),
-                Err(first_batch) => max_bytes = first_batch,
+                Err(bytes) if want.first_batch == FirstBatch::Whole => max_bytes = bytes,
+                Err(bytes) => {
+                    let message = format!("the first batch has {bytes} bytes");
+                    return Err(Failure::new(Reason::OverloadedBytes, message));
+                }
             }
         }
     }

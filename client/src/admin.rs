@@ -9,6 +9,12 @@ use crate::unary::Policy;
 use imprint_proto::{paging::all_pages, v1};
 use std::collections::HashMap;
 use std::time::Duration;
+use tokio::time::Instant;
+
+/// Added to the deadline of a call that follows a verification.
+const POLL_WAIT: Duration = Duration::from_secs(5);
+/// The time of a verification at a server that does it in one call, unless the caller gives one.
+const VERIFY_WAIT: Duration = Duration::from_secs(600);
 
 /// Administers topics, nodes and replica placement. Created by [`Client::admin`].
 #[derive(Debug, Clone)]
@@ -337,7 +343,7 @@ impl Admin {
     }
 
     /// Compares the replicas of a topic's partitions, or of all topics if `topic` is empty. The servers read all the data that
-    /// they compare, so `wait` is added to the call's deadline.
+    /// they compare, so `wait` is added to the call's deadline. For much data, use [`Admin::verify_with_progress`].
     ///
     /// # Errors
     /// `TOPIC_NOT_FOUND`, or one of the [common errors](ClientError#common-errors). Replicas that differ are reported in the
@@ -356,6 +362,58 @@ impl Admin {
         };
         let reply = self.client.ask_with(request, policy).await?;
         Ok(reply.partitions)
+    }
+
+    /// As [`Admin::verify`], for any amount of data. About once a second, `report` gets the number of partitions that are compared
+    /// and the server's progress. What is not compared within `timeout` is `incomplete`. Dropping the future ends the verification.
+    ///
+    /// # Errors
+    /// As [`Admin::verify`].
+    pub async fn verify_with_progress(
+        &self,
+        topic: &str,
+        timeout: Option<Duration>,
+        mut report: impl FnMut(u64, &v1::VerificationProgress),
+    ) -> Result<Vec<v1::PartitionVerification>, ClientError> {
+        let began = Instant::now();
+        let mut verified: Vec<v1::PartitionVerification> = Vec::new();
+        let (mut id, mut node_id) = (0, 0);
+        loop {
+            let left = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
+            let request = v1::PollVerificationRequest {
+                topic: topic.to_owned(),
+                id,
+                node_id,
+                after_topic: verified
+                    .last()
+                    .map(|last| last.topic.clone())
+                    .unwrap_or_default(),
+                after_partition: verified.last().map_or(0, |last| last.partition),
+                timeout_ms: left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
+            };
+            let policy = Policy {
+                wait: POLL_WAIT,
+                ..self.policy()
+            };
+            let progress = match self.client.ask_with(request, policy).await {
+                // A server of an earlier release.
+                Err(error) if error.code() == tonic::Code::Unimplemented => {
+                    return self.verify(topic, left.unwrap_or(VERIFY_WAIT)).await;
+                }
+                reply => reply?,
+            };
+            (id, node_id) = (progress.id, progress.node_id);
+            if id != 0 {
+                report(
+                    (verified.len() + progress.partitions.len()) as u64,
+                    &progress,
+                );
+            }
+            verified.extend(progress.partitions);
+            if progress.done {
+                return Ok(verified);
+            }
+        }
     }
 
     fn policy(&self) -> Policy {

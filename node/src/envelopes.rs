@@ -186,6 +186,8 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<imprint_node_core::core::mirrors::SealedEnd>(),
         Kind::of::<consumer_groups::mirrored::MirrorOffsets>(),
         Kind::of::<imprint_node_core::core::VerifyCopy>(),
+        Kind::of::<imprint_node_core::core::forwarded::HashQuery>(),
+        Kind::of::<imprint_node_core::core::forwarded::HashProgress>(),
         Kind::of::<imprint_node_state::retention::mirrored::KafkaCount>(),
         Kind::of::<imprint_node_state::retention::mirrored::KafkaCountQuery>(),
         Kind::of::<imprint_node_state::retention::mirrored::KafkaCounts>(),

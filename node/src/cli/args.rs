@@ -42,7 +42,7 @@ pub struct GlobalArgs {
     )]
     pub server: Vec<String>,
     /// Timeout of each request including retries, such as 500ms or 1m30s; a bare number is seconds. For `produce` it is
-    /// the delivery timeout, for `wait-ready` the whole wait [default: 10s; produce 30s; wait-ready 60s; verify 10m]
+    /// the delivery timeout, for `wait-ready` and `verify` the whole wait [default: 10s; produce 30s; wait-ready 60s; verify none]
     #[arg(long, global = true, value_name = "TIME", env = "IMPRINT_TIMEOUT", value_parser = units::timeout)]
     pub timeout: Option<Duration>,
     /// Output format

@@ -5,20 +5,25 @@ use super::context::Context;
 use super::exit::CliError;
 use super::history;
 use super::output::{self, table};
+use super::progress::Progress;
 use imprint_client::v1;
-use imprint_node_state::controller::is_internal;
+use imprint_node_state::{controller::is_internal, retention::format::size};
 use serde_json::{Value, json};
+use std::io::IsTerminal;
 use std::iter::repeat;
 use std::time::Duration;
+use tokio::time::Instant;
 
-/// Time for the servers to read everything, unless told otherwise.
-const DEFAULT_WAIT: Duration = Duration::from_secs(600);
+/// Without a terminal, the progress is a line this often.
+const NOTE_EVERY: Duration = Duration::from_secs(60);
 
 /// Compares, shows, and fails if anything differs, or if not all could be compared.
 pub async fn run(context: &Context, args: VerifyArgs) -> Result<(), CliError> {
     let topic = args.topic.unwrap_or_default();
-    let wait = context.timeout.unwrap_or(DEFAULT_WAIT);
-    let mut partitions = context.admin().verify(&topic, wait).await?;
+    let admin = context.admin();
+    let mut partitions = admin
+        .verify_with_progress(&topic, context.timeout, reporter())
+        .await?;
     let mut remotes = Vec::new();
     for partition in partitions.iter_mut().filter(|_| args.remote) {
         remotes.push(verify_objects(context, partition).await?);
@@ -41,6 +46,26 @@ pub async fn run(context: &Context, args: VerifyArgs) -> Result<(), CliError> {
         (faults, _) => Err(CliError::Fault(format!(
             "{faults} of {all} partition(s) differ or are damaged"
         ))),
+    }
+}
+
+/// Shows the progress on stderr, until it is dropped.
+fn reporter() -> impl FnMut(u64, &v1::VerificationProgress) {
+    let (mut bar, mut noted_at) = (Progress::default(), Instant::now());
+    move |compared, now| {
+        if now.done {
+            return;
+        }
+        let all = compared + now.partitions_left;
+        let (read, to_read) = (size(now.bytes_read), size(now.bytes_to_read));
+        let message = format!("{compared}/{all} partitions; next: {read} of {to_read}");
+        let begun = 1000 * now.partitions_reading * (now.bytes_read >> 10)
+            / (now.bytes_to_read >> 10).max(1);
+        bar.show(1000 * compared + begun, 1000 * all, &message);
+        if !std::io::stderr().is_terminal() && noted_at.elapsed() >= NOTE_EVERY {
+            output::say(&format!("compared {message}"));
+            noted_at = Instant::now();
+        }
     }
 }
 

@@ -7,6 +7,7 @@ mod compression;
 mod custody;
 mod retention;
 mod tiering;
+mod verification;
 
 use super::kafka::{Wire, fetch_request, records_in, topic_name};
 use super::transactions::{commit, read, start, store, write};

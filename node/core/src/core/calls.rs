@@ -1,17 +1,19 @@
 //! The calls of the gRPC API, one row each. [`Core::call`] serves them for every listener.
 //!
-//! A row is `method(Request) -> Response { handler, needs RIGHTS, audit LINES, writes BYTES, waits DURATION }`, where `r` is the request
-//! and the last three parts are optional:
+//! A row is `method(Request) -> Response { handler, needs RIGHTS, audit LINES, writes BYTES, waits DURATION, lasts DURATION }`, where `r` is
+//! the request and the last four parts are optional:
 //!
 //! * `handler` is a path from [`Core`] to an `async fn(Request, &CallContext) -> Result<Response, Failure>`.
 //! * `needs`, `audit` and `writes` are the request's [`Rule`], which is applied before the handler runs.
 //! * `waits` is added to the default deadline.
+//! * `lasts` is how long the call may take if its client asks for that, whatever the node's limits. It must stop with its client.
 //!
 //! `listener/grpc/services.rs` makes the services from the same rows. A method without a row is not served.
 
 use super::{
     Core,
     access::{Need, Rule, rules::*},
+    admin::verification::NO_TIME_LIMIT,
 };
 use crate::{
     access::{
@@ -77,7 +79,8 @@ macro_rules! with_calls {
                 get_features(GetFeaturesRequest) -> FeaturesStatus { control.get_features, needs OBSERVER }
                 set_feature(SetFeatureRequest) -> FeaturesStatus { control.set_feature, needs OPERATOR, audit whole(r) }
                 verify(VerifyRequest) -> VerifyResponse
-                    { admin.verify, needs [(Alter, named(&r.topic).map_or(Everything, Topic))], audit whole(r), waits LONG }
+                    { admin.verify, needs [(Alter, named(&r.topic).map_or(Everything, Topic))], audit whole(r), waits LONG,
+                      lasts NO_TIME_LIMIT }
             }
 
             GroupService {
@@ -153,6 +156,9 @@ macro_rules! with_calls {
                 resume_tiering(ResumeTieringRequest) -> TieringStatus { admin.resume_tiering, needs OPERATOR, audit whole(r), waits LONG }
                 purge_tiering(PurgeTieringRequest) -> PurgeTieringResponse
                     { admin.purge_tiering, needs OPERATOR, audit whole(r), waits LONG }
+                poll_verification(PollVerificationRequest) -> VerificationProgress
+                    { admin.poll_verification, needs [(Alter, named(&r.topic).map_or(Everything, Topic))],
+                      audit whole(r).into_iter().filter(|_| r.id == 0), waits LONG }
                 verify_objects(VerifyObjectsRequest) -> VerifyObjectsResponse
                     { admin.verify_objects, needs [(Alter, Topic(&r.topic))], audit whole(r), waits LONG }
             }
@@ -276,6 +282,11 @@ pub trait Unary: Rule + Method {
         Duration::ZERO
     }
 
+    /// How long the call may take if its client asks for that; `None` if the node's limits apply.
+    fn longest(&self) -> Option<Duration> {
+        None
+    }
+
     /// Applies the rule, then runs the handler.
     fn serve<'a>(self, core: &'a Core, context: &'a CallContext) -> Reply<'a, Self::Response>;
 }
@@ -299,7 +310,7 @@ macro_rules! implement {
         $service:ident {$(
             $method:ident($request:ident) -> $response:ident {
                 $($handler:ident $(($($argument:tt)*))?).+, needs $needs:expr
-                $(, audit $actions:expr)? $(, writes $bytes:expr)? $(, waits $wait:expr)?
+                $(, audit $actions:expr)? $(, writes $bytes:expr)? $(, waits $wait:expr)? $(, lasts $longest:expr)?
             }
         )*}
         $(+ streams $streams:tt + readers $readers:tt)?
@@ -327,6 +338,10 @@ macro_rules! implement {
             $(fn wait(&self) -> Duration {
                 let $r = self;
                 $wait
+            })?
+
+            $(fn longest(&self) -> Option<Duration> {
+                Some($longest)
             })?
 
             fn serve<'a>(self, core: &'a Core, context: &'a CallContext) -> Reply<'a, v1::$response> {

@@ -1,5 +1,6 @@
 //! The typed senders and the dispatch of forwarded calls, made from the rows of `forward/calls.rs`.
 
+pub use super::admin::hashing::{HashProgress, HashQuery};
 use super::{
     Core, PurgePartition, VerifyCopy,
     fetch::locate::RecordTimeQuery,

@@ -1,5 +1,7 @@
 //! The local node: its identity, limits and replicas, and its view of the cluster. Nothing here calls another node.
 
+pub(crate) mod read_limits;
+
 use super::{CONTROLLER, CoreParts, access::Access, batch_size::BatchSizes};
 use crate::{
     backend::{ClusterView, Peers, Replica, Replicas},
@@ -18,6 +20,7 @@ use imprint_raft::{
     disk::{Io, offloaded},
     panics,
 };
+use read_limits::ReadLimits;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
@@ -38,6 +41,7 @@ pub struct LocalNode {
     pub tiering: crate::tiering::Board,
     pub mirrors: super::mirrors::Board,
     pub turns: Turns,
+    pub(crate) read_limits: ReadLimits,
     pub runtime_delays: super::health::runtime::RuntimeDelays,
     metrics: Arc<Metrics>,
     pub(super) replicas: Arc<dyn Replicas>,
@@ -62,6 +66,7 @@ impl LocalNode {
             tiering: Default::default(),
             mirrors: Default::default(),
             turns: Turns::default(),
+            read_limits: ReadLimits::new(settings),
             runtime_delays: Default::default(),
             metrics: Arc::clone(&parts.metrics),
             replicas: Arc::clone(&parts.replicas),

@@ -4,6 +4,7 @@
 use super::patrol::{DutyError, Visit};
 use crate::{
     backend::{IsWanted, ReadError, Replica},
+    controller::settings::TopicSettings,
     retention::expiry,
 };
 use imprint_raft::consensus::history::StepError;
@@ -64,8 +65,27 @@ impl Adoption {
         }
         // A pass over a part of the backlog would keep records that the next one must read and copy again.
         let end = replica.offsets().commit;
-        while history.adopt(term, is_wanted).await? > 0 && history.manifest().end() < end {}
-        Ok(())
+        let (topic, limits) = (TopicSettings::of(settings), &core.node.read_limits);
+        let limit = match topic.is_compacted() || topic.compress_history {
+            true => &limits.adoption_to_compact,
+            false => &limits.adoption_to_upload,
+        };
+        loop {
+            let has_closed = || history.local_journal().closed_end() > history.manifest().end();
+            match limit.delay().filter(|_| has_closed()) {
+                Some(pause) if topic.is_compacted() => tokio::time::sleep(pause).await,
+                // What is adopted can be compressed or uploaded meanwhile.
+                Some(_) => return Ok(()),
+                None => {}
+            }
+            let adopted = history.adopt(term, is_wanted).await?;
+            let manifest = history.manifest();
+            let rows = manifest.rows.iter().rev().take(adopted);
+            limit.charge(rows.map(|row| row.segment.bytes).sum());
+            if adopted == 0 || manifest.end() >= end {
+                return Ok(());
+            }
+        }
     }
 
     /// The server time of the first retained batch of the active segment, which begins at `base`.

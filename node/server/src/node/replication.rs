@@ -30,6 +30,7 @@ use imprint_raft::{
         history::{Catalog, LogReader},
     },
     rpc::PeerTable,
+    throttle::{Throttle, Unthrottled},
 };
 use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
@@ -402,8 +403,16 @@ impl Replica for RaftReplica {
     }
 
     async fn digest(&self, upto: u64) -> Result<LogDigest, ReadError> {
+        self.digest_throttled(upto, Arc::new(Unthrottled)).await
+    }
+
+    async fn digest_throttled(
+        &self,
+        upto: u64,
+        throttle: Arc<dyn Throttle>,
+    ) -> Result<LogDigest, ReadError> {
         let digest = self
-            .off_runtime(move |journal| journal.digest(upto))
+            .off_runtime(move |journal| journal.digest_throttled(upto, &*throttle))
             .await?;
         let infos = self.journal().segments();
         let segments: Vec<SegmentDigest> = digest
@@ -411,10 +420,11 @@ impl Replica for RaftReplica {
             .iter()
             .zip(&digest.segment_bytes)
             .map(|(segment, bytes)| {
+                let at = infos.partition_point(|info| info.base_offset < segment.base_offset);
                 let whole = |info: &&SegmentInfo| {
                     info.base_offset == segment.base_offset && info.end_offset == segment.end_offset
                 };
-                let info = infos.iter().find(whole);
+                let info = infos.get(at).filter(whole);
                 SegmentDigest {
                     base_offset: segment.base_offset,
                     end_offset: segment.end_offset,

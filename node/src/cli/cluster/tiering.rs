@@ -152,17 +152,18 @@ fn count(purged: &v1::PurgeTieringResponse) -> String {
 }
 
 async fn purge_all(admin: &Admin) -> Result<v1::PurgeTieringResponse, CliError> {
-    let mut objects = 0;
+    let (mut objects, mut kept) = (0, 0);
     loop {
         let round = admin.purge_tiering(false).await?;
         objects += round.objects;
         if !round.incomplete {
             return Ok(v1::PurgeTieringResponse { objects, ..round });
         }
-        if round.objects == 0 {
+        if round.objects == 0 && round.kept_objects <= kept {
             return Err(CliError::Incomplete(format!(
                 "deleted {objects} objects, but not every partition could be listed in time; try a longer --timeout"
             )));
         }
+        kept = kept.max(round.kept_objects);
     }
 }

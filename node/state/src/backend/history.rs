@@ -11,6 +11,7 @@ use imprint_raft::consensus::history::{
 };
 use imprint_raft::journal::history::{Catalog, Manifest, Row, Sample, Step};
 use imprint_raft::journal::{Journal, LogPos};
+use imprint_raft::throttle::Throttle;
 use std::{io, ops::Range, sync::Arc, time::Duration};
 
 /// Asked before a step's Prepare, while it waits, and before its Commit. False ends the step.
@@ -26,6 +27,16 @@ pub trait History: Send + Sync {
     /// Reads all local files, and returns the names of the damaged and the lost ones, but not of those that are yet to be copied.
     /// Their repair follows. A bad copy of the manifest is rewritten at once.
     async fn check_files(&self) -> io::Result<Vec<String>>;
+    /// As [`History::check_files`], for as long and as fast as `throttle` allows.
+    #[doc(hidden)]
+    async fn check_files_throttled(&self, _throttle: Arc<dyn Throttle>) -> io::Result<Vec<String>> {
+        self.check_files().await
+    }
+    /// What the whole node has read from buckets.
+    #[doc(hidden)]
+    fn downloaded_bytes(&self) -> u64 {
+        0
+    }
     /// The current term, if this replica leads. A step takes effect only in the term that it is given.
     fn leader_term(&self) -> Option<u64>;
     /// The first offset of the active segment, if that has messages and no committed roll entry closes it.

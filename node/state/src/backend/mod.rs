@@ -22,6 +22,7 @@ use imprint_raft::consensus::Machine;
 pub use imprint_raft::consensus::ReplicationProgress;
 pub use imprint_raft::journal::ProducerRefusal;
 use imprint_raft::journal::{StampedRead, TransactionRefusal};
+use imprint_raft::throttle::Throttle;
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
@@ -327,6 +328,15 @@ pub trait Replica: Send + Sync {
     async fn change_roll(&self, roll: RollSettings, deadline: Instant) -> Result<(), ProposeError>;
     /// Digest of the bytes from the start up to `upto`, an offset that ends a batch.
     async fn digest(&self, upto: u64) -> Result<LogDigest, ReadError>;
+    /// As [`Replica::digest`], for as long and as fast as `throttle` allows.
+    #[doc(hidden)]
+    async fn digest_throttled(
+        &self,
+        upto: u64,
+        _throttle: Arc<dyn Throttle>,
+    ) -> Result<LogDigest, ReadError> {
+        self.digest(upto).await
+    }
     /// What of the log is damaged here; it is being fetched from other replicas.
     fn damage(&self) -> Vec<DamagedRange>;
     /// Why that failed when it was tried last, or why its leader can't bring the replica on; empty if nothing of the kind is known.

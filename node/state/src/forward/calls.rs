@@ -32,7 +32,7 @@ macro_rules! with_forwarded_calls {
                     { core.router.leader_state(replica(core, r.partition_id)?, Op::ReadIndex, context.deadline).await?, rights none }
                 /// The digest of a replica's segments.
                 Digest = 6, digest(envelope ReplicaQuery => proto v1::ReplicaDigest)
-                    { core.admin.digest_here(&*replica(core, r.partition_id)?, r.upto, context.deadline).await?, rights none }
+                    { core.admin.digest_here(replica(core, r.partition_id)?, r.upto, context.deadline).await?, rights none }
                 /// Trims a partition at its leader.
                 Trim = 7, trim(proto v1::TrimPartitionRequest => proto v1::TrimPartitionResponse)
                     { core.admin.trim_partition(r, context).await?, rights request }
@@ -95,6 +95,11 @@ macro_rules! with_forwarded_calls {
                     { Box::pin(core.admin.verify_objects(r, context)).await?, rights request }
                 VerifyCopy = 93, verify_copy(envelope VerifyCopy => proto v1::VerifyObjectsResponse)
                     { Box::pin(core.admin.verify_copy(&r, context)).await?, rights SetTieringRequest }
+                /// Replaces `Digest`, which a node of an earlier release still sends and needs.
+                Hash = 94, hash(envelope HashQuery => envelope HashProgress)
+                    { Box::pin(core.admin.poll_hashing(&r, context)).await?, rights none }
+                PollVerification = 95, poll_verification(proto v1::PollVerificationRequest => proto v1::VerificationProgress)
+                    { Box::pin(core.admin.poll_verification(r, context)).await?, rights request }
                 Queue = 100, queue(envelope QueueCall => envelope CoordinatorReply)
                     { Box::pin(core.queues.serve(&r, context)).await?, rights none }
                 MirrorReport = 110, mirror_report(empty () => envelope MirrorReport) { core.node.mirror_report(), rights none }

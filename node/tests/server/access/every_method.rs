@@ -42,7 +42,7 @@ fn rule(service: &str, method: &str) -> Option<&'static [Need]> {
         ("Schema", "DeleteSchema" | "ConfigureSchemas") => &[(Admin, Topic)],
         ("Schema", "ExportSchemas") => &[(Backup, Cluster)],
         ("Schema", "ImportSchemas") => &[(Admin, Cluster)],
-        ("Operations", "VerifyObjects") => &[(Admin, Topic)],
+        ("Operations", "PollVerification" | "VerifyObjects") => &[(Admin, Topic)],
         ("Backup", "PauseCompaction" | "GetCheckpoint" | "ExportOffsets") => &[(Backup, Cluster)],
         ("Admin", "SetFeature" | "ReplaceVolume") | ("Access" | "Backup" | "Member" | "Mirror" | "Operations", _) => &[(Admin, Cluster)],
         _ => panic!("{service}/{method} has no rule"),

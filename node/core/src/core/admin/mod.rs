@@ -7,18 +7,22 @@ mod delete;
 mod describe;
 mod dry_run;
 mod give_up;
+pub(crate) mod hashing;
 mod history;
 mod kafka_counts;
 pub(crate) mod objects;
 mod partitions;
+mod polled;
 mod tiering;
 mod topics;
 mod trim;
+pub(crate) mod verification;
 mod verify;
 
 use super::{Base, control::Control, local::LocalNode, routing::Router};
 use crate::{compaction::Board, disk_space::RoomBoard, retention::RetentionState};
 use imprint_raft::seams::{Clock, Entropy};
+use polled::Polled;
 use std::sync::Arc;
 
 /// Serves administrative requests about topics.
@@ -33,6 +37,10 @@ pub(crate) struct Admin {
     entropy: Arc<dyn Entropy>,
     /// For topics that do not set their own.
     segment_bytes: u64,
+    verifications: verification::Verifications,
+    hashings: hashing::Hashings,
+    object_checks: objects::ObjectChecks,
+    purged: objects::PurgedPartitions,
 }
 
 impl Admin {
@@ -51,6 +59,10 @@ impl Admin {
             clock: Arc::clone(&base.parts.clock),
             entropy: Arc::clone(&base.parts.entropy),
             segment_bytes: base.parts.segment_bytes,
+            verifications: Polled::new(verification::MAX_VERIFICATIONS, base.node.stopping()),
+            hashings: Polled::new(hashing::MAX_HASHINGS, base.node.stopping()),
+            object_checks: Polled::new(objects::MAX_OBJECT_CHECKS, base.node.stopping()),
+            purged: Default::default(),
         })
     }
 }

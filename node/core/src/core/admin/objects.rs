@@ -1,6 +1,6 @@
 //! Verifies a partition's objects or their copies, and purges those under old prefixes. Each stops before the deadline, and the client continues.
 
-use super::Admin;
+use super::{Admin, polled::Polled};
 use crate::{
     backend::Replica,
     core::forwarded,
@@ -10,22 +10,36 @@ use crate::{
     support::btree,
     tiering::{self, may_have_objects, ownership},
 };
-use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt, future::try_join_all, stream};
 use imprint_proto::{
     envelope,
     ids::{GroupId, NodeId},
     v1,
 };
-use imprint_raft::bucket::Bucket;
-use std::{collections::BTreeSet, fmt::Display, sync::Arc, time::Duration};
+use imprint_raft::{
+    bucket::Bucket,
+    journal::history::{FileHash, Row},
+};
+use parking_lot::Mutex;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::{Instant, timeout_at};
 
 const PARTITIONS_AT_A_TIME: usize = 8;
 const DELETES_AT_A_TIME: usize = 8;
 /// A reply ends after the history file that brings its problems to this many.
 const MAX_PROBLEMS: usize = 100;
-/// No further history file is begun after this time, so that a large one has most of the call's timeout.
+/// No further history file is begun after this time.
 const VERIFY_FOR: Duration = Duration::from_secs(2);
+/// History files whose objects a node verifies at a time.
+pub(super) const MAX_OBJECT_CHECKS: usize = 64;
+/// A purge continues where an incomplete one stopped, if that is no longer ago than this.
+const RESUME_PURGE_WITHIN: Duration = Duration::from_secs(60);
+const NO_ANSWER: &str = "the bucket did not answer in time";
 
 envelope! {
     /// Asks a partition's leader to purge its directory under one old prefix.
@@ -50,18 +64,52 @@ envelope! {
 
 type Purged = Result<v1::PurgeTieringResponse, Failure>;
 
+/// By partition, history file and, for a copy, the id of the move. The result describes the bad objects.
+pub(super) type ObjectChecks = Polled<(GroupId, FileHash, Option<u64>), (), Vec<String>>;
+
+/// The id of a move to another bucket, and that bucket.
+type MoveTarget = (u64, Arc<dyn Bucket>);
+
+/// The partitions that an incomplete purge has finished. Listing them again could take all the time of every further call.
+#[derive(Default)]
+pub(super) struct PurgedPartitions(Mutex<Option<(Instant, KeptObjects)>>);
+
+/// By prefix and partition id.
+type KeptObjects = BTreeMap<(String, u64), u64>;
+
+impl PurgedPartitions {
+    fn recent(&self) -> KeptObjects {
+        let mut purged = self.0.lock();
+        purged.take_if(|(at, _)| at.elapsed() > RESUME_PURGE_WITHIN);
+        purged.clone().map(|(_, kept)| kept).unwrap_or_default()
+    }
+
+    fn add(&self, prefix: &str, partition_id: u64, kept_objects: u64) {
+        let mut purged = self.0.lock();
+        let mut kept = purged.take().map(|(_, kept)| kept).unwrap_or_default();
+        kept.insert((prefix.to_owned(), partition_id), kept_objects);
+        *purged = Some((Instant::now(), kept));
+    }
+
+    fn clear(&self) {
+        *self.0.lock() = None;
+    }
+}
+
+fn unavailable(name: &str, cause: impl Display) -> Failure {
+    Subreason::BucketUnavailable.failure(format!("{name}: {cause}"))
+}
+
 /// The bucket's reply about `name`, or why there is none by the deadline.
 async fn reply<T>(
     name: &str,
     context: &CallContext,
     request: impl Future<Output = Result<T, impl Display>>,
 ) -> Result<T, Failure> {
-    let cause = match timeout_at(context.deadline - context.left() / 10, request).await {
-        Ok(Ok(reply)) => return Ok(reply),
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => "the bucket did not answer in time".to_owned(),
-    };
-    Err(Subreason::BucketUnavailable.failure(format!("{name}: {cause}")))
+    match timeout_at(context.deadline - context.left() / 10, request).await {
+        Ok(reply) => reply.map_err(|error| unavailable(name, error)),
+        Err(_) => Err(unavailable(name, NO_ANSWER)),
+    }
 }
 
 impl Admin {
@@ -109,7 +157,7 @@ impl Admin {
                 replica,
                 found.group(),
                 copy.from_offset,
-                Some(bucket),
+                Some((moving.id, bucket)),
                 context,
             )
             .await
@@ -123,7 +171,7 @@ impl Admin {
         replica: Arc<dyn Replica>,
         group: GroupId,
         from_offset: u64,
-        copy: Option<Arc<dyn Bucket>>,
+        copy: Option<MoveTarget>,
         context: &CallContext,
     ) -> Result<v1::VerifyObjectsResponse, Failure> {
         self.node.check_leads(replica.as_ref(), group.0)?;
@@ -146,11 +194,11 @@ impl Admin {
                 verified.next_offset = Some(row.from);
                 break;
             }
-            let check = match &copy {
-                Some(copy) => history.verify_copy(row, Arc::clone(copy)),
-                None => history.verify_row(row),
+            let check = self.check_objects(&replica, group, row, copy.clone(), context);
+            let Some(problems) = check.await? else {
+                verified.next_offset = Some(row.from);
+                break;
             };
-            let problems = reply(&format!("offsets {:?}", row.offsets()), context, check).await?;
             verified.problems.extend(problems);
             if copy.is_some() && !verified.problems.is_empty() {
                 verified.next_offset = Some(row.from);
@@ -160,6 +208,43 @@ impl Admin {
             verified.bytes += row.segment.bytes + row.index.bytes;
         }
         Ok(verified)
+    }
+
+    /// The bad objects of one history file. `None` if the call's time is over while the bucket is answering: the check goes on for the
+    /// next call, so that a file may have any size.
+    async fn check_objects(
+        &self,
+        replica: &Arc<dyn Replica>,
+        group: GroupId,
+        row: &Row,
+        copy: Option<MoveTarget>,
+        context: &CallContext,
+    ) -> Result<Option<Vec<String>>, Failure> {
+        self.node.check_not_stopping()?;
+        let name = format!("offsets {:?}", row.offsets());
+        let key = (group, row.segment.hash, copy.as_ref().map(|(id, _)| *id));
+        let start = |_| {
+            let (replica, row, name) = (Arc::clone(replica), row.clone(), name.clone());
+            async move {
+                let problems = match (replica.history(), copy) {
+                    (Some(history), Some((_, copy))) => history.verify_copy(&row, copy).await,
+                    (Some(history), None) => history.verify_row(&row).await,
+                    (None, _) => return Err(Failure::internal("the replica has no history")),
+                };
+                problems.map_err(|error| unavailable(&name, error))
+            }
+        };
+        let downloaded = || replica.history().map(|history| history.downloaded_bytes());
+        let before = downloaded();
+        let mut job = self.object_checks.join_or_start(&key, start)?;
+        match job.result_within(context.left() / 10 * 9).await {
+            Some(problems) => {
+                self.object_checks.forget(&key);
+                problems.map(Some)
+            }
+            None if downloaded() > before => Ok(None),
+            None => Err(unavailable(&name, NO_ANSWER)),
+        }
     }
 
     pub async fn purge_tiering(
@@ -173,23 +258,35 @@ impl Admin {
         let bucket = self.bucket_to_purge()?;
         let until = context.deadline - context.left() / 2;
         let mut sum = v1::PurgeTieringResponse::default();
+        let finished = match request.dry_run {
+            true => KeptObjects::new(),
+            false => self.purged.recent(),
+        };
         for prefix in &state.sections.tiering.old_prefixes {
             let names = reply(prefix, context, bucket.list(prefix)).await?;
-            let ids = btree::set(names.iter().filter_map(|name| name.parse::<u64>().ok()));
+            let mut ids = btree::set(names.iter().filter_map(|name| name.parse::<u64>().ok()));
+            let kept_before = sum.kept_objects;
+            for ((_, id), kept) in finished.iter().filter(|((of, _), _)| of == prefix) {
+                ids.remove(id);
+                sum.kept_objects += kept;
+            }
             let purges = ids.into_iter().map(|partition_id| {
                 let purge = PurgePartition {
                     prefix: prefix.clone(),
                     partition_id,
                     dry_run: request.dry_run,
                 };
-                self.purge_partition(bucket.as_ref(), purge, until, context)
+                let purged = self.purge_partition(bucket.as_ref(), purge, until, context);
+                purged.map_ok(move |purged| (partition_id, purged))
             });
             let mut purges = stream::iter(Vec::from_iter(purges)).buffered(PARTITIONS_AT_A_TIME);
-            let kept_before = sum.kept_objects;
-            while let Some(purged) = purges.try_next().await? {
+            while let Some((partition_id, purged)) = purges.try_next().await? {
                 sum.objects += purged.objects;
                 sum.kept_objects += purged.kept_objects;
                 sum.incomplete |= purged.incomplete;
+                if !request.dry_run && !purged.incomplete {
+                    self.purged.add(prefix, partition_id, purged.kept_objects);
+                }
             }
             if !request.dry_run && !sum.incomplete && sum.kept_objects == kept_before {
                 let dir = ownership::directory(prefix);
@@ -197,6 +294,9 @@ impl Admin {
                     reply(&dir, context, bucket.delete(&format!("{dir}/{name}"))).await?;
                 }
             }
+        }
+        if !request.dry_run && !sum.incomplete {
+            self.purged.clear();
         }
         Ok(sum)
     }
@@ -308,4 +408,21 @@ async fn delete_unnamed(
         purged.objects += names.len() as u64;
     }
     Ok(purged)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_purge_is_resumed_for_as_long_as_it_makes_progress() {
+        let purged = PurgedPartitions::default();
+        for partition_id in 1..=5 {
+            purged.add("old", partition_id, 2);
+            tokio::time::sleep(RESUME_PURGE_WITHIN / 2).await;
+            assert_eq!(purged.recent().values().sum::<u64>(), 2 * partition_id);
+        }
+        tokio::time::sleep(RESUME_PURGE_WITHIN).await;
+        assert!(purged.recent().is_empty());
+    }
 }

@@ -1,6 +1,7 @@
 //! Compares the digests of all replicas up to their lowest commit offset.
 //!
 //! The comparison is online: appends continue above that offset. If a replica is unreachable, the result is incomplete.
+//! So it is if the caller's time runs out, for which no replica is blamed. Only each single question to a replica has a timeout.
 //!
 //! Replicas delete trimmed segments independently, so segments are compared one by one from the highest log start
 //! offset. Internal topics are truncated by each replica's own snapshots and have different segment boundaries; there
@@ -9,37 +10,40 @@
 //! With history, each replica also hashes its files against its own manifest, and then the manifests are compared. Replicas at
 //! different steps, or that are still copying files, make the result incomplete.
 
-use super::{Admin, history::may_have_history};
+use super::{
+    Admin,
+    hashing::HashQuery,
+    history::may_have_history,
+    polled::{LEASE, POLL_WAIT},
+    verification::Progress,
+};
 use crate::{
     backend::Replica,
     core::forwarded,
     core::health::LOST_HISTORY_REMEDY,
-    core::routing::{
-        leader::read_failure,
-        lookup::{Found, all_partitions},
-        query::{QUESTIONS_AT_A_TIME, replica_query},
-    },
+    core::routing::{leader::read_failure, lookup::Found, query::replica_query},
     failure::{Failure, Reason},
-    forward::ops::ContentsQuery,
+    forward::ops::{ContentsQuery, ReplicaState},
     request::context::CallContext,
     support::fan_out::join_all,
     turns::{BACKGROUND, TURN_BYTES, Work},
 };
-use futures_util::{StreamExt, stream};
 use imprint_proto::{ids::NodeId, v1};
+use prost::Message;
 use sha2::{Digest as _, Sha256};
-use std::{ops::Range, time::Duration};
-use tokio::time::Instant;
+use std::{ops::Range, sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep};
 use tonic::Code;
-
-/// Partitions that are compared at a time: each reads whole logs on every replica.
-const PARTITIONS_AT_A_TIME: usize = QUESTIONS_AT_A_TIME / 16;
 
 /// Comparisons of a log with a state before what they find counts.
 const INTERNAL_TRIES: u32 = 3;
 
-/// The pause between checks that the replica has synced the offsets to compare.
-const SYNC_LOOK: Duration = Duration::from_millis(5);
+/// The timeout of one question to a replica.
+const ASK_TIMEOUT: Duration = Duration::from_secs(55);
+/// The pause before a replica that is busy, or briefly out of reach, is asked again.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
+/// With less time than this left, the time has run out.
+const LAST_MOMENT: Duration = Duration::from_millis(10);
 
 /// How long replicas at different steps of history get to reach the same one, and the pause between two looks.
 const SAME_STEP_WAIT: Duration = Duration::from_millis(500);
@@ -48,58 +52,54 @@ const SAME_STEP_LOOK: Duration = Duration::from_millis(20);
 type Digest = Result<v1::ReplicaDigest, Failure>;
 
 impl Admin {
-    /// Compares the replicas of one topic, or of all.
-    pub async fn verify(
-        &self,
-        request: v1::VerifyRequest,
-        context: &CallContext,
-    ) -> Result<v1::VerifyResponse, Failure> {
-        self.node.check_formed()?;
-        let topics = match request.topic.as_str() {
-            "" => {
-                self.router.catch_up_with_controller(context).await?;
-                self.node.controller().topics.values().cloned().collect()
-            }
-            name => vec![self.router.find_topic(name, context).await?],
-        };
-        let wanted: Vec<Found> = topics.iter().flat_map(all_partitions).collect();
-        let checks: Vec<_> = wanted
-            .iter()
-            .map(|found| self.verify_partition(found, context))
-            .collect();
-        let partitions = stream::iter(checks)
-            .buffered(PARTITIONS_AT_A_TIME)
-            .collect()
-            .await;
-        Ok(v1::VerifyResponse { partitions })
-    }
-
-    async fn verify_partition(
+    pub(super) async fn verify_partition(
         &self,
         found: &Found,
+        progress: &Progress,
         context: &CallContext,
     ) -> v1::PartitionVerification {
         let mut tries = 0;
-        loop {
-            let verified = self.compare_replicas(found, context).await;
+        // Hours may have passed since the partition was found, and may pass in each try.
+        while let Some(now) = self.as_it_is_now(found) {
+            let verified = Box::pin(self.compare_replicas(&now, progress, context)).await;
             tries += 1;
+            let has_moved = self
+                .as_it_is_now(found)
+                .is_none_or(|it| it.nodes() != now.nodes());
             // Snapshots may have moved the start on meanwhile.
-            let again = !verified.equal && found.topic.is_internal() && tries < INTERNAL_TRIES;
-            if !again {
+            let may_be_outdated = has_moved || found.topic.is_internal() && tries < INTERNAL_TRIES;
+            if verified.equal || !may_be_outdated {
                 return verified;
             }
         }
+        v1::PartitionVerification {
+            topic: found.topic.name.clone(),
+            partition: found.index,
+            partition_id: found.group().0,
+            incomplete: true,
+            problem: "the topic was deleted meanwhile".to_owned(),
+            ..Default::default()
+        }
+    }
+
+    /// `None` if its topic was deleted.
+    fn as_it_is_now(&self, found: &Found) -> Option<Found> {
+        let state = self.node.controller();
+        found.current(&state)?;
+        let topic = Arc::clone(state.topics.get(&found.topic.name)?);
+        Some(Found { topic, ..*found })
     }
 
     async fn compare_replicas(
         &self,
         found: &Found,
+        progress: &Progress,
         context: &CallContext,
     ) -> v1::PartitionVerification {
-        let nodes = found.nodes();
+        let (nodes, ask) = (found.nodes(), context.within(ASK_TIMEOUT));
         let asks = nodes
             .iter()
-            .map(|node| self.router.state_at(found, *node, context));
+            .map(|node| unless_rushed(context, self.router.state_at(found, *node, &ask)));
         let states = join_all(asks).await;
         let start = states.iter().flatten().map(|state| state.start).max();
         let from = start.filter(|_| found.topic.is_internal());
@@ -110,9 +110,11 @@ impl Admin {
             .min()
             .unwrap_or(0);
         let asks = nodes.iter().zip(&states).map(|(node, state)| async move {
-            match state {
-                Ok(_) => self.digest_at(found, *node, from, upto, context).await,
-                Err(failure) => Err(failure.clone()),
+            let &ReplicaState { bytes, .. } = state.as_ref().map_err(Failure::clone)?;
+            let report = |read| progress.note_read(found.group(), *node, read, bytes);
+            match from {
+                Some(from) => self.contents_at(found, *node, from..upto, context).await,
+                None => self.digest_at(found, *node, upto, report, context).await,
             }
         });
         let mut digests = join_all(asks).await;
@@ -152,7 +154,7 @@ impl Admin {
             if different_steps(digests).is_none() || Instant::now() >= until {
                 return;
             }
-            tokio::time::sleep(SAME_STEP_LOOK).await;
+            sleep(SAME_STEP_LOOK).await;
         }
     }
 
@@ -163,44 +165,105 @@ impl Admin {
         context: &CallContext,
     ) {
         let Ok(replica) = digest else { return };
-        match self
-            .history_at(found, NodeId(replica.node_id), context)
-            .await
-        {
+        let ask = context.within(ASK_TIMEOUT);
+        let history = self.history_at(found, NodeId(replica.node_id), &ask);
+        match unless_rushed(context, history).await {
             Ok(history) => replica.history = history,
             Err(failure) => *digest = Err(failure),
         }
     }
 
-    /// A replica's digest below `upto`: of its batches from an offset on, or else of its segments.
+    /// The digest of a replica's segments below `upto`. `report` gets the bytes that the replica has read.
     async fn digest_at(
         &self,
         found: &Found,
         node: NodeId,
-        from: Option<u64>,
         upto: u64,
+        report: impl Fn(u64),
         context: &CallContext,
-    ) -> Result<v1::ReplicaDigest, Failure> {
-        if node == self.node.node_id() {
-            let replica = self.node.open_replica(found.group())?;
-            let replica = replica.as_ref();
-            return match from {
-                Some(from) => self.contents_here(replica, from..upto).await,
-                None => self.digest_here(replica, upto, context.deadline).await,
-            };
-        }
-        let Some(from) = from else {
-            let query = replica_query(found.group(), upto, false);
-            let call = forwarded::digest(&query);
-            return self.router.query(node, call, context).await;
-        };
-        let query = ContentsQuery {
+    ) -> Digest {
+        let query = HashQuery {
+            id: self.entropy.next_u64(),
             partition_id: found.group().0,
-            from,
             upto,
         };
-        let call = forwarded::contents(&query);
-        self.router.query(node, call, context).await
+        let mut answered_at: Option<Instant> = None;
+        report(0);
+        while !is_late(context) {
+            let ask = context.within(ASK_TIMEOUT);
+            let poll = async {
+                match node == self.node.node_id() {
+                    true => self.poll_hashing(&query, &ask).await,
+                    false => self.router.query(node, forwarded::hash(&query), &ask).await,
+                }
+            };
+            let reply = unless_rushed(context, poll).await;
+            let may_still_hash = answered_at.is_some_and(|at| at.elapsed() < LEASE);
+            match reply {
+                Ok(progress) => {
+                    answered_at = Some(Instant::now());
+                    report(progress.bytes_read);
+                    if let Some(digest) = progress.digest {
+                        return v1::ReplicaDigest::decode(digest).map_err(Failure::internal);
+                    }
+                }
+                Err(failure) => match failure.reason {
+                    Reason::Unsupported => {
+                        return self.digest_at_once(found, node, upto, context).await;
+                    }
+                    Reason::OverloadedCalls => sleep(ASK_AGAIN_AFTER.min(context.left())).await,
+                    Reason::PeerUnreachable if may_still_hash => {
+                        sleep(ASK_AGAIN_AFTER.min(context.left())).await
+                    }
+                    _ => return Err(failure),
+                },
+            }
+        }
+        Err(out_of_time())
+    }
+
+    /// A node of an earlier release reads all in one call, without a rate limit, and does not stop with its caller.
+    async fn digest_at_once(
+        &self,
+        found: &Found,
+        node: NodeId,
+        upto: u64,
+        context: &CallContext,
+    ) -> Digest {
+        let query = replica_query(found.group(), upto, false);
+        match self
+            .router
+            .query(node, forwarded::digest(&query), context)
+            .await
+        {
+            Err(failure) if is_away(&failure) && is_late(context) => Err(out_of_time()),
+            digest => digest,
+        }
+    }
+
+    /// The digest of the batches of an internal topic, whose snapshots keep its log short.
+    async fn contents_at(
+        &self,
+        found: &Found,
+        node: NodeId,
+        offsets: Range<u64>,
+        context: &CallContext,
+    ) -> Digest {
+        if is_late(context) {
+            return Err(out_of_time());
+        }
+        if node == self.node.node_id() {
+            let replica = self.node.open_replica(found.group())?;
+            return self.contents_here(replica.as_ref(), offsets).await;
+        }
+        let query = ContentsQuery {
+            partition_id: found.group().0,
+            from: offsets.start,
+            upto: offsets.end,
+        };
+        let ask = context.within(ASK_TIMEOUT);
+        let contents = self.router.query(node, forwarded::contents(&query), &ask);
+        unless_rushed(context, contents).await
     }
 
     /// A digest of the batches between two offsets, whatever segments they are in.
@@ -234,56 +297,36 @@ impl Admin {
             ..v1::ReplicaDigest::default()
         })
     }
-
-    pub(crate) async fn digest_here(
-        &self,
-        replica: &dyn Replica,
-        upto: u64,
-        deadline: Instant,
-    ) -> Result<v1::ReplicaDigest, Failure> {
-        // What others have synced is committed here too, perhaps before this disk is done with it.
-        while replica.offsets().synced < upto && Instant::now() + SYNC_LOOK < deadline {
-            tokio::time::sleep(SYNC_LOOK).await;
-        }
-        let digest = replica
-            .digest(upto)
-            .await
-            .map_err(|error| read_failure(replica, error))?;
-        check_history_files(replica).await?;
-        let segments = digest.segments.iter().map(|segment| v1::SegmentDigest {
-            base_offset: segment.base_offset,
-            end_offset: segment.end_offset,
-            bytes: segment.bytes,
-            digest: format!("{:016x}", segment.digest),
-            sealed: segment.sealed,
-        });
-        Ok(v1::ReplicaDigest {
-            node_id: self.node.node_id().0,
-            digest: format!("{:016x}", digest.digest),
-            bytes: digest.bytes,
-            start_offset: digest.start_offset,
-            error: String::new(),
-            segments: segments.collect(),
-            history: None,
-        })
-    }
 }
 
-/// Fails if a local history file is damaged or lost.
-async fn check_history_files(replica: &dyn Replica) -> Result<(), Failure> {
-    let Some(history) = replica.history() else {
-        return Ok(());
-    };
-    let bad = history.check_files().await;
-    let bad = bad.map_err(|error| Failure::new(Reason::ReplicaNotOpen, error.to_string()))?;
-    let Some(first) = bad.first() else {
-        return Ok(());
-    };
-    let count = bad.len();
-    let message = format!(
-        "{count} history file(s) are damaged or lost; the first is {first}; if no replica has it, {LOST_HISTORY_REMEDY}"
-    );
-    Err(Failure::new(Reason::Corrupt, message))
+pub(super) fn out_of_time() -> Failure {
+    let message =
+        "the time ran out before all was read; `imprint verify` without --timeout has no limit";
+    Failure::new(Reason::DeadlineExceeded, message)
+}
+
+fn is_late(context: &CallContext) -> bool {
+    context.left() < LAST_MOMENT
+}
+
+/// Whether a failure says nothing about the data.
+pub(super) fn is_away(failure: &Failure) -> bool {
+    matches!(
+        failure.reason.code(),
+        Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted
+    )
+}
+
+/// A node's answer. If the caller's time runs out before the node has had enough of it, the node is not at fault.
+async fn unless_rushed<T>(
+    context: &CallContext,
+    ask: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let is_rushed = context.left() < 2 * POLL_WAIT;
+    match ask.await {
+        Err(failure) if is_rushed && is_late(context) && is_away(&failure) => Err(out_of_time()),
+        answer => answer,
+    }
 }
 
 /// The result of a comparison.
@@ -305,7 +348,8 @@ impl Verdict {
     }
 }
 
-/// A difference says more than a replica that can't be read, and that more than one that can't be asked now.
+/// A difference says more than a replica that can't be read, that more than one that can't be asked now, and that
+/// more than a lack of time.
 fn judge(nodes: &[NodeId], digests: &[Digest]) -> Verdict {
     let problem = compare(digests.iter().flatten());
     if !problem.is_empty() {
@@ -316,16 +360,15 @@ fn judge(nodes: &[NodeId], digests: &[Digest]) -> Verdict {
     }
     let failed = nodes.iter().zip(digests);
     let failed = failed.filter_map(|(node, digest)| Some((node, digest.as_ref().err()?)));
-    let is_away = |failure: &Failure| {
-        matches!(
-            failure.reason.code(),
-            Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted
-        )
-    };
-    let Some((node, failure)) = failed.min_by_key(|(_, failure)| is_away(failure)) else {
+    let is_time = |failure: &Failure| failure.reason == Reason::DeadlineExceeded;
+    let worst = failed.min_by_key(|(_, failure)| (is_away(failure), is_time(failure)));
+    let Some((node, failure)) = worst else {
         let incomplete = different_steps(digests).or_else(|| missing_files(digests));
         return incomplete.map_or(Verdict::Equal, Verdict::Unknown);
     };
+    if is_time(failure) {
+        return Verdict::Unknown(failure.message.clone());
+    }
     let problem = format!("node {node} could not be compared: {failure}");
     match is_away(failure) {
         true => Verdict::Unknown(problem),
@@ -486,6 +529,15 @@ mod tests {
             judged([away(), away(), away()]),
             Verdict::Unknown(_)
         ));
+        let late = || Err(out_of_time());
+        assert_eq!(
+            judged([same(), late(), late()]),
+            Verdict::Unknown(out_of_time().message)
+        );
+        assert_eq!(
+            judged([late(), away(), late()]),
+            judged([same(), away(), same()])
+        );
     }
 
     #[test]

@@ -590,6 +590,16 @@ impl Verifier<'_> {
                 ))),
                 Ok(()) => None,
             };
+            // Writers wait for a promotion, so its comparison is not slowed down.
+            let (limit, bytes) = (
+                &self.mirrors.node.read_limits.verify,
+                std::mem::take(&mut walk.mirror_bytes),
+            );
+            if self.request.goal == Goal::Verify
+                && let Some(pause) = limit.charge(bytes)
+            {
+                sleep(pause).await;
+            }
             match stalled {
                 Some(failure) if progressed.elapsed() >= IDLE_TIMEOUT => return Err(failure.into()),
                 Some(_) => sleep(PAUSE.max(progressed.elapsed() / 8)).await,

@@ -51,6 +51,8 @@ pub(super) struct Walk<'a> {
     /// The session of the source's last reply.
     pub session: Option<u64>,
     pub source_stable: u64,
+    /// The bytes read from the mirror since the caller last reset this.
+    pub mirror_bytes: u64,
 }
 
 impl<'a> Walk<'a> {
@@ -72,6 +74,7 @@ impl<'a> Walk<'a> {
             expired: 0,
             session: None,
             source_stable: 0,
+            mirror_bytes: 0,
         }
     }
 
@@ -127,6 +130,7 @@ impl<'a> Walk<'a> {
         };
         match Box::pin(self.mirrors.fetch.poll(request, &node_context())).await {
             Ok(reply) => {
+                self.mirror_bytes += reply.batches.len() as u64;
                 self.mirror = self
                     .page(Fetched::of_poll(reply, Instant::now()), at)
                     .await?

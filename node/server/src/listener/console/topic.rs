@@ -156,21 +156,15 @@ pub(super) async fn verify(
         return Err(invalid("the topic name is empty".to_owned()));
     }
     core.authorize(context, Right::Alter, Resource::Topic(&name))?;
-    let turn = turn.try_acquire_owned().map_err(|_| {
+    let _turn = turn.try_acquire().map_err(|_| {
         let message =
             "this node's console is already verifying a topic, and runs one verification at a time";
         Failure::new(Reason::OverloadedCalls, message)
     })?;
-    let (core, context) = (Arc::clone(core), within(VERIFY_TIMEOUT, context));
-    // The other nodes keep reading if the browser leaves, so the turn must outlive the request.
-    let verified = tokio::spawn(imprint_raft::panics::contain(async move {
-        let _turn = turn;
-        tokio::select! {
-            verified = core.call(v1::VerifyRequest { topic: name }, &context) => verified,
-            failure = core.node.stopped() => Err(failure),
-        }
-    }));
-    let verified = verified.await.map_err(Failure::internal)??;
+    let context = within(VERIFY_TIMEOUT, context);
+    let verified = core
+        .call(v1::VerifyRequest { topic: name }, &context)
+        .await?;
     let partitions = verified.partitions.iter().map(|one| {
         json!({
             "partition": one.partition,

@@ -50,10 +50,14 @@ const FOR_THE_ANSWER: Duration = Duration::from_millis(200);
 /// The time that a call gets; `wait` is what a long poll may wait on top.
 pub(super) fn timeout(metadata: &MetadataMap, limits: &Limits, wait: Duration) -> Duration {
     let wait = wait.min(limits.max_wait);
-    requested(metadata)
-        .map(|time| time - FOR_THE_ANSWER.min(time / 10))
+    wished(metadata)
         .unwrap_or(limits.default_deadline + wait)
         .min(limits.max_deadline + wait)
+}
+
+/// The time that the client gives a call, less that of the answer.
+pub(super) fn wished(metadata: &MetadataMap) -> Option<Duration> {
+    requested(metadata).map(|time| time - FOR_THE_ANSWER.min(time / 10))
 }
 
 #[cfg(test)]

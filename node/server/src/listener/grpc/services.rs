@@ -132,7 +132,7 @@ fn unary_encoded<R: Unary>(
     request: &Request<Bytes>,
 ) -> Result<BoxFuture<Vec<u8>, Status>, Status> {
     let message = decode::<R>(request.get_ref().clone())?;
-    let context = context_of(&core, request, message.wait());
+    let context = context_of(&core, request, message.wait(), message.longest());
     Ok(Box::pin(async move {
         match core.call(message, &context).await {
             Ok(response) => Ok(response.encode_to_vec()),
@@ -158,12 +158,21 @@ fn send_stream(
 
 /// Takes a request apart: how it arrived, and what it asks for.
 pub(super) fn open<T: Unary>(core: &Core, request: Request<T>) -> (CallContext, T) {
-    let context = context_of(core, &request, request.get_ref().wait());
+    let message = request.get_ref();
+    let context = context_of(core, &request, message.wait(), message.longest());
     (context, request.into_inner())
 }
 
-fn context_of<T>(core: &Core, request: &Request<T>, wait: Duration) -> CallContext {
-    let timeout = deadline::timeout(request.metadata(), core.limits(), wait);
+fn context_of<T>(
+    core: &Core,
+    request: &Request<T>,
+    wait: Duration,
+    longest: Option<Duration>,
+) -> CallContext {
+    let wished =
+        longest.and_then(|longest| Some(deadline::wished(request.metadata())?.min(longest)));
+    let timeout =
+        wished.unwrap_or_else(|| deadline::timeout(request.metadata(), core.limits(), wait));
     // `timeout` already accounts for the client's deadline.
     let caller = Caller {
         ends: None,

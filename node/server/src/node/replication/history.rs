@@ -11,6 +11,7 @@ use imprint_raft::consensus::history::{
 };
 use imprint_raft::journal::history::{Manifest, Row, Sample, Step};
 use imprint_raft::journal::{Journal, LogPos};
+use imprint_raft::throttle::{Throttle, Unthrottled};
 use std::{io, ops::Range, sync::Arc, time::Duration};
 
 #[async_trait]
@@ -23,11 +24,19 @@ impl History for RaftReplica {
         self.group.history_status()
     }
 
+    fn downloaded_bytes(&self) -> u64 {
+        self.group.downloaded_bytes()
+    }
+
     async fn check_files(&self) -> io::Result<Vec<String>> {
+        self.check_files_throttled(Arc::new(Unthrottled)).await
+    }
+
+    async fn check_files_throttled(&self, throttle: Arc<dyn Throttle>) -> io::Result<Vec<String>> {
         self.journal().repair_manifest_copies().await?;
         // Read first: a file that a later step names may not be here yet.
         let (manifest, before) = (self.journal().manifest(), self.group.history_status());
-        let mut bad = btree::set(self.group.check_history_files().await);
+        let mut bad = btree::set(self.group.check_history_files_throttled(throttle).await);
         if self.group.has_stopped() && !bad.is_empty() {
             return Err(io::Error::other("the replica has stopped"));
         }

@@ -57,6 +57,9 @@ pub struct Times<'a>(pub(super) &'a Arc<Group>);
 impl Times<'_> {
     /// The server time of the batch that holds `offset`; `None` outside of the log.
     pub async fn stamp_at(&self, offset: u64) -> Result<Option<u64>, ReadError> {
+        if let Some(stamp_us) = self.0.journal.manifest().stamp_at(offset) {
+            return Ok(Some(stamp_us));
+        }
         let (group, version) = (self.0, self.version());
         let answers = || group.known_times.of(version);
         if let Some((_, stamp_us)) = answers().stamps.iter().find(|(at, _)| *at == offset) {

@@ -190,6 +190,14 @@ impl Manifest {
         self.rows.get(before).filter(|row| row.from <= offset)
     }
 
+    /// The server time at `offset`, if that is retained and the first or last of a row.
+    pub(crate) fn stamp_at(&self, offset: u64) -> Option<u64> {
+        match self.row_at(offset).filter(|_| offset >= self.log_start)? {
+            row if offset == row.from => Some(row.first_stamp_us),
+            row => (offset == row.to - 1).then_some(row.last_stamp_us),
+        }
+    }
+
     /// The rows whose files a replica keeps: the manifest's own, then the pending step's outputs.
     pub fn named_rows(&self) -> impl Iterator<Item = &Row> {
         let pending = self.pending.iter();

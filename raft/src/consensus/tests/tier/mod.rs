@@ -550,3 +550,15 @@ async fn an_idle_replica_sums_its_rows_once() {
         (0, Some(24))
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_times_at_the_ends_of_a_row_need_no_file() {
+    let tiered = Tiered::evicted().await;
+    let group = tiered.leader();
+    let row = first_row(&group);
+    tiered.bucket.set(Mode::Denies);
+    let stamp_at = async |offset| group.times().stamp_at(offset).await.ok();
+    assert_eq!(stamp_at(row.from).await, Some(Some(row.first_stamp_us)));
+    assert_eq!(stamp_at(row.to - 1).await, Some(Some(row.last_stamp_us)));
+    assert_eq!(stamp_at(row.from + 1).await, None);
+}

@@ -10,7 +10,7 @@ use imprint_cluster_tests::fixture::{
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
 use imprint_cluster_tests::load::Load;
-use imprint_cluster_tests::tamper::copy_dir;
+use imprint_cluster_tests::tamper::{copy_dir, files_below};
 use imprint_corpus::eventually;
 
 use super::recovered::run;
@@ -101,7 +101,11 @@ async fn the_state_of_version_7_is_read_back() {
     if std::env::var_os("WRITE_NODE_FIXTURE").is_some() {
         write_version_7(&dir).await;
     }
+    assert!(has_appended_history(&dir.join("data")));
     let cluster = start_one_node(Some(&dir.join("data"))).await;
+    cluster.wait_serves("counted", 1).await;
+    let read = run(&cluster, "consume counted -n 40");
+    assert!(read.contains("first") && read.contains("last"));
     let warning = "topic reduced has 1 of its 3 replicas since `imprint cluster recover`. Once";
     let health = String::from_utf8(cluster.imprint(&["cluster", "health"]).stdout).unwrap();
     assert!(health.contains(warning), "{health}");
@@ -177,8 +181,32 @@ async fn write_version_7(dir: &Path) {
         |output| output.status.success()
     )
     .await;
+    let settings = "--set segment_bytes=64KiB --set compress_history=true --set retention_in_kafka_bytes=true --set retention_bytes=1GiB";
+    let (input, line) = (cluster.dir().join("input"), format!("{:3000}\n", 0));
+    std::fs::write(&input, format!("first\n{}last\n", line.repeat(38))).unwrap();
+    run(&cluster, &format!("topic create counted -r 1 {settings}"));
+    run(
+        &cluster,
+        &format!("produce counted --batch 4 --file {}", input.display()),
+    );
+    eventually!("a segment is history", has_appended_history(&data)).await;
     assert_eq!(cluster.stop(1), Some(0));
     fixture::copy_data_dir(&data, &dir.join("data"));
+}
+
+/// Whether there are counts of Kafka's bytes, and a manifest with an appended change.
+fn has_appended_history(data: &Path) -> bool {
+    let files = files_below(data);
+    let appended = |path: &PathBuf| {
+        let bytes = std::fs::read(path).unwrap_or_default();
+        // The head's second number counts the changes.
+        bytes.starts_with(b"MANIFEST") && bytes[26] > 0
+    };
+    files.iter().any(|path| path.ends_with("kafka-bytes"))
+        && files
+            .iter()
+            .filter(|path| path.ends_with("manifest.b"))
+            .any(appended)
 }
 
 async fn write_returned(dir: &Path) {

@@ -54,6 +54,16 @@ fn a_default_seed_compacts_uploads_evicts_reads_the_bucket_and_sweeps() {
     );
 }
 
+#[test]
+fn damaged_indexes_change_no_answer() {
+    let history = repeatable_history(&["--seed", "1", "--damage-indexes", "--transactions"]);
+    let harms = "Delete Truncate Flip Zero OlderCopy OtherSegment OtherPartition up: down:";
+    let damage = String::from_iter(history.lines().filter(|line| line.contains("index damage")));
+    for harm in harms.split(' ') {
+        assert!(damage.contains(harm), "no {harm} in {damage}");
+    }
+}
+
 /// The first figure of each name in the audit is not zero.
 fn assert_counted(history: &str, counters: &[&str]) {
     let audit = String::from_iter(history.lines().filter(|line| line.contains(" audit: ")));

@@ -1,5 +1,7 @@
 //! What can be done to the cluster, and how each fault is undone.
 
+pub mod indexes;
+
 use crate::check::Model;
 use crate::history::note;
 use crate::world::bucket::Trouble;
@@ -38,6 +40,7 @@ pub enum Fault {
         ms: Millis,
     },
     BitFlip,
+    DamageIndexes,
     Bucket(Trouble),
     DiskStall(Stall),
     /// The connections that the node dials to its peers are dropped.
@@ -219,6 +222,10 @@ impl Fault {
                 if !model.has_compacted_transactions() {
                     model.transactions.flip_bits(disk, rng);
                 }
+                later(|_| {})
+            }
+            Self::DamageIndexes => {
+                model.index_copies.damage(world, host, rng);
                 later(|_| {})
             }
             Self::DiskStall(stall) => {

@@ -149,6 +149,9 @@ struct Variant {
     /// Flip a stored bit, whichever faults the seed picks
     #[arg(long)]
     flip_bit: bool,
+    /// Damage the indexes of long segments throughout a short run; implies --lean
+    #[arg(long, conflicts_with_all = ["kafka", "consumer_protocol", "past", "queues", "lasting", "clones", "mirror", "schemas", "scenario"])]
+    damage_indexes: bool,
     /// Run transactions in every seed, not only in those that end in 7; with --kafka, those of Kafka clients
     #[arg(long)]
     transactions: bool,
@@ -200,6 +203,7 @@ impl Variant {
         arguments.extend(self.bug.iter().map(|bug| format!("--bug={bug}")));
         arguments.extend(self.break_sync.then(|| "--break-sync".to_owned()));
         arguments.extend(self.flip_bit.then(|| "--flip-bit".to_owned()));
+        arguments.extend(self.damage_indexes.then(|| "--damage-indexes".to_owned()));
         arguments.extend(self.transactions.then(|| "--transactions".to_owned()));
         arguments.extend(self.kafka.then(|| "--kafka".to_owned()));
         arguments.extend(

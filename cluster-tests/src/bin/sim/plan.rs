@@ -3,6 +3,7 @@
 //! Each seed uses only some kinds of fault. That reaches states which a mix of all kinds would keep interrupting.
 
 pub(crate) mod forced;
+mod indexes;
 
 use std::ops::Range;
 
@@ -87,6 +88,8 @@ pub struct Plan {
     pub topics: Vec<Topic>,
     /// Further settings of those topics.
     pub(crate) topic_settings: &'static [(&'static str, &'static str)],
+    /// Set if segments have this size, and messages are large enough to fill them. Other segments have one block of an index.
+    pub long_segments: Option<&'static str>,
     /// They use the topics of the first one's kind: the compacted ones, or the others.
     pub roles: Vec<Role>,
     /// They use the topic of the second kind.
@@ -223,6 +226,7 @@ impl Plan {
             spares: 0,
             topics: (0..rng.pick(&[1, 1, 2])).map(topic).collect(),
             topic_settings: &[],
+            long_segments: None,
             roles: roles(rng),
             side_roles: Vec::new(),
             tiering: None,

@@ -46,6 +46,9 @@ struct Scenario {
 
 /// Returns only if every invariant has held.
 pub fn run(seed: u64, variant: &Variant) {
+    if variant.damage_indexes {
+        return run_with_damaged_indexes(seed, variant);
+    }
     let rng = Rng::new(seed);
     let mut plan = Plan::draw(&rng.fork());
     if variant.flip_bit {
@@ -97,6 +100,22 @@ pub fn run(seed: u64, variant: &Variant) {
     run_plan(&plan, rng, &tier_rng, past, variant.break_sync);
 }
 
+fn run_with_damaged_indexes(seed: u64, variant: &Variant) {
+    let (rng, compacts) = (Rng::new(seed), variant.compaction || seed % 14 == 6);
+    let mut plan = Plan::with_damaged_indexes(&rng.fork(), compacts);
+    if variant.flip_bit {
+        plan.add(Fault::BitFlip, &rng);
+    }
+    if variant.transactions || seed % 3 == 1 {
+        plan.roles.push(Role::Transactor);
+    }
+    if compacts {
+        plan.add_compaction(&rng.fork());
+    }
+    let bucket_rng = rng.fork();
+    run_plan(&plan, rng, &bucket_rng, None, variant.break_sync);
+}
+
 /// Returns only if every invariant has held. With `past`, the cluster lives through one that is drawn from it.
 pub(crate) fn run_plan(plan: &Plan, rng: Rng, tier_rng: &Rng, past: Option<Rng>, break_sync: bool) {
     let (compacts, is_lean) = (plan.compacts(), plan.tiering.is_none());
@@ -143,6 +162,9 @@ pub(crate) fn run_plan(plan: &Plan, rng: Rng, tier_rng: &Rng, past: Option<Rng>,
     scenario.set_bucket_outage(plan.tiering.and_then(|tiering| tiering.last_outage));
     scenario.recover(&finite);
     scenario.set_bucket_outage(None);
+    if plan.long_segments.is_some() {
+        scenario.search_damaged_indexes();
+    }
     if plan.has_role(Role::is_group_member) {
         scenario.wait(ConsumerGroups, now() + PATIENCE, audit::unmet_delivery);
     }
@@ -226,6 +248,7 @@ impl Scenario {
 
     fn set_up(&mut self, plan: &Plan) {
         self.shared.model.borrow_mut().errors.evicts_producers = plan.max_producers.is_some();
+        self.shared.long_segments.set(plan.long_segments);
         self.wait(Liveness, PATIENCE, audit::unmet_readiness);
         if plan.tiering.is_some() {
             let task = self.world.spawn_client(tiering::set_up(self.actor()));
@@ -373,6 +396,16 @@ impl Scenario {
         );
         self.wait(Liveness, healed + CAUGHT_UP_WITHIN, audit::unmet_readiness);
         note!("caught up after {} ms", now() - healed);
+    }
+
+    /// The audits that follow read through damaged indexes too.
+    fn search_damaged_indexes(&mut self) {
+        for host in self.world.nodes() {
+            let copies = &mut self.shared.model.borrow_mut().index_copies;
+            copies.damage(&self.world, host, &self.rng);
+        }
+        let searches = tiering::search_everywhere(self.actor_for(false));
+        self.read_to_the_end(searches, PATIENCE);
     }
 
     fn wait_for_history(&mut self) {

@@ -24,7 +24,11 @@ impl Errors {
     pub fn fault_began(&mut self, fault: Fault, until: Millis) {
         match fault {
             Fault::ClockSkew { .. } => self.has_wrong_clock = true,
-            Fault::Stop(_) | Fault::ManifestStall { .. } | Fault::BitFlip | Fault::Bucket(_) => {}
+            Fault::Stop(_)
+            | Fault::ManifestStall { .. }
+            | Fault::BitFlip
+            | Fault::DamageIndexes
+            | Fault::Bucket(_) => {}
             _ => self.delays_until = self.delays_until.max(Some(until)),
         }
     }

@@ -144,6 +144,7 @@ pub struct Model {
     pub queue: queue::Queue,
     pub errors: errors::Errors,
     pub quorums: quorums::Quorums,
+    pub index_copies: crate::faults::indexes::Copies,
     /// The machines that an operator has seen as members, and those whose removal was requested.
     pub admitted: BTreeSet<Host>,
     pub asked_to_leave: BTreeSet<Host>,

@@ -30,6 +30,7 @@ impl Plan {
             spares: 0,
             topics: vec![topic],
             topic_settings: &[],
+            long_segments: None,
             roles: roles.to_vec(),
             side_roles: Vec::new(),
             tiering: None,

@@ -40,6 +40,11 @@ pub fn settings(local: Option<LocalRetention>) -> HashMap<String, String> {
         .collect()
 }
 
+pub fn long_segments(actor: &Actor) -> Option<(String, String)> {
+    let size = actor.shared.long_segments.get()?;
+    Some(("segment_bytes".into(), size.into()))
+}
+
 pub async fn create_topic(
     actor: Actor,
     topic: Topic,
@@ -53,6 +58,7 @@ pub async fn create_topic(
         replication: topic.replication,
         settings: settings(topic.local_retention),
     };
+    new.settings.extend(long_segments(&actor));
     if let Some(bytes) = topic.max_batch_bytes {
         new.settings
             .insert("max_batch_bytes".into(), bytes.to_string());
@@ -98,6 +104,7 @@ pub async fn trim(actor: &Actor) {
         let is_tiered = actor.log(&partition).is_tiered;
         let spares = actor.is_compacted() || is_tiered && !actor.rng.one_in(3);
         let keep = actor.rng.pick(&[0, 3, 30]) + if spares { 40 } else { 0 };
+        let keep = keep * actor.scale() as u64;
         let before = actor.log(&partition).seen.saturating_sub(keep);
         raise(&mut actor.log(&partition).trim_requested, before);
         note!("{actor} {partition} trim before {before}");

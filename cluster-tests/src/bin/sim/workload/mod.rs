@@ -53,7 +53,7 @@ pub enum Role {
     TableReader,
     /// Reads aborted records while compaction removes them.
     AbortReader,
-    /// Reads old offsets and times of a tiered topic.
+    /// Reads old offsets and times: of the tiered topic, if there is one.
     OldReader,
     /// Deletes topics that have objects in the bucket.
     TopicDropper,
@@ -175,6 +175,8 @@ pub enum Activity {
 pub struct Shared {
     pub model: RefCell<Model>,
     pub activity: Cell<Activity>,
+    /// As in the plan.
+    pub long_segments: Cell<Option<&'static str>>,
     actors: Cell<usize>,
 }
 
@@ -254,6 +256,11 @@ impl Actor {
             sleep(100).await;
         }
         !self.is_over()
+    }
+
+    /// Messages are this many times as long as usual, and trims spare as many times more of them.
+    fn scale(&self) -> usize {
+        self.shared.long_segments.get().map_or(1, |_| 3)
     }
 
     fn is_over(&self) -> bool {

@@ -19,11 +19,12 @@ pub async fn set_up(actor: Actor) {
     }
 }
 
-/// Reads from random places of the tiered partitions, through both protocols.
+/// Reads from random places of the tiered partitions, or of all if none is tiered, through both protocols.
 pub async fn read_old(actor: &Actor) {
     let (rng, mut client) = (&actor.rng, kafka::Client::new(actor));
     while actor.next_turn(1..200).await {
-        let partition = rng.pick(&actor.model().tiered_partitions());
+        let tiered = Some(actor.model().tiered_partitions()).filter(|all| !all.is_empty());
+        let partition = rng.pick(&tiered.unwrap_or_else(|| actor.partitions()));
         let (offset, node) = {
             let log = actor.log(&partition);
             if log.seen == 0 {
@@ -38,6 +39,25 @@ pub async fn read_old(actor: &Actor) {
             1 => seek_server_time(actor, &partition, node, offset).await,
             2 => _ = Cursor::new(partition, offset, -1).poll(&mut client).await,
             _ => _ = client.seek_record_time(&partition, offset).await,
+        }
+    }
+}
+
+/// Looks for a few offsets and times from all over each log, on every replica.
+pub async fn search_everywhere(actor: Actor) {
+    let mut client = kafka::Client::new(&actor);
+    for partition in actor.partitions() {
+        let kept = {
+            let log = actor.log(&partition);
+            log.trim_requested..log.seen
+        };
+        let nodes = Vec::from_iter(actor.log(&partition).voters.keys().copied());
+        for offset in kept.clone().step_by(kept.count() / 6 + 1) {
+            for node in &nodes {
+                poll(&actor, &partition, *node, offset).await;
+                seek_server_time(&actor, &partition, *node, offset).await;
+            }
+            client.seek_record_time(&partition, offset).await;
         }
     }
 }

@@ -56,6 +56,7 @@ struct Workload<'a> {
 
 pub async fn set_up(actor: Actor, local_retention: Option<LocalRetention>) {
     let mut settings = admin::settings(local_retention);
+    settings.extend(admin::long_segments(&actor));
     settings.insert("transactions".into(), "true".into());
     let topic = NewTopic {
         name: TOPIC.into(),
@@ -132,8 +133,8 @@ impl<'a> Workload<'a> {
     }
 
     fn message(&self, transaction: TransactionId, partition: u32) -> (usize, Vec<u8>) {
-        self.ledger()
-            .message(transaction, partition, self.actor.rng.pick(&[0, 500, 9000]))
+        let len = self.actor.rng.pick(&[0, 500, 9000]) * self.actor.scale();
+        self.ledger().message(transaction, partition, len)
     }
 
     /// Returns the next identity for an End.
@@ -482,7 +483,7 @@ impl<'a> Workload<'a> {
                 let trim = TrimTopic {
                     topic: TOPIC.into(),
                     partitions: vec![rng.pick(&PARTITIONS)],
-                    before: Position::Last(rng.pick(&[0, 10, 60])),
+                    before: Position::Last(rng.pick(&[0, 10, 60]) * self.actor.scale() as u64),
                     dry_run: false,
                 };
                 client.admin().trim_topic(trim).await.map(drop)

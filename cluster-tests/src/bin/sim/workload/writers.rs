@@ -29,7 +29,7 @@ type InFlight = (Partition, MessageId, Delivery);
 impl Actor {
     /// Large enough to fill several segments with few messages.
     fn message_len(&self) -> usize {
-        self.rng.pick(&[16, 300, 2000, 6000, 12_000])
+        self.rng.pick(&[16, 300, 2000, 6000, 12_000]) * self.scale()
     }
 
     fn acknowledged(&self, partition: &Partition, id: MessageId, offset: Option<u64>, epoch: u64) {

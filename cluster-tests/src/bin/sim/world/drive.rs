@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use imprint_raft::disk::sim::Call;
-use imprint_raft::disk::{Disk, DiskWatch, Offload, SimDisk, Space};
+use imprint_raft::disk::{Disk, DiskWatch, Offload, OpenMode, SimDisk, Space};
 use imprint_raft::journal::history::is_manifest_file;
 use parking_lot::Mutex;
 
@@ -80,6 +80,8 @@ struct State {
     /// The changes that still succeed, and what happens in place of the next.
     fuse: Option<(u64, Job)>,
     halted: bool,
+    /// The calls are not the node's.
+    is_tampering: bool,
     pauses: Option<Pauses>,
     /// The next job that makes this call pauses for so long.
     awaited_call: Option<(Call, PathBuf, Millis)>,
@@ -115,6 +117,9 @@ impl State {
     }
 
     fn fault(&mut self, call: Call, path: &Path) -> Option<io::Error> {
+        if self.is_tampering {
+            return None;
+        }
         if path.extension().is_some_and(|kind| kind == "wal") {
             self.replaying = matches!(call, Call::Open | Call::Stat | Call::Read)
                 && (self.replaying || call == Call::Read);
@@ -157,7 +162,6 @@ impl State {
 impl Drive {
     /// Copies the files as a snapshot of a frozen file system has them.
     pub fn copy_to(&self, to: &Self) -> std::io::Result<()> {
-        use imprint_raft::disk::OpenMode;
         for path in self.disk.files() {
             to.disk.create_dir_all(imprint_raft::disk::parent(&path)?)?;
             let file = to.disk.open(&path, OpenMode::CreateNew)?;
@@ -199,6 +203,21 @@ impl Drive {
         // The meta store is in memory. Without its directory, a restart would look like a restore from a backup.
         let made = self.disk.create_dir_all(&data.join("meta"));
         made.expect("no process runs");
+    }
+
+    /// Gives a file these contents, or deletes it, whatever faults the disk has.
+    pub fn tamper(&self, path: &Path, contents: Option<&[u8]>) {
+        self.state.lock().is_tampering = true;
+        let done = match contents {
+            None => self.disk.remove_file(path),
+            Some(contents) => {
+                // It may exist already.
+                let _ = self.disk.open(path, OpenMode::CreateNew);
+                self.disk.rewrite(path, |bytes| contents.clone_into(bytes))
+            }
+        };
+        done.expect("its directory exists");
+        self.state.lock().is_tampering = false;
     }
 
     /// `None` ends the pauses, also that of a job that waits.

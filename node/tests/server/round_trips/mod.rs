@@ -227,8 +227,8 @@ async fn a_transactions_round_trips_do_not_grow_with_its_partitions() {
             }
             producer.commit().await.unwrap();
         });
-        // The client has 64 streams open at a time.
-        let most = if size <= 64 { 9.5 } else { 13.5 };
+        // The client has 64 streams open at a time. With none to spare, it may write through a node that forwards.
+        let most = if size <= 64 { 9.5 } else { 15.0 };
         counts.push((id, count.await, most));
     }
     println!("{counts:.1?}");

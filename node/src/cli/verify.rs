@@ -6,7 +6,7 @@ use super::exit::CliError;
 use super::history;
 use super::output::{self, table};
 use super::progress::Progress;
-use imprint_client::v1;
+use imprint_client::{ClientError, v1};
 use imprint_node_state::{controller::is_internal, retention::format::size};
 use serde_json::{Value, json};
 use std::io::IsTerminal;
@@ -20,13 +20,41 @@ const NOTE_EVERY: Duration = Duration::from_secs(60);
 /// Compares, shows, and fails if anything differs, or if not all could be compared.
 pub async fn run(context: &Context, args: VerifyArgs) -> Result<(), CliError> {
     let topic = args.topic.unwrap_or_default();
+    let (began, mut report) = (Instant::now(), reporter());
+    let mut partitions = Vec::new();
     let admin = context.admin();
-    let mut partitions = admin
-        .verify_with_progress(&topic, context.timeout, reporter())
-        .await?;
+    let verified = admin
+        .verify_with_progress(&topic, context.timeout, |compared, now| {
+            partitions.extend_from_slice(&now.partitions);
+            report(compared, now);
+        })
+        .await;
+    drop(report);
+    // What was compared before an error may have taken hours, and is shown.
+    let mut failure = None;
+    match verified {
+        Ok(all) => partitions = all,
+        Err(error) if partitions.is_empty() => return Err(error.into()),
+        Err(error) => failure = Some(error),
+    }
     let mut remotes = Vec::new();
     for partition in partitions.iter_mut().filter(|_| args.remote) {
-        remotes.push(verify_objects(context, partition).await?);
+        let is_late = context.timeout.is_some_and(|all| began.elapsed() >= all);
+        let remote = match is_late || failure.is_some() {
+            true => None,
+            false => {
+                let remote = verify_objects(context, partition).await;
+                match remote {
+                    Err(error) if error.code() == tonic::Code::NotFound => None,
+                    remote => remote.map_err(|error| failure = Some(error)).ok(),
+                }
+            }
+        };
+        if remote.is_none() && partition.equal {
+            (partition.equal, partition.incomplete) = (false, true);
+            "its objects were not read".clone_into(&mut partition.problem);
+        }
+        remotes.push(remote.unwrap_or_default());
     }
     let mut value: Value = partitions.iter().map(partition_value).collect();
     for (at, remote) in remotes.iter().enumerate() {
@@ -38,6 +66,9 @@ pub async fn run(context: &Context, args: VerifyArgs) -> Result<(), CliError> {
     })?;
     let count = |verdict| partitions.iter().filter(|p| equality(p) == verdict).count();
     let all = partitions.len();
+    if let Some(error) = failure.filter(|_| count("NO") == 0) {
+        return Err(error.into());
+    }
     match (count("NO"), count("unknown")) {
         (0, 0) => Ok(()),
         (0, unknown) => Err(CliError::Incomplete(format!(
@@ -73,7 +104,7 @@ fn reporter() -> impl FnMut(u64, &v1::VerificationProgress) {
 async fn verify_objects(
     context: &Context,
     partition: &mut v1::PartitionVerification,
-) -> Result<v1::VerifyObjectsResponse, CliError> {
+) -> Result<v1::VerifyObjectsResponse, ClientError> {
     if is_internal(&partition.topic) {
         return Ok(v1::VerifyObjectsResponse::default());
     }

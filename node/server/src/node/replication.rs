@@ -221,6 +221,10 @@ impl Replica for RaftReplica {
         self.journal().ticket_for(batch)
     }
 
+    fn ticket_holds(&self, producer_id: u64, ticket: Ticket) -> bool {
+        self.journal().ticket_holds(producer_id, ticket)
+    }
+
     fn has_open_transaction(&self, stamp: imprint_proto::batch::ProducerStamp) -> bool {
         self.journal().has_open_transaction(stamp)
     }

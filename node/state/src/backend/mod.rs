@@ -367,6 +367,11 @@ pub trait Replica: Send + Sync {
     fn ticket_for(&self, _batch: &AdmittedBatch) -> Option<Ticket> {
         None
     }
+    /// Whether an append of this producer would still accept the ticket.
+    #[doc(hidden)]
+    fn ticket_holds(&self, _producer_id: u64, _ticket: Ticket) -> bool {
+        false
+    }
     /// Whether the producer has a transaction open in the log, in this epoch.
     fn has_open_transaction(&self, _stamp: imprint_proto::batch::ProducerStamp) -> bool {
         false

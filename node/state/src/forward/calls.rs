@@ -241,6 +241,8 @@ mod tests {
             (91, "purge_objects", "PurgeTieringRequest"),
             (92, "verify_objects", "request"),
             (93, "verify_copy", "SetTieringRequest"),
+            (94, "hash", "none"),
+            (95, "poll_verification", "request"),
             (100, "queue", "none"),
             (110, "mirror_report", "none"),
             (111, "sealed_end", "none"),

@@ -535,7 +535,9 @@ impl Journal {
         let sealed = segment.with(|body| body.sealed);
         let ranges = match sealed {
             true => self.recheck_segment(segment.name.base_offset),
-            false => self.scan_for_damage(segment, end_offset).ok(),
+            false => self
+                .scan_for_damage(segment, end_offset, &mut |_| true)
+                .ok(),
         };
         let Some(ranges) = ranges else { return range };
         if ranges.is_empty() {
@@ -584,6 +586,7 @@ impl Journal {
         &self,
         segment: &Arc<Segment>,
         end_offset: u64,
+        pace: survey::Pace<'_>,
     ) -> io::Result<Vec<BadRange>> {
         let path = segment.path();
         let order = survey::ScanTarget {
@@ -592,15 +595,25 @@ impl Journal {
             offsets: segment.name.base_offset..end_offset,
             sealed: false,
         };
+        let mut is_stopped = false;
+        let pace = |bytes| {
+            is_stopped = !pace(bytes);
+            match is_stopped {
+                true => Err(io::Error::from(io::ErrorKind::Interrupted)),
+                false => Ok(()),
+            }
+        };
         let scanned = match self.io.disk.open(&path, disk::OpenMode::Read) {
             Err(error) if is_media_error(&error) => {
                 Ok(vec![lost_segment_range(segment, end_offset, &error)])
             }
             opened => opened
-                .and_then(|file| survey::scan_segment(file.as_ref(), &order))
+                .and_then(|file| survey::scan_segment_throttled(&*file, &order, pace, |_, _| {}))
                 .map(|surveyed| surveyed.damaged_ranges().cloned().collect()),
         };
-        self.note_check(&path, scanned.as_ref().err());
+        if !is_stopped {
+            self.note_check(&path, scanned.as_ref().err());
+        }
         scanned
     }
 }

@@ -11,6 +11,8 @@ use crate::journal::{CheckError, Journal, ReadError};
 use crate::throttle::{Throttle, Unthrottled};
 
 const READ_BYTES: u64 = 256 << 10;
+/// A segment of up to this size is taken to be in the page cache after it was read.
+const MAX_CACHED_BYTES: u64 = 256 << 20;
 /// The longest uninterrupted sleep of a job, so that it does not delay its replica's close.
 const MAX_SLEEP: Duration = Duration::from_millis(20);
 
@@ -143,8 +145,9 @@ impl Journal {
         });
         // After the throttled read, so that it finds the bytes in the page cache. Before any damage is marked: it may mend that.
         if !sealed {
-            self.pace(throttle, 0).then_some(()).ok_or_else(stopped)?;
-            self.verify_active_segment(&segment, cuts)?;
+            let is_cached = segment.len() <= MAX_CACHED_BYTES;
+            let mut pace = |bytes| self.pace(throttle, if is_cached { 0 } else { bytes });
+            self.verify_active_segment(&segment, cuts, &mut pace)?;
         }
         let len = self.mark_damage_on_error(&segment, cuts, hashed)?;
         let found = SegmentDigest {

@@ -11,7 +11,7 @@ use imprint_proto::batch::{AdmittedBatch, Marker, ProducerStamp, Ticket};
 
 use super::table::{Producer, TransactionRole};
 use super::{ProducerTable, StoredBefore};
-use crate::journal::{LogPos, VoidOutcome};
+use crate::journal::{Journal, LogPos, VoidOutcome};
 
 /// Open transactions that every partition allows. Their producers are never evicted, so they must leave room in the table.
 const MIN_OPEN_TRANSACTIONS: usize = 500;
@@ -93,6 +93,16 @@ pub struct ProducerState {
     pub coordinator_term: Option<u64>,
     /// The first offset of the producer's open transaction.
     pub transaction_start: Option<u64>,
+}
+
+impl Journal {
+    /// Whether an append of this producer would still accept the ticket.
+    #[doc(hidden)]
+    pub fn ticket_holds(&self, producer_id: u64, ticket: Ticket) -> bool {
+        let inner = self.inner.lock();
+        let (table, term) = (&inner.producers, inner.metadata.last_term());
+        table.check_ticket(producer_id, Some(ticket), term).is_ok()
+    }
 }
 
 impl ProducerTable {

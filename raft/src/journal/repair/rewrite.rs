@@ -13,7 +13,7 @@ use crate::disk::{DiskFile, is_no_space, read_exact_at};
 use crate::journal::config::ReadError;
 use crate::journal::segment::Segment;
 use crate::journal::writer::Work;
-use crate::journal::{DamageKind, Journal, JournalState};
+use crate::journal::{DamageKind, Journal, JournalState, Pace};
 
 impl Journal {
     /// As [`Journal::verify_active_segment`], if the segment with `offset` is the active one.
@@ -23,7 +23,9 @@ impl Journal {
             (shape.segment_by_offset(offset), shape.truncation_count)
         };
         let active = segment.filter(|segment| !segment.with(|body| body.sealed));
-        active.map_or(Ok(()), |segment| self.verify_active_segment(&segment, cuts))
+        active.map_or(Ok(()), |segment| {
+            self.verify_active_segment(&segment, cuts, &mut |_| true)
+        })
     }
 
     /// Verifies the synced part of the active segment on disk, and queues a rewrite from the tail cache if it is damaged.
@@ -32,6 +34,7 @@ impl Journal {
         self: &Arc<Self>,
         segment: &Arc<Segment>,
         cuts: u64,
+        pace: Pace<'_>,
     ) -> Result<(), ReadError> {
         let (end, in_memory) = {
             let inner = self.inner.lock();
@@ -41,7 +44,7 @@ impl Journal {
                 .min(inner.metadata.pointers.synced_offset().get());
             (end, inner.end_offset_on_disk(segment))
         };
-        let Some(bad) = self.scan_for_damage(segment, end)?.into_iter().next() else {
+        let Some(bad) = self.scan_for_damage(segment, end, pace)?.into_iter().next() else {
             return Ok(());
         };
         // Queue the rewrite before marking damage, so that the cached batches are on disk when the repair of the rest begins.

@@ -35,9 +35,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 pub(super) const MAX_HASHINGS: usize = 32;
 /// The pause between checks that the replica has synced the offsets to compare.
 const SYNC_LOOK: Duration = Duration::from_millis(5);
-/// A replica that reads nothing for this long has a disk that hangs. That is time enough for the largest active segment, whose
-/// check reports no progress.
-const STALL_TIMEOUT: Duration = Duration::from_secs(300);
+/// A replica that has not synced them by then waits for disk space, or has a disk that hangs.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+/// A replica that reads nothing for this long has a disk that hangs.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 envelope! {
     /// Asks a replica to hash its log below `upto`. It goes on for as long as the same query is repeated.
@@ -171,7 +172,12 @@ async fn digest_of(
     throttle: Arc<dyn Throttle>,
 ) -> Result<v1::ReplicaDigest, Failure> {
     // What others have synced is committed here too, perhaps before this disk is done with it.
+    let until = Instant::now() + SYNC_TIMEOUT;
     while replica.offsets().synced < upto && !replica.has_stopped() {
+        if Instant::now() >= until {
+            let message = format!("it has not synced the offsets below {upto}; check its disk");
+            return Err(Failure::new(Reason::NotReady, message));
+        }
         sleep(SYNC_LOOK).await;
     }
     let digest = replica.digest_throttled(upto, Arc::clone(&throttle)).await;

@@ -40,6 +40,8 @@ const INTERNAL_TRIES: u32 = 3;
 
 /// The timeout of one question to a replica.
 const ASK_TIMEOUT: Duration = Duration::from_secs(55);
+/// The same for a node of an earlier release, which reports no progress.
+const AT_ONCE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// The pause before a replica that is busy, or briefly out of reach, is asked again.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
 /// With less time than this left, the time has run out.
@@ -233,7 +235,11 @@ impl Admin {
         let query = replica_query(found.group(), upto, false);
         match self
             .router
-            .query(node, forwarded::digest(&query), context)
+            .query(
+                node,
+                forwarded::digest(&query),
+                &context.within(AT_ONCE_TIMEOUT),
+            )
             .await
         {
             Err(failure) if is_away(&failure) && is_late(context) => Err(out_of_time()),

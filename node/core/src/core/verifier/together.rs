@@ -63,10 +63,10 @@ impl Verifier {
         {
             self.authorized.insert(key);
         }
-        // What was appended meanwhile may be a marker of this producer. Such partitions get a new ticket, and are asked about.
+        // A marker of this producer may have come meanwhile. Such partitions get a new ticket, and are asked about.
         tickets.retain(|group, ticket| {
             let replica = self.node.replica(*group);
-            replica.is_some_and(|replica| replica.offsets().end == ticket.end_offset)
+            replica.is_some_and(|replica| replica.ticket_holds(producer.id, *ticket))
         });
         let mut fresh = self.tickets(partitions);
         fresh.retain(|group, _| !tickets.contains_key(group));

@@ -13,6 +13,9 @@ use crate::journal::scan::valid_prefix::{ScanDepth, ValidPrefix, walk_log};
 use crate::journal::segment::Segment;
 use crate::statelog::CleanStop;
 
+/// After a clean shutdown, this much after the recorded end shows that nothing was appended since.
+const CHECKED_ZERO_BYTES: u64 = 4 << 10;
+
 /// A segment at the end of the log, and the verdict on it.
 pub(crate) struct TailSegment {
     pub segment: Arc<Segment>,
@@ -41,6 +44,15 @@ impl TailSegment {
                 "lacks the last synced batch: an older copy, or another log's segment",
             )),
         }
+    }
+}
+
+/// What a clean shutdown would record for this segment.
+fn end_of(segment: &Segment, walked: &ValidPrefix) -> CleanStop {
+    CleanStop {
+        segment: segment.name.base_offset,
+        len: walked.end_byte,
+        next_offset: walked.next_offset,
     }
 }
 
@@ -117,6 +129,16 @@ impl Recovery<'_> {
             && let Ok(known) = index.load(&*file, kept.marks.synced_offset.saturating_sub(1))
         {
             let from = known.last.end_offset;
+            // Only zeros follow the end that a clean shutdown recorded, and there may be megabytes of them.
+            if let Some(stop) = self.clean_shutdown {
+                let depth = ScanDepth::FullUpTo(stop.len.saturating_add(CHECKED_ZERO_BYTES));
+                let walked = walk_log(&*file, self.group, known.clone(), kept, depth)?;
+                if end_of(segment, &walked) == stop
+                    && judge_tail(&walked, synced) == TailVerdict::Intact
+                {
+                    return Ok((walked, from));
+                }
+            }
             let walked = self.scan_after(&*file, known)?;
             let verdict = judge_tail(&walked, synced);
             if matches!(verdict, TailVerdict::Intact | TailVerdict::Torn) {
@@ -140,12 +162,7 @@ impl Recovery<'_> {
             self.disk.remove_file(&segment.path())?;
             return self.disk.sync_dir(self.dir);
         }
-        let end = CleanStop {
-            segment: segment.name.base_offset,
-            len: walked.end_byte,
-            next_offset: walked.next_offset,
-        };
-        if self.clean_shutdown != Some(end) {
+        if self.clean_shutdown != Some(end_of(&segment, &walked)) {
             // After a kill, the last writes may still be in the page cache only.
             file.sync_all()?;
             self.disk.sync_dir(self.dir)?;

@@ -157,6 +157,11 @@ impl<'a> SegmentReader<'a> {
         Ok(reader)
     }
 
+    /// Reads nothing from byte `end` on.
+    pub(crate) fn end_at(&mut self, end: u64) {
+        self.file_len = self.file_len.min(end);
+    }
+
     /// A reader of the batches with `offsets`, the first of which is at byte `pos` and not older than `stamp`. Unreadable
     /// blocks count as corrupt bytes.
     pub(crate) fn resume(

@@ -22,6 +22,8 @@ pub enum ScanDepth {
     Headers,
     /// All checksums too, for data that may be torn or corrupt.
     Full,
+    /// The same, as if the file ended at this byte.
+    FullUpTo(u64),
 }
 
 /// A segment's valid prefix, and what follows it.
@@ -100,6 +102,9 @@ pub fn walk_segment(
     mut index_of: impl FnMut(u64, &BatchPrefix) -> Result<u64, String>,
 ) -> io::Result<ValidPrefix> {
     let mut reader = SegmentReader::after(file, group, &known.last)?;
+    if let ScanDepth::FullUpTo(end) = check {
+        reader.end_at(end);
+    }
     let (mut hash, file_len, mut from) = (Xxh3::new(), reader.file_len(), known.last.next_index);
     let mut walked = ValidPrefix {
         file_len,
@@ -108,7 +113,7 @@ pub fn walk_segment(
     walked.invalid_reason = loop {
         let next = match check {
             ScanDepth::Headers => reader.next_header()?.map(|prefix| (prefix, None)),
-            ScanDepth::Full => reader.next_batch()?.map(|it| (*it.prefix(), Some(it))),
+            _ => reader.next_batch()?.map(|it| (*it.prefix(), Some(it))),
         };
         let (prefix, batch) = match next {
             Ok(next) => next,

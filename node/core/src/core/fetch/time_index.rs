@@ -3,8 +3,8 @@
 //! Kafka searches by the records' timestamps, which are in no order. This index divides the committed log into spans and keeps
 //! the highest timestamp of each, so a search reads only the span that has its answer.
 //!
-//! It lives in memory and searches extend it as far as they need. A sealed segment or history file becomes one span, from its
-//! index on disk, which also narrows a search in it to one block. Other segments are scanned. A search that is cancelled keeps its
+//! It lives in memory and searches extend it as far as they need. A segment or history file becomes one span, from its index on
+//! disk, which also narrows a search in it to one block. Only what no index covers is scanned. A search that is cancelled keeps its
 //! progress.
 
 use super::{Fetch, expand::Form, locate::Located};

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::tamper::{files_below, flip_bit};
 use imprint_corpus::eventually;
+use imprint_raft::offline::small::history_decoder;
 
 /// Each topic's name, and the setting that decides how its closed segments are stored.
 const TOPICS: [(&str, &str); 3] = [
@@ -134,6 +135,15 @@ async fn assert_well(cluster: &Cluster) {
     .await;
 }
 
+/// A file's bytes, or a manifest's fields: its repair folds the changes that were appended into it.
+fn content(path: &Path) -> Option<Vec<u8>> {
+    let bytes = fs::read(path).ok()?;
+    match history_decoder(path) {
+        Some(("manifest", decode)) => Some(format!("{:?}", decode(bytes.into()).ok()?).into()),
+        _ => Some(bytes),
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lone_node_rebuilds_every_derived_file() {
     let mut cluster = lone_node().await;
@@ -151,7 +161,7 @@ async fn a_lone_node_rebuilds_every_derived_file() {
         path.to_string_lossy().ends_with(".seg.idx") && !path.with_extension("digest").exists()
     };
     let constant = constant.filter(|path| !is_active(path));
-    let constant = BTreeMap::from_iter(constant.map(|path| (path.clone(), fs::read(path).ok())));
+    let constant = BTreeMap::from_iter(constant.map(|path| (path.clone(), content(&path))));
     let harms: [fn(&Path); 2] = [
         |path| flip_bit(path, path.metadata().unwrap().len() / 2),
         |path| fs::remove_file(path).unwrap(),
@@ -171,7 +181,7 @@ async fn a_lone_node_rebuilds_every_derived_file() {
         for (path, bytes) in &constant {
             eventually!(
                 format!("{} is as before", path.display()),
-                fs::read(path).ok(),
+                content(path),
                 |found| *found == *bytes
             )
             .await;

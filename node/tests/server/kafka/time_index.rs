@@ -117,7 +117,8 @@ async fn a_search_after_a_restart_reads_one_block_and_is_right_after_a_trim() {
     let before = read_bytes().await;
     assert_eq!(offset_at(&mut wire, 7, 7_000).await, expected(0, 7_000));
     let read = read_bytes().await - before;
-    assert!((64_000..128_000).contains(&read), "{read} bytes");
+    // A block of two batches, the second of which may be read twice, and a few KiB of each earlier segment's index.
+    assert!((64_000..170_000).contains(&read), "{read} bytes");
     assert_eq!(offset_at(&mut wire, 7, -3).await, (4_500, 90_000));
 
     broker.trim("t", 0, 4_501).await;

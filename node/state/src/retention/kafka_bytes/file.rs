@@ -178,7 +178,10 @@ mod tests {
                 count(&own, &mut counts, base_offset, bytes);
             }
             let harm = |bytes: &mut Vec<u8>| {
-                bytes[record_len() + at] ^= 0x40;
+                // The synced content has only the first record.
+                if let Some(byte) = bytes.get_mut(record_len() + at) {
+                    *byte ^= 0x40;
+                }
                 bytes.extend(vec![7; at]);
             };
             disk.rewrite(&own.path, harm).unwrap();

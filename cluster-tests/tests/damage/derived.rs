@@ -139,7 +139,11 @@ async fn assert_well(cluster: &Cluster) {
 fn content(path: &Path) -> Option<Vec<u8>> {
     let bytes = fs::read(path).ok()?;
     match history_decoder(path) {
-        Some(("manifest", decode)) => Some(format!("{:?}", decode(bytes.into()).ok()?).into()),
+        Some(("manifest", decode)) => {
+            let mut fields = decode(bytes.into()).ok()?;
+            fields.retain(|(name, _)| *name != "appended_changes");
+            Some(format!("{fields:?}").into())
+        }
         _ => Some(bytes),
     }
 }

@@ -13,6 +13,7 @@ mod checkpoint;
 mod copier;
 mod groups;
 mod link_task;
+mod move_group;
 mod old_format;
 mod plan;
 mod small_batches;

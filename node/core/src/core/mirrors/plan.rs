@@ -2,7 +2,7 @@
 
 use super::{
     Mirrors,
-    groups::why_behind,
+    move_group::why_behind,
     old_format::read_some,
     small_batches::BatchSizes,
     sources::SourceClient,

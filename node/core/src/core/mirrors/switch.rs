@@ -6,7 +6,8 @@
 use super::{
     Mirrors,
     checkpoint::EndOffsets,
-    groups::{CopiedGroup, Purpose, consumed_topic, why_not_movable},
+    groups::{CopiedGroup, Purpose},
+    move_group::{consumed_topic, why_not_movable},
     names, select, select_of_one_link,
     sync::{OffsetRanges, Surveyed, digest_of, not_mirrored_yet},
     verify::{Goal, Request},

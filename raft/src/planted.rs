@@ -135,6 +135,14 @@ pub enum Bug {
     ReturnedReplicaRecordsNothing,
     /// Closing a replica neither refuses its disk jobs nor waits for them.
     WorkOutlivesReplica,
+    /// A mirror is promoted at the source's high watermark, although too few replicas there are in sync for it to rise.
+    MirrorTrustsHighWatermark,
+    /// A promoted mirror on a full disk deletes records that a group has yet to read.
+    FullDiskDropsUnread,
+    /// A group that has committed at the standby is not named as no longer followed.
+    DrilledGroupIsNotNamed,
+    /// A group is moved onto a mirror that is halted.
+    GroupMovesOntoHaltedMirror,
 }
 
 #[cfg(debug_assertions)]

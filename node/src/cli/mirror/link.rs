@@ -155,7 +155,7 @@ pub async fn create(context: &Context, args: CreateArgs) -> Result<(), CliError>
     let plan = context.client.mirrors().create_link(request).await?;
     let skipped = btree::map(&plan.skipped);
     let topics = plan.topics.iter().map(|topic| {
-        json!({ "name": topic.name, "partitions": topic.partitions, "offsets": topic.offsets, "bytes": topic.bytes, "notes": topic.notes })
+        json!({ "name": topic.name, "partitions": topic.partitions, "offsets": topic.offsets, "bytes": topic.bytes, "peak_bytes": topic.peak_bytes, "notes": topic.notes })
     });
     let value = json!({
         "name": name,
@@ -167,6 +167,7 @@ pub async fn create(context: &Context, args: CreateArgs) -> Result<(), CliError>
         "obstacles": plan.obstacles,
         "unsampled_partitions": plan.unsampled_partitions,
         "needed_bytes": plan.needed_bytes,
+        "peak_bytes": plan.peak_bytes,
         "free_bytes": plan.free_bytes,
     });
     output::document(context.format, &value, || {
@@ -176,6 +177,7 @@ pub async fn create(context: &Context, args: CreateArgs) -> Result<(), CliError>
             "PARTITIONS" => topic.partitions,
             "OFFSETS" => topic.offsets,
             "SIZE" => or_dash(topic.bytes.map(size)),
+            "PEAK" => or_dash(topic.peak_bytes.map(size)),
         };
         let mut noted = BTreeMap::<&str, Vec<&str>>::new();
         for topic in &plan.topics {
@@ -195,8 +197,12 @@ pub async fn create(context: &Context, args: CreateArgs) -> Result<(), CliError>
             .missing_rights
             .iter()
             .map(|right| format!("the link's user lacks {right}"));
+        let peak = match plan.peak_bytes > plan.needed_bytes {
+            true => format!(", up to {} after the promotion", size(plan.peak_bytes)),
+            false => String::new(),
+        };
         let space = format!(
-            "all replicas need {}, and the disks have {} free",
+            "all replicas need {}{peak}, and the disks have {} free",
             size(plan.needed_bytes),
             size(plan.free_bytes)
         );
@@ -225,6 +231,11 @@ pub async fn create(context: &Context, args: CreateArgs) -> Result<(), CliError>
     if plan.needed_bytes > plan.free_bytes && !tiered {
         output::say(
             "warning: the copy does not fit; add disks, choose fewer topics, or see --tiered",
+        );
+    } else if plan.peak_bytes > plan.free_bytes && !tiered {
+        output::say(
+            "warning: the copy fits, but its peak after the promotion does not. Writes may then stop until groups and queues catch up, \
+             and readers without a group may miss records; add disks, or see --tiered",
         );
     }
     match plan.missing_rights.len() {

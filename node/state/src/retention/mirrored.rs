@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use tokio::time::Instant;
 
 /// Kafka's limit.
-const MAX_SOURCE_SEGMENT_BYTES: u64 = 2 << 30;
+pub const MAX_SOURCE_SEGMENT_BYTES: u64 = 2 << 30;
 
 /// How one partition's retention differs from an ordinary topic's. The default is no difference.
 #[derive(Clone, Copy, Default, PartialEq)]

@@ -15,6 +15,7 @@ mod groups;
 mod link_task;
 mod move_group;
 mod old_format;
+mod peak;
 mod plan;
 mod small_batches;
 mod sources;

@@ -4,6 +4,7 @@ use super::{
     Mirrors,
     move_group::why_behind,
     old_format::read_some,
+    peak::Growth,
     small_batches::BatchSizes,
     sources::SourceClient,
     sync::{OffsetRanges, SkippedTopics, first_offsets, with_deadline},
@@ -27,6 +28,7 @@ struct TopicPlan<'a> {
     /// The offsets to copy; empty where they are unknown.
     logs: OffsetRanges,
     notes: Vec<String>,
+    growth: Growth,
     /// The samples: their offsets, their bytes at the source, and their batches here.
     sampled_offsets: u64,
     fetched_bytes: u64,
@@ -125,27 +127,34 @@ impl Mirrors {
             if topic.stored.are_small() && client.kind() == SourceKind::Kafka {
                 topic.notes.push("its batches are small, so it gets compress_history=true and closed segments take less".to_owned());
             }
+            topic.notes.extend(topic.growth.warning());
+            let bytes = topic.bytes(sizes.get(topic.name).copied());
+            let sample = (topic.stored.bytes, topic.fetched_bytes);
             v1::PlannedMirror {
                 name: topic.name.clone(),
                 partitions: topic.logs.len() as u32,
                 offsets: offsets_in(&topic.logs),
-                bytes: topic.bytes(sizes.get(topic.name).copied()),
+                bytes,
+                peak_bytes: bytes.map(|bytes| topic.growth.peak(bytes, sample)),
                 notes: topic.notes,
             }
         }));
         let state = self.node.controller();
         let disks = state.nodes.keys().map(|node| self.disks.disk_status(*node));
         let free = disks.map(|disk| disk.free_bytes.saturating_sub(disk.soft_floor_bytes));
-        let bytes = topics
-            .iter()
-            .filter_map(|topic| topic.bytes)
-            .fold(0, u64::saturating_add);
+        let of_all_replicas = |bytes: fn(&v1::PlannedMirror) -> Option<u64>| {
+            let sum = topics.iter().filter_map(bytes).fold(0, u64::saturating_add);
+            sum.saturating_mul(self.replication_of(&link.spec))
+        };
+        let needed_bytes = of_all_replicas(|topic| topic.bytes);
+        let peak_bytes = of_all_replicas(|topic| topic.peak_bytes);
         v1::CreateLinkResponse {
             source_cluster_id: survey.cluster_id.clone(),
             topics,
             skipped: skipped.into_iter().collect(),
             missing_rights: survey.missing_rights.clone(),
-            needed_bytes: bytes.saturating_mul(self.replication_of(&link.spec)),
+            needed_bytes,
+            peak_bytes,
             free_bytes: free.fold(0, u64::saturating_add),
             obstacles,
             unsampled_partitions: unsampled as u32,
@@ -178,6 +187,7 @@ impl Mirrors {
         TopicPlan {
             name,
             source,
+            growth: Growth::of(&translated, client.kind(), logs.len()),
             logs,
             notes: translated.notes,
             sampled_offsets: 0,

@@ -42,6 +42,10 @@ pub trait Source: Send + Sync {
     /// The bytes of one replica of each topic, as far as the source tells them.
     async fn sizes(&self, wanted: Wanted<'_>) -> BTreeMap<String, u64>;
     async fn access(&self) -> Result<Access, SourceError>;
+    /// Names the settings that give access besides [`Source::access`], or says that they can't be read.
+    async fn access_notes(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// The client of an Imprint source, for what only a standby reads.
     fn imprint(&self) -> Option<&imprint_client::Client> {
         None

@@ -1,5 +1,6 @@
 //! A Kafka cluster as a source. This file keeps its metadata and its brokers.
 
+mod authorization;
 mod common_name;
 mod connection;
 mod fetch;
@@ -272,5 +273,9 @@ impl Source for KafkaSource {
 
     async fn access(&self) -> Result<Access, SourceError> {
         survey::bindings(self).await.map(Access::Bindings)
+    }
+
+    async fn access_notes(&self) -> Vec<String> {
+        authorization::notes(self).await
     }
 }

@@ -153,12 +153,13 @@ async fn export(context: &Context, link: String, file: &Path) -> Result<(), CliE
     let (bindings, users) = (access.bindings.len(), access.users.len());
     output::document(
         context.format,
-        &json!({ "bindings": bindings, "users": users }),
+        &json!({ "bindings": bindings, "users": users, "notes": access.notes }),
         || {
-            format!(
-                "wrote {bindings} binding(s) and {users} user(s) to {}; a wildcard in it would apply to all topics here\n",
-                file.display()
-            )
+            super::lines(access.notes.iter().cloned())
+                + &format!(
+                    "wrote {bindings} binding(s) and {users} user(s) to {}; a wildcard in it would apply to all topics here\n",
+                    file.display()
+                )
         },
     )
 }

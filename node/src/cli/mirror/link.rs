@@ -36,7 +36,7 @@ pub struct SourceArgs {
 }
 
 impl SourceArgs {
-    fn into_wire(self) -> Option<v1::LinkSource> {
+    pub(super) fn into_wire(self) -> Option<v1::LinkSource> {
         let kind = self
             .kafka
             .map(Kind::Kafka)
@@ -165,6 +165,7 @@ pub async fn create(context: &Context, args: CreateArgs) -> Result<(), CliError>
         "skipped": skipped,
         "missing_rights": plan.missing_rights,
         "obstacles": plan.obstacles,
+        "access_notes": plan.access_notes,
         "unsampled_partitions": plan.unsampled_partitions,
         "needed_bytes": plan.needed_bytes,
         "peak_bytes": plan.peak_bytes,
@@ -215,6 +216,7 @@ pub async fn create(context: &Context, args: CreateArgs) -> Result<(), CliError>
         });
         let problems = rights
             .chain(plan.obstacles.iter().cloned())
+            .chain(plan.access_notes.iter().cloned())
             .chain(unsampled);
         topics + &lines(notes.chain(skipped).chain(problems).chain([space, end]))
     })?;

@@ -1,6 +1,6 @@
 //! Exports a source's ACLs and users for the operator to review, and imports the reviewed users.
 
-use super::{Mirrors, sync::with_deadline};
+use super::{Mirrors, sources::SourceClient, sync::with_deadline};
 use crate::{
     access::{bindings::Binding, rights::AclRecord, users::Users},
     controller::{mirrors::links::ImportUsers, users::ChangeAcls},
@@ -29,6 +29,13 @@ fn single_user(users: &Users, name: &str) -> Users {
     only
 }
 
+/// What the source allows besides its bindings. It leaves time to answer the caller.
+pub(super) async fn notes(client: &SourceClient, context: &CallContext) -> Vec<String> {
+    let notes = tokio::time::timeout(context.left() * 3 / 4, client.source.access_notes()).await;
+    let late = "the source has not told in time what its settings allow besides the ACLs";
+    notes.unwrap_or_else(|_| vec![late.to_owned()])
+}
+
 impl Mirrors {
     pub async fn export_access(
         &self,
@@ -47,6 +54,7 @@ impl Mirrors {
                 return Ok(v1::ExportLinkAccessResponse {
                     bindings,
                     users: Vec::new(),
+                    notes: notes(&client, context).await,
                 });
             }
             Access::Users(bytes) => {
@@ -66,6 +74,7 @@ impl Mirrors {
         Ok(v1::ExportLinkAccessResponse {
             bindings: users.bindings.sorted.iter().map(Binding::to_wire).collect(),
             users: users.by_name.keys().map(exported).collect(),
+            notes: Vec::new(),
         })
     }
 

@@ -1,7 +1,7 @@
 //! Creates, changes and deletes links, and resumes their mirrors.
 
 use super::{
-    Mirrors, names, select,
+    Mirrors, access, names, select,
     sync::{survey_link, with_deadline},
 };
 use crate::{
@@ -20,6 +20,7 @@ use crate::{
     tiering::NO_BUCKET,
     version::MIRROR_SAFEGUARDS,
 };
+use futures_util::future::OptionFuture;
 use imprint_proto::v1;
 use std::{ops::Range, time::Duration};
 
@@ -97,7 +98,15 @@ impl Mirrors {
             true => source_context,
             false => source_context.within(PLAN_WITHIN),
         };
-        let mut plan = Box::pin(self.plan(&client, &link, &survey, skipped, &plan_context)).await;
+        let (mut plan, access_notes) = tokio::join!(
+            Box::pin(self.plan(&client, &link, &survey, skipped, &plan_context)),
+            OptionFuture::from(
+                request
+                    .dry_run
+                    .then(|| access::notes(&client, &plan_context))
+            )
+        );
+        plan.access_notes = access_notes.unwrap_or_default();
         if let (false, Some(right)) = (request.dry_run, survey.missing_rights.first()) {
             return Err(refused(format!(
                 "the link's user lacks {right}; --dry-run lists all that is missing"

@@ -158,6 +158,7 @@ impl Mirrors {
             free_bytes: free.fold(0, u64::saturating_add),
             obstacles,
             unsampled_partitions: unsampled as u32,
+            access_notes: Vec::new(),
         }
     }
 

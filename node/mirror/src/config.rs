@@ -26,11 +26,12 @@ const KEYS: [&str; 11] = [
     "token",
 ];
 const BEARER_KEYS: [&str; 2] = ["token_file", "extensions"];
-const PROVIDER_KEYS: [&str; 6] = [
+const PROVIDER_KEYS: [&str; 7] = [
     "token_url",
     "token_ca",
     "client_id",
     "client_secret",
+    "urlencode",
     "scope",
     "audience",
 ];
@@ -96,6 +97,15 @@ fn parse_servers(list: &str) -> Result<Vec<String>, SourceError> {
         .split(',')
         .map(server)
         .collect()
+}
+
+/// As RFC 6749, section 2.3.1, asks for a client's id and secret.
+fn urlencoded(text: &str) -> String {
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"*-._".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(encode).collect()
 }
 
 /// A source file that has only known keys.
@@ -164,11 +174,15 @@ impl<'a> SourceFile<'a> {
                 "{key} is missing: {OAUTHBEARER} needs token_url, client_id and client_secret, or else token_file"
             )),
         };
+        let as_sent = match self.flag("urlencode")? {
+            Some(true) => urlencoded,
+            _ => str::to_owned,
+        };
         Ok(TokenSource::Provider(ClientCredentials {
             url: required("token_url")?,
             ca: self.content("token_ca")?,
-            id: required("client_id")?,
-            secret: required("client_secret")?,
+            id: as_sent(&required("client_id")?),
+            secret: as_sent(&required("client_secret")?),
             scope: self.text("scope")?,
             audience: self.text("audience")?,
         }))
@@ -403,6 +417,21 @@ mod tests {
                 .unwrap()
                 .has_credentials()
         );
+    }
+
+    #[test]
+    fn a_clients_id_and_secret_are_encoded_on_request() {
+        let file = "kafka = 'a:1'\nmechanism = 'OAUTHBEARER'\ntoken_url = 'u'\nclient_id = 'a:b'\nclient_secret = 'c+d %é-'";
+        for (option, expected) in [
+            ("", ["a:b", "c+d %é-"]),
+            ("urlencode = true", ["a%3Ab", "c%2Bd%20%25%C3%A9-"]),
+        ] {
+            let oauth = parse(&format!("{file}\n{option}")).unwrap().oauth;
+            let TokenSource::Provider(sent) = oauth.unwrap().source else {
+                panic!("the file names a provider");
+            };
+            assert_eq!([sent.id, sent.secret], expected);
+        }
     }
 
     #[test]

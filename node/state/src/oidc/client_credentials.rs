@@ -45,7 +45,7 @@ impl TokenRequest {
         let request = self
             .client
             .post(self.url.clone())
-            // Not percent-encoded, as in Kafka's Java client by default, so that the same values work.
+            // Percent-encoded only if the source file asks for it, as in Kafka's Java client, so that the same values work.
             .basic_auth(&credentials.id, Some(&credentials.secret))
             .header(ACCEPT, "application/json")
             .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
@@ -65,6 +65,14 @@ fn token_url(text: &str) -> Result<Url, String> {
     }
 }
 
+/// The secret as a provider that follows RFC 6749 reads it, and may quote it.
+fn decoded(secret: &str) -> String {
+    let form = format!("secret={}", secret.replace('&', "%26"));
+    let fields: Vec<(String, String)> = serde_urlencoded::from_str(&form).unwrap_or_default();
+    let field = fields.into_iter().next();
+    field.map_or_else(|| secret.to_owned(), |(_, value)| value)
+}
+
 fn token_in(status: StatusCode, body: &[u8], secret: &str) -> Result<Token, String> {
     let json: Value = serde_json::from_slice(body).unwrap_or_default();
     let Some(value) = json["access_token"]
@@ -75,11 +83,15 @@ fn token_in(status: StatusCode, body: &[u8], secret: &str) -> Result<Token, Stri
         let reasons = reasons
             .filter_map(|field| json[field].as_str())
             .map(|text| {
-                let text = text.replace(secret, "...");
+                let text = text.replace(secret, "...").replace(&decoded(secret), "...");
                 format!(": {:?}", &text[..text.floor_char_boundary(200)])
             });
+        let hint = match secret.contains('+') {
+            true => "; if the provider follows RFC 6749, this client_secret needs urlencode = true",
+            false => "",
+        };
         return Err(format!(
-            "answered {status} without a token{}",
+            "answered {status} without a token{}{hint}",
             String::from_iter(reasons)
         ));
     };
@@ -114,6 +126,8 @@ mod tests {
                 .unwrap(),
             r#"answered 401 Unauthorized without a token: "invalid_client": "not ...\n""#
         );
+        let encoded = token_in(StatusCode::UNAUTHORIZED, body, "s%33cret");
+        assert!(!encoded.err().unwrap().contains("s3cret"));
         assert!(token_url("http://idp.invalid/token").is_err());
         assert!(token_url("https://idp.invalid/token").is_ok());
     }

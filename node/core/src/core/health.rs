@@ -12,6 +12,7 @@ use super::{CONTROLLER, CoreParts, control::Control, disk_guard::DiskGuard, loca
 use crate::{
     backend::{DamagedRange, Replica},
     cluster_time::ClusterClock,
+    config::keys,
     consumer_groups::Shards,
     controller::{ControllerState, PartitionRecord},
     retention::format,
@@ -213,6 +214,12 @@ impl Health {
                 .filter_map(|node| self.link_problem(*node)),
         );
         problems.extend(state.unfinished_restores());
+        if self.node.settings.get(keys::STORAGE_PAUSE_CLEANUP) {
+            problems.push(format!(
+                "node {} has storage.pause_cleanup, so retention and compaction free no disk space",
+                self.node.node_id()
+            ));
+        }
         problems.extend(self.tiering_problem());
         problems.extend(self.compaction_problem());
         problems.extend(self.compression_problem());

@@ -186,7 +186,7 @@ impl Core {
         let disks = DiskGuard::new(&parts, &node);
         let produce = Produce::new(&parts, &node, &router, &control, &disks);
         let retention = Arc::new(RetentionState::default());
-        let compaction = Arc::new(Board::default());
+        let compaction = Arc::new(Board::new(settings));
         let health = Health::new(&parts, &node, &control, &disks, &compaction);
         let fetch = Fetch::new(&parts, &node, &router);
         let base = Base {

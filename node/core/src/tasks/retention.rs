@@ -2,6 +2,7 @@
 
 use crate::{
     backend::{ProposeError, Replica},
+    config::keys,
     controller::{ControllerState, TopicRecord},
     core::Core,
     disk_space::Verdict,
@@ -159,6 +160,7 @@ impl Visit<'_> {
         let state = self.core.controller();
         if !state.sections.restore.is_filling(self.topic)
             && !state.awaits_cleanup_policy(self.topic)
+            && !self.core.node.settings.get(keys::STORAGE_PAUSE_CLEANUP)
         {
             let (retention, replica) = (Retention::of(&self.topic.settings), self.replica.as_ref());
             if !retention.is_off() {

@@ -1,5 +1,6 @@
 //! What the compaction task shares with requests and metrics. It is in memory, and only for partitions that this node leads.
 
+use crate::config::{Settings, keys};
 use imprint_proto::ids::GroupId;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::atomic::AtomicU64, time::Duration};
@@ -32,6 +33,8 @@ pub struct Board {
     partitions: Mutex<BTreeMap<GroupId, Status>>,
     /// Until then a backup pauses compaction on this node.
     paused_until: Mutex<Option<Instant>>,
+    /// The node runs with `storage.pause_cleanup`.
+    pub(super) is_held: bool,
     pub passes: AtomicU64,
     pub failures: AtomicU64,
     pub read_bytes: AtomicU64,
@@ -40,6 +43,13 @@ pub struct Board {
 }
 
 impl Board {
+    pub fn new(settings: &Settings) -> Self {
+        Self {
+            is_held: settings.get(keys::STORAGE_PAUSE_CLEANUP),
+            ..Self::default()
+        }
+    }
+
     /// Replaces any earlier pause.
     pub fn pause_for(&self, pause: Duration) {
         *self.paused_until.lock() = Some(Instant::now() + pause);

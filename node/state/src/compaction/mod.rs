@@ -73,6 +73,8 @@ pub fn why_paused(
         Some("the topic is being restored")
     } else if state.awaits_cleanup_policy(topic) {
         Some("the source has changed its cleanup policy; see `imprint mirror accept`")
+    } else if board.is_held {
+        Some("the node has storage.pause_cleanup")
     } else if board.is_paused() {
         Some("a backup is running")
     } else {

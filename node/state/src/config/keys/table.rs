@@ -64,6 +64,8 @@ keys! {
         "Default size at which a partition rolls to a new segment; a topic may set its own. Copied into a topic at creation, so a change does not affect existing topics.";
     STORAGE_RETENTION_CHECK: Duration = "storage.retention_check", duration(100 * MS, 3600 * SECOND), "30s",
         "Interval between retention checks of the partitions that this node leads. A new segment triggers a check within a second, a settings change immediately.";
+    STORAGE_PAUSE_CLEANUP: bool = "storage.pause_cleanup", BOOLEAN, "false",
+        "Whether retention and compaction delete nothing in the partitions that this node leads. Set it on all nodes of a cluster that is started only to save its records.";
     STORAGE_TAIL_CACHE_BYTES: u64 = "storage.tail_cache_bytes", size(64 * KIB, GIB), "4MiB",
         "Newest bytes of each partition kept in memory for followers and tailing readers.";
     STORAGE_TAIL_CACHE_TOTAL_BYTES: u64 = "storage.tail_cache_total_bytes", size(64 * KIB, 1024 * GIB), "256MiB",

@@ -56,6 +56,8 @@ impl Mirrors {
         verify(VerifyMirrorsRequest) -> MirrorVerification;
         /// Copies a stopped group's final offsets. Repeat the call until it is `done`.
         move_group(MoveGroupRequest) -> MoveGroupResponse;
+        /// Gives groups that were used here the source's positions again. Repeat the call until it is `done`.
+        follow_groups(FollowGroupsRequest) -> FollowGroupsResponse;
         /// Makes mirrors writable if they equal their source. Repeat the call until it is `done`.
         promote(PromoteMirrorsRequest) -> PromoteMirrorsResponse;
         /// Makes mirrors writable without asking the source.

@@ -92,7 +92,7 @@ impl Backups {
     pub async fn checkpoint_with_compaction(&self) -> Result<v1::Checkpoint, ClientError> {
         let request = v1::GetCheckpointRequest {
             compaction: true,
-            partial: false,
+            ..Default::default()
         };
         self.client.ask_with(request, self.policy()).await
     }
@@ -105,8 +105,44 @@ impl Backups {
         let request = v1::GetCheckpointRequest {
             compaction: true,
             partial: true,
+            skip_denied: false,
         };
         self.client.ask_with(request, self.policy()).await
+    }
+
+    /// As [`Backups::partial_checkpoint`], without what an ACL denies the caller. That is no backup.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
+    pub async fn permitted_checkpoint(&self) -> Result<v1::Checkpoint, ClientError> {
+        let request = v1::GetCheckpointRequest {
+            compaction: true,
+            partial: true,
+            skip_denied: true,
+        };
+        self.client.ask_with(request, self.policy()).await
+    }
+
+    /// The offsets of consumer groups and the state of share groups, without what an ACL denies the caller. Also returns the names
+    /// of the groups that are left out.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
+    pub async fn permitted_groups(
+        &self,
+    ) -> Result<(Vec<v1::BackupGroup>, Vec<String>), ClientError> {
+        let (mut groups, mut withheld) = (Vec::new(), Vec::new());
+        for queues in [false, true] {
+            let first = v1::ExportOffsetsRequest {
+                partition: 0,
+                queues,
+                skip_denied: true,
+            };
+            let all = self.export(first).await?;
+            groups.extend(all.groups);
+            withheld.extend(all.withheld_groups);
+        }
+        Ok((groups, withheld))
     }
 
     /// The committed offsets of all consumer groups.
@@ -114,7 +150,7 @@ impl Backups {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn export_offsets(&self) -> Result<Vec<v1::BackupGroup>, ClientError> {
-        self.export(v1::ExportOffsetsRequest::default()).await
+        Ok(self.export(Default::default()).await?.groups)
     }
 
     /// The delivery state of all share groups.
@@ -122,29 +158,31 @@ impl Backups {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn export_queues(&self) -> Result<Vec<v1::BackupGroup>, ClientError> {
-        self.export(v1::ExportOffsetsRequest {
-            partition: 0,
+        let first = v1::ExportOffsetsRequest {
             queues: true,
-        })
-        .await
+            ..Default::default()
+        };
+        Ok(self.export(first).await?.groups)
     }
 
+    /// Merges the replies for all partitions.
     async fn export(
         &self,
         first: v1::ExportOffsetsRequest,
-    ) -> Result<Vec<v1::BackupGroup>, ClientError> {
-        let (mut groups, mut partition) = (Vec::new(), 0);
+    ) -> Result<v1::ExportOffsetsResponse, ClientError> {
+        let (mut all, mut partition) = (v1::ExportOffsetsResponse::default(), 0);
         loop {
             let request = v1::ExportOffsetsRequest { partition, ..first };
             let reply = self.client.ask_with(request, self.policy()).await?;
             if reply.queues != first.queues {
                 // The node is of a release without share groups.
-                return Ok(groups);
+                return Ok(all);
             }
-            groups.extend(reply.groups);
+            all.groups.extend(reply.groups);
+            all.withheld_groups.extend(reply.withheld_groups);
             partition += 1;
             if partition >= reply.partitions {
-                return Ok(groups);
+                return Ok(all);
             }
         }
     }

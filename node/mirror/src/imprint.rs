@@ -1,4 +1,6 @@
 //! Another Imprint cluster as a source, read with the right `backup`.
+//!
+//! A denial of a topic or group withholds only that, and is reported as a Kafka source's is.
 
 use crate::{
     fetched::Fetched,
@@ -10,6 +12,7 @@ use crate::{
     },
 };
 use async_trait::async_trait;
+use futures_util::{StreamExt, stream};
 use imprint_client::{Client, ClientError, Isolation, PollOptions, Position, TopicPartition};
 use imprint_proto::{batch::BatchHeader, v1};
 use std::{
@@ -23,6 +26,7 @@ const BACKLOG_BYTES: u32 = 2 << 20;
 /// The size limit of a long poll. Every partition can have one in flight.
 const TAIL_BYTES: u32 = 64 << 10;
 const BACKLOG_POLLS: usize = 16;
+const LOOKUPS_AT_A_TIME: usize = 16;
 const TAIL_WAIT: Duration = Duration::from_secs(1);
 /// A replica that lags by more than this is not trusted for the source's high watermark.
 const MAX_STALENESS: Duration = Duration::from_secs(10);
@@ -40,6 +44,24 @@ impl From<ClientError> for SourceError {
     fn from(error: ClientError) -> Self {
         Self(error.to_string())
     }
+}
+
+fn is_denied(error: &ClientError) -> bool {
+    error.reason() == Some("PERMISSION_DENIED")
+}
+
+/// The source's checkpoint, without what the link's user is denied.
+///
+/// # Errors
+/// If the source does not answer, or refuses it all.
+pub async fn permitted_checkpoint(client: &Client) -> Result<v1::Checkpoint, SourceError> {
+    let checkpoint = client.backups().permitted_checkpoint().await;
+    checkpoint.map_err(|error| match is_denied(&error) {
+        true => SourceError(format!(
+            "{error}; a link needs `backup` and no denial on the cluster, and from a source of 0.1.6 or older no denial at all"
+        )),
+        false => error.into(),
+    })
 }
 
 impl ImprintSource {
@@ -108,30 +130,60 @@ impl ImprintSource {
 #[async_trait]
 impl Source for ImprintSource {
     async fn survey(&self, wanted: Wanted<'_>) -> Result<Survey, SourceError> {
-        let checkpoint = self.client.backups().partial_checkpoint().await?;
+        let checkpoint = permitted_checkpoint(&self.client).await?;
         let log = |one: &v1::BackupPartition| {
             one.failure
                 .is_empty()
                 .then_some(one.start_offset..one.commit_offset)
         };
-        let topics = checkpoint
+        let withheld = checkpoint.withheld.unwrap_or_default();
+        let [no_records, no_settings] =
+            [withheld.records, withheld.settings].map(BTreeSet::from_iter);
+        let mut survey = Survey {
+            cluster_id: checkpoint.cluster_id,
+            hidden_count: Some(withheld.hidden_topics as usize),
+            ..Survey::default()
+        };
+        for topic in checkpoint
             .topics
             .into_iter()
             .filter(|topic| wanted(&topic.name))
-            .map(|topic| {
-                let surveyed = SourceTopic {
-                    id: topic.topic_id.to_string(),
-                    logs: topic.partitions.iter().map(log).collect(),
-                    epoch: topic.epoch_base.saturating_add(MAX_TERM),
-                    configs: Some(Configs::Imprint(topic.settings.into_iter().collect())),
-                };
-                (topic.name, surveyed)
-            });
-        Ok(Survey {
-            cluster_id: checkpoint.cluster_id,
-            topics: topics.collect(),
-            missing_rights: Vec::new(),
-        })
+        {
+            let has_settings = !no_settings.contains(&topic.name);
+            if no_records.contains(&topic.name) {
+                survey.lacks("Read", &topic.name);
+            }
+            if !has_settings {
+                survey.lacks("DescribeConfigs", &topic.name);
+            }
+            let surveyed = SourceTopic {
+                id: topic.topic_id.to_string(),
+                logs: topic.partitions.iter().map(log).collect(),
+                epoch: topic.epoch_base.saturating_add(MAX_TERM),
+                configs: has_settings
+                    .then(|| Configs::Imprint(topic.settings.into_iter().collect())),
+            };
+            survey.topics.insert(topic.name, surveyed);
+        }
+        Ok(survey)
+    }
+
+    async fn hidden(&self, topics: &[&str]) -> Result<BTreeSet<String>, SourceError> {
+        let (admin, mut hidden) = (&self.client.admin(), BTreeSet::new());
+        let lookups = Vec::from_iter(
+            topics
+                .iter()
+                .map(|&name| async move { (name, admin.get_topic(name).await) }),
+        );
+        let mut lookups = stream::iter(lookups).buffered(LOOKUPS_AT_A_TIME);
+        while let Some((name, found)) = lookups.next().await {
+            match found {
+                Err(error) if is_denied(&error) => _ = hidden.insert(name.to_owned()),
+                Err(error) if error.reason() != Some("TOPIC_NOT_FOUND") => return Err(error.into()),
+                _ => {}
+            }
+        }
+        Ok(hidden)
     }
 
     fn reader(&self, partition: SourcePartition) -> Box<dyn Reader> {
@@ -167,12 +219,12 @@ impl Source for ImprintSource {
                 )
             }));
         }
-        for exported in backups
-            .export_offsets()
-            .await?
-            .into_iter()
-            .chain(backups.export_queues().await?)
-        {
+        let (exported, withheld) = backups.permitted_groups().await?;
+        for name in withheld {
+            groups.entry(name).or_default().problem =
+                Some("an ACL denies the link's user Describe on it".to_owned());
+        }
+        for exported in exported {
             let group = groups.entry(exported.name).or_default();
             for topic in exported
                 .topics
@@ -192,9 +244,9 @@ impl Source for ImprintSource {
         }
         groups.retain(|name, group| match query.only {
             Some(only) => only == name,
-            None => group.has_members || !group.offsets.is_empty(),
+            None => group.has_members || !group.offsets.is_empty() || group.problem.is_some(),
         });
-        // An export is complete, or fails.
+        // An export has or names every group, or fails.
         for name in query.expected {
             groups.entry(name.clone()).or_default();
         }
@@ -203,7 +255,10 @@ impl Source for ImprintSource {
                 .into_iter()
                 .map(|(name, group)| SourceGroup { name, ..group }),
         );
-        for group in groups.iter_mut().filter(|_| query.is_final) {
+        for group in groups
+            .iter_mut()
+            .filter(|group| query.is_final && group.problem.is_none())
+        {
             let finished = self.read_final_state(group).await;
             group.problem = finished
                 .err()
@@ -256,7 +311,7 @@ impl Source for ImprintSource {
 
     async fn access(&self) -> Result<Access, SourceError> {
         Ok(Access::Users(
-            self.client.backups().partial_checkpoint().await?.users,
+            permitted_checkpoint(&self.client).await?.users,
         ))
     }
 }

@@ -22,6 +22,7 @@ pub use compare::{Comparison, Difference, Page, Rules};
 pub use config::{SourceConfig, SourceKind};
 pub use convert::{Converted, MAX_GAP, Target, convert};
 pub use fetched::{Fault, Fetched};
+pub use imprint::permitted_checkpoint;
 pub use kafka::{ClientCredentials, Token, TokenFetcher, TokenSource};
 pub use seams::Seams;
 pub use source::{

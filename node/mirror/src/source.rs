@@ -33,6 +33,8 @@ pub type Wanted<'a> = &'a (dyn Fn(&str) -> bool + Sync);
 pub trait Source: Send + Sync {
     /// The state of the wanted topics at some time after the call began.
     async fn survey(&self, wanted: Wanted<'_>) -> Result<Survey, SourceError>;
+    /// Those of these topics that the link's user may not describe. The source does not tell whether they exist.
+    async fn hidden(&self, topics: &[&str]) -> Result<BTreeSet<String>, SourceError>;
     fn reader(&self, partition: SourcePartition) -> Box<dyn Reader>;
     async fn groups(&self, query: GroupQuery<'_>) -> Result<Vec<SourceGroup>, SourceError>;
     /// By partition, the first offset of that time or later; at least the high watermark if there is none.
@@ -107,6 +109,30 @@ pub struct Survey {
     /// The wanted topics that the link's user can see.
     pub topics: BTreeMap<String, SourceTopic>,
     pub missing_rights: Vec<String>,
+    /// How many topics of any name the link's user cannot see, if the source tells that.
+    pub hidden_count: Option<usize>,
+    /// The topics of [`Survey::add_hidden`].
+    pub hidden: BTreeSet<String>,
+}
+
+impl Survey {
+    /// Adds a known topic that the link's user may no longer describe. Like one without leaders, it has no offsets.
+    pub fn add_hidden(&mut self, name: &str, partitions: usize) {
+        let unknown = SourceTopic {
+            id: String::new(),
+            logs: vec![None; partitions],
+            epoch: 0,
+            configs: None,
+        };
+        self.topics.insert(name.to_owned(), unknown);
+        self.hidden.insert(name.to_owned());
+        self.lacks("Describe", name);
+    }
+
+    pub(crate) fn lacks(&mut self, right: &str, topic: &str) {
+        self.missing_rights
+            .push(format!("{right} on topic {topic:?}"));
+    }
 }
 
 #[derive(Clone, Debug)]

@@ -176,8 +176,10 @@ macro_rules! with_calls {
 
             BackupService {
                 pause_compaction(PauseCompactionRequest) -> PauseCompactionResponse { backups().pause_compaction, needs BACKUP }
-                get_checkpoint(GetCheckpointRequest) -> Checkpoint { backups().get_checkpoint, needs BACKUP, audit whole(r) }
-                export_offsets(ExportOffsetsRequest) -> ExportOffsetsResponse { backups().export_offsets, needs BACKUP }
+                get_checkpoint(GetCheckpointRequest) -> Checkpoint
+                    { backups().get_checkpoint, needs to_export(r.skip_denied), audit whole(r) }
+                export_offsets(ExportOffsetsRequest) -> ExportOffsetsResponse
+                    { backups().export_offsets, needs to_export(r.skip_denied) }
                 begin_restore(BeginRestoreRequest) -> BeginRestoreResponse
                     { backups().begin_restore, needs OWNER,
                       audit [format!("BeginRestore {{ backup_id: {:?}, dry_run: {} }}", r.backup_id, r.dry_run)] }
@@ -228,7 +230,7 @@ macro_rules! with_calls {
                 delete_schema(DeleteSchemaRequest) -> DeleteSchemaResponse { schemas.delete, needs to_delete_schema(r), audit whole(r) }
                 configure_schemas(ConfigureSchemasRequest) -> ConfigureSchemasResponse
                     { schemas.configure, needs to_configure_schemas(r.config.as_ref()), audit whole(r) }
-                export_schemas(ExportSchemasRequest) -> ExportSchemasResponse { schemas.export, needs BACKUP }
+                export_schemas(ExportSchemasRequest) -> ExportSchemasResponse { schemas.export, needs to_export(r.skip_denied) }
                 import_schemas(ImportSchemasRequest) -> ImportSchemasResponse
                     { schemas.import, needs OWNER, audit import_audit_lines(r), waits LONG }
             }

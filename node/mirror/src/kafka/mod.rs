@@ -30,7 +30,7 @@ use kafka_protocol::messages::{
 };
 use parking_lot::Mutex;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -249,6 +249,10 @@ impl KafkaSource {
 impl Source for KafkaSource {
     async fn survey(&self, wanted: Wanted<'_>) -> Result<Survey, SourceError> {
         survey::survey(self, wanted).await
+    }
+
+    async fn hidden(&self, topics: &[&str]) -> Result<BTreeSet<String>, SourceError> {
+        survey::hidden(self, topics).await
     }
 
     fn reader(&self, partition: SourcePartition) -> Box<dyn Reader> {

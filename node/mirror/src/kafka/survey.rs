@@ -8,12 +8,16 @@ use kafka_protocol::{
     ResponseError,
     messages::{
         DescribeAclsRequest, DescribeConfigsRequest, DescribeLogDirsRequest, ListOffsetsRequest,
-        TopicName,
+        MetadataRequest, TopicName,
         describe_configs_request::DescribeConfigsResource,
         list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
+        metadata_request::MetadataRequestTopic,
     },
 };
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::time::{Instant, timeout};
 
 pub(super) const EARLIEST: i64 = -2;
@@ -92,9 +96,7 @@ pub(super) async fn survey(
             (v1::BindingOperation::DescribeConfigs, "DescribeConfigs"),
         ] {
             if !allows(topic.topic_authorized_operations, operation) {
-                survey
-                    .missing_rights
-                    .push(format!("{right} on topic {name:?}"));
+                survey.lacks(right, name);
             }
         }
         for partition in &topic.partitions {
@@ -141,6 +143,34 @@ pub(super) async fn survey(
         read_configs(&source.pool(address), &mut survey.topics).await?;
     }
     Ok(survey)
+}
+
+/// A list of all topics leaves out the hidden ones, while a request by name is refused.
+pub(super) async fn hidden(
+    source: &KafkaSource,
+    topics: &[&str],
+) -> Result<BTreeSet<String>, SourceError> {
+    let named = |name: &&str| {
+        MetadataRequestTopic::default().with_name(Some(TopicName((*name).to_owned().into())))
+    };
+    let request = MetadataRequest::default()
+        .with_topics(Some(topics.iter().map(named).collect()))
+        .with_allow_auto_topic_creation(false);
+    for address in source.cluster(None).await?.brokers.values() {
+        let pool = source.pool(address);
+        if let Ok(Ok(response)) = timeout(BROKER_TIMEOUT, pool.call(|_| request.clone())).await {
+            let refused = response
+                .topics
+                .into_iter()
+                .filter(|topic| topic.error_code == ResponseError::TopicAuthorizationFailed.code());
+            return Ok(refused
+                .filter_map(|topic| Some(topic.name?.to_string()))
+                .collect());
+        }
+    }
+    Err(failed(
+        "no broker has told whether a topic is deleted or hidden",
+    ))
 }
 
 pub(super) async fn offsets_at(

@@ -12,7 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 pub async fn export(client: &Client) -> Result<v1::ExportSchemasResponse, CliError> {
     let start = (v1::ExportSchemasResponse::default(), BTreeSet::new());
     let pages = fold_pages(start, |(mut all, mut ids), page_token| async move {
-        let request = v1::ExportSchemasRequest { page_token };
+        let request = v1::ExportSchemasRequest {
+            page_token,
+            skip_denied: false,
+        };
         let page = client.schemas().export(request).await?;
         for mut entry in page.entries {
             entry.schema.take_if(|schema| !ids.insert(schema.id));

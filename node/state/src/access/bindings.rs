@@ -132,6 +132,12 @@ impl Bindings {
             }
             Resource::Group(name) => (BindingResource::Group, name),
             Resource::TransactionalId(name) => (BindingResource::TransactionalId, name),
+            Resource::BackupOf(part) => {
+                return match self.verdict(who, right, part.into()) {
+                    Verdict::Denied => Verdict::Denied,
+                    _ => Verdict::Silent,
+                };
+            }
             // No binding allows it, and a denial of any part denies the whole.
             Resource::Everything | Resource::Backup => {
                 let denies = |one: &Binding| one.deny && one.concerns(right);

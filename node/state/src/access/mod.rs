@@ -14,4 +14,4 @@ pub mod token;
 pub mod users;
 
 pub use principal::{AuthMethod, Login, Principal};
-pub use rights::{Resource, Right};
+pub use rights::{Part, Resource, Right};

@@ -59,7 +59,9 @@ impl<'a> Policy<'a> {
                 }
             }
             // Without logins no caller can be exempted from a denial, and one who may alter the cluster could remove it.
-            (Right::Read | Right::DescribeConfigs, Resource::Backup) if self.open => {
+            (Right::Read | Right::DescribeConfigs, Resource::Backup | Resource::BackupOf(_))
+                if self.open =>
+            {
                 Verdict::Allowed
             }
             _ => self.usual_verdict(right, resource),

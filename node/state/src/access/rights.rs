@@ -80,6 +80,8 @@ pub enum Resource<'a> {
     Everything,
     /// The same, as a backup reads it. A `backup` grant reaches it too.
     Backup,
+    /// One part of that, as a link reads it. It takes the same grants, but only a denial of that part refuses it.
+    BackupOf(Part<'a>),
     /// The list of users with their rights and quotas. It is the cluster to a binding, and a grant must be `admin`.
     Users,
     Topic(&'a str),
@@ -89,6 +91,28 @@ pub enum Resource<'a> {
     Subject(&'a str),
     Group(&'a str),
     TransactionalId(&'a str),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Part<'a> {
+    Cluster,
+    Topic(&'a str),
+    Group(&'a str),
+}
+
+impl<'a> From<Part<'a>> for Resource<'a> {
+    fn from(part: Part<'a>) -> Self {
+        match part {
+            Part::Cluster => Self::Cluster,
+            Part::Topic(name) => Self::Topic(name),
+            Part::Group(name) => Self::Group(name),
+        }
+    }
+}
+
+/// Whether the subject's name says which topic's records use it.
+pub fn is_named_after_topic(subject: &str) -> bool {
+    subject.ends_with("-key") || subject.ends_with("-value")
 }
 
 /// `T-key` and `T-value` belong to topic T. Any other subject follows the topic of its own name, with `_` for each character that
@@ -107,7 +131,9 @@ pub fn topic_of(subject: &str) -> String {
 impl<'a> Resource<'a> {
     pub fn kind(self) -> AclResource {
         match self {
-            Self::Cluster | Self::Everything | Self::Backup | Self::Users => AclResource::Cluster,
+            Self::Cluster | Self::Everything | Self::Backup | Self::BackupOf(_) | Self::Users => {
+                AclResource::Cluster
+            }
             Self::Topic(_) | Self::WholeTopic(_) | Self::Subject(_) => AclResource::Topic,
             Self::Group(_) => AclResource::Group,
             Self::TransactionalId(_) => AclResource::TransactionalId,
@@ -118,7 +144,7 @@ impl<'a> Resource<'a> {
     pub fn operations(self) -> &'static [Right] {
         use Right::*;
         match self {
-            Self::Cluster | Self::Everything | Self::Backup | Self::Users => &[
+            Self::Cluster | Self::Everything | Self::Backup | Self::BackupOf(_) | Self::Users => &[
                 Create,
                 Alter,
                 Describe,
@@ -146,14 +172,14 @@ impl<'a> Resource<'a> {
     pub fn least_grant(self, right: Right) -> AclRight {
         match self {
             Self::Everything | Self::Users => AclRight::Admin,
-            Self::Backup => AclRight::Backup,
+            Self::Backup | Self::BackupOf(_) => AclRight::Backup,
             _ => right.into(),
         }
     }
 
     fn name(self) -> &'a str {
         match self {
-            Self::Cluster | Self::Everything | Self::Backup | Self::Users => "",
+            Self::Cluster | Self::Everything | Self::Backup | Self::BackupOf(_) | Self::Users => "",
             Self::Topic(name)
             | Self::WholeTopic(name)
             | Self::Subject(name)
@@ -168,6 +194,7 @@ impl fmt::Display for Resource<'_> {
         match self {
             Self::Cluster | Self::Users => f.write_str("the cluster"),
             Self::Everything | Self::Backup => f.write_str("the cluster and everything in it"),
+            Self::BackupOf(part) => fmt::Display::fmt(&Self::from(*part), f),
             _ => {
                 // The name has not been validated yet.
                 let name: String = self.name().chars().take(MAX_NAME_BYTES).collect();

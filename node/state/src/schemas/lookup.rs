@@ -4,6 +4,7 @@ use super::{
     Code, Hash, READWRITE, Reference, Refusal, SchemasState, StoredSchema, SubjectRecord, Version,
     format_of, rules::DEFAULT_LEVEL,
 };
+use crate::access::rights::is_named_after_topic;
 use imprint_proto::v1;
 use imprint_schemas::{Dependency, MAX_REFERENCES, Schema};
 use prost::Message;
@@ -306,7 +307,12 @@ impl SchemasState {
     }
 
     /// The versions added after this revision, oldest first, so that a change between two pages leaves no dangling reference.
-    pub fn export(&self, after: u64, recoveries: u32) -> v1::ExportSchemasResponse {
+    pub fn export(
+        &self,
+        after: u64,
+        recoveries: u32,
+        may_read: &dyn Fn(&str) -> bool,
+    ) -> v1::ExportSchemasResponse {
         if after == u64::MAX {
             return v1::ExportSchemasResponse {
                 next_id: self.next_id(recoveries, 0),
@@ -324,6 +330,9 @@ impl SchemasState {
         later.sort_by_key(|(.., version)| version.added);
         let (mut page, mut bytes) = (v1::ExportSchemasResponse::default(), 0);
         for (name, number, version) in later {
+            if !self.is_readable(vec![(name.as_str(), number)], may_read) {
+                continue;
+            }
             let schema = self
                 .schemas
                 .get(&version.id)
@@ -339,13 +348,22 @@ impl SchemasState {
                 return page;
             }
         }
-        let configured = self
-            .subjects
-            .iter()
-            .filter(|(_, subject)| subject.level.is_some() || subject.mode.is_some());
-        page.configs = configured
-            .map(|(name, subject)| wire_config(name, subject))
-            .collect();
+        for (name, subject) in &self.subjects {
+            if name.is_empty() || may_read(name) {
+                let is_configured = subject.level.is_some() || subject.mode.is_some();
+                page.configs
+                    .extend(is_configured.then(|| wire_config(name, subject)));
+            } else if !subject
+                .versions
+                .keys()
+                .all(|number| self.is_readable(vec![(name.as_str(), *number)], may_read))
+            {
+                match is_named_after_topic(name) {
+                    true => page.withheld_topic_subjects += 1,
+                    false => page.withheld_other_subjects += 1,
+                }
+            }
+        }
         page.next_id = self.next_id(recoveries, 0);
         page
     }

@@ -163,7 +163,7 @@ fn ids_leave_a_gap_after_an_import_or_a_recovery() {
         import(&mut state, ("b", 1, 8), schema("y", &[("c", 1)])),
         Err(42201)
     );
-    assert_eq!(state.export(0, 0).next_id, 1_000_008);
+    assert_eq!(state.export(0, 0, &|_| true).next_id, 1_000_008);
     set_mode(&mut state, READWRITE);
     assert_eq!(
         ["y", "z"].map(|text| register(&mut state, "a", text)),
@@ -177,7 +177,10 @@ fn ids_leave_a_gap_after_an_import_or_a_recovery() {
         register_after(&mut SchemasState::default(), "a", schema("x", &[]), 2),
         Ok(200_000_001)
     );
-    assert_eq!(SchemasState::default().export(0, 1).next_id, 100_000_001);
+    assert_eq!(
+        SchemasState::default().export(0, 1, &|_| true).next_id,
+        100_000_001
+    );
     assert_eq!(
         [1, 2].map(|recoveries| state.next_id(recoveries, 4_000_007)),
         [2_000_012, 3_000_019]
@@ -196,8 +199,8 @@ fn a_full_registry_refuses_new_schemas_and_still_deletes() {
         [Ok(()), Ok(())]
     );
     assert_eq!(register_after(&mut state, "a", large(31), 0), Ok(32));
-    let pages = std::iter::successors(Some(state.export(0, 0)), |page| {
-        (page.next_page_token > 0).then(|| state.export(page.next_page_token, 0))
+    let pages = std::iter::successors(Some(state.export(0, 0, &|_| true)), |page| {
+        (page.next_page_token > 0).then(|| state.export(page.next_page_token, 0, &|_| true))
     });
     assert!(
         pages

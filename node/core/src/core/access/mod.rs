@@ -7,6 +7,7 @@
 
 mod audit;
 mod bindings;
+mod export;
 mod login;
 mod manage;
 mod producers;
@@ -16,6 +17,7 @@ mod staleness;
 mod streams;
 
 pub use audit::Action;
+pub(super) use export::ExportFilter;
 pub(super) use login::Logins;
 pub(super) use manage::UserAdmin;
 pub(super) use producers::AuthorizedProducers;

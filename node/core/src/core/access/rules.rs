@@ -1,9 +1,9 @@
 //! How a request is authorized and audited, and the helpers that the rows of `core/calls.rs` use for it.
 
 use crate::access::{
-    AuthMethod, Principal,
+    AuthMethod, Part, Principal,
     Resource::{
-        self, Backup, Cluster, Everything, Group, Subject, Topic, TransactionalId, Users,
+        self, Backup, BackupOf, Cluster, Everything, Group, Subject, Topic, TransactionalId, Users,
         WholeTopic,
     },
     Right::{
@@ -44,11 +44,30 @@ pub(crate) const BACKUP: [Need<'static>; 4] = [
     (DescribeConfigs, Backup),
     (Alter, Backup),
 ];
+/// The same without the topics and groups that the caller is denied.
+const PERMITTED_BACKUP: [Need<'static>; 4] = [
+    (Read, BackupOf(Part::Cluster)),
+    (Describe, BackupOf(Part::Cluster)),
+    (DescribeConfigs, BackupOf(Part::Cluster)),
+    (Alter, Backup),
+];
 pub(crate) const OWNER: [Need<'static>; 1] = [(Admin, Everything)];
+
+pub(crate) fn to_export(skip_denied: bool) -> [Need<'static>; 4] {
+    match skip_denied {
+        true => PERMITTED_BACKUP,
+        false => BACKUP,
+    }
+}
 
 pub(crate) fn to_poll(topic: &str, is_backup: bool) -> Vec<Need<'_>> {
     match is_backup {
-        true => BACKUP.into(),
+        // An internal topic holds every group's offsets, or every subject.
+        true if topic.starts_with('@') => BACKUP.into(),
+        true => {
+            let own = [Read, Describe].map(|right| (right, BackupOf(Part::Topic(topic))));
+            PERMITTED_BACKUP.into_iter().chain(own).collect()
+        }
         false => vec![(Read, Topic(topic))],
     }
 }

@@ -3,9 +3,11 @@
 mod batches;
 mod pause;
 mod topic;
+mod withhold;
 
 use super::{
     Core,
+    access::ExportFilter,
     control::Control,
     coordinator::Coordinator,
     disk_guard::DiskGuard,
@@ -19,7 +21,7 @@ use super::{
     },
 };
 use crate::{
-    access::{Resource, Right, users::Users},
+    access::{Part, Resource, Right, users::Users},
     compaction::Board,
     controller::{
         batch_for,
@@ -101,6 +103,14 @@ async fn ask_each<'a, T, F: Future<Output = Result<T, Failure>>>(
 }
 
 impl Backups<'_> {
+    fn filter<'a>(&'a self, skip_denied: bool, context: &'a CallContext) -> ExportFilter<'a> {
+        ExportFilter {
+            access: &self.node.access,
+            context,
+            skip_denied,
+        }
+    }
+
     pub async fn get_checkpoint(
         &self,
         request: v1::GetCheckpointRequest,
@@ -111,8 +121,11 @@ impl Backups<'_> {
         self.router.catch_up_with_controller(context).await?;
         let state = self.node.controller();
         state.sections.restore.check_finished()?;
+        let filter = self.filter(request.skip_denied, context);
+        let is_listed = |name: &str| filter.allows(Right::Describe, Part::Topic(name));
         if !request.compaction
-            && let Some(topic) = pause::topics_with(&state, pause::has_compaction).next()
+            && let Some(topic) = pause::topics_with(&state, pause::has_compaction)
+                .find(|topic| is_listed(&topic.name))
         {
             return Err(Subreason::ClientTooOld.failure(format!(
                 "topic {:?} has the setting compaction, and this backup tool cannot copy a compacted log: upgrade it",
@@ -121,8 +134,10 @@ impl Backups<'_> {
         }
         let restore = &state.sections.restore;
         let records = state.topics.values().filter(|topic| !topic.is_internal());
-        let (restoring, records): (Vec<_>, Vec<_>) =
-            records.partition(|topic| restore.is_filling(topic));
+        let (records, hidden): (Vec<_>, Vec<_>) = records.partition(|topic| is_listed(&topic.name));
+        let (restoring, records): (Vec<_>, Vec<_>) = records
+            .into_iter()
+            .partition(|topic| restore.is_filling(topic));
         let wanted = Vec::from_iter(records.iter().flat_map(|topic| all_partitions(topic)));
         let ask = |found, context| self.commit_point(found, context);
         let replies = ask_each(&wanted, request.partial, context, ask).await;
@@ -149,15 +164,19 @@ impl Backups<'_> {
                 epoch_base: state.highest_epoch_base(topic),
             })
         });
-        Ok(v1::Checkpoint {
+        let (mut topics, mut group_configs) =
+            (Vec::from_iter(topics), state.sections.configs.for_backup());
+        let withheld = request.skip_denied.then(|| v1::Withheld {
+            hidden_topics: hidden.len() as u32,
+            ..withhold::from_checkpoint(filter, &mut topics, group_configs.as_mut())
+        });
+        filter.finish(v1::Checkpoint {
             cluster_id: hex::encode(self.node.cluster.cluster_id().unwrap_or_default()),
             timestamp_us,
-            topics: topics.collect(),
+            topics,
+            withheld,
             users: state.sections.users.export(),
-            group_configs: state
-                .sections
-                .configs
-                .for_backup()
+            group_configs: group_configs
                 .map(|all| envelope::encode_checked(&all))
                 .unwrap_or_default(),
             next_partition_id: state.next_partition_id(),
@@ -208,10 +227,13 @@ impl Backups<'_> {
         request: v1::ExportOffsetsRequest,
         context: &CallContext,
     ) -> Result<v1::ExportOffsetsResponse, Failure> {
-        match request.queues {
-            true => self.queues.export(request.partition, context).await,
-            false => self.coordinator.export_offsets(request, context).await,
-        }
+        let mut response = match request.queues {
+            true => self.queues.export(request.partition, context).await?,
+            false => self.coordinator.export_offsets(request, context).await?,
+        };
+        let filter = self.filter(request.skip_denied, context);
+        withhold::from_offsets(filter, &mut response);
+        filter.finish(response)
     }
 
     pub async fn begin_restore(

@@ -7,7 +7,7 @@ use super::{
     peak::Growth,
     small_batches::BatchSizes,
     sources::SourceClient,
-    sync::{OffsetRanges, SkippedTopics, first_offsets, with_deadline},
+    sync::{HIDDEN_TOPICS, OffsetRanges, SkippedTopics, first_offsets, with_deadline},
 };
 use crate::{controller::mirrors::LinkRecord, request::context::CallContext, support::btree};
 use futures_util::{FutureExt, StreamExt, stream};
@@ -110,7 +110,7 @@ impl Mirrors {
         };
         let in_the_way = skipped
             .keys()
-            .filter(|topic| link.why_excluded(topic).is_none());
+            .filter(|topic| *topic != HIDDEN_TOPICS && link.why_excluded(topic).is_none());
         let in_the_way = in_the_way.map(|topic| {
             format!(
                 "topic {topic:?} would stay behind: `imprint mirror promote` needs --abandon-topic"

@@ -9,7 +9,7 @@ use crate::{
     controller::{
         ControllerState, DEFAULT_REPLICATION,
         mirrors::{
-            LinkRecord, LinkSpec, MirrorRecord, matches_any, refused,
+            Halt, LinkRecord, LinkSpec, MirrorRecord, matches_any, refused,
             topics::{MirrorName, SyncMirror},
         },
         settings::Settings,
@@ -18,7 +18,7 @@ use crate::{
     file_limit,
     request::context::CallContext,
 };
-use imprint_mirror::{Configs, SourceError, SourcePartition, SourceTopic, Survey};
+use imprint_mirror::{Configs, SourceError, SourcePartition, SourceTopic, Survey, Wanted};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 use tokio::time::timeout_at;
@@ -27,6 +27,11 @@ use xxhash_rust::xxh3::xxh3_64;
 const MAX_SKIPPED: usize = 1000;
 /// Gives the source time to elect a leader.
 const SURVEY_AGAIN_AFTER: Duration = Duration::from_millis(250);
+
+/// Stands among the skipped topics for those whose names the link's user may not learn.
+pub(super) const HIDDEN_TOPICS: &str = "*";
+/// Stored as the reason of a halt.
+const GONE: &str = "the topic was deleted at the source, or the link's user may not describe it";
 
 pub(super) type SkippedTopics = BTreeMap<String, String>;
 /// By partition, from the source's log start offset to its high watermark.
@@ -93,6 +98,33 @@ pub(super) async fn with_deadline<T>(
         .map_err(|_| unavailable("it has not answered in time"))??)
 }
 
+/// Surveys the wanted topics. One of `mirrors` that the source hides is not gone, so it is added without offsets.
+async fn survey_with_hidden(
+    client: &SourceClient,
+    wanted: Wanted<'_>,
+    mirrors: Vec<(&String, &MirrorRecord)>,
+) -> Result<Survey, SourceError> {
+    let mut survey = client.source.survey(wanted).await?;
+    let mut missing = mirrors;
+    missing.retain(|(name, _)| !survey.topics.contains_key(*name));
+    if !missing.is_empty() && survey.hidden_count != Some(0) {
+        let names = Vec::from_iter(missing.iter().map(|(name, _)| name.as_str()));
+        let hidden = client.source.hidden(&names).await?;
+        for (name, mirror) in missing
+            .into_iter()
+            .filter(|(name, _)| hidden.contains(*name))
+        {
+            survey.add_hidden(name, mirror.partitions.len());
+        }
+    }
+    Ok(survey)
+}
+
+/// Whether a mirror has halted because the source no longer has its topic.
+pub(super) fn is_gone(halt: &Halt) -> bool {
+    halt.reason == GONE
+}
+
 /// The topics that a link copies or would copy, and the others that its patterns match.
 pub(super) async fn survey_link(
     client: &SourceClient,
@@ -115,8 +147,20 @@ pub(super) async fn survey_link(
         skipped.extend(why.map(|why| (shown, why)));
         is_wanted
     };
-    let survey = with_deadline(context, client.source.survey(&wanted)).await?;
-    Ok((survey, skipped.into_inner()))
+    let following = Vec::from_iter(
+        state
+            .sections
+            .mirrors
+            .of_link(name)
+            .filter(|(_, mirror)| mirror.follows()),
+    );
+    let survey = with_deadline(context, survey_with_hidden(client, &wanted, following)).await?;
+    let mut skipped = skipped.into_inner();
+    if survey.hidden_count > Some(survey.hidden.len()) {
+        let why = "an ACL hides topics from the link's user, and those that match are not copied";
+        skipped.insert(HIDDEN_TOPICS.to_owned(), why.to_owned());
+    }
+    Ok((survey, skipped))
 }
 
 /// A mirror's topic in a survey. Fails if the topic is gone, or its id or the cluster's has changed.
@@ -133,12 +177,7 @@ pub(super) fn source_of<'a>(
         index: 0,
     };
     known.check_ids(&survey.cluster_id, topic.map_or("", |topic| &topic.id))?;
-    topic.ok_or_else(|| {
-        SourceError(
-            "the topic was deleted at the source, or the link's user may not describe it"
-                .to_owned(),
-        )
-    })
+    topic.ok_or_else(|| SourceError(GONE.to_owned()))
 }
 
 /// The offset ranges of a mirror's source. Fails unless every partition's is known.
@@ -149,6 +188,11 @@ pub(super) fn logs_of(
 ) -> Result<OffsetRanges, Failure> {
     let topic = source_of(survey, spec, (name, mirror))
         .map_err(|error| refused(format!("topic {name:?}: {error}")))?;
+    if survey.hidden.contains(name) {
+        return Err(refused(format!(
+            "the link's user may not describe topic {name:?} at the source: allow that, or delete the mirror or fail it over"
+        )));
+    }
     let (there, here) = (topic.logs.len(), mirror.partitions.len());
     if there != here {
         return Err(unavailable(format!(
@@ -189,7 +233,12 @@ impl Mirrors {
                 }
                 is_wanted
             };
-            let logs = with_deadline(context, client.source.survey(&wanted))
+            let known = Vec::from_iter(
+                mirrors
+                    .iter()
+                    .filter_map(|one| Some((&one.name, one.find(&state).ok()?))),
+            );
+            let logs = with_deadline(context, survey_with_hidden(&client, &wanted, known))
                 .await
                 .and_then(|survey| {
                     let logs = mirrors
@@ -263,6 +312,7 @@ impl Mirrors {
             state.sections.mirrors.topics.get(name),
         );
         if survey.cluster_id != spec.cluster_id
+            || survey.hidden.contains(name)
             || mirror.is_some_and(|mirror| {
                 !mirror.follows() || source_of(survey, spec, (name, mirror)).is_err()
             })

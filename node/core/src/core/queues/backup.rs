@@ -22,9 +22,9 @@ impl Queues {
         let topic = self.host.topic::<QueuesState>(context).await?;
         let places = topic.as_ref().map_or(Vec::new(), all_partitions);
         let mut response = v1::ExportOffsetsResponse {
-            groups: Vec::new(),
             partitions: places.len() as u32,
             queues: true,
+            ..Default::default()
         };
         if let Some(place) = places.get(partition as usize) {
             let reply = self.inspect(place, None, context).await?;

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     controller::SCHEMAS_TOPIC,
-    core::{Found, forwarded},
+    core::{Found, access::ExportFilter, forwarded},
     failure::{Failure, Subreason},
     request::context::CallContext,
     schemas::{Code, Refusal, SchemasState, Source, check_subject},
@@ -40,10 +40,33 @@ impl Schemas {
         request: v1::ExportSchemasRequest,
         context: &CallContext,
     ) -> Result<v1::ExportSchemasResponse, Failure> {
-        let export = |state: &SchemasState| state.export(request.page_token, self.recoveries());
-        let query = |state: State| ready(Ok(state.read(export))).boxed();
+        let query = |state| self.export_from(state, &request, context).boxed();
         self.read(forwarded::export_schemas(&request), context, &query)
             .await
+    }
+
+    async fn export_from(
+        &self,
+        state: State,
+        request: &v1::ExportSchemasRequest,
+        context: &CallContext,
+    ) -> Result<v1::ExportSchemasResponse, Failure> {
+        let filter = ExportFilter {
+            access: &self.node.access,
+            context,
+            skip_denied: request.skip_denied,
+        };
+        let mut rights_revision = None;
+        if !filter.allows_all() {
+            // Another node may have lifted a denial already, and served records whose schemas the caller now asks for.
+            self.router.catch_up_with_controller(context).await?;
+            rights_revision = Some(self.node.controller().sections.users.revision);
+        }
+        let may_read = |subject: &str| filter.allows_subject(subject);
+        let mut page =
+            state.read(|state| state.export(request.page_token, self.recoveries(), &may_read));
+        page.rights_revision = page.revision.and(rights_revision);
+        filter.finish(page)
     }
 
     pub async fn get(

@@ -23,9 +23,11 @@ fn dead_letter_topic(settings: &Settings) -> Option<&String> {
 }
 
 impl Round<'_> {
+    /// The `withheld` groups keep the settings that they have here.
     pub async fn follow_queues(
         &self,
         exported: Bytes,
+        withheld: Vec<String>,
         scope: &Scope,
         omissions: &mut Vec<String>,
     ) -> Result<(), Failure> {
@@ -52,9 +54,17 @@ impl Round<'_> {
             wanted.insert(group, settings);
         }
         let here = &self.state.sections.configs.groups;
-        let groups = edits(self.following.queues.keys(), &wanted, |group, settings| {
+        let mut groups = edits(self.following.queues.keys(), &wanted, |group, settings| {
             here.get(group) == Some(settings)
         });
+        for group in withheld {
+            if scope.contains(AclResource::Group, &group) {
+                groups.remove(&group);
+            }
+            omissions.push(format!(
+                "the settings of group {group:?}: an ACL denies them to the link's user"
+            ));
+        }
         if groups.is_empty() {
             return Ok(());
         }

@@ -8,7 +8,7 @@ use super::{
     round::{Round, ask_source, check_cluster},
 };
 use crate::{
-    access::rights::topic_of,
+    access::rights::{is_named_after_topic, topic_of},
     config::keys,
     controller::{
         mirrors::{LinkSpec, MirrorRecord, refused},
@@ -38,14 +38,27 @@ use tokio::{sync::Mutex, time::Instant};
 /// Asks a registry only for its revision and next id.
 const PROBE: v1::ExportSchemasRequest = v1::ExportSchemasRequest {
     page_token: u64::MAX,
+    skip_denied: true,
 };
 /// With more refused versions than this, the sync fails as a whole.
 const MAX_REFUSED: usize = 1000;
+
+/// Begins the omission that a sync of the registry reports.
+pub(super) const SUBJECTS_OMITTED: &str = "the schemas of ";
 
 /// A subject and a version number.
 type VersionKey = (String, u32);
 /// Why each of these versions of the source cannot be imported.
 type Refused = BTreeMap<VersionKey, String>;
+
+/// What the registry here lacks after a sync.
+#[derive(Default)]
+struct Lacking {
+    refused: Refused,
+    /// As in [`v1::ExportSchemasResponse`]. No record waits for these: a denial of one subject would stop every topic.
+    withheld_topic_subjects: u32,
+    withheld_other_subjects: u32,
+}
 
 #[derive(Default)]
 pub(in crate::core::mirrors) struct RegistrySyncs {
@@ -59,7 +72,7 @@ struct LastSync {
     link_id: u64,
     number: u64,
     failure: Option<Failure>,
-    refused: Arc<Refused>,
+    lacking: Arc<Lacking>,
     /// The probes of the source and of this cluster before the last full comparison, and its time.
     compared: Option<([v1::ExportSchemasResponse; 2], Instant)>,
     /// The source's next id, as this node has last told it to the registry here.
@@ -85,7 +98,7 @@ fn parts(entry: &v1::SchemaEntry) -> Option<(VersionKey, &v1::SchemaVersion, &v1
 
 /// A subject that is not named after a topic can be used in any.
 fn may_be_used_in(subject: &str, topic: &str) -> bool {
-    !(subject.ends_with("-key") || subject.ends_with("-value")) || topic_of(subject) == topic
+    !is_named_after_topic(subject) || topic_of(subject) == topic
 }
 
 async fn source_page(
@@ -93,11 +106,10 @@ async fn source_page(
     link: &LinkSpec,
     page_token: u64,
 ) -> Result<v1::ExportSchemasResponse, Failure> {
-    let page = ask_source(
-        client
-            .schemas()
-            .export(v1::ExportSchemasRequest { page_token }),
-    )
+    let page = ask_source(client.schemas().export(v1::ExportSchemasRequest {
+        page_token,
+        ..PROBE
+    }))
     .await?;
     check_cluster(link, &ask_source(client.admin().status()).await?.cluster_id)?;
     match (1..=page_token).contains(&page.next_page_token) {
@@ -119,8 +131,9 @@ impl Mirrors {
         }
         let waits = |why: &str| refused(format!("its records wait for their schemas: {why}"));
         let synced = Box::pin(Round::new(self, &state, link_id)?.sync_registry()).await;
-        let versions = synced.map_err(|failure| waits(&failure.message))?;
-        let needed = versions
+        let lacking = synced.map_err(|failure| waits(&failure.message))?;
+        let needed = lacking
+            .refused
             .iter()
             .find(|((subject, _), _)| may_be_used_in(subject, topic));
         needed.map_or(Ok(()), |(_, why)| Err(waits(why)))
@@ -128,7 +141,10 @@ impl Mirrors {
 
     async fn inventory(&self) -> Result<Inventory, Failure> {
         fold_pages(Inventory::default(), |mut here, page_token| async move {
-            let request = v1::ExportSchemasRequest { page_token };
+            let request = v1::ExportSchemasRequest {
+                page_token,
+                skip_denied: false,
+            };
             let page = Box::pin(self.schemas.export(request, &node_context())).await?;
             for (key, version, schema) in page.entries.iter().filter_map(parts) {
                 here.versions.insert(key, version.clone());
@@ -201,19 +217,32 @@ impl Mirrors {
 }
 
 impl Round<'_> {
-    pub async fn follow_schemas(&self) -> Result<(), Failure> {
+    /// Replaces `omissions` if the source answers.
+    pub async fn follow_schemas(&self, omissions: &mut Vec<String>) -> Result<(), Failure> {
         if !self.following.spec.schemas {
             return Ok(());
         }
-        let versions = self.sync_registry().await?;
-        versions
-            .values()
-            .next()
-            .map_or(Ok(()), |why| Err(refused(why)))
+        let lacking = self.sync_registry().await?;
+        omissions.clear();
+        if let count @ 1.. = lacking.withheld_topic_subjects {
+            omissions.push(format!(
+                "{SUBJECTS_OMITTED}{count} subject(s) of topics that the link's user may not read"
+            ));
+        }
+        match (
+            lacking.refused.values().next(),
+            lacking.withheld_other_subjects,
+        ) {
+            (Some(why), _) => Err(refused(why)),
+            (None, 0) => Ok(()),
+            (None, count) => Err(refused(format!(
+                "an ACL denies the link's user {count} subject(s) that any topic may use, whose records can't be decoded here; the others are followed"
+            ))),
+        }
     }
 
     /// The outcome of a sync that began after this call. A cancelled sync leaves none, so the next caller runs its own.
-    async fn sync_registry(&self) -> Result<Arc<Refused>, Failure> {
+    async fn sync_registry(&self) -> Result<Arc<Lacking>, Failure> {
         let syncs = &self.mirrors.registry_syncs;
         let too_early = syncs.begun.load(Ordering::SeqCst);
         let mut last = syncs.last.lock().await;
@@ -230,7 +259,7 @@ impl Round<'_> {
         }
         last.failure
             .clone()
-            .map_or(Ok(Arc::clone(&last.refused)), Err)
+            .map_or(Ok(Arc::clone(&last.lacking)), Err)
     }
 
     async fn sync_if_changed(&self, last: &mut LastSync) -> Result<(), Failure> {
@@ -249,13 +278,13 @@ impl Round<'_> {
         let probes = [source, here];
         let compared = last.compared.as_ref();
         if compared.is_none_or(|(known, at)| *known != probes || at.elapsed() >= max_age) {
-            last.refused = Arc::new(Box::pin(self.copy_registry(client, &mut last.next_id)).await?);
+            last.lacking = Arc::new(Box::pin(self.copy_registry(client, &mut last.next_id)).await?);
             last.compared = Some((probes, Instant::now()));
         }
         Ok(())
     }
 
-    async fn copy_registry(&self, client: &Client, next_id: &mut u32) -> Result<Refused, Failure> {
+    async fn copy_registry(&self, client: &Client, next_id: &mut u32) -> Result<Lacking, Failure> {
         let here = &self.mirrors.inventory().await?;
         if !here
             .configs
@@ -296,7 +325,11 @@ impl Round<'_> {
         }
         self.copy_levels(&last.configs, &here.configs, &shared)
             .await?;
-        Ok(refused)
+        Ok(Lacking {
+            refused,
+            withheld_topic_subjects: last.withheld_topic_subjects,
+            withheld_other_subjects: last.withheld_other_subjects,
+        })
     }
 
     /// Returns why the version is refused. One that refers to a refused version is too, since that may be another schema here.

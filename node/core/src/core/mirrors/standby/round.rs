@@ -1,6 +1,6 @@
 //! One sync of all that a link follows.
 
-use super::{imprint_client, scope::Scope};
+use super::{imprint_client, registry::SUBJECTS_OMITTED, scope::Scope};
 use crate::{
     access::Principal,
     controller::{
@@ -21,7 +21,7 @@ use crate::{
     request::context::{CallContext, Caller, Identity},
     support::btree,
 };
-use imprint_mirror::{GroupQuery, SourceError};
+use imprint_mirror::{GroupQuery, SourceError, permitted_checkpoint};
 use imprint_proto::v1;
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -142,24 +142,29 @@ impl<'a> Round<'a> {
 
     /// Stores the outcome, and returns the problems. A part that fails stops no other.
     pub async fn run(&self) -> Result<Vec<String>, Failure> {
+        // A part whose source does not answer keeps its omissions.
+        let known = self.following.omissions.iter().cloned();
+        let (mut of_schemas, omissions) =
+            known.partition(|line| line.starts_with(SUBJECTS_OMITTED));
         let mut note = NoteFollowed {
             link_id: self.link_id,
             spec: self.following.spec.clone(),
             at_us: self.mirrors.clock.now_micros(),
-            omissions: self.following.omissions.clone(),
+            omissions,
             problems: Vec::new(),
         };
         let results = match self.check_owner() {
             Ok(()) => {
                 let (mut results, schemas) = tokio::join!(
                     Box::pin(self.follow_checkpoint(&mut note.omissions)),
-                    Box::pin(self.follow_schemas())
+                    Box::pin(self.follow_schemas(&mut of_schemas))
                 );
                 results.push(("schemas", schemas));
                 results
             }
             refusal => vec![("the source's changes", refusal)],
         };
+        note.omissions.append(&mut of_schemas);
         for (part, result) in results {
             match result {
                 Ok(()) => {}
@@ -193,7 +198,9 @@ impl<'a> Round<'a> {
             results.push(("users and rights", followed.await));
         }
         if spec.queues {
-            let followed = self.follow_queues(checkpoint.group_configs, &scope, &mut of_queues);
+            let withheld = checkpoint.withheld.unwrap_or_default().group_configs;
+            let followed =
+                self.follow_queues(checkpoint.group_configs, withheld, &scope, &mut of_queues);
             results.push(("queue settings", followed.await));
         }
         *omissions = first_omissions(of_users)
@@ -208,8 +215,7 @@ impl<'a> Round<'a> {
             true => Scope::Cluster,
             false => self.link_scope(&client).await?,
         };
-        let checkpoint =
-            ask_source(imprint_client(&client)?.backups().partial_checkpoint()).await?;
+        let checkpoint = ask_source(permitted_checkpoint(imprint_client(&client)?)).await?;
         check_cluster(self.link, &checkpoint.cluster_id)?;
         Ok((checkpoint, scope))
     }

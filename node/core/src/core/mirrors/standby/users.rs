@@ -4,7 +4,7 @@ use super::{round::Round, scope::Scope};
 use crate::{
     access::{
         Resource, Right,
-        bindings::{self, Binding},
+        bindings::{self, Binding, WILDCARD},
         rights::{self, AclRecord},
         users::{TokenRecord, UserRecord, Users, check_user},
     },
@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const MAX_NARROWED: usize = 100_000;
 
 /// What the link should have brought.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Wanted {
     users: BTreeMap<String, UserRecord>,
     tokens: BTreeMap<String, TokenRecord>,
@@ -54,9 +54,9 @@ impl Narrower<'_> {
             [] => self
                 .omissions
                 .push(format!("{text}, which is not among the link's resources")),
-            _ => self
-                .omissions
-                .push(format!("{text}, beyond the link's resources")),
+            _ => self.omissions.push(format!(
+                "{text}, beyond the link's resources; within them it applies"
+            )),
         }
         narrowed
     }
@@ -80,11 +80,15 @@ impl Round<'_> {
         let known = &self.following.bindings;
         let change = self.checked_change(&wanted).or_else(|_| {
             // The denials of followed users cannot apply to the owner.
+            let each = wanted.denials_for_each_user(known);
             let is_followed = |name: &str| wanted.users.contains_key(name);
             wanted
                 .bindings
                 .retain(|one| known.contains(one) || one.user().is_some_and(is_followed));
-            self.checked_change(&wanted)
+            let mut with_each = wanted.clone();
+            with_each.bindings.extend(each);
+            self.checked_change(&with_each)
+                .or_else(|_| self.checked_change(&wanted))
         });
         let change = change.or_else(|_| {
             wanted.bindings.retain(|one| known.contains(one));
@@ -281,6 +285,21 @@ impl Round<'_> {
 }
 
 impl Wanted {
+    /// Each new denial of everyone, as a denial of each followed user.
+    fn denials_for_each_user(&self, known: &BTreeSet<Binding>) -> Vec<Binding> {
+        let of_all = self
+            .bindings
+            .difference(known)
+            .filter(|one| one.deny && one.user() == Some(WILDCARD));
+        let each = of_all.flat_map(|one| {
+            self.users.keys().map(|user| Binding {
+                principal: user.clone(),
+                ..one.clone()
+            })
+        });
+        each.take(MAX_NARROWED).collect()
+    }
+
     /// Denials go first, so that [`MAX_NARROWED`] keeps no right whose denial it drops.
     fn add_bindings(
         &mut self,

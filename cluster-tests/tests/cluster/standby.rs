@@ -1,5 +1,6 @@
 //! A link that follows schemas, users, rights and queue settings.
 
+mod denials;
 mod fail_back;
 
 use imprint_cluster_tests::cluster::{Cluster, tls::TlsUse};
@@ -409,6 +410,7 @@ async fn a_link_needs_its_owners_rights_and_revokes_even_when_it_cannot_grant() 
     )
     .await;
     wait_says(&standby, "cluster health", "would lock out").await;
+    says(&standby, "acl bindings --permission deny", 0, "User:app");
     says(&standby, "mirror promote a", 1, "would lock out");
 
     ok(&standby, "acl revoke ops admin --cluster");

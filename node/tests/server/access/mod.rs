@@ -7,6 +7,7 @@ mod console;
 mod dead_letters;
 mod every_api;
 mod every_method;
+mod exports;
 mod exposure;
 mod kafka;
 mod kafka_users;

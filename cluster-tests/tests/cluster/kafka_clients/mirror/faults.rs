@@ -246,5 +246,32 @@ async fn a_secured_source_takes_each_login_names_missing_rights_and_hands_over_i
     );
     ok(&cluster, &format!("mirror access import {file}"));
     says(&cluster, "acl bindings --permission deny", 0, "User:intern");
+    deny_one_topic(&cluster, &source).await;
     assert!((1..=3).all(|id| !cluster.log_of(id).contains("s3cret")));
+}
+
+/// Kafka lists a hidden topic no more than a deleted one, but only the deleted one halts.
+async fn deny_one_topic(cluster: &Cluster, source: &str) {
+    let topics = ["d.open", "d.unread", "d.hidden", "d.deleted"];
+    let create = topics.map(|topic| format!("create {topic} 1 1")).join("; ");
+    steps(source, &create).await;
+    ok(
+        cluster,
+        "mirror create denied --source plain --topics d.* --allow-open",
+    );
+    wait_state(cluster, &topics, "mirroring").await;
+    let changes = "deny User:plain read topic d.unread; deny User:plain all topic d.hidden; \
+                   write d.open 5; write d.unread 5; commit worker d.open 4; delete d.deleted";
+    steps(source, changes).await;
+    wait_state(cluster, &["d.deleted"], "halted").await;
+    assert_eq!(ok(cluster, "consume d.open -n 5").lines().count(), 5);
+    assert_eq!(ok(cluster, "consume d.unread -e"), "");
+    assert_eq!(mirrors(cluster)["d.hidden"]["state"], "mirroring");
+    for right in [
+        "Read on topic \"d.unread\"",
+        "Describe on topic \"d.hidden\"",
+    ] {
+        says(cluster, "mirror status denied", 0, right);
+    }
+    assert!(!ok(cluster, "group list").contains("worker"));
 }

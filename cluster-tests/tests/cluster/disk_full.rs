@@ -6,6 +6,7 @@
 mod compaction;
 mod deleting;
 mod moves;
+mod promoted;
 mod shortages;
 
 use std::fs::File;

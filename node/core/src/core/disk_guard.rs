@@ -14,7 +14,7 @@ use crate::{
 use imprint_proto::{ids::NodeId, v1};
 use imprint_raft::disk::SpaceLevel;
 use parking_lot::Mutex;
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// Somebody has to make room first: asking more often helps nobody.
@@ -51,6 +51,29 @@ impl DiskGuard {
             }
         }
         judge(board.own().level, &levels)
+    }
+
+    /// The nodes that are up, and below their soft floor.
+    pub(crate) fn short_nodes(&self) -> BTreeSet<NodeId> {
+        let (own, state) = (self.node.node_id(), self.node.controller());
+        let is_short = |node: &NodeId| self.room.of(own, *node).level != SpaceLevel::Enough;
+        let short = state.nodes.keys().copied().filter(is_short);
+        short.filter(|node| self.node.is_alive(*node)).collect()
+    }
+
+    /// Those of them whose disks are why a partition's writes are refused.
+    pub(crate) fn blocking_nodes(&self) -> BTreeSet<NodeId> {
+        let (state, mut refused) = (self.node.controller(), BTreeSet::new());
+        for (topic, partition) in state.partitions() {
+            let nodes = Vec::from_iter(state.origin_nodes(partition).into_iter().map(NodeId));
+            if !topic.is_internal()
+                && self.judge_room(&nodes) == Verdict::Refuse
+                && self.node.reaches_majority_of(&state, partition)
+            {
+                refused.extend(nodes);
+            }
+        }
+        &self.short_nodes() & &refused
     }
 
     /// Refuses a write to a partition of whose replicas too few have room. Any node may say so: where disks are full to the last

@@ -55,6 +55,8 @@ impl Work {
 pub(crate) struct Board {
     /// Why the last attempt failed, until one succeeds. Work for the whole cluster has the controller's id.
     failures: Mutex<BTreeMap<(GroupId, Work), String>>,
+    /// Why promoted mirrors keep more than their limits on a low disk, as of the last look.
+    pub excess: Mutex<Vec<String>>,
 }
 
 impl Board {

@@ -7,6 +7,7 @@ use super::{
     mirrors::{MirrorReport, SealedEnd},
     operations::{LeaderTransfer, activity::NodeActivity, survey::NodeReport, tracker::SyncReport},
     queues::calls::{CoordinatorReply, QueueCall},
+    readers::{ReadersQuery, ReadersReply},
     transactions::{AbortProducer, AbortProducerReply, calls::TransactionCall},
     verifier::{Verified, VerifyTransaction},
 };

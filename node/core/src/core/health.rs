@@ -220,6 +220,7 @@ impl Health {
                 self.node.node_id()
             ));
         }
+        problems.extend(self.node.duties.excess.lock().iter().cloned());
         problems.extend(self.tiering_problem());
         problems.extend(self.compaction_problem());
         problems.extend(self.compression_problem());

@@ -34,6 +34,7 @@ pub mod operations;
 mod produce;
 pub mod queues;
 mod reach;
+pub mod readers;
 mod released;
 pub mod replicated;
 mod routing;
@@ -153,6 +154,7 @@ pub struct Core {
     #[doc(hidden)]
     pub health: Arc<Health>,
     pub(crate) disks: Arc<DiskGuard>,
+    pub(crate) readers: readers::Readers,
     #[doc(hidden)]
     pub coordinator: Arc<Coordinator>,
     #[doc(hidden)]
@@ -215,6 +217,7 @@ impl Core {
             membership: membership::Membership::new(&node, &router, &control),
             users: access::UserAdmin::new(&base),
             logins: access::Logins::new(&base),
+            readers: readers::Readers::new(&base),
             fetch,
             admin: Admin::new(&base, &retention, &compaction),
             coordinator,

@@ -7,6 +7,7 @@ pub mod collect;
 mod compaction;
 mod compression;
 pub mod disk_monitor;
+mod excess;
 mod leadership;
 mod membership;
 mod patrol;

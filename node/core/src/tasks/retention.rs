@@ -1,5 +1,6 @@
 //! The retention loop: applies [`crate::retention`] to every partition that this node leads.
 
+use super::excess;
 use crate::{
     backend::{ProposeError, Replica},
     config::keys,
@@ -72,6 +73,7 @@ async fn lead(core: &Core, every: Duration) {
     let mut stopping = core.stopping();
     let mut seen = Arc::clone(&states.borrow_and_update());
     let mut next = Instant::now();
+    let mut excess = excess::Rounds::default();
     loop {
         let changed = tokio::select! {
             biased;
@@ -98,6 +100,7 @@ async fn lead(core: &Core, every: Duration) {
                 next = Instant::now() + every;
             }
         }
+        Box::pin(excess.run_if_due(core)).await;
     }
 }
 

@@ -111,6 +111,8 @@ macro_rules! with_forwarded_calls {
                     { Box::pin(core.mirrors.promote(r, context)).await?, rights request }
                 KafkaCounts = 114, kafka_counts(envelope KafkaCountQuery => envelope KafkaCounts)
                     { core.retention.kafka_counts(&r), rights none }
+                Readers = 116, readers(envelope ReadersQuery => envelope ReadersReply)
+                    { Box::pin(core.readers.serve(&r, context)).await?, rights none }
                 ListSubjects = 120, list_subjects(proto v1::ListSubjectsRequest => proto v1::ListSubjectsResponse)
                     { Box::pin(core.schemas.list(r, context)).await?, rights request }
                 GetSchema = 121, get_schema(proto v1::GetSchemaRequest => proto v1::GetSchemaResponse)

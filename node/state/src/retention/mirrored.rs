@@ -7,6 +7,8 @@
 //! * the last copied records do not count, up to the largest segment that the source may have written under earlier configs;
 //! * in a compacted topic none of them count, since the source may have removed any;
 //! * records from Kafka age from the promotion.
+//!
+//! What these rules spare is the topic's *excess*. It may go when disks run low: see [`RetentionState::excess_end`].
 
 #[doc(hidden)]
 pub use super::kafka_bytes::{KafkaCount, KafkaCountQuery, KafkaCountRecord, KafkaCounts};
@@ -20,9 +22,9 @@ use crate::{
         settings::{RETENTION_IN_KAFKA_BYTES, TopicSettings},
     },
 };
-use imprint_proto::ids::GroupId;
+use imprint_proto::{ids::GroupId, kafka::max_timestamp};
 use imprint_raft::planted::Bug;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 use tokio::time::Instant;
 
 /// Kafka's limit.
@@ -72,6 +74,11 @@ impl SourceRules {
             }
         }
         rules
+    }
+
+    /// Whether the partition may keep more than its limits say.
+    pub fn spares_records(&self) -> bool {
+        self.copied_end > 0
     }
 
     /// Whether the size limit needs Kafka's bytes, now or once it is reached.
@@ -175,10 +182,7 @@ impl RetentionState {
                     .filter(|age_us| is_expired(rules.ages_from_us, *age_us, now)),
             };
             let sizes = rules.counted(&replica.segments(), |segment| {
-                match rules.counts_kafka_bytes {
-                    true => self.kafka_bytes.bytes(rules.log(group, replica), segment),
-                    false => segment.bytes,
-                }
+                self.size_of(segment, rules, rules.log(group, replica))
             });
             let size_of =
                 |segment: SegmentSummary| sizes.get(&segment.base_offset).copied().unwrap_or(0);
@@ -189,6 +193,99 @@ impl RetentionState {
         }
         Ok(decision)
     }
+
+    /// The records below this offset exceed the topic's limits, if nothing is spared for the source's sake. Needs no bucket.
+    #[doc(hidden)]
+    pub async fn excess_end(
+        &self,
+        group: GroupId,
+        replica: &dyn Replica,
+        (retention, rules): (Retention, SourceRules),
+        now: Now,
+    ) -> Result<u64, ReadError> {
+        let log = rules.log(group, replica);
+        let size_of = |segment| self.size_of(&segment, rules, log);
+        let decision = self.look_with(group, replica, (retention, size_of), now);
+        let end = decision.await?.trim_upto.unwrap_or(0);
+        Ok(match retention.age_us.filter(|_| rules.ages_from_us > 0) {
+            Some(age_us) => {
+                let has_expired = |time_us| is_expired(time_us, age_us, now);
+                self.expired_copies_end(log, end, has_expired).await
+            }
+            None => end,
+        })
+    }
+
+    fn size_of(&self, segment: &SegmentSummary, rules: SourceRules, log: CountedLog<'_>) -> u64 {
+        match rules.counts_kafka_bytes {
+            true => self.kafka_bytes.bytes(log, segment),
+            false => segment.bytes,
+        }
+    }
+
+    /// The end of the copied segments after `from` that Kafka would delete: by their records' own timestamps, which may be far
+    /// older than their arrival here. It stops at a segment that has none, or whose index can't be read from this disk.
+    async fn expired_copies_end(
+        &self,
+        log: CountedLog<'_>,
+        from: u64,
+        has_expired: impl Fn(u64) -> bool,
+    ) -> u64 {
+        let (replica, epoch) = (log.replica, log.replica.epoch());
+        let from = from.max(replica.offsets().start);
+        let known = self.expired_copies.lock().get(&log.group).cloned();
+        let still_holds = |run: &ExpiredRun| {
+            run.epoch == epoch && run.offsets.contains(&from) && has_expired(run.newest_us)
+        };
+        let mut run = known.filter(still_holds).unwrap_or(ExpiredRun {
+            epoch,
+            offsets: from..from,
+            newest_us: 0,
+        });
+        for segment in replica.segments() {
+            let rest = run.offsets.end..segment.end_offset;
+            if rest.is_empty() {
+                continue;
+            }
+            if rest.end > log.copied_end || rest.start < replica.local_start() {
+                break;
+            }
+            let newest_us = newest_record_us(replica, rest).await;
+            let Some(newest_us) = newest_us.filter(|time_us| has_expired(*time_us)) else {
+                break;
+            };
+            (run.offsets.end, run.newest_us) = (segment.end_offset, run.newest_us.max(newest_us));
+        }
+        let end = run.offsets.end;
+        self.expired_copies.lock().insert(log.group, run);
+        end
+    }
+}
+
+/// Consecutive copied segments whose records had all expired by their own timestamps.
+#[derive(Clone)]
+pub(super) struct ExpiredRun {
+    epoch: u64,
+    offsets: Range<u64>,
+    newest_us: u64,
+}
+
+/// The highest timestamp of the records in a part of one segment; `None` if it is unknown, or none has any.
+async fn newest_record_us(replica: &dyn Replica, mut offsets: Range<u64>) -> Option<u64> {
+    let mut newest_ms = 0;
+    while !offsets.is_empty() {
+        // A step reads at most one block of the index.
+        let step = replica.step_by_record_time(offsets.clone(), None, u64::MAX);
+        let step = step.await?;
+        newest_ms = newest_ms.max(step.skipped_max_ms.unwrap_or(0));
+        let mut next = step.skipped_to;
+        for batch in &step.block.batches {
+            newest_ms = newest_ms.max(max_timestamp(batch).ok()?);
+            next = batch.next_offset();
+        }
+        offsets.start = Some(next).filter(|next| *next > offsets.start)?;
+    }
+    (newest_ms > 0).then(|| newest_ms.cast_unsigned().saturating_mul(1000))
 }
 
 impl Decision {

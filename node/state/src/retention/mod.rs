@@ -60,6 +60,8 @@ pub struct RetentionState {
     /// and each check would read them all. In another epoch, these offsets may hold other batches.
     /// One entry for each partition led here at some time.
     expired: Mutex<HashMap<GroupId, (u64, u64, u64)>>,
+    /// The same for a promoted mirror on a low disk, by its records' own timestamps.
+    expired_copies: Mutex<HashMap<GroupId, mirrored::ExpiredRun>>,
     kafka_bytes: kafka_bytes::Counts,
 }
 
@@ -73,6 +75,7 @@ impl RetentionState {
     pub fn forget(&self, group: GroupId) {
         self.active.lock().remove(&group);
         self.expired.lock().remove(&group);
+        self.expired_copies.lock().remove(&group);
         self.kafka_bytes.forget(group);
     }
 
@@ -80,6 +83,7 @@ impl RetentionState {
     pub fn retain(&self, keep: impl Fn(GroupId) -> bool) {
         self.active.lock().retain(|group, _| keep(*group));
         self.expired.lock().retain(|group, _| keep(*group));
+        self.expired_copies.lock().retain(|group, _| keep(*group));
         self.kafka_bytes.retain(keep);
     }
 

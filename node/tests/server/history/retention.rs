@@ -196,3 +196,73 @@ async fn kafkas_bytes_are_counted_once_for_all_replicas_and_starts() {
     );
     cluster.stop(&followers).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copies_from_kafka_exceed_a_time_limit_by_their_own_timestamps() {
+    use imprint_node_state::controller::mirrors::{MirrorPartition, MirrorRecord};
+    use imprint_node_state::retention::{Now, Retention, RetentionState, mirrored::SourceRules};
+    use imprint_proto::batch::{BatchBuilder, Message};
+    use imprint_raft::seams::{Clock, SystemClock};
+    const DAY_US: u64 = 86_400_000_000;
+
+    let (mut cluster, now_us) = (Cluster::new().await, SystemClock.now_micros());
+    // Two to a segment.
+    for age_days in [9, 8, 7, 7, 7, 3, 9, 9, 9, 9, 9, 9, 0] {
+        let mut batch = BatchBuilder::new(Default::default());
+        let message = Message {
+            id: 1,
+            origin_timestamp_us: now_us - age_days * DAY_US,
+            payload: &[0; 33_000],
+            headers: &[],
+        };
+        batch.push(message).unwrap();
+        let batch = batch.build().unwrap();
+        let sent = cluster.client.send("t", 0, &batch, Default::default());
+        sent.await.unwrap();
+    }
+    let partition = cluster.partition().await;
+    let group = imprint_proto::ids::GroupId(partition.partition_id);
+    let core = Arc::clone(cluster.nodes[&partition.leader_node].core());
+    let replica = core.node.replica(group).unwrap();
+    let ends = Vec::from_iter(replica.segments().iter().map(|one| one.end_offset));
+    assert_eq!(ends, [2, 4, 6, 8, 10, 12, 13]);
+    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
+    replica.trim(1, deadline).await.unwrap();
+
+    let (mut controller, state) = ((*core.node.controller()).clone(), RetentionState::default());
+    let topic = Arc::clone(&controller.topics["t"]);
+    // Each look follows one that has found more, or less.
+    for (source_id, days, end) in [
+        ("kafka", 5, 4),
+        ("kafka", 2, 10),
+        ("kafka", 5, 4),
+        ("kafka", 10, 1),
+        ("17", 2, 0),
+    ] {
+        let mirror = MirrorRecord {
+            topic_id: topic.topic_id,
+            source_id: source_id.into(),
+            partitions: vec![MirrorPartition {
+                promoted_end: 11,
+                ..Default::default()
+            }],
+            promoted_us: Some(now_us),
+            ..Default::default()
+        };
+        let mirrors = Arc::make_mut(&mut controller.sections.mirrors);
+        mirrors.topics.insert("t".into(), mirror);
+        let rules = SourceRules::of(&controller, (&topic, 0), replica.as_ref());
+        let retention = Retention {
+            bytes: None,
+            age_us: Some(days * DAY_US),
+        };
+        let now = Now {
+            us: now_us,
+            watched_us: u64::MAX,
+        };
+        let found = state.excess_end(group, replica.as_ref(), (retention, rules), now);
+        assert_eq!(found.await.unwrap(), end, "{source_id} {days}");
+    }
+    drop((replica, core));
+    cluster.stop(&NODES).await;
+}

@@ -1,0 +1,109 @@
+//! A promoted mirror keeps more than its limits say, but not at the price of all writes.
+
+use std::ops::Range;
+
+use imprint_cluster_tests::cluster::Cluster;
+use imprint_cluster_tests::load::batch_of;
+use imprint_cluster_tests::tamper::noise;
+use imprint_corpus::eventually;
+
+use super::{Mounts, deleting::fill_with};
+use crate::mirror::{QUICK, ok, wait_says, wait_state};
+
+const RECORD_BYTES: usize = 256 << 10;
+const LIMIT_BYTES: u64 = 10 << 20;
+
+async fn write(cluster: &Cluster, topic: &str) -> bool {
+    let (client, batch) = (cluster.client(), batch_of(&noise(RECORD_BYTES)));
+    let sent = client.send(topic, 0, &batch, Default::default()).await;
+    sent.is_ok()
+}
+
+/// The offsets and the size of the topic `full`.
+async fn log(cluster: &Cluster) -> (Range<u64>, u64) {
+    let partitions = cluster.client().admin().describe_partitions("full").await;
+    let partition = &partitions.unwrap()[0];
+    (
+        partition.start_offset..partition.end_offset,
+        partition.bytes,
+    )
+}
+
+/// A node with a large disk, and three with about 18 MiB for messages.
+async fn clusters() -> (Cluster, Cluster, Mounts) {
+    let mut source = Cluster::prepare_growing(1, 0).await;
+    source.start_all().await;
+    let (mut small, mut mounts) = (Cluster::prepare().await, Mounts::default());
+    for node in &small.nodes {
+        mounts.add(&node.data_dir).expect("root may mount a tmpfs");
+    }
+    small.bypass_links();
+    small.set(&[
+        ("IMPRINT_STORAGE_WAL_BYTES", "1MiB"),
+        ("IMPRINT_STORAGE_DISK_SOFT_FLOOR", "44MiB"),
+        QUICK,
+    ]);
+    small.start_all().await;
+    (source, small, mounts)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn a_promoted_topic_that_fills_the_disks_gives_up_what_its_readers_have_read() {
+    let _pair = Cluster::lock_pair();
+    let (source, small, _mounts) = clusters().await;
+    let limit = LIMIT_BYTES.to_string();
+    let settings = [("retention_bytes", &*limit), ("segment_bytes", "512KiB")];
+    source.create_topic("full", &settings).await;
+    for _ in 0..LIMIT_BYTES / RECORD_BYTES as u64 {
+        assert!(write(&source, "full").await);
+    }
+    ok(&source, "consume full -g billing -n 4");
+    ok(&source, "group configure workers --from start");
+    ok(&source, "consume full --queue workers -n 1");
+    let link = format!(
+        "mirror create main --imprint {} --topics full",
+        source.servers()[0]
+    );
+    let dry_run = small.imprint(&Vec::from_iter(link.split(' ').chain(["--dry-run"])));
+    ok(&small, &link);
+    wait_state(&small, &["full"], "mirroring").await;
+    ok(&small, "mirror promote full");
+    small.create_topic("other", &[]).await;
+
+    fill_with(&small, "full").await;
+    let (filled, _) = log(&small).await;
+    let read = |flags: &str| {
+        let lines = ok(&small, &format!("consume full {flags} -e -o json"));
+        lines.lines().count() as u64
+    };
+    wait_says(&small, "cluster health", r#"queue "workers" (at offset 1)"#).await;
+    assert_eq!(log(&small).await.0, 0..filled.end);
+    assert_eq!(read("--queue workers"), filled.end - 1);
+    eventually!(
+        "what both have read is deleted",
+        log(&small).await.0.start > 0
+    )
+    .await;
+    wait_says(
+        &small,
+        "cluster health",
+        r#"by group "billing" (at offset 4);"#,
+    )
+    .await;
+    assert_eq!(read("-g billing"), filled.end - 4);
+
+    eventually!("writes resume", write(&small, "other").await).await;
+    assert!(log(&small).await.1 >= LIMIT_BYTES);
+    assert!((1..=3).any(|node| {
+        small
+            .log_of(node)
+            .contains("beyond the topic's retention limits")
+    }));
+    let [plan, warning] = [dry_run.stdout, dry_run.stderr].map(|it| String::from_utf8(it).unwrap());
+    assert!(plan.contains("a reader without a group"), "{plan}");
+    assert!(
+        warning.contains("the copy fits, but its peak"),
+        "{plan}{warning}"
+    );
+}

@@ -62,6 +62,8 @@ impl Mirrors {
         promote(PromoteMirrorsRequest) -> PromoteMirrorsResponse;
         /// Makes mirrors writable without asking the source.
         fail_over(FailOverMirrorsRequest) -> FailOverMirrorsResponse;
+        /// What a move or a promotion would find now.
+        preview_switch(PreviewSwitchRequest) -> PreviewSwitchResponse;
         /// The source's ACL bindings and users.
         export_access(ExportLinkAccessRequest) -> ExportLinkAccessResponse;
         /// Adds an exported user, unless the name is taken.

@@ -7,6 +7,7 @@ use imprint_proto::v1;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
+    time::Duration,
 };
 
 /// Why a call to a source failed. The message may contain the source's own text.
@@ -35,6 +36,11 @@ pub trait Source: Send + Sync {
     async fn survey(&self, wanted: Wanted<'_>) -> Result<Survey, SourceError>;
     /// Those of these topics that the link's user may not describe. The source does not tell whether they exist.
     async fn hidden(&self, topics: &[&str]) -> Result<BTreeSet<String>, SourceError>;
+    /// Where the leaders' logs of these topics end, as far as they tell in time. Empty for a source that acknowledges only what it
+    /// shows, as Imprint does.
+    async fn log_ends(&self, _topics: &[&str], _within: Duration) -> LogEnds {
+        LogEnds::new()
+    }
     fn reader(&self, partition: SourcePartition) -> Box<dyn Reader>;
     async fn groups(&self, query: GroupQuery<'_>) -> Result<Vec<SourceGroup>, SourceError>;
     /// By partition, the first offset of that time or later; at least the high watermark if there is none.
@@ -145,6 +151,17 @@ pub struct SourceTopic {
     pub epoch: u32,
     /// `None` if the configs can't be read.
     pub configs: Option<Configs>,
+}
+
+/// By topic and partition; `None` or missing where no leader told it.
+pub type LogEnds = BTreeMap<String, Vec<Option<LogEnd>>>;
+
+/// The end of a leader's log, which may lie above the high watermark.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogEnd {
+    pub offset: u64,
+    pub replicas: usize,
+    pub in_sync: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

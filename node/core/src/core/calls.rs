@@ -212,6 +212,7 @@ macro_rules! with_calls {
                 move_group(MoveGroupRequest) -> MoveGroupResponse { mirrors.move_group, needs OWNER, audit whole(r), waits LONG }
                 promote_mirrors(PromoteMirrorsRequest) -> PromoteMirrorsResponse { mirrors.promote, needs OWNER, audit whole(r), waits LONG }
                 fail_over_mirrors(FailOverMirrorsRequest) -> FailOverMirrorsResponse { mirrors.fail_over, needs OWNER, audit whole(r), waits LONG }
+                preview_switch(PreviewSwitchRequest) -> PreviewSwitchResponse { mirrors.preview_switch, needs OWNER, waits LONG }
                 export_link_access(ExportLinkAccessRequest) -> ExportLinkAccessResponse
                     { mirrors.export_access, needs OWNER, audit whole(r), waits LONG }
                 import_user(ImportUserRequest) -> ImportUserResponse

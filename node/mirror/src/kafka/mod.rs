@@ -5,6 +5,7 @@ mod common_name;
 mod connection;
 mod fetch;
 mod groups;
+mod log_ends;
 mod oauth;
 mod sasl;
 mod survey;
@@ -17,8 +18,8 @@ pub use oauth::{ClientCredentials, Token, TokenFetcher, TokenSource};
 pub(crate) use sasl::{Login, Mechanism, Sasl};
 
 use crate::source::{
-    Access, GroupQuery, OpenTransaction, Reader, Source, SourceError, SourceGroup, SourcePartition,
-    Survey, Wanted,
+    Access, GroupQuery, LogEnds, OpenTransaction, Reader, Source, SourceError, SourceGroup,
+    SourcePartition, Survey, Wanted,
 };
 use async_trait::async_trait;
 use connection::{Connector, Pool, check, failed};
@@ -253,6 +254,10 @@ impl Source for KafkaSource {
 
     async fn hidden(&self, topics: &[&str]) -> Result<BTreeSet<String>, SourceError> {
         survey::hidden(self, topics).await
+    }
+
+    async fn log_ends(&self, topics: &[&str], within: Duration) -> LogEnds {
+        log_ends::log_ends(self, topics, within).await
     }
 
     fn reader(&self, partition: SourcePartition) -> Box<dyn Reader> {

@@ -22,6 +22,8 @@ use tokio::time::{Instant, timeout};
 
 pub(super) const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;
+const CONSUMER: i32 = -1;
+const DEBUGGING_REPLICA: i32 = -2;
 /// The offsets and sizes at a broker that takes longer stay unknown.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(5);
 const TOPICS_PER_REQUEST: usize = 500;
@@ -48,6 +50,22 @@ pub(super) async fn list_offsets(
     partitions: &[(&str, i32, i32)],
     timestamp: i64,
 ) -> Result<BTreeMap<(String, i32), u64>, SourceError> {
+    list_as(pool, CONSUMER, partitions, timestamp).await
+}
+
+pub(super) async fn list_log_ends(
+    pool: &Pool,
+    partitions: &[(&str, i32, i32)],
+) -> Result<BTreeMap<(String, i32), u64>, SourceError> {
+    list_as(pool, DEBUGGING_REPLICA, partitions, LATEST).await
+}
+
+async fn list_as(
+    pool: &Pool,
+    replica_id: i32,
+    partitions: &[(&str, i32, i32)],
+    timestamp: i64,
+) -> Result<BTreeMap<(String, i32), u64>, SourceError> {
     let topics = partitions.chunk_by(|a, b| a.0 == b.0).map(|partitions| {
         let partition = |&(_, index, epoch): &(&str, i32, i32)| {
             ListOffsetsPartition::default()
@@ -60,7 +78,7 @@ pub(super) async fn list_offsets(
             .with_partitions(partitions.iter().map(partition).collect())
     });
     let request = ListOffsetsRequest::default()
-        .with_replica_id((-1).into())
+        .with_replica_id(replica_id.into())
         .with_topics(topics.collect());
     let mut offsets = BTreeMap::new();
     for topic in pool.call(|_| request.clone()).await?.topics {

@@ -169,6 +169,7 @@ pub async fn run(context: &Context, command: MirrorCommand) -> Result<(), CliErr
                     link: link.unwrap_or_default(),
                     group,
                     overwrite,
+                    ignore: Vec::new(),
                 },
             )
             .await

@@ -212,6 +212,7 @@ pub async fn promote(context: &Context, args: PromoteArgs) -> Result<(), CliErro
         abandon_groups: args.abandon_group,
         abandon_topics: args.abandon_topic,
         accept_aborted: args.accept_aborted,
+        ignore: Vec::new(),
     };
     let mut waiting = WaitReporter::new(context);
     let promoted = loop {

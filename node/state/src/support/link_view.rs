@@ -4,6 +4,70 @@ use imprint_proto::v1::{self, link_source::Kind};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
+/// The codes of the findings that `--ignore` overrides.
+pub const IGNORABLE: [&str; 3] = ["halted", "hidden-records", "suspect"];
+
+/// How a finding stops a step, unless the request overrides that.
+pub fn stop_of(finding: &v1::SwitchFinding, step: v1::SwitchStep) -> Option<&v1::SwitchStop> {
+    let mut stops = finding.stops.iter();
+    stops.find(|stop| stop.step() == step && !stop.is_overridden)
+}
+
+/// A finding with its way on, and with the flag that lets `step` go on.
+pub fn sentence(finding: &v1::SwitchFinding, step: Option<v1::SwitchStep>) -> String {
+    let v1::SwitchFinding { text, way_on, .. } = finding;
+    let sentence = match way_on.as_str() {
+        "" => text.clone(),
+        _ if text.contains(": ") => format!("{text}; {way_on}"),
+        _ => format!("{text}: {way_on}"),
+    };
+    let stop = step.and_then(|step| stop_of(finding, step));
+    match stop.filter(|stop| !way_on.contains(&stop.flag)) {
+        None => sentence,
+        Some(stop) if stop.step() == v1::SwitchStep::Failover => {
+            format!("{sentence}; {} fails over anyway", stop.flag)
+        }
+        Some(stop) => format!("{sentence}; {} ignores that", stop.flag),
+    }
+}
+
+/// `SWITCH_STEP_MOVE_GROUP` becomes `move-group`.
+fn word(name: &str) -> String {
+    let word = name.splitn(3, '_').last().unwrap_or_default();
+    word.to_ascii_lowercase().replace('_', "-")
+}
+
+pub fn step_name(step: v1::SwitchStep) -> String {
+    word(step.as_str_name())
+}
+
+/// Null from a node that gives none.
+pub fn verdict_value(verdict: Option<&v1::SwitchVerdict>) -> Value {
+    let finding = |one: &v1::SwitchFinding| {
+        let stops = one.stops.iter().map(|stop| {
+            json!({ "step": step_name(stop.step()), "waits": stop.waits, "flag": stop.flag, "overridden": stop.is_overridden })
+        });
+        json!({
+            "code": one.code,
+            "subject": word(one.subject().as_str_name()),
+            "name": one.name,
+            "topics": one.topics,
+            "effect": word(one.effect().as_str_name()),
+            "text": one.text,
+            "way_on": one.way_on,
+            "stops": Vec::from_iter(stops),
+            "problem": one.is_problem,
+        })
+    };
+    verdict.map_or(Value::Null, |verdict| {
+        json!({
+            "findings": Vec::from_iter(verdict.findings.iter().map(finding)),
+            "omitted": verdict.omitted,
+            "source_age_ms": verdict.source_age_ms,
+        })
+    })
+}
+
 pub fn state_name(state: v1::MirrorState) -> String {
     state
         .as_str_name()
@@ -66,5 +130,6 @@ pub fn value(link: &v1::Link) -> Value {
         "problems": link.problems,
         "following": following,
         "not_followed": link.not_followed,
+        "verdict": verdict_value(link.verdict.as_ref()),
     })
 }

@@ -1,7 +1,8 @@
 //! The state of this node's copiers and link tasks, for status, health and metrics.
 
-use super::transactions::describe;
+use super::{transactions::describe, verdict::Seen};
 use crate::core::LocalNode;
+use bytes::Bytes;
 use imprint_mirror::Fetched;
 use imprint_proto::{envelope, ids::GroupId};
 use parking_lot::Mutex;
@@ -20,6 +21,7 @@ pub struct Board {
     slots: Mutex<BTreeMap<u64, Arc<Slot>>>,
     /// By link, while this node leads the controller.
     pub notes: Mutex<BTreeMap<String, LinkNotes>>,
+    pub(super) seen: Mutex<BTreeMap<String, Seen>>,
 }
 
 /// The state that a partition's copier shares with reports and promotions.
@@ -79,7 +81,7 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub struct LinkNotes: version 1, compat 0 {
+    pub struct LinkNotes: version 2, compat 0 {
         problems: Vec<String>,
         skipped: BTreeMap<String, String>,
         /// By partition id, the source's high watermarks in the last survey.
@@ -87,6 +89,9 @@ envelope! {
         /// By partition id and first offset, the names of the source's lasting transactions.
         #[since(1)]
         transactions: BTreeMap<(u64, u64), String> = BTreeMap::new(),
+        /// The `imprint.v1.SwitchVerdict` of the last look at the source; empty before the first.
+        #[since(2)]
+        seen: Bytes = Bytes::new(),
     }
 }
 
@@ -161,6 +166,11 @@ impl Board {
         work.await
     }
 
+    pub(super) fn retain_links(&self, is_kept: impl Fn(&String) -> bool) {
+        self.notes.lock().retain(|name, _| is_kept(name));
+        self.seen.lock().retain(|name, _| is_kept(name));
+    }
+
     /// A slot stays while it is referenced, so that a partition never has two.
     pub(super) fn drop_unused_slots(&self) {
         self.slots
@@ -202,9 +212,13 @@ impl LocalNode {
             };
             Some((id, progress))
         };
+        let mut links = self.mirrors.notes.lock().clone();
+        for (name, seen) in self.mirrors.seen.lock().iter() {
+            links.entry(name.clone()).or_default().seen = seen.encode();
+        }
         MirrorReport {
             partitions: slots.into_iter().filter_map(progress).collect(),
-            links: self.mirrors.notes.lock().clone(),
+            links,
         }
     }
 }

@@ -3,7 +3,8 @@
 //! ```text
 //! each partition's leader:  copier ─▶ Raft log
 //! the controller's leader:  link_task ─▶ sync, checkpoint      verify ─▶ switch
-//! any node:                 admin, status
+//! any node:                 admin, status, preview, move_group
+//! all of them:              verdict
 //! ```
 
 mod access;
@@ -17,6 +18,7 @@ mod move_group;
 mod old_format;
 mod peak;
 mod plan;
+mod preview;
 mod small_batches;
 mod sources;
 mod standby;
@@ -25,6 +27,7 @@ mod switch;
 mod sync;
 mod transactions;
 mod translate;
+mod verdict;
 mod verify;
 mod walk;
 
@@ -33,6 +36,7 @@ pub use board::{LinkNotes, MirrorReport, Progress};
 pub use switch::SealedEnd;
 
 pub(in crate::core) use checkpoint::StoreMode;
+pub(in crate::core) use verdict::problems;
 
 use super::{
     Base, CONTROLLER,
@@ -242,9 +246,7 @@ impl Mirrors {
         link_tasks.retain(|id, task| links.contains_key(id) && !task.is_finished());
         self.node
             .mirrors
-            .notes
-            .lock()
-            .retain(|name, _| links.values().any(|link| *link == name));
+            .retain_links(|name| links.values().any(|link| *link == name));
         for (id, name) in links {
             let spawn = || {
                 AbortOnDropHandle::new(tokio::spawn(link_task::run(Arc::clone(self), name.clone())))

@@ -2,12 +2,12 @@
 
 use super::{
     Mirrors,
-    move_group::why_behind,
     old_format::read_some,
     peak::Growth,
     small_batches::BatchSizes,
     sources::SourceClient,
     sync::{HIDDEN_TOPICS, OffsetRanges, SkippedTopics, first_offsets, with_deadline},
+    verdict::left_out,
 };
 use crate::{controller::mirrors::LinkRecord, request::context::CallContext, support::btree};
 use futures_util::{FutureExt, StreamExt, stream};
@@ -294,10 +294,11 @@ fn group_obstacle(
             "the offsets of group {:?} can't be read: {problem}; allow Describe on it",
             group.name
         ),
-        None => why_behind(survey, group, |topic, index| {
+        None => left_out(survey, group, |topic, index| {
             let at = topics.binary_search_by_key(&topic, |one| one.name).ok()?;
             Some(topics[at].logs.get(index)?.start)
-        })?,
+        })?
+        .sentence(),
     };
     Some(format!(
         "{why}, or give `imprint mirror promote` --abandon-group"

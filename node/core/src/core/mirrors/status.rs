@@ -1,6 +1,9 @@
 //! The state of links, put together from the controller's records and every node's report.
 
-use super::{MirrorReport, Mirrors, Progress};
+use super::{
+    MirrorReport, Mirrors, Progress,
+    verdict::{Ask, Case, unpromoted},
+};
 use crate::{
     access::{Resource, Right},
     controller::{
@@ -74,8 +77,16 @@ impl Mirrors {
         let wanted = links
             .iter()
             .filter(|(name, _)| request.name.is_empty() || **name == request.name);
-        let mut links =
-            Vec::from_iter(wanted.map(|link| self.describe_link(&state, link, &report)));
+        let (state, report) = (&state, &report);
+        let described = wanted.map(|link| async move {
+            let mirrors = unpromoted(state, link.0);
+            let case = Case::new(Ask::Status, state, (link.0, &mirrors), report);
+            v1::Link {
+                verdict: Some(Box::pin(self.verdict(case, context)).await.to_wire()),
+                ..self.describe_link(state, link, report)
+            }
+        });
+        let mut links = ask_each(Vec::from_iter(described)).await;
         // What is not followed names the source's users and rights.
         if !self
             .node
@@ -154,6 +165,7 @@ impl Mirrors {
                 true => Vec::new(),
                 false => following.unwrap_or(&Following::default()).not_followed(),
             },
+            verdict: None,
         }
     }
 }

@@ -4,19 +4,19 @@
 //! the seal and its copier's proposals are decided. A later leader reads the controller's state before it appends.
 
 use super::{
-    Mirrors,
+    MirrorReport, Mirrors,
     checkpoint::EndOffsets,
     groups::{CopiedGroup, Purpose},
-    move_group::{consumed_topic, why_not_movable},
     names, select, select_of_one_link,
-    sync::{OffsetRanges, Surveyed, digest_of, not_mirrored_yet},
+    sync::OffsetRanges,
+    verdict::{Ask, Case, Look, Verdict},
     verify::{Goal, Request},
 };
 use crate::{
     controller::{
         ControllerState,
         mirrors::{
-            matches_any, refused,
+            matches_any,
             topics::{MirrorName, PromoteMirrors, SealMirrors, state_changed},
         },
     },
@@ -50,6 +50,11 @@ envelope! {
     }
 }
 
+enum Outcome {
+    Promoted(Verdict),
+    Waits(String),
+}
+
 pub(super) fn ends_of(mirrors: &[MirrorName], logs: &[OffsetRanges]) -> EndOffsets {
     let ends = |(name, logs): (&MirrorName, &OffsetRanges)| {
         (
@@ -60,7 +65,7 @@ pub(super) fn ends_of(mirrors: &[MirrorName], logs: &[OffsetRanges]) -> EndOffse
     mirrors.iter().zip(logs).map(ends).collect()
 }
 
-fn first_difference(before: &EndOffsets, after: &EndOffsets) -> Option<(String, usize)> {
+pub(super) fn first_difference(before: &EndOffsets, after: &EndOffsets) -> Option<(String, usize)> {
     before
         .iter()
         .zip(after.values())
@@ -77,10 +82,8 @@ impl Mirrors {
         request: v1::PromoteMirrorsRequest,
         context: &CallContext,
     ) -> Result<v1::PromoteMirrorsResponse, Failure> {
-        let local = async || match self
-            .promote_here(&request, &CallContext::node(context.left()))
-            .await
-        {
+        Ask::Promote(&request).check()?;
+        let local = async || match self.promote_here(&request, context).await {
             Err(failure) if failure.reason == Reason::Stale => Ok(v1::PromoteMirrorsResponse {
                 waiting_for: failure.message,
                 ..Default::default()
@@ -98,32 +101,47 @@ impl Mirrors {
     async fn promote_here(
         self: &Arc<Self>,
         request: &v1::PromoteMirrorsRequest,
-        context: &CallContext,
+        caller: &CallContext,
     ) -> Result<v1::PromoteMirrorsResponse, Failure> {
+        let context = &CallContext::node(caller.left());
         let state = self.fresh_state(context).await?;
         let (link, mirrors) = select_of_one_link(&state, request.mirrors.as_ref())?;
         let topics = names(&select(&state, request.mirrors.as_ref())?);
-        if mirrors.is_empty() {
+        let report = self.gather_reports(context).await;
+        let case = Case::new(Ask::Promote(request), &state, (&link, &mirrors), &report);
+        let (look, found) = match mirrors.is_empty() {
             // Repeating a promotion must also work once the source is switched off.
-            let surveyed = self
-                .survey_mirrors(&link, &[], &context.within(LAST_LOOK))
-                .await;
-            let missing =
-                surveyed.map_or(Ok(None), |now| missing_topic(&state, &link, &now, request))?;
-            return match missing {
-                Some(waiting_for) => self.keep_waiting(mirrors, waiting_for, context).await,
-                None => Ok(v1::PromoteMirrorsResponse {
-                    done: true,
-                    topics,
-                    ..Default::default()
-                }),
-            };
+            true => {
+                let surveyed = self
+                    .survey_mirrors(&link, &[], &context.within(LAST_LOOK))
+                    .await;
+                (surveyed.ok().map(Look::without_log_ends), Vec::new())
+            }
+            false => (
+                None,
+                Box::pin(self.await_transactions(&case, request, context)).await?,
+            ),
+        };
+        let source = look.as_ref().and_then(|look| look.facts(&[]));
+        let verdict = Box::pin(self.verdict(
+            Case {
+                source,
+                found: &found,
+                ..case
+            },
+            caller,
+        ))
+        .await;
+        if let Some(waiting_for) = verdict.ruling()? {
+            return self.keep_waiting(&mirrors, waiting_for, context).await;
         }
-        check_not_halted(&state, &mirrors)?;
-        check_policies_decided(&state, &mirrors)?;
-        let open = self.await_transactions(&state, (&link, &mirrors), request, context);
-        if let Some(waiting_for) = Box::pin(open).await? {
-            return self.keep_waiting(mirrors, waiting_for, context).await;
+        if mirrors.is_empty() {
+            return Ok(v1::PromoteMirrorsResponse {
+                done: true,
+                topics,
+                verdict: Some(verdict.to_wire()),
+                ..Default::default()
+            });
         }
         let verify = Request::new(
             &state,
@@ -150,16 +168,19 @@ impl Mirrors {
             });
         }
         let ends = ends_of(&mirrors, &status.logs);
-        let waiting_for = match is_incomplete {
-            true => Some(response.waiting_for.clone()),
-            false => Box::pin(self.switch(&verify, &ends, request, context)).await?,
+        let outcome = match is_incomplete {
+            true => Outcome::Waits(response.waiting_for.clone()),
+            false => Box::pin(self.switch((&verify, &ends), request, &report, caller)).await?,
         };
-        if let Some(waiting_for) = waiting_for {
-            let waiting = self.keep_waiting(mirrors, waiting_for, context).await?;
-            return Ok(v1::PromoteMirrorsResponse {
-                verification: response.verification,
-                ..waiting
-            });
+        match outcome {
+            Outcome::Promoted(verdict) => response.verdict = Some(verdict.to_wire()),
+            Outcome::Waits(waiting_for) => {
+                let waiting = self.keep_waiting(&mirrors, waiting_for, context).await?;
+                return Ok(v1::PromoteMirrorsResponse {
+                    verification: response.verification,
+                    ..waiting
+                });
+            }
         }
         for (name, logs) in mirrors.iter().zip(&status.logs) {
             let kept = all_partitions(&state.topics[&name.name])
@@ -178,28 +199,30 @@ impl Mirrors {
         })
     }
 
+    async fn unseal(&self, mirrors: &[MirrorName], context: &CallContext) -> Result<(), Failure> {
+        let state = self.node.controller();
+        let is_sealed = |one: &MirrorName| {
+            one.find(&state)
+                .is_ok_and(|mirror| mirror.sealed_by.is_some())
+        };
+        if mirrors.iter().any(is_sealed) {
+            let unseal = SealMirrors {
+                mirrors: mirrors.to_vec(),
+                attempt: None,
+            };
+            self.control.mutate(unseal, context).await?;
+        }
+        Ok(())
+    }
+
     /// Lets the mirrors copy again before the next attempt.
     async fn keep_waiting(
         &self,
-        mirrors: Vec<MirrorName>,
+        mirrors: &[MirrorName],
         waiting_for: String,
         context: &CallContext,
     ) -> Result<v1::PromoteMirrorsResponse, Failure> {
-        let state = self.node.controller();
-        if mirrors.iter().any(|one| {
-            one.find(&state)
-                .is_ok_and(|mirror| mirror.sealed_by.is_some())
-        }) {
-            self.control
-                .mutate(
-                    SealMirrors {
-                        mirrors,
-                        attempt: None,
-                    },
-                    context,
-                )
-                .await?;
-        }
+        self.unseal(mirrors, context).await?;
         tokio::time::sleep(WAIT_PAUSE).await;
         Ok(v1::PromoteMirrorsResponse {
             waiting_for,
@@ -212,70 +235,32 @@ impl Mirrors {
         bounds.map_or(0, |(start, _)| offset.saturating_sub(start))
     }
 
-    /// How the source differs from what was verified up to `ends`.
-    fn source_change(
-        &self,
-        verified: &Request,
-        ends: &EndOffsets,
-        now: &Surveyed,
-    ) -> Option<String> {
-        for (MirrorName { name, .. }, digest) in
-            verified.mirrors.iter().zip(&verified.settings_digests)
-        {
-            let Some(configs) = &now.survey.topics[name].configs else {
-                return Some(format!(
-                    "the source has not told the configs of {name}, which needs DescribeConfigs"
-                ));
-            };
-            if digest_of(&self.translate(configs).settings) != *digest {
-                return Some(format!(
-                    "the source's latest configs of {name} are not copied yet"
-                ));
-            }
-        }
-        let grown = first_difference(ends, &ends_of(&verified.mirrors, &now.logs));
-        let (topic, index) = grown.filter(|_| !Bug::MirrorPromotedEarly.is_planted())?;
-        Some(format!(
-            "{topic}/{index} is still written at the source: stop its producers"
-        ))
-    }
-
-    /// Promotes mirrors that are verified up to `ends`, or returns the reason to wait.
+    /// Promotes mirrors that are verified up to `ends`. The source is judged before the seal, and again after it.
     async fn switch(
         &self,
-        verified: &Request,
-        ends: &EndOffsets,
+        (verified, ends): (&Request, &EndOffsets),
         request: &v1::PromoteMirrorsRequest,
-        context: &CallContext,
-    ) -> Result<Option<String>, Failure> {
-        let Request { link, mirrors, .. } = verified;
+        report: &MirrorReport,
+        caller: &CallContext,
+    ) -> Result<Outcome, Failure> {
+        let (Request { link, mirrors, .. }, context) =
+            (verified, &CallContext::node(caller.left()));
         let Ok(_storing) = tokio::time::timeout(context.left() / 4, self.storing.lock()).await
         else {
-            return Ok(Some("other group offsets are being stored".to_owned()));
+            return Ok(Outcome::Waits(
+                "other group offsets are being stored".to_owned(),
+            ));
         };
         let (state, mode) = (self.fresh_state(context).await?, self.mode(true));
         let groups = self
             .read_groups((link, mirrors), Purpose::Promotion, mode, context)
             .await?;
-        let surveyed = self.survey_mirrors(link, mirrors, context).await?;
+        let case = Case::new(Ask::Promote(request), &state, (link, mirrors), report);
+        let judged = || Box::pin(self.judge_source(case, (verified, ends), &groups, caller));
+        if let Some(waiting_for) = judged().await?.ruling()? {
+            return Ok(Outcome::Waits(waiting_for));
+        }
         let is_wanted = |group: &str| !matches_any(&request.abandon_groups, group);
-        for CopiedGroup { group, .. } in groups.iter().filter(|one| is_wanted(&one.group.name)) {
-            if let Some(topic) = consumed_topic(group, mirrors) {
-                return Err(refused(format!(
-                    "group {:?} still reads topic {topic:?} at the source: move it first, or pass --abandon-group",
-                    group.name
-                )));
-            }
-            if let Some(why) = why_not_movable(&state, &surveyed.survey, group) {
-                return Err(refused(format!("{why}; --abandon-group ignores that")));
-            }
-        }
-        if let waiting_for @ Some(_) = missing_topic(&state, link, &surveyed, request)? {
-            return Ok(waiting_for);
-        }
-        if let waiting_for @ Some(_) = self.source_change(verified, ends, &surveyed) {
-            return Ok(waiting_for);
-        }
         let stored = ask_each(
             groups
                 .iter()
@@ -298,17 +283,48 @@ impl Mirrors {
         if let Some((topic, index)) =
             first_difference(ends, &sealed).filter(|_| !Bug::MirrorPromotedEarly.is_planted())
         {
-            return Ok(Some(format!(
+            return Ok(Outcome::Waits(format!(
                 "{topic}/{index} ends at another offset than the source's"
             )));
         }
-        let surveyed = self.survey_mirrors(link, mirrors, context).await?;
-        if let waiting_for @ Some(_) = self.source_change(verified, ends, &surveyed) {
-            return Ok(waiting_for);
+        let verdict = judged().await?;
+        match verdict.ruling() {
+            Ok(None) => {
+                self.commit_promotion(attempt, sealed, true, context)
+                    .await?
+            }
+            Ok(Some(waiting_for)) => return Ok(Outcome::Waits(waiting_for)),
+            Err(refusal) => return self.unseal(mirrors, context).await.and(Err(refusal)),
         }
-        self.commit_promotion(attempt, sealed, true, context)
-            .await
-            .map(|()| None)
+        verdict.log();
+        Ok(Outcome::Promoted(verdict))
+    }
+
+    async fn judge_source(
+        &self,
+        case: Case<'_>,
+        (verified, ends): (&Request, &EndOffsets),
+        groups: &[CopiedGroup],
+        caller: &CallContext,
+    ) -> Result<Verdict, Failure> {
+        let look = self
+            .look(case.link, case.mirrors, &CallContext::node(caller.left()))
+            .await?;
+        let found = self.source_changes(
+            (case.mirrors, &verified.settings_digests),
+            Some(ends),
+            &look,
+        );
+        Ok(self
+            .verdict(
+                Case {
+                    source: look.facts(groups),
+                    found: &found,
+                    ..case
+                },
+                caller,
+            )
+            .await)
     }
 
     pub async fn fail_over(
@@ -318,36 +334,17 @@ impl Mirrors {
     ) -> Result<v1::FailOverMirrorsResponse, Failure> {
         let state = self.fresh_state(context).await?;
         let (name, mirrors) = select_of_one_link(&state, request.mirrors.as_ref())?;
-        let records = &state.sections.mirrors;
-        let doubt = records
-            .of_link(&name)
-            .filter(|(_, mirror)| !mirror.is_promoted())
-            .find_map(|(topic, mirror)| {
-                let flags = [
-                    (mirror.halt.is_some(), "halted"),
-                    (mirror.is_suspect, "suspect"),
-                    (mirror.is_copying, "still copying"),
-                    (
-                        mirror.is_left_out,
-                        "catching up after a halt, a seal or an open transaction",
-                    ),
-                ];
-                flags
-                    .into_iter()
-                    .find(|(is_set, _)| *is_set)
-                    .map(|(_, what)| format!("topic {topic:?} is {what}"))
-            });
-        if let Some(doubt) = doubt.filter(|_| !request.force && !mirrors.is_empty()) {
-            return Err(refused(format!(
-                "{doubt}, so the copied group offsets may be ahead of its records; --force fails over anyway"
-            )));
-        }
+        let report = self.gather_reports(context).await;
+        let case = Case::new(Ask::Failover(&request), &state, (&name, &mirrors), &report);
+        let verdict = Box::pin(self.verdict(case, context)).await;
+        verdict.ruling()?;
         let selected = names(&select(&state, request.mirrors.as_ref())?);
         let mut link = self.describe_link(
             &state,
-            (&name, records.link(&name)?),
-            &self.gather_reports(context).await,
+            (&name, state.sections.mirrors.link(&name)?),
+            &report,
         );
+        link.verdict = Some(verdict.to_wire());
         link.mirrors
             .retain(|mirror| selected.contains(&mirror.topic));
         if !request.dry_run && !mirrors.is_empty() {
@@ -358,6 +355,7 @@ impl Mirrors {
                 }
             }
             self.commit_promotion(attempt, ends, false, context).await?;
+            verdict.log();
         }
         Ok(v1::FailOverMirrorsResponse { link: Some(link) })
     }
@@ -465,56 +463,5 @@ impl Mirrors {
         tracing::info!(?topics, verified = needs_trust, "promoted mirrors");
         Box::pin(self.end_followings(&context.within(context.left() / 2))).await;
         Ok(())
-    }
-}
-
-pub(super) fn check_not_halted(
-    state: &ControllerState,
-    mirrors: &[MirrorName],
-) -> Result<(), Failure> {
-    mirrors
-        .iter()
-        .try_for_each(|name| match &name.find(state)?.halt {
-            Some(halt) => Err(refused(format!(
-                "topic {:?} is halted: {}",
-                name.name, halt.reason
-            ))),
-            None => Ok(()),
-        })
-}
-
-/// Describes a topic that the request names and that has yet to get its mirror. Fails if it will get none.
-fn missing_topic(
-    state: &ControllerState,
-    link: &str,
-    surveyed: &Surveyed,
-    request: &v1::PromoteMirrorsRequest,
-) -> Result<Option<String>, Failure> {
-    let patterns = request
-        .mirrors
-        .as_ref()
-        .map_or(&[][..], |given| &given.topics);
-    let Some(topic) = surveyed
-        .unselected(patterns)
-        .find(|topic| !matches_any(&request.abandon_topics, topic))
-    else {
-        return Ok(None);
-    };
-    match state.why_not_mirrored(link, state.sections.mirrors.link(link)?, topic) {
-        Some(why) => Err(refused(format!(
-            "topic {topic:?} of the source is not copied: {why}; --abandon-topic ignores that"
-        ))),
-        None => Ok(Some(not_mirrored_yet(topic))),
-    }
-}
-
-fn check_policies_decided(state: &ControllerState, mirrors: &[MirrorName]) -> Result<(), Failure> {
-    let mut topics = mirrors.iter().map(|one| &state.topics[&one.name]);
-    match topics.find(|topic| state.awaits_cleanup_policy(topic)) {
-        Some(topic) => Err(refused(format!(
-            "the source has changed the cleanup policy of topic {:?}: run `imprint mirror accept`, undo the change there, or delete the topic here and add it again",
-            topic.name
-        ))),
-        None => Ok(()),
     }
 }

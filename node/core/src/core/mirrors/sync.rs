@@ -42,8 +42,8 @@ pub(super) struct Surveyed {
     pub survey: Survey,
     /// In the order of the mirrors.
     pub logs: Vec<OffsetRanges>,
-    /// The source's other topics that the link's patterns name, unless they are internal, promoted or were deleted here.
-    others: Vec<String>,
+    /// The source's other topics that the link's patterns name, unless they are promoted.
+    pub others: Vec<String>,
 }
 
 impl Surveyed {
@@ -224,11 +224,7 @@ impl Mirrors {
                 let is_wanted = contains_topic(mirrors, topic);
                 let known = state.sections.mirrors.topics.get(topic);
                 let is_promoted = known.is_some_and(|one| one.link == link && one.is_promoted());
-                if !is_wanted
-                    && !is_promoted
-                    && spec.matches(topic)
-                    && record.why_excluded(topic).is_none()
-                {
+                if !is_wanted && !is_promoted && spec.matches(topic) {
                     others.lock().push(topic.to_owned());
                 }
                 is_wanted

@@ -5,13 +5,16 @@
 //! that it waits for, and goes on after an abort only with the operator's consent.
 
 use super::{
-    MirrorReport, Mirrors, old_format::read_some, sources::SourceClient, sync::with_deadline,
+    MirrorReport, Mirrors,
+    old_format::read_some,
+    sources::SourceClient,
+    sync::with_deadline,
+    verdict::{Case, Effect, Finding, Flag, Step, Subject},
 };
 use crate::{
     controller::{
         ControllerState,
         mirrors::{
-            refused,
             safeguards::{AwaitTransactions, MAX_AWAITED},
             topics::MirrorName,
         },
@@ -85,7 +88,7 @@ fn list(mut items: impl Iterator<Item = String>) -> String {
     }
 }
 
-fn warning(open: &[(u64, OpenTransaction)], report: &MirrorReport) -> String {
+fn warning(link: &str, open: &[(u64, OpenTransaction)], report: &MirrorReport) -> Finding {
     let listed = list(open.iter().map(|(id, one)| {
         let end = report
             .partitions
@@ -103,31 +106,46 @@ fn warning(open: &[(u64, OpenTransaction)], report: &MirrorReport) -> String {
             describe(name)
         )
     }));
-    format!(
-        "open at the source: {listed}. A timeout there would lose those records: let their application commit at the source",
-    )
+    let text = format!("open at the source: {listed}. A timeout there would lose those records");
+    let finding = Finding::new(
+        "open-transaction",
+        (Subject::Link, link),
+        Effect::Loses,
+        text,
+    );
+    let topics = open.iter().take(MAX_LISTED);
+    topics
+        .fold(finding, |finding, (_, one)| finding.in_topic(&one.topic))
+        .way_on("let their application commit at the source")
 }
 
 impl Mirrors {
-    /// Returns the transactions that a promotion has to wait for. Fails for an abort that the request does not accept.
+    /// The transactions that a promotion has to wait for, and the aborts that it has to accept. A dry run records none.
     pub(super) async fn await_transactions(
         &self,
-        state: &ControllerState,
-        (link, mirrors): (&str, &[MirrorName]),
+        &Case {
+            state,
+            link,
+            mirrors,
+            report,
+            is_preview,
+            ..
+        }: &Case<'_>,
         request: &v1::PromoteMirrorsRequest,
         context: &CallContext,
-    ) -> Result<Option<String>, Failure> {
+    ) -> Result<Vec<Finding>, Failure> {
         let client = self
             .client_of(link, &state.sections.mirrors.link(link)?.spec.source)
             .await?;
-        let report = self.gather_reports(context).await;
-        let open = lasting(&client, state, mirrors, &report).await;
-        let mut waiting_for = (!open.is_empty()).then(|| warning(&open, &report));
+        let open = lasting(&client, state, mirrors, report).await;
+        let warning = (!open.is_empty()).then(|| warning(link, &open, report));
         if !self.has_safeguards() {
             // Nothing would remember the transaction until its timeout.
-            return waiting_for.map_or(Ok(None), |warning| Err(refused(warning)));
+            return Ok(Vec::from_iter(
+                warning.map(|one| one.refuses(Step::Promote, Flag::None)),
+            ));
         }
-        let mut aborted = Vec::new();
+        let mut findings = Vec::from_iter(warning.map(|one| one.delays(Step::Promote, Flag::None)));
         for name in mirrors {
             let own = open.iter().filter(|(_, one)| one.topic == name.name);
             let mut own = Vec::from_iter(own.map(|(_, one)| (one.partition, one.first_offset)));
@@ -142,23 +160,38 @@ impl Mirrors {
                     .map(|at| self.was_committed(name, *at, context)),
             )
             .await;
-            let mut settled = Vec::new();
+            let (mut settled, mut aborted) = (Vec::new(), Vec::new());
+            let about =
+                |code, text| Finding::new(code, (Subject::Topic, &name.name), Effect::Loses, text);
             for ((index, first), outcome) in ended.into_iter().zip(outcomes) {
                 let which = format!(
                     "the transaction in {}/{index} from offset {first}",
                     name.name
                 );
                 match outcome? {
-                    None => _ = waiting_for.get_or_insert(format!("{which} is open at the source")),
+                    None => findings.push(
+                        about("open-transaction", format!("{which} is open at the source"))
+                            .delays(Step::Promote, Flag::None),
+                    ),
                     Some(false) if !request.accept_aborted => aborted.push(which),
                     Some(_) => settled.push((index, first)),
                 }
+            }
+            if !aborted.is_empty() {
+                let text = format!(
+                    "a promotion has waited for {}, which the source then aborted. Those records are on neither side",
+                    list(aborted.into_iter())
+                );
+                let finding = about("aborted-transaction", text).way_on(
+                    "make sure that their application writes them again, and pass --accept-aborted",
+                );
+                findings.push(finding.refuses(Step::Promote, Flag::AcceptAborted));
             }
             own.retain(|(index, first)| {
                 let awaited = &partitions[*index as usize].awaited;
                 awaited.len() < MAX_AWAITED && !awaited.contains(first)
             });
-            if !own.is_empty() || !settled.is_empty() {
+            if !is_preview && (!own.is_empty() || !settled.is_empty()) {
                 let change = AwaitTransactions {
                     mirror: name.clone(),
                     open: own,
@@ -167,13 +200,7 @@ impl Mirrors {
                 self.control.mutate(change, context).await?;
             }
         }
-        match aborted.is_empty() {
-            true => Ok(waiting_for),
-            false => Err(refused(format!(
-                "a promotion has waited for {}, which the source then aborted. Those records are on neither side: make sure that their application writes them again, and pass --accept-aborted",
-                list(aborted.into_iter())
-            ))),
-        }
+        Ok(findings)
     }
 
     /// `None` while the transaction is open. One that the source has trimmed would be gone after a commit too.

@@ -1,9 +1,10 @@
 //! Verifications. Each runs at the controller's leader for as long as a client polls it, and saves its progress.
 
 use super::{
-    Mirrors, node_context, select_of_one_link,
+    MirrorReport, Mirrors, node_context, select_of_one_link,
     sources::unavailable,
     sync::{OffsetRanges, Surveyed, not_mirrored_yet},
+    verdict::{Ask, Case},
     walk::{Walk, WalkError, rules},
 };
 use crate::{
@@ -43,6 +44,7 @@ const MAX_DIFFERENCES: usize = 100;
 const MAX_POLL_WAIT: Duration = Duration::from_secs(1);
 /// A verification ends after this long without a poll, or without progress.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+const LOOK_TIMEOUT: Duration = Duration::from_secs(4);
 const PAUSE: Duration = Duration::from_millis(50);
 const SAVE_EVERY: Duration = Duration::from_secs(10);
 /// How often a comparison reads on to the source's newest end, looking for a later record with an unmatched record's key.
@@ -153,7 +155,11 @@ impl Mirrors {
                 request.last_bytes,
                 Goal::Verify,
             )?;
-            Ok(self.verification(request).await?.verification)
+            let mut verification = self.verification(request.clone()).await?.verification;
+            if verification.done {
+                verification.verdict = Box::pin(self.unshown(&state, &request, context)).await;
+            }
+            Ok(verification)
         };
         self.at_controller(
             forwarded::verify_mirrors(&request),
@@ -161,6 +167,25 @@ impl Mirrors {
             context,
         )
         .await
+    }
+
+    /// A verification covers only what the source shows.
+    async fn unshown(
+        &self,
+        state: &ControllerState,
+        Request { link, mirrors, .. }: &Request,
+        caller: &CallContext,
+    ) -> Option<v1::SwitchVerdict> {
+        let context = CallContext::node(LOOK_TIMEOUT.min(caller.left() / 2));
+        let (look, report) = (
+            self.look(link, mirrors, &context).await.ok()?,
+            MirrorReport::default(),
+        );
+        let case = Case {
+            source: look.facts(&[]),
+            ..Case::new(Ask::Verify, state, (link, mirrors), &report)
+        };
+        Some(self.verdict(case, caller).await.to_wire())
     }
 
     /// Runs an idempotent call at the controller's leader, which has the verifications.

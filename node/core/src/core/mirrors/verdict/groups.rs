@@ -1,0 +1,244 @@
+//! The rules about groups and queues.
+
+use super::{Ask, Case, Effect, Finding, Flag, Here, SourceFacts, Step, Subject};
+use crate::{
+    consumer_groups::classic::consumer_protocol,
+    controller::{
+        ControllerState,
+        mirrors::{MirrorRecord, topics::MirrorName},
+    },
+    core::mirrors::{
+        MirrorReport, Mirrors,
+        checkpoint::{EndOffsets, StoreMode, first_behind},
+    },
+    failure::Failure,
+    request::context::CallContext,
+    support::btree,
+};
+use imprint_mirror::{SourceGroup, Survey};
+use imprint_proto::v1;
+
+const MAX_LISTED_OFFSETS: usize = 50;
+
+fn subject_of(group: &SourceGroup) -> (Subject, &str) {
+    match group.is_share || group.offsets.iter().any(|one| !one.queue.is_empty()) {
+        true => (Subject::Queue, &group.name),
+        false => (Subject::Group, &group.name),
+    }
+}
+
+/// Why groups would not go on here as at the source.
+pub(super) fn at_source(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Finding> {
+    let floor = |topic: &str, index| {
+        let mirror = case.state.sections.mirrors.topics.get(topic)?;
+        mirror.partitions.get::<usize>(index).map(|one| one.floor)
+    };
+    let mut findings = Vec::new();
+    for group in source.groups.iter().map(|one| &one.group) {
+        // Only a step reads members and final offsets.
+        let running = case
+            .ask
+            .step()
+            .and_then(|step| members(step, group, case.mirrors));
+        let unreadable = || unreadable(group).filter(|_| case.ask.step().is_some());
+        findings.extend(
+            running
+                .into_iter()
+                .chain(unreadable().or_else(|| left_out(source.survey, group, floor))),
+        );
+    }
+    findings
+}
+
+fn members(step: Step, group: &SourceGroup, mirrors: &[MirrorName]) -> Option<Finding> {
+    let name = group.has_members.then_some(&group.name)?;
+    let about = |effect, text| Finding::new("members", subject_of(group), effect, text);
+    if step == Step::MoveGroup {
+        let finding = about(
+            Effect::Repeats,
+            format!("group {name:?} has members at the source"),
+        );
+        return Some(
+            finding
+                .way_on("stop them, and wait until their sessions have ended")
+                .refuses(step, Flag::None),
+        );
+    }
+    let assigned = group
+        .assignments
+        .iter()
+        .filter_map(|bytes| consumer_protocol::assignment(bytes))
+        .flatten();
+    let assigned = btree::set(
+        assigned
+            .map(|(topic, _)| topic)
+            .chain(group.assigned.iter().map(String::as_str)),
+    );
+    let topic = &mirrors
+        .iter()
+        .find(|one| assigned.contains(one.name.as_str()))?
+        .name;
+    let finding = about(
+        Effect::LeavesBehind,
+        format!("group {name:?} still reads topic {topic:?} at the source"),
+    );
+    Some(
+        finding
+            .in_topic(topic)
+            .way_on("move it first, or pass --abandon-group")
+            .refuses(step, Flag::AbandonGroup),
+    )
+}
+
+fn not_movable(finding: Finding) -> Finding {
+    finding
+        .refuses(Step::MoveGroup, Flag::None)
+        .refuses(Step::Promote, Flag::AbandonGroup)
+}
+
+fn unreadable(group: &SourceGroup) -> Option<Finding> {
+    let text = format!(
+        "the offsets of group {:?} are not final at the source: {}",
+        group.name,
+        group.problem.as_ref()?
+    );
+    Some(not_movable(Finding::new(
+        "offsets-unknown",
+        subject_of(group),
+        Effect::Unknown,
+        text,
+    )))
+}
+
+/// The records that a group has yet to read at the source, before `first_copied` of a topic and partition.
+pub(in crate::core::mirrors) fn left_out(
+    survey: &Survey,
+    group: &SourceGroup,
+    first_copied: impl Fn(&str, usize) -> Option<u64>,
+) -> Option<Finding> {
+    group.offsets.iter().find_map(|one| {
+        let (topic, index) = (&one.topic, one.partition as usize);
+        let log = survey.topics.get(topic)?.logs.get(index)?.as_ref()?;
+        let next = log.start.max(one.next_offset);
+        let last = first_copied(topic, index).filter(|first| next < *first)? - 1;
+        let text = format!("group {:?} has yet to read offsets {next} to {last} of {topic}/{index}, which the link leaves out", group.name);
+        let finding = Finding::new("left-out", subject_of(group), Effect::Loses, text);
+        Some(not_movable(finding.in_topic(topic).way_on("let it read them at the source")))
+    })
+}
+
+/// Stops a move while the mirrors lack records below the group's offsets, which are `ends`.
+pub(in crate::core::mirrors) fn not_reached(
+    state: &ControllerState,
+    group: &SourceGroup,
+    ends: &EndOffsets,
+    report: &MirrorReport,
+) -> Vec<Finding> {
+    let findings = ends.iter().filter_map(|(topic, end)| {
+        let behind = first_behind(
+            state,
+            &EndOffsets::from([(topic.clone(), end.clone())]),
+            report,
+        )?;
+        let about = |text| {
+            Finding::new("not-reached", subject_of(group), Effect::Loses, text).in_topic(topic)
+        };
+        Some(match &end.0.find(state).ok()?.halt {
+            Some(halt) => about(format!(
+                "group {:?} has read further than mirror {topic:?}, which is halted: {}",
+                group.name, halt.reason
+            ))
+            .refuses(Step::MoveGroup, Flag::None),
+            None => about(format!("for group {:?}, {behind}", group.name))
+                .delays(Step::MoveGroup, Flag::None),
+        })
+    });
+    findings.collect()
+}
+
+/// The way on for such a mirror may be to delete it and copy it again.
+fn may_be_copied_again(mirror: &MirrorRecord) -> bool {
+    mirror.halt.is_some() || mirror.is_suspect
+}
+
+pub(super) fn needs_own_positions(case: &Case<'_>) -> bool {
+    let is_shown = matches!(case.ask, Ask::Status) || case.is_preview;
+    is_shown
+        && case
+            .records()
+            .any(|(_, mirror)| may_be_copied_again(mirror))
+}
+
+/// The positions that would go back to the source's if a mirror were copied again.
+pub(super) fn own_positions(case: &Case<'_>, here: &Here) -> Vec<Finding> {
+    let groups = match &here.own {
+        None => return Vec::new(),
+        Some(Ok(groups)) => groups,
+        Some(Err(failure)) => {
+            let text = format!(
+                "the groups that deleting a mirror would rewind are unknown: {}",
+                failure.message
+            );
+            return vec![Finding::new(
+                "own-position",
+                (Subject::Link, case.link),
+                Effect::Unknown,
+                text,
+            )];
+        }
+    };
+    let doubted = btree::set(
+        case.records()
+            .filter(|(_, mirror)| may_be_copied_again(mirror))
+            .map(|(name, _)| name),
+    );
+    let mut findings = Vec::new();
+    for v1::BackupGroup { name, topics } in groups {
+        for own in topics
+            .iter()
+            .filter(|one| doubted.contains(one.topic.as_str()))
+        {
+            let (subject, kind, command) = match own.offsets.iter().any(|one| !one.queue.is_empty())
+            {
+                true => (Subject::Queue, "queue", "reset"),
+                false => (Subject::Group, "group", "seek"),
+            };
+            let offsets = own.offsets.iter().take(MAX_LISTED_OFFSETS);
+            let offsets =
+                Vec::from_iter(offsets.map(|one| format!("{}:{}", one.partition, one.next_offset)));
+            let text = format!(
+                "{kind} {name:?} has its own position in mirror {:?}, at partition:offset {}. Deleting the topic and adding it again takes it back to the source's",
+                own.topic,
+                offsets.join(" ")
+            );
+            let finding = Finding::new("own-position", (subject, name), Effect::Repeats, text)
+                .in_topic(&own.topic);
+            findings.push(finding.way_on(format!(
+                "stop it first, and afterwards set its position with `imprint group {command}`"
+            )));
+        }
+    }
+    findings
+}
+
+impl Mirrors {
+    pub(super) async fn own_positions(
+        &self,
+        context: &CallContext,
+    ) -> Result<Vec<v1::BackupGroup>, Failure> {
+        let replaceable = async |overwrites| {
+            let mode = StoreMode {
+                overwrites,
+                ..self.mode(true)
+            };
+            let mut groups = self.coordinator.replaceable(mode, context).await?;
+            groups.extend(self.queues.replaceable(mode, context).await?);
+            groups.retain(|group| !group.topics.is_empty());
+            Ok::<_, Failure>(groups)
+        };
+        let mut all = replaceable(true).await?;
+        let copies = btree::set(replaceable(false).await?.into_iter().map(|one| one.name));
+        all.retain(|group| !copies.contains(&group.name));
+        Ok(all)
+    }
+}

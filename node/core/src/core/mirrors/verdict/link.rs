@@ -1,0 +1,29 @@
+//! The rules about a link as a whole.
+
+use super::{Case, Effect, Finding, Flag, Here, Step, Subject};
+
+/// What holds up the link's task or its standby's rounds. A step that is under way does their work itself.
+pub(super) fn problems(case: &Case<'_>, _: &Here) -> Vec<Finding> {
+    if case.is_under_way() {
+        return Vec::new();
+    }
+    let notes = case.report.links.get(case.link).into_iter();
+    let followings = case
+        .state
+        .active_followings()
+        .filter(|(_, one)| one.link == case.link);
+    let of_task = notes
+        .flat_map(|notes| &notes.problems)
+        .map(|text| ("link", text));
+    let of_standby = followings
+        .flat_map(|(_, one)| &one.problems)
+        .map(|text| ("following", text));
+    let finding = |(code, text)| {
+        let text = format!("link {:?}: {text}", case.link);
+        Finding::new(code, (Subject::Link, case.link), Effect::LeavesBehind, text).is_problem()
+    };
+    let of_standby = of_standby
+        .map(finding)
+        .map(|one| one.refuses(Step::Promote, Flag::None));
+    of_task.map(finding).chain(of_standby).collect()
+}

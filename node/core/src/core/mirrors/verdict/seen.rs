@@ -1,0 +1,163 @@
+//! The findings from the last look of a link's task at the source. They live at the controller's leader, and reach the other nodes in
+//! its report.
+
+use super::{
+    Ask, Case, Effect, Finding, Here, SOURCE_RULES, SourceFacts, Subject, Verdict,
+    source::without_mirror, unpromoted,
+};
+use crate::{
+    core::mirrors::{MirrorReport, Mirrors, groups::CopiedGroup, sync::SkippedTopics},
+    retention::format,
+};
+use bytes::Bytes;
+use imprint_mirror::{LogEnd, LogEnds, Survey};
+use imprint_proto::v1;
+use prost::Message;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A broker that is down must not hold up the link's task.
+const LOG_ENDS_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(in crate::core::mirrors) struct Seen {
+    at: Instant,
+    verdict: v1::SwitchVerdict,
+    log_ends: LogEnds,
+}
+
+impl Seen {
+    pub fn encode(&self) -> Bytes {
+        let source_age_ms = Some(u64::try_from(self.at.elapsed().as_millis()).unwrap_or(u64::MAX));
+        v1::SwitchVerdict {
+            source_age_ms,
+            ..self.verdict.clone()
+        }
+        .encode_to_vec()
+        .into()
+    }
+}
+
+/// A high watermark always trails a log that is written, and one answer can fail. So only what two rounds show counts.
+fn lasting(before: Option<&LogEnds>, now: &LogEnds) -> LogEnds {
+    let topics = now.iter().filter_map(|(name, now)| {
+        let before = before?.get(name)?;
+        let least = |(index, now): (usize, &Option<LogEnd>)| match (before.get(index), now) {
+            (Some(None), None) => None,
+            (Some(Some(before)), Some(now)) => Some(LogEnd {
+                offset: before.offset.min(now.offset),
+                ..*now
+            }),
+            _ => Some(LogEnd::default()),
+        };
+        Some((name.clone(), now.iter().enumerate().map(least).collect()))
+    });
+    topics.collect()
+}
+
+/// Adds the findings of the last look. Returns how many it has omitted, and its age.
+pub(super) fn recall(
+    case: &Case<'_>,
+    here: &Here,
+    findings: &mut Vec<Finding>,
+) -> (u32, Option<u64>) {
+    let notes = case.report.links.get(case.link);
+    let seen = notes.and_then(|notes| v1::SwitchVerdict::decode(notes.seen.clone()).ok());
+    let seen = seen.unwrap_or_default();
+    let is_promoted = |topic: &String| {
+        case.state
+            .sections
+            .mirrors
+            .topics
+            .get(topic)
+            .is_some_and(|mirror| mirror.is_promoted())
+    };
+    let recalled = seen.findings.into_iter();
+    let recalled = recalled.filter(|one| {
+        one.topics
+            .iter()
+            .all(|topic| case.names(topic) && !is_promoted(topic))
+    });
+    findings.extend(recalled.map(Finding));
+    let text = match seen.source_age_ms.map(Duration::from_millis) {
+        _ if matches!(case.ask, Ask::Health) || case.mirrors.is_empty() => None,
+        None => {
+            let deleted = case.state.sections.mirrors.links.get(case.link).into_iter();
+            let deleted = deleted
+                .flat_map(|link| &link.deleted)
+                .filter(|topic| case.names(topic));
+            findings.extend(deleted.filter_map(|topic| without_mirror(case, topic)));
+            Some("the controller's leader has not seen the source yet, so what only the source can tell is unknown".to_owned())
+        }
+        Some(age) => (age > here.old_after).then(|| {
+            let age = format::duration(age.as_secs().saturating_mul(1_000_000));
+            format!("the source was last seen {age} ago, and what it has got since is unknown")
+        }),
+    };
+    findings.extend(text.map(|text| {
+        Finding::new(
+            "source-unseen",
+            (Subject::Link, case.link),
+            Effect::Unknown,
+            text,
+        )
+    }));
+    (seen.omitted, seen.source_age_ms)
+}
+
+impl Mirrors {
+    /// Judges a survey of the link's task. A round that has not read the groups keeps the findings about them.
+    pub(in crate::core::mirrors) async fn observe(
+        &self,
+        link: &str,
+        (survey, skipped): (&Survey, &SkippedTopics),
+        groups: Option<&[CopiedGroup]>,
+    ) {
+        let (at, state, report) = (
+            Instant::now(),
+            self.node.controller(),
+            MirrorReport::default(),
+        );
+        let mirrors = unpromoted(&state, link);
+        let log_ends = self
+            .log_ends(link, &mirrors, LOG_ENDS_TIMEOUT)
+            .await
+            .unwrap_or_default();
+        let new = survey
+            .topics
+            .keys()
+            .filter(|topic| !state.sections.mirrors.topics.contains_key(*topic));
+        let others = Vec::from_iter(skipped.keys().chain(new).cloned());
+        let mut all = self.node.mirrors.seen.lock();
+        let before = all.get(link);
+        let source = SourceFacts {
+            survey,
+            others: &others,
+            log_ends: &lasting(before.map(|seen| &seen.log_ends), &log_ends),
+            groups: groups.unwrap_or_default(),
+        };
+        let case = Case::new(Ask::Status, &state, (link, &mirrors), &report);
+        let findings = SOURCE_RULES.iter().flat_map(|rule| rule(&case, &source));
+        let kept = before.into_iter().flat_map(|seen| &seen.verdict.findings);
+        let kept = kept.filter(|one| {
+            groups.is_none() && matches!(one.subject(), Subject::Group | Subject::Queue)
+        });
+        let findings = findings.map(|one| one.0).chain(kept.cloned()).collect();
+        let verdict = Verdict::new(
+            None,
+            v1::SwitchVerdict {
+                findings,
+                ..Default::default()
+            },
+        )
+        .to_wire();
+        all.insert(
+            link.to_owned(),
+            Seen {
+                at,
+                verdict,
+                log_ends,
+            },
+        );
+    }
+}

@@ -1,0 +1,40 @@
+//! The source's changes of settings that wait to be accepted. A switch ends that wait, and the topic keeps the settings it has.
+
+use super::{Case, Effect, Finding, Flag, Here, Step, Subject};
+use crate::controller::settings::Settings;
+
+pub(super) fn pending(case: &Case<'_>, _: &Here) -> Vec<Finding> {
+    let waiting = case
+        .records()
+        .filter(|(_, mirror)| !mirror.pending.is_empty());
+    let findings = waiting.filter_map(|(name, _)| {
+        let pending = case.state.pending_settings(name);
+        let changes = Vec::from_iter(pending.iter().map(|(key, value)| match value.as_str() {
+            "" => format!("{key} to the default"),
+            value => format!("{key} to {value:?}"),
+        }));
+        let changes = Some(changes.join(", ")).filter(|changes| !changes.is_empty())?;
+        let about = |code, text| Finding::new(code, (Subject::Setting, name), Effect::LeavesBehind, text).is_problem();
+        let changed = format!("the source of mirror {name:?} has changed {changes}, which could delete records");
+        Some(match (case.state.awaits_cleanup_policy(&case.state.topics[name]), case.ask.step()) {
+            (true, None | Some(Step::Promote)) => {
+                about("pending-policy", format!("the source has changed the cleanup policy of topic {name:?}, with {changes}"))
+                    .way_on("run `imprint mirror accept`, undo the change there, or delete the topic here and add it again")
+                    .refuses(Step::Promote, Flag::None)
+            }
+            (_, None) => about("pending-setting", changed).way_on("see `imprint mirror accept`"),
+            (_, Some(_)) => about("pending-setting", format!("{changed}, and a switch does not apply that"))
+                .way_on(format!("`{}` does", alter_command(name, &pending))),
+        })
+    });
+    findings.collect()
+}
+
+/// Works before and after a switch. Settings are checked values, so they need no quotes.
+fn alter_command(topic: &str, pending: &Settings) -> String {
+    let flags = pending.iter().map(|(key, value)| match value.as_str() {
+        "" => format!(" --unset {key}"),
+        value => format!(" --set {key}={value}"),
+    });
+    format!("imprint topic alter {topic}{}", String::from_iter(flags))
+}

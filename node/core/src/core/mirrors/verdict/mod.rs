@@ -8,6 +8,7 @@
 mod finding;
 mod groups;
 mod link;
+mod rights;
 mod ruling;
 mod seen;
 mod settings;
@@ -50,6 +51,7 @@ const RULES: &[Rule] = &[
     topics::behind,
     groups::own_positions,
     link::problems,
+    rights::findings,
 ];
 
 /// The rules that need [`Case::source`]. The link's task runs them too, for the cases without one.
@@ -95,6 +97,7 @@ pub(super) struct Case<'a> {
 pub(super) struct Here {
     pub now_us: u64,
     pub old_after: Duration,
+    pub requires_login: bool,
     /// The groups and queues that were moved or used here, if a rule needs them.
     pub own: Option<Result<Vec<v1::BackupGroup>, Failure>>,
 }
@@ -303,6 +306,7 @@ impl Mirrors {
                 false => None,
             },
             now_us: self.clock.now_micros(),
+            requires_login: self.node.access.is_required(),
             old_after: interval.saturating_mul(OLD_AFTER_ROUNDS),
         };
         judge(&case, &here).seen_by(|right, resource| self.node.access.may(caller, right, resource))

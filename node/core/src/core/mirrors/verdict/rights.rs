@@ -1,0 +1,171 @@
+//! The rules about what a standby follows, or fails to: users, rights, schemas, queue settings and deletions.
+
+use super::{Ask, Case, Effect, Finding, Here, Subject};
+use crate::{
+    access::{
+        Resource, Right,
+        bindings::{self, Binding, WILDCARD, pattern_covers},
+        users::Users,
+    },
+    controller::standby::Following,
+    core::mirrors::sync::is_gone,
+};
+use imprint_proto::v1::BindingResource;
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) fn findings(case: &Case<'_>, here: &Here) -> Vec<Finding> {
+    let is_asked = matches!(case.ask, Ask::Status | Ask::Promote(_) | Ask::Failover(_));
+    if !is_asked || case.state.has_switched(case.link) {
+        return Vec::new();
+    }
+    let mut findings = Vec::from_iter(deleted_topics(case));
+    let mut followings = case.state.sections.standby.links.iter();
+    match followings.find(|(id, one)| one.link == case.link && !case.state.has_ended(**id, one)) {
+        Some((_, following)) => {
+            findings.extend(outdated(case, following, here));
+            findings.extend(fences(case, following));
+            findings
+                .extend(unwritable(case).filter(|_| following.spec.users && here.requires_login));
+            findings.extend(not_followed(case, following));
+        }
+        // That is no news in the status of a link that was never meant to follow them.
+        None if matches!(case.ask, Ask::Status) => {}
+        None => findings.extend(not_followed(case, &Following::default())),
+    }
+    findings
+}
+
+fn about_rights(case: &Case<'_>, code: &str, effect: Effect, text: String) -> Finding {
+    Finding::new(code, (Subject::Right, case.link), effect, text)
+}
+
+fn and_more(count: usize) -> String {
+    match count {
+        0 | 1 => String::new(),
+        _ => format!(" (and {} more)", count - 1),
+    }
+}
+
+fn deleted_topics(case: &Case<'_>) -> impl Iterator<Item = Finding> {
+    let gone = case
+        .records()
+        .filter(|(_, mirror)| mirror.halt.as_ref().is_some_and(is_gone));
+    gone.map(|(name, _)| {
+        let text = format!("topic {name:?} is gone from the source, and a failover brings it back");
+        Finding::new("deleted", (Subject::Topic, name), Effect::Exposes, text).way_on(format!(
+            "if it was meant to go, run `imprint topic delete {name}` here"
+        ))
+    })
+}
+
+fn not_followed(case: &Case<'_>, following: &Following) -> Vec<Finding> {
+    let finding = |what| {
+        about_rights(
+            case,
+            "not-followed",
+            Effect::LeavesBehind,
+            format!("not followed: {what}"),
+        )
+    };
+    following.not_followed().into_iter().map(finding).collect()
+}
+
+/// A promotion syncs once more itself.
+fn outdated(case: &Case<'_>, following: &Following, here: &Here) -> Option<Finding> {
+    if !following.spec.users || matches!(case.ask, Ask::Promote(_)) {
+        return None;
+    }
+    let since = match following.synced_us.map(|at| here.now_us.saturating_sub(at)) {
+        Some(age)
+            if following.problems.is_empty() && u128::from(age) < here.old_after.as_micros() =>
+        {
+            return None;
+        }
+        Some(age) => format!("the last complete sync was {} s ago", age / 1_000_000),
+        None => "no sync was complete yet".to_owned(),
+    };
+    let text = format!("{since}, so users may have rights here that the source has taken away");
+    Some(
+        about_rights(case, "outdated-rights", Effect::Exposes, text)
+            .way_on("repeat its recent revocations and denials here"),
+    )
+}
+
+/// The followed denials that may have been meant to stop the source's clients: those of writing, and those of everyone.
+fn fences(case: &Case<'_>, following: &Following) -> Vec<Finding> {
+    let is_fence = |one: &&Binding| {
+        let stops_writes = [Right::Write as i32, Right::Admin as i32].contains(&one.operation);
+        one.deny && (stops_writes || one.user() == Some(WILDCARD)) && reaches_switch(case, one)
+    };
+    // A denial that was narrowed to the link's resources has a binding for each of them.
+    let mut alike = BTreeMap::<_, (&Binding, usize)>::new();
+    for one in following.bindings.iter().filter(is_fence) {
+        let key = (&one.principal, one.operation, one.resource);
+        alike.entry(key).or_insert((one, 0)).1 += 1;
+    }
+    let finding = |(first, count): (&Binding, usize)| {
+        let text = format!(
+            "the source's denial holds here too: {}{}",
+            bindings::describe(&first.to_wire()),
+            and_more(count)
+        );
+        about_rights(case, "fenced", Effect::Blocks, text)
+            .way_on("if it only fences the source, lift it with `imprint acl unbind` after the link's last mirror is promoted")
+    };
+    alike.into_values().map(finding).collect()
+}
+
+/// Of the bindings on topics, only those on a mirror in question do.
+fn reaches_switch(case: &Case<'_>, binding: &Binding) -> bool {
+    let from = match binding.name.as_str() {
+        WILDCARD => 0,
+        name => case.mirrors.partition_point(|one| one.name.as_str() < name),
+    };
+    binding.resource != BindingResource::Topic as i32
+        || case
+            .mirrors
+            .get(from)
+            .is_some_and(|one| pattern_covers(&binding.name, binding.prefix, &one.name))
+}
+
+/// Revoking the producers' rights at the source is a fence too.
+fn unwritable(case: &Case<'_>) -> Option<Finding> {
+    let patterns = write_patterns(&case.state.sections.users);
+    let has_writer = |topic: &str| {
+        let prefixes = (0..=topic.len()).filter_map(|end| Some((topic.get(..end)?, true)));
+        prefixes
+            .chain([(topic, false), (WILDCARD, false)])
+            .any(|pattern| patterns.contains(&pattern))
+    };
+    let topics = Vec::from_iter(
+        case.records()
+            .map(|(name, _)| name)
+            .filter(|name| !has_writer(name)),
+    );
+    let first = topics.first()?;
+    let text = format!(
+        "only auth.admins may write topic {first:?}{}",
+        and_more(topics.len())
+    );
+    Some(
+        about_rights(case, "unwritable", Effect::Blocks, text)
+            .in_topic(first)
+            .way_on("give its producers that right here with `imprint acl grant`"),
+    )
+}
+
+/// The names and prefixes of the topics that someone is allowed to write.
+fn write_patterns(users: &Users) -> BTreeSet<(&str, bool)> {
+    let grants = users.by_name.values().flat_map(|user| &user.acls);
+    let grants = grants.filter(|acl| acl.allows(Right::Write, Resource::Topic(&acl.name)));
+    // A grant on the cluster has no name.
+    let granted = grants.map(|acl| (acl.name.as_str(), acl.prefix || acl.name.is_empty()));
+    let bound = users
+        .bindings
+        .sorted
+        .iter()
+        .filter(|one| one.allows_topic_writes());
+    granted
+        .chain(bound.map(|one| (one.name.as_str(), one.prefix)))
+        .collect()
+}

@@ -210,6 +210,7 @@ macro_rules! with_calls {
                     { mirrors.accept_settings, needs OWNER, audit whole(r) }
                 verify_mirrors(VerifyMirrorsRequest) -> MirrorVerification { mirrors.verify, needs OWNER, waits LONG }
                 move_group(MoveGroupRequest) -> MoveGroupResponse { mirrors.move_group, needs OWNER, audit whole(r), waits LONG }
+                follow_groups(FollowGroupsRequest) -> FollowGroupsResponse { mirrors.follow_groups, needs OWNER, audit whole(r), waits LONG }
                 promote_mirrors(PromoteMirrorsRequest) -> PromoteMirrorsResponse { mirrors.promote, needs OWNER, audit whole(r), waits LONG }
                 fail_over_mirrors(FailOverMirrorsRequest) -> FailOverMirrorsResponse { mirrors.fail_over, needs OWNER, audit whole(r), waits LONG }
                 preview_switch(PreviewSwitchRequest) -> PreviewSwitchResponse { mirrors.preview_switch, needs OWNER, waits LONG }

@@ -183,6 +183,10 @@ impl StateMachine for GroupsState {
                 Answer::new(self.apply_mirrored(envelope::decode(record.body)?, stamp_us)),
                 true,
             ),
+            super::mirrored::FOLLOW => (
+                Answer::new(self.apply_follow(&envelope::decode(record.body)?)),
+                true,
+            ),
             pending::STAGE | pending::MARKER => (
                 Answer::new(self.apply_transactional(record, stamp_us)?),
                 false,

@@ -1,5 +1,6 @@
 //! Offsets that a link copies from another cluster. They never replace a commit that was made here, or a copy that was read later.
 //! Once a group has members or commits here, they only fill its gaps; after a move, only those in new mirrors.
+//! [`FollowGroup`] ends that.
 
 use super::{Group, GroupsState, Refusal, classic::ClassicOffsets};
 use crate::{controller::command::encode_command, failure::Reason};
@@ -9,8 +10,11 @@ use imprint_raft::planted::Bug;
 use std::collections::BTreeSet;
 
 pub(super) const KIND: u32 = 32;
+pub(super) const FOLLOW: u32 = 33;
 /// The order of offsets and queues that belong to this cluster, as after a move. No read of the source outranks it.
 pub const LOCAL: u64 = u64::MAX;
+/// The order of offsets and queues that were used here, and wait to be replaced by any copy.
+pub const STALE: u64 = 1;
 
 envelope! {
     #[derive(Debug, Clone, PartialEq)]
@@ -33,6 +37,39 @@ envelope! {
     }
 }
 
+envelope! {
+    /// Turns a group's offsets in mirrors into stale copies. From logical version 7.
+    #[derive(Debug, Clone, PartialEq)]
+    pub struct FollowGroup: version 0, compat 0 {
+        group: String,
+        /// Their topic ids.
+        mirrors: BTreeSet<u64>,
+    }
+}
+
+impl FollowGroup {
+    pub fn encode(&self) -> Bytes {
+        encode_command(FOLLOW, self)
+    }
+}
+
+/// Why a group or queue with a position of its own in `topic` can't be followed.
+pub fn reads_own_topic(group: &str, topic: &str) -> String {
+    format!(
+        "group {group:?} has also read topic {topic:?} here, which is no mirror: delete the group to have it copied anew"
+    )
+}
+
+fn check_no_members(name: &str, group: &Group) -> Result<(), Refusal> {
+    match group.member_count() {
+        0 => Ok(()),
+        members => Err(Refusal::new(
+            Reason::GroupHasMembers,
+            format!("consumer group {name:?} has {members} member(s) here: stop them first"),
+        )),
+    }
+}
+
 impl MirrorOffsets {
     pub fn encode(&self) -> Bytes {
         encode_command(KIND, self)
@@ -41,11 +78,8 @@ impl MirrorOffsets {
     /// Leaves out the offsets that the group must keep.
     fn retain_stored_in(&mut self, group: &Group) -> Result<(), Refusal> {
         let (name, members) = (&self.group, group.member_count());
-        if self.is_move && members > 0 {
-            return Err(Refusal::new(
-                Reason::GroupHasMembers,
-                format!("consumer group {name:?} has {members} member(s) here: stop them first"),
-            ));
+        if self.is_move {
+            check_no_members(name, group)?;
         }
         let (mut conflict, is_local) = (None, self.spares_group && !group.is_copy());
         let is_moved = is_local && group.mirrored.values().any(|order| *order == LOCAL);
@@ -132,21 +166,57 @@ impl GroupsState {
         });
         Ok(())
     }
+
+    pub(super) fn apply_follow(&mut self, command: &FollowGroup) -> Result<(), Refusal> {
+        let (name, mut stale) = (&command.group, Vec::new());
+        self.check_not_share(name, Reason::GroupNotFound)?;
+        let Some(group) = self.group(name) else {
+            return Ok(());
+        };
+        check_no_members(name, group)?;
+        for (topic, key, is_copy) in group.offset_origins() {
+            if command.mirrors.contains(&key.0) {
+                stale.push((key, STALE));
+            } else if !is_copy {
+                return Err(Refusal::new(
+                    Reason::CommitBehind,
+                    reads_own_topic(name, topic),
+                ));
+            }
+        }
+        self.change(name, |group| group.mirrored.extend(stale));
+        Ok(())
+    }
 }
 
 impl Group {
+    /// For each offset, its topic's name, its topic id and partition, and whether it is a link's copy.
+    fn offset_origins(&self) -> impl Iterator<Item = (&str, (u64, u32), bool)> {
+        self.topics.iter().flat_map(move |(name, topic)| {
+            self.slots_of(topic).filter_map(move |(partition, _)| {
+                let key = (topic.topic_id, partition);
+                let is_copy = match self.mirrored.get(&key) {
+                    Some(order) => *order != LOCAL,
+                    None => self.kafka_offset(name, partition).map(|_| false)?,
+                };
+                Some((name.as_str(), key, is_copy))
+            })
+        })
+    }
+
+    /// Whether the group's offsets are those that a link has last copied.
+    #[doc(hidden)]
+    pub fn is_followed(&self) -> bool {
+        let is_stale = |(name, key, _): (&str, (u64, u32), bool)| {
+            self.mirrored.get(&key) == Some(&STALE) && self.kafka_offset(name, key.1).is_some()
+        };
+        self.is_copy() && !self.offset_origins().any(is_stale)
+    }
+
     /// Whether the group still follows its source: it was not moved, and has neither members nor commits here.
     #[doc(hidden)]
     pub fn is_copy(&self) -> bool {
-        self.member_count() == 0
-            && self.topics.iter().all(|(name, topic)| {
-                self.slots_of(topic).all(|(partition, _)| {
-                    match self.mirrored.get(&(topic.topic_id, partition)) {
-                        Some(order) => *order != LOCAL,
-                        None => self.kafka_offset(name, partition).is_none(),
-                    }
-                })
-            })
+        self.member_count() == 0 && self.offset_origins().all(|(.., is_copy)| is_copy)
     }
 
     /// The topics in which the group has a copied offset.
@@ -223,6 +293,43 @@ mod tests {
         assert_eq!(copy(&mut state, 30, 8, false, false), (true, 20));
         assert_eq!(copy(&mut state, 30, 9, true, false), (false, 20));
         assert_eq!(copy(&mut state, 30, 9, true, true), (true, 30));
+    }
+
+    #[test]
+    fn a_used_group_is_followed_again_from_its_next_copy_on() {
+        let mut state = GroupsState::default();
+        let copy = |state: &mut GroupsState, offset| {
+            let command = MirrorOffsets {
+                group: "g".into(),
+                order: 4,
+                is_move: false,
+                overwrites: false,
+                topics: offsets(offset),
+                spares_group: true,
+                new_topics: BTreeSet::new(),
+            };
+            state.apply_mirrored(command, 1).unwrap();
+        };
+        let follow = |state: &mut GroupsState, topic_id| {
+            let (group, mirrors) = ("g".into(), BTreeSet::from([topic_id]));
+            state.apply_follow(&FollowGroup { group, mirrors })
+        };
+        let seen = |state: &GroupsState| {
+            let group = state.group("g").unwrap();
+            (
+                group.committed("t", 0).unwrap().next_offset,
+                group.is_followed(),
+            )
+        };
+        state.store_offsets("g", &offsets(20), 1);
+        assert!(follow(&mut state, 2).is_err(), "t is no mirror");
+        copy(&mut state, 10);
+        assert_eq!(seen(&state), (20, false));
+        follow(&mut state, 1).unwrap();
+        state = GroupsState::from_record(state.to_record());
+        assert_eq!(seen(&state), (20, false));
+        copy(&mut state, 10);
+        assert_eq!(seen(&state), (10, true));
     }
 
     #[test]

@@ -68,6 +68,8 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::mirrors::safeguards::LeaveOutMirrors>(),
     Handler::of::<super::mirrors::safeguards::AwaitTransactions>(),
     Handler::of::<super::mirrors::settings::AcceptSettings>(),
+    Handler::of::<super::mirrors::offsets::NoteSourceGroups>(),
+    Handler::of::<super::mirrors::offsets::HoldCheckpoint>(),
     // 200 to 219: the schema registry.
     Handler::of::<super::CreateSchemasTopic>(),
     // 220 to 239: standbys.

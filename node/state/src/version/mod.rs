@@ -141,6 +141,8 @@ pub const QUEUE_DELAYS: &str = "queue-delays";
 pub const FORMER_REPLICATION: &str = "former-replication";
 /// A change of history is appended to the copies of the manifest.
 pub const MANIFEST_CHANGES: &str = "manifest-changes";
+/// A link lists its source's groups, can follow one again, and lets retention go on while its checkpoint waits.
+pub const SOURCE_GROUPS: &str = "source-groups";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -401,6 +403,12 @@ pub const FEATURES: &[Feature] = &[
         since: 7,
         always: true,
         about: "a change of history writes only the change, not the whole manifest",
+    },
+    Feature {
+        name: SOURCE_GROUPS,
+        since: 7,
+        always: true,
+        about: "links name the groups that they no longer follow, and one topic does not stop the retention of the others",
     },
 ];
 

@@ -54,6 +54,7 @@ calls! {
     CheckIdleShare(String) = 15;
     Mirror(Bytes) = 16;
     ExportCopies(()) = 17;
+    ExportUnfollowed(()) = 18;
 }
 
 impl GroupCall {

@@ -2,7 +2,10 @@
 
 use super::{Coordinator, calls::GroupCall, check};
 use crate::{
-    consumer_groups::{GROUPS_TOPIC, mirrored::MirrorOffsets},
+    consumer_groups::{
+        GROUPS_TOPIC,
+        mirrored::{FollowGroup, MirrorOffsets},
+    },
     core::{ask_each, mirrors::StoreMode, routing::lookup::partitions_of},
     failure::{Failure, Reason},
     request::context::CallContext,
@@ -25,22 +28,49 @@ impl Coordinator {
             .await
     }
 
+    pub(in crate::core) async fn follow(
+        &self,
+        command: &FollowGroup,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let partition = self.known_group_place(&command.group, context).await?;
+        self.ask_group(&partition, GroupCall::Mirror(command.encode()), context)
+            .await
+    }
+
     /// The groups whose offsets a copy in this mode may delete.
     pub(in crate::core) async fn replaceable(
         &self,
         mode: StoreMode,
         context: &CallContext,
     ) -> Result<Vec<v1::BackupGroup>, Failure> {
-        let places = partitions_of(&self.node.controller(), GROUPS_TOPIC);
-        let call = || match mode.overwrites {
+        let call = match mode.overwrites {
             true => GroupCall::Export(Default::default()),
             false => GroupCall::ExportCopies(()),
         };
+        self.export_all(call, context).await
+    }
+
+    /// The groups that have members, or offsets that no link has copied.
+    pub(in crate::core) async fn unfollowed(
+        &self,
+        context: &CallContext,
+    ) -> Result<Vec<v1::BackupGroup>, Failure> {
+        self.export_all(GroupCall::ExportUnfollowed(()), context)
+            .await
+    }
+
+    async fn export_all(
+        &self,
+        call: GroupCall,
+        context: &CallContext,
+    ) -> Result<Vec<v1::BackupGroup>, Failure> {
+        let places = partitions_of(&self.node.controller(), GROUPS_TOPIC);
         let mut groups = Vec::new();
         for reply in ask_each(
             places
                 .iter()
-                .map(|place| self.ask_group(place, call(), context)),
+                .map(|place| self.ask_group(place, call.clone(), context)),
         )
         .await
         {

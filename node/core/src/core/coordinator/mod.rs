@@ -447,6 +447,10 @@ impl Coordinator {
                 self.export_here(&coordinator, |group| group.is_copy(), context)
                     .await,
             ),
+            GroupCall::ExportUnfollowed(()) => encode(
+                self.export_here(&coordinator, |group| !group.is_followed(), context)
+                    .await,
+            ),
             GroupCall::Restore(request) => {
                 encode(self.restore_here(&coordinator, request, context).await)
             }

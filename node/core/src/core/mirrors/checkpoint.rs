@@ -2,7 +2,7 @@
 
 use super::{
     MirrorReport, Mirrors,
-    groups::{CopiedGroup, Deleted},
+    groups::{CopiedGroup, GroupPositions},
     node_context,
 };
 use crate::{
@@ -44,7 +44,17 @@ pub(super) fn first_behind(
     ends: &EndOffsets,
     report: &MirrorReport,
 ) -> Option<String> {
-    ends.iter().find_map(|(name, (_, ends))| {
+    let (_, cause) = all_behind(state, ends, report).next()?;
+    Some(cause)
+}
+
+/// The mirrors that have not reached `ends`, each described as by [`first_behind`].
+pub(super) fn all_behind<'a>(
+    state: &'a ControllerState,
+    ends: &'a EndOffsets,
+    report: &'a MirrorReport,
+) -> impl Iterator<Item = (&'a MirrorName, String)> {
+    ends.iter().filter_map(|(name, (mirror, ends))| {
         let mut partitions = state
             .topics
             .get(name)?
@@ -52,7 +62,7 @@ pub(super) fn first_behind(
             .iter()
             .zip(ends)
             .enumerate();
-        partitions.find_map(|(index, (partition, end))| {
+        let cause = partitions.find_map(|(index, (partition, end))| {
             match report.partitions.get(&partition.partition_id) {
                 None => Some(format!("{name}/{index} has no leader here")),
                 Some(progress) if progress.end >= *end => None,
@@ -65,7 +75,8 @@ pub(super) fn first_behind(
                     progress.end, progress.problem
                 )),
             }
-        })
+        })?;
+        Some((mirror, cause))
     })
 }
 
@@ -137,13 +148,17 @@ impl Mirrors {
                 &Vec::from_iter(offsets.into_iter().map(capped)),
             ));
         }
-        self.commit_copies(&group.name, chunks, mode).await
+        self.commit_copies(&group.name, chunks, mode).await?;
+        match mode.is_move {
+            true => Box::pin(self.note_move(group, ends)).await,
+            false => Ok(()),
+        }
     }
 
     async fn delete_copies(
         &self,
         group: &str,
-        deleted: &Deleted,
+        deleted: &GroupPositions,
         ends: &EndOffsets,
         mode: StoreMode,
     ) -> Result<(), Failure> {
@@ -153,7 +168,7 @@ impl Mirrors {
                     .queues
                     .get(&queue.topic)
                     .filter(|_| ends.contains_key(&queue.topic));
-                gone.is_some_and(|partitions| partitions.contains(&queue.partition))
+                gone.is_some_and(|partitions| partitions.contains_key(&queue.partition))
             };
             self.queues
                 .delete_mirrored(group, &is_gone, mode, &node_context())
@@ -168,7 +183,7 @@ impl Mirrors {
             if let Some((mirror, ends)) = ends.get(topic) {
                 chunks.extend(chunks_of(
                     (mirror, ends),
-                    &Vec::from_iter(partitions.iter().map(none)),
+                    &Vec::from_iter(partitions.keys().map(none)),
                 ));
             }
         }

@@ -2,10 +2,11 @@
 
 use super::{Queues, backup::exported};
 use crate::{
+    consumer_groups::mirrored::{STALE, reads_own_topic},
     controller::{QUEUES_TOPIC, mirrors::topics::MirrorName},
     core::{Found, mirrors::StoreMode, routing::lookup::partitions_of},
     failure::{Failure, Reason},
-    queues::{DeleteQueue, Queue, QueueChange, QueueEdit},
+    queues::{DeleteQueue, PutQueue, Queue, QueueChange, QueueEdit},
     request::context::CallContext,
 };
 use imprint_proto::v1;
@@ -30,14 +31,67 @@ impl Queues {
         mode: StoreMode,
         context: &CallContext,
     ) -> Result<Vec<v1::BackupGroup>, Failure> {
+        self.export_all(|known| Some(deletable(known, mode)), context)
+            .await
+    }
+
+    /// The groups with a queue that was used here.
+    pub(in crate::core) async fn unfollowed(
+        &self,
+        context: &CallContext,
+    ) -> Result<Vec<v1::BackupGroup>, Failure> {
+        let is_used = |own: &Queue| own.is_local() || own.copy_order == STALE;
+        let select = |known: Known| known.values().any(is_used).then_some(known);
+        self.export_all(select, context).await
+    }
+
+    async fn export_all(
+        &self,
+        select: impl Fn(Known) -> Option<Known>,
+        context: &CallContext,
+    ) -> Result<Vec<v1::BackupGroup>, Failure> {
         let (state, mut groups) = (self.node.controller(), Vec::new());
         for place in partitions_of(&state, QUEUES_TOPIC) {
             for (name, known) in self.inspect(&place, None, context).await?.groups {
-                let topics = exported(&state, deletable(known, mode));
-                groups.push(v1::BackupGroup { name, topics });
+                let topics = select(known).map(|known| exported(&state, known));
+                groups.extend(topics.map(|topics| v1::BackupGroup { name, topics }));
             }
         }
         Ok(groups)
+    }
+
+    /// Turns a group's queues in mirrors into stale copies. Fails if it has members. A queue that is used meanwhile stays as it is.
+    pub(in crate::core) async fn follow(
+        &self,
+        group: &str,
+        is_mirror: &(dyn Fn(&str) -> bool + Sync),
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        self.groups.make_share_group(group, context).await?;
+        let mut edits = Vec::new();
+        for (id, own) in self.known(group, context).await?.1 {
+            if is_mirror(&own.topic) {
+                let unchanged_since_us = own.changed_us;
+                let mut queue = Queue {
+                    copy_order: STALE,
+                    ..own.detached(u64::MAX)
+                };
+                queue.resume_pauses(0);
+                let put = PutQueue {
+                    queue,
+                    replaces: false,
+                    first_partition_id: None,
+                };
+                let delete = QueueChange::Delete(DeleteQueue { unchanged_since_us });
+                edits.extend([delete, QueueChange::Put(put)].map(|one| QueueEdit::of(id, one)));
+            } else if own.is_local() {
+                return Err(Failure::new(
+                    Reason::CommitBehind,
+                    reads_own_topic(group, &own.topic),
+                ));
+            }
+        }
+        self.put(group, &edits, context).await
     }
 
     /// Makes the group a share group if it is none yet. Members fail a move.

@@ -47,7 +47,10 @@ impl LinkSpec {
     }
 }
 
-fn link_mut<'a>(state: &'a mut ControllerState, name: &str) -> Result<&'a mut LinkRecord, Failure> {
+pub(super) fn link_mut<'a>(
+    state: &'a mut ControllerState,
+    name: &str,
+) -> Result<&'a mut LinkRecord, Failure> {
     let links = &mut Arc::make_mut(&mut state.sections.mirrors).links;
     links.get_mut(name).ok_or_else(|| no_link(name))
 }
@@ -175,7 +178,7 @@ envelope! {
     #[derive(Debug, Clone, PartialEq)]
     pub struct StoreCheckpoint: version 0, compat 0 {
         link: String,
-        /// When the checkpoint was read from the source.
+        /// When the checkpoint was read from the source; 0 for a partial one.
         at_us: u64,
         /// The covered mirrors by topic id, each with the partitions whose log start offset has risen at the source, and that offset.
         topics: BTreeMap<u64, Vec<(u32, u64)>>,
@@ -189,6 +192,9 @@ impl Mutation for StoreCheckpoint {
     fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
         let link = link_mut(state, &self.link)?;
         link.checkpoint_us = link.checkpoint_us.max(self.at_us);
+        if self.at_us > 0 {
+            link.awaited.clear();
+        }
         for mirror in Arc::make_mut(&mut state.sections.mirrors)
             .topics
             .values_mut()
@@ -203,11 +209,7 @@ impl Mutation for StoreCheckpoint {
             };
             (mirror.is_copying, mirror.is_left_out) = (false, false);
             mirror.current_us = mirror.current_us.max(self.at_us);
-            for (index, start) in starts {
-                if let Some(partition) = mirror.partitions.get_mut(*index as usize) {
-                    partition.floor = partition.floor.max(*start);
-                }
-            }
+            mirror.raise_floors(starts);
         }
         Ok(Bytes::new())
     }

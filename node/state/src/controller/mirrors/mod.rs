@@ -4,6 +4,7 @@
 //! knowing that it is read-only.
 
 pub mod links;
+pub mod offsets;
 pub mod safeguards;
 pub mod settings;
 mod source;
@@ -67,7 +68,7 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub struct LinkRecord: version 0, compat 0 {
+    pub struct LinkRecord: version 1, compat 0 {
         spec: LinkSpec,
         /// The source may have issued any lower id. The link's markers use the id just below. Unique among links.
         first_producer_id: u64,
@@ -75,6 +76,12 @@ envelope! {
         deleted: BTreeSet<String>,
         /// When the offsets of the last stored checkpoint were read; 0 before the first.
         checkpoint_us: u64,
+        /// The source's groups and queues by name. Empty before logical version 7.
+        #[since(1)]
+        groups: BTreeMap<String, offsets::SourceGroupRecord> = BTreeMap::new(),
+        /// The topic ids of the mirrors that have held up the next checkpoint for a while. Empty before logical version 7.
+        #[since(1)]
+        awaited: BTreeSet<u64> = BTreeSet::new(),
     }
 }
 
@@ -90,7 +97,7 @@ envelope! {
 envelope! {
     #[derive(Debug, Clone, Default, PartialEq)]
     pub struct MirrorPartition: version 1, compat 0 {
-        /// The source's log start offset in the last stored checkpoint, or the end of what the link has left out. Nothing from here on may be deleted.
+        /// The source's log start offset as far as no copied position needs more, or the end of what the link has left out. Nothing from here on may be deleted.
         floor: u64,
         /// The end of the last offsets that were skipped. The log is trimmed to here.
         skipped_to: u64,

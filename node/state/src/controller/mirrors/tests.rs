@@ -1,5 +1,6 @@
 use super::{
     links::{CreateLink, DeleteLink, StoreCheckpoint, UpdateLink},
+    offsets::*,
     settings::AcceptSettings,
     topics::*,
     *,
@@ -237,4 +238,46 @@ fn a_deleted_mirror_comes_back_only_by_its_name() {
     add("t").apply(&mut state).unwrap();
     sync(&[5], &[]).apply(&mut state).unwrap();
     assert!(state.sections.mirrors.reserves("u") && !state.sections.mirrors.reserves("__u"));
+}
+
+#[test]
+fn a_held_checkpoint_raises_floors_and_covers_nothing() {
+    let (mut state, name) = mirrored();
+    let awaited = |state: &ControllerState| state.sections.mirrors.links["l"].awaited.len();
+    let hold = HoldCheckpoint {
+        link: "l".into(),
+        awaited: BTreeSet::from([name.topic_id]),
+        floors: Floors::from([(name.topic_id, vec![(0, 8)])]),
+    };
+    hold.apply(&mut state).unwrap();
+    let mirror = name.find(&state).unwrap();
+    assert_eq!((mirror.partitions[0].floor, mirror.is_copying), (8, true));
+    assert_eq!(awaited(&state), 1);
+    checkpoint(&mut state, &name, 6);
+    assert_eq!(name.find(&state).unwrap().partitions[0].floor, 8);
+    assert_eq!(awaited(&state), 0);
+}
+
+#[test]
+fn the_list_of_source_groups_is_bounded_and_keeps_a_move_that_its_proposer_has_not_seen() {
+    let (mut state, name) = mirrored();
+    let mut note = |group: &str, is_moved, knows_move| {
+        let record = SourceGroupRecord {
+            topics: BTreeMap::from([(name.topic_id, BTreeMap::new())]),
+            is_queue: false,
+            is_moved,
+        };
+        let changes = vec![SourceGroupChange {
+            group: group.into(),
+            record,
+            knows_move,
+        }];
+        let link = "l".into();
+        NoteSourceGroups { link, changes }.apply(&mut state).ok()?;
+        Some(state.sections.mirrors.links["l"].groups[group].is_moved)
+    };
+    assert_eq!(note("g", true, true), Some(true));
+    assert_eq!(note("g", false, false), Some(true));
+    assert_eq!(note("g", false, true), Some(false));
+    assert_eq!(note(&"g".repeat(8 << 20), false, false), None);
 }

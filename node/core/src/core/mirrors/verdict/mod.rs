@@ -8,6 +8,7 @@
 mod finding;
 mod groups;
 mod link;
+mod offsets;
 mod rights;
 mod ruling;
 mod seen;
@@ -21,7 +22,7 @@ pub(super) use ruling::Verdict;
 pub(super) use seen::Seen;
 pub(super) use source::{Look, SourceFacts};
 
-use super::{MirrorReport, Mirrors};
+use super::{MirrorReport, Mirrors, groups::LocalGroups};
 use crate::{
     config::keys,
     controller::{
@@ -50,6 +51,8 @@ const RULES: &[Rule] = &[
     topics::suspect,
     topics::behind,
     groups::own_positions,
+    offsets::unfollowed,
+    offsets::awaited,
     link::problems,
     rights::findings,
 ];
@@ -100,6 +103,8 @@ pub(super) struct Here {
     pub requires_login: bool,
     /// The groups and queues that were moved or used here, if a rule needs them.
     pub own: Option<Result<Vec<v1::BackupGroup>, Failure>>,
+    /// The groups and queues that no link's copy replaces, if a rule needs them.
+    pub unfollowed: Option<Result<LocalGroups, Failure>>,
 }
 
 impl<'a> Ask<'a> {
@@ -301,6 +306,10 @@ impl Mirrors {
         let context = CallContext::node(HERE_TIMEOUT.min(caller.left() / 4));
         let interval: Duration = self.node.settings.get(keys::MIRROR_INTERVAL);
         let here = Here {
+            unfollowed: match offsets::needs_unfollowed(&case) {
+                true => Some(Box::pin(self.unfollowed(&context)).await),
+                false => None,
+            },
             own: match groups::needs_own_positions(&case) {
                 true => Some(Box::pin(self.own_positions(&context)).await),
                 false => None,

@@ -28,7 +28,7 @@ pub(super) fn offsets_ahead(case: &Case<'_>, _: &Here) -> Vec<Finding> {
                 (mirror.is_copying, "still copying"),
                 (
                     mirror.is_left_out,
-                    "catching up after a halt, a seal or an open transaction",
+                    "catching up after a halt, a seal, an open transaction or another delay",
                 ),
             ];
             let (_, what) = flags.into_iter().find(|(is_set, _)| *is_set)?;

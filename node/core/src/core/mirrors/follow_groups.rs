@@ -1,0 +1,188 @@
+//! Follows groups again that were used here.
+//!
+//! Their positions first become stale copies, which the next checkpoint replaces, and which count as not followed until then. So a group
+//! is never without a position, and never ahead of its output. Where the link has noted the source's positions, it gets those at once.
+
+use super::{
+    Mirrors, StoreMode,
+    checkpoint::EndOffsets,
+    groups::{CopiedGroup, GroupPositions},
+    node_context, select_of_one_link,
+};
+use crate::{
+    access::{Resource, Right},
+    consumer_groups::mirrored::{FollowGroup, STALE},
+    controller::{
+        ControllerState,
+        mirrors::{
+            matches, matches_any,
+            offsets::{SourceGroupChange, SourceGroupRecord},
+            refused,
+            topics::MirrorName,
+        },
+    },
+    failure::Failure,
+    request::context::CallContext,
+    version::SOURCE_GROUPS,
+};
+use imprint_mirror::{GroupOffset, SourceGroup};
+use imprint_proto::v1;
+use std::time::Duration;
+
+const MAX_PATTERNS: usize = 1000;
+/// Keeps a caller that waits for a checkpoint from spinning.
+const WAIT_PAUSE: Duration = Duration::from_millis(500);
+
+fn check_count(patterns: &[String]) -> Result<(), Failure> {
+    match patterns.len() {
+        1..=MAX_PATTERNS => Ok(()),
+        count => Err(Failure::invalid(
+            "groups",
+            format!("{count} patterns; allowed: 1 to {MAX_PATTERNS}"),
+        )),
+    }
+}
+
+fn mirror_named(state: &ControllerState, topic: &str) -> Option<MirrorName> {
+    let mirror = state.sections.mirrors.topics.get_key_value(topic)?;
+    (!mirror.1.is_promoted()).then(|| MirrorName::of(mirror))
+}
+
+/// The source's group as the link has noted it, and the mirrors in which that is known.
+fn as_noted(
+    state: &ControllerState,
+    (name, record): (&str, &SourceGroupRecord),
+    mirrors: &[MirrorName],
+) -> (SourceGroup, EndOffsets) {
+    let mut group = SourceGroup {
+        name: name.to_owned(),
+        is_share: record.is_queue,
+        ..SourceGroup::default()
+    };
+    let mut ends = EndOffsets::new();
+    for mirror in mirrors {
+        let positions = record.topics.get(&mirror.topic_id);
+        if positions.is_some_and(|positions| positions.is_empty()) {
+            continue;
+        }
+        let offsets = positions.into_iter().flatten();
+        group
+            .offsets
+            .extend(offsets.map(|(partition, next_offset)| GroupOffset {
+                topic: mirror.name.clone(),
+                partition: *partition,
+                next_offset: *next_offset,
+                metadata: String::new(),
+                queue: Default::default(),
+            }));
+        let uncapped = vec![u64::MAX; state.topics[&mirror.name].partitions.len()];
+        ends.insert(mirror.name.clone(), (mirror.clone(), uncapped));
+    }
+    (group, ends)
+}
+
+impl Mirrors {
+    pub async fn follow_groups(
+        &self,
+        request: v1::FollowGroupsRequest,
+        context: &CallContext,
+    ) -> Result<v1::FollowGroupsResponse, Failure> {
+        let (patterns, access) = (&request.groups, &self.node.access);
+        check_count(patterns)?;
+        let state = self.fresh_state(context).await?;
+        self.control.need_feature(SOURCE_GROUPS, context).await?;
+        let selection = v1::MirrorSelection {
+            link: request.link.clone(),
+            topics: Vec::new(),
+        };
+        let (link, mirrors) = select_of_one_link(&state, Some(&selection))?;
+        let noted = state.sections.mirrors.link(&link)?.groups.iter();
+        let mut named = Vec::from_iter(noted.filter(|(name, _)| {
+            matches_any(patterns, name)
+                && access.may(context, Right::Describe, Resource::Group(name))
+        }));
+        let is_unknown = |pattern: &&String| !named.iter().any(|(name, _)| matches(pattern, name));
+        if let Some(pattern) = patterns.iter().find(is_unknown) {
+            let shown = &pattern[..pattern.floor_char_boundary(256)];
+            return Err(refused(format!(
+                "link {link:?} has seen no group at its source that matches {shown:?}"
+            )));
+        }
+        let unfollowed = self.unfollowed(&node_context()).await?;
+        named.retain(|(name, record)| {
+            unfollowed.contains_key(*name) && (!record.is_moved || patterns.contains(name))
+        });
+        for (name, record) in &named {
+            let there = mirrors
+                .iter()
+                .filter(|one| record.topics.contains_key(&one.topic_id));
+            let topics = there.map(|one| &one.name).chain(unfollowed[*name].topics());
+            let mut needs = vec![(Right::Read, Resource::Group(name))];
+            needs.extend(topics.map(|topic| (Right::Read, Resource::Topic(topic))));
+            access.check(context, &needs)?;
+        }
+        let mut response = v1::FollowGroupsResponse {
+            groups: named.iter().map(|(name, _)| (*name).clone()).collect(),
+            ..Default::default()
+        };
+        if !request.dry_run && !named.is_empty() {
+            for (name, record) in named {
+                let (group, own) = ((name.as_str(), record), &unfollowed[name]);
+                Box::pin(self.follow_group(&state, (&link, &mirrors), group, own)).await?;
+            }
+            let unfollowed = self.unfollowed(&node_context()).await?;
+            let mut groups = response.groups.iter();
+            if let Some(name) = groups.find(|name| unfollowed.contains_key(*name)) {
+                response.waiting_for = format!(
+                    "group {name:?} gets the source's positions with the next group offsets; see `imprint mirror status`"
+                );
+                tokio::time::sleep(WAIT_PAUSE).await;
+            }
+        }
+        response.done = response.waiting_for.is_empty();
+        Ok(response)
+    }
+
+    async fn follow_group(
+        &self,
+        state: &ControllerState,
+        (link, mirrors): (&str, &[MirrorName]),
+        (name, record): (&str, &SourceGroupRecord),
+        own: &GroupPositions,
+    ) -> Result<(), Failure> {
+        let context = &node_context();
+        if own.queues.is_empty() {
+            let own = own.topics().filter_map(|topic| mirror_named(state, topic));
+            let command = FollowGroup {
+                group: name.to_owned(),
+                mirrors: own.map(|mirror| mirror.topic_id).collect(),
+            };
+            self.coordinator.follow(&command, context).await?;
+        } else {
+            let is_mirror = |topic: &str| mirror_named(state, topic).is_some();
+            self.queues.follow(name, &is_mirror, context).await?;
+        }
+        if record.is_moved {
+            let change = SourceGroupChange {
+                group: name.to_owned(),
+                record: SourceGroupRecord {
+                    is_moved: false,
+                    ..record.clone()
+                },
+                knows_move: true,
+            };
+            self.note_groups(link, &[change]).await?;
+        }
+        let (group, ends) = as_noted(state, (name, record), mirrors);
+        if group.offsets.is_empty() {
+            return Ok(());
+        }
+        // Any checkpoint outranks these.
+        let mode = StoreMode {
+            order: STALE + 1,
+            ..self.mode(false)
+        };
+        let copied = CopiedGroup::new(group, Some(own.clone()));
+        self.store_group(&copied, &ends, mode).await
+    }
+}

@@ -1,0 +1,78 @@
+//! Notes what a survey shows of the mirrors' topics, and halts those that are gone.
+
+use super::LinkTask;
+use crate::{
+    controller::{
+        ControllerState,
+        mirrors::{LinkRecord, topics::MirrorName},
+    },
+    core::mirrors::sync::source_of,
+    failure::Failure,
+};
+use imprint_mirror::Survey;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The source's log start offsets, by topic id and partition.
+pub(super) type StartOffsets = BTreeMap<(u64, u32), u64>;
+
+/// The result of one survey. The sets have topic ids.
+#[derive(Default)]
+pub(super) struct SeenTopics {
+    pub starts: StartOffsets,
+    /// The mirrors whose topic was not found. A broker's metadata may be outdated, so one miss halts none.
+    missed: BTreeSet<u64>,
+    /// Those, and the others of which no partition was seen. A source that hides a topic also hides the offsets in it.
+    pub unseen: BTreeSet<u64>,
+}
+
+impl LinkTask {
+    /// Returns a problem for each promoted mirror whose source has grown.
+    pub(super) async fn follow_topics(
+        &mut self,
+        state: &ControllerState,
+        link: &LinkRecord,
+        survey: &Survey,
+        earlier: &SeenTopics,
+    ) -> Result<Vec<String>, Failure> {
+        let mut grown = Vec::new();
+        self.notes.source_ends.clear();
+        for (name, mirror) in state.sections.mirrors.of_link(&self.link) {
+            let topic = match source_of(survey, &link.spec, (name, mirror)) {
+                Ok(topic) => topic,
+                Err(error) if mirror.follows() && earlier.missed.contains(&mirror.topic_id) => {
+                    self.mirrors
+                        .halt(&MirrorName::of((name, mirror)), error.0, false)
+                        .await?;
+                    continue;
+                }
+                Err(_) => {
+                    self.seen.missed.insert(mirror.topic_id);
+                    self.seen.unseen.insert(mirror.topic_id);
+                    continue;
+                }
+            };
+            if topic.logs.iter().all(Option::is_none) {
+                self.seen.unseen.insert(mirror.topic_id);
+            }
+            let mut lacking = 0_u64;
+            for (index, (log, partition)) in
+                (0..).zip(topic.logs.iter().zip(&state.topics[name].partitions))
+            {
+                let Some(log) = log else { continue };
+                self.seen.starts.insert((mirror.topic_id, index), log.start);
+                self.notes
+                    .source_ends
+                    .insert(partition.partition_id, log.end);
+                let promoted_end = mirror
+                    .partitions
+                    .get(index as usize)
+                    .map_or(0, |known| known.promoted_end);
+                lacking = lacking.saturating_add(log.end.saturating_sub(promoted_end));
+            }
+            if mirror.is_promoted() && lacking > 0 {
+                grown.push(format!("the source has {lacking} offset(s) of topic {name:?} that were not copied before its promotion"));
+            }
+        }
+        Ok(grown)
+    }
+}

@@ -1,0 +1,146 @@
+//! Keeps a link's list of its source's groups.
+//!
+//! A group that is used here keeps its own positions. The list tells whether that is meant, as after a move or for a group that only this
+//! cluster has. For the others it has the source's positions, so that they can be named and followed again once the source is gone.
+
+use super::{
+    Mirrors,
+    checkpoint::EndOffsets,
+    groups::{CopiedGroup, LocalGroups},
+    node_context,
+};
+use crate::{
+    controller::{
+        ControllerState,
+        mirrors::{
+            LinkRecord,
+            offsets::{NoteSourceGroups, SourceGroupChange, SourceGroupRecord},
+        },
+    },
+    failure::{Failure, Subreason},
+    support::btree,
+    version::SOURCE_GROUPS,
+};
+use imprint_mirror::SourceGroup;
+use std::collections::BTreeMap;
+
+const MAX_COMMAND_BYTES: usize = 1 << 20;
+
+/// What a checkpoint has read.
+pub(super) struct GroupsRead<'a> {
+    pub groups: &'a [CopiedGroup],
+    pub unfollowed: &'a LocalGroups,
+    pub ends: &'a EndOffsets,
+    /// The source's log start offsets by topic id and partition, from after the groups were read.
+    pub starts: &'a BTreeMap<(u64, u32), u64>,
+}
+
+/// A group with its positions in the topics of `ends`, capped at those.
+fn record_of(group: &SourceGroup, ends: &EndOffsets) -> SourceGroupRecord {
+    let mut record = SourceGroupRecord::default();
+    for one in &group.offsets {
+        if let Some((name, ends)) = ends.get(&one.topic)
+            && let Some(end) = ends.get(one.partition as usize)
+        {
+            let positions = record.topics.entry(name.topic_id).or_default();
+            positions.insert(one.partition, one.next_offset.min(*end));
+            record.is_queue = !one.queue.is_empty();
+        }
+    }
+    record
+}
+
+impl GroupsRead<'_> {
+    /// `link` is from before the groups were read on either side.
+    pub fn changes(
+        &self,
+        state: &ControllerState,
+        (name, link): (&str, &LinkRecord),
+    ) -> Vec<SourceGroupChange> {
+        let unread = state
+            .sections
+            .mirrors
+            .of_link(name)
+            .filter(|(topic, mirror)| !mirror.is_promoted() && !self.ends.contains_key(*topic));
+        let unread = btree::set(unread.map(|(_, mirror)| mirror.topic_id));
+        let none = SourceGroupRecord::default();
+        let change = |CopiedGroup { group, .. }: &CopiedGroup| {
+            let before = link.groups.get(&group.name).unwrap_or(&none);
+            let mut record = record_of(group, self.ends);
+            for (id, positions) in before.topics.iter().filter(|(id, _)| unread.contains(id)) {
+                record.topics.insert(*id, positions.clone());
+                record.is_queue = before.is_queue;
+            }
+            match self.unfollowed.contains_key(&group.name) {
+                true => record.is_moved = before.is_moved && !self.has_read_on(before, &record),
+                false => record.topics.values_mut().for_each(BTreeMap::clear),
+            }
+            (group.problem.is_none() && record != *before).then(|| SourceGroupChange {
+                group: group.name.clone(),
+                record,
+                knows_move: before.is_moved,
+            })
+        };
+        self.groups.iter().filter_map(change).collect()
+    }
+
+    /// A queue follows the log start without reading.
+    fn has_read_on(&self, before: &SourceGroupRecord, now: &SourceGroupRecord) -> bool {
+        before.topics.iter().any(|(id, positions)| {
+            positions.iter().any(|(index, before)| {
+                let start = self.starts.get(&(*id, *index));
+                let now = now.topics.get(id).and_then(|now| now.get(index));
+                now > Some(before) && now > start
+            })
+        })
+    }
+}
+
+impl Mirrors {
+    /// Does nothing before logical version 7.
+    pub(super) async fn note_groups(
+        &self,
+        link: &str,
+        mut changes: &[SourceGroupChange],
+    ) -> Result<(), Failure> {
+        while !changes.is_empty() && self.node.controller().versions.is_on(SOURCE_GROUPS) {
+            let mut bytes = 0;
+            let fitting = changes.iter().take_while(|change| {
+                bytes += change.record.bytes(&change.group);
+                bytes <= MAX_COMMAND_BYTES
+            });
+            let (first, rest) = changes.split_at(fitting.count().max(1));
+            let command = NoteSourceGroups {
+                link: link.to_owned(),
+                changes: first.to_vec(),
+            };
+            self.control.mutate(command, &node_context()).await?;
+            changes = rest;
+        }
+        Ok(())
+    }
+
+    /// A full list does not fail a move. Its group is then at most named as used here.
+    pub(super) async fn note_move(
+        &self,
+        group: &SourceGroup,
+        ends: &EndOffsets,
+    ) -> Result<(), Failure> {
+        let state = self.node.controller();
+        let Some((name, _)) = ends.values().next() else {
+            return Ok(());
+        };
+        let change = SourceGroupChange {
+            group: group.name.clone(),
+            record: SourceGroupRecord {
+                is_moved: true,
+                ..record_of(group, ends)
+            },
+            knows_move: true,
+        };
+        match self.note_groups(&name.find(&state)?.link, &[change]).await {
+            Err(failure) if failure.subreason() == Some(Subreason::MirrorRefused) => Ok(()),
+            noted => noted,
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! The rules about group offsets that the link does not copy.
+
+use super::{Ask, Case, Effect, Finding, Here, Subject};
+use crate::{
+    controller::mirrors::offsets::SourceGroupRecord, core::mirrors::groups::GroupPositions,
+    support::btree,
+};
+use imprint_raft::planted::Bug;
+
+/// The mirrors that hold up the link's group offsets, whether or not they are in question. Health has that among the link's problems.
+pub(super) fn awaited(case: &Case<'_>, _: &Here) -> Vec<Finding> {
+    let mirrors = &case.state.sections.mirrors;
+    let is_shown = matches!(case.ask, Ask::Status | Ask::Failover(_)) && !case.mirrors.is_empty();
+    let Some(link) = mirrors.links.get(case.link).filter(|_| is_shown) else {
+        return Vec::new();
+    };
+    let awaited = mirrors
+        .of_link(case.link)
+        .filter(|(_, mirror)| mirror.follows() && link.awaited.contains(&mirror.topic_id));
+    let finding = |(topic, _): (&String, _)| {
+        let text = format!(
+            "group offsets wait for topic {topic:?}, which may hold their output. Meanwhile retention keeps what groups would read again"
+        );
+        Finding::new(
+            "offsets-wait",
+            (Subject::Topic, topic),
+            Effect::Repeats,
+            text,
+        )
+        .way_on("end its trouble, or delete its mirror")
+    };
+    awaited.map(finding).collect()
+}
+
+/// The source's groups in the mirrors in question, unless they were moved.
+fn not_moved<'a>(
+    case: &Case<'a>,
+) -> impl Iterator<Item = (&'a String, &'a SourceGroupRecord)> + use<'a> {
+    let ids = btree::set(case.mirrors.iter().map(|one| one.topic_id));
+    let link = case.state.sections.mirrors.links.get(case.link);
+    link.into_iter()
+        .flat_map(|link| &link.groups)
+        .filter(move |(_, group)| !group.is_moved && group.topics.keys().any(|id| ids.contains(id)))
+}
+
+pub(super) fn needs_unfollowed(case: &Case<'_>) -> bool {
+    let is_shown = match case.ask {
+        Ask::Health | Ask::Verify => false,
+        Ask::Move(request) => case.is_preview && !request.overwrite,
+        Ask::Status | Ask::Promote(_) | Ask::Failover(_) => true,
+    };
+    is_shown && not_moved(case).next().is_some() && !Bug::DrilledGroupIsNotNamed.is_planted()
+}
+
+/// How many offsets a group would repeat and skip here; `None` until the link has noted its positions at the source.
+fn distance(
+    case: &Case<'_>,
+    there: &SourceGroupRecord,
+    own: &GroupPositions,
+) -> Option<(u64, u64)> {
+    let mut distances = own.all().filter_map(|(topic, index, here)| {
+        let at = case.mirrors.binary_search_by_key(&topic, |one| &one.name);
+        let there = there
+            .topics
+            .get(&case.mirrors[at.ok()?].topic_id)?
+            .get(&index)?;
+        Some((there.saturating_sub(here), here.saturating_sub(*there)))
+    });
+    let first = distances.next()?;
+    Some(distances.fold(first, |sum, one| {
+        (sum.0.saturating_add(one.0), sum.1.saturating_add(one.1))
+    }))
+}
+
+/// The source's groups that keep positions of their own here, as after a drill.
+pub(super) fn unfollowed(case: &Case<'_>, here: &Here) -> Vec<Finding> {
+    let used = match &here.unfollowed {
+        None => return Vec::new(),
+        Some(Ok(used)) => used,
+        Some(Err(failure)) => {
+            let text = format!(
+                "it is unknown whether a group was used here, and so is no longer followed: {}",
+                failure.message
+            );
+            let subject = (Subject::Link, case.link);
+            return vec![Finding::new("not-followed", subject, Effect::Unknown, text)];
+        }
+    };
+    let finding = |(name, there): (&String, &SourceGroupRecord)| {
+        let own = used.get(name)?;
+        let (subject, kind) = match there.is_queue {
+            true => (Subject::Queue, "queue"),
+            false => (Subject::Group, "group"),
+        };
+        let (effect, outcome) = match distance(case, there, own) {
+            None | Some((0, 0)) => (Effect::Unknown, "may repeat or skip records".to_owned()),
+            Some((repeats, 0)) => (Effect::Repeats, format!("would repeat {repeats} offset(s)")),
+            Some((0, skips)) => (Effect::Loses, format!("would skip {skips} offset(s)")),
+            Some((repeats, skips)) => (
+                Effect::Loses,
+                format!("would repeat {repeats} offset(s) and skip {skips}"),
+            ),
+        };
+        let text = format!(
+            "{kind} {name:?} is no longer followed, since it was used here. Its consumers at the source {outcome} after a switch"
+        );
+        let way_on = match case.ask {
+            Ask::Move(_) => "--overwrite replaces its positions here",
+            _ => "unless they have moved here for good, run `imprint mirror follow-group`",
+        };
+        Some(Finding::new("not-followed", (subject, name), effect, text).way_on(way_on))
+    };
+    not_moved(case).filter_map(finding).collect()
+}

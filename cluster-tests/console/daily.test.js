@@ -235,6 +235,7 @@ test("a link's mirrors are shown with their lag, and a halted one with its cause
     await source.run("topic delete gone --yes");
     await hasTexts(column(card(page, "Mirrors of main"), 2), ["Mirroring", "Halted"]);
     await see(card(page, "Mirrors of main"), "deleted at the source");
+    await see(card(page, "A switch from main now"), "failover refuses without --force");
     await review(page, "mirrors");
     await cluster.run("topic delete copied gone --yes");
     await cluster.run("mirror delete main");

@@ -346,6 +346,17 @@ export interface Link {
   checkpoint_age_ms: number | null;
   mirrors: Mirror[];
   problems: string[];
+  verdict: { findings: Finding[]; omitted: number };
+}
+
+export interface Finding {
+  code: string;
+  subject: string;
+  name: string;
+  effect: string;
+  text: string;
+  way_on: string;
+  stops: { step: string; waits: boolean; flag: string }[];
 }
 
 export interface Mirror {

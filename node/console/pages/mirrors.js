@@ -1,7 +1,7 @@
 // Links to other clusters, and how far their mirrors are behind.
 
 /** @import { Context } from "../main.js" */
-/** @import { Link, Mirror } from "../types.js" */
+/** @import { Finding, Link, Mirror } from "../types.js" */
 import { call, Remote } from "../api.js";
 import { h } from "../dom.js";
 import { duration, integer, sentence } from "../format.js";
@@ -49,16 +49,37 @@ function newTable() {
   );
 }
 
+/** @param {Finding} finding */
+function stops({ stops }) {
+  return stops.map(({ step, waits, flag }) =>
+    h("div", {}, code(step), waits ? " waits" : " refuses", flag && [" without ", code(flag)]),
+  );
+}
+
+/** @returns {Table<Finding>} */
+function newFindings() {
+  return new Table(
+    [
+      { title: "Subject", cell: (one) => `${one.subject} ${one.name}`, sort: (one) => one.name },
+      { title: "Effect", cell: (one) => one.effect.replace("-", " "), sort: (one) => one.effect },
+      { title: "Finding", cell: (one) => [one.text, one.way_on].map((line) => line && h("div", {}, sentence(line))) },
+      { title: "Stops", cell: stops },
+    ],
+    (one, filter) => one.text.toLowerCase().includes(filter),
+  );
+}
+
 /** @param {Context} context */
 export function mirrorsPage({ signal }) {
   const links = new Remote(() => call("mirrors", {}, signal)).follow(signal);
-  /** @type {Map<string, Table<Mirror>>} */
+  /** @type {Map<string, [Table<Mirror>, Table<Finding>]>} */
   const tables = new Map();
 
   /** @param {Link} one */
   function view(one) {
-    const table = tables.get(one.name) ?? newTable();
-    tables.set(one.name, table);
+    const [table, findings] = tables.get(one.name) ?? [newTable(), newFindings()];
+    tables.set(one.name, [table, findings]);
+    const { omitted } = one.verdict;
     return [
       ...one.problems.map((problem) => notice("warning", sentence(problem))),
       stats({
@@ -71,6 +92,12 @@ export function mirrorsPage({ signal }) {
         `Mirrors of ${one.name}`,
         table.search("Filter by topic or state"),
         table.view(one.mirrors, empty("No topic matches yet")),
+      ),
+      card(
+        `A switch from ${one.name} now`,
+        findings.search("Filter findings"),
+        findings.view(one.verdict.findings, empty("Nothing is known to stand in its way")),
+        omitted > 0 && notice("warning", `${integer(omitted)} more do not fit, or are about what you may not list.`),
       ),
     ];
   }

@@ -3,8 +3,12 @@
 mod access;
 mod follow;
 mod link;
+mod move_group;
 mod status;
 mod switch;
+mod verdict;
+
+pub(super) use verdict::warn_before_deletion;
 
 use super::{context::Context, exit::CliError, output};
 use clap::{Args, Subcommand};
@@ -43,17 +47,8 @@ pub enum MirrorCommand {
         #[arg(long, value_name = "SIZE", value_parser = switch::size)]
         last: Option<u64>,
     },
-    /// Copy the final offsets of a consumer group that is stopped on both sides
-    MoveGroup {
-        /// Consumer group
-        group: String,
-        /// Link [default: the only one]
-        #[arg(long)]
-        link: Option<String>,
-        /// Replace offsets that were committed here, as by a trial run
-        #[arg(long)]
-        overwrite: bool,
-    },
+    /// Copy the final offsets of consumer groups that are stopped on both sides
+    MoveGroup(move_group::MoveGroupArgs),
     /// Make mirrors writable, once they equal a source that is no longer written; exit status 5 if they differ
     Promote(switch::PromoteArgs),
     /// Make mirrors writable without asking the source. What they have not copied is lost
@@ -158,22 +153,7 @@ pub async fn run(context: &Context, command: MirrorCommand) -> Result<(), CliErr
         MirrorCommand::Verify { mirrors, last } => {
             switch::verify(context, &mirrors, last.unwrap_or(0)).await
         }
-        MirrorCommand::MoveGroup {
-            group,
-            link,
-            overwrite,
-        } => {
-            switch::move_group(
-                context,
-                v1::MoveGroupRequest {
-                    link: link.unwrap_or_default(),
-                    group,
-                    overwrite,
-                    ignore: Vec::new(),
-                },
-            )
-            .await
-        }
+        MirrorCommand::MoveGroup(args) => move_group::run(context, args).await,
         MirrorCommand::Promote(args) => switch::promote(context, args).await,
         MirrorCommand::Failover(args) => switch::fail_over(context, args).await,
         MirrorCommand::Resume { mirrors, skip, yes } => {

@@ -1,6 +1,6 @@
 //! `imprint mirror status`.
 
-use super::lines;
+use super::{lines, verdict};
 use crate::cli::{
     context::Context,
     exit::CliError,
@@ -60,9 +60,10 @@ pub fn pending(mirror: &v1::Mirror) -> Option<String> {
 
 /// Also names what a failover would lack if the link follows only topics and offsets.
 pub fn describe_failover(link: &v1::Link) -> String {
+    let described = describe_for(link, Some(v1::SwitchStep::Failover));
     match link.following {
-        Some(_) => describe(link),
-        None => describe(link) + &not_followed(link),
+        Some(_) => described,
+        None => described + &not_followed(link),
     }
 }
 
@@ -97,6 +98,10 @@ fn promoted_offsets(mirror: &v1::Mirror) -> Option<String> {
 }
 
 pub fn describe(link: &v1::Link) -> String {
+    describe_for(link, None)
+}
+
+fn describe_for(link: &v1::Link, step: Option<v1::SwitchStep>) -> String {
     let offsets = link
         .checkpoint_age_ms
         .map_or("no group offsets yet".to_owned(), |ms| {
@@ -117,21 +122,13 @@ pub fn describe(link: &v1::Link) -> String {
         "BEHIND" => or_dash(is_live(mirror).then(|| age(mirror.lag_ms))),
     };
     let notes = link.mirrors.iter().flat_map(|mirror| {
-        let topic = &mirror.topic;
-        [
-            (!mirror.problem.is_empty()).then(|| format!("{topic}: {}", mirror.problem)),
-            mirror.suspect.then(|| {
-                format!("{topic}: it may differ from the source; run `imprint mirror verify`")
-            }),
-            (mirror.skipped_records > 0).then(|| {
-                format!(
-                    "{topic}: {} offset(s) were skipped, since the source had deleted them or has them in format 0 or 1",
-                    mirror.skipped_records
-                )
-            }),
-            pending(mirror).map(|line| format!("{line}; see `imprint mirror accept`")),
-            promoted_offsets(mirror),
-        ]
+        let skipped = (mirror.skipped_records > 0).then(|| {
+            format!(
+                "{}: {} offset(s) were skipped, since the source had deleted them or has them in format 0 or 1",
+                mirror.topic, mirror.skipped_records
+            )
+        });
+        [skipped, promoted_offsets(mirror)]
     });
     let skipped = btree::map(&link.skipped)
         .into_iter()
@@ -140,10 +137,30 @@ pub fn describe(link: &v1::Link) -> String {
     lines([title])
         + &mirrors
         + &following(link).unwrap_or_default()
-        + &lines(
-            notes
-                .flatten()
-                .chain(skipped)
-                .chain(link.problems.iter().cloned()),
-        )
+        + &lines(notes.flatten().chain(skipped))
+        + &match &link.verdict {
+            Some(found) => {
+                let mut found = found.clone();
+                found.findings.retain(|one| {
+                    one.code != "deleted-here" || !link.skipped.contains_key(&one.name)
+                });
+                verdict::describe(Some(&found), step)
+            }
+            None => problems(link),
+        }
+}
+
+/// What a node of 0.1.6 tells in place of a verdict.
+fn problems(link: &v1::Link) -> String {
+    let notes = link.mirrors.iter().flat_map(|mirror| {
+        let topic = &mirror.topic;
+        [
+            (!mirror.problem.is_empty()).then(|| format!("{topic}: {}", mirror.problem)),
+            mirror.suspect.then(|| {
+                format!("{topic}: it may differ from the source; run `imprint mirror verify`")
+            }),
+            pending(mirror).map(|line| format!("{line}; see `imprint mirror accept`")),
+        ]
+    });
+    lines(notes.flatten().chain(link.problems.iter().cloned()))
 }

@@ -1,11 +1,11 @@
-//! `imprint mirror verify`, `move-group`, `promote` and `failover`. The first three repeat their call until it is done.
+//! `imprint mirror verify`, `promote` and `failover`. The first two repeat their call until it is done.
 
-use super::{Selection, lines, status};
+use super::{Selection, lines, status, verdict};
 use crate::cli::{
     confirm::confirm, context::Context, exit::CliError, output, progress::Progress, units,
 };
 use clap::Args;
-use imprint_client::v1;
+use imprint_client::v1::{self, SwitchStep, preview_switch_request::Step};
 use imprint_node_state::support::{btree, link_view};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub fn size(text: &str) -> Result<u64, String> {
 #[derive(Debug, Args)]
 pub struct PromoteArgs {
     #[command(flatten)]
-    mirrors: Selection,
+    pub(super) mirrors: Selection,
     /// Of what is not verified yet, compare only about this much at the end of each partition
     #[arg(long, value_name = "SIZE", value_parser = size)]
     verify_last: Option<u64>,
@@ -34,6 +34,12 @@ pub struct PromoteArgs {
     /// Go on although the source has aborted a transaction that a promotion has waited for
     #[arg(long)]
     accept_aborted: bool,
+    /// Go on in spite of a finding. `hidden-records`: the source may hold records that it does not show, which then stay behind
+    #[arg(long, value_name = "FINDING", value_delimiter = ',', value_parser = link_view::IGNORABLE)]
+    ignore: Vec<String>,
+    /// Show what stands in the way or would stay behind, without comparing records or changing anything
+    #[arg(long)]
+    pub(super) dry_run: bool,
 }
 
 #[derive(Debug, Args)]
@@ -52,7 +58,7 @@ pub struct FailoverArgs {
 }
 
 /// Shows what a repeated call waits for, and ends it after `--timeout` if that is given.
-struct WaitReporter {
+pub struct WaitReporter {
     progress: Progress,
     /// The last note without its numbers, and its time.
     noted: Option<(String, Instant)>,
@@ -60,7 +66,7 @@ struct WaitReporter {
 }
 
 impl WaitReporter {
-    fn new(context: &Context) -> Self {
+    pub fn new(context: &Context) -> Self {
         Self {
             progress: Progress::default(),
             noted: None,
@@ -68,7 +74,7 @@ impl WaitReporter {
         }
     }
 
-    fn report(
+    pub fn report(
         &mut self,
         what: &str,
         verification: Option<&v1::MirrorVerification>,
@@ -109,6 +115,7 @@ fn value(verification: &v1::MirrorVerification) -> Value {
         "expired_offsets": verification.expired_offsets,
         "unverified_offsets": verification.offsets_total.saturating_sub(verification.offsets_done),
         "differences": Vec::from_iter(differences),
+        "verdict": link_view::verdict_value(verification.verdict.as_ref()),
     })
 }
 
@@ -137,7 +144,7 @@ fn check_equal(verification: &v1::MirrorVerification) -> Result<(), CliError> {
     match verification.differences.len() {
         0 => Ok(()),
         count => Err(CliError::Fault(format!(
-            "{count} partition(s) differ from the source; delete such a topic, and copy it again with `imprint mirror add`"
+            "{count} partition(s) differ from the source; delete such a topic, and copy it again with `imprint mirror add`; `imprint mirror status` names the groups that this would rewind"
         ))),
     }
 }
@@ -162,7 +169,7 @@ pub async fn verify(
     };
     drop(waiting);
     output::document(context.format, &value(&verification), || {
-        lines(summary(&verification))
+        lines(summary(&verification)) + &verdict::describe(verification.verdict.as_ref(), None)
     })?;
     check_equal(&verification)?;
     match verification
@@ -176,34 +183,6 @@ pub async fn verify(
     }
 }
 
-pub async fn move_group(context: &Context, request: v1::MoveGroupRequest) -> Result<(), CliError> {
-    let mut waiting = WaitReporter::new(context);
-    let moved = loop {
-        match context.client.mirrors().move_group(request.clone()).await? {
-            moved if moved.done => break moved,
-            moved => waiting.report(&moved.waiting_for, None)?,
-        }
-    };
-    let (group, partitions) = (&request.group, btree::map(&moved.partitions));
-    let value =
-        json!({ "group": group, "partitions": partitions, "ignored_topics": moved.ignored_topics });
-    output::document(context.format, &value, || {
-        if partitions.is_empty() && moved.ignored_topics.is_empty() {
-            return lines([format!(
-                "group {group} has stopped at the source, and has no offsets to copy"
-            )]);
-        }
-        let stored = partitions.iter().map(|(topic, count)| {
-            format!("group {group} has its offsets in {count} partition(s) of {topic}")
-        });
-        lines(stored.chain(moved.ignored_topics.iter().map(|topic| {
-            format!(
-                "its offsets in {topic} were not copied: that is no mirror of the link, or promoted"
-            )
-        })))
-    })
-}
-
 pub async fn promote(context: &Context, args: PromoteArgs) -> Result<(), CliError> {
     args.mirrors.check_given()?;
     let request = v1::PromoteMirrorsRequest {
@@ -212,8 +191,12 @@ pub async fn promote(context: &Context, args: PromoteArgs) -> Result<(), CliErro
         abandon_groups: args.abandon_group,
         abandon_topics: args.abandon_topic,
         accept_aborted: args.accept_aborted,
-        ignore: Vec::new(),
+        ignore: args.ignore,
     };
+    if args.dry_run {
+        let preview = verdict::preview(context, Step::Promote(request)).await?;
+        return verdict::show_preview(context, SwitchStep::Promote, &preview);
+    }
     let mut waiting = WaitReporter::new(context);
     let promoted = loop {
         match context.client.mirrors().promote(request.clone()).await? {
@@ -226,7 +209,12 @@ pub async fn promote(context: &Context, args: PromoteArgs) -> Result<(), CliErro
         promoted.verification.unwrap_or_default(),
         btree::map(&promoted.kept_offsets),
     );
-    let value = json!({ "promoted": promoted.topics, "verification": value(&verification), "kept_offsets": kept });
+    let value = json!({
+        "promoted": promoted.topics,
+        "verification": value(&verification),
+        "kept_offsets": kept,
+        "verdict": link_view::verdict_value(promoted.verdict.as_ref()),
+    });
     output::document(context.format, &value, || match &promoted.topics[..] {
         [] => lines(summary(&verification)),
         topics => {
@@ -236,7 +224,7 @@ pub async fn promote(context: &Context, args: PromoteArgs) -> Result<(), CliErro
                     .iter()
                     .map(|topic| format!("promoted {topic}"))
                     .chain(kept),
-            )
+            ) + &verdict::describe(promoted.verdict.as_ref(), Some(SwitchStep::Promote))
         }
     })?;
     check_equal(&verification)
@@ -244,10 +232,10 @@ pub async fn promote(context: &Context, args: PromoteArgs) -> Result<(), CliErro
 
 pub async fn fail_over(context: &Context, args: FailoverArgs) -> Result<(), CliError> {
     args.mirrors.check_given()?;
-    let ask = async |dry_run| {
+    let ask = async |force, dry_run| {
         let request = v1::FailOverMirrorsRequest {
             mirrors: args.mirrors.to_wire(),
-            force: args.force,
+            force,
             dry_run,
         };
         context
@@ -257,7 +245,21 @@ pub async fn fail_over(context: &Context, args: FailoverArgs) -> Result<(), CliE
             .await
             .map(|response| response.link.unwrap_or_default())
     };
-    let mut link = ask(true).await?;
+    let (mut link, refusal) = match ask(args.force, true).await {
+        // A dry run lists everything, and then fails as the failover would.
+        Err(error) if args.dry_run && !args.force && error.reason() == Some("MIRROR_REFUSED") => {
+            let mut link = ask(true, true).await?;
+            let findings = link
+                .verdict
+                .iter_mut()
+                .flat_map(|verdict| &mut verdict.findings);
+            findings
+                .flat_map(|one| &mut one.stops)
+                .for_each(|stop| stop.is_overridden = false);
+            (link, Some(error))
+        }
+        answer => (answer?, None),
+    };
     if !args.dry_run {
         if !args.yes {
             status::describe_failover(&link)
@@ -271,16 +273,16 @@ pub async fn fail_over(context: &Context, args: FailoverArgs) -> Result<(), CliE
             ),
             args.yes,
         )?;
-        link = ask(false).await?;
+        link = ask(args.force, false).await?;
     }
     output::document(
         context.format,
         &json!({ "promoted": !args.dry_run, "link": link_view::value(&link) }),
         || {
-            let verb = if args.dry_run {
-                "would promote"
-            } else {
-                "promoted"
+            let verb = match (&refusal, args.dry_run) {
+                (Some(_), _) => "with --force, would promote",
+                (None, true) => "would promote",
+                (None, false) => "promoted",
             };
             status::describe_failover(&link)
                 + &lines(
@@ -289,5 +291,6 @@ pub async fn fail_over(context: &Context, args: FailoverArgs) -> Result<(), CliE
                         .map(|mirror| format!("{verb} {}", mirror.topic)),
                 )
         },
-    )
+    )?;
+    refusal.map_or(Ok(()), |error| Err(error.into()))
 }

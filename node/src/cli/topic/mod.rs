@@ -216,6 +216,7 @@ async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), CliError> {
         "Delete topic(s) {}, including all messages?",
         args.names.join(", ")
     );
+    super::mirror::warn_before_deletion(context, &args.names).await;
     confirm(&question, args.yes)?;
     let (mut values, mut text, mut failures) = (Vec::new(), String::new(), Vec::new());
     for name in &args.names {

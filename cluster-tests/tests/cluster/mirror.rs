@@ -1,5 +1,7 @@
 //! A standby: one cluster mirrors another. `kafka_clients::mirror` has Kafka as the source.
 
+mod verdict;
+
 use std::collections::BTreeMap;
 
 use imprint_client::{NewMessage, Position, ProducerOptions};

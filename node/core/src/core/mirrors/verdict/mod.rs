@@ -14,6 +14,8 @@ mod ruling;
 mod seen;
 mod settings;
 mod source;
+#[cfg(test)]
+mod tests;
 mod topics;
 
 pub(super) use finding::{Effect, Finding, Flag, Step, Subject};

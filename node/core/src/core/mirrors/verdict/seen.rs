@@ -39,7 +39,7 @@ impl Seen {
 }
 
 /// A high watermark always trails a log that is written, and one answer can fail. So only what two rounds show counts.
-fn lasting(before: Option<&LogEnds>, now: &LogEnds) -> LogEnds {
+pub(super) fn lasting(before: Option<&LogEnds>, now: &LogEnds) -> LogEnds {
     let topics = now.iter().filter_map(|(name, now)| {
         let before = before?.get(name)?;
         let least = |(index, now): (usize, &Option<LogEnd>)| match (before.get(index), now) {

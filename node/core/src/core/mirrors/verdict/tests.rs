@@ -1,0 +1,89 @@
+use super::*;
+use imprint_mirror::{LogEnd, LogEnds, SourceTopic, Survey};
+
+fn log_ends(offsets: &[Option<u64>]) -> LogEnds {
+    let end = |offset: &Option<u64>| {
+        offset.map(|offset| LogEnd {
+            offset,
+            replicas: 2,
+            in_sync: 1,
+        })
+    };
+    LogEnds::from([("t".to_owned(), offsets.iter().map(end).collect())])
+}
+
+/// What a promotion does if the source shows 100 records of each of two partitions.
+fn ruling(log_ends: &LogEnds, ignore: &[&str]) -> Result<Option<String>, Failure> {
+    let request = v1::PromoteMirrorsRequest {
+        ignore: ignore.iter().map(|code| (*code).to_owned()).collect(),
+        ..Default::default()
+    };
+    let mut survey = Survey::default();
+    let topic = SourceTopic {
+        id: String::new(),
+        logs: vec![Some(0..100); 2],
+        epoch: 0,
+        configs: None,
+    };
+    survey.topics.insert("t".to_owned(), topic);
+    let (state, report) = (ControllerState::default(), MirrorReport::default());
+    let mirrors = [MirrorName {
+        name: "t".to_owned(),
+        topic_id: 1,
+    }];
+    let case = Case {
+        source: Some(SourceFacts {
+            survey: &survey,
+            others: &[],
+            log_ends,
+            groups: &[],
+        }),
+        ..Case::new(Ask::Promote(&request), &state, ("old", &mirrors), &report)
+    };
+    case.ask.check()?;
+    judge(&case, &Here::default()).ruling()
+}
+
+#[test]
+fn a_promotion_waits_for_hidden_records_and_refuses_an_unknown_end() {
+    assert_eq!(
+        ruling(&log_ends(&[Some(100), Some(99)]), &[]).unwrap(),
+        None
+    );
+    assert_eq!(ruling(&LogEnds::new(), &[]).unwrap(), None);
+    let hidden = log_ends(&[Some(100), Some(150)]);
+    let waits = ruling(&hidden, &["suspect"]).unwrap().unwrap();
+    assert!(
+        waits.contains("50 record(s) of t/1 from offset 100")
+            && waits.ends_with("--ignore hidden-records ignores that"),
+        "{waits}"
+    );
+    for unknown in [log_ends(&[Some(100), None]), log_ends(&[Some(100)])] {
+        assert!(
+            ruling(&unknown, &[])
+                .unwrap_err()
+                .message
+                .contains("log of t/1")
+        );
+        assert_eq!(ruling(&unknown, &["hidden-records"]).unwrap(), None);
+    }
+    assert_eq!(ruling(&hidden, &["hidden-records"]).unwrap(), None);
+    assert!(
+        ruling(&hidden, &["hidden"])
+            .unwrap_err()
+            .message
+            .contains("none of")
+    );
+}
+
+#[test]
+fn the_status_names_only_what_stays_hidden_or_unknown_for_two_rounds() {
+    let is_named = |before: Option<Option<u64>>, now| {
+        let before = before.map(|end| log_ends(&[Some(100), end]));
+        let lasting = seen::lasting(before.as_ref(), &log_ends(&[Some(100), now]));
+        !matches!(ruling(&lasting, &[]), Ok(None))
+    };
+    assert!(is_named(Some(Some(120)), Some(150)) && is_named(Some(None), None));
+    assert!(!is_named(Some(Some(90)), Some(150)) && !is_named(None, Some(150)));
+    assert!(!is_named(Some(Some(100)), None) && !is_named(Some(None), Some(150)));
+}

@@ -2,6 +2,7 @@
 
 mod denials;
 mod fail_back;
+mod offsets;
 
 use imprint_cluster_tests::cluster::{Cluster, tls::TlsUse};
 use imprint_cluster_tests::fixture;

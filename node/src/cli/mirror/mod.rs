@@ -2,6 +2,7 @@
 
 mod access;
 mod follow;
+mod follow_group;
 mod link;
 mod move_group;
 mod status;
@@ -49,6 +50,8 @@ pub enum MirrorCommand {
     },
     /// Copy the final offsets of consumer groups that are stopped on both sides
     MoveGroup(move_group::MoveGroupArgs),
+    /// Give groups that were used here, as in a drill, the source's positions again, and go on copying those
+    FollowGroup(follow_group::FollowGroupArgs),
     /// Make mirrors writable, once they equal a source that is no longer written; exit status 5 if they differ
     Promote(switch::PromoteArgs),
     /// Make mirrors writable without asking the source. What they have not copied is lost
@@ -154,6 +157,7 @@ pub async fn run(context: &Context, command: MirrorCommand) -> Result<(), CliErr
             switch::verify(context, &mirrors, last.unwrap_or(0)).await
         }
         MirrorCommand::MoveGroup(args) => move_group::run(context, args).await,
+        MirrorCommand::FollowGroup(args) => follow_group::run(context, args).await,
         MirrorCommand::Promote(args) => switch::promote(context, args).await,
         MirrorCommand::Failover(args) => switch::fail_over(context, args).await,
         MirrorCommand::Resume { mirrors, skip, yes } => {

@@ -21,7 +21,7 @@ use crate::{
             topics::MirrorName,
         },
     },
-    failure::Failure,
+    failure::{Failure, Reason},
     request::context::CallContext,
     version::SOURCE_GROUPS,
 };
@@ -120,6 +120,7 @@ impl Mirrors {
             let mut needs = vec![(Right::Read, Resource::Group(name))];
             needs.extend(topics.map(|topic| (Right::Read, Resource::Topic(topic))));
             access.check(context, &needs)?;
+            Box::pin(self.check_no_members(name)).await?;
         }
         let mut response = v1::FollowGroupsResponse {
             groups: named.iter().map(|(name, _)| (*name).clone()).collect(),
@@ -141,6 +142,28 @@ impl Mirrors {
         }
         response.done = response.waiting_for.is_empty();
         Ok(response)
+    }
+
+    /// The commands check this again. Checking all groups first keeps a refusal from coming after changes.
+    async fn check_no_members(&self, group: &str) -> Result<(), Failure> {
+        let request = v1::DescribeGroupRequest {
+            group: group.to_owned(),
+        };
+        match self
+            .coordinator
+            .describe_group(request, &node_context())
+            .await
+        {
+            Ok(described) if !described.members.is_empty() => Err(Failure::new(
+                Reason::GroupHasMembers,
+                format!(
+                    "group {group:?} has {} member(s) here: stop them first",
+                    described.members.len()
+                ),
+            )),
+            Err(failure) if failure.reason != Reason::GroupNotFound => Err(failure),
+            _ => Ok(()),
+        }
     }
 
     async fn follow_group(

@@ -125,6 +125,7 @@ impl Mirrors {
                 state: mirror.state().into(),
                 partitions: partitions.len() as u32,
                 suspect: mirror.is_suspect,
+                source_topic_id: mirror.source_id.clone(),
                 skipped_records: mirror.skipped_offsets,
                 pending_settings: state.pending_settings(topic).into_iter().collect(),
                 ..Default::default()

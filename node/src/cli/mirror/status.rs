@@ -140,10 +140,13 @@ fn describe_for(link: &v1::Link, step: Option<v1::SwitchStep>) -> String {
         + &lines(notes.flatten().chain(skipped))
         + &match &link.verdict {
             Some(found) => {
+                // The lines above have these.
+                let is_told = |one: &v1::SwitchFinding| match one.subject() {
+                    v1::SwitchSubject::Right => one.code == "not-followed",
+                    _ => one.code == "deleted-here" && link.skipped.contains_key(&one.name),
+                };
                 let mut found = found.clone();
-                found.findings.retain(|one| {
-                    one.code != "deleted-here" || !link.skipped.contains_key(&one.name)
-                });
+                found.findings.retain(|one| !is_told(one));
                 verdict::describe(Some(&found), step)
             }
             None => problems(link),

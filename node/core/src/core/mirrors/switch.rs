@@ -256,8 +256,8 @@ impl Mirrors {
             .read_groups((link, mirrors), Purpose::Promotion, mode, context)
             .await?;
         let case = Case::new(Ask::Promote(request), &state, (link, mirrors), report);
-        let judged = || Box::pin(self.judge_source(case, (verified, ends), &groups, caller));
-        if let Some(waiting_for) = judged().await?.ruling()? {
+        let before = Box::pin(self.judge_source(case, (verified, ends), &groups, caller));
+        if let Some(waiting_for) = before.await?.ruling()? {
             return Ok(Outcome::Waits(waiting_for));
         }
         let is_wanted = |group: &str| !matches_any(&request.abandon_groups, group);
@@ -287,7 +287,11 @@ impl Mirrors {
                 "{topic}/{index} ends at another offset than the source's"
             )));
         }
-        let verdict = judged().await?;
+        // The last sync may have brought rights that block clients here.
+        let state = &self.node.controller();
+        let verdict =
+            Box::pin(self.judge_source(Case { state, ..case }, (verified, ends), &groups, caller))
+                .await?;
         match verdict.ruling() {
             Ok(None) => {
                 self.commit_promotion(attempt, sealed, true, context)

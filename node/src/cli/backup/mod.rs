@@ -4,6 +4,7 @@
 //! earlier manifests are all that a restore sees. A `restore` has `verify` read everything before it changes the cluster;
 //! `restore_topic` does the same for one topic.
 
+mod archive;
 mod checkpoint;
 mod copy;
 mod fill;
@@ -18,6 +19,10 @@ mod space;
 mod store;
 mod transactions;
 mod verify;
+
+pub use archive::Archive;
+pub use schemas::export as export_schemas;
+pub use store::{StoreArgs, origin};
 
 use super::{context::Context, exit::CliError, output, units};
 use clap::Args;
@@ -36,7 +41,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use store::{Mode, Store, StoreArgs};
+use store::{Mode, Store};
 use tokio::sync::Semaphore;
 
 /// With the size of a chunk, these bound the memory.

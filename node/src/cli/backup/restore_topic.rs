@@ -46,6 +46,17 @@ pub struct TopicArgs {
 }
 
 impl TopicArgs {
+    /// All of the manifest's topic, with its groups' offsets.
+    pub(super) fn with_offsets(new_name: Option<&str>) -> Self {
+        Self {
+            topic: None,
+            new_name: new_name.map(str::to_owned),
+            until: None,
+            offsets: true,
+            group: Vec::new(),
+        }
+    }
+
     fn until_us(&self) -> Option<u64> {
         self.until.map(|time| time.resolve(time::now_micros()))
     }
@@ -101,7 +112,11 @@ impl TopicArgs {
 }
 
 /// Whether a partition begins by that time.
-async fn has_records(store: &Store, manifest: &Manifest, until_us: u64) -> Result<bool, CliError> {
+pub(super) async fn has_records(
+    store: &Store,
+    manifest: &Manifest,
+    until_us: u64,
+) -> Result<bool, CliError> {
     for (.., partition) in manifest.partitions() {
         if let Some(chunk) = partition.chunks.first()
             && let Some(batch) = store.batches(*chunk).await?.first()

@@ -34,7 +34,7 @@ pub async fn export(client: &Client) -> Result<v1::ExportSchemasResponse, CliErr
 }
 
 /// A backup's registry.
-pub struct Saved(v1::ExportSchemasResponse);
+pub struct Saved(pub(super) v1::ExportSchemasResponse);
 
 fn schemas_in(export: &v1::ExportSchemasResponse) -> BTreeMap<u32, &v1::Schema> {
     export

@@ -19,7 +19,7 @@ const CLAIM_TEXT: &str = "Backups of an Imprint cluster. `imprint restore --list
 /// A temporary file of this age belongs to no running backup.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct StoreArgs {
     /// URL of an S3-compatible server [default: AWS_ENDPOINT_URL, or Amazon S3]
     #[arg(long, value_name = "URL")]
@@ -317,7 +317,7 @@ impl Store {
 }
 
 /// The first half of a cluster id, which a forced recovery keeps.
-fn origin(cluster_id: &str) -> &str {
+pub fn origin(cluster_id: &str) -> &str {
     cluster_id.get(..16).unwrap_or(cluster_id)
 }
 

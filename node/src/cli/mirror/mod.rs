@@ -1,6 +1,7 @@
 //! `imprint mirror`: links that copy topics from another cluster.
 
 mod access;
+mod fail_back;
 mod follow;
 mod follow_group;
 mod link;
@@ -57,6 +58,9 @@ pub enum MirrorCommand {
     /// Make mirrors writable without asking the source. What they have not copied is lost
     #[command(alias = "fail-over")]
     Failover(switch::FailoverArgs),
+    /// After a failover, bring the old main site's records to the standby, and fill that site anew
+    #[command(subcommand, alias = "failback")]
+    FailBack(fail_back::FailBackCommand),
     /// Let halted or sealed mirrors go on
     Resume {
         #[command(flatten)]
@@ -160,6 +164,7 @@ pub async fn run(context: &Context, command: MirrorCommand) -> Result<(), CliErr
         MirrorCommand::FollowGroup(args) => follow_group::run(context, args).await,
         MirrorCommand::Promote(args) => switch::promote(context, args).await,
         MirrorCommand::Failover(args) => switch::fail_over(context, args).await,
+        MirrorCommand::FailBack(command) => fail_back::run(context, command).await,
         MirrorCommand::Resume { mirrors, skip, yes } => {
             if skip {
                 super::confirm::confirm("Delete the records here that lie before a gap?", yes)?;

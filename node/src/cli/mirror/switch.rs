@@ -21,7 +21,7 @@ pub fn size(text: &str) -> Result<u64, String> {
 #[derive(Debug, Args)]
 pub struct PromoteArgs {
     #[command(flatten)]
-    pub(super) mirrors: Selection,
+    mirrors: Selection,
     /// Of what is not verified yet, compare only about this much at the end of each partition
     #[arg(long, value_name = "SIZE", value_parser = size)]
     verify_last: Option<u64>,
@@ -39,7 +39,26 @@ pub struct PromoteArgs {
     ignore: Vec<String>,
     /// Show what stands in the way or would stay behind, without comparing records or changing anything
     #[arg(long)]
-    pub(super) dry_run: bool,
+    dry_run: bool,
+    /// Afterwards delete the link of --link, with its promoted offsets and its warnings of late writes at the source
+    #[arg(long, requires = "link", conflicts_with = "topics")]
+    delete_link: bool,
+}
+
+impl PromoteArgs {
+    /// For a source whose applications are gone for good.
+    pub(super) fn without_clients(mirrors: Selection) -> Self {
+        Self {
+            mirrors,
+            verify_last: None,
+            abandon_group: vec!["*".to_owned()],
+            abandon_topic: Vec::new(),
+            accept_aborted: true,
+            ignore: Vec::new(),
+            dry_run: false,
+            delete_link: false,
+        }
+    }
 }
 
 #[derive(Debug, Args)]
@@ -227,7 +246,13 @@ pub async fn promote(context: &Context, args: PromoteArgs) -> Result<(), CliErro
             ) + &verdict::describe(promoted.verdict.as_ref(), Some(SwitchStep::Promote))
         }
     })?;
-    check_equal(&verification)
+    check_equal(&verification)?;
+    if let Some(name) = args.mirrors.link.filter(|_| args.delete_link) {
+        let request = v1::DeleteLinkRequest { name: name.clone() };
+        context.client.mirrors().delete_link(request).await?;
+        output::say(&format!("deleted link {name}"));
+    }
+    Ok(())
 }
 
 pub async fn fail_over(context: &Context, args: FailoverArgs) -> Result<(), CliError> {

@@ -1,0 +1,480 @@
+//! `imprint mirror fail-back save`. The lag comes first, since it is small and has no other copy. A repeated run only adds to what is saved.
+
+use super::{
+    directory::{Directory, Lag, LagFiles, Promotion, Stage, Topic, is_same_cluster, sync_parent},
+    read::Log,
+};
+use crate::cli::{
+    backup::{Archive, StoreArgs},
+    confirm::confirm,
+    connection,
+    context::Context,
+    dial,
+    exit::{CliError, ExitStatus},
+    json::record_value,
+    mirror::{
+        Selection, lines,
+        switch::{self, PromoteArgs},
+    },
+    output,
+    progress::Progress,
+};
+use clap::Args;
+use imprint_client::{Security, v1};
+use imprint_node_state::support::private_file;
+use serde_json::json;
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, BufWriter, Write},
+    os::unix::fs::OpenOptionsExt,
+    path::PathBuf,
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// How many offsets before a promotion are compared, to notice a log that was cut and written again.
+const COMPARED_OFFSETS: u64 = 16;
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Args)]
+pub struct SaveArgs {
+    /// Directory for what is saved, and for the progress of all steps
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Nodes of the old cluster, without TLS and logins
+    #[arg(
+        long,
+        value_name = "HOST:PORT,...",
+        value_delimiter = ',',
+        required_unless_present = "old_context"
+    )]
+    old: Vec<String>,
+    /// The old cluster's servers and credentials, as saved by `imprint context set`
+    #[arg(long, value_name = "NAME", conflicts_with = "old", value_parser = private_file::name)]
+    old_context: Option<String>,
+    /// The link that was failed over [default: the only one from the old cluster]
+    #[arg(long)]
+    link: Option<String>,
+    /// Where the backup goes, as for `imprint backup` [default: DIR/backup]
+    #[arg(long, value_name = "DEST")]
+    backup: Option<String>,
+    /// Go on although the old cluster has deleted a part of the lag
+    #[arg(long)]
+    accept_missing: bool,
+    /// Promote the link's remaining mirrors without a confirmation
+    #[arg(long, short = 'y')]
+    yes: bool,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+struct Saving<'a> {
+    standby: &'a Context,
+    old: Context,
+    directory: Directory,
+}
+
+pub async fn run(context: &Context, args: SaveArgs) -> Result<(), CliError> {
+    let mut saving = Saving {
+        standby: context,
+        old: connect_old(context, &args)?,
+        directory: Directory::create(&args.directory)?,
+    };
+    saving.begin(&args).await?;
+    saving.save_lags().await?;
+    saving.delete_link(&args).await?;
+    saving.save_lags().await?;
+    saving.back_up(&args.store).await?;
+    let before = saving.records();
+    let topics = saving.save_lags().await?;
+    let known = &saving.directory.plan.topics;
+    if saving.records() > before || topics.iter().any(|id| !known.contains_key(id)) {
+        return Err(CliError::Unusable(
+            "the old cluster is still written to: stop its clients, and run this again".to_owned(),
+        ));
+    }
+    saving.finish(&args)
+}
+
+/// The standby's credentials never go to the old cluster.
+fn connect_old(context: &Context, args: &SaveArgs) -> Result<Context, CliError> {
+    let (servers, security) = match &args.old_context {
+        None => (args.old.clone(), Security::default()),
+        Some(name) => {
+            let mut profile = connection::saved(name)?;
+            if let (Some(user), None) = (&profile.user, &profile.password) {
+                let missing = || CliError::Usage(format!("context {name:?} has no password"));
+                let question = format!("Password of {user:?} in context {name:?}: ");
+                profile.password = Some(connection::prompt(&question)?.ok_or_else(missing)?);
+            }
+            (profile.servers.clone(), connection::check(&profile)?)
+        }
+    };
+    Ok(Context {
+        client: dial::connect(&servers, context.client.options().clone(), security.clone())?,
+        security,
+        ..context.clone()
+    })
+}
+
+fn is_promoted(mirror: &v1::Mirror) -> bool {
+    mirror.state() == v1::MirrorState::Promoted
+}
+
+impl Saving<'_> {
+    async fn links(&self) -> Result<Vec<v1::Link>, CliError> {
+        let all = v1::ListLinksRequest::default();
+        Ok(self.standby.client.mirrors().list_links(all).await?.links)
+    }
+
+    /// Checks that both clusters are those of the link, and stores its promoted offsets.
+    async fn begin(&mut self, args: &SaveArgs) -> Result<(), CliError> {
+        let standby_id = self.standby.admin().status().await?.cluster_id;
+        let old_id = self
+            .old
+            .client
+            .backups()
+            .partial_checkpoint()
+            .await?
+            .cluster_id;
+        if self.directory.plan.link.is_empty() {
+            let link = self.failed_over_link(&old_id, args.link.as_deref()).await?;
+            let plan = &mut self.directory.plan;
+            (plan.link, plan.standby_id, plan.old_id) = (link, standby_id.clone(), old_id.clone());
+        }
+        self.directory.check_standby(&standby_id)?;
+        let plan = &mut self.directory.plan;
+        let is_other_link = args.link.as_ref().is_some_and(|link| *link != plan.link);
+        if is_other_link || !is_same_cluster(&old_id, &plan.old_id) {
+            return Err(CliError::Unusable(format!(
+                "{} is for link {:?} from cluster {}; each fail-back needs a new directory",
+                args.directory.display(),
+                plan.link,
+                plan.old_id
+            )));
+        }
+        if let Some(given) = &args.backup {
+            let location = Some(match given.contains("://") {
+                true => given.clone(),
+                false => std::path::absolute(given)?.display().to_string(),
+            });
+            if !plan.backup.is_empty() && plan.backups != location {
+                let first = self.directory.backups();
+                return Err(CliError::Usage(format!(
+                    "--backup {given}: the backups are in {first}"
+                )));
+            }
+            plan.backups = location;
+        }
+        plan.stage = Stage::Saving;
+        self.note_promotions().await?;
+        self.directory.store()
+    }
+
+    async fn failed_over_link(&self, old_id: &str, name: Option<&str>) -> Result<String, CliError> {
+        let mut links = self.links().await?;
+        links.retain(|link| {
+            is_same_cluster(&link.source_cluster_id, old_id)
+                && name.is_none_or(|name| name == link.name)
+        });
+        Err(CliError::Unusable(match &links[..] {
+            [link] if link.mirrors.iter().any(is_promoted) => return Ok(link.name.clone()),
+            [link] => format!(
+                "link {:?} has no promoted mirror, so there was no failover",
+                link.name
+            ),
+            [] => format!(
+                "this cluster has no such link from cluster {old_id}; run this against the standby, while the old cluster has its data"
+            ),
+            _ => "several links copy the old cluster; name one with --link".to_owned(),
+        }))
+    }
+
+    /// Stores the promoted offsets, and returns the other mirrors; `None` if the link is gone.
+    async fn note_promotions(&mut self) -> Result<Option<Vec<String>>, CliError> {
+        let (mut links, plan) = (self.links().await?.into_iter(), &mut self.directory.plan);
+        let is_ours = |link: &v1::Link| {
+            link.name == plan.link && is_same_cluster(&link.source_cluster_id, &plan.old_id)
+        };
+        let Some(link) = links.find(is_ours) else {
+            return Ok(None);
+        };
+        let (promoted, others): (Vec<_>, Vec<_>) = link.mirrors.into_iter().partition(is_promoted);
+        for mirror in promoted {
+            let promotion = Promotion {
+                source_topic_id: mirror.source_topic_id,
+                offsets: mirror.promoted_offsets,
+            };
+            plan.promotions.insert(mirror.topic, promotion);
+        }
+        self.directory.store()?;
+        Ok(Some(
+            others.into_iter().map(|mirror| mirror.topic).collect(),
+        ))
+    }
+
+    /// Once the old cluster is back, the link mirrors the topics that were created during the lag. Those are promoted first.
+    async fn delete_link(&mut self, args: &SaveArgs) -> Result<(), CliError> {
+        let (name, mut failure) = (self.directory.plan.link.clone(), None);
+        while let Some(topics) = self.note_promotions().await? {
+            if topics.is_empty() {
+                if let Some(error) = failure {
+                    return Err(CliError::Call(error));
+                }
+                // It fails if the link has begun another mirror meanwhile.
+                let request = v1::DeleteLinkRequest { name: name.clone() };
+                failure = self
+                    .standby
+                    .client
+                    .mirrors()
+                    .delete_link(request)
+                    .await
+                    .err();
+                continue;
+            }
+            let count = topics.len();
+            let question = format!(
+                "Promote the {count} topic(s) that link {name} still mirrors, such as {}?",
+                topics[0]
+            );
+            confirm(&question, args.yes)?;
+            let link = Some(name.clone());
+            let promotion = PromoteArgs::without_clients(Selection { topics, link });
+            switch::promote(self.standby, promotion).await?;
+            failure = None;
+        }
+        Ok(())
+    }
+
+    /// Returns the ids of the old cluster's topics. A topic that fails does not keep the others from being saved.
+    async fn save_lags(&mut self) -> Result<Vec<u64>, CliError> {
+        let topics = self.old.client.backups().partial_checkpoint().await?.topics;
+        let mut failure = None;
+        for topic in &topics {
+            if let Err(error) = self.save_topic(topic).await {
+                output::say(&format!("could not save topic {}: {error}", topic.name));
+                failure.get_or_insert(error);
+            }
+        }
+        self.directory.store()?;
+        failure.map_or(Ok(topics.iter().map(|one| one.topic_id).collect()), Err)
+    }
+
+    async fn save_topic(&mut self, old: &v1::BackupTopic) -> Result<(), CliError> {
+        if let Some(partition) = old.partitions.iter().find(|one| !one.failure.is_empty()) {
+            return Err(CliError::NotInTime(partition.failure.clone()));
+        }
+        let known = self.directory.plan.topics.get(&old.topic_id).cloned();
+        let mut topic = match known {
+            Some(topic) => topic,
+            None => match self.as_promoted(old).await? {
+                Some(topic) => topic,
+                None => return Ok(()),
+            },
+        };
+        let count = old.partitions.len().max(topic.lags.len());
+        topic.lags.resize(count, Lag::default());
+        let mut has_grown = false;
+        for ((index, partition), lag) in (0..).zip(&old.partitions).zip(&mut topic.lags) {
+            if lag.offsets.end < partition.commit_offset {
+                let files = self.directory.files((old.topic_id, &old.name), index);
+                let log = Log::committed(&self.old.client, &old.name, index);
+                self.wait_for_transactions(&log, partition.commit_offset)
+                    .await?;
+                extend(lag, &files, &log, partition).await?;
+                has_grown = true;
+            }
+        }
+        self.directory.plan.topics.insert(old.topic_id, topic);
+        match has_grown {
+            true => self.directory.store(),
+            false => Ok(()),
+        }
+    }
+
+    /// `None` unless the standby has promoted a mirror of this very log.
+    async fn as_promoted(&self, old: &v1::BackupTopic) -> Result<Option<Topic>, CliError> {
+        let is_of_topic = |promotion: &&Promotion| {
+            let id = &promotion.source_topic_id;
+            !promotion.offsets.is_empty() && (id.is_empty() || *id == old.topic_id.to_string())
+        };
+        let Some(promotion) = self
+            .directory
+            .plan
+            .promotions
+            .get(&old.name)
+            .filter(is_of_topic)
+        else {
+            return Ok(None);
+        };
+        for (index, &end) in (0..).zip(&promotion.offsets) {
+            let partition = old.partitions.get(index as usize);
+            if partition.is_none_or(|one| one.commit_offset < end)
+                || self.differs_before(end, &old.name, index).await?
+            {
+                return Ok(None);
+            }
+        }
+        Ok(Some(Topic {
+            name: old.name.clone(),
+            backup: None,
+            restoring: None,
+            target: Some(old.name.clone()),
+            lags: promotion
+                .offsets
+                .iter()
+                .copied()
+                .map(Lag::from_offset)
+                .collect(),
+        }))
+    }
+
+    async fn differs_before(&self, end: u64, topic: &str, index: u32) -> Result<bool, CliError> {
+        let digests = async |context: &Context| {
+            let (log, mut digests) = (
+                Log::committed(&context.client, topic, index),
+                BTreeMap::new(),
+            );
+            let offsets = end.saturating_sub(COMPARED_OFFSETS)..end;
+            let log = log.uncommitted();
+            log.read(offsets, |record| {
+                digests.insert(
+                    record.offset,
+                    (record.origin_timestamp_us, xxh3_64(record.payload())),
+                );
+                Ok(())
+            })
+            .await?;
+            Ok::<_, CliError>(digests)
+        };
+        let (old, standby) = match tokio::join!(digests(&self.old), digests(self.standby)) {
+            // The standby has deleted the topic since an earlier run.
+            (_, Err(error)) if error.status() == ExitStatus::NotFound => return Ok(true),
+            (old, standby) => (old?, standby?),
+        };
+        let differs = |(offset, digest)| standby.get(offset).is_some_and(|other| other != digest);
+        Ok(old.iter().any(differs))
+    }
+
+    /// Committed records may lie behind a transaction that was open when the site was lost.
+    async fn wait_for_transactions(&self, log: &Log<'_>, end: u64) -> Result<(), CliError> {
+        let (begun, mut progress) = (Instant::now(), Progress::default());
+        while log.end().await? < end {
+            let what = format!(
+                "a transaction is open in {log} of the old cluster, until its timeout or `imprint transaction abort`"
+            );
+            if self
+                .old
+                .timeout
+                .is_some_and(|limit| begun.elapsed() >= limit)
+            {
+                return Err(CliError::NotInTime(what));
+            }
+            progress.note(&format!("waiting: {what}"));
+            sleep(LOOK_EVERY).await;
+        }
+        Ok(())
+    }
+
+    /// The topics that have no lag yet must come from this backup.
+    async fn back_up(&mut self, store: &StoreArgs) -> Result<(), CliError> {
+        let checked = Archive::make(&self.old, &self.directory.backups(), store).await?;
+        let plan = &mut self.directory.plan;
+        for topic in checked.topics {
+            plan.topics.entry(topic.id).or_insert_with(|| Topic {
+                name: topic.name,
+                backup: Some(checked.id.clone()),
+                restoring: None,
+                target: None,
+                lags: topic.ends.into_iter().map(Lag::from_offset).collect(),
+            });
+        }
+        plan.backup = checked.id;
+        self.directory.store()
+    }
+
+    fn records(&self) -> u64 {
+        let topics = self.directory.plan.topics.values();
+        topics
+            .flat_map(|topic| &topic.lags)
+            .map(|lag| lag.records)
+            .sum()
+    }
+
+    fn finish(&mut self, args: &SaveArgs) -> Result<(), CliError> {
+        let (plan, mut values, mut text) = (&self.directory.plan, Vec::new(), Vec::new());
+        let mut all_missing = 0;
+        for Topic {
+            name, backup, lags, ..
+        } in plan.topics.values()
+        {
+            let records: u64 = lags.iter().map(|lag| lag.records).sum();
+            let missing: u64 = lags.iter().map(|lag| lag.missing).sum();
+            values.push(json!({ "name": name, "whole": backup.is_some(), "records": records, "missing_offsets": missing }));
+            text.extend(backup.is_some().then(|| match plan.promotions.contains_key(name) {
+                true => format!("{name}: saved whole, since it is not the log that the standby has copied"),
+                false => format!("{name}: saved whole, since the link has no mirror of it"),
+            }));
+            text.extend(
+                (records > 0)
+                    .then(|| format!("{name}: saved {records} record(s) that the standby lacks")),
+            );
+            text.extend((missing > 0).then(|| {
+                format!(
+                    "{name}: the old cluster has deleted {missing} offset(s) that the standby lacks"
+                )
+            }));
+            all_missing += missing;
+        }
+        let value = json!({ "backup": plan.backup, "topics": values });
+        output::document(self.standby.format, &value, || lines(text))?;
+        if all_missing > 0 && !args.accept_missing {
+            return Err(CliError::Fault(format!(
+                "{all_missing} offset(s) of the lag are gone, and the rest is saved; pass --accept-missing to go on without them"
+            )));
+        }
+        self.directory.plan.stage = Stage::Saved;
+        self.directory.store()?;
+        let path = args.directory.display();
+        output::say(&format!("next: `imprint mirror fail-back append {path}`"));
+        Ok(())
+    }
+}
+
+/// Saves the records from the lag's end to the partition's in a new file.
+async fn extend(
+    lag: &mut Lag,
+    files: &LagFiles,
+    log: &Log<'_>,
+    partition: &v1::BackupPartition,
+) -> Result<(), CliError> {
+    let offsets = lag.offsets.end.max(partition.start_offset)..partition.commit_offset;
+    let (path, mut records) = (files.records(&offsets), 0);
+    let failed = |error| CliError::file(&path, error);
+    files.create_directory()?;
+    let mut options = File::options();
+    options
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(private_file::SECRET);
+    let mut file = BufWriter::new(options.open(&path).map_err(failed)?);
+    let trimmed = log.read(offsets.clone(), |record| {
+        records += 1;
+        let value = record_value(log.topic, log.partition, record);
+        let written = serde_json::to_writer(&mut file, &value).map_err(io::Error::from);
+        written.and_then(|()| file.write_all(b"\n")).map_err(failed)
+    });
+    let trimmed = trimmed.await?;
+    file.flush()
+        .and_then(|()| file.get_ref().sync_all())
+        .map_err(failed)?;
+    sync_parent(&path)?;
+    lag.missing += offsets.start - lag.offsets.end + trimmed;
+    lag.records += records;
+    lag.offsets.end = offsets.end;
+    lag.files.push(offsets);
+    Ok(())
+}

@@ -40,16 +40,15 @@ pub async fn run(context: &Context, args: VerifyArgs) -> Result<(), CliError> {
     let mut remotes = Vec::new();
     for partition in partitions.iter_mut().filter(|_| args.remote) {
         let is_late = context.timeout.is_some_and(|all| began.elapsed() >= all);
-        let remote = match is_late || failure.is_some() {
-            true => None,
-            false => {
-                let remote = verify_objects(context, partition).await;
-                match remote {
-                    Err(error) if error.code() == tonic::Code::NotFound => None,
-                    remote => remote.map_err(|error| failure = Some(error)).ok(),
-                }
+        let mut remote = None;
+        if !is_late && failure.is_none() {
+            match verify_objects(context, partition).await {
+                Ok(read) => remote = Some(read),
+                // The topic was deleted meanwhile.
+                Err(error) if error.code() == tonic::Code::NotFound => {}
+                Err(error) => failure = Some(error),
             }
-        };
+        }
         if remote.is_none() && partition.equal {
             (partition.equal, partition.incomplete) = (false, true);
             "its objects were not read".clone_into(&mut partition.problem);

@@ -121,6 +121,9 @@ pub enum Command {
     /// Fill an empty cluster or one topic from a backup, or verify one; exit status 5 if it is damaged or incomplete
     Restore(super::backup::restore::RestoreArgs),
     /// Compare replicas byte for byte; exit status 5 if any differ
+    ///
+    /// It shows its progress, and takes as long as it needs unless --timeout is given. Each node reads at most
+    /// storage.verify_bytes_per_second.
     Verify(VerifyArgs),
     /// Write the status, settings, metrics and versions of all nodes to one archive, without secrets or messages
     SupportBundle(super::support_bundle::SupportBundleArgs),

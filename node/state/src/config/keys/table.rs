@@ -83,7 +83,7 @@ keys! {
     STORAGE_STUCK_SYNC: Duration = "storage.stuck_sync", duration(SECOND, 3600 * SECOND), "20s",
         "A write or sync that takes this long ends the process with exit code 13.";
     STORAGE_SCRUB_BYTES_PER_SECOND: u64 = "storage.scrub_bytes_per_second", size(0, 10 * GIB), "16MiB",
-        "Read rate limit of the background scrub, which checks sealed segments for corruption; 0 disables the scrub.";
+        "Read rate limit of the background scrub, which checks sealed segments for corruption, and after a start the active ones; 0 disables both.";
     STORAGE_CATCH_UP_BYTES_PER_SECOND: u64 = "storage.catch_up_bytes_per_second", size(0, 100 * GIB), "64MiB",
         "Disk read rate limit for followers that lag by more than 16 times the tail cache, which protects other traffic; 0 sets no limit. It is lifted while the quorum needs that follower. Repairs share it.";
     STORAGE_VERIFY_BYTES_PER_SECOND: u64 = "storage.verify_bytes_per_second", size(0, 100 * GIB), "64MiB",

@@ -24,6 +24,7 @@ trap 'rm -rf "$tree"' EXIT
 chmod 755 "$tree"
 cd "$ROOT/node/deploy/debian"
 install -D "$binary" "$tree/usr/bin/imprint"
+install -t "$tree/usr/bin" ../imprint-back-to-kafka
 install -D -m 644 -t "$tree/lib/systemd/system" imprint.service
 install -D -m 644 -t "$tree/etc/imprint" imprint.toml
 install -D -m 644 "$ROOT/LICENSE" "$tree/usr/share/doc/imprint/copyright"

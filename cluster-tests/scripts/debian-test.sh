@@ -16,6 +16,7 @@ main() {
   check "two revisions are built" build "$1"
   check "systemd starts" boot
   check "the package installs" machine dpkg -i /packages/1.deb
+  check "the way back to Kafka is installed" prints usage: machine imprint-back-to-kafka --help
   check "systemd has no complaint about the unit" silent systemd-analyze verify imprint.service
   check "the node is not started" is ActiveState=inactive
   check "the operator's commands start it" machine bash -euc "$(blocks "$ROOT/docs/packages.md" start)"

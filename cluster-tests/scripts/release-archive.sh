@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Packs the binary, the licence, the manual, the Helm chart and the .proto files into target/dist/imprint-VERSION-PLATFORM.tar.gz, with
-# a SHA-256 file beside it. Prints the archive's path.
+# Packs the binary, imprint-back-to-kafka, the licence, the manual, the Helm chart and the .proto files into
+# target/dist/imprint-VERSION-PLATFORM.tar.gz, with a SHA-256 file beside it. Prints the archive's path.
 #
 # usage: release-archive.sh [IMPRINT]     default: a new release build
 # PLATFORM  the binary's, such as linux-aarch64 (default: this machine's)
@@ -14,7 +14,7 @@ dist=$TARGET/dist
 rm -rf "${dist:?}/$name"
 mkdir -p "$dist/$name/node/deploy"
 cp "$binary" "$dist/$name/imprint"
-cp -R "$ROOT"/{LICENSE,README.md,ARCHITECTURE.md,docs,proto/proto} "$dist/$name"
+cp -R "$ROOT"/{LICENSE,README.md,ARCHITECTURE.md,docs,proto/proto,node/deploy/imprint-back-to-kafka} "$dist/$name"
 cp -RL "$ROOT/node/deploy/helm" "$dist/$name/node/deploy"
 cd "$dist"
 tar -czf "$name.tar.gz" "$name"

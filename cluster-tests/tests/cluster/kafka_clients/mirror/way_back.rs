@@ -1,4 +1,4 @@
-//! Runs `docs/back-to-kafka.md` against Kafka and MirrorMaker.
+//! Runs `imprint-back-to-kafka`, as `docs/back-to-kafka.md` calls it, against Kafka and MirrorMaker.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,11 +16,12 @@ use crate::kafka_clients::support::{Process, kcat, run};
 use crate::mirror::{QUICK, ok, wait_state};
 use crate::tour::{blocks, document};
 
-const TOPICS: [&str; 4] = [
+const TOPICS: [&str; 5] = [
     "orders",
     "orders-transactions",
     "orders-empty",
     "orders-idle",
+    "orders-new",
 ];
 /// Kafka's scripts and their classes.
 const TOOLS: [(&str, &str); 4] = [
@@ -53,10 +54,13 @@ impl Page {
             fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
         }
         symlink(binary(), dir.path().join("imprint")).unwrap();
+        let script = "imprint-back-to-kafka";
+        let shipped = format!("{}/../node/deploy/{script}", env!("CARGO_MANIFEST_DIR"));
+        symlink(shipped, dir.path().join(script)).unwrap();
         let text = document("docs/back-to-kafka.md")
             .replace("kafka1:9092", &kafka.bootstrap())
             .replace("imprint1:9092", &cluster.kafka_bootstrap())
-            .replace("REPLICAS=3", "REPLICAS=1");
+            .replace("--replicas 3", "--replicas 1");
         Self {
             text,
             servers: cluster.servers().join(","),
@@ -71,7 +75,7 @@ impl Page {
     }
 
     fn shell(&self, script: &str) -> Command {
-        let script = format!("PATH=$PWD:$PATH\n{}{script}", self.block("names"));
+        let script = format!("PATH=$PWD:$PATH\n{script}");
         let mut bash = Command::new("bash");
         bash.args(["-euo", "pipefail", "-c", &script]);
         bash.current_dir(&self.dir)
@@ -81,6 +85,12 @@ impl Page {
 
     async fn run(&self, block: &str) -> String {
         run(&mut self.shell(&self.block(block)), "").await
+    }
+
+    /// What a command that must fail prints.
+    async fn refusal(&self, command: &str) -> String {
+        let script = format!("! {} 2>&1", command.trim());
+        run(&mut self.shell(&script), "").await
     }
 
     fn start_mirror_maker(&self) -> Process {
@@ -127,32 +137,46 @@ async fn long_records_and_groups_go_back_to_kafka_exactly_once_as_the_page_says(
     let cluster = Cluster::start_kafka(&[QUICK]).await;
     let (there, here) = (kafka.bootstrap(), cluster.kafka_bootstrap());
     let page = Page::new(&kafka, &cluster);
-    let create = TOPICS.map(|topic| format!("create {topic} 2 1")).join("; ");
+    let moved = &TOPICS[..4];
+    let create = Vec::from_iter(moved.iter().map(|topic| format!("create {topic} 2 1"))).join("; ");
     let history = "write orders 100; write orders-transactions 100; write orders-idle 10; commit audit orders 5";
     steps(&there, &format!("{create}; {history}")).await;
     ok(
         &cluster,
         &format!("mirror create old --kafka {there} --topics orders*"),
     );
-    wait_state(&cluster, &TOPICS, "mirroring").await;
+    wait_state(&cluster, moved, "mirroring").await;
     ok(&cluster, "mirror promote orders*");
 
     // The group `audit` stays in the history, `billing` stops among the new records, and `shipping` reads them all.
     steps(
         &here,
-        "grow orders 3; write orders-empty 10; commit audit orders 20",
+        "grow orders 3; write orders-empty 10; create orders-new 1 1; write orders-new 10; commit audit orders 20",
     )
     .await;
     let mut load = spawn_steps(&here, "load orders orders-transactions");
-    let differences = run(
-        &mut page.shell(&format!("set +e\n{}true", page.block("check"))),
-        "",
-    )
-    .await;
-    assert!(differences.contains("orders 2 0"), "{differences}");
-    steps(&there, "grow orders 3").await;
-    page.run("check").await;
+    let said = page.refusal(&page.block("prepare")).await;
+    assert!(
+        said.contains("Kafka lacks orders/2") && said.contains("Kafka lacks orders-new/0"),
+        "{said}"
+    );
+    steps(&there, "grow orders 3; create orders-new 1 1").await;
+    // The files for logins reach each tool.
+    for name in [
+        "kafka.properties",
+        "imprint.properties",
+        "kafka.kcat",
+        "imprint.kcat",
+    ] {
+        fs::write(
+            page.dir.path().join("back").join(name),
+            "# login\nclient.id=back\n",
+        )
+        .unwrap();
+    }
     page.run("prepare").await;
+    let said = page.refusal(&page.block("prepare")).await;
+    assert!(said.contains("prepared already"), "{said}");
     let killed = page.start_mirror_maker();
     wait_for_writes(&there).await;
     drop(killed);
@@ -160,7 +184,13 @@ async fn long_records_and_groups_go_back_to_kafka_exactly_once_as_the_page_says(
     // kcat finds no end while the topics are written.
     wait_for_writes(&here).await;
     load.stop().await;
-    assert!(page.run("compare").await.contains("differs"));
+    assert!(
+        page.refusal(&page.block("compare"))
+            .await
+            .contains("differs")
+    );
+    let said = page.refusal(&page.block("group")).await;
+    assert!(said.contains("until it succeeds"), "{said}");
     load = spawn_steps(&here, "load orders orders-transactions");
     let mut mirror_maker = page.start_mirror_maker();
     wait_for_writes(&there).await;
@@ -174,19 +204,26 @@ async fn long_records_and_groups_go_back_to_kafka_exactly_once_as_the_page_says(
         "Kafka has all records",
         {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            eventually::check(page.run("compare").await, |said| said.is_empty())
+            let compare = format!("{} || true", page.block("compare").trim());
+            let said = run(&mut page.shell(&compare), "").await;
+            eventually::check(said, |said| said.contains("has all new records"))
         }
     )
     .await;
     mirror_maker.stop().await;
 
     assert!(contents(&there).await == contents(&here).await);
+    let again = page
+        .block("prepare")
+        .replace("prepare back", "prepare again");
+    assert!(
+        page.refusal(&again)
+            .await
+            .contains("the logs have diverged")
+    );
+    let groups = page.block("group").replace("billing", "audit billing");
+    run(&mut page.shell(&groups), "").await;
     for group in ["audit", "billing", "shipping"] {
-        run(
-            &mut page.shell(&page.block("group").replace("billing", group)),
-            "",
-        )
-        .await;
         let (actual, expected) = (unread(&there, group).await, unread(&here, group).await);
         assert_eq!(expected.is_empty(), group == "shipping");
         assert!(

@@ -83,7 +83,7 @@ pub(super) fn unfollowed(case: &Case<'_>, here: &Here) -> Vec<Finding> {
                 failure.message
             );
             let subject = (Subject::Link, case.link);
-            return vec![Finding::new("not-followed", subject, Effect::Unknown, text)];
+            return vec![Finding::new("used-here", subject, Effect::Unknown, text)];
         }
     };
     let finding = |(name, there): (&String, &SourceGroupRecord)| {
@@ -108,7 +108,7 @@ pub(super) fn unfollowed(case: &Case<'_>, here: &Here) -> Vec<Finding> {
             Ask::Move(_) => "--overwrite replaces its positions here",
             _ => "unless they have moved here for good, run `imprint mirror follow-group`",
         };
-        Some(Finding::new("not-followed", (subject, name), effect, text).way_on(way_on))
+        Some(Finding::new("used-here", (subject, name), effect, text).way_on(way_on))
     };
     not_moved(case).filter_map(finding).collect()
 }

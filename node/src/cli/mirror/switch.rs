@@ -317,5 +317,19 @@ pub async fn fail_over(context: &Context, args: FailoverArgs) -> Result<(), CliE
                 )
         },
     )?;
+    let refusal = refusal.filter(|_| !only_brings_back_topics(&link));
     refusal.map_or(Ok(()), |error| Err(error.into()))
+}
+
+/// Whether a failover needs `--force` only for topics that the source has deleted, which is no fault of the standby.
+fn only_brings_back_topics(link: &v1::Link) -> bool {
+    let findings = || link.verdict.iter().flat_map(|verdict| &verdict.findings);
+    let deleted = btree::set(
+        findings()
+            .filter(|one| one.code == "deleted")
+            .map(|one| &one.name),
+    );
+    let mut refusals =
+        findings().filter(|one| link_view::stop_of(one, SwitchStep::Failover).is_some());
+    !deleted.is_empty() && refusals.all(|one| deleted.contains(&one.name))
 }

@@ -10,7 +10,7 @@ use imprint_corpus::eventually;
 use super::{Mounts, deleting::fill_with};
 use crate::mirror::{QUICK, ok, wait_says, wait_state};
 
-const RECORD_BYTES: usize = 256 << 10;
+const RECORD_BYTES: usize = 250 << 10;
 const LIMIT_BYTES: u64 = 10 << 20;
 
 async fn write(cluster: &Cluster, topic: &str) -> bool {
@@ -65,10 +65,10 @@ async fn a_promoted_topic_that_fills_the_disks_gives_up_what_its_readers_have_re
         "mirror create main --imprint {} --topics full",
         source.servers()[0]
     );
-    let dry_run = small.imprint(&Vec::from_iter(link.split(' ').chain(["--dry-run"])));
+    let plan = ok(&small, &format!("{link} --dry-run"));
     ok(&small, &link);
     wait_state(&small, &["full"], "mirroring").await;
-    ok(&small, "mirror promote full");
+    let promotion = ok(&small, "mirror promote full -o json");
     small.create_topic("other", &[]).await;
 
     fill_with(&small, "full").await;
@@ -100,10 +100,8 @@ async fn a_promoted_topic_that_fills_the_disks_gives_up_what_its_readers_have_re
             .log_of(node)
             .contains("beyond the topic's retention limits")
     }));
-    let [plan, warning] = [dry_run.stdout, dry_run.stderr].map(|it| String::from_utf8(it).unwrap());
-    assert!(plan.contains("a reader without a group"), "{plan}");
-    assert!(
-        warning.contains("the copy fits, but its peak"),
-        "{plan}{warning}"
-    );
+    assert!(plan.contains("the peak does not fit"), "{plan}");
+    for said in [plan, promotion] {
+        assert!(said.contains("a reader without a group"), "{said}");
+    }
 }

@@ -6,7 +6,7 @@ mod group;
 use super::{CONTROLLER, Core, CoreParts};
 use crate::{
     backend::*,
-    config::NodeConfig,
+    config::{NodeConfig, Settings},
     consumer_groups::Shards,
     controller::{Command, ControllerMachine, NodeRecord, Volumes},
     forward::{CallContext, wire::Forwarded},
@@ -162,6 +162,10 @@ pub struct FakeCluster {
 impl FakeCluster {
     /// A formed cluster whose nodes have all registered.
     pub async fn start(nodes: u64) -> Arc<Self> {
+        Self::start_with(nodes, &Settings::default()).await
+    }
+
+    pub async fn start_with(nodes: u64, settings: &Settings) -> Arc<Self> {
         let cluster = Arc::new_cyclic(|cluster| Self {
             nodes: (1..=nodes)
                 .map(|id| {
@@ -183,7 +187,7 @@ impl FakeCluster {
         for node in &cluster.nodes {
             let (machine, view) = ControllerMachine::new();
             node.host(Arc::clone(&controller), Some(Box::new(machine)));
-            let core = Core::new(parts(node, nodes, view));
+            let core = Core::with_settings(parts(node, nodes, view), settings);
             tokio::spawn(reconciler::run(Arc::clone(&core), 1 << 20));
             assert!(node.core.set(core).is_ok());
         }

@@ -10,6 +10,7 @@
 
 use crate::{
     backend::{Replica, SegmentSummary},
+    config::keys,
     core::{Core, Found, all_partitions, readers::Positions},
     metrics::TrimCause,
     request::context::CallContext,
@@ -63,7 +64,8 @@ impl Rounds {
     /// Costs nothing while all disks have room.
     pub async fn run_if_due(&mut self, core: &Core) {
         let (short, begun) = (core.disks.short_nodes(), Instant::now());
-        if short.is_empty() {
+        core.retention.set_short_nodes(short.clone());
+        if short.is_empty() || core.node.settings.get(keys::STORAGE_PAUSE_CLEANUP) {
             self.next = None;
             core.node.duties.excess.lock().clear();
         } else if self.next.is_none_or(|next| next <= begun) {
@@ -170,7 +172,10 @@ impl Excess {
         let from = from.max(evictable.unwrap_or(0));
         let mut segments = replica.segments();
         segments.retain(|one| from < one.end_offset && one.end_offset <= end);
-        Ok((!segments.is_empty()).then_some(Self {
+        if segments.is_empty() {
+            return why_over_size(core, &found, replica.as_ref(), rules).map_or(Ok(None), Err);
+        }
+        Ok(Some(Self {
             found,
             replica,
             segments,
@@ -205,7 +210,7 @@ impl Excess {
         let is_unchanged = state.topics.get(&topic.name).is_some_and(|current| {
             current.topic_id == topic.topic_id && current.settings == topic.settings
         });
-        if !is_unchanged || !self.replica.is_leader() || Instant::now() >= until {
+        if !is_unchanged || !self.replica.is_leader() {
             return None;
         }
         readers.doubt_beyond(log.end);
@@ -213,6 +218,9 @@ impl Excess {
         let segments = self.segments.partition_point(|one| one.end_offset <= read);
         if let Some(last) = self.segments[..segments].last() {
             let (upto, partition) = (last.end_offset, self.found.index);
+            if Instant::now() >= until {
+                return Some(self.kept_from(0, "its deletion is under way".to_owned()));
+            }
             if let Err(error) = self.replica.trim(upto, Instant::now() + TIMEOUT).await {
                 let why = format!("partition {partition} can't be trimmed: {error}");
                 return Some(self.kept_from(0, why));
@@ -232,6 +240,39 @@ impl Excess {
         (segments < self.segments.len())
             .then(|| self.kept_from(segments, name_readers(self.found.index, &readers)))
     }
+}
+
+/// Explains a partition that may be far above its size limit although no segment can go.
+fn why_over_size(
+    core: &Core,
+    found: &Found,
+    replica: &dyn Replica,
+    rules: SourceRules,
+) -> Option<Kept> {
+    let (limit, index) = (Retention::of(&found.topic.settings).bytes?, found.index);
+    let (oldest, rest_bytes) = replica.oldest_segments(replica.offsets().start, 1);
+    let oldest = oldest.first()?;
+    let is_counted = core.retention.active.lock().contains_key(&found.group());
+    let why = if !is_counted && oldest.bytes + rest_bytes > limit {
+        format!("the bytes that partition {index} would take in Kafka are still being counted")
+    } else if oldest.end_offset > replica.local_start()
+        && core
+            .retention
+            .size_of(found.group(), replica, rules, oldest)
+            > limit
+    {
+        format!(
+            "one segment of partition {index} holds {}, and goes only as a whole; lower segment_bytes, and run `imprint topic trim`",
+            format::size(oldest.bytes)
+        )
+    } else {
+        return None;
+    };
+    Some(Kept {
+        topic: found.topic.name.clone(),
+        bytes: 0,
+        why,
+    })
 }
 
 fn name_readers(partition: u32, readers: &Positions) -> String {

@@ -234,11 +234,6 @@ pub async fn create(context: &Context, args: CreateArgs) -> Result<(), CliError>
         output::say(
             "warning: the copy does not fit; add disks, choose fewer topics, or see --tiered",
         );
-    } else if plan.peak_bytes > plan.free_bytes && !tiered {
-        output::say(
-            "warning: the copy fits, but its peak after the promotion does not. Writes may then stop until groups and queues catch up, \
-             and readers without a group may miss records; add disks, or see --tiered",
-        );
     }
     match plan.missing_rights.len() {
         0 if dry_run && !plan.obstacles.is_empty() => Err(CliError::Unusable(format!(

@@ -15,10 +15,9 @@ use crate::{
 use imprint_proto::{
     batch::{FrameView, StampedBatch, batches_in},
     envelope,
-    ids::GroupId,
+    ids::{GroupId, NodeId},
     pacing::transfer_time,
 };
-use imprint_raft::disk::SpaceLevel;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -102,6 +101,8 @@ pub(super) struct Counts {
     tables: Mutex<HashMap<GroupId, Table>>,
     /// When the old batches that were read are paid for.
     paid_at: Mutex<Option<Instant>>,
+    /// The nodes whose disks are low.
+    pub short_nodes: Mutex<BTreeSet<NodeId>>,
 }
 
 /// One replica's counts.
@@ -275,7 +276,7 @@ impl Counts {
         let end = segment.end_offset.min(offsets.commit);
         while count.next < end {
             // Deletion waits for the count, so a disk that is filling up lifts the rate limit.
-            let is_old = count.next < old_end && !is_short_of_space(replica);
+            let is_old = count.next < old_end && !self.is_short_of_space(replica);
             if Instant::now() >= until || is_old && *self.paid_at.lock() > Some(Instant::now()) {
                 return false;
             }
@@ -296,6 +297,12 @@ impl Counts {
             turns.take(Work::Backlog, BACKGROUND, TURN_BYTES).await;
         }
         true
+    }
+
+    /// Any replica's disk counts, since a node that is short hands its partitions to other leaders.
+    fn is_short_of_space(&self, replica: &dyn Replica) -> bool {
+        let (nodes, short) = (replica.voter_nodes(), self.short_nodes.lock());
+        nodes.iter().any(|node| short.contains(node))
     }
 
     fn charge(&self, old_bytes: u64) {
@@ -340,11 +347,6 @@ impl Counts {
         }
         self.save(log).await;
     }
-}
-
-fn is_short_of_space(replica: &dyn Replica) -> bool {
-    let journal = replica.history().map(|history| history.local_journal());
-    journal.is_some_and(|journal| journal.io().space.level() != SpaceLevel::Enough)
 }
 
 async fn read(replica: &dyn Replica, from: u64, end: u64) -> Option<Vec<StampedBatch>> {

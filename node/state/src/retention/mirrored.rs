@@ -22,9 +22,15 @@ use crate::{
         settings::{RETENTION_IN_KAFKA_BYTES, TopicSettings},
     },
 };
-use imprint_proto::{ids::GroupId, kafka::max_timestamp};
+use imprint_proto::{
+    ids::{GroupId, NodeId},
+    kafka::max_timestamp,
+};
 use imprint_raft::planted::Bug;
-use std::{collections::BTreeMap, ops::Range};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 use tokio::time::Instant;
 
 /// Kafka's limit.
@@ -138,6 +144,12 @@ impl RetentionState {
         self.kafka_bytes.update(log, from, turns, until).await
     }
 
+    /// Partitions with a replica on these nodes are counted at full speed.
+    #[doc(hidden)]
+    pub fn set_short_nodes(&self, nodes: BTreeSet<NodeId>) {
+        *self.kafka_bytes.short_nodes.lock() = nodes;
+    }
+
     /// On a follower, gets the counts that it lacks from `ask_leader`, and stores them.
     #[doc(hidden)]
     pub async fn follow_counts<Answer: Future<Output = Option<KafkaCounts>>>(
@@ -182,7 +194,7 @@ impl RetentionState {
                     .filter(|age_us| is_expired(rules.ages_from_us, *age_us, now)),
             };
             let sizes = rules.counted(&replica.segments(), |segment| {
-                self.size_of(segment, rules, rules.log(group, replica))
+                self.size_of(group, replica, rules, segment)
             });
             let size_of =
                 |segment: SegmentSummary| sizes.get(&segment.base_offset).copied().unwrap_or(0);
@@ -204,7 +216,7 @@ impl RetentionState {
         now: Now,
     ) -> Result<u64, ReadError> {
         let log = rules.log(group, replica);
-        let size_of = |segment| self.size_of(&segment, rules, log);
+        let size_of = |segment| self.size_of(group, replica, rules, &segment);
         let decision = self.look_with(group, replica, (retention, size_of), now);
         let end = decision.await?.trim_upto.unwrap_or(0);
         Ok(match retention.age_us.filter(|_| rules.ages_from_us > 0) {
@@ -216,9 +228,17 @@ impl RetentionState {
         })
     }
 
-    fn size_of(&self, segment: &SegmentSummary, rules: SourceRules, log: CountedLog<'_>) -> u64 {
+    /// A segment's size as the topic's limit measures it, as far as it is counted.
+    #[doc(hidden)]
+    pub fn size_of(
+        &self,
+        group: GroupId,
+        replica: &dyn Replica,
+        rules: SourceRules,
+        segment: &SegmentSummary,
+    ) -> u64 {
         match rules.counts_kafka_bytes {
-            true => self.kafka_bytes.bytes(log, segment),
+            true => self.kafka_bytes.bytes(rules.log(group, replica), segment),
             false => segment.bytes,
         }
     }

@@ -212,7 +212,7 @@ async fn copies_from_kafka_exceed_a_time_limit_by_their_own_timestamps() {
         let message = Message {
             id: 1,
             origin_timestamp_us: now_us - age_days * DAY_US,
-            payload: &[0; 33_000],
+            payload: &[0; 30_000],
             headers: &[],
         };
         batch.push(message).unwrap();

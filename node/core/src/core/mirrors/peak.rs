@@ -7,6 +7,11 @@ use crate::{
 };
 use imprint_mirror::SourceKind;
 
+pub(super) const READERS_WARNING: &str = "if disks run low after the promotion, records beyond the retention limits are deleted once \
+    all groups and queues have read them; a reader without a group is not waited for";
+pub(super) const PEAK_WARNING: &str = "warning: the peak does not fit on the disks, so writes may stop after the promotion; add \
+    disks, choose fewer topics, or see --tiered";
+
 /// What decides a topic's size while it has copied records.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Growth {
@@ -63,19 +68,33 @@ impl Growth {
         }
     }
 
-    /// `None` if the topic will keep no more than its limits say.
-    pub fn warning(self) -> Option<String> {
-        (self.limit_bytes.is_some() || self.has_time_limit && self.is_from_kafka).then(|| {
-            "if disks run low after the promotion, what exceeds its retention limits is deleted once its groups and queues have read it; \
-             a reader without a group is not waited for"
-                .to_owned()
-        })
+    /// Whether the topic may keep more than its limits say.
+    pub fn has_excess(self) -> bool {
+        self.limit_bytes.is_some() || self.has_time_limit && self.is_from_kafka
     }
+
+    /// Whether a link with `--tiered` would upload it.
+    pub fn can_be_tiered(self) -> bool {
+        !self.is_compacted
+    }
+}
+
+/// Whether disks with `free` bytes each hold `replicas` copies of `bytes`. No disk takes more than one.
+pub(super) fn fits(free: &[u64], replicas: u64, bytes: u64) -> bool {
+    let usable = free.iter().map(|free| u128::from(bytes.min(*free)));
+    usable.sum::<u128>() >= u128::from(replicas) * u128::from(bytes)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_large_disk_does_not_make_up_for_small_ones() {
+        let free = [200, 200, 10_000];
+        assert!(fits(&free, 3, 200) && !fits(&free, 3, 201));
+        assert!(fits(&free, 2, 400) && !fits(&free, 2, 401));
+    }
 
     #[test]
     fn the_peak_follows_the_limit_that_binds() {
@@ -114,7 +133,7 @@ mod tests {
             };
             let growth = Growth::of(&topic, source, 2);
             assert_eq!(growth.peak(bytes, sample), peak, "{given} {bytes}");
-            assert_eq!(growth.warning().is_some(), peak > bytes, "{given}");
+            assert_eq!(growth.has_excess(), peak > bytes, "{given}");
         }
     }
 }

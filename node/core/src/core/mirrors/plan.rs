@@ -3,7 +3,7 @@
 use super::{
     Mirrors,
     old_format::read_some,
-    peak::Growth,
+    peak::{Growth, PEAK_WARNING, READERS_WARNING, fits},
     small_batches::BatchSizes,
     sources::SourceClient,
     sync::{HIDDEN_TOPICS, OffsetRanges, SkippedTopics, first_offsets, with_deadline},
@@ -123,11 +123,16 @@ impl Mirrors {
             .take(MAX_OBSTACLES)
             .collect();
         let sizes = sizes.unwrap_or_default();
-        let topics = Vec::from_iter(topics.into_iter().map(|mut topic| {
+        let is_on_disk =
+            |topic: &TopicPlan<'_>| !(link.spec.tiered && topic.growth.can_be_tiered());
+        let on_disk = Vec::from_iter(topics.iter().map(is_on_disk));
+        let mut topics = Vec::from_iter(topics.into_iter().map(|mut topic| {
             if topic.stored.are_small() && client.kind() == SourceKind::Kafka {
                 topic.notes.push("its batches are small, so it gets compress_history=true and closed segments take less".to_owned());
             }
-            topic.notes.extend(topic.growth.warning());
+            if topic.growth.has_excess() {
+                topic.notes.push(READERS_WARNING.to_owned());
+            }
             let bytes = topic.bytes(sizes.get(topic.name).copied());
             let sample = (topic.stored.bytes, topic.fetched_bytes);
             v1::PlannedMirror {
@@ -141,7 +146,20 @@ impl Mirrors {
         }));
         let state = self.node.controller();
         let disks = state.nodes.keys().map(|node| self.disks.disk_status(*node));
-        let free = disks.map(|disk| disk.free_bytes.saturating_sub(disk.soft_floor_bytes));
+        let free =
+            Vec::from_iter(disks.map(|disk| disk.free_bytes.saturating_sub(disk.soft_floor_bytes)));
+        let local = topics.iter_mut().zip(on_disk).filter(|(_, is_on)| *is_on);
+        let local = Vec::from_iter(local.map(|(topic, _)| topic));
+        let peaks = local.iter().filter_map(|topic| topic.peak_bytes);
+        if !fits(
+            &free,
+            self.replication_of(&link.spec),
+            peaks.fold(0, u64::saturating_add),
+        ) {
+            for topic in local {
+                topic.notes.push(PEAK_WARNING.to_owned());
+            }
+        }
         let of_all_replicas = |bytes: fn(&v1::PlannedMirror) -> Option<u64>| {
             let sum = topics.iter().filter_map(bytes).fold(0, u64::saturating_add);
             sum.saturating_mul(self.replication_of(&link.spec))
@@ -155,7 +173,7 @@ impl Mirrors {
             missing_rights: survey.missing_rights.clone(),
             needed_bytes,
             peak_bytes,
-            free_bytes: free.fold(0, u64::saturating_add),
+            free_bytes: free.into_iter().fold(0, u64::saturating_add),
             obstacles,
             unsampled_partitions: unsampled as u32,
             access_notes: Vec::new(),

@@ -31,7 +31,11 @@ struct Promoted(Arc<FakeCluster>);
 
 impl Promoted {
     async fn new(source_id: &str, settings: &[(&str, String)]) -> Self {
-        let this = Self(FakeCluster::start(3).await);
+        Self::on(FakeCluster::start(3).await, source_id, settings).await
+    }
+
+    async fn on(cluster: Arc<FakeCluster>, source_id: &str, settings: &[(&str, String)]) -> Self {
+        let this = Self(cluster);
         for to in FIRST + 1..=LATEST {
             let features = FEATURES.iter().filter(|it| it.since == to && it.always);
             let step = MoveVersion {
@@ -248,4 +252,22 @@ async fn the_limits_are_those_that_the_topic_promises() {
         topic.set_low(&[1, 2, 3]);
         topic.expect(start, "").await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_whose_cleanup_is_paused_deletes_nothing() {
+    let paused = crate::config::Settings::from_pairs(&[("storage.pause_cleanup", "true")]);
+    let cluster = FakeCluster::start_with(3, &paused.expect("valid")).await;
+    let limit = [("retention_bytes", (2 * batch(2).len()).to_string())];
+    let topic = Promoted::on(cluster, IMPRINT_ID, &limit).await;
+    topic.set_low(&[1, 2, 3]);
+    topic.expect(0, "").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_segment_that_is_larger_than_the_limit_is_named() {
+    let limit = [("retention_bytes", (batch(2).len() - 1).to_string())];
+    let topic = Promoted::new(IMPRINT_ID, &limit).await;
+    topic.set_low(&[1, 2, 3]);
+    topic.expect(18, "goes only as a whole").await;
 }

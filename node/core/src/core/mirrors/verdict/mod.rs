@@ -5,6 +5,7 @@
 //!
 //! Status, health and a failover never ask the source. They get the findings from the last look of the link's task, in [`seen`].
 
+mod excess;
 mod finding;
 mod groups;
 mod link;
@@ -56,6 +57,7 @@ const RULES: &[Rule] = &[
     offsets::unfollowed,
     offsets::awaited,
     link::problems,
+    excess::readers_without_group,
     rights::findings,
 ];
 

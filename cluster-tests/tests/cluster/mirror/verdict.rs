@@ -75,12 +75,7 @@ async fn no_group_moves_onto_a_diverged_mirror_and_deleting_it_names_what_that_c
         0,
         r#"warning: mirror "u-log" is halted"#,
     );
-    says(
-        &standby,
-        "mirror promote u-* --ignore halted",
-        1,
-        "is halted",
-    );
+    says(&standby, "mirror promote u-*", 1, "is halted");
     let listed = says(
         &standby,
         "mirror failover u-* --dry-run",
@@ -178,10 +173,17 @@ async fn a_pattern_moves_the_groups_that_can_move_and_names_the_others() {
     wait_state(&standby, &["jobs"], "mirroring").await;
     ok(&standby, "consume jobs -g app-tried -n 5");
 
-    let planned = json(&ok(
+    let planned = json(&says(
         &standby,
         "mirror move-group app-* billing --dry-run -o json",
+        1,
+        "--overwrite",
     ));
+    assert!(
+        findings(&planned["verdict"]).contains(&"further-here app-tried".to_owned()),
+        "{planned}"
+    );
+    ok(&standby, "mirror move-group app-* --dry-run --overwrite");
     assert_eq!(
         planned["names"],
         serde_json::json!(["app-a", "app-q", "app-tried", "billing"])

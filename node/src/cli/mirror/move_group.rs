@@ -29,8 +29,8 @@ pub struct MoveGroupArgs {
     /// Replace offsets that were committed here, as by a trial run
     #[arg(long)]
     overwrite: bool,
-    /// Move a group although one of its mirrors has diverged from the source, or may have
-    #[arg(long, value_name = "FINDING", value_delimiter = ',', value_parser = ["halted", "suspect"])]
+    /// Move a group although one of its mirrors is halted or suspect, and so may differ from the source
+    #[arg(long, value_name = "FINDING", value_delimiter = ',', value_parser = verdict::ignorable(SwitchStep::MoveGroup))]
     ignore: Vec<String>,
     /// Show the groups and what stands in their way, without changing anything
     #[arg(long)]

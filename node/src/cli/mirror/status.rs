@@ -138,24 +138,31 @@ fn describe_for(link: &v1::Link, step: Option<v1::SwitchStep>) -> String {
         + &mirrors
         + &following(link).unwrap_or_default()
         + &lines(notes.flatten().chain(skipped))
-        + &match &link.verdict {
-            Some(found) => {
-                // The lines above have these.
-                let is_told = |one: &v1::SwitchFinding| match one.subject() {
-                    v1::SwitchSubject::Right => one.code == "not-followed",
-                    _ => one.code == "deleted-here" && link.skipped.contains_key(&one.name),
-                };
-                let mut found = found.clone();
-                found.findings.retain(|one| !is_told(one));
-                verdict::describe(Some(&found), step)
-            }
-            None => problems(link),
-        }
+        + &findings(link, step)
+        + &problems(link)
 }
 
-/// What a node of 0.1.6 tells in place of a verdict.
+fn findings(link: &v1::Link, step: Option<v1::SwitchStep>) -> String {
+    // Other lines have these.
+    let is_told = |one: &v1::SwitchFinding| match one.subject() {
+        v1::SwitchSubject::Right => one.code == "not-followed",
+        _ => one.code == "deleted-here" && link.skipped.contains_key(&one.name),
+    };
+    let mut found = link.verdict.clone().unwrap_or_default();
+    found.findings.retain(|one| !is_told(one));
+    verdict::describe(Some(&found), step)
+}
+
+/// The problems of the mirrors that the verdict omits. A node of 0.1.6 gives no verdict.
 fn problems(link: &v1::Link) -> String {
-    let notes = link.mirrors.iter().flat_map(|mirror| {
+    let findings = link.verdict.iter().flat_map(|verdict| &verdict.findings);
+    let named = btree::set(findings.flat_map(|one| &one.topics));
+    let omits = link.verdict.as_ref().is_none_or(|one| one.omitted > 0);
+    let omitted = link
+        .mirrors
+        .iter()
+        .filter(|mirror| omits && !named.contains(&mirror.topic));
+    let notes = omitted.flat_map(|mirror| {
         let topic = &mirror.topic;
         [
             (!mirror.problem.is_empty()).then(|| format!("{topic}: {}", mirror.problem)),
@@ -165,5 +172,6 @@ fn problems(link: &v1::Link) -> String {
             pending(mirror).map(|line| format!("{line}; see `imprint mirror accept`")),
         ]
     });
-    lines(notes.flatten().chain(link.problems.iter().cloned()))
+    let of_link = link.problems.iter().filter(|_| link.verdict.is_none());
+    lines(notes.flatten().chain(of_link.cloned()))
 }

@@ -35,7 +35,7 @@ pub struct PromoteArgs {
     #[arg(long)]
     accept_aborted: bool,
     /// Go on in spite of a finding. `hidden-records`: the source may hold records that it does not show, which then stay behind
-    #[arg(long, value_name = "FINDING", value_delimiter = ',', value_parser = link_view::IGNORABLE)]
+    #[arg(long, value_name = "FINDING", value_delimiter = ',', value_parser = verdict::ignorable(SwitchStep::Promote))]
     ignore: Vec<String>,
     /// Show what stands in the way or would stay behind, without comparing records or changing anything
     #[arg(long)]

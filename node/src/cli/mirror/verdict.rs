@@ -2,12 +2,17 @@
 
 use super::lines;
 use crate::cli::{context::Context, exit::CliError, output};
+use clap::builder::PossibleValuesParser;
 use imprint_client::v1::{self, SwitchStep, preview_switch_request::Step};
 use imprint_node_state::support::link_view::{self, sentence, step_name, stop_of};
 use serde_json::json;
 use std::time::Duration;
 
 const WARNING_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub fn ignorable(step: SwitchStep) -> PossibleValuesParser {
+    PossibleValuesParser::new(link_view::ignorable(step).iter().copied())
+}
 
 /// A finding, with the steps that it stops, or with what it means for `step`.
 fn line(finding: &v1::SwitchFinding, step: Option<SwitchStep>) -> String {

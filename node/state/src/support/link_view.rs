@@ -5,7 +5,13 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// The codes of the findings that `--ignore` overrides.
-pub const IGNORABLE: [&str; 3] = ["halted", "hidden-records", "suspect"];
+pub fn ignorable(step: v1::SwitchStep) -> &'static [&'static str] {
+    match step {
+        v1::SwitchStep::MoveGroup => &["halted", "suspect"],
+        v1::SwitchStep::Promote => &["hidden-records"],
+        _ => &[],
+    }
+}
 
 /// How a finding stops a step, unless the request overrides that.
 pub fn stop_of(finding: &v1::SwitchFinding, step: v1::SwitchStep) -> Option<&v1::SwitchStop> {

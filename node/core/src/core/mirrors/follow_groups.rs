@@ -145,7 +145,7 @@ impl Mirrors {
     }
 
     /// The commands check this again. Checking all groups first keeps a refusal from coming after changes.
-    async fn check_no_members(&self, group: &str) -> Result<(), Failure> {
+    pub(super) async fn check_no_members(&self, group: &str) -> Result<(), Failure> {
         let request = v1::DescribeGroupRequest {
             group: group.to_owned(),
         };

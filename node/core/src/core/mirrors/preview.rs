@@ -7,7 +7,7 @@ use super::{
     move_group::{link_of, needed_by, topics_of},
     names, select_of_one_link,
     switch::ends_of,
-    verdict::{Ask, Case, Effect, Finding, Flag, Look, Step, Subject, not_reached},
+    verdict::{Ask, Case, Flag, Look, Step, not_reached, running_here, unchecked},
 };
 use crate::{
     access::{Resource, Right},
@@ -15,6 +15,7 @@ use crate::{
         ControllerState,
         mirrors::{MirrorRecord, matches, refused, topics::MirrorName},
     },
+    core::ask_each,
     failure::Failure,
     request::context::CallContext,
     support::btree,
@@ -28,18 +29,6 @@ fn not_halted(state: &ControllerState, mirrors: &[MirrorName]) -> Vec<MirrorName
             .is_ok_and(|mirror: &MirrorRecord| mirror.halt.is_none())
     };
     mirrors.iter().filter(is_wanted).cloned().collect()
-}
-
-/// The step itself would fail in the same way.
-fn unchecked(case: &Case<'_>, step: Step, failure: &Failure) -> Finding {
-    let text = format!("the source could not be checked: {}", failure.message);
-    Finding::new(
-        "source-unseen",
-        (Subject::Link, case.link),
-        Effect::Unknown,
-        text,
-    )
-    .refuses(step, Flag::None)
 }
 
 impl Mirrors {
@@ -102,7 +91,7 @@ impl Mirrors {
             Err(failure) => (
                 None,
                 Vec::new(),
-                vec![unchecked(&case, Step::Promote, &failure)],
+                vec![unchecked(&link, &failure).refuses(Step::Promote, Flag::None)],
             ),
         };
         let source = look.as_ref().and_then(|look| look.facts(&groups));
@@ -184,8 +173,8 @@ impl Mirrors {
             is_preview: true,
             ..Case::new(Ask::Move(request), &state, (&link, &mirrors), &report)
         };
-        let found = match &look {
-            Err(failure) => vec![unchecked(&case, Step::MoveGroup, failure)],
+        let mut found = match &look {
+            Err(failure) => vec![unchecked(&link, failure).refuses(Step::MoveGroup, Flag::None)],
             Ok(look) => {
                 let ends = ends_of(&mirrors, &look.surveyed.logs);
                 Vec::from_iter(groups.iter().flat_map(|one| {
@@ -201,6 +190,14 @@ impl Mirrors {
                 }))
             }
         };
+        let idle = ask_each(
+            groups
+                .iter()
+                .map(|one| self.check_no_members(&one.group.name)),
+        )
+        .await;
+        let running = groups.iter().zip(idle);
+        found.extend(running.filter_map(|(one, idle)| Some(running_here(&one.group, idle.err()?))));
         let source = look.as_ref().ok().and_then(|look| look.facts(&groups));
         let verdict = self
             .verdict(

@@ -4,7 +4,7 @@ use super::{
     MirrorReport, Mirrors, node_context, select_of_one_link,
     sources::unavailable,
     sync::{OffsetRanges, Surveyed, not_mirrored_yet},
-    verdict::{Ask, Case},
+    verdict::{Ask, Case, unchecked},
     walk::{Walk, WalkError, rules},
 };
 use crate::{
@@ -157,7 +157,8 @@ impl Mirrors {
             )?;
             let mut verification = self.verification(request.clone()).await?.verification;
             if verification.done {
-                verification.verdict = Box::pin(self.unshown(&state, &request, context)).await;
+                verification.verdict =
+                    Some(Box::pin(self.unshown(&state, &request, context)).await);
             }
             Ok(verification)
         };
@@ -175,17 +176,19 @@ impl Mirrors {
         state: &ControllerState,
         Request { link, mirrors, .. }: &Request,
         caller: &CallContext,
-    ) -> Option<v1::SwitchVerdict> {
+    ) -> v1::SwitchVerdict {
         let context = CallContext::node(LOOK_TIMEOUT.min(caller.left() / 2));
         let (look, report) = (
-            self.look(link, mirrors, &context).await.ok()?,
+            self.look(link, mirrors, &context).await,
             MirrorReport::default(),
         );
+        let found = Vec::from_iter(look.as_ref().err().map(|failure| unchecked(link, failure)));
         let case = Case {
-            source: look.facts(&[]),
+            source: look.as_ref().ok().and_then(|look| look.facts(&[])),
+            found: &found,
             ..Case::new(Ask::Verify, state, (link, mirrors), &report)
         };
-        Some(self.verdict(case, caller).await.to_wire())
+        self.verdict(case, caller).await.to_wire()
     }
 
     /// Runs an idempotent call at the controller's leader, which has the verifications.

@@ -16,7 +16,8 @@ pub(in crate::core::mirrors) enum Flag {
     AbandonTopic,
     AcceptAborted,
     Force,
-    /// `--ignore` with the finding's code, which must be in [`crate::support::link_view::IGNORABLE`].
+    Overwrite,
+    /// `--ignore` with the finding's code, which must be in [`crate::support::link_view::ignorable`].
     Ignore,
 }
 
@@ -28,6 +29,7 @@ impl Flag {
             Self::AbandonTopic => "--abandon-topic".to_owned(),
             Self::AcceptAborted => "--accept-aborted".to_owned(),
             Self::Force => "--force".to_owned(),
+            Self::Overwrite => "--overwrite".to_owned(),
             Self::Ignore => format!("--ignore {code}"),
         }
     }

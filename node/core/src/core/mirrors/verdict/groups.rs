@@ -3,13 +3,11 @@
 use super::{Ask, Case, Effect, Finding, Flag, Here, SourceFacts, Step, Subject};
 use crate::{
     consumer_groups::classic::consumer_protocol,
-    controller::{
-        ControllerState,
-        mirrors::{MirrorRecord, topics::MirrorName},
-    },
+    controller::{ControllerState, mirrors::topics::MirrorName},
     core::mirrors::{
         MirrorReport, Mirrors,
         checkpoint::{EndOffsets, StoreMode, first_behind},
+        contains_topic,
     },
     failure::Failure,
     request::context::CallContext,
@@ -156,17 +154,73 @@ pub(in crate::core::mirrors) fn not_reached(
     findings.collect()
 }
 
-/// The way on for such a mirror may be to delete it and copy it again.
-fn may_be_copied_again(mirror: &MirrorRecord) -> bool {
-    mirror.halt.is_some() || mirror.is_suspect
+/// The mirrors whose way on may be to delete them and copy them again.
+fn doubted<'a>(case: &Case<'a>) -> impl Iterator<Item = &'a str> + use<'a> {
+    let state = case.state;
+    let doubted = case.records().filter(move |(name, mirror)| {
+        mirror.halt.is_some()
+            || mirror.is_suspect
+            || !mirror.pending.is_empty() && state.awaits_cleanup_policy(&state.topics[*name])
+    });
+    doubted.map(|(name, _)| name)
 }
 
 pub(super) fn needs_own_positions(case: &Case<'_>) -> bool {
-    let is_shown = matches!(case.ask, Ask::Status) || case.is_preview;
-    is_shown
-        && case
-            .records()
-            .any(|(_, mirror)| may_be_copied_again(mirror))
+    match case.ask {
+        Ask::Move(_) => case.is_preview,
+        ask => (matches!(ask, Ask::Status) || case.is_preview) && doubted(case).next().is_some(),
+    }
+}
+
+/// The groups that have come further here than at the source. A move learns that from the command that stores its offsets.
+pub(super) fn further_here(case: &Case<'_>, here: &Here) -> Vec<Finding> {
+    let (Ask::Move(_), Some(Ok(own)), Some(source)) = (case.ask, &here.own, &case.source) else {
+        return Vec::new();
+    };
+    let own = btree::map(own.iter().map(|one| (&one.name, &one.topics)));
+    let finding = |group: &SourceGroup| {
+        let topics = own
+            .get(&group.name)?
+            .iter()
+            .filter(|one| contains_topic(case.mirrors, &one.topic));
+        let offsets = topics.flat_map(|topic| {
+            topic
+                .offsets
+                .iter()
+                .map(|one| ((&topic.topic, one.partition), one.next_offset))
+        });
+        let offsets = btree::map(offsets);
+        let (there, next) = group.offsets.iter().find_map(|one| {
+            let next = offsets.get(&(&one.topic, one.partition))?;
+            (*next > one.next_offset).then_some((one, next))
+        })?;
+        let text = format!(
+            "group {:?} is at offset {next} of {}/{} here, and would go back to {}",
+            group.name, there.topic, there.partition, there.next_offset
+        );
+        let finding = Finding::new("further-here", subject_of(group), Effect::Repeats, text);
+        Some(
+            finding
+                .in_topic(&there.topic)
+                .refuses(Step::MoveGroup, Flag::Overwrite),
+        )
+    };
+    source
+        .groups
+        .iter()
+        .filter_map(|one| finding(&one.group))
+        .collect()
+}
+
+/// As [`further_here`], for a group that has members here, or may have.
+pub(in crate::core::mirrors) fn running_here(group: &SourceGroup, failure: Failure) -> Finding {
+    Finding::new(
+        "members-here",
+        subject_of(group),
+        Effect::Repeats,
+        failure.message,
+    )
+    .refuses(Step::MoveGroup, Flag::None)
 }
 
 /// The positions that would go back to the source's if a mirror were copied again.
@@ -176,7 +230,7 @@ pub(super) fn own_positions(case: &Case<'_>, here: &Here) -> Vec<Finding> {
         Some(Ok(groups)) => groups,
         Some(Err(failure)) => {
             let text = format!(
-                "the groups that deleting a mirror would rewind are unknown: {}",
+                "the positions of the groups here are unknown: {}",
                 failure.message
             );
             return vec![Finding::new(
@@ -187,11 +241,7 @@ pub(super) fn own_positions(case: &Case<'_>, here: &Here) -> Vec<Finding> {
             )];
         }
     };
-    let doubted = btree::set(
-        case.records()
-            .filter(|(_, mirror)| may_be_copied_again(mirror))
-            .map(|(name, _)| name),
-    );
+    let doubted = btree::set(doubted(case));
     let mut findings = Vec::new();
     for v1::BackupGroup { name, topics } in groups {
         for own in topics

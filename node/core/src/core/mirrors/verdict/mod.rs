@@ -20,10 +20,10 @@ mod tests;
 mod topics;
 
 pub(super) use finding::{Effect, Finding, Flag, Step, Subject};
-pub(super) use groups::{left_out, not_reached};
+pub(super) use groups::{left_out, not_reached, running_here};
 pub(super) use ruling::Verdict;
 pub(super) use seen::Seen;
-pub(super) use source::{Look, SourceFacts};
+pub(super) use source::{Look, SourceFacts, unchecked};
 
 use super::{MirrorReport, Mirrors, groups::LocalGroups};
 use crate::{
@@ -34,7 +34,7 @@ use crate::{
     },
     failure::Failure,
     request::context::CallContext,
-    support::link_view::{self, IGNORABLE},
+    support::link_view,
 };
 use imprint_proto::v1;
 use std::{collections::BTreeMap, time::Duration};
@@ -53,6 +53,7 @@ const RULES: &[Rule] = &[
     settings::pending,
     topics::suspect,
     topics::behind,
+    groups::further_here,
     groups::own_positions,
     offsets::unfollowed,
     offsets::awaited,
@@ -138,15 +139,19 @@ impl<'a> Ask<'a> {
     }
 
     pub fn check(self) -> Result<(), Failure> {
-        let mut ignored = self.ignored().iter();
-        match ignored.find(|code| !IGNORABLE.contains(&code.as_str())) {
+        let known = self.step().map_or(&[][..], link_view::ignorable);
+        match self
+            .ignored()
+            .iter()
+            .find(|code| !known.contains(&code.as_str()))
+        {
             None => Ok(()),
             Some(code) => Err(Failure::invalid(
                 "ignore",
                 format!(
                     "{:?} is none of {}",
                     &code[..code.floor_char_boundary(100)],
-                    IGNORABLE.join(", ")
+                    known.join(", ")
                 ),
             )),
         }
@@ -163,6 +168,7 @@ impl<'a> Ask<'a> {
                 matches_any(&request.abandon_topics, &finding.name)
             }
             Self::Promote(request) => is(Flag::AcceptAborted) && request.accept_aborted,
+            Self::Move(request) => is(Flag::Overwrite) && request.overwrite,
             Self::Failover(request) => is(Flag::Force) && request.force,
             _ => false,
         }
@@ -216,7 +222,10 @@ impl<'a> Case<'a> {
         };
         match self.ask {
             Ask::Health => finding.is_problem,
-            Ask::Verify => finding.code == source::HIDDEN_RECORDS,
+            Ask::Verify => {
+                finding.code == source::HIDDEN_RECORDS
+                    || finding.effect() == Effect::Unknown && self.source.is_none()
+            }
             Ask::Move(_) => {
                 finding
                     .stops
@@ -237,7 +246,7 @@ fn judge(case: &Case<'_>, here: &Here) -> Verdict {
             findings.extend(SOURCE_RULES.iter().flat_map(|rule| rule(case, source)));
             source_age_ms = Some(0);
         }
-        None if matches!(case.ask, Ask::Move(_) | Ask::Promote(_)) => {}
+        None if matches!(case.ask, Ask::Verify | Ask::Move(_) | Ask::Promote(_)) => {}
         None => (omitted, source_age_ms) = seen::recall(case, here, &mut findings),
     }
     findings.extend_from_slice(case.found);

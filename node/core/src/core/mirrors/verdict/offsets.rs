@@ -47,7 +47,9 @@ pub(super) fn needs_unfollowed(case: &Case<'_>) -> bool {
     let is_shown = match case.ask {
         Ask::Health | Ask::Verify => false,
         Ask::Move(request) => case.is_preview && !request.overwrite,
-        Ask::Status | Ask::Promote(_) | Ask::Failover(_) => true,
+        // A promotion reports no warning before it has looked at the source.
+        Ask::Promote(_) => case.is_preview || case.source.is_some(),
+        Ask::Status | Ask::Failover(_) => true,
     };
     is_shown && not_moved(case).next().is_some() && !Bug::DrilledGroupIsNotNamed.is_planted()
 }

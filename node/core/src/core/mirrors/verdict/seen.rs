@@ -3,7 +3,8 @@
 
 use super::{
     Ask, Case, Effect, Finding, Here, SOURCE_RULES, SourceFacts, Subject, Verdict,
-    source::without_mirror, unpromoted,
+    source::{DELETED_HERE, without_mirror},
+    unpromoted,
 };
 use crate::{
     core::mirrors::{MirrorReport, Mirrors, groups::CopiedGroup, sync::SkippedTopics},
@@ -72,36 +73,45 @@ pub(super) fn recall(
             .get(topic)
             .is_some_and(|mirror| mirror.is_promoted())
     };
-    let recalled = seen.findings.into_iter();
-    let recalled = recalled.filter(|one| {
+    let age = seen.source_age_ms.map(Duration::from_millis);
+    let is_recent = age.is_some_and(|age| age <= here.old_after);
+    let deleted = case
+        .state
+        .sections
+        .mirrors
+        .links
+        .get(case.link)
+        .map(|link| &link.deleted);
+    // Only a recent look shows which of the mirrors that were deleted here the source still has.
+    let holds = |one: &v1::SwitchFinding| {
         one.topics
             .iter()
             .all(|topic| case.names(topic) && !is_promoted(topic))
-    });
-    findings.extend(recalled.map(Finding));
-    let text = match seen.source_age_ms.map(Duration::from_millis) {
-        _ if matches!(case.ask, Ask::Health) || case.mirrors.is_empty() => None,
-        None => {
-            let deleted = case.state.sections.mirrors.links.get(case.link).into_iter();
-            let deleted = deleted
-                .flat_map(|link| &link.deleted)
-                .filter(|topic| case.names(topic));
-            findings.extend(deleted.filter_map(|topic| without_mirror(case, topic)));
-            Some("the controller's leader has not seen the source yet, so what only the source can tell is unknown".to_owned())
-        }
-        Some(age) => (age > here.old_after).then(|| {
+            && (one.code != DELETED_HERE
+                || is_recent && deleted.is_some_and(|all| all.contains(&one.name)))
+    };
+    findings.extend(seen.findings.into_iter().filter(holds).map(Finding));
+    if is_recent || matches!(case.ask, Ask::Health) || case.mirrors.is_empty() {
+        return (seen.omitted, seen.source_age_ms);
+    }
+    let deleted = deleted
+        .into_iter()
+        .flatten()
+        .filter(|topic| case.names(topic));
+    findings.extend(deleted.filter_map(|topic| without_mirror(case, topic)));
+    let text = match age {
+        None => "the controller's leader has not seen the source yet, so what only the source can tell is unknown".to_owned(),
+        Some(age) => {
             let age = format::duration(age.as_secs().saturating_mul(1_000_000));
             format!("the source was last seen {age} ago, and what it has got since is unknown")
-        }),
+        }
     };
-    findings.extend(text.map(|text| {
-        Finding::new(
-            "source-unseen",
-            (Subject::Link, case.link),
-            Effect::Unknown,
-            text,
-        )
-    }));
+    findings.push(Finding::new(
+        "source-unseen",
+        (Subject::Link, case.link),
+        Effect::Unknown,
+        text,
+    ));
     (seen.omitted, seen.source_age_ms)
 }
 

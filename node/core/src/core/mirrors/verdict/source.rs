@@ -18,6 +18,7 @@ use imprint_mirror::{LogEnd, LogEnds, Survey};
 use imprint_raft::planted::Bug;
 use std::time::Duration;
 
+pub(super) const DELETED_HERE: &str = "deleted-here";
 pub(super) const HIDDEN_RECORDS: &str = "hidden-records";
 /// A survey waits for leaders, so a log's end that was unknown before it may be told after it.
 const MAX_LOOKS: u32 = 3;
@@ -58,13 +59,29 @@ impl Look {
     }
 }
 
+/// A look at the source has failed.
+pub(in crate::core::mirrors) fn unchecked(link: &str, failure: &Failure) -> Finding {
+    let text = format!("the source could not be checked: {}", failure.message);
+    Finding::new(
+        "source-unseen",
+        (Subject::Link, link),
+        Effect::Unknown,
+        text,
+    )
+}
+
 /// The topics that the request names at the source, and that have no mirror.
 pub(super) fn unmirrored(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Finding> {
     let named = source.others.iter().filter(|topic| {
-        *topic == HIDDEN_TOPICS || case.names(topic) && !contains_topic(case.mirrors, topic)
+        *topic != HIDDEN_TOPICS && case.names(topic) && !contains_topic(case.mirrors, topic)
+    });
+    let hidden = (source.survey.hidden_count > Some(source.survey.hidden.len())).then(|| {
+        let text = "an ACL at the source hides topics from the link's user, and those that match stay behind";
+        Finding::new("hidden-topics", (Subject::Link, case.link), Effect::Unknown, text.to_owned())
     });
     named
         .filter_map(|topic| without_mirror(case, topic))
+        .chain(hidden)
         .collect()
 }
 
@@ -72,20 +89,11 @@ pub(super) fn without_mirror(case: &Case<'_>, topic: &str) -> Option<Finding> {
     let link = case.state.sections.mirrors.links.get(case.link)?;
     let about =
         |code, text| Finding::new(code, (Subject::Topic, topic), Effect::LeavesBehind, text);
-    if topic == HIDDEN_TOPICS {
-        let text = "an ACL at the source hides topics from the link's user, and those that match stay behind".to_owned();
-        return Some(Finding::new(
-            "hidden-topics",
-            (Subject::Link, case.link),
-            Effect::Unknown,
-            text,
-        ));
-    }
     if link.deleted.contains(topic) {
         let text = format!(
             "topic {topic:?} stays behind at the source, since its mirror was deleted here"
         );
-        return Some(about("deleted-here", text).way_on(format!(
+        return Some(about(DELETED_HERE, text).way_on(format!(
             "`imprint mirror add {} {topic}` copies it again",
             case.link
         )));

@@ -52,7 +52,7 @@ fn a_promotion_waits_for_hidden_records_and_refuses_an_unknown_end() {
     );
     assert_eq!(ruling(&LogEnds::new(), &[]).unwrap(), None);
     let hidden = log_ends(&[Some(100), Some(150)]);
-    let waits = ruling(&hidden, &["suspect"]).unwrap().unwrap();
+    let waits = ruling(&hidden, &[]).unwrap().unwrap();
     assert!(
         waits.contains("50 record(s) of t/1 from offset 100")
             && waits.ends_with("--ignore hidden-records ignores that"),
@@ -69,7 +69,7 @@ fn a_promotion_waits_for_hidden_records_and_refuses_an_unknown_end() {
     }
     assert_eq!(ruling(&hidden, &["hidden-records"]).unwrap(), None);
     assert!(
-        ruling(&hidden, &["hidden"])
+        ruling(&hidden, &["suspect"])
             .unwrap_err()
             .message
             .contains("none of")

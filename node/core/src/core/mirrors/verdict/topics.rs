@@ -65,30 +65,25 @@ pub(super) fn stopped(case: &Case<'_>, _: &Here) -> Vec<Finding> {
             ));
         }
         let Some(halt) = &mirror.halt else { continue };
-        // After any other halt, the records that are here are the source's.
-        let (effect, has_diverged) = match halt.is_final {
-            true => (
-                Effect::Exposes,
-                !Bug::GroupMovesOntoHaltedMirror.is_planted(),
-            ),
-            false => (Effect::Loses, false),
+        // After any halt, the source's log may be cut and written anew unnoticed.
+        let effect = if halt.is_final {
+            Effect::Exposes
+        } else {
+            Effect::Loses
         };
         let halted = about(
             "halted",
             effect,
             format!("mirror {name:?} is halted: {}", halt.reason),
-        );
-        findings.push(
-            halted
-                .refuses(Step::Promote, Flag::None)
-                .when(has_diverged, |halted| {
-                    halted
-                        .way_on(
-                            "delete the topic here, and copy it again with `imprint mirror add`",
-                        )
-                        .refuses(Step::MoveGroup, Flag::Ignore)
-                }),
-        );
+        )
+        .refuses(Step::Promote, Flag::None)
+        .when(halt.is_final, |one| {
+            one.way_on("delete the topic here, and copy it again with `imprint mirror add`")
+        });
+        let refuses_move = !Bug::GroupMovesOntoHaltedMirror.is_planted();
+        findings.push(halted.when(refuses_move, |one| {
+            one.refuses(Step::MoveGroup, Flag::Ignore)
+        }));
     }
     findings
 }

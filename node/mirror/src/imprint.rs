@@ -170,9 +170,12 @@ impl Source for ImprintSource {
 
     async fn hidden(&self, topics: &[&str]) -> Result<BTreeSet<String>, SourceError> {
         let (admin, mut hidden) = (&self.client.admin(), BTreeSet::new());
+        let listed =
+            BTreeSet::from_iter(admin.list_topics().await?.into_iter().map(|one| one.name));
         let lookups = Vec::from_iter(
             topics
                 .iter()
+                .filter(|name| !listed.contains(**name))
                 .map(|&name| async move { (name, admin.get_topic(name).await) }),
         );
         let mut lookups = stream::iter(lookups).buffered(LOOKUPS_AT_A_TIME);

@@ -174,11 +174,27 @@ async fn what_the_source_hides_is_not_taken_for_deleted() {
         "{status}"
     );
 
+    says(
+        &standby,
+        "mirror failover --link main --dry-run",
+        0,
+        "group \"private\" has older offsets",
+    );
+    ok(&main, "group seek late orders --to start --yes");
+    says(
+        &standby,
+        "mirror move-group late",
+        1,
+        "--ignore hidden-offsets",
+    );
+    ok(&standby, "mirror move-group late --ignore hidden-offsets");
+
     ok(
         &main,
         &register(&main, "orders", "price").replace("orders-value", "Shared"),
     );
-    wait_says(&standby, "schema list", "Shared").await;
+    ok(&main, "schema configure Shared --compatibility full");
+    wait_says(&standby, "schema configure Shared", "FULL").await;
     ok(&main, "acl deny link read --topic Shared");
     wait_says(
         &standby,
@@ -193,6 +209,9 @@ async fn what_the_source_hides_is_not_taken_for_deleted() {
         0,
         "count",
     );
+
+    says(&standby, "schema configure Shared", 0, "FULL");
+    assert!(!ok(&standby, "mirror status").contains("revocations"));
 
     ok(&main, "acl unbind --resource topic");
     wait_position(&standby, "billing", "orders", 0).await;
@@ -279,4 +298,40 @@ async fn the_released_source_refuses_all_and_the_standby_says_what_that_exposes(
     main.start_all().await;
     wait_round(&standby).await;
     says(&standby, &format!("consume secret -e {app}"), 1, "denies");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denial_that_would_lock_out_the_owner_applies_to_each_followed_principal() {
+    let _pair = Cluster::lock_pair();
+    let (main, standby) = (one_node(&[]).await, one_node(&[QUICK, REQUIRED]).await);
+    let app = reader(&main, "app");
+    all_ok(
+        &main,
+        &[
+            "topic create open secret",
+            "acl allow CN=billing read --topic secret",
+        ],
+    );
+    all_ok(
+        &standby,
+        &[
+            "user create ops --no-password",
+            "acl grant ops admin --cluster",
+        ],
+    );
+    let ops = login(&standby, "ops");
+    ok(
+        &standby,
+        &create(&main, &format!("--topics * --follow users {ops}")),
+    );
+    wait_says(&standby, "acl bindings", "CN=billing").await;
+
+    ok(&main, "acl deny * read --topic secret");
+    wait_says(&standby, "acl bindings --permission deny", "CN=billing").await;
+    says(&standby, &format!("consume secret -e {app}"), 1, "denies");
+    ok(&standby, &format!("consume open -e {app}"));
+    ok(&standby, &format!("mirror verify {ops}"));
+    ok(&main, "acl unbind --permission deny");
+    wait_round(&standby).await;
+    ok(&standby, &format!("consume secret -e {app}"));
 }

@@ -348,22 +348,27 @@ impl SchemasState {
                 return page;
             }
         }
-        for (name, subject) in &self.subjects {
-            if name.is_empty() || may_read(name) {
-                let is_configured = subject.level.is_some() || subject.mode.is_some();
-                page.configs
-                    .extend(is_configured.then(|| wire_config(name, subject)));
-            } else if !subject
-                .versions
-                .keys()
-                .all(|number| self.is_readable(vec![(name.as_str(), *number)], may_read))
-            {
-                match is_named_after_topic(name) {
-                    true => page.withheld_topic_subjects += 1,
-                    false => page.withheld_other_subjects += 1,
-                }
+        let (permitted, denied): (Vec<_>, Vec<_>) = self
+            .subjects
+            .iter()
+            .partition(|(name, _)| name.is_empty() || may_read(name));
+        for (name, subject) in denied {
+            let is_exported =
+                |number: &u32| self.is_readable(vec![(name.as_str(), *number)], may_read);
+            match subject.versions.keys().all(is_exported) {
+                true if subject.level.is_none() => {}
+                false if !is_named_after_topic(name) => page.withheld_other_subjects += 1,
+                _ => page.withheld_topic_subjects += 1,
             }
         }
+        // A missing config then does not stand for the default.
+        let lists_all = page.withheld_topic_subjects + page.withheld_other_subjects > 0;
+        let configured = permitted
+            .into_iter()
+            .filter(|(_, subject)| lists_all || subject.level.is_some() || subject.mode.is_some());
+        page.configs = configured
+            .map(|(name, subject)| wire_config(name, subject))
+            .collect();
         page.next_id = self.next_id(recoveries, 0);
         page
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 /// The codes of the findings that `--ignore` overrides.
 pub fn ignorable(step: v1::SwitchStep) -> &'static [&'static str] {
     match step {
-        v1::SwitchStep::MoveGroup => &["halted", "suspect"],
+        v1::SwitchStep::MoveGroup => &["halted", "hidden-offsets", "suspect"],
         v1::SwitchStep::Promote => &["hidden-records"],
         _ => &[],
     }

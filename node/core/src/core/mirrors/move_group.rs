@@ -99,6 +99,7 @@ impl Mirrors {
         Ask::Move(&request).check()?;
         let (state, mode) = (self.fresh_state(context).await?, self.move_mode(&request));
         let (link, mut mirrors) = link_of(&state, &request)?;
+        let mut found = Box::pin(self.hidden_mirrors(&link, context)).await?;
         let copied = [self
             .read_group((&link, &mirrors), &request.group, mode, context)
             .await?];
@@ -107,7 +108,7 @@ impl Mirrors {
         let look = Look::without_log_ends(self.survey_mirrors(&link, &mirrors, context).await?);
         let ends = needed_by(group, ends_of(&mirrors, &look.surveyed.logs));
         let report = self.gather_reports(context).await;
-        let found = not_reached(&state, group, &ends, &report);
+        found.extend(not_reached(&state, group, &ends, &report));
         let case = Case {
             source: look.facts(&copied),
             found: &found,

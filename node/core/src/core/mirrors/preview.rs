@@ -157,6 +157,7 @@ impl Mirrors {
         Ask::Move(request).check()?;
         let state = self.fresh_state(caller).await?;
         let (link, mut mirrors) = link_of(&state, request)?;
+        let hidden = Box::pin(self.hidden_mirrors(&link, caller)).await?;
         let groups = self
             .groups_named((&link, &mirrors), request, caller)
             .await?;
@@ -190,6 +191,7 @@ impl Mirrors {
                 }))
             }
         };
+        found.extend(hidden);
         let idle = ask_each(
             groups
                 .iter()

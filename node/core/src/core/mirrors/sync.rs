@@ -234,22 +234,23 @@ impl Mirrors {
                     .iter()
                     .filter_map(|one| Some((&one.name, one.find(&state).ok()?))),
             );
-            let logs = with_deadline(context, survey_with_hidden(&client, &wanted, known))
-                .await
-                .and_then(|survey| {
-                    let logs = mirrors
-                        .iter()
-                        .map(|one| logs_of(&survey, spec, (&one.name, one.find(&state)?)))
-                        .collect::<Result<_, _>>()?;
-                    let others = std::mem::take(&mut *others.lock());
-                    Ok(Surveyed {
-                        survey,
-                        logs,
-                        others,
-                    })
-                });
+            let survey = with_deadline(context, survey_with_hidden(&client, &wanted, known)).await;
+            // Offsets that the caller has read by now lack those in a hidden topic, so a later survey must not pass.
+            let may_retry = !survey.as_ref().is_ok_and(|one| !one.hidden.is_empty());
+            let logs = survey.and_then(|survey| {
+                let logs = mirrors
+                    .iter()
+                    .map(|one| logs_of(&survey, spec, (&one.name, one.find(&state)?)))
+                    .collect::<Result<_, _>>()?;
+                let others = std::mem::take(&mut *others.lock());
+                Ok(Surveyed {
+                    survey,
+                    logs,
+                    others,
+                })
+            });
             match logs {
-                Err(_) if retry_window.left() > SURVEY_AGAIN_AFTER => {
+                Err(_) if may_retry && retry_window.left() > SURVEY_AGAIN_AFTER => {
                     tokio::time::sleep(SURVEY_AGAIN_AFTER).await
                 }
                 logs => return logs,

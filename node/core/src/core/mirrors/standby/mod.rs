@@ -10,6 +10,7 @@ mod scope;
 mod users;
 
 pub(super) use registry::RegistrySyncs;
+pub(super) use round::spares_users;
 
 use super::{Mirrors, RECONCILE_INTERVAL, node_context, sources::SourceClient};
 use crate::{

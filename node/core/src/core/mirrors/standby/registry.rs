@@ -314,7 +314,11 @@ impl Round<'_> {
                 Ok::<_, Failure>(((refused, shared, page), next))
             },
         );
-        let (refused, shared, last) = pages.await?;
+        let (refused, mut shared, last) = pages.await?;
+        if last.withheld_topic_subjects > 0 || last.withheld_other_subjects > 0 {
+            // The source lists the config of each permitted subject, and the others keep their level here.
+            shared.retain(String::is_empty);
+        }
         if last.next_id > *next_id {
             self.import(v1::ImportSchemasRequest {
                 next_id: last.next_id,

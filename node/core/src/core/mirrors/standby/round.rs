@@ -28,6 +28,15 @@ use std::{collections::BTreeSet, sync::Arc};
 /// Limit on the omissions that are named, for users and for queues each.
 const MAX_OMISSIONS: usize = 50;
 
+/// The problems of these parts begin with their names.
+const SCHEMAS: &str = "schemas";
+const QUEUES: &str = "queue settings";
+
+/// Whether a round with this problem has still followed users and rights.
+pub(in crate::core::mirrors) fn spares_users(problem: &str) -> bool {
+    problem.starts_with(SCHEMAS) || problem.starts_with(QUEUES)
+}
+
 pub(super) async fn ask_source<T>(
     call: impl Future<Output = Result<T, impl Into<SourceError>>>,
 ) -> Result<T, Failure> {
@@ -159,7 +168,7 @@ impl<'a> Round<'a> {
                     Box::pin(self.follow_checkpoint(&mut note.omissions)),
                     Box::pin(self.follow_schemas(&mut of_schemas))
                 );
-                results.push(("schemas", schemas));
+                results.push((SCHEMAS, schemas));
                 results
             }
             refusal => vec![("the source's changes", refusal)],
@@ -201,7 +210,7 @@ impl<'a> Round<'a> {
             let withheld = checkpoint.withheld.unwrap_or_default().group_configs;
             let followed =
                 self.follow_queues(checkpoint.group_configs, withheld, &scope, &mut of_queues);
-            results.push(("queue settings", followed.await));
+            results.push((QUEUES, followed.await));
         }
         *omissions = first_omissions(of_users)
             .chain(first_omissions(of_queues))

@@ -3,7 +3,7 @@
 use super::{round::Round, scope::Scope};
 use crate::{
     access::{
-        Resource, Right,
+        Principal, Resource, Right,
         bindings::{self, Binding, WILDCARD},
         rights::{self, AclRecord},
         users::{TokenRecord, UserRecord, Users, check_user},
@@ -79,9 +79,9 @@ impl Round<'_> {
         self.drop_gains(&mut wanted);
         let known = &self.following.bindings;
         let change = self.checked_change(&wanted).or_else(|_| {
-            // The denials of followed users cannot apply to the owner.
-            let each = wanted.denials_for_each_user(known);
-            let is_followed = |name: &str| wanted.users.contains_key(name);
+            let followed = self.followed_principals(&wanted);
+            let each = wanted.denials_for_each(&followed, known);
+            let is_followed = |name: &str| followed.contains(name);
             wanted
                 .bindings
                 .retain(|one| known.contains(one) || one.user().is_some_and(is_followed));
@@ -99,6 +99,23 @@ impl Round<'_> {
             "{}; until then, only revocations are",
             failure.message
         )))
+    }
+
+    /// Those whom the link has given a user or an allowance. No denial of theirs applies to the owner.
+    fn followed_principals(&self, wanted: &Wanted) -> BTreeSet<String> {
+        let context = self.owner();
+        let owner = context.principal().map(Principal::requester);
+        let is_other = |name: &&str| {
+            *name != WILDCARD
+                && owner.is_none_or(|who| who.user != *name && who.subject != Some(*name))
+        };
+        let allowed = wanted
+            .bindings
+            .iter()
+            .filter(|one| !one.deny)
+            .filter_map(Binding::user);
+        let users = wanted.users.keys().map(String::as_str);
+        btree::set(users.chain(allowed).filter(is_other).map(str::to_owned))
     }
 
     /// The names that mean someone here whom the link has not brought: users, and principals that a local binding allows something.
@@ -285,14 +302,18 @@ impl Round<'_> {
 }
 
 impl Wanted {
-    /// Each new denial of everyone, as a denial of each followed user.
-    fn denials_for_each_user(&self, known: &BTreeSet<Binding>) -> Vec<Binding> {
+    /// Each new denial of everyone, as a denial of each of these principals.
+    fn denials_for_each(
+        &self,
+        principals: &BTreeSet<String>,
+        known: &BTreeSet<Binding>,
+    ) -> Vec<Binding> {
         let of_all = self
             .bindings
             .difference(known)
             .filter(|one| one.deny && one.user() == Some(WILDCARD));
         let each = of_all.flat_map(|one| {
-            self.users.keys().map(|user| Binding {
+            principals.iter().map(|user| Binding {
                 principal: user.clone(),
                 ..one.clone()
             })

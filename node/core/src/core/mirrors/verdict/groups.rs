@@ -38,7 +38,10 @@ pub(super) fn at_source(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Findin
             .ask
             .step()
             .and_then(|step| members(step, group, case.mirrors));
-        let unreadable = || unreadable(group).filter(|_| case.ask.step().is_some());
+        let unreadable = || match case.ask.step() {
+            Some(_) => unreadable(group),
+            None => not_copied(group),
+        };
         findings.extend(
             running
                 .into_iter()
@@ -92,6 +95,21 @@ fn not_movable(finding: Finding) -> Finding {
     finding
         .refuses(Step::MoveGroup, Flag::None)
         .refuses(Step::Promote, Flag::AbandonGroup)
+}
+
+/// The link's checkpoints go on without such a group, so their age says nothing about it.
+fn not_copied(group: &SourceGroup) -> Option<Finding> {
+    let text = format!(
+        "group {:?} has older offsets here than the others, or none: {}",
+        group.name,
+        group.problem.as_ref()?
+    );
+    Some(Finding::new(
+        "offsets-unknown",
+        subject_of(group),
+        Effect::Repeats,
+        text,
+    ))
 }
 
 fn unreadable(group: &SourceGroup) -> Option<Finding> {

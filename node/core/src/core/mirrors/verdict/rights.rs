@@ -1,14 +1,20 @@
-//! The rules about what a standby follows, or fails to: users, rights, schemas, queue settings and deletions.
+//! The rules about rights, and about what else a standby follows or fails to: schemas, queue settings and deletions.
 
-use super::{Ask, Case, Effect, Finding, Here, Subject};
+use super::{Ask, Case, Effect, Finding, Flag, Here, Step, Subject};
 use crate::{
     access::{
         Resource, Right,
-        bindings::{self, Binding, WILDCARD, pattern_covers},
+        bindings::{self, Binding, WILDCARD, operation_name, pattern_covers},
         users::Users,
     },
     controller::standby::Following,
-    core::mirrors::sync::is_gone,
+    core::mirrors::{
+        Mirrors,
+        standby::spares_users,
+        sync::{is_gone, with_deadline},
+    },
+    failure::Failure,
+    request::context::CallContext,
 };
 use imprint_proto::v1::BindingResource;
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,7 +59,7 @@ fn deleted_topics(case: &Case<'_>) -> impl Iterator<Item = Finding> {
     gone.map(|(name, _)| {
         let text = format!("topic {name:?} is gone from the source, and a failover brings it back");
         Finding::new("deleted", (Subject::Topic, name), Effect::Exposes, text).way_on(format!(
-            "if it was meant to go, run `imprint topic delete {name}` here"
+            "if it was meant to go, run `imprint topic delete {name}` here; if it is only hidden from the link's user, allow that and run `imprint mirror resume`"
         ))
     })
 }
@@ -72,13 +78,13 @@ fn not_followed(case: &Case<'_>, following: &Following) -> Vec<Finding> {
 
 /// A promotion syncs once more itself.
 fn outdated(case: &Case<'_>, following: &Following, here: &Here) -> Option<Finding> {
-    if !following.spec.users || matches!(case.ask, Ask::Promote(_)) {
+    let problems = &following.problems;
+    let only_others_fail = !problems.is_empty() && problems.iter().all(|one| spares_users(one));
+    if !following.spec.users || only_others_fail || matches!(case.ask, Ask::Promote(_)) {
         return None;
     }
     let since = match following.synced_us.map(|at| here.now_us.saturating_sub(at)) {
-        Some(age)
-            if following.problems.is_empty() && u128::from(age) < here.old_after.as_micros() =>
-        {
+        Some(age) if problems.is_empty() && u128::from(age) < here.old_after.as_micros() => {
             return None;
         }
         Some(age) => format!("the last complete sync was {} s ago", age / 1_000_000),
@@ -97,10 +103,10 @@ fn fences(case: &Case<'_>, following: &Following) -> Vec<Finding> {
         let stops_writes = [Right::Write as i32, Right::Admin as i32].contains(&one.operation);
         one.deny && (stops_writes || one.user() == Some(WILDCARD)) && reaches_switch(case, one)
     };
-    // A denial that was narrowed to the link's resources has a binding for each of them.
+    // One denial at the source can be a binding for each of the link's resources and users here.
     let mut alike = BTreeMap::<_, (&Binding, usize)>::new();
     for one in following.bindings.iter().filter(is_fence) {
-        let key = (&one.principal, one.operation, one.resource);
+        let key = (one.operation, one.resource);
         alike.entry(key).or_insert((one, 0)).1 += 1;
     }
     let finding = |(first, count): (&Binding, usize)| {
@@ -109,8 +115,13 @@ fn fences(case: &Case<'_>, following: &Following) -> Vec<Finding> {
             bindings::describe(&first.to_wire()),
             and_more(count)
         );
-        about_rights(case, "fenced", Effect::Blocks, text)
-            .way_on("if it only fences the source, lift it with `imprint acl unbind` after the link's last mirror is promoted")
+        let flags = format!(
+            "--permission deny --operation {}",
+            operation_name(first.operation).to_lowercase()
+        );
+        about_rights(case, "fenced", Effect::Blocks, text).way_on(format!(
+            "if it only fences the source, lift it once the link's last mirror is promoted: `imprint acl unbind {flags}` removes all that `imprint acl bindings` lists with those flags"
+        ))
     };
     alike.into_values().map(finding).collect()
 }
@@ -168,4 +179,37 @@ fn write_patterns(users: &Users) -> BTreeSet<(&str, bool)> {
     granted
         .chain(bound.map(|one| (one.name.as_str(), one.prefix)))
         .collect()
+}
+
+impl Mirrors {
+    /// A source leaves a group's offsets in a hidden topic out without notice, and a moved group gets none later. So a move asks this
+    /// before it reads the group.
+    pub(in crate::core::mirrors) async fn hidden_mirrors(
+        &self,
+        link: &str,
+        context: &CallContext,
+    ) -> Result<Vec<Finding>, Failure> {
+        let state = self.node.controller();
+        let mirrors = &state.sections.mirrors;
+        let client = self
+            .client_of(link, &mirrors.link(link)?.spec.source)
+            .await?;
+        let following = mirrors.of_link(link).filter(|(_, mirror)| mirror.follows());
+        let topics = Vec::from_iter(following.map(|(name, _)| name.as_str()));
+        let hidden = with_deadline(context, client.source.hidden(&topics)).await?;
+        let finding = |name: &String| {
+            let text = format!(
+                "the link's user may not describe topic {name:?} at the source, so a group's offsets there are unknown"
+            );
+            Finding::new(
+                "hidden-offsets",
+                (Subject::Topic, name),
+                Effect::Unknown,
+                text,
+            )
+            .way_on("allow that")
+            .refuses(Step::MoveGroup, Flag::Ignore)
+        };
+        Ok(hidden.iter().map(finding).collect())
+    }
 }

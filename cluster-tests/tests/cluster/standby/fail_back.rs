@@ -19,7 +19,7 @@ async fn failing_back_as_the_page_says_loses_and_doubles_nothing() {
         &[
             "topic create shop.orders -p 2",
             "topic create typed idle brief again",
-            "topic create table --set cleanup_policy=compact",
+            "topic create table grown --set cleanup_policy=compact",
             "user create leaver --no-password",
             "group configure workers --from start",
         ],
@@ -63,6 +63,8 @@ async fn failing_back_as_the_page_says_loses_and_doubles_nothing() {
     produce(&main, "again", "second\nthird");
     produce(&main, "table -k kept", "1\n2");
     produce(&main, "table -k changed", "stale");
+    ok(&main, "topic add-partitions grown --total 2");
+    produce(&main, "grown -k changed -p 1", "stale");
     produce_with_new_schema(&main, "typed", "lagging");
     let records = |cluster: &Cluster| ok(cluster, r"consume shop.orders -e -f %s/%p/%k/%h/%P\n");
     let old = records(&main);
@@ -75,6 +77,7 @@ async fn failing_back_as_the_page_says_loses_and_doubles_nothing() {
     produce_with_new_schema(&standby, "idle", "meanwhile");
     produce_with_new_schema(&standby, "typed", "rival");
     produce(&standby, "table -k changed", "fresh");
+    produce(&standby, "grown -k changed", "fresh");
     all_ok(
         &standby,
         &[
@@ -131,6 +134,7 @@ async fn failing_back_as_the_page_says_loses_and_doubles_nothing() {
     for (topic, expected) in [
         ("brief", "expired\n"),
         ("table", "fresh\n1\n2\n"),
+        ("grown", "fresh\n"),
         ("both", "new\n"),
         ("both-old", "old\n"),
         ("again", "first\n"),
@@ -139,6 +143,7 @@ async fn failing_back_as_the_page_says_loses_and_doubles_nothing() {
         assert_eq!(ok(&main, &format!("consume {topic} -e")), expected);
     }
     says(&main, "mirror status", 0, "there is no link");
+    says(&main, &copy, 1, "the switch is over");
     assert!(!says(&main, "user list", 0, "joiner").contains("leaver"));
 }
 
@@ -189,7 +194,7 @@ async fn failing_back_between_sites_with_logins_outlasts_kills_and_names_what_is
         &main,
         &[
             "topic create t-wide -p 6",
-            "topic create t-cut t-output apart --set transactions=true",
+            "topic create t-cut t-output apart",
         ],
     );
     ok(&standby, "mirror create main --source main --topics t-*");
@@ -212,6 +217,7 @@ async fn failing_back_between_sites_with_logins_outlasts_kills_and_names_what_is
         &main,
         &[
             "consume apart -g billing -n 1",
+            "acl deny intern read --topic apart",
             "topic alter apart --set retention_ms=1",
             "topic trim t-cut --before 1 --yes",
         ],
@@ -226,6 +232,12 @@ async fn failing_back_between_sites_with_logins_outlasts_kills_and_names_what_is
         1,
         "is for the standby",
     );
+    answers(
+        &format!("{append} --abandon-topic t-*"),
+        1,
+        "acl deny 'intern' read --topic apart",
+    );
+    ok(&standby, "acl deny intern read --topic apart");
     // Each run is killed later than the one before it.
     for step in 1.. {
         let mut run = command(append)
@@ -264,4 +276,42 @@ async fn failing_back_between_sites_with_logins_outlasts_kills_and_names_what_is
         assert_eq!(sorted(&ok(&main, &format!("consume {topic} -e"))), expected);
     }
     assert!(!ok(&main, "topic describe apart").contains("retention_ms"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_site_that_is_unpaused_or_unreadable_is_saved_only_on_request() {
+    let _pair = Cluster::lock_pair();
+    let (mut main, standby) = (Cluster::start().await, one_node(&[QUICK]).await);
+    ok(&main, "topic create t -p 3 -r 1");
+    ok(&standby, &create(&main, "--topics *"));
+    wait_state(&standby, &["t"], "mirroring").await;
+    ok(&standby, "mirror failover --link main --yes");
+    for partition in 0..3 {
+        produce(&main, &format!("t -p {partition}"), "lag");
+    }
+    let dir = standby.dir().join("old").display().to_string();
+    let save = format!(
+        "mirror fail-back save {dir} --old {}",
+        main.servers()[..2].join(",")
+    );
+    main.kill(3);
+    let save = format!("{save} --timeout 8s");
+    says(&standby, &save, 4, "--accept-unreadable goes on");
+    let save = format!("{save} --accept-unreadable t");
+    says(&standby, &save, 1, "runs without storage.pause_cleanup");
+    says(&standby, "mirror status", 0, "link main");
+    says(
+        &standby,
+        &format!("{save} --accept-unpaused"),
+        0,
+        "t: saved 2 record(s)",
+    );
+    let append = format!("mirror fail-back append {dir}");
+    says(
+        &standby,
+        &append,
+        0,
+        "only the old data directories may have the lag of t/",
+    );
+    assert_eq!(ok(&standby, "consume t -e"), "lag\nlag\n");
 }

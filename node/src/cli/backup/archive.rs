@@ -3,6 +3,8 @@
 use super::{
     BackupArgs,
     format::{BackupId, Manifest},
+    lacks,
+    restore::decode,
     restore_topic::{self, TopicArgs},
     schemas::Saved,
     space::Space,
@@ -11,14 +13,20 @@ use super::{
 };
 use crate::cli::{context::Context, exit::CliError, output, time::now_micros};
 use imprint_client::v1;
-use imprint_node_state::retention::Retention;
+use imprint_node_state::{
+    access::{bindings::Binding, users::Users},
+    retention::Retention,
+};
+use imprint_proto::envelope;
+use std::collections::BTreeSet;
 
 pub struct Archive(Store);
 
-/// A complete backup that was read back and checked.
+/// A backup that was read back and checked.
 pub struct Checked {
     pub id: String,
     pub topics: Vec<CheckedTopic>,
+    pub lacks: Vec<String>,
 }
 
 pub struct CheckedTopic {
@@ -33,11 +41,12 @@ impl Archive {
         Store::open(location, args, Mode::Read).map(Self)
     }
 
-    /// Backs up the cluster of `context`.
+    /// Backs up the cluster of `context`. The backup may lack partitions of the topics that `may_lack` accepts, and anything else if it accepts `*`.
     pub async fn make(
         context: &Context,
         location: &str,
         args: &StoreArgs,
+        may_lack: impl Fn(&str) -> bool,
     ) -> Result<Checked, CliError> {
         let backup = BackupArgs {
             destination: location.to_owned(),
@@ -45,11 +54,28 @@ impl Archive {
             max_rate: 0,
             store: args.clone(),
         };
-        Box::pin(super::run(context, backup)).await?;
-        let Self(store) = Self::open(location, args)?;
-        let gone = || CliError::Fault(format!("the new backup in {location} is gone"));
-        let id = store.backups().await?.pop_last().ok_or_else(gone)?;
+        let archive = Self(Store::open(location, args, Mode::Write)?);
+        let earlier = archive.ids().await?;
+        let made = Box::pin(super::run(context, backup)).await;
+        let Some(id) = (&archive.ids().await? - &earlier).pop_last() else {
+            made?;
+            return Err(CliError::Fault(format!(
+                "the new backup in {location} is gone"
+            )));
+        };
+        let Self(store) = archive;
         let manifest = store.manifest(id).await?;
+        let optional = manifest
+            .partitions()
+            .filter(|(topic, ..)| may_lack(&topic.name));
+        let optional = Vec::from_iter(
+            optional.map(|(topic, index, _)| lacks::partition(&topic.name, index) + ":"),
+        );
+        let is_accepted =
+            |lack: &String| may_lack("*") || optional.iter().any(|what| lack.starts_with(what));
+        if id.is_complete || !manifest.lacks.iter().all(is_accepted) {
+            made?;
+        }
         verify(&store, &manifest, u64::MAX, &mut Space::default()).await?;
         let topics = manifest.topics.into_iter().map(|topic| CheckedTopic {
             id: topic.topic_id,
@@ -59,11 +85,16 @@ impl Archive {
         Ok(Checked {
             id: id.to_string(),
             topics: topics.collect(),
+            lacks: manifest.lacks,
         })
     }
 
+    async fn ids(&self) -> Result<BTreeSet<BackupId>, CliError> {
+        Ok(&self.0.backups().await? | &self.0.incomplete_backups().await?)
+    }
+
     async fn find(&self, backup: &str) -> Result<(BackupId, Manifest), CliError> {
-        let mut all = self.0.backups().await?.into_iter();
+        let mut all = self.ids().await?.into_iter();
         let gone = || CliError::Fault(format!("{} lacks backup {backup}", self.0.location));
         let id = all.find(|id| id.to_string() == backup).ok_or_else(gone)?;
         Ok((id, self.0.manifest(id).await?))
@@ -73,6 +104,16 @@ impl Archive {
     pub async fn schemas(&self, backup: &str) -> Result<v1::ExportSchemasResponse, CliError> {
         let saved = Saved::of(&self.find(backup).await?.1)?;
         Ok(saved.map(|saved| saved.0).unwrap_or_default())
+    }
+
+    pub async fn bindings(&self, backup: &str) -> Result<Vec<v1::Binding>, CliError> {
+        let bytes = decode("users", &self.find(backup).await?.1.users_base64)?;
+        if bytes.is_empty() {
+            return Ok(Vec::new());
+        }
+        let users: Users = envelope::decode_checked(bytes::Bytes::from(bytes))
+            .map_err(|error| CliError::Fault(format!("the backup's users are damaged: {error}")))?;
+        Ok(users.bindings.sorted.iter().map(Binding::to_wire).collect())
     }
 
     /// Restores a topic as `new_name`, with the offsets of the wanted groups. It leaves out a retention that would delete records at once.

@@ -133,12 +133,11 @@ pub async fn update(context: &Context, request: v1::UpdateLinkRequest) -> Result
 }
 
 pub async fn create(context: &Context, args: CreateArgs) -> Result<(), CliError> {
-    let (name, dry_run, tiered) = (args.name, args.dry_run, args.tiered);
     let source = args.source.into_wire().ok_or_else(|| {
         CliError::Usage("name the source with --kafka, --imprint or --source".to_owned())
     })?;
     let request = v1::CreateLinkRequest {
-        name: name.clone(),
+        name: args.name,
         source: Some(source),
         topics: trimmed(args.topics),
         follow_trims: trimmed(args.follow_trims),
@@ -147,10 +146,19 @@ pub async fn create(context: &Context, args: CreateArgs) -> Result<(), CliError>
             .from_time
             .map_or(0, |time| time.resolve(now_micros()) / 1000),
         replication: args.replication.unwrap_or(0),
-        tiered,
-        dry_run,
+        tiered: args.tiered,
+        dry_run: args.dry_run,
         following: args.follow.into_wire()?,
     };
+    send(context, request).await
+}
+
+/// Creates the link, and prints its plan.
+pub(super) async fn send(
+    context: &Context,
+    request: v1::CreateLinkRequest,
+) -> Result<(), CliError> {
+    let (name, dry_run, tiered) = (request.name.clone(), request.dry_run, request.tiered);
     let looks_like_regex = request.topics.iter().any(|pattern| pattern.contains(".*"));
     let plan = context.client.mirrors().create_link(request).await?;
     let skipped = btree::map(&plan.skipped);

@@ -2,6 +2,8 @@
 
 use super::{
     directory::{Directory, Stage, Topic},
+    is_named,
+    keys::Keys,
     read::Log,
     records::{Appender, Counts},
     schemas,
@@ -35,10 +37,6 @@ pub struct AppendArgs {
     abandon_schemas: bool,
     #[command(flatten)]
     store: StoreArgs,
-}
-
-fn is_named(patterns: &[String], name: &str) -> bool {
-    patterns.iter().any(|pattern| matches(pattern, name))
 }
 
 struct Appending<'a> {
@@ -107,6 +105,7 @@ pub async fn run(context: &Context, args: AppendArgs) -> Result<(), CliError> {
         }
     }
     output::document(context.format, &json!({ "topics": values }), || lines(text))?;
+    appending.directory.warn_of_unreadable();
     if let Some(&status) = failures.first() {
         let (failed, all) = (failures.len(), topics.len());
         return Err(CliError::Several {
@@ -146,23 +145,60 @@ impl Appending<'_> {
         if topic.lags.iter().all(|lag| lag.records == 0) {
             return Ok((target, counts));
         }
+        let settings = TopicSettings::of(&here.settings.into_iter().collect());
+        if !settings.transactions {
+            output::say(&format!(
+                "topic {target} gets transactions=true, so that each record arrives once"
+            ));
+            let set = [("transactions".to_owned(), "true".to_owned())];
+            client
+                .admin()
+                .update_topic(&target, set.into(), Vec::new())
+                .await?;
+        }
         // This aborts the transaction of an interrupted run.
         let name = format!("fail-back-{:.16}", self.directory.plan.old_id);
         let mut producer = client
             .transactional_producer(&name, TransactionOptions::default())
             .await?;
-        let is_compacted = TopicSettings::of(&here.settings.into_iter().collect()).is_compacted();
+        let lags = (0..).zip(&topic.lags).filter(|(_, lag)| lag.records > 0);
+        let lags = Vec::from_iter(
+            lags.map(|(index, lag)| (self.directory.files((id, &topic.name), index), lag)),
+        );
+        // Added partitions move keys, so a newer value may then be in any partition.
+        let promoted = self.directory.plan.promotions.get(&topic.name);
+        let count = here.partitions.len().max(topic.lags.len());
+        let is_repartitioned = promoted.is_some_and(|promoted| promoted.offsets.len() != count);
         let appended = async {
-            for (index, lag) in (0..).zip(&topic.lags).filter(|(_, lag)| lag.records > 0) {
-                let appender = Appender {
-                    producer: &mut producer,
-                    log: Log::committed(client, &target, index),
-                    files: self.directory.files((id, &topic.name), index),
-                    lag,
-                    is_compacted,
-                    counts: &mut counts,
+            for together in lags.chunks(if is_repartitioned { lags.len() } else { 1 }) {
+                let watched = (0_u32..)
+                    .take(count)
+                    .filter(|index| is_repartitioned || *index == together[0].0.partition);
+                let watched = watched.map(|index| {
+                    let from = topic
+                        .lags
+                        .get(index as usize)
+                        .map_or(0, |lag| lag.offsets.start);
+                    (Log::committed(client, &target, index), from)
+                });
+                let mut keys = match settings.is_compacted() {
+                    true => Some(Keys::of(
+                        together,
+                        watched.collect(),
+                        settings.delete_retention_ms,
+                    )?),
+                    false => None,
                 };
-                appender.run().await?;
+                for (files, lag) in together {
+                    let appender = Appender {
+                        producer: &mut producer,
+                        log: Log::committed(client, &target, files.partition),
+                        files: files.clone(),
+                        lag,
+                        counts: &mut counts,
+                    };
+                    appender.run(keys.as_mut()).await?;
+                }
             }
             Ok::<_, CliError>(())
         };
@@ -201,6 +237,7 @@ impl Appending<'_> {
                         _ => format!("{name:.230}-old-{number}"),
                     };
                 }
+                self.check_denials(topic, &target).await?;
                 self.update(id, |topic| topic.restoring = Some(target.clone()))?;
                 let source = (topic.backup.as_deref().unwrap_or_default(), name.as_str());
                 let is_wanted = |group: &str| !is_named(&self.args.abandon_group, group);
@@ -214,10 +251,46 @@ impl Appending<'_> {
         Ok(target)
     }
 
+    /// Whoever is denied the topic on either side must be denied its restored records.
+    async fn check_denials(&self, topic: &Topic, target: &str) -> Result<(), CliError> {
+        let old = self.archive.bindings(&self.directory.plan.backup).await?;
+        let here = self.context.client.access().list_bindings().await?;
+        let is_kept = |denial: &&v1::Binding| {
+            here.iter().any(|own| {
+                denies_reading(own, target)
+                    && [denial.principal.as_str(), "User:*"].contains(&own.principal.as_str())
+                    && [denial.host.as_str(), "*"].contains(&own.host.as_str())
+            })
+        };
+        let mut denials = old
+            .iter()
+            .chain(&here)
+            .filter(|one| denies_reading(one, &topic.name));
+        denials.find(|denial| !is_kept(denial)).map_or(Ok(()), |denial| {
+            let user = denial.principal.strip_prefix("User:").unwrap_or(&denial.principal);
+            Err(CliError::Unusable(format!(
+                "{} may not read topic {}, and could here; run `imprint acl deny '{user}' read --topic {target}` first",
+                denial.principal, topic.name
+            )))
+        })
+    }
+
     fn update(&mut self, id: u64, change: impl FnOnce(&mut Topic)) -> Result<(), CliError> {
         self.directory.plan.topics.entry(id).and_modify(change);
         self.directory.store()
     }
+}
+
+fn denies_reading(binding: &v1::Binding, topic: &str) -> bool {
+    use v1::BindingOperation::{All, Read};
+    let covers = match binding.prefix {
+        true => topic.starts_with(&binding.name),
+        false => binding.name == topic || binding.name == "*",
+    };
+    binding.deny
+        && covers
+        && binding.resource() == v1::BindingResource::Topic
+        && matches!(binding.operation(), All | Read)
 }
 
 /// Whether a restore has filled `here` up to the end of the topic's backup. An application may have created it instead.

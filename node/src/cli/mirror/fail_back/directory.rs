@@ -7,11 +7,11 @@
 //! lag/ID-TOPIC/PARTITION.progress         how far they are appended
 //! ```
 
-use crate::cli::exit::CliError;
+use crate::cli::{exit::CliError, output};
 use imprint_node_state::support::{private_file, text_file};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{DirBuilder, File, TryLockError},
     io,
     ops::Range,
@@ -30,6 +30,10 @@ pub struct Plan {
     pub stage: Stage,
     /// What the link knew, by topic name.
     pub promotions: BTreeMap<String, Promotion>,
+    /// Why the link had no mirror of a topic.
+    pub skipped: BTreeMap<String, String>,
+    /// What the last run of `save` could not read, and was told to go on without.
+    pub unreadable: BTreeSet<String>,
     /// Where the backups are, unless in this directory.
     pub backups: Option<String>,
     /// The last backup that was verified.
@@ -165,6 +169,14 @@ impl Directory {
             "`imprint mirror fail-back {step}` has not finished in {}; run it first",
             self.path.display()
         )))
+    }
+
+    pub fn warn_of_unreadable(&self) {
+        for what in &self.plan.unreadable {
+            output::say(&format!(
+                "warning: only the old data directories may have {what}"
+            ));
+        }
     }
 
     pub fn check_standby(&self, cluster_id: &str) -> Result<(), CliError> {

@@ -5,16 +5,23 @@
 
 mod append;
 mod directory;
+mod keys;
+mod line;
 mod read;
 mod records;
 mod save;
 mod schemas;
 
-use super::{Selection, link::SourceArgs, switch};
-use crate::cli::{context::Context, exit::CliError, output};
+use super::{
+    Selection,
+    link::{self, SourceArgs},
+    switch,
+};
+use crate::cli::{context::Context, exit::CliError, output, units};
 use clap::{Args, Subcommand};
 use directory::{Directory, Stage, is_same_cluster};
 use imprint_client::v1;
+use imprint_node_state::controller::mirrors::matches;
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
@@ -40,6 +47,19 @@ pub struct CopyArgs {
     /// Name of the new link
     #[arg(long, default_value = "back")]
     link: String,
+    /// Most bytes per second that each node fetches, such as 50MiB [default: unlimited]
+    #[arg(long, value_name = "SIZE", value_parser = units::bytes)]
+    rate: Option<u64>,
+    /// Replicas of each partition [default: 3, or the number of nodes if fewer]
+    #[arg(long, short = 'r', value_name = "N")]
+    replication: Option<u32>,
+    /// Upload the mirrors that are not compacted to the cluster's bucket
+    #[arg(long)]
+    tiered: bool,
+}
+
+fn is_named(patterns: &[String], name: &str) -> bool {
+    patterns.iter().any(|pattern| matches(pattern, name))
 }
 
 pub async fn run(context: &Context, command: FailBackCommand) -> Result<(), CliError> {
@@ -75,10 +95,32 @@ async fn copy(context: &Context, args: CopyArgs) -> Result<(), CliError> {
                 .to_owned(),
         ));
     }
+    let mirrors = context.client.mirrors();
+    let links = mirrors
+        .list_links(v1::ListLinksRequest::default())
+        .await?
+        .links;
+    let has_begun = links.iter().any(|link| {
+        link.name == args.link
+            && is_same_cluster(&link.source_cluster_id, &plan.standby_id)
+            && link
+                .mirrors
+                .iter()
+                .all(|mirror| mirror.state() != v1::MirrorState::Promoted)
+    });
+    if !has_begun && context.admin().status().await?.topics > 0 {
+        return Err(CliError::Unusable(
+            "this cluster has topics, so it is not the emptied old site, or the switch is over"
+                .to_owned(),
+        ));
+    }
     let request = |dry_run| v1::CreateLinkRequest {
         name: args.link.clone(),
         source: Some(source.clone()),
         topics: vec!["*".to_owned()],
+        bytes_per_second: args.rate.unwrap_or(0),
+        replication: args.replication.unwrap_or(0),
+        tiered: args.tiered,
         dry_run,
         following: Some(v1::LinkFollowing {
             schemas: true,
@@ -89,15 +131,11 @@ async fn copy(context: &Context, args: CopyArgs) -> Result<(), CliError> {
         }),
         ..Default::default()
     };
-    let mirrors = context.client.mirrors();
     let found = mirrors.create_link(request(true)).await?;
     directory.check_standby(&found.source_cluster_id)?;
-    for (topic, why) in &found.skipped {
-        output::say(&format!("warning: {topic} is skipped: {why}"));
-    }
-    mirrors.create_link(request(false)).await?;
+    directory.warn_of_unreadable();
+    link::send(context, request(false)).await?;
     let link = args.link;
-    output::say(&format!("link {link} is copying"));
     let all = Selection {
         topics: Vec::new(),
         link: Some(link.clone()),

@@ -5,22 +5,14 @@
 
 use super::{
     directory::{Lag, LagFiles, load, store},
+    keys::Keys,
+    line::{Line, lines},
     read::Log,
 };
-use crate::cli::{
-    exit::CliError,
-    json::{JsonMessage, Timestamps},
-    output,
-};
+use crate::cli::{exit::CliError, output};
 use imprint_client::{NewMessage, TransactionalProducer};
 use serde::{Deserialize, Serialize};
-use std::{
-    collections::BTreeSet,
-    fs::File,
-    io::{BufRead, BufReader},
-    time::Duration,
-};
-use xxhash_rust::xxh3::{Xxh3, xxh3_128};
+use std::time::Duration;
 
 /// Of the lines in one transaction.
 const TRANSACTION_BYTES: usize = 4 << 20;
@@ -48,118 +40,6 @@ struct Commit {
     offset: u64,
 }
 
-struct Line {
-    /// In the old cluster.
-    offset: u64,
-    bytes: usize,
-    message: JsonMessage,
-}
-
-impl Line {
-    fn parse(text: &[u8]) -> Result<Self, String> {
-        #[derive(Deserialize)]
-        struct Place {
-            offset: u64,
-        }
-        let Place { offset } = serde_json::from_slice(text).map_err(|error| error.to_string())?;
-        Ok(Self {
-            offset,
-            bytes: text.len(),
-            message: JsonMessage::parse(text, Timestamps::Keep)?,
-        })
-    }
-
-    fn key(&self) -> Option<u128> {
-        self.message.key.as_deref().map(xxh3_128)
-    }
-}
-
-fn lines<'a>(
-    files: &'a LagFiles,
-    lag: &'a Lag,
-) -> impl Iterator<Item = Result<Line, CliError>> + 'a {
-    lag.files.iter().flat_map(|offsets| {
-        let path = files.records(offsets);
-        let (file, failure) = match File::open(&path) {
-            Ok(file) => (Some(file), None),
-            Err(error) => (None, Some(Err(CliError::file(&path, error)))),
-        };
-        let texts = file
-            .into_iter()
-            .flat_map(|file| BufReader::new(file).split(b'\n'));
-        let parsed = texts.zip(1_u64..).map(move |(text, number)| {
-            let line = Line::parse(&text.map_err(|error| CliError::file(&path, error))?);
-            line.map_err(|problem| {
-                CliError::Fault(format!("{}, line {number}: {problem}", path.display()))
-            })
-        });
-        failure.into_iter().chain(parsed)
-    })
-}
-
-/// Finds the keys of a compacted partition's lag that the standby has written since, whose newer values must stay.
-#[derive(Default)]
-struct Keys {
-    /// The lag's keys that have no newer value below `checked`.
-    current: BTreeSet<u128>,
-    /// The lag's records, which are no newer values when they are met at the standby.
-    own: BTreeSet<u128>,
-    checked: u64,
-}
-
-fn digest(key: u128, time_us: u64, payload: &[u8]) -> u128 {
-    let mut digest = Xxh3::new();
-    for part in [&key.to_le_bytes()[..], &time_us.to_le_bytes(), payload] {
-        digest.update(part);
-    }
-    digest.digest128()
-}
-
-impl Keys {
-    fn of(files: &LagFiles, lag: &Lag) -> Result<Self, CliError> {
-        let mut keys = Self {
-            checked: lag.offsets.start,
-            ..Self::default()
-        };
-        for line in lines(files, lag) {
-            let line = line?;
-            if let Some(key) = line.key() {
-                let time_us = line.message.origin_timestamp_us.unwrap_or(0);
-                keys.current.insert(key);
-                keys.own.insert(digest(key, time_us, &line.message.payload));
-            }
-        }
-        Ok(keys)
-    }
-
-    /// The current keys that others have written between `checked` and `end`.
-    async fn written(&self, log: &Log<'_>, end: u64) -> Result<BTreeSet<u128>, CliError> {
-        let mut written = BTreeSet::new();
-        log.read(self.checked..end, |record| {
-            written.extend(record.key().map(xxh3_128).filter(|key| {
-                self.current.contains(key)
-                    && !self.own.contains(&digest(
-                        *key,
-                        record.origin_timestamp_us,
-                        record.payload(),
-                    ))
-            }));
-            Ok(())
-        })
-        .await?;
-        Ok(written)
-    }
-
-    async fn catch_up(&mut self, log: &Log<'_>) -> Result<(), CliError> {
-        let end = log.end().await?;
-        for key in self.written(log, end).await? {
-            self.current.remove(&key);
-        }
-        self.checked = self.checked.max(end);
-        Ok(())
-    }
-}
-
 pub struct Appender<'a> {
     /// No earlier producer of its id has a transaction open.
     pub producer: &'a mut TransactionalProducer,
@@ -167,21 +47,17 @@ pub struct Appender<'a> {
     pub log: Log<'a>,
     pub files: LagFiles,
     pub lag: &'a Lag,
-    pub is_compacted: bool,
     pub counts: &'a mut Counts,
 }
 
 impl Appender<'_> {
-    pub async fn run(mut self) -> Result<(), CliError> {
+    /// `keys` are those of a compacted topic.
+    pub async fn run(mut self, mut keys: Option<&mut Keys<'_>>) -> Result<(), CliError> {
         let (files, lag) = (self.files.clone(), self.lag);
         let mut next = self.resume().await?;
         if next >= lag.offsets.end {
             return self.store(next, None);
         }
-        let mut keys = self
-            .is_compacted
-            .then(|| Keys::of(&files, lag))
-            .transpose()?;
         let (first, mut waiting, mut bytes, mut count) = (next, Vec::new(), 0, 0);
         for line in lines(&files, lag) {
             let line = line?;
@@ -191,12 +67,12 @@ impl Appender<'_> {
                 waiting.push(line);
             }
             if bytes >= TRANSACTION_BYTES {
-                self.append(std::mem::take(&mut waiting), &mut next, keys.as_mut())
+                self.append(std::mem::take(&mut waiting), &mut next, keys.as_deref_mut())
                     .await?;
                 bytes = 0;
             }
         }
-        self.append(waiting, &mut next, keys.as_mut()).await?;
+        self.append(waiting, &mut next, keys.as_deref_mut()).await?;
         if count != lag.records {
             output::say(&format!(
                 "warning: the files of {} have {count} record(s), and {} were saved",
@@ -235,38 +111,33 @@ impl Appender<'_> {
         &mut self,
         mut lines: Vec<Line>,
         next: &mut u64,
-        mut keys: Option<&mut Keys>,
+        mut keys: Option<&mut Keys<'_>>,
     ) -> Result<(), CliError> {
         let (mut limit, mut conflicts) = (lines.len(), 0);
         loop {
             if let Some(keys) = keys.as_deref_mut() {
-                keys.catch_up(&self.log).await?;
+                keys.catch_up().await?;
                 let before = lines.len();
-                lines.retain(|line| line.key().is_none_or(|key| keys.current.contains(&key)));
+                lines.retain(|line| keys.is_current(line));
                 self.counts.superseded += (before - lines.len()) as u64;
             }
             let some = &lines[..limit.min(lines.len())];
             let Some(commit) = self.send(some).await? else {
                 return Ok(());
             };
-            if let Some(keys) = keys.as_deref() {
-                let written = keys.written(&self.log.uncommitted(), commit.offset).await?;
-                if some
-                    .iter()
-                    .filter_map(Line::key)
-                    .any(|key| written.contains(&key))
-                {
-                    self.producer.abort().await?;
-                    (limit, conflicts) = (some.len().div_ceil(2), conflicts + 1);
-                    if conflicts == MAX_CONFLICTS {
-                        return Err(CliError::NotInTime(format!(
-                            "an open transaction in {} has written a key of the lag",
-                            self.log
-                        )));
-                    }
-                    tokio::time::sleep(CONFLICT_PAUSE).await;
-                    continue;
+            if let Some(keys) = keys.as_deref()
+                && keys.are_overtaken(some, &self.log, commit.offset).await?
+            {
+                self.producer.abort().await?;
+                (limit, conflicts) = (some.len().div_ceil(2), conflicts + 1);
+                if conflicts == MAX_CONFLICTS {
+                    return Err(CliError::NotInTime(format!(
+                        "an open transaction in {} has written a key of the lag",
+                        self.log
+                    )));
                 }
+                tokio::time::sleep(CONFLICT_PAUSE).await;
+                continue;
             }
             let (after, count) = (commit.next, some.len());
             self.store(*next, Some(commit))?;

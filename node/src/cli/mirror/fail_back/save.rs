@@ -2,6 +2,7 @@
 
 use super::{
     directory::{Directory, Lag, LagFiles, Promotion, Stage, Topic, is_same_cluster, sync_parent},
+    is_named,
     read::Log,
 };
 use crate::cli::{
@@ -21,12 +22,13 @@ use crate::cli::{
 };
 use clap::Args;
 use imprint_client::{Security, v1};
-use imprint_node_state::support::private_file;
+use imprint_node_state::{config::keys, support::private_file};
 use serde_json::json;
 use std::{
     collections::BTreeMap,
     fs::File,
     io::{self, BufWriter, Write},
+    ops::Range,
     os::unix::fs::OpenOptionsExt,
     path::PathBuf,
     time::Duration,
@@ -63,6 +65,12 @@ pub struct SaveArgs {
     /// Go on although the old cluster has deleted a part of the lag
     #[arg(long)]
     accept_missing: bool,
+    /// Go on although a node of the old cluster runs without storage.pause_cleanup, so that it may have deleted records unnoticed
+    #[arg(long)]
+    accept_unpaused: bool,
+    /// Save only what can be read of this topic, and wait for none of its transactions; * stands for any text
+    #[arg(long, value_name = "TOPIC")]
+    accept_unreadable: Vec<String>,
     /// Promote the link's remaining mirrors without a confirmation
     #[arg(long, short = 'y')]
     yes: bool,
@@ -72,6 +80,7 @@ pub struct SaveArgs {
 
 struct Saving<'a> {
     standby: &'a Context,
+    args: &'a SaveArgs,
     old: Context,
     directory: Directory,
 }
@@ -79,11 +88,14 @@ struct Saving<'a> {
 pub async fn run(context: &Context, args: SaveArgs) -> Result<(), CliError> {
     let mut saving = Saving {
         standby: context,
+        args: &args,
         old: connect_old(context, &args)?,
         directory: Directory::create(&args.directory)?,
     };
     saving.begin(&args).await?;
     saving.save_lags().await?;
+    saving.check_paused().await?;
+    saving.check_nothing_missing()?;
     saving.delete_link(&args).await?;
     saving.save_lags().await?;
     saving.back_up(&args.store).await?;
@@ -95,7 +107,8 @@ pub async fn run(context: &Context, args: SaveArgs) -> Result<(), CliError> {
             "the old cluster is still written to: stop its clients, and run this again".to_owned(),
         ));
     }
-    saving.finish(&args)
+    saving.check_nothing_missing()?;
+    saving.finish().await
 }
 
 /// The standby's credentials never go to the old cluster.
@@ -169,6 +182,7 @@ impl Saving<'_> {
             plan.backups = location;
         }
         plan.stage = Stage::Saving;
+        plan.unreadable.clear();
         self.note_promotions().await?;
         self.directory.store()
     }
@@ -192,6 +206,44 @@ impl Saving<'_> {
         }))
     }
 
+    /// The pause also tells a cluster that was started for this from one that still serves applications.
+    async fn check_paused(&self) -> Result<(), CliError> {
+        if self.args.accept_unpaused {
+            return Ok(());
+        }
+        let (admin, key) = (self.old.admin(), keys::STORAGE_PAUSE_CLEANUP.path);
+        for node in admin.status().await?.nodes.iter().filter(|node| node.alive) {
+            let request = v1::DescribeNodeRequest {
+                node_id: node.node_id,
+                include_metrics: false,
+            };
+            let settings = admin.describe_node(request).await?.settings;
+            if !settings
+                .iter()
+                .any(|one| one.name == key && one.value == "true")
+            {
+                return Err(CliError::Unusable(format!(
+                    "node {} of the old cluster runs without {key}=true, so it may delete records or still serve applications; \
+                     the lag so far is saved. Restart it with that setting, or pass --accept-unpaused",
+                    node.node_id
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_nothing_missing(&self) -> Result<(), CliError> {
+        let topics = self.directory.plan.topics.values();
+        let missing = Vec::from_iter(topics.filter_map(missing_line));
+        if missing.is_empty() || self.args.accept_missing {
+            return Ok(());
+        }
+        missing.iter().for_each(|line| output::say(line));
+        Err(CliError::Fault(
+            "a part of the lag is gone, and the rest is saved; pass --accept-missing to go on without it".to_owned(),
+        ))
+    }
+
     /// Stores the promoted offsets, and returns the other mirrors; `None` if the link is gone.
     async fn note_promotions(&mut self) -> Result<Option<Vec<String>>, CliError> {
         let (mut links, plan) = (self.links().await?.into_iter(), &mut self.directory.plan);
@@ -201,6 +253,7 @@ impl Saving<'_> {
         let Some(link) = links.find(is_ours) else {
             return Ok(None);
         };
+        plan.skipped.extend(link.skipped);
         let (promoted, others): (Vec<_>, Vec<_>) = link.mirrors.into_iter().partition(is_promoted);
         for mirror in promoted {
             let promotion = Promotion {
@@ -248,50 +301,99 @@ impl Saving<'_> {
         Ok(())
     }
 
-    /// Returns the ids of the old cluster's topics. A topic that fails does not keep the others from being saved.
+    /// Returns the ids of the old cluster's topics. A partition that fails does not keep the others from being saved.
     async fn save_lags(&mut self) -> Result<Vec<u64>, CliError> {
         let topics = self.old.client.backups().partial_checkpoint().await?.topics;
         let mut failure = None;
         for topic in &topics {
-            if let Err(error) = self.save_topic(topic).await {
-                output::say(&format!("could not save topic {}: {error}", topic.name));
-                failure.get_or_insert(error);
+            for (what, error) in self.save_topic(topic).await? {
+                if is_named(&self.args.accept_unreadable, &topic.name) {
+                    self.directory
+                        .plan
+                        .unreadable
+                        .insert(format!("{what}: {error}"));
+                } else {
+                    output::say(&format!(
+                        "could not save {what}: {error}; --accept-unreadable goes on without it"
+                    ));
+                    failure.get_or_insert(error);
+                }
             }
         }
         self.directory.store()?;
         failure.map_or(Ok(topics.iter().map(|one| one.topic_id).collect()), Err)
     }
 
-    async fn save_topic(&mut self, old: &v1::BackupTopic) -> Result<(), CliError> {
-        if let Some(partition) = old.partitions.iter().find(|one| !one.failure.is_empty()) {
-            return Err(CliError::NotInTime(partition.failure.clone()));
-        }
-        let known = self.directory.plan.topics.get(&old.topic_id).cloned();
-        let mut topic = match known {
+    /// Returns what could not be read.
+    async fn save_topic(
+        &mut self,
+        old: &v1::BackupTopic,
+    ) -> Result<Vec<(String, CliError)>, CliError> {
+        let mut topic = match self.directory.plan.topics.get(&old.topic_id).cloned() {
             Some(topic) => topic,
             None => match self.as_promoted(old).await? {
                 Some(topic) => topic,
-                None => return Ok(()),
+                None => return Ok(Vec::new()),
             },
         };
         let count = old.partitions.len().max(topic.lags.len());
         topic.lags.resize(count, Lag::default());
-        let mut has_grown = false;
+        let (mut has_grown, mut failures) = (false, Vec::new());
         for ((index, partition), lag) in (0..).zip(&old.partitions).zip(&mut topic.lags) {
-            if lag.offsets.end < partition.commit_offset {
-                let files = self.directory.files((old.topic_id, &old.name), index);
-                let log = Log::committed(&self.old.client, &old.name, index);
-                self.wait_for_transactions(&log, partition.commit_offset)
-                    .await?;
-                extend(lag, &files, &log, partition).await?;
-                has_grown = true;
+            let files = self.directory.files((old.topic_id, &old.name), index);
+            let (log, before) = (
+                Log::committed(&self.old.client, &old.name, index),
+                lag.offsets.end,
+            );
+            match self.save_partition(lag, &files, &log, partition).await {
+                Err(error @ (CliError::File { .. } | CliError::NoSuchFile { .. })) => {
+                    return Err(error);
+                }
+                Err(error) => failures.push((format!("the lag of {log}"), error)),
+                Ok(()) => {}
             }
+            has_grown |= lag.offsets.end > before;
         }
         self.directory.plan.topics.insert(old.topic_id, topic);
-        match has_grown {
-            true => self.directory.store(),
-            false => Ok(()),
+        if has_grown {
+            self.directory.store()?;
         }
+        Ok(failures)
+    }
+
+    /// Committed records may lie behind a transaction that was open when the site was lost, so this waits for it.
+    async fn save_partition(
+        &self,
+        lag: &mut Lag,
+        files: &LagFiles,
+        log: &Log<'_>,
+        partition: &v1::BackupPartition,
+    ) -> Result<(), CliError> {
+        if !partition.failure.is_empty() {
+            return Err(CliError::NotInTime(partition.failure.clone()));
+        }
+        let (begun, mut progress) = (Instant::now(), Progress::default());
+        while lag.offsets.end < partition.commit_offset {
+            let end = log.end().await?.min(partition.commit_offset);
+            if end > lag.offsets.end {
+                extend(lag, files, log, partition.start_offset.min(end)..end).await?;
+                continue;
+            }
+            let what = format!(
+                "a transaction is open in {log} of the old cluster, until its timeout or `imprint transaction abort`"
+            );
+            if is_named(&self.args.accept_unreadable, log.topic)
+                || self
+                    .old
+                    .timeout
+                    .is_some_and(|limit| begun.elapsed() >= limit)
+            {
+                return Err(CliError::NotInTime(what));
+            }
+            progress.note(&format!("waiting: {what}"));
+            sleep(LOOK_EVERY).await;
+        }
+        Ok(())
     }
 
     /// `None` unless the standby has promoted a mirror of this very log.
@@ -310,10 +412,17 @@ impl Saving<'_> {
             return Ok(None);
         };
         for (index, &end) in (0..).zip(&promotion.offsets) {
-            let partition = old.partitions.get(index as usize);
-            if partition.is_none_or(|one| one.commit_offset < end)
-                || self.differs_before(end, &old.name, index).await?
-            {
+            let differs = match old.partitions.get(index as usize) {
+                Some(one) if !one.failure.is_empty() => false,
+                Some(one) if one.commit_offset >= end => {
+                    match self.differs_before(end, &old.name, index).await {
+                        Err(_) if is_named(&self.args.accept_unreadable, &old.name) => false,
+                        differs => differs?,
+                    }
+                }
+                _ => true,
+            };
+            if differs {
                 return Ok(None);
             }
         }
@@ -358,29 +467,10 @@ impl Saving<'_> {
         Ok(old.iter().any(differs))
     }
 
-    /// Committed records may lie behind a transaction that was open when the site was lost.
-    async fn wait_for_transactions(&self, log: &Log<'_>, end: u64) -> Result<(), CliError> {
-        let (begun, mut progress) = (Instant::now(), Progress::default());
-        while log.end().await? < end {
-            let what = format!(
-                "a transaction is open in {log} of the old cluster, until its timeout or `imprint transaction abort`"
-            );
-            if self
-                .old
-                .timeout
-                .is_some_and(|limit| begun.elapsed() >= limit)
-            {
-                return Err(CliError::NotInTime(what));
-            }
-            progress.note(&format!("waiting: {what}"));
-            sleep(LOOK_EVERY).await;
-        }
-        Ok(())
-    }
-
     /// The topics that have no lag yet must come from this backup.
     async fn back_up(&mut self, store: &StoreArgs) -> Result<(), CliError> {
-        let checked = Archive::make(&self.old, &self.directory.backups(), store).await?;
+        let may_lack = |topic: &str| is_named(&self.args.accept_unreadable, topic);
+        let checked = Archive::make(&self.old, &self.directory.backups(), store, may_lack).await?;
         let plan = &mut self.directory.plan;
         for topic in checked.topics {
             plan.topics.entry(topic.id).or_insert_with(|| Topic {
@@ -391,6 +481,7 @@ impl Saving<'_> {
                 lags: topic.ends.into_iter().map(Lag::from_offset).collect(),
             });
         }
+        plan.unreadable.extend(checked.lacks);
         plan.backup = checked.id;
         self.directory.store()
     }
@@ -403,54 +494,84 @@ impl Saving<'_> {
             .sum()
     }
 
-    fn finish(&mut self, args: &SaveArgs) -> Result<(), CliError> {
+    async fn finish(&mut self) -> Result<(), CliError> {
+        let old = self.old.client.backups().partial_checkpoint().await?.topics;
+        let here = self
+            .standby
+            .client
+            .backups()
+            .partial_checkpoint()
+            .await?
+            .topics;
         let (plan, mut values, mut text) = (&self.directory.plan, Vec::new(), Vec::new());
-        let mut all_missing = 0;
-        for Topic {
-            name, backup, lags, ..
-        } in plan.topics.values()
-        {
-            let records: u64 = lags.iter().map(|lag| lag.records).sum();
-            let missing: u64 = lags.iter().map(|lag| lag.missing).sum();
-            values.push(json!({ "name": name, "whole": backup.is_some(), "records": records, "missing_offsets": missing }));
-            text.extend(backup.is_some().then(|| match plan.promotions.contains_key(name) {
-                true => format!("{name}: saved whole, since it is not the log that the standby has copied"),
-                false => format!("{name}: saved whole, since the link has no mirror of it"),
+        for (id, topic) in &plan.topics {
+            let (name, is_whole) = (&topic.name, topic.backup.is_some());
+            let records: u64 = topic.lags.iter().map(|lag| lag.records).sum();
+            let missing: u64 = topic.lags.iter().map(|lag| lag.missing).sum();
+            let both = old.iter().find(|one| one.topic_id == *id && !is_whole);
+            let both = both.zip(here.iter().find(|one| one.name == *name));
+            let earlier = both.map_or(0, |(old, here)| offsets_before(old, here, topic));
+            values.push(json!({ "name": name, "whole": is_whole, "records": records, "missing_offsets": missing, "earlier_offsets": earlier }));
+            text.extend(is_whole.then(|| match (plan.promotions.get(name), plan.skipped.get(name)) {
+                (Some(_), _) => format!("{name}: saved whole, since it is not the log that the standby has copied"),
+                (None, Some(why)) => format!("{name}: saved whole, since the link has skipped it: {why}"),
+                (None, None) => format!("{name}: saved whole, since the link has no mirror of it, or that was deleted"),
             }));
             text.extend(
                 (records > 0)
                     .then(|| format!("{name}: saved {records} record(s) that the standby lacks")),
             );
-            text.extend((missing > 0).then(|| {
+            text.extend((earlier > 0).then(|| {
                 format!(
-                    "{name}: the old cluster has deleted {missing} offset(s) that the standby lacks"
+                    "{name}: {earlier} offset(s) before the standby's start are only in the backup"
                 )
             }));
-            all_missing += missing;
+            text.extend(missing_line(topic));
         }
-        let value = json!({ "backup": plan.backup, "topics": values });
+        let value =
+            json!({ "backup": plan.backup, "topics": values, "unreadable": plan.unreadable });
         output::document(self.standby.format, &value, || lines(text))?;
-        if all_missing > 0 && !args.accept_missing {
-            return Err(CliError::Fault(format!(
-                "{all_missing} offset(s) of the lag are gone, and the rest is saved; pass --accept-missing to go on without them"
-            )));
-        }
+        self.directory.warn_of_unreadable();
         self.directory.plan.stage = Stage::Saved;
         self.directory.store()?;
-        let path = args.directory.display();
-        output::say(&format!("next: `imprint mirror fail-back append {path}`"));
+        let path = self.args.directory.display();
+        output::say(&format!(
+            "next: `imprint mirror fail-back append {path}`, which restores each topic that was saved whole unless --abandon-topic names it"
+        ));
         Ok(())
     }
 }
 
-/// Saves the records from the lag's end to the partition's in a new file.
+fn missing_line(topic: &Topic) -> Option<String> {
+    let missing: u64 = topic.lags.iter().map(|lag| lag.missing).sum();
+    (missing > 0).then(|| {
+        format!(
+            "{}: the old cluster has deleted {missing} offset(s) that the standby lacks",
+            topic.name
+        )
+    })
+}
+
+/// How many offsets before the lag only the old cluster has.
+fn offsets_before(old: &v1::BackupTopic, here: &v1::BackupTopic, topic: &Topic) -> u64 {
+    let partitions = old.partitions.iter().zip(&here.partitions).zip(&topic.lags);
+    partitions
+        .map(|((old, here), lag)| {
+            here.start_offset
+                .min(lag.offsets.start)
+                .saturating_sub(old.start_offset)
+        })
+        .sum()
+}
+
+/// Saves the readable records after the lag's end in a new file.
 async fn extend(
     lag: &mut Lag,
     files: &LagFiles,
     log: &Log<'_>,
-    partition: &v1::BackupPartition,
+    readable: Range<u64>,
 ) -> Result<(), CliError> {
-    let offsets = lag.offsets.end.max(partition.start_offset)..partition.commit_offset;
+    let offsets = lag.offsets.end.max(readable.start)..readable.end;
     let (path, mut records) = (files.records(&offsets), 0);
     let failed = |error| CliError::file(&path, error);
     files.create_directory()?;

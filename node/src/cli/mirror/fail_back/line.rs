@@ -1,0 +1,60 @@
+//! Reads the saved records of a partition.
+
+use super::directory::{Lag, LagFiles};
+use crate::cli::{
+    exit::CliError,
+    json::{JsonMessage, Timestamps},
+};
+use serde::Deserialize;
+use std::{
+    fs::File,
+    io::{BufRead, BufReader},
+};
+
+pub struct Line {
+    /// In the old cluster, as is the server time.
+    pub offset: u64,
+    pub timestamp_us: u64,
+    pub bytes: usize,
+    pub message: JsonMessage,
+}
+
+impl Line {
+    fn parse(text: &[u8]) -> Result<Self, String> {
+        #[derive(Deserialize)]
+        struct Place {
+            offset: u64,
+            timestamp_us: u64,
+        }
+        let place: Place = serde_json::from_slice(text).map_err(|error| error.to_string())?;
+        Ok(Self {
+            offset: place.offset,
+            timestamp_us: place.timestamp_us,
+            bytes: text.len(),
+            message: JsonMessage::parse(text, Timestamps::Keep)?,
+        })
+    }
+}
+
+pub fn lines<'a>(
+    files: &'a LagFiles,
+    lag: &'a Lag,
+) -> impl Iterator<Item = Result<Line, CliError>> + 'a {
+    lag.files.iter().flat_map(|offsets| {
+        let path = files.records(offsets);
+        let (file, failure) = match File::open(&path) {
+            Ok(file) => (Some(file), None),
+            Err(error) => (None, Some(Err(CliError::file(&path, error)))),
+        };
+        let texts = file
+            .into_iter()
+            .flat_map(|file| BufReader::new(file).split(b'\n'));
+        let parsed = texts.zip(1_u64..).map(move |(text, number)| {
+            let line = Line::parse(&text.map_err(|error| CliError::file(&path, error))?);
+            line.map_err(|problem| {
+                CliError::Fault(format!("{}, line {number}: {problem}", path.display()))
+            })
+        });
+        failure.into_iter().chain(parsed)
+    })
+}

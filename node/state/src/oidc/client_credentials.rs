@@ -86,8 +86,8 @@ fn token_in(status: StatusCode, body: &[u8], secret: &str) -> Result<Token, Stri
                 let text = text.replace(secret, "...").replace(&decoded(secret), "...");
                 format!(": {:?}", &text[..text.floor_char_boundary(200)])
             });
-        let hint = match secret.contains('+') {
-            true => "; if the provider follows RFC 6749, this client_secret needs urlencode = true",
+        let hint = match status.is_client_error() {
+            true => "; a client_secret with + or % may need urlencode = true",
             false => "",
         };
         return Err(format!(
@@ -124,7 +124,7 @@ mod tests {
             token_in(StatusCode::UNAUTHORIZED, body, "s3cret")
                 .err()
                 .unwrap(),
-            r#"answered 401 Unauthorized without a token: "invalid_client": "not ...\n""#
+            r#"answered 401 Unauthorized without a token: "invalid_client": "not ...\n"; a client_secret with + or % may need urlencode = true"#
         );
         let encoded = token_in(StatusCode::UNAUTHORIZED, body, "s%33cret");
         assert!(!encoded.err().unwrap().contains("s3cret"));

@@ -6,7 +6,7 @@ use super::*;
 
 const CHECK_OFTEN: (&str, &str) = ("IMPRINT_STORAGE_RETENTION_CHECK", "100ms");
 const TEN: &str = "0\n1\n2\n3\n4\n5\n6\n7\n8\n9\n";
-const INPUTS: [&str; 4] = ["unread", "resting", "read", "jobs"];
+const INPUTS: [&str; 5] = ["unread", "resting", "read", "jobs", "drilled"];
 
 /// The offset of a group or queue in its one partition.
 async fn position(cluster: &Cluster, group: &str) -> Option<u64> {
@@ -27,7 +27,7 @@ async fn wait_positions(cluster: &Cluster, groups: &[&str], offset: u64) {
     }
 }
 
-async fn wait_starts(standby: &Cluster, expected: [u64; 4]) {
+async fn wait_starts(standby: &Cluster, expected: [u64; 5]) {
     let starts = async || {
         let mut starts = Vec::new();
         for topic in INPUTS {
@@ -56,6 +56,7 @@ async fn standby_with_inputs(main: &Cluster) -> Cluster {
         &[
             "group seek idle resting --to 2 --yes",
             "group seek app read --to 2 --yes",
+            "group seek drill drilled --to 2 --yes",
             "group reset workers jobs --to 2 --yes",
         ],
     );
@@ -70,21 +71,24 @@ async fn standby_with_inputs(main: &Cluster) -> Cluster {
     standby
 }
 
-async fn check_while_out_is_in_trouble(main: &Cluster, standby: &Cluster) {
+/// `drilled_from` is the lowest position of a group that has a drill meanwhile: 3, or 2 in a checkpoint that waits.
+async fn check_while_out_is_in_trouble(main: &Cluster, standby: &Cluster, drilled_from: u64) {
     let waits = r#"group offsets wait for topic "out""#;
     wait_says(standby, "mirror status", waits).await;
     says(standby, "mirror failover read --dry-run", 0, waits);
+    ok(standby, "consume drilled -g drill -n 1");
     all_ok(
         main,
         &[
             "group seek app read --to 8 --yes",
+            "group seek drill drilled --to 8 --yes",
             "group reset workers jobs --to 8 --yes",
         ],
     );
     for topic in INPUTS {
         ok(main, &format!("topic trim {topic} --before 6 --yes"));
     }
-    wait_starts(standby, [6, 6, 2, 2]).await;
+    wait_starts(standby, [6, 6, 2, 2, drilled_from]).await;
 
     all_ok(
         main,
@@ -100,12 +104,12 @@ async fn check_while_out_is_in_trouble(main: &Cluster, standby: &Cluster) {
             "its output may be in out"
         );
     }
-    wait_starts(standby, [6, 6, 2, 2]).await;
+    wait_starts(standby, [6, 6, 2, 2, drilled_from]).await;
 }
 
 async fn check_after_the_trouble(standby: &Cluster) {
     wait_positions(standby, &["app", "workers"], 8).await;
-    wait_starts(standby, [6; 4]).await;
+    wait_starts(standby, [6; 5]).await;
     eventually!("a failover has no doubts", {
         let output = standby.imprint(&["mirror", "failover", "read", "--dry-run"]);
         output.status.success() && !String::from_utf8_lossy(&output.stdout).contains("offsets wait")
@@ -130,7 +134,7 @@ async fn an_open_transaction_holds_up_group_offsets_and_only_the_records_that_th
         ..NewMessage::default()
     };
     producer.send("out", message).await.unwrap();
-    check_while_out_is_in_trouble(&main, &standby).await;
+    check_while_out_is_in_trouble(&main, &standby, 2).await;
     producer.commit().await.unwrap();
     check_after_the_trouble(&standby).await;
 }
@@ -143,7 +147,7 @@ async fn a_leaderless_partition_holds_up_group_offsets_and_only_the_records_that
     let standby = standby_with_inputs(&main).await;
     let holder = main.leader_of("out").await;
     main.kill(holder);
-    check_while_out_is_in_trouble(&main, &standby).await;
+    check_while_out_is_in_trouble(&main, &standby, 3).await;
     main.start_node(holder);
     check_after_the_trouble(&standby).await;
 }
@@ -164,9 +168,16 @@ async fn groups_of_a_drill_are_named_and_followed_again_also_without_the_source(
         );
     };
     set_all(&main, 2);
-    for group in ["app-moved", "returned"] {
+    for group in ["app-moved", "app-first", "returned"] {
         ok(&main, &format!("group seek {group} t --to 2 --yes"));
     }
+    all_ok(
+        &standby,
+        &[
+            "topic create own",
+            "group seek app-first own --to start --yes",
+        ],
+    );
     ok(&standby, &create(&main, "--topics *"));
     wait_state(&standby, &["t"], "mirroring").await;
     all_ok(
@@ -214,6 +225,7 @@ async fn groups_of_a_drill_are_named_and_followed_again_also_without_the_source(
     let expected = [
         r#"group "app-ahead": would skip 3 offset(s)"#,
         r#"group "app-behind": would repeat 3 offset(s)"#,
+        r#"group "app-first": may repeat or skip records"#,
         r#"group "app-last": may repeat or skip records"#,
         r#"queue "app-queue": would repeat 3 offset(s)"#,
         r#"group "returned": would repeat 4 offset(s)"#,
@@ -222,6 +234,12 @@ async fn groups_of_a_drill_are_named_and_followed_again_also_without_the_source(
     assert_eq!(named("mirror failover t --dry-run"), expected);
 
     says(&standby, "mirror follow-group app-own --yes", 1, "no group");
+    says(
+        &standby,
+        "mirror follow-group app-first --yes",
+        1,
+        "\"own\"",
+    );
     let listed = ok(&standby, "mirror follow-group app-* --dry-run");
     assert_eq!(
         sorted(&listed.replace("would follow ", "")),
@@ -230,7 +248,7 @@ async fn groups_of_a_drill_are_named_and_followed_again_also_without_the_source(
     let all = "mirror follow-group app-* returned --yes --timeout 2s";
     says(&standby, all, 4, "app-last");
     ok(&standby, "mirror follow-group app-moved --yes");
-    assert_eq!(named("mirror failover t --yes"), expected[2..3]);
+    assert_eq!(named("mirror failover t --yes"), expected[2..4]);
     for (reader, next) in [
         ("-g app-ahead", "6"),
         ("-g app-behind", "6"),

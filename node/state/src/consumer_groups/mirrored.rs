@@ -56,7 +56,7 @@ impl FollowGroup {
 /// Why a group or queue with a position of its own in `topic` can't be followed.
 pub fn reads_own_topic(group: &str, topic: &str) -> String {
     format!(
-        "group {group:?} has also read topic {topic:?} here, which is no mirror: delete the group to have it copied anew"
+        "group {group:?} has also read topic {topic:?} here, which the link does not copy, so it can't be followed; `imprint mirror move-group --overwrite` gives it the source's positions once"
     )
 }
 

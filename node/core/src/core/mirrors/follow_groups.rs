@@ -6,21 +6,24 @@
 use super::{
     Mirrors, StoreMode,
     checkpoint::EndOffsets,
+    contains_topic,
     groups::{CopiedGroup, GroupPositions},
-    node_context, select_of_one_link,
+    micros, node_context, select_of_one_link,
 };
 use crate::{
     access::{Resource, Right},
+    config::keys,
     consumer_groups::mirrored::{FollowGroup, STALE},
     controller::{
         ControllerState,
         mirrors::{
-            matches, matches_any,
+            LinkRecord, matches, matches_any,
             offsets::{SourceGroupChange, SourceGroupRecord},
             refused,
             topics::MirrorName,
         },
     },
+    core::ask_each,
     failure::{Failure, Reason},
     request::context::CallContext,
     version::SOURCE_GROUPS,
@@ -32,6 +35,15 @@ use std::time::Duration;
 const MAX_PATTERNS: usize = 1000;
 /// Keeps a caller that waits for a checkpoint from spinning.
 const WAIT_PAUSE: Duration = Duration::from_millis(500);
+const OVERDUE_AFTER: Duration = Duration::from_secs(60);
+
+struct UsedGroup<'a> {
+    name: &'a str,
+    record: &'a SourceGroupRecord,
+    own: &'a GroupPositions,
+    /// An earlier call has made its positions stale copies.
+    is_stale: bool,
+}
 
 fn check_count(patterns: &[String]) -> Result<(), Failure> {
     match patterns.len() {
@@ -41,11 +53,6 @@ fn check_count(patterns: &[String]) -> Result<(), Failure> {
             format!("{count} patterns; allowed: 1 to {MAX_PATTERNS}"),
         )),
     }
-}
-
-fn mirror_named(state: &ControllerState, topic: &str) -> Option<MirrorName> {
-    let mirror = state.sections.mirrors.topics.get_key_value(topic)?;
-    (!mirror.1.is_promoted()).then(|| MirrorName::of(mirror))
 }
 
 /// The source's group as the link has noted it, and the mirrors in which that is known.
@@ -96,7 +103,13 @@ impl Mirrors {
             topics: Vec::new(),
         };
         let (link, mirrors) = select_of_one_link(&state, Some(&selection))?;
-        let noted = state.sections.mirrors.link(&link)?.groups.iter();
+        if mirrors.is_empty() {
+            return Err(refused(format!(
+                "all mirrors of link {link:?} are promoted: set a group's positions with `imprint group seek` or `reset`"
+            )));
+        }
+        let link_record = state.sections.mirrors.link(&link)?;
+        let noted = link_record.groups.iter();
         let mut named = Vec::from_iter(noted.filter(|(name, _)| {
             matches_any(patterns, name)
                 && access.may(context, Right::Describe, Resource::Group(name))
@@ -110,7 +123,8 @@ impl Mirrors {
         }
         let unfollowed = self.unfollowed(&node_context()).await?;
         named.retain(|(name, record)| {
-            unfollowed.contains_key(*name) && (!record.is_moved || patterns.contains(name))
+            unfollowed.contains_key(*name)
+                && (!record.is_moved && !record.may_be_moved || patterns.contains(name))
         });
         for (name, record) in &named {
             let there = mirrors
@@ -120,20 +134,36 @@ impl Mirrors {
             let mut needs = vec![(Right::Read, Resource::Group(name))];
             needs.extend(topics.map(|topic| (Right::Read, Resource::Topic(topic))));
             access.check(context, &needs)?;
-            Box::pin(self.check_no_members(name)).await?;
         }
+        let checks = named.iter().map(|(name, _)| self.check_no_members(name));
+        ask_each(checks)
+            .await
+            .into_iter()
+            .collect::<Result<(), _>>()?;
         let mut response = v1::FollowGroupsResponse {
             groups: named.iter().map(|(name, _)| (*name).clone()).collect(),
             ..Default::default()
         };
         if !request.dry_run && !named.is_empty() {
+            let stale = Box::pin(self.copies(&mirrors, self.mode(false))).await?;
+            let mut steps = Vec::new();
             for (name, record) in named {
-                let (group, own) = ((name.as_str(), record), &unfollowed[name]);
-                Box::pin(self.follow_group(&state, (&link, &mirrors), group, own)).await?;
+                let group = UsedGroup {
+                    name,
+                    record,
+                    own: &unfollowed[name],
+                    is_stale: stale.contains_key(name),
+                };
+                steps.push(self.follow_group(&state, (&link, &mirrors), group));
             }
+            ask_each(steps)
+                .await
+                .into_iter()
+                .collect::<Result<(), _>>()?;
             let unfollowed = self.unfollowed(&node_context()).await?;
             let mut groups = response.groups.iter();
             if let Some(name) = groups.find(|name| unfollowed.contains_key(*name)) {
+                self.check_copies_offsets(link_record, name)?;
                 response.waiting_for = format!(
                     "group {name:?} gets the source's positions with the next group offsets; see `imprint mirror status`"
                 );
@@ -166,30 +196,50 @@ impl Mirrors {
         }
     }
 
+    /// Ends the wait for a checkpoint that is long overdue.
+    fn check_copies_offsets(&self, link: &LinkRecord, group: &str) -> Result<(), Failure> {
+        let interval: Duration = self.node.settings.get(keys::MIRROR_INTERVAL);
+        let age_us = self.clock.now_micros().saturating_sub(link.checkpoint_us);
+        match age_us <= micros(interval.saturating_add(OVERDUE_AFTER)) {
+            true => Ok(()),
+            false => Err(refused(format!(
+                "group {group:?} gets the source's positions once group offsets are copied again; `imprint mirror status` says why they are not. \
+                 If the source is gone, set them with `imprint group seek` or `reset`"
+            ))),
+        }
+    }
+
     async fn follow_group(
         &self,
         state: &ControllerState,
         (link, mirrors): (&str, &[MirrorName]),
-        (name, record): (&str, &SourceGroupRecord),
-        own: &GroupPositions,
+        UsedGroup {
+            name,
+            record,
+            own,
+            is_stale,
+        }: UsedGroup<'_>,
     ) -> Result<(), Failure> {
         let context = &node_context();
-        if own.queues.is_empty() {
-            let own = own.topics().filter_map(|topic| mirror_named(state, topic));
+        if !is_stale && own.queues.is_empty() {
+            let read = mirrors
+                .iter()
+                .filter(|one| own.offsets.contains_key(&one.name));
             let command = FollowGroup {
                 group: name.to_owned(),
-                mirrors: own.map(|mirror| mirror.topic_id).collect(),
+                mirrors: read.map(|mirror| mirror.topic_id).collect(),
             };
             self.coordinator.follow(&command, context).await?;
-        } else {
-            let is_mirror = |topic: &str| mirror_named(state, topic).is_some();
+        } else if !is_stale {
+            let is_mirror = |topic: &str| contains_topic(mirrors, topic);
             self.queues.follow(name, &is_mirror, context).await?;
         }
-        if record.is_moved {
+        if record.is_moved || record.may_be_moved {
             let change = SourceGroupChange {
                 group: name.to_owned(),
                 record: SourceGroupRecord {
                     is_moved: false,
+                    may_be_moved: false,
                     ..record.clone()
                 },
                 knows_move: true,

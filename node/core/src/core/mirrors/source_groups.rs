@@ -72,7 +72,12 @@ impl GroupsRead<'_> {
                 record.is_queue = before.is_queue;
             }
             match self.unfollowed.contains_key(&group.name) {
-                true => record.is_moved = before.is_moved && !self.has_read_on(before, &record),
+                true if self.has_read_on(before, &record) => {}
+                true => {
+                    record.is_moved = before.is_moved;
+                    record.may_be_moved = before.may_be_moved
+                        || before.topics.is_empty() && !record.topics.is_empty();
+                }
                 false => record.topics.values_mut().for_each(BTreeMap::clear),
             }
             (group.problem.is_none() && record != *before).then(|| SourceGroupChange {
@@ -120,7 +125,7 @@ impl Mirrors {
         Ok(())
     }
 
-    /// A full list does not fail a move. Its group is then at most named as used here.
+    /// A full list does not fail a move. It then gets the group without its positions, or not at all.
     pub(super) async fn note_move(
         &self,
         group: &SourceGroup,
@@ -130,17 +135,45 @@ impl Mirrors {
         let Some((name, _)) = ends.values().next() else {
             return Ok(());
         };
-        let change = SourceGroupChange {
+        let mut change = [SourceGroupChange {
             group: group.name.clone(),
             record: SourceGroupRecord {
                 is_moved: true,
                 ..record_of(group, ends)
             },
             knows_move: true,
-        };
-        match self.note_groups(&name.find(&state)?.link, &[change]).await {
-            Err(failure) if failure.subreason() == Some(Subreason::MirrorRefused) => Ok(()),
-            noted => noted,
+        }];
+        for _ in 0..2 {
+            match self.note_groups(&name.find(&state)?.link, &change).await {
+                Err(failure) if failure.subreason() == Some(Subreason::MirrorRefused) => {
+                    change[0]
+                        .record
+                        .topics
+                        .values_mut()
+                        .for_each(BTreeMap::clear);
+                }
+                noted => return noted,
+            }
         }
+        Ok(())
+    }
+
+    /// Empties the list of a link that has nothing left to switch.
+    pub(super) async fn forget_groups(
+        &self,
+        state: &ControllerState,
+        link: &str,
+    ) -> Result<(), Failure> {
+        let mirrors = &state.sections.mirrors;
+        if mirrors.of_link(link).any(|(_, one)| !one.is_promoted()) {
+            return Ok(());
+        }
+        let forget = |group: &String| SourceGroupChange {
+            group: group.clone(),
+            record: SourceGroupRecord::default(),
+            knows_move: true,
+        };
+        let changes = Vec::from_iter(mirrors.link(link)?.groups.keys().map(forget));
+        self.note_groups(link, &changes).await
     }
 }

@@ -31,6 +31,8 @@ envelope! {
         is_queue: bool,
         /// The group was moved here, and has not read on at the source since.
         is_moved: bool,
+        /// The same may be true, since it had positions of its own here when the link first noted it.
+        may_be_moved: bool,
     }
 }
 

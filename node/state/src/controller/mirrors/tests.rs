@@ -264,8 +264,8 @@ fn the_list_of_source_groups_is_bounded_and_keeps_a_move_that_its_proposer_has_n
     let mut note = |group: &str, is_moved, knows_move| {
         let record = SourceGroupRecord {
             topics: BTreeMap::from([(name.topic_id, BTreeMap::new())]),
-            is_queue: false,
             is_moved,
+            ..SourceGroupRecord::default()
         };
         let changes = vec![SourceGroupChange {
             group: group.into(),

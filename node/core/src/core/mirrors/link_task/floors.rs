@@ -1,14 +1,14 @@
 //! Lets retention go on while a checkpoint waits.
 //!
 //! A partition's floor follows the source's log start, but stops at each position that a failover could use: those of the copies here,
-//! of the waiting checkpoint, and of the groups that may be followed again. A consumer group that is still at that position at the source
+//! of the waiting checkpoint, and of the source's groups that were used here. A consumer group that is still at that position at the source
 //! holds nothing, since it has lost those records there too. A queue always does, since it may have finished later records.
 
 use super::{LinkTask, progress_of, read::Attempt, store::Checkpoint};
 use crate::{
     controller::{
         ControllerState,
-        mirrors::offsets::{Floors, HoldCheckpoint},
+        mirrors::offsets::{Floors, HoldCheckpoint, SourceGroupChange, SourceGroupRecord},
     },
     core::mirrors::{MirrorReport, checkpoint::all_behind, groups::CopiedGroup, node_context},
     failure::Failure,
@@ -46,7 +46,7 @@ fn lowest_needed<'a>(
 }
 
 impl LinkTask {
-    /// Records which mirrors the checkpoint waits for, and which new groups the source has, and raises the floors.
+    /// Records which mirrors the checkpoint waits for, and what the source's groups have begun to read, and raises the floors.
     pub(super) async fn hold(
         &self,
         attempt: &Attempt,
@@ -70,12 +70,31 @@ impl LinkTask {
         if hold.awaited != link.awaited || !hold.floors.is_empty() {
             self.mirrors.control.mutate(hold, &node_context()).await?;
         }
-        let mut new = attempt.checkpoint.changes.clone();
-        new.retain(|change| !link.groups.contains_key(&change.group));
-        for change in &mut new {
-            // Their output may not be here yet.
-            change.record.topics.values_mut().for_each(BTreeMap::clear);
-        }
+        // Positions are not noted, since their output may not be here yet.
+        let with_new_topics = |change: &SourceGroupChange| {
+            let before = link.groups.get(&change.group);
+            let mut record = before.cloned().unwrap_or_else(|| SourceGroupRecord {
+                topics: BTreeMap::new(),
+                is_moved: false,
+                ..change.record
+            });
+            let known = record.topics.len();
+            for id in change.record.topics.keys() {
+                record.topics.entry(*id).or_default();
+            }
+            (record.topics.len() > known).then(|| SourceGroupChange {
+                group: change.group.clone(),
+                knows_move: record.is_moved,
+                record,
+            })
+        };
+        let new = Vec::from_iter(
+            attempt
+                .checkpoint
+                .changes
+                .iter()
+                .filter_map(with_new_topics),
+        );
         // The next checkpoint tries again, and reports a failure.
         _ = self.mirrors.note_groups(&self.link, &new).await;
         Ok(())
@@ -98,6 +117,12 @@ impl LinkTask {
         let link = mirrors.links.get(&self.link);
         let noted = link.iter().flat_map(|link| &link.groups);
         for (group, record) in noted.filter(|(_, record)| !record.is_moved) {
+            let own = read
+                .unfollowed
+                .get(group)
+                .into_iter()
+                .flat_map(|own| own.all());
+            positions.extend(own.map(|(topic, index, offset)| (&**group, topic, index, offset)));
             for (id, offsets) in &record.topics {
                 if let Some((topic, _)) = covered.get(id) {
                     let all = offsets.iter();

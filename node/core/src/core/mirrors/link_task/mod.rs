@@ -159,6 +159,7 @@ impl LinkTask {
         let mirrors = Arc::clone(&self.mirrors);
         let state = mirrors.fresh_state(&node_context()).await?;
         let link = state.sections.mirrors.link(&self.link)?;
+        Box::pin(mirrors.forget_groups(&state, &self.link)).await?;
         let client = mirrors.client_of(&self.link, &link.spec.source).await?;
         let report = mirrors.gather_reports(&node_context()).await;
         let all = Vec::from_iter(

@@ -25,6 +25,9 @@ use imprint_mirror::Survey;
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// How many listed groups without a copy one checkpoint may find gone. Kafka takes several requests to prove that of each.
+const MAX_SOUGHT_GROUPS: usize = 50;
+
 /// The part of a checkpoint that comes before the survey.
 pub(super) struct Reading {
     at_us: u64,
@@ -72,10 +75,24 @@ impl LinkTask {
     ) -> Result<Reading, Failure> {
         let (mirrors, began) = (&self.mirrors, Instant::now());
         let mode = mirrors.mode(false);
-        let copies = mirrors.copies(&covered, mode).await?;
+        let mut copies = mirrors.copies(&covered, mode).await?;
         let unfollowed = mirrors.unfollowed(&node_context()).await?;
+        if self.has_waited(MAX_HELD) {
+            // A group whose last member has just left is in neither list, and the floors need its positions.
+            let again = mirrors.copies(&covered, mode).await?.into_iter();
+            copies.extend(again.filter(|(name, _)| !unfollowed.contains_key(name)));
+        }
         let mut expected = copies.clone();
-        for name in link.groups.keys() {
+        let uncopied = link
+            .groups
+            .keys()
+            .filter(|name| !copies.contains_key(*name));
+        let uncopied = Vec::from_iter(uncopied);
+        let shares = uncopied.len().div_ceil(MAX_SOUGHT_GROUPS).max(1);
+        let share = uncopied
+            .into_iter()
+            .skip(self.checkpoints as usize % shares);
+        for name in share.step_by(shares) {
             expected.entry(name.clone()).or_default();
         }
         let context = CallContext::node(SOURCE_TIMEOUT);

@@ -23,6 +23,7 @@ use crate::{
     },
     failure::Failure,
     support::btree,
+    version::SOURCE_GROUPS,
 };
 use imprint_mirror::{GroupOffset, SourceGroup};
 use imprint_raft::planted::Bug;
@@ -72,27 +73,31 @@ impl Checkpoint {
         (!Bug::CheckpointAheadOfRecords.is_planted()).then(|| waits_for(&name.name, &cause))
     }
 
+    /// A position's topic id, and the offset that is stored for it.
+    fn capped(&self, one: &GroupOffset) -> Option<(u64, u64)> {
+        let (name, ends) = self.ends.get(&one.topic)?;
+        let end = ends.get(one.partition as usize)?;
+        Some((name.topic_id, one.next_offset.min(*end)))
+    }
+
     fn digest(&self, group: &SourceGroup) -> u64 {
-        let capped = |one: &GroupOffset| {
-            let (name, ends) = self.ends.get(&one.topic)?;
-            let end = ends.get(one.partition as usize)?;
-            Some((name.topic_id, one.next_offset.min(*end)))
-        };
-        let offsets = Vec::from_iter(group.offsets.iter().map(|one| (one, capped(one))));
+        let offsets = Vec::from_iter(group.offsets.iter().map(|one| (one, self.capped(one))));
         let is_followed = !self.unfollowed.contains_key(&group.name);
         xxh3_64(format!("{offsets:?} {} {is_followed}", self.mode.has_safeguards).as_bytes())
     }
 
     /// Whether a group's copy differs from the source, as after it was deleted here, or had members at the last checkpoint.
-    fn is_outdated(&self, CopiedGroup { group, deleted }: &CopiedGroup) -> bool {
+    fn is_outdated(&self, group: &SourceGroup) -> bool {
         let copy = self.copies.get(&group.name);
-        let differs = |one| copy.and_then(|copy| copy.at(one)) != Some(one.next_offset);
+        let differs = |one| {
+            let here = copy.and_then(|copy| copy.at(one));
+            self.capped(one)
+                .is_some_and(|(_, there)| here != Some(there))
+        };
         match self.unfollowed.contains_key(&group.name) {
             // It is to be followed again.
             true => copy.is_some(),
-            false => {
-                !deleted.is_empty() || self.mode.has_safeguards && group.offsets.iter().any(differs)
-            }
+            false => group.offsets.iter().any(differs),
         }
     }
 
@@ -218,9 +223,13 @@ impl LinkTask {
             before.clear();
         }
         let (mirrors, before) = (&self.mirrors, &before);
+        let knows_unfollowed = mirrors.node.controller().versions.is_on(SOURCE_GROUPS);
         let store = async |copied: &CopiedGroup| {
             let digest = checkpoint.digest(&copied.group);
-            if before.get(&copied.group.name) != Some(&digest) || checkpoint.is_outdated(copied) {
+            if before.get(&copied.group.name) != Some(&digest)
+                || !copied.deleted.is_empty()
+                || knows_unfollowed && checkpoint.is_outdated(&copied.group)
+            {
                 mirrors
                     .store_group(copied, &checkpoint.ends, checkpoint.mode)
                     .await?;

@@ -3,9 +3,11 @@
 use super::{Ask, Case, Effect, Finding, Here, Subject};
 use crate::{
     controller::mirrors::offsets::SourceGroupRecord, core::mirrors::groups::GroupPositions,
-    support::btree,
+    support::btree, version::SOURCE_GROUPS,
 };
 use imprint_raft::planted::Bug;
+
+const MAX_LISTED_POSITIONS: usize = 20;
 
 /// The mirrors that hold up the link's group offsets, whether or not they are in question. Health has that among the link's problems.
 pub(super) fn awaited(case: &Case<'_>, _: &Here) -> Vec<Finding> {
@@ -43,15 +45,46 @@ fn not_moved<'a>(
         .filter(move |(_, group)| !group.is_moved && group.topics.keys().any(|id| ids.contains(id)))
 }
 
-pub(super) fn needs_unfollowed(case: &Case<'_>) -> bool {
-    let is_shown = match case.ask {
+fn shows_unfollowed(case: &Case<'_>) -> bool {
+    match case.ask {
         Ask::Health | Ask::Verify => false,
         Ask::Move(request) => case.is_preview && !request.overwrite,
         // A promotion reports no warning before it has looked at the source.
         Ask::Promote(_) => case.is_preview || case.source.is_some(),
         Ask::Status | Ask::Failover(_) => true,
-    };
-    is_shown && not_moved(case).next().is_some() && !Bug::DrilledGroupIsNotNamed.is_planted()
+    }
+}
+
+pub(super) fn needs_unfollowed(case: &Case<'_>) -> bool {
+    shows_unfollowed(case)
+        && not_moved(case).next().is_some()
+        && !Bug::DrilledGroupIsNotNamed.is_planted()
+}
+
+/// Adds the way on after a switch, when nothing follows a group any more.
+fn with_noted_positions(
+    case: &Case<'_>,
+    there: &SourceGroupRecord,
+    mut finding: Finding,
+) -> Finding {
+    let command = if there.is_queue { "reset" } else { "seek" };
+    let mut way_on = format!(
+        "unless they have moved here for good, set its positions with `imprint group {command}`"
+    );
+    let noted = case.mirrors.iter().flat_map(|mirror| {
+        let positions = there.topics.get(&mirror.topic_id).into_iter().flatten();
+        positions.map(|(index, offset)| (&mirror.name, index, offset))
+    });
+    for (at, (topic, index, offset)) in noted.take(MAX_LISTED_POSITIONS).enumerate() {
+        let lead = if at == 0 {
+            "; the last known at the source include"
+        } else {
+            ","
+        };
+        way_on += &format!("{lead} {topic}/{index} at {offset}");
+        finding = finding.in_topic(topic);
+    }
+    finding.way_on(way_on)
 }
 
 /// How many offsets a group would repeat and skip here; `None` until the link has noted its positions at the source.
@@ -76,17 +109,25 @@ fn distance(
 
 /// The source's groups that keep positions of their own here, as after a drill.
 pub(super) fn unfollowed(case: &Case<'_>, here: &Here) -> Vec<Finding> {
+    let unknown = |why: &str| {
+        let text = format!(
+            "it is unknown whether a group was used here, and so is no longer followed: {why}"
+        );
+        vec![Finding::new(
+            "used-here",
+            (Subject::Link, case.link),
+            Effect::Unknown,
+            text,
+        )]
+    };
+    let is_unlisted = !case.state.versions.is_on(SOURCE_GROUPS) && !case.mirrors.is_empty();
     let used = match &here.unfollowed {
+        None if is_unlisted && shows_unfollowed(case) => {
+            return unknown("that needs logical version 7");
+        }
         None => return Vec::new(),
         Some(Ok(used)) => used,
-        Some(Err(failure)) => {
-            let text = format!(
-                "it is unknown whether a group was used here, and so is no longer followed: {}",
-                failure.message
-            );
-            let subject = (Subject::Link, case.link);
-            return vec![Finding::new("used-here", subject, Effect::Unknown, text)];
-        }
+        Some(Err(failure)) => return unknown(&failure.message),
     };
     let finding = |(name, there): (&String, &SourceGroupRecord)| {
         let own = used.get(name)?;
@@ -106,11 +147,13 @@ pub(super) fn unfollowed(case: &Case<'_>, here: &Here) -> Vec<Finding> {
         let text = format!(
             "{kind} {name:?} is no longer followed, since it was used here. Its consumers at the source {outcome} after a switch"
         );
-        let way_on = match case.ask {
-            Ask::Move(_) => "--overwrite replaces its positions here",
-            _ => "unless they have moved here for good, run `imprint mirror follow-group`",
-        };
-        Some(Finding::new("used-here", (subject, name), effect, text).way_on(way_on))
+        let finding = Finding::new("used-here", (subject, name), effect, text);
+        Some(match case.ask {
+            Ask::Move(_) => finding.way_on("--overwrite replaces its positions here"),
+            Ask::Promote(_) if !case.is_preview => with_noted_positions(case, there, finding),
+            Ask::Failover(request) if !request.dry_run => with_noted_positions(case, there, finding),
+            _ => finding.way_on("unless they have moved here for good, run `imprint mirror follow-group` before the switch"),
+        })
     };
     not_moved(case).filter_map(finding).collect()
 }

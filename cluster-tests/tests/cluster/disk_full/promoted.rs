@@ -52,9 +52,8 @@ async fn clusters() -> (Cluster, Cluster, Mounts) {
 async fn a_promoted_topic_that_fills_the_disks_gives_up_what_its_readers_have_read() {
     let _pair = Cluster::lock_pair();
     let (source, small, _mounts) = clusters().await;
-    let limit = LIMIT_BYTES.to_string();
-    let settings = [("retention_bytes", &*limit), ("segment_bytes", "512KiB")];
-    source.create_topic("full", &settings).await;
+    let settings = format!("--set retention_bytes={LIMIT_BYTES} --set segment_bytes=512KiB");
+    ok(&source, &format!("topic create full {settings}"));
     for _ in 0..LIMIT_BYTES / RECORD_BYTES as u64 {
         assert!(write(&source, "full").await);
     }

@@ -54,7 +54,7 @@ impl Promoted {
             },
             skipped_producer_ids: 1 << 40,
         };
-        this.apply(link.encode()).await;
+        this.apply(link.to_command()).await;
         let settings = settings.iter().map(|(k, v)| (k.to_string(), v.clone()));
         let sync = SyncMirror {
             link: "l".into(),
@@ -67,21 +67,21 @@ impl Promoted {
             tombstone_ms: None,
             at_us: 1,
         };
-        this.apply(sync.encode()).await;
+        this.apply(sync.to_command()).await;
         let state = this.0.core(1).controller();
         let name = MirrorName::of(state.sections.mirrors.topics.first_key_value().unwrap());
         let seal = SealMirrors {
             mirrors: vec![name.clone()],
             attempt: Some(1),
         };
-        this.apply(seal.encode()).await;
+        this.apply(seal.to_command()).await;
         let promote = PromoteMirrors {
             mirrors: vec![(name, vec![20])],
             attempt: 1,
             needs_trust: false,
             at_us: this.0.core(1).parts.clock.now_micros(),
         };
-        this.apply(promote.encode()).await;
+        this.apply(promote.to_command()).await;
         for _ in 0..10 {
             let sent = this.0.core(1).send(send(batch(2)), &context()).await;
             sent.expect("sent");
@@ -195,7 +195,7 @@ async fn nothing_goes_while_a_position_is_unknown() {
             groups,
             ..ChangeConfigs::default()
         };
-        topic.apply(change.encode())
+        topic.apply(change.to_command())
     };
     set_topics(Some("s,t")).await;
     other.heal();

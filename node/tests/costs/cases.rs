@@ -2,7 +2,7 @@
 
 use crate::{
     Costs,
-    MayGrow::{self, Indexes, Listing, Nothing, ReadAhead, Start, WithSegment},
+    MayGrow::{self, FirstRetention, Indexes, Listing, Nothing, ReadAhead, Start, WithSegment},
     cluster::{Cluster, NODES, until},
     logs::{self, BATCH_BYTES, LARGE, Log, PAUSE, SMALL, Shape, TOPICS, Written},
     meter::Place,
@@ -179,7 +179,7 @@ pub async fn measure(cluster: Cluster, shape: Shape) -> Costs {
         assert_eq!(cluster.call(receive).await.messages.len(), 1);
         cluster.call(request!(LeaveQueueRequest { worker: Some(worker) })).await;
     }).await;
-    run.case("an idle minute, with retention", Listing, async |_| sleep(Duration::from_secs(60)).await).await;
+    run.case("an idle minute, with retention", FirstRetention, async |_| sleep(Duration::from_secs(60)).await).await;
     // A node expires nothing in its first minute.
     run.each("retention expires a segment", Listing, async |cluster, log| {
         if log.partition == 0 {

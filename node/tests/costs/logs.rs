@@ -41,7 +41,7 @@ pub const TOPICS: [(&str, Pairs); 4] = [
 pub struct Shape {
     pub partitions: u32,
     pub closed_segments: usize,
-    /// A multiple of [`CYCLE`].
+    /// A multiple of [`CYCLE`], but not 16: then [`Self::recent`] would lie beyond the end.
     pub segment_batches: usize,
 }
 

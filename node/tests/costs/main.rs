@@ -29,7 +29,10 @@ enum MayGrow {
     Indexes,
     /// The patrol looks at 25 names a second. A change of a manifest lists its directory, and a new leader its objects.
     Listing,
-    /// A start looks at every name. It also replays the state log and the internal topics, which snapshots bound.
+    /// As `Listing`, with the first search of each oldest segment's index, which bisects it on disk.
+    FirstRetention,
+    /// A start looks at every name. It also replays the state log and the internal topics, which snapshots bound. After a kill
+    /// it reads the preallocated zeros, which grow with a small log, up to 32 commits or 4 MiB.
     Start,
     /// A queue reads up to 3 MiB ahead, which is more than the base has left.
     ReadAhead,
@@ -43,7 +46,10 @@ impl MayGrow {
             Self::Nothing | Self::ReadAhead => false,
             Self::Indexes => kind == Kind::Index || (kind, unit) == (Kind::Log, Unit::Calls),
             Self::Listing => kind == Kind::Stat,
-            Self::Start => kind == Kind::Stat || matches!(owner, INTERNAL | NODE),
+            Self::FirstRetention => matches!((kind, unit), (Kind::Stat | Kind::Index, Unit::Calls)),
+            Self::Start => {
+                matches!(kind, Kind::Stat | Kind::Zeros) || matches!(owner, INTERNAL | NODE)
+            }
             Self::WithSegment => kind == Kind::Stat || shape == "large",
         }
     }
@@ -135,8 +141,8 @@ fn no_cost_grows_with_the_log() {
 fn long_no_cost_grows_with_the_log() {
     compare(Shape {
         partitions: 2,
-        closed_segments: 5,
-        segment_batches: 16,
+        closed_segments: 4,
+        segment_batches: 24,
     });
 }
 

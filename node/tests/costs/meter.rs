@@ -22,6 +22,8 @@ pub enum Kind {
     Log,
     /// Their copies in the bucket.
     Object,
+    /// What is preallocated after a segment's last batch.
+    Zeros,
     /// What is derived from one of those, on disk or in the bucket.
     Index,
     /// Looking at a name, without opening its file.
@@ -43,6 +45,9 @@ pub enum Unit {
     BytesWritten,
     Calls,
 }
+
+/// Longer than the zeros in any payload.
+const ZERO_PAGE: [u8; 4096] = [0; 4096];
 
 type Account = (Place, Kind);
 
@@ -180,7 +185,12 @@ impl File {
 impl DiskFile for File {
     fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
         let bytes = self.file()?.read_at(buf, pos)?;
-        self.meter.add(self.inner.1, Unit::BytesRead, bytes);
+        let (place, kind) = self.inner.1;
+        let zeros = buf[..bytes].rchunks(ZERO_PAGE.len());
+        let zeros = zeros.take_while(|page| kind == Kind::Log && **page == ZERO_PAGE);
+        let zeros = zeros.count() * ZERO_PAGE.len();
+        self.meter.add((place, Kind::Zeros), Unit::BytesRead, zeros);
+        self.meter.add(self.inner.1, Unit::BytesRead, bytes - zeros);
         Ok(bytes)
     }
 

@@ -89,7 +89,7 @@ async fn no_group_moves_onto_a_diverged_mirror_and_deleting_it_names_what_that_c
 
     let rewound =
         r#"group "moved" has its own position in mirror "u-log", at partition:offset 0:90"#;
-    says(&standby, "mirror status", 0, rewound);
+    wait_says(&standby, "mirror status", rewound).await;
     says(&standby, "topic delete u-log --yes", 0, rewound);
     let left = r#"topic "u-log" stays behind at the source, since its mirror was deleted here: `imprint mirror add main u-log`"#;
     says(&standby, "mirror promote u-* --dry-run", 0, left);
@@ -140,6 +140,7 @@ async fn a_switch_names_each_waiting_setting_with_the_command_that_applies_it() 
         !verdict.to_string().contains("secret") && verdict["omitted"] == 1,
         "{verdict}"
     );
+    ok(&standby, "acl unbind --permission deny");
 
     main.kill_all();
     wait_says(

@@ -92,14 +92,14 @@ pub async fn warn_before_deletion(context: &Context, topics: &[String]) {
     };
     let listed = tokio::time::timeout(WARNING_TIMEOUT, ask).await;
     let links = listed.into_iter().flatten().flat_map(|listed| listed.links);
-    for finding in links
-        .filter_map(|link| link.verdict)
-        .flat_map(|verdict| verdict.findings)
-    {
-        if finding.code == "own-position"
-            && finding.topics.iter().any(|topic| topics.contains(topic))
-        {
-            output::say(lines([format!("warning: {}", sentence(&finding, None))]).trim_end());
+    for link in links.filter(|link| link.mirrors.iter().any(|one| topics.contains(&one.topic))) {
+        for finding in link.verdict.unwrap_or_default().findings {
+            // Without a topic, it says that the positions are unknown.
+            if finding.code == "own-position"
+                && finding.topics.iter().all(|topic| topics.contains(topic))
+            {
+                output::say(&format!("warning: {}", sentence(&finding, None)));
+            }
         }
     }
 }

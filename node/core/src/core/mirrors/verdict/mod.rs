@@ -232,6 +232,9 @@ impl<'a> Case<'a> {
                     .iter()
                     .any(|stop| stop.step() == Step::MoveGroup)
                     || is_moved()
+                    || self.is_preview
+                        && finding.effect() == Effect::Unknown
+                        && finding.subject() == Subject::Link
             }
             _ => true,
         }
@@ -316,7 +319,10 @@ pub(in crate::core) fn problems(
 impl Mirrors {
     /// The verdict, as the caller may see it.
     pub(super) async fn verdict(&self, case: Case<'_>, caller: &CallContext) -> Verdict {
-        let context = CallContext::node(HERE_TIMEOUT.min(caller.left() / 4));
+        let context = CallContext::node(match case.is_preview {
+            true => caller.left() / 2,
+            false => HERE_TIMEOUT.min(caller.left() / 4),
+        });
         let interval: Duration = self.node.settings.get(keys::MIRROR_INTERVAL);
         let here = Here {
             unfollowed: match offsets::needs_unfollowed(&case) {

@@ -252,6 +252,8 @@ async fn failing_back_between_sites_with_logins_outlasts_kills_and_names_what_is
         }
     }
     answers(append, 0, "t-output: left out");
+    let settings = &json_of(&standby, "topic describe apart")["settings"];
+    assert!(settings.get("retention_ms").is_none(), "{settings}");
 
     // A producer was forgotten at the old site.
     produce(&main, "t-wide -p 0", "0c");
@@ -275,7 +277,6 @@ async fn failing_back_between_sites_with_logins_outlasts_kills_and_names_what_is
     ] {
         assert_eq!(sorted(&ok(&main, &format!("consume {topic} -e"))), expected);
     }
-    assert!(!ok(&main, "topic describe apart").contains("retention_ms"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

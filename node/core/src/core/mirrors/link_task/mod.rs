@@ -91,7 +91,8 @@ pub(super) async fn run(mirrors: Arc<Mirrors>, link: String) {
             Ok(()) => {}
         }
         task.publish_notes();
-        while Instant::now() < next && task.spec() == spec {
+        // At least once, since a round can take longer than the interval.
+        loop {
             let state = task.mirrors.node.controller();
             let is_copying = state
                 .sections
@@ -109,6 +110,9 @@ pub(super) async fn run(mirrors: Arc<Mirrors>, link: String) {
                 }
             }
             sleep(PROGRESS_POLL_INTERVAL).await;
+            if Instant::now() >= next || task.spec() != spec {
+                break;
+            }
         }
     }
 }

@@ -339,7 +339,10 @@ impl ImprintReader {
             .check_ids(&status.cluster_id, &topic.topic_id.to_string())?;
         let partition = topic.partitions.get(self.partition.index as usize);
         let id = partition.map_or(0, |partition| partition.partition_id);
-        (self.identified, self.session) = (Some((opened, id)), self.session + 1);
+        // The comparison that a new session begins may meet a trim, which must not begin another.
+        if self.identified.replace((opened, id)) != Some((opened, id)) {
+            self.session += 1;
+        }
         Ok(id)
     }
 }

@@ -140,7 +140,8 @@ async fn an_open_transaction_holds_up_group_offsets_and_only_the_records_that_th
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leaderless_partition_holds_up_group_offsets_and_only_the_records_that_they_need() {
+#[ignore = "long"]
+async fn long_a_leaderless_partition_holds_up_group_offsets_and_only_the_records_that_they_need() {
     let _pair = Cluster::lock_pair();
     let mut main = Cluster::start().await;
     ok(&main, "topic create out -r 1");
@@ -150,6 +151,21 @@ async fn a_leaderless_partition_holds_up_group_offsets_and_only_the_records_that
     check_while_out_is_in_trouble(&main, &standby, 3).await;
     main.start_node(holder);
     check_after_the_trouble(&standby).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mirror_goes_on_after_its_source_has_trimmed_the_last_record_and_restarted() {
+    let _pair = Cluster::lock_pair();
+    let (mut main, standby) = (one_node(&[]).await, one_node(&[QUICK]).await);
+    ok(&main, "topic create t");
+    produce(&main, "t", TEN);
+    ok(&standby, &create(&main, "--topics *"));
+    wait_state(&standby, &["t"], "mirroring").await;
+    ok(&main, "topic trim t --before 10 --yes");
+    main.kill_all();
+    main.start_all().await;
+    produce(&main, "t", "later");
+    wait_says(&standby, "consume t -e", "later").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -71,7 +71,7 @@ impl Connection {
         max: i16,
         request: impl FnOnce(i16) -> R,
     ) -> Result<R::Response, SourceError> {
-        let key = ApiKey::try_from(R::KEY).expect("a request has a known key");
+        let key = key_of::<R>();
         let version = self.version(key, max)?;
         let mut frame = self.header(key, version);
         request(version)
@@ -166,6 +166,10 @@ impl Connection {
         }
         Ok(bytes.into())
     }
+}
+
+fn key_of<R: Request>() -> ApiKey {
+    ApiKey::try_from(R::KEY).expect("a request has a known key")
 }
 
 fn timed_out() -> SourceError {
@@ -269,26 +273,35 @@ impl Pool {
                     opened
                 }
             };
+            // Nothing is sent, so the connection stays. A new one would make every partition compare its last records again.
+            if let Err(error) = connection.version(key_of::<R>(), max) {
+                self.keep(connection);
+                return Err(named(error));
+            }
             let result = connection.call(max, &request).await;
             let pause = result.as_ref().map_or(Duration::ZERO, throttle);
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }
-            let mut idle = self.idle.lock();
             match result {
                 Ok(response) => {
-                    if idle.len() < MAX_IDLE {
-                        idle.push(connection);
-                    }
+                    self.keep(connection);
                     return Ok(response);
                 }
                 Err(error) => {
-                    idle.clear();
+                    self.idle.lock().clear();
                     if !was_idle || asked.elapsed() >= SOCKET_TIMEOUT {
                         return Err(named(error));
                     }
                 }
             }
+        }
+    }
+
+    fn keep(&self, connection: Connection) {
+        let mut idle = self.idle.lock();
+        if idle.len() < MAX_IDLE {
+            idle.push(connection);
         }
     }
 

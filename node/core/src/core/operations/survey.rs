@@ -163,6 +163,9 @@ impl Operations {
         let delays = &self.node.runtime_delays;
         report.warnings.extend(delays.warning(self.node.node_id()));
         report.warnings.extend(self.health.queue_warning());
+        // Only a partition's leader knows who holds its excess, and health may be asked at any node.
+        let excess = self.node.duties.excess.lock().clone();
+        report.warnings.extend(excess);
         let controller = self.node.replica(crate::core::CONTROLLER);
         if controller.is_some_and(|replica| replica.is_leader()) {
             report.warnings.extend(self.node.unchecked_dead_letters());

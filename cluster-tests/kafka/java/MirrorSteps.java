@@ -5,8 +5,10 @@ import java.io.InputStreamReader;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.Collection;
 import java.util.Collections;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
@@ -14,13 +16,16 @@ import java.util.Random;
 import java.util.Set;
 import java.util.StringJoiner;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.locks.LockSupport;
+import java.util.stream.Collectors;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.AlterConfigOp;
 import org.apache.kafka.clients.admin.ConfigEntry;
 import org.apache.kafka.clients.admin.GroupListing;
 import org.apache.kafka.clients.admin.ListShareGroupOffsetsSpec;
+import org.apache.kafka.clients.admin.ListTopicsOptions;
 import org.apache.kafka.clients.admin.NewPartitions;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.RecordsToDelete;
@@ -33,12 +38,15 @@ import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.KafkaException;
+import org.apache.kafka.common.Node;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.acl.AccessControlEntry;
 import org.apache.kafka.common.acl.AclBinding;
 import org.apache.kafka.common.acl.AclOperation;
 import org.apache.kafka.common.acl.AclPermissionType;
 import org.apache.kafka.common.config.ConfigResource;
+import org.apache.kafka.common.errors.RetriableException;
+import org.apache.kafka.common.errors.TimeoutException;
 import org.apache.kafka.common.quota.ClientQuotaAlteration;
 import org.apache.kafka.common.quota.ClientQuotaEntity;
 import org.apache.kafka.common.resource.PatternType;
@@ -50,6 +58,8 @@ import org.apache.kafka.common.serialization.StringSerializer;
 /** Prepares, loads and reads the clusters of a mirror's tests. The README describes its steps. */
 record MirrorSteps(String bootstrap, Admin admin) {
     private static final List<String> CODECS = List.of("none", "gzip", "snappy", "lz4", "zstd");
+    private static final Set<String> REPEATABLE = Set.of("commit", "forget", "dissolve", "positions", "trim", "settle");
+    private static final Duration PATIENCE = Duration.ofMinutes(3);
     /** The producers with an open transaction, by transactional id. */
     private static final Map<String, KafkaProducer<String, String>> OPEN = new HashMap<>();
 
@@ -58,7 +68,23 @@ record MirrorSteps(String bootstrap, Admin admin) {
             var steps = new MirrorSteps(args[0], admin);
             var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
             for (var line = input.readLine(); line != null; line = input.readLine()) {
-                steps.run(line.trim().split(" +"));
+                steps.runPatiently(line.trim().split(" +"));
+            }
+        }
+    }
+
+    /** Among several brokers, one may not know a new topic yet, or be gone. */
+    private void runPatiently(String[] words) throws Exception {
+        long deadline = System.nanoTime() + PATIENCE.toNanos();
+        while (true) {
+            try {
+                run(words);
+                return;
+            } catch (ExecutionException error) {
+                if (!REPEATABLE.contains(words[0]) || !(error.getCause() instanceof RetriableException) || System.nanoTime() > deadline) {
+                    throw error;
+                }
+                Thread.sleep(200);
             }
         }
     }
@@ -70,6 +96,11 @@ record MirrorSteps(String bootstrap, Admin admin) {
                 var topic = new NewTopic(name, Integer.parseInt(words[2]), Short.parseShort(words[3]));
                 admin.createTopics(List.of(topic.configs(pairs(words, 4)))).all().get();
             }
+            case "place" -> {
+                var topic = new NewTopic(name, Map.of(0, brokers(words[2])));
+                admin.createTopics(List.of(topic.configs(pairs(words, 3)))).all().get();
+            }
+            case "settle" -> settle(Set.copyOf(brokers(name)));
             case "delete" -> admin.deleteTopics(List.of(name)).all().get();
             case "grow" -> admin.createPartitions(Map.of(name, NewPartitions.increaseTo(Integer.parseInt(words[2])))).all().get();
             case "set" -> {
@@ -95,6 +126,18 @@ record MirrorSteps(String bootstrap, Admin admin) {
             case "batches" -> {
                 try (var producer = producer(Map.of("batch.size", "0", "linger.ms", "0"))) {
                     send(producer, new TopicPartition(name, Integer.parseInt(words[2])), Integer.parseInt(words[3]));
+                }
+            }
+            case "hurry" -> {
+                try (var producer = producer(Map.of("acks", "1", "enable.idempotence", "false"))) {
+                    send(producer, new TopicPartition(name, 0), Integer.parseInt(words[2]));
+                }
+            }
+            case "bulk" -> {
+                try (var producer = producer(Map.of("linger.ms", "0"))) {
+                    for (int left = Integer.parseInt(words[2]); left > 0; left--) {
+                        producer.send(new ProducerRecord<>(name, 0, "k", "x".repeat(Integer.parseInt(words[3])))).get();
+                    }
                 }
             }
             case "begin" -> {
@@ -136,6 +179,34 @@ record MirrorSteps(String bootstrap, Admin admin) {
             case "dump-at" -> dump(name, Arrays.asList(words).subList(2, words.length));
             case "lag" -> lag(name, words[2], Integer.parseInt(words[3]), Integer.parseInt(words[4]));
             default -> throw new IllegalArgumentException(words[0]);
+        }
+    }
+
+    private static List<Integer> brokers(String ids) {
+        return Arrays.stream(ids.split(",")).map(Integer::valueOf).toList();
+    }
+
+    private static Set<Integer> ids(Collection<Node> nodes) {
+        return nodes.stream().map(Node::id).collect(Collectors.toSet());
+    }
+
+    /** Fails with a retriable error unless just these brokers run, and just their replicas are in sync. */
+    private void settle(Set<Integer> running) throws Exception {
+        var brokers = ids(admin.describeCluster().nodes().get());
+        var problem = brokers.equals(running) ? null : "the brokers are " + brokers;
+        var names = admin.listTopics(new ListTopicsOptions().listInternal(true)).names().get();
+        for (var topic : admin.describeTopics(names).allTopicNames().get().values()) {
+            for (var partition : topic.partitions()) {
+                var due = new HashSet<>(ids(partition.replicas()));
+                due.retainAll(running);
+                var leader = partition.leader();
+                if (!due.isEmpty() && (!due.equals(ids(partition.isr())) || leader == null || !due.contains(leader.id()))) {
+                    problem = topic.name() + " has " + partition;
+                }
+            }
+        }
+        if (problem != null) {
+            throw new ExecutionException(new TimeoutException(problem));
         }
     }
 

@@ -1,26 +1,32 @@
 //! The promise of a move, checked by the simulator and against real Kafka.
 //!
 //! A seeded script changes a source until the moment of the promotion. The operator does only what a refusal asks for. Then both
-//! sides run retention and compaction, and every group must get here all that it would get at the source.
+//! sides run retention and compaction, and every group must get here all that it would get at the source, unless the switch has
+//! named what it lacks. [`troubles`], [`small_disk`] and [`standby`] add what else can be wrong at that time.
 
 mod script;
+pub mod small_disk;
+pub mod standby;
+pub mod troubles;
+mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use imprint_client::Client;
 use imprint_client::v1::{self, link_source::Kind};
-use imprint_client::{Client, ClientError};
 use tokio::time::{Instant, sleep};
 
 use script::Script;
+use users::{Link, PATIENCE, PAUSE, Told, retry};
 
-const PATIENCE: Duration = Duration::from_secs(120);
-const PAUSE: Duration = Duration::from_millis(200);
 /// Both sides check their retention within this time.
 const CLEANING: Duration = Duration::from_secs(3);
 /// Where the moved group stands in the first partition of the topic `a`.
 const MOVED_AT: u64 = 7;
 
+/// The error says how the promise was broken.
+pub type Checked<T = ()> = Result<T, String>;
 /// By topic, partition and offset: the key, a tab, and the rest of the record.
 pub type Records = BTreeMap<(String, u32, u64), String>;
 /// By group, topic and partition.
@@ -39,40 +45,30 @@ pub trait Sites {
     const SEGMENT_BYTES: u64;
     fn bootstrap(&self) -> String;
     /// Runs steps of `MirrorSteps.java` at the source, separated by `; `.
-    async fn steps(&mut self, steps: &str);
+    async fn steps(&self, steps: &str);
     /// The source's offsets of the groups with this prefix.
-    async fn positions(&mut self, prefix: &str) -> Positions;
+    async fn positions(&self, prefix: &str) -> Positions;
     /// What a `read_committed` consumer gets.
-    async fn records(&mut self, side: Side, topics: &[&str]) -> Records;
+    async fn records(&self, side: Side, topics: &[&str]) -> Records;
     fn begin_faults(&self) {}
     fn end_faults(&self) {}
 }
 
 struct Move<'a, S> {
-    sites: &'a mut S,
-    client: &'a Client,
-    /// Also the link's name.
-    prefix: String,
+    sites: &'a S,
+    /// Its name is the prefix of the topics and groups.
+    link: Link<'a>,
     script: Script,
     /// The group `moved` was moved, and its topic was not copied anew since.
     has_moved: bool,
-}
-
-/// Repeats a call that faults can fail.
-async fn retry<T>(call: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, String> {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match call().await {
-            Err(_) if Instant::now() < deadline => sleep(PAUSE).await,
-            result => return result.map_err(|error| error.to_string()),
-        }
-    }
+    /// The groups that need not stand where they do at the source.
+    unfollowed: BTreeSet<String>,
 }
 
 /// # Errors
 /// How the promise was broken.
-pub async fn run<S: Sites>(seed: u64, sites: &mut S, client: &Client) -> Result<(), String> {
-    let mut run = Move::new(seed, sites, client);
+pub async fn run<S: Sites>(seed: u64, sites: &S, client: &Client) -> Checked {
+    let mut run = Move::new(seed, 1, sites, client);
     run.change_source().await?;
     run.finish().await
 }
@@ -84,13 +80,13 @@ pub async fn run<S: Sites>(seed: u64, sites: &mut S, client: &Client) -> Result<
 /// How the promise was broken.
 pub async fn run_with_configs<S: Sites>(
     seed: u64,
-    sites: &mut S,
+    sites: &S,
     client: &Client,
     [first, second]: [&'static str; 2],
     pause: Duration,
-) -> Result<(), String> {
-    let mut run = Move::new(seed, sites, client);
-    let topic = format!("{}a", run.prefix);
+) -> Checked {
+    let mut run = Move::new(seed, 1, sites, client);
+    let topic = run.link.named("a");
     let create = run.script.create(&topic, Some(first));
     run.sites.steps(&create).await;
     run.create_link().await?;
@@ -101,28 +97,36 @@ pub async fn run_with_configs<S: Sites>(
 }
 
 impl<'a, S: Sites> Move<'a, S> {
-    fn new(seed: u64, sites: &'a mut S, client: &'a Client) -> Self {
-        let prefix = format!("s{seed}-");
+    fn new(seed: u64, replicas: u64, sites: &'a S, client: &'a Client) -> Self {
+        let name = format!("s{seed}-");
         Self {
             sites,
-            client,
-            script: Script::new(seed, &prefix, S::SEGMENT_BYTES),
-            prefix,
+            script: Script::new(seed, &name, S::SEGMENT_BYTES, replicas),
+            link: Link { client, name },
             has_moved: false,
+            unfollowed: BTreeSet::new(),
         }
     }
 
-    async fn finish(&mut self) -> Result<(), String> {
+    async fn finish(&mut self) -> Checked {
         self.promote().await?;
+        self.check().await
+    }
+
+    async fn check(&self) -> Checked {
         self.check_positions().await?;
-        self.check_records().await
+        self.check_records().await?;
+        let topics = Vec::from_iter(self.script.topics.keys().map(String::as_str));
+        let late_write = async {
+            let step = format!("batches {} 0 3", self.link.named("a"));
+            self.sites.steps(&step).await;
+            Ok(())
+        };
+        users::check_writes(self.link.client, &topics, late_write).await
     }
 
     fn selection(&self) -> Option<v1::MirrorSelection> {
-        Some(v1::MirrorSelection {
-            link: self.prefix.clone(),
-            topics: vec![format!("{}*", self.prefix)],
-        })
+        self.link.select(&self.link.named("*"))
     }
 
     async fn play(&mut self, steps: u32, pauses_ms: &[u64]) {
@@ -132,22 +136,13 @@ impl<'a, S: Sites> Move<'a, S> {
         }
     }
 
-    async fn create_link(&self) -> Result<(), String> {
-        let (mirrors, kind) = (self.client.mirrors(), Kind::Kafka(self.sites.bootstrap()));
-        let link = v1::CreateLinkRequest {
-            name: self.prefix.clone(),
-            source: Some(v1::LinkSource {
-                kind: Some(kind),
-                allow_open: false,
-            }),
-            topics: vec![format!("{}*", self.prefix)],
-            ..Default::default()
-        };
-        retry(async || mirrors.create_link(link.clone()).await.map(drop)).await
+    async fn create_link(&self) -> Checked {
+        let source = Kind::Kafka(self.sites.bootstrap());
+        self.link.create(source, None).await
     }
 
-    async fn change_source(&mut self) -> Result<(), String> {
-        let (first, moved) = (format!("{}a", self.prefix), format!("{}moved", self.prefix));
+    async fn change_source(&mut self) -> Checked {
+        let (first, moved) = (self.link.named("a"), self.link.named("moved"));
         let create = self.script.create(&first, None);
         self.sites
             .steps(&format!("{create}; commit {moved} {first} {MOVED_AT} 0"))
@@ -160,17 +155,7 @@ impl<'a, S: Sites> Move<'a, S> {
         if self.script.pick(&[false, true]) {
             self.accept().await;
         }
-        let request = v1::MoveGroupRequest {
-            link: self.prefix.clone(),
-            group: moved.clone(),
-            overwrite: false,
-        };
-        self.has_moved = self
-            .client
-            .mirrors()
-            .move_group(request)
-            .await
-            .is_ok_and(|reply| reply.done);
+        self.has_moved = self.link.move_group(&moved).await.is_ok();
         let later = [
             format!("dissolve {moved}"),
             format!("commit {moved} {first} 20 0"),
@@ -185,25 +170,36 @@ impl<'a, S: Sites> Move<'a, S> {
         let request = v1::AcceptMirrorSettingsRequest {
             mirrors: self.selection(),
         };
-        _ = self.client.mirrors().accept_settings(request).await;
+        _ = self.link.client.mirrors().accept_settings(request).await;
     }
 
-    async fn copy_anew(&mut self, topic: &str) -> Result<(), String> {
-        self.has_moved &= !topic.ends_with('a');
+    async fn end_transactions(&mut self) {
+        while let Some(step) = self.script.end_transaction() {
+            self.sites.steps(&step).await;
+        }
+    }
+
+    async fn delete_mirror(&self, topic: &str) -> Checked {
         retry(
-            async || match self.client.admin().delete_topic(topic).await {
+            async || match self.link.client.admin().delete_topic(topic).await {
                 Err(error) if error.reason() == Some("TOPIC_NOT_FOUND") => Ok(()),
                 deleted => deleted,
             },
         )
-        .await?;
+        .await
+    }
+
+    async fn copy_anew(&mut self, topic: &str) -> Checked {
+        self.has_moved &= *topic != self.link.named("a");
+        self.delete_mirror(topic).await?;
         let add = v1::UpdateLinkRequest {
-            name: self.prefix.clone(),
+            name: self.link.name.clone(),
             add_topics: vec![topic.to_owned()],
             ..Default::default()
         };
         retry(async || {
-            self.client
+            self.link
+                .client
                 .mirrors()
                 .update_link(add.clone())
                 .await
@@ -212,15 +208,16 @@ impl<'a, S: Sites> Move<'a, S> {
         .await
     }
 
-    async fn promote(&mut self) -> Result<(), String> {
+    /// Returns what the promotion has warned of.
+    async fn promote(&mut self) -> Checked<Told> {
         let mut request = v1::PromoteMirrorsRequest {
             mirrors: self.selection(),
             ..Default::default()
         };
         let deadline = Instant::now() + PATIENCE;
         loop {
-            let said = match self.client.mirrors().promote(request.clone()).await {
-                Ok(reply) if !reply.topics.is_empty() => return Ok(()),
+            let said = match self.link.client.mirrors().promote(request.clone()).await {
+                Ok(reply) if !reply.topics.is_empty() => return Ok(Told::of(reply.verdict)),
                 Ok(reply) => {
                     let differences = reply
                         .verification
@@ -261,37 +258,16 @@ impl<'a, S: Sites> Move<'a, S> {
     }
 
     /// The source's positions hold here, except that it no longer touches the moved group.
-    async fn check_positions(&mut self) -> Result<(), String> {
-        let backups = self.client.backups();
-        let groups = retry(async || {
-            Ok([
-                backups.export_offsets().await?,
-                backups.export_queues().await?,
-            ]
-            .concat())
-        })
-        .await?;
-        let (mut there, mut here) = (self.sites.positions(&self.prefix).await, Positions::new());
-        for group in groups {
-            for topic in group.topics {
-                let at = |index| (group.name.clone(), topic.topic.clone(), index);
-                here.extend(
-                    topic
-                        .offsets
-                        .iter()
-                        .map(|one| (at(one.partition), one.next_offset)),
-                );
-            }
-        }
-        let moved = (
-            format!("{}moved", self.prefix),
-            format!("{}a", self.prefix),
-            0,
-        );
+    async fn check_positions(&self) -> Checked {
+        let mut here = users::positions(self.link.client).await?;
+        let mut there = self.sites.positions(&self.link.name).await;
+        let moved = (self.link.named("moved"), self.link.named("a"), 0);
         there.insert(moved.clone(), MOVED_AT);
         for positions in [&mut there, &mut here] {
             positions.retain(|at, _| {
-                self.script.topics.contains_key(&at.1) && (self.has_moved || *at != moved)
+                self.script.topics.contains_key(&at.1)
+                    && !self.unfollowed.contains(&at.0)
+                    && (self.has_moved || *at != moved)
             });
         }
         // A promoted queue follows the log start at once, and Kafka's at its next fetch. `check_records` finds a wrong start.
@@ -299,7 +275,7 @@ impl<'a, S: Sites> Move<'a, S> {
             let is_ahead = |ours: &&u64| group.ends_with("queue") && **ours > *offset;
             if let Some(&ours) = here.get(at).filter(is_ahead) {
                 let logs =
-                    retry(async || self.client.offsets(topic, &[*index], None).await).await?;
+                    retry(async || self.link.client.offsets(topic, &[*index], None).await).await?;
                 if ours <= logs[0].start_offset {
                     *offset = ours;
                 }
@@ -312,9 +288,9 @@ impl<'a, S: Sites> Move<'a, S> {
     }
 
     /// A group without a position reads from the start, so every record counts. A compacted topic promises the last of each key.
-    async fn check_records(&mut self) -> Result<(), String> {
+    async fn check_records(&self) -> Checked {
         let (admin, topics) = (
-            self.client.admin(),
+            self.link.client.admin(),
             Vec::from_iter(self.script.topics.keys().map(String::as_str)),
         );
         let known = retry(async || admin.list_topics().await).await?;

@@ -19,6 +19,7 @@ pub struct Script {
     rng: StdRng,
     prefix: String,
     segment_bytes: u64,
+    replicas: u64,
     has_bulk: bool,
     pub topics: BTreeMap<String, Topic>,
     /// The topics with an open transaction in their first partition.
@@ -26,11 +27,12 @@ pub struct Script {
 }
 
 impl Script {
-    pub fn new(seed: u64, prefix: &str, segment_bytes: u64) -> Self {
+    pub fn new(seed: u64, prefix: &str, segment_bytes: u64, replicas: u64) -> Self {
         Self {
             rng: StdRng::seed_from_u64(seed),
             prefix: prefix.to_owned(),
             segment_bytes,
+            replicas,
             has_bulk: false,
             topics: BTreeMap::new(),
             open: BTreeSet::new(),
@@ -80,6 +82,15 @@ impl Script {
         format!("set {topic} {config}; {}", self.write(topic, 0, 25))
     }
 
+    /// Notes a topic that is created elsewhere, and that no step touches.
+    pub fn adopt(&mut self, topic: String) {
+        let new = Topic {
+            policy: "delete",
+            ..Topic::default()
+        };
+        self.topics.insert(topic, new);
+    }
+
     /// Without `config`, the seed picks one.
     pub fn create(&mut self, topic: &str, config: Option<&'static str>) -> String {
         let partitions = self.pick(&[1, 1, 2]);
@@ -93,7 +104,7 @@ impl Script {
             Some(config) => self.given_config(topic, config),
             None => self.config(topic),
         };
-        let segment = self.segment_bytes;
+        let (segment, replicas) = (self.segment_bytes, self.replicas);
         let is_bulk =
             config.starts_with("retention.bytes") && !std::mem::replace(&mut self.has_bulk, true);
         let count = if is_bulk {
@@ -103,7 +114,7 @@ impl Script {
         };
         let write = self.write(topic, 0, count);
         format!(
-            "create {topic} {partitions} 1 segment.bytes={segment} min.cleanable.dirty.ratio=0.01 {config}; {write}"
+            "create {topic} {partitions} {replicas} segment.bytes={segment} min.cleanable.dirty.ratio=0.01 {config}; {write}"
         )
     }
 
@@ -155,7 +166,7 @@ impl Script {
             17 | 18 if is_open => self.end_transaction().expect("one is open"),
             17 | 18 => {
                 self.open.insert(topic.clone());
-                format!("begin {topic} 600000")
+                format!("begin {topic} 900000")
             }
             _ => self.write(&topic, partition, 12),
         }

@@ -3,6 +3,7 @@
 mod denials;
 mod fail_back;
 mod offsets;
+mod seeded;
 
 use imprint_cluster_tests::cluster::{Cluster, tls::TlsUse};
 use imprint_cluster_tests::fixture;

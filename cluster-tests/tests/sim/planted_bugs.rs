@@ -48,6 +48,20 @@ fn a_move_that_loses_records_is_caught() {
     );
 }
 
+/// The seed picks the trouble that each bug needs.
+#[test]
+#[ignore = "slow: the stage planted-bugs runs it"]
+fn each_surprise_of_a_switch_is_caught() {
+    for (bug, seed) in [
+        ("mirror-trusts-high-watermark", 0),
+        ("drilled-group-is-not-named", 3),
+        ("group-moves-onto-halted-mirror", 4),
+        ("full-disk-drops-unread", 6),
+    ] {
+        assert_caught_within(bug, "I39", seed..seed + 1, &["--mirror", "--changes"]);
+    }
+}
+
 #[test]
 #[ignore = "slow: the stage planted-bugs runs it"]
 fn each_invariant_of_the_schema_registry_catches_its_bug() {

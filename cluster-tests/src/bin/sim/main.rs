@@ -52,7 +52,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 64] = [
+const BUGS: [(&str, Bug); 68] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -133,6 +133,16 @@ const BUGS: [(&str, Bug); 64] = [
         Bug::MirrorKeepsDeletedOffsets,
     ),
     ("deposed-leader-notes-gap", Bug::DeposedLeaderNotesGap),
+    (
+        "mirror-trusts-high-watermark",
+        Bug::MirrorTrustsHighWatermark,
+    ),
+    ("full-disk-drops-unread", Bug::FullDiskDropsUnread),
+    ("drilled-group-is-not-named", Bug::DrilledGroupIsNotNamed),
+    (
+        "group-moves-onto-halted-mirror",
+        Bug::GroupMovesOntoHaltedMirror,
+    ),
     ("schema-id-reused", Bug::SchemaIdReused),
     ("schema-checks-race", Bug::SchemaChecksRace),
 ];
@@ -185,7 +195,7 @@ struct Variant {
     /// Mirror a scripted Kafka source and a second cluster, in place of the usual workload
     #[arg(long, conflicts_with_all = ["break_sync", "flip_bit", "transactions", "kafka", "consumer_protocol", "compaction", "lean", "queues", "lasting", "clones"])]
     mirror: bool,
-    /// With --mirror, change the source's topics, configs and groups until the promotion
+    /// With --mirror, change the source until the switch, while brokers fail, groups are drilled, rights are denied or disks fill
     #[arg(long, requires = "mirror")]
     changes: bool,
     /// Register, read and delete schemas, in place of the usual workload

@@ -3,11 +3,12 @@
 //! This file has the faults of the machines and their network. `workload::mirror` has the sources and the checks.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use crate::faults::Undo;
 use crate::history::note;
 use crate::random_faults;
-use crate::workload::mirror::{self, Stage};
+use crate::workload::mirror::{self, Stage, changes, standby};
 use crate::workload::{Actor, Shared};
 use crate::world::{Host, Millis, Rng, World, now};
 
@@ -15,9 +16,9 @@ const NODES: u64 = 3;
 /// Long enough for a copier to connect and fetch.
 const DEPOSED_FOR: Millis = 1500;
 
-fn start(seed: u64) -> (World, Actor, Rng) {
+fn start(seed: u64, mut settings: Vec<(&str, String)>) -> (World, Actor, Rng) {
     let rng = Rng::new(seed);
-    let settings = [("mirror.interval", rng.pick(&["300ms", "1s"]).to_owned())];
+    settings.push(("mirror.interval", rng.pick(&["300ms", "1s"]).to_owned()));
     let (world, shared) = (
         World::new(NODES, 0, &settings, &rng, &rng.fork()),
         Rc::<Shared>::default(),
@@ -26,11 +27,48 @@ fn start(seed: u64) -> (World, Actor, Rng) {
     (world, actor, rng)
 }
 
-/// Returns only if the move has kept its promise.
+/// Returns only if the switch has kept its promise.
 pub fn run_changes(seed: u64) {
-    let ((world, actor, rng), stage) = (start(seed), Rc::new(Stage::default()));
-    let task = world.spawn_client(mirror::changes::run(seed, actor, Rc::clone(&stage)));
+    match seed % 7 {
+        5 => run_standby(seed),
+        6 => run_on_small_disks(seed),
+        _ => run_troubled(seed),
+    }
+}
+
+fn run_troubled(seed: u64) {
+    let ((world, actor, rng), stage) = (start(seed, Vec::new()), Rc::new(Stage::default()));
+    let task = world.spawn_client(changes::run(seed, actor, Rc::clone(&stage)));
+    let inject = |world: &mut World, rng: &Rng| inject_with(&mirror::THREE_BROKERS, world, rng);
     random_faults::run(world, &task, &stage.has_faults, &rng, inject);
+}
+
+fn run_on_small_disks(seed: u64) {
+    let ((mut world, actor, rng), stage) = (start(seed, Vec::new()), Rc::new(Stage::default()));
+    for machine in &mut world.machines {
+        machine.config.storage.disk_soft_floor = Some(changes::SOFT_FLOOR_BYTES);
+        // A link does not copy a size that Kafka would refuse.
+        machine.config.storage.segment_bytes = changes::SEGMENT_BYTES;
+    }
+    let drives = Vec::from_iter(world.machines.iter().map(|one| Arc::clone(&one.drive)));
+    let task = world.spawn_client(changes::run_on_small_disks(
+        seed,
+        actor,
+        Rc::clone(&stage),
+        drives,
+    ));
+    random_faults::run(world, &task, &stage.has_faults, &rng, hit_node);
+}
+
+fn run_standby(seed: u64) {
+    let ((mut world, actor, rng), stage) =
+        (start(seed, standby::settings()), Rc::new(Stage::default()));
+    let main = world.add_cluster_of_one(&standby::settings(), &rng);
+    for machine in &world.machines {
+        standby::write_password(&machine.drive).expect("a healthy disk");
+    }
+    let task = world.spawn_client(standby::run(seed, actor, main, Rc::clone(&stage)));
+    random_faults::run(world, &task, &stage.has_faults, &rng, hit_node);
 }
 
 /// Runs a script that brings its own faults, if any. Returns only if every invariant has held.
@@ -38,15 +76,15 @@ pub(crate) fn run_script<F: Future<Output = ()> + 'static>(
     seed: u64,
     script: impl FnOnce(Actor) -> F,
 ) {
-    let (world, actor, rng) = start(seed);
+    let (world, actor, rng) = start(seed, Vec::new());
     let task = world.spawn_client(script(actor));
     random_faults::run(world, &task, &false.into(), &rng, inject);
 }
 
 /// Returns only if every invariant has held.
 pub fn run(seed: u64) {
-    let (mut world, actor, rng) = start(seed);
-    let second = rng.one_in(3).then(|| world.add_cluster_of_one(&rng));
+    let (mut world, actor, rng) = start(seed, Vec::new());
+    let second = rng.one_in(3).then(|| world.add_cluster_of_one(&[], &rng));
     let stage = Rc::new(Stage::default());
     let task = world.spawn_client(mirror::run(actor, second, Rc::clone(&stage)));
     let inject = |world: &mut World, rng: &Rng| match seed % 10 {
@@ -56,10 +94,18 @@ pub fn run(seed: u64) {
     random_faults::run(world, &task, &stage.has_faults, &rng, inject);
 }
 
+fn hit_node(world: &mut World, rng: &Rng) -> Undo {
+    random_faults::hit(rng.pick(&world.nodes()), world, rng)
+}
+
 fn inject(world: &mut World, rng: &Rng) -> Undo {
+    inject_with(&mirror::BROKERS, world, rng)
+}
+
+fn inject_with(brokers: &[Host], world: &mut World, rng: &Rng) -> Undo {
     let host = rng.pick(&world.nodes());
     if rng.one_in(3) {
-        return cut_off_broker(world, rng.pick(&mirror::BROKERS), rng);
+        return cut_off_broker(world, rng.pick(brokers), rng);
     }
     random_faults::hit(host, world, rng)
 }

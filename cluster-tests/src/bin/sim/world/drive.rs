@@ -256,6 +256,15 @@ impl Drive {
         self.state.lock().watch = Some(Arc::clone(watch));
     }
 
+    pub fn used_bytes(&self) -> u64 {
+        let len = |path: &PathBuf| {
+            self.disk
+                .contents(path)
+                .map_or(0, |bytes| bytes.len() as u64)
+        };
+        self.disk.files().iter().map(len).sum()
+    }
+
     /// At zero, writes to a Raft group's files fail.
     pub fn set_free_bytes(&self, free_bytes: u64) {
         self.state.lock().full = free_bytes == 0;

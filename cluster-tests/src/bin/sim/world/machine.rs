@@ -84,7 +84,8 @@ pub struct Machine {
     pub service: Service,
     pub drive: Arc<Drive>,
     pub clock: Arc<SimClock>,
-    config: NodeConfig,
+    /// For its next start.
+    pub config: NodeConfig,
     settings: Settings,
     interface: Interface,
     bucket: Arc<Access>,

@@ -135,7 +135,7 @@ impl World {
     }
 
     /// Adds a machine whose node forms a cluster of its own, on the same network.
-    pub fn add_cluster_of_one(&mut self, rng: &Rng) -> Host {
+    pub fn add_cluster_of_one(&mut self, settings: &[(&str, String)], rng: &Rng) -> Host {
         let (host, network) = (
             Host(self.machines.len() as u64 + 1),
             Arc::clone(&self.network),
@@ -150,7 +150,7 @@ impl World {
             Interface { host, network },
             access,
             &[host],
-            &[],
+            settings,
             rng.fork(),
         ));
         host

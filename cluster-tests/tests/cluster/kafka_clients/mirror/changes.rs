@@ -11,41 +11,38 @@ use imprint_cluster_tests::moves::{self, Positions, Records, Side, Sites};
 use imprint_corpus::eventually;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::sync::Mutex;
 
 use super::{BRISK, brisk, parse_dump};
 use crate::kafka_clients::support::java;
 use crate::mirror::{QUICK, mirrors, ok, says, wait_says, wait_state};
 
-/// `MirrorSteps.java`, kept running so that its transactions stay open.
-struct Session {
-    java: tokio::process::Child,
+/// `MirrorSteps.java`, kept running so that its transactions stay open. Its users take turns.
+pub(super) struct Session {
+    java: Mutex<tokio::process::Child>,
     source: String,
     here: String,
 }
 
 impl Session {
-    fn new(kafka: &ApacheKafka, cluster: &Cluster) -> Self {
+    pub fn new(kafka: &ApacheKafka, cluster: &Cluster) -> Self {
         let (source, here) = (kafka.bootstrap(), cluster.kafka_bootstrap());
         let mut java = tokio::process::Command::from(java());
         java.args(["MirrorSteps", &source])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
-        let java = java.kill_on_drop(true).spawn().unwrap();
+        let java = java.kill_on_drop(true).spawn().unwrap().into();
         Self { java, source, here }
     }
 
-    async fn run(&mut self, steps: &str) -> String {
+    pub async fn run(&self, steps: &str) -> String {
+        let mut java = self.java.lock().await;
         println!("{steps}");
         let input = steps.replace("; ", "\n") + "\nsay done\n";
-        self.java
-            .stdin
-            .as_mut()
-            .unwrap()
-            .write_all(input.as_bytes())
-            .await
-            .unwrap();
+        let stdin = java.stdin.as_mut().unwrap();
+        stdin.write_all(input.as_bytes()).await.unwrap();
         let (mut lines, mut output) = (
-            BufReader::new(self.java.stdout.as_mut().unwrap()).lines(),
+            BufReader::new(java.stdout.as_mut().unwrap()).lines(),
             String::new(),
         );
         loop {
@@ -71,11 +68,11 @@ impl Sites for Session {
         self.source.clone()
     }
 
-    async fn steps(&mut self, steps: &str) {
+    async fn steps(&self, steps: &str) {
         self.run(steps).await;
     }
 
-    async fn positions(&mut self, prefix: &str) -> Positions {
+    async fn positions(&self, prefix: &str) -> Positions {
         let position = |line: &str| {
             let [group, topic, index, offset] = Vec::from_iter(line.split(' ')).try_into().unwrap();
             (
@@ -90,7 +87,7 @@ impl Sites for Session {
             .collect()
     }
 
-    async fn records(&mut self, side: Side, topics: &[&str]) -> Records {
+    async fn records(&self, side: Side, topics: &[&str]) -> Records {
         let bootstrap = match side {
             Side::Source => &self.source,
             Side::Here => &self.here,
@@ -103,19 +100,24 @@ impl Sites for Session {
     }
 }
 
-async fn start() -> (ApacheKafka, Cluster) {
+pub(super) const BRISK_RETENTION: (&str, &str) = ("IMPRINT_STORAGE_RETENTION_CHECK", "300ms");
+
+pub(super) fn start_brokers(brokers: u64) -> ApacheKafka {
     let properties = format!(
         "{BRISK}\nlog.retention.check.interval.ms=300\nlog.initial.task.delay.ms=0\n\
          transaction.abort.timed.out.transaction.cleanup.interval.ms=300\nshare.coordinator.state.topic.num.partitions=1\n\
-         share.coordinator.state.topic.replication.factor=1\nshare.coordinator.state.topic.min.isr=1"
+         share.coordinator.state.topic.replication.factor={brokers}\nshare.coordinator.state.topic.min.isr=1"
     );
-    let kafka = ApacheKafka::start_with(Setup {
+    ApacheKafka::start_with(Setup {
         properties: &properties,
-        ..brisk(1)
-    });
+        ..brisk(brokers)
+    })
+}
+
+async fn start() -> (ApacheKafka, Cluster) {
     (
-        kafka,
-        Cluster::start_kafka(&[QUICK, ("IMPRINT_STORAGE_RETENTION_CHECK", "300ms")]).await,
+        start_brokers(1),
+        Cluster::start_kafka(&[QUICK, BRISK_RETENTION]).await,
     )
 }
 
@@ -127,9 +129,9 @@ async fn assert_moves_lose_nothing(seeds: Range<u64>) {
     const AT_A_TIME: usize = 3;
     let (kafka, cluster) = start().await;
     let work = async |first| {
-        let (mut session, mut broken) = (Session::new(&kafka, &cluster), Vec::new());
+        let (session, mut broken) = (Session::new(&kafka, &cluster), Vec::new());
         for seed in seeds.clone().skip(first).step_by(AT_A_TIME) {
-            match Box::pin(moves::run(seed, &mut session, &cluster.client())).await {
+            match Box::pin(moves::run(seed, &session, &cluster.client())).await {
                 Ok(()) => _ = ok(&cluster, &format!("mirror delete s{seed}-")),
                 Err(how) => broken.push(format!("seed {seed}: {how}")),
             }
@@ -156,7 +158,7 @@ async fn long_thirty_seeded_moves_lose_nothing() {
 #[ignore = "needs Java"]
 async fn small_batches_are_sized_compressed_and_retained_by_their_bytes_in_kafka() {
     let (kafka, cluster) = start().await;
-    let mut source = Session::new(&kafka, &cluster);
+    let source = Session::new(&kafka, &cluster);
     source
         .run("create small 1 1 retention.bytes=400000 segment.bytes=1048576; batches small 0 5000")
         .await;
@@ -198,7 +200,7 @@ async fn small_batches_are_sized_compressed_and_retained_by_their_bytes_in_kafka
 #[ignore = "needs Java"]
 async fn an_open_transaction_is_named_spares_new_topics_and_is_lost_only_with_consent() {
     let (kafka, cluster) = start().await;
-    let mut source = Session::new(&kafka, &cluster);
+    let source = Session::new(&kafka, &cluster);
     source
         .run("create t-saved 1 1; create t-lost 1 1; write t-saved 5; write t-lost 5")
         .await;
@@ -247,7 +249,7 @@ async fn an_open_transaction_is_named_spares_new_topics_and_is_lost_only_with_co
 #[ignore = "needs Java"]
 async fn long_overlapping_transactions_of_over_a_minute_allow_a_checkpoint() {
     let (kafka, cluster) = start().await;
-    let mut source = Session::new(&kafka, &cluster);
+    let source = Session::new(&kafka, &cluster);
     source
         .run("create t 1 1; write t 5; commit app t 2; begin t 600000 0")
         .await;
@@ -294,7 +296,7 @@ async fn the_dry_run_finds_what_would_stop_a_move_and_each_has_a_way_on() {
     }
     kafka.start_node(1);
     kafka.wait_ready();
-    let mut source = Session::new(&kafka, &cluster);
+    let source = Session::new(&kafka, &cluster);
     source.run("write skipped 10; write timed 10; commit team-b.app timed 30; commit connect timed 1; forget connect timed").await;
 
     says(

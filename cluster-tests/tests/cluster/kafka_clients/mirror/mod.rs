@@ -7,6 +7,7 @@ mod changes;
 mod faults;
 mod hosted;
 mod tiered;
+mod troubles;
 mod way_back;
 
 use std::collections::BTreeMap;

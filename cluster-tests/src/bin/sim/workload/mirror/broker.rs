@@ -18,6 +18,10 @@ use crate::workload::sleep;
 use crate::world::{Host, Interface, KAFKA_PORT, Millis, Rng, now};
 
 const COORDINATOR: Host = BROKERS[1];
+/// The replica id of an ordinary client. Any other is told the end of the log, not the high watermark.
+const CONSUMER: i32 = -1;
+const TOPIC_RESOURCE: i8 = 2;
+const MIN_IN_SYNC: &str = "min.insync.replicas";
 
 pub struct Topic {
     pub id: u128,
@@ -26,6 +30,8 @@ pub struct Topic {
 }
 
 pub struct Source {
+    /// The other brokers close each connection.
+    pub running: Vec<Host>,
     pub topics: BTreeMap<&'static str, Topic>,
     /// By group, topic and partition. A group whose name ends in `queue` is a share group.
     pub offsets: BTreeMap<(&'static str, &'static str, i32), u64>,
@@ -104,10 +110,14 @@ impl Source {
         };
         let topics = self.topics.iter().map(|(name, topic)| {
             let partition = |(index, log): (i32, &Log)| {
+                let is_led = self.running.contains(&log.leader);
                 MetadataResponsePartition::default()
                     .with_partition_index(index)
-                    .with_leader_id(id(log.leader))
+                    .with_error_code(if is_led { 0 } else { LeaderNotAvailable.code() })
+                    .with_leader_id(if is_led { id(log.leader) } else { BrokerId(-1) })
                     .with_leader_epoch(log.epoch)
+                    .with_replica_nodes(log.replicas.all.iter().copied().map(id).collect())
+                    .with_isr_nodes(log.replicas.in_sync().into_iter().map(id).collect())
             };
             MetadataResponseTopic::default()
                 .with_name(Some(TopicName(text(name))))
@@ -116,7 +126,7 @@ impl Source {
         });
         MetadataResponse::default()
             .with_cluster_id(Some(text("scripted")))
-            .with_brokers(BROKERS.map(broker).into())
+            .with_brokers(self.running.iter().copied().map(broker).collect())
             .with_topics(topics.collect())
     }
 
@@ -132,10 +142,10 @@ impl Source {
                     one.partition_index,
                     one.current_leader_epoch,
                 ) {
-                    Ok(log) => response.with_offset(if one.timestamp == -2 {
-                        log.start
-                    } else {
-                        log.end
+                    Ok(log) => response.with_offset(match (one.timestamp, request.replica_id.0) {
+                        (-2, _) => log.start,
+                        (_, CONSUMER) => log.high_watermark(),
+                        _ => log.end,
                     } as i64),
                     Err(error) => response.with_error_code(error.code()),
                 }
@@ -181,7 +191,7 @@ impl Source {
                 });
                 data.with_log_start_offset(log.start as i64)
                     .with_last_stable_offset(log.stable() as i64)
-                    .with_high_watermark(log.end as i64)
+                    .with_high_watermark(log.high_watermark() as i64)
                     .with_aborted_transactions(Some(aborted.collect()))
                     .with_records(Some(records.into()))
             });
@@ -193,18 +203,33 @@ impl Source {
         FetchResponse::default().with_responses(topics.collect())
     }
 
-    fn configs(&self) -> DescribeConfigsResponse {
+    /// A broker has no configs.
+    fn configs(&self, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
         use describe_configs_response::*;
-        let results = self.topics.iter().map(|(name, topic)| {
-            let config = |(name, value): &(&str, String)| {
-                DescribeConfigsResourceResult::default()
-                    .with_name(text(name))
-                    .with_value(Some(text(value)))
-                    .with_config_source(1)
-            };
-            DescribeConfigsResult::default()
-                .with_resource_name(text(name))
-                .with_configs(topic.configs.iter().map(config).collect())
+        let config = |name: &str, value: &str, is_own| {
+            DescribeConfigsResourceResult::default()
+                .with_name(text(name))
+                .with_value(Some(text(value)))
+                .with_config_source(if is_own { 1 } else { 5 })
+        };
+        let results = request.resources.into_iter().map(|wanted| {
+            let topic = self.topics.get(wanted.resource_name.as_str());
+            let result = DescribeConfigsResult::default()
+                .with_resource_type(wanted.resource_type)
+                .with_resource_name(wanted.resource_name);
+            match topic {
+                _ if wanted.resource_type != TOPIC_RESOURCE => result,
+                None => result.with_error_code(UnknownTopicOrPartition.code()),
+                Some(topic) => {
+                    let least = topic.logs[0].replicas.least_in_sync.to_string();
+                    let own = topic
+                        .configs
+                        .iter()
+                        .filter(|(name, _)| *name != MIN_IN_SYNC);
+                    let own = own.map(|(name, value)| config(name, value, true));
+                    result.with_configs(own.chain([config(MIN_IN_SYNC, &least, false)]).collect())
+                }
+            }
         });
         DescribeConfigsResponse::default().with_results(results.collect())
     }
@@ -296,6 +321,7 @@ pub async fn serve(source: SharedSource, interface: Interface) {
         .await
         .expect("a free port");
     while let Ok((stream, _)) = listener.accept().await {
+        tracing::debug!("{} accepts a connection", interface.host);
         tokio::task::spawn_local(converse(Rc::clone(&source), interface.host, stream));
     }
 }
@@ -309,6 +335,9 @@ async fn converse(
         let mut frame = vec![0; stream.read_u32().await? as usize];
         stream.read_exact(&mut frame).await?;
         let mut response = respond(&source, broker, frame.into()).await;
+        if !source.borrow().running.contains(&broker) {
+            return Ok(());
+        }
         let (garbles, rng) = (
             now() < source.borrow().garbles_until,
             source.borrow().rng.clone(),
@@ -338,6 +367,7 @@ async fn respond(source: &SharedSource, broker: Host, mut frame: Bytes) -> Vec<u
     );
     let header = &RequestHeader::decode(&mut frame, key.request_header_version(version))
         .expect("a valid header");
+    tracing::debug!("{broker} is asked {key:?}");
     if key == ApiKey::Fetch {
         let request = FetchRequest::decode(&mut frame, version).expect("a valid request");
         if source.borrow().has_quota && source.borrow().rng.one_in(4) {
@@ -373,7 +403,10 @@ async fn respond(source: &SharedSource, broker: Host, mut frame: Bytes) -> Vec<u
                 Decodable::decode(&mut frame, version).expect("a valid request"),
             ),
         ),
-        ApiKey::DescribeConfigs => encode(header, &source.configs()),
+        ApiKey::DescribeConfigs => encode(
+            header,
+            &source.configs(Decodable::decode(&mut frame, version).expect("a valid request")),
+        ),
         ApiKey::ListGroups => encode(header, &source.groups(broker)),
         ApiKey::OffsetFetch => encode(
             header,

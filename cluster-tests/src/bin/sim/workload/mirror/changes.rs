@@ -1,26 +1,65 @@
 //! The scripted Kafka source under the steps of [`moves`], which checks the promise of a move (I39).
 
 use std::rc::Rc;
+use std::sync::Arc;
 
-use imprint_cluster_tests::moves::{self, Positions, Records, Side, Sites};
+use imprint_cluster_tests::moves::troubles::{self, Brokers};
+use imprint_cluster_tests::moves::{self, Positions, Records, Side, Sites, small_disk};
 
 use super::broker::{Source, Topic};
 use super::log::{Log, Record};
-use super::{Run, Stage};
+use super::replicas::Replicas;
+use super::{Run, Stage, THREE_BROKERS};
 use crate::check::Invariant::MirrorPromise;
 use crate::history::{note, violated};
-use crate::workload::Actor;
-use crate::world::now;
+use crate::workload::{Actor, sleep};
+use crate::world::drive::Drive;
+use crate::world::{EPOCH_US, Host, now};
 
-const SEGMENT_BYTES: u64 = 64 << 10;
+pub const SEGMENT_BYTES: u64 = 64 << 10;
 const PRODUCER: i64 = 7;
 const TOMBSTONE_MS: u64 = 86_400_000;
+/// The nodes' `storage.disk_soft_floor` in [`run_on_small_disks`].
+pub const SOFT_FLOOR_BYTES: u64 = 1 << 20;
+
+fn start(actor: Actor, stage: Rc<Stage>) -> Run {
+    let run = super::start(actor, stage);
+    let mut source = run.source.borrow_mut();
+    // Share groups need a recent broker.
+    (source.is_old, source.running) = (false, THREE_BROKERS.into());
+    drop(source);
+    run
+}
 
 pub async fn run(seed: u64, actor: Actor, stage: Rc<Stage>) {
-    let run = super::start(actor, stage);
-    // Share groups need a recent broker.
-    run.source.borrow_mut().is_old = false;
-    if let Err(broken) = Box::pin(moves::run(seed, &mut &run, &run.actor.client)).await {
+    let run = start(actor, stage);
+    let (sites, brokers) = (std::slice::from_ref(&run), &mut &run);
+    let moved = troubles::run(seed..seed + 1, sites, brokers, &run.actor.client);
+    if let Some(broken) = Box::pin(moved).await.pop() {
+        violated!(MirrorPromise, "{broken}");
+    }
+}
+
+pub async fn run_on_small_disks(
+    seed: u64,
+    actor: Actor,
+    stage: Rc<Stage>,
+    drives: Vec<Arc<Drive>>,
+) {
+    let run = start(actor, stage);
+    let leave_free = |bytes: u64| {
+        for drive in drives {
+            let capacity = drive.used_bytes() + SOFT_FLOOR_BYTES + bytes;
+            tokio::task::spawn_local(async move {
+                loop {
+                    drive.set_free_bytes(capacity.saturating_sub(drive.used_bytes()));
+                    sleep(100).await;
+                }
+            });
+        }
+    };
+    let moved = small_disk::run(seed, &run, &run.actor.client, leave_free);
+    if let Err(broken) = Box::pin(moved).await {
         violated!(MirrorPromise, "{broken}");
     }
 }
@@ -32,9 +71,8 @@ pub(crate) async fn run_with_configs(
     configs: [&'static str; 2],
     pause_ms: u64,
 ) {
-    let run = super::start(actor, Rc::default());
-    run.source.borrow_mut().is_old = false;
-    let (sites, client) = (&mut &run, &run.actor.client);
+    let run = start(actor, Rc::default());
+    let (sites, client) = (&run, &run.actor.client);
     let pause = std::time::Duration::from_millis(pause_ms);
     if let Err(broken) =
         Box::pin(moves::run_with_configs(seed, sites, client, configs, pause)).await
@@ -43,11 +81,24 @@ pub(crate) async fn run_with_configs(
     }
 }
 
+fn broker(id: u64) -> Host {
+    THREE_BROKERS[id as usize - 1]
+}
+
 impl Topic {
     fn set(&mut self, pairs: &[&'static str]) {
         for (name, value) in pairs.iter().filter_map(|pair| pair.split_once('=')) {
             self.configs.retain(|(known, _)| *known != name);
             self.configs.push((name, value.to_owned()));
+            for Log { replicas, .. } in &mut self.logs {
+                match name {
+                    "min.insync.replicas" => {
+                        replicas.least_in_sync = value.parse().expect("a number")
+                    }
+                    "unclean.leader.election.enable" => replicas.elects_unclean = value == "true",
+                    _ => {}
+                }
+            }
         }
     }
 }
@@ -72,21 +123,39 @@ impl Source {
         }
     }
 
+    /// Creates the step's topic if it is new. As at the real brokers of these tests, a write needs two replicas by default.
+    fn grow(&mut self, words: &[&'static str], partitions: u64, place: impl Fn() -> Vec<Host>) {
+        let topic = self.topics.entry(words[1]).or_insert(Topic {
+            id: self.rng.within(100..1 << 60).into(),
+            configs: Vec::new(),
+            logs: Vec::new(),
+        });
+        topic.logs.resize_with(partitions as usize, || {
+            let mut log = Log::new(0, &self.rng);
+            log.replicas = Replicas::new(place());
+            (log.leader, log.replicas.least_in_sync) = (log.replicas.all[0], 2);
+            log.keep(&self.running);
+            log
+        });
+        topic.set(words);
+    }
+
     fn step(&mut self, words: &[&'static str]) {
         let (name, rng) = (words[1], self.rng.clone());
         let number = |at: usize| words[at].parse::<u64>().expect("a number");
+        let spread = |count| {
+            let first = rng.within(0..3);
+            Vec::from_iter((first..first + count).map(|at| broker(at % 3 + 1)))
+        };
         match words[0] {
-            "create" | "grow" => {
-                let id = rng.within(100..1 << 60).into();
-                let topic = self.topics.entry(name).or_insert(Topic {
-                    id,
-                    configs: Vec::new(),
-                    logs: Vec::new(),
-                });
-                topic
-                    .logs
-                    .resize_with(number(2) as usize, || Log::new(0, &rng));
-                topic.set(words);
+            "create" => self.grow(words, number(2), || spread(number(3))),
+            "grow" => {
+                let replicas = self.topic(name).logs[0].replicas.all.len() as u64;
+                self.grow(words, number(2), || spread(replicas));
+            }
+            "place" => {
+                let ids = words[2].split(',').map(|id| id.parse().expect("a number"));
+                self.grow(words, 1, || ids.clone().map(broker).collect());
             }
             "delete" => {
                 self.topics.remove(name);
@@ -95,6 +164,17 @@ impl Source {
             "set" => self.topic(name).set(words),
             "trim" => self.topic(name).logs[0].trim(number(2)),
             "batches" => self.write((name, number(2)), number(3), None),
+            "hurry" => self.write((name, 0), number(2), None),
+            "bulk" => {
+                for _ in 0..number(2) {
+                    let record = Record {
+                        key: "k".into(),
+                        value: Some("x".repeat(number(3) as usize)),
+                        time_ms: (EPOCH_US / 1000 + now()).cast_signed(),
+                    };
+                    self.topic(name).logs[0].append_plain(record, &rng);
+                }
+            }
             "begin" => self.write((name, 0), 3, Some(PRODUCER)),
             "end" => self.topic(name).logs[0].end_transaction(PRODUCER, words[2] == "commit", &rng),
             "commit" => {
@@ -138,14 +218,28 @@ impl Source {
     }
 }
 
-impl Sites for &Run {
+impl Brokers for &Run {
+    async fn keep(&mut self, running: &[u64]) {
+        note!("the source's brokers {running:?} run");
+        {
+            let source = &mut *self.source.borrow_mut();
+            source.running = running.iter().copied().map(broker).collect();
+            for log in source.topics.values_mut().flat_map(|topic| &mut topic.logs) {
+                log.keep(&source.running);
+            }
+        }
+        sleep(self.actor.rng.within(0..2000)).await;
+    }
+}
+
+impl Sites for Run {
     const SEGMENT_BYTES: u64 = SEGMENT_BYTES;
 
     fn bootstrap(&self) -> String {
         super::bootstrap()
     }
 
-    async fn steps(&mut self, steps: &str) {
+    async fn steps(&self, steps: &str) {
         note!("at the source: {steps}");
         let (mut source, steps): (_, &'static str) =
             (self.source.borrow_mut(), steps.to_owned().leak());
@@ -157,7 +251,7 @@ impl Sites for &Run {
         }
     }
 
-    async fn positions(&mut self, prefix: &str) -> Positions {
+    async fn positions(&self, prefix: &str) -> Positions {
         let source = self.source.borrow();
         let own = source
             .offsets
@@ -167,7 +261,7 @@ impl Sites for &Run {
             .collect()
     }
 
-    async fn records(&mut self, side: Side, topics: &[&str]) -> Records {
+    async fn records(&self, side: Side, topics: &[&str]) -> Records {
         self.source.borrow_mut().clean();
         let mut all = Records::new();
         for topic in topics {

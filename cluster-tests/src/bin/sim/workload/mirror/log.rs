@@ -7,6 +7,7 @@ use bytes::BufMut;
 use imprint_cluster_tests::kafka_batches::{CODECS, compress};
 
 use super::BROKERS;
+use super::replicas::Replicas;
 use crate::world::{Host, Millis, Rng, now};
 
 #[derive(Debug, Clone, PartialEq)]
@@ -34,6 +35,7 @@ pub struct Log {
     pub end: u64,
     pub leader: Host,
     pub epoch: i32,
+    pub replicas: Replicas,
     /// Fetches from this offset on get empty responses, as under a quota.
     pub(crate) throttled_from: Option<u64>,
     batches: Vec<Batch>,
@@ -162,6 +164,7 @@ impl Log {
             end: start,
             leader: rng.pick(&BROKERS),
             epoch: 0,
+            replicas: Replicas::new(BROKERS.into()),
             throttled_from: None,
             batches,
             open,
@@ -171,8 +174,15 @@ impl Log {
         }
     }
 
+    pub fn high_watermark(&self) -> u64 {
+        self.replicas.held_at().unwrap_or(self.end)
+    }
+
     pub fn stable(&self) -> u64 {
-        self.open.values().copied().fold(self.end, u64::min)
+        self.open
+            .values()
+            .copied()
+            .fold(self.high_watermark(), u64::min)
     }
 
     pub fn append(
@@ -193,6 +203,12 @@ impl Log {
         }
         self.end = batch.offsets.end;
         self.batches.push(batch);
+    }
+
+    /// Appends a batch of one record that is not compressed.
+    pub fn append_plain(&mut self, record: Record, rng: &Rng) {
+        self.append(vec![record], None, false, rng);
+        self.batches.last_mut().expect("it was appended").codec = 0;
     }
 
     pub fn end_transaction(&mut self, producer: i64, commits: bool, rng: &Rng) {

@@ -5,8 +5,10 @@ pub mod changes;
 pub(crate) mod forced;
 mod log;
 mod observe;
+mod replicas;
 mod script;
 mod second;
+pub mod standby;
 mod switch;
 
 use std::cell::{Cell, RefCell};
@@ -26,6 +28,8 @@ use observe::Records;
 use script::Mishap;
 
 pub const BROKERS: [Host; 2] = [Host(8), Host(9)];
+/// The source of `changes` has one more.
+pub const THREE_BROKERS: [Host; 3] = [BROKERS[0], BROKERS[1], Host(10)];
 const LINK: &str = "old";
 /// It has transactions and a short retention, and may get a second partition.
 const INPUT: &str = "k.input";
@@ -62,7 +66,7 @@ struct Run {
 
 fn start(actor: Actor, stage: Rc<Stage>) -> Run {
     let source = Rc::new(RefCell::new(script::source(&actor.rng)));
-    for host in BROKERS {
+    for host in THREE_BROKERS {
         tokio::task::spawn_local(broker::serve(
             Rc::clone(&source),
             Interface {
@@ -291,7 +295,7 @@ impl Run {
         let request = v1::MoveGroupRequest {
             link: LINK.into(),
             group: APP.into(),
-            overwrite: false,
+            ..Default::default()
         };
         self.in_time("the group moves", async || {
             self.actor

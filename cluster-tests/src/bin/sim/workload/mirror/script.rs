@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::broker::{Source, Topic};
 use super::log::{Log, Record};
-use super::{APP, FRAGILE, INPUT, OUTPUT, Run, TABLE, TRIAL};
+use super::{APP, BROKERS, FRAGILE, INPUT, OUTPUT, Run, TABLE, TRIAL};
 use crate::history::note;
 use crate::workload::sleep;
 use crate::world::{Millis, Rng, now};
@@ -45,6 +45,7 @@ pub fn source(rng: &Rng) -> Source {
     ];
     let start = topics[0].1.logs[0].start;
     Source {
+        running: BROKERS.into(),
         topics: topics.into(),
         offsets: [APP, TRIAL].map(|group| ((group, INPUT, 0), start)).into(),
         has_quota: false,

@@ -24,8 +24,9 @@ const TOPICS: [&str; 5] = [
     "orders-new",
 ];
 /// Kafka's scripts and their classes.
-const TOOLS: [(&str, &str); 4] = [
+const TOOLS: [(&str, &str); 5] = [
     ("connect-mirror-maker", "connect.mirror.MirrorMaker"),
+    ("kafka-cluster", "tools.ClusterTool"),
     ("kafka-topics", "tools.TopicCommand"),
     ("kafka-get-offsets", "tools.GetOffsetShell"),
     (
@@ -174,6 +175,12 @@ async fn long_records_and_groups_go_back_to_kafka_exactly_once_as_the_page_says(
         )
         .unwrap();
     }
+    let onto_itself = page.block("prepare").replace(&there, &here);
+    assert!(
+        page.refusal(&onto_itself)
+            .await
+            .contains("the same cluster")
+    );
     page.run("prepare").await;
     let said = page.refusal(&page.block("prepare")).await;
     assert!(said.contains("prepared already"), "{said}");
@@ -233,4 +240,8 @@ async fn long_records_and_groups_go_back_to_kafka_exactly_once_as_the_page_says(
             expected.len()
         );
     }
+    steps(&here, "write orders 1; create orders-late 1 1").await;
+    assert!(page.refusal(&groups).await.contains("since compare"));
+    let said = page.refusal(&page.block("compare")).await;
+    assert!(said.contains("orders-late/0 is newer"), "{said}");
 }

@@ -147,7 +147,7 @@ async fn a_secured_source_takes_each_login_names_missing_rights_and_hands_over_i
          listener.name.sasl_ssl.plain.{module}.plain.PlainLoginModule required user_plain=\"s3cret\";\n\
          listener.name.sasl_ssl.scram-sha-256.{module}.scram.ScramLoginModule required;\n\
          listener.name.sasl_ssl.scram-sha-512.{module}.scram.ScramLoginModule required;\n\
-         authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\nsuper.users=User:ANONYMOUS"
+         authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\nsuper.users=User:ANONYMOUS\nallow.everyone.if.no.acl.found=false"
     );
     let kafka = ApacheKafka::start_with(Setup {
         properties: &properties,
@@ -202,7 +202,8 @@ async fn a_secured_source_takes_each_login_names_missing_rights_and_hands_over_i
         [
             "Describe on the cluster",
             "Read on topic",
-            "DescribeConfigs on topic"
+            "DescribeConfigs on topic",
+            "super.users and principal mappings can't be read"
         ]
         .iter()
         .all(|right| missing.contains(right)),
@@ -246,6 +247,25 @@ async fn a_secured_source_takes_each_login_names_missing_rights_and_hands_over_i
     );
     ok(&cluster, &format!("mirror access import {file}"));
     says(&cluster, "acl bindings --permission deny", 0, "User:intern");
+    steps(
+        &source,
+        "allow User:* describe_configs cluster kafka-cluster",
+    )
+    .await;
+    for line in [
+        format!("mirror access export long {file}"),
+        "mirror create other --source long --topics none --allow-open --dry-run".to_owned(),
+    ] {
+        let said = ok(&cluster, &line);
+        let notes = [
+            "sets allow.everyone.if.no.acl.found, and hides its value",
+            "sets super.users",
+            "has ssl.principal.mapping.rules=RULE:",
+        ];
+        assert!(notes.iter().all(|note| said.contains(note)), "{said}");
+        let defaults = ["authorizer", "kerberos", "oauthbearer", "principal.builder"];
+        assert!(!defaults.iter().any(|name| said.contains(name)), "{said}");
+    }
     deny_one_topic(&cluster, &source).await;
     assert!((1..=3).all(|id| !cluster.log_of(id).contains("s3cret")));
 }

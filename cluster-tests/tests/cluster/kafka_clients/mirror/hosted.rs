@@ -115,7 +115,7 @@ fn source_files(kafka: &ApacheKafka, issuer: &str) -> [String; 5] {
         .map(|address| format!("kafka = '{address}'\n{TLS}"));
     [
         format!(
-            "{sasl}\n{BEARER}\ntoken_url = '{issuer}/token'\nclient_id = 'app'\nclient_secret = 's3cret'\nscope = 'read all'"
+            "{sasl}\n{BEARER}\ntoken_url = '{issuer}/token'\nclient_id = 'app'\nclient_secret = 's3cret+100%'\nurlencode = true\nscope = 'read all'"
         ),
         format!("{sasl}\nmechanism = 'PLAIN'\nuser = 'app'\npassword = 's3cret'"),
         format!("{sasl}\nmechanism = 'SCRAM-SHA-256'\nuser = 'app'\npassword = 's3cret'"),
@@ -146,6 +146,7 @@ async fn links_outlast_their_tokens_and_sessions_and_match_a_common_name_on_requ
         ("read all", "write", "invalid_token"),
         ("lkc-1", "lkc-2", "no such cluster"),
         ("/token", "/nothing", "without a token"),
+        ("urlencode = true", "", "needs urlencode = true"),
     ] {
         says(
             &cluster,

@@ -309,7 +309,7 @@ async fn following_a_group_again_needs_its_rights_and_no_members() {
     let operator = login(&standby, "operator");
     let follow = |groups: &str| format!("mirror follow-group {groups} --yes {operator}");
     says(&standby, &follow("*"), 1, "PERMISSION_DENIED");
-    says(&standby, &follow("hid*"), 1, "no group");
+    says(&standby, &follow("denied"), 1, "PERMISSION_DENIED");
     assert!(!ok(&standby, &format!("mirror status {operator}")).contains("hidden"));
     assert_eq!(position(&standby, "queue").await, Some(3));
 

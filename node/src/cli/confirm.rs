@@ -4,13 +4,17 @@
 use super::exit::CliError;
 use std::io::{self, BufRead, IsTerminal, Write};
 
+pub(super) fn can_ask() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
 /// Passes if `yes` was given or the person agrees.
 pub fn confirm(question: &str, yes: bool) -> Result<(), CliError> {
     if yes {
         return Ok(());
     }
     let question = imprint_node_state::support::escape::line(question);
-    if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
+    if !can_ask() {
         return Err(CliError::Usage(format!(
             "--yes is required without a terminal: {question}"
         )));
@@ -27,7 +31,7 @@ pub fn confirm(question: &str, yes: bool) -> Result<(), CliError> {
 
 /// Two questions on a terminal, two `--yes` elsewhere.
 pub(super) fn confirm_twice(first: &str, second: &str, yes: u8) -> Result<(), CliError> {
-    if yes < 2 && !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
+    if yes < 2 && !can_ask() {
         return Err(CliError::Usage(format!(
             "{first} Without a terminal, confirm with --yes --yes"
         )));

@@ -7,7 +7,7 @@ mod options;
 mod partitions;
 mod trim;
 
-use super::confirm::confirm;
+use super::confirm::{can_ask, confirm};
 use super::context::Context;
 use super::exit::{CliError, several};
 use super::output::{self, table};
@@ -216,7 +216,9 @@ async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), CliError> {
         "Delete topic(s) {}, including all messages?",
         args.names.join(", ")
     );
-    super::mirror::warn_before_deletion(context, &args.names).await;
+    if args.yes || can_ask() {
+        super::mirror::warn_before_deletion(context, &args.names).await;
+    }
     confirm(&question, args.yes)?;
     let (mut values, mut text, mut failures) = (Vec::new(), String::new(), Vec::new());
     for name in &args.names {

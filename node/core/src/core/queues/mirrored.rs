@@ -4,7 +4,7 @@ use super::{Queues, backup::exported};
 use crate::{
     consumer_groups::mirrored::{STALE, reads_own_topic},
     controller::{QUEUES_TOPIC, mirrors::topics::MirrorName},
-    core::{Found, mirrors::StoreMode, routing::lookup::partitions_of},
+    core::{Found, ask_each, mirrors::StoreMode, routing::lookup::partitions_of},
     failure::{Failure, Reason},
     queues::{DeleteQueue, PutQueue, Queue, QueueChange, QueueEdit},
     request::context::CallContext,
@@ -51,8 +51,10 @@ impl Queues {
         context: &CallContext,
     ) -> Result<Vec<v1::BackupGroup>, Failure> {
         let (state, mut groups) = (self.node.controller(), Vec::new());
-        for place in partitions_of(&state, QUEUES_TOPIC) {
-            for (name, known) in self.inspect(&place, None, context).await?.groups {
+        let places = partitions_of(&state, QUEUES_TOPIC);
+        let replies = places.iter().map(|at| self.inspect(at, None, context));
+        for reply in ask_each(replies).await {
+            for (name, known) in reply?.groups {
                 let topics = select(known).map(|known| exported(&state, known));
                 groups.extend(topics.map(|topics| v1::BackupGroup { name, topics }));
             }

@@ -124,8 +124,11 @@ record MirrorSteps(String bootstrap, Admin admin) {
                 }
             }
             case "batches" -> {
-                try (var producer = producer(Map.of("batch.size", "0", "linger.ms", "0"))) {
-                    send(producer, new TopicPartition(name, Integer.parseInt(words[2])), Integer.parseInt(words[3]));
+                int count = Integer.parseInt(words[3]);
+                // A broker takes a connection's requests one by one, so thousands must not each wait for the followers.
+                var acks = count > 1000 ? "1" : "all";
+                try (var producer = producer(Map.of("batch.size", "0", "linger.ms", "0", "acks", acks, "delivery.timeout.ms", "600000"))) {
+                    send(producer, new TopicPartition(name, Integer.parseInt(words[2])), count);
                 }
             }
             case "hurry" -> {

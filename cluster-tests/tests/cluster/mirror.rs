@@ -334,6 +334,8 @@ async fn a_mistake_at_the_source_deletes_nothing_and_a_backup_restores_an_ordina
     .await;
     says(&standby, "mirror failover short --yes", 1, "--force");
     says(&standby, "mirror promote gone", 1, "created again");
+    let status = says(&standby, "mirror status", 0, "fail it over to keep");
+    assert!(!status.contains("--ignore halted"), "{status}");
     ok(&standby, "mirror accept short --yes");
     eventually!("the accepted retention applies", counts(), |counts| {
         *counts == [20, 15, 0, 15]

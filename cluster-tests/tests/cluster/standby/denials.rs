@@ -100,7 +100,11 @@ async fn a_denied_topic_holds_up_only_itself_and_the_group_offsets() {
         "its output may be in secret"
     );
     wait_says(&standby, "cluster health", "secret").await;
-    for text in ["Read on topic \"secret\"", "1 subject(s)"] {
+    for text in [
+        "Read on topic \"secret\"",
+        "1 subject(s)",
+        "secret/0 is 1 record(s)",
+    ] {
         says(&standby, "mirror failover --link main --dry-run", 0, text);
     }
     let backup = format!(
@@ -109,6 +113,9 @@ async fn a_denied_topic_holds_up_only_itself_and_the_group_offsets() {
         login(&main, "link")
     );
     says(&main, &backup, 1, "PERMISSION_DENIED");
+    ok(&main, "acl deny link all --topic secret");
+    wait_rounds(&standby).await;
+    assert_eq!(mirrors(&standby)["secret"]["lag_records"], 1);
 
     ok(&main, "acl unbind --permission deny");
     says(&standby, "consume secret --decode -n 1", 0, "salary");
@@ -185,7 +192,7 @@ async fn what_the_source_hides_is_not_taken_for_deleted() {
         &standby,
         "mirror move-group late",
         1,
-        "--ignore hidden-offsets",
+        "--ignore hidden-offsets for a group that has no copied position",
     );
     ok(&standby, "mirror move-group late --ignore hidden-offsets");
 

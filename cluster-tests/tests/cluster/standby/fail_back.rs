@@ -4,6 +4,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use imprint_cluster_tests::cluster::binary;
+use imprint_cluster_tests::tamper::copy_dir;
 
 use super::*;
 
@@ -98,6 +99,8 @@ async fn failing_back_as_the_page_says_loses_and_doubles_nothing() {
         "storage.pause_cleanup",
     );
     wait_state(&standby, &["late"], "mirroring").await;
+    let lacking = r#"3 offset(s) of topic "shop.orders""#;
+    wait_says(&standby, "mirror status", lacking).await;
     let saved = step(&main, &standby, "failback-save");
     assert!(saved.contains("shop.orders: saved 3 record(s)"), "{saved}");
     let copy = format!(
@@ -194,14 +197,24 @@ async fn failing_back_between_sites_with_logins_outlasts_kills_and_names_what_is
         &main,
         &[
             "topic create t-wide -p 6",
-            "topic create t-cut t-output apart",
+            "topic create t-cut t-output t-gone apart",
         ],
     );
     ok(&standby, "mirror create main --source main --topics t-*");
-    wait_state(&standby, &["t-wide", "t-cut", "t-output"], "mirroring").await;
+    wait_state(
+        &standby,
+        &["t-wide", "t-cut", "t-output", "t-gone"],
+        "mirroring",
+    )
+    .await;
+    ok(&main, "topic delete t-gone --yes");
+    wait_state(&standby, &["t-gone"], "halted").await;
     let save = "mirror fail-back save old --old-context main --context standby";
     answers(save, 1, "there was no failover");
-    ok(&standby, "mirror failover --link main --yes");
+    ok(
+        &standby,
+        "mirror failover t-wide t-cut t-output --force --yes",
+    );
 
     for partition in 0..6 {
         produce(
@@ -226,6 +239,8 @@ async fn failing_back_between_sites_with_logins_outlasts_kills_and_names_what_is
     answers(save, 5, "t-cut: the old cluster has deleted 1 offset(s)");
     answers(append, 1, "save` has not finished");
     let save = format!("{save} --accept-missing");
+    answers(&save, 1, "`imprint mirror failover t-gone --force`");
+    ok(&standby, "mirror failover t-gone --force --yes");
     answers(&save, 0, "apart: saved whole");
     answers(
         "mirror fail-back append old --context main",
@@ -314,5 +329,10 @@ async fn an_old_site_that_is_unpaused_or_unreadable_is_saved_only_on_request() {
         0,
         "only the old data directories may have the lag of t/",
     );
+    let copy = standby.dir().join("copy");
+    copy_dir(&standby.dir().join("old"), &copy);
+    let append = format!("mirror fail-back append {}", copy.display());
+    says(&standby, &append, 1, "is a copy");
+    ok(&standby, &format!("{append} --accept-copy"));
     assert_eq!(ok(&standby, "consume t -e"), "lag\nlag\n");
 }

@@ -247,6 +247,8 @@ async fn groups_of_a_drill_are_named_and_followed_again_also_without_the_source(
         r#"group "returned": would repeat 4 offset(s)"#,
     ];
     assert_eq!(named("mirror status"), expected);
+    let way_on = "repeat its `move-group`. If the source is gone";
+    says(&standby, "mirror status", 0, way_on);
     assert_eq!(named("mirror failover t --dry-run"), expected);
 
     says(&standby, "mirror follow-group app-own --yes", 1, "no group");
@@ -262,7 +264,8 @@ async fn groups_of_a_drill_are_named_and_followed_again_also_without_the_source(
         "app-ahead app-behind app-last app-queue"
     );
     let all = "mirror follow-group app-* returned --yes --timeout 2s";
-    says(&standby, all, 4, "app-last");
+    let waits = r#""app-last" gets the source's positions with the next group offsets; `imprint mirror status` names all that still wait. If the source is gone"#;
+    says(&standby, all, 4, waits);
     ok(&standby, "mirror follow-group app-moved --yes");
     assert_eq!(named("mirror failover t --yes"), expected[2..4]);
     for (reader, next) in [

@@ -110,6 +110,17 @@ fn millis_since(at: Instant) -> u64 {
 }
 
 impl MirrorReport {
+    /// A partition's progress. The link's survey may know of records that its leader can't fetch.
+    pub(super) fn progress(&self, link: &str, partition_id: u64) -> Option<Progress> {
+        let progress = self.partitions.get(&partition_id)?;
+        let notes = self.links.get(link);
+        let surveyed = notes.and_then(|notes| notes.source_ends.get(&partition_id));
+        Some(Progress {
+            source_end: progress.source_end.max(surveyed.copied()),
+            ..progress.clone()
+        })
+    }
+
     /// Gives each partition that only waits for a lasting transaction that as its problem.
     pub(super) fn name_transactions(&mut self) {
         for (id, progress) in &mut self.partitions {

@@ -36,6 +36,7 @@ const MAX_PATTERNS: usize = 1000;
 /// Keeps a caller that waits for a checkpoint from spinning.
 const WAIT_PAUSE: Duration = Duration::from_millis(500);
 const OVERDUE_AFTER: Duration = Duration::from_secs(60);
+const WITHOUT_SOURCE: &str = "If the source is gone, set them with `imprint group seek` or `reset`";
 
 struct UsedGroup<'a> {
     name: &'a str,
@@ -165,7 +166,7 @@ impl Mirrors {
             if let Some(name) = groups.find(|name| unfollowed.contains_key(*name)) {
                 self.check_copies_offsets(link_record, name)?;
                 response.waiting_for = format!(
-                    "group {name:?} gets the source's positions with the next group offsets; see `imprint mirror status`"
+                    "group {name:?} gets the source's positions with the next group offsets; `imprint mirror status` names all that still wait. {WITHOUT_SOURCE}"
                 );
                 tokio::time::sleep(WAIT_PAUSE).await;
             }
@@ -204,7 +205,7 @@ impl Mirrors {
             true => Ok(()),
             false => Err(refused(format!(
                 "group {group:?} gets the source's positions once group offsets are copied again; `imprint mirror status` says why they are not. \
-                 If the source is gone, set them with `imprint group seek` or `reset`"
+                 {WITHOUT_SOURCE}"
             ))),
         }
     }

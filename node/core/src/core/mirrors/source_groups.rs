@@ -89,13 +89,14 @@ impl GroupsRead<'_> {
         self.groups.iter().filter_map(change).collect()
     }
 
-    /// A queue follows the log start without reading.
+    /// A first commit in a further partition counts too. A queue follows the log start without reading.
     fn has_read_on(&self, before: &SourceGroupRecord, now: &SourceGroupRecord) -> bool {
-        before.topics.iter().any(|(id, positions)| {
-            positions.iter().any(|(index, before)| {
+        let mut noted = before.topics.iter().filter(|(_, known)| !known.is_empty());
+        noted.any(|(id, known)| {
+            let mut positions = now.topics.get(id).into_iter().flatten();
+            positions.any(|(index, now)| {
                 let start = self.starts.get(&(*id, *index));
-                let now = now.topics.get(id).and_then(|now| now.get(index));
-                now > Some(before) && now > start
+                *now > known.get(index).copied().unwrap_or(0) && Some(now) > start
             })
         })
     }
@@ -175,5 +176,29 @@ impl Mirrors {
         };
         let changes = Vec::from_iter(mirrors.link(link)?.groups.keys().map(forget));
         self.note_groups(link, &changes).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_first_commit_in_a_further_partition_is_reading_on() {
+        let record = |positions: &[(u32, u64)]| SourceGroupRecord {
+            topics: BTreeMap::from([(7, positions.iter().copied().collect())]),
+            ..SourceGroupRecord::default()
+        };
+        let read = GroupsRead {
+            groups: &[],
+            unfollowed: &LocalGroups::new(),
+            ends: &EndOffsets::new(),
+            starts: &BTreeMap::from([((7, 0), 0), ((7, 1), 2)]),
+        };
+        let moved = record(&[(0, 10)]);
+        assert!(read.has_read_on(&moved, &record(&[(0, 11)])));
+        assert!(read.has_read_on(&moved, &record(&[(0, 10), (1, 4)])));
+        assert!(!read.has_read_on(&moved, &record(&[(0, 10), (1, 2), (2, 0)])));
+        assert!(!read.has_read_on(&record(&[]), &moved));
     }
 }

@@ -110,16 +110,8 @@ impl Mirrors {
         );
         let describe = |(topic, mirror): (&String, &MirrorRecord)| {
             let partitions = &state.topics[topic].partitions;
-            let progress = Vec::from_iter(partitions.iter().map(|one| {
-                let progress = report.partitions.get(&one.partition_id)?;
-                let source_end = progress
-                    .source_end
-                    .max(notes.source_ends.get(&one.partition_id).copied());
-                Some(Progress {
-                    source_end,
-                    ..progress.clone()
-                })
-            }));
+            let ids = partitions.iter().map(|one| one.partition_id);
+            let progress = Vec::from_iter(ids.map(|id| report.progress(name, id)));
             let described = v1::Mirror {
                 topic: topic.clone(),
                 state: mirror.state().into(),

@@ -125,6 +125,11 @@ pub(super) fn is_gone(halt: &Halt) -> bool {
     halt.reason == GONE
 }
 
+/// Whether a mirror has halted because its name is that of another topic at the source now.
+pub(super) fn is_recreated(halt: &Halt) -> bool {
+    halt.reason.contains("deleted and created again")
+}
+
 /// The topics that a link copies or would copy, and the others that its patterns match.
 pub(super) async fn survey_link(
     client: &SourceClient,

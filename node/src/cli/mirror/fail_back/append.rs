@@ -35,6 +35,9 @@ pub struct AppendArgs {
     /// Import no schemas, so that some records may not decode
     #[arg(long)]
     abandon_schemas: bool,
+    /// Go on although DIR is a copy. What was appended from the original since it was made then comes twice
+    #[arg(long)]
+    accept_copy: bool,
     #[command(flatten)]
     store: StoreArgs,
 }
@@ -57,6 +60,7 @@ pub async fn run(context: &Context, args: AppendArgs) -> Result<(), CliError> {
             "--abandon-topic {pattern:?} matches no saved topic"
         )));
     }
+    directory.check_original(args.accept_copy)?;
     let archive = Archive::open(&directory.backups(), &args.store)?;
     schemas::restore_mode(&context.client, &mut directory).await?;
     if !args.abandon_schemas {

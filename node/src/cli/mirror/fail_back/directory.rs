@@ -15,7 +15,7 @@ use std::{
     fs::{DirBuilder, File, TryLockError},
     io,
     ops::Range,
-    os::unix::fs::DirBuilderExt,
+    os::unix::fs::{DirBuilderExt, MetadataExt},
     path::{Path, PathBuf},
 };
 
@@ -28,6 +28,8 @@ pub struct Plan {
     pub standby_id: String,
     pub old_id: String,
     pub stage: Stage,
+    /// Of the directory whose progress counts. A copy has another.
+    pub inode: Option<u64>,
     /// What the link knew, by topic name.
     pub promotions: BTreeMap<String, Promotion>,
     /// Why the link had no mirror of a topic.
@@ -118,6 +120,7 @@ impl LagFiles {
 pub struct Directory {
     path: PathBuf,
     pub plan: Plan,
+    inode: u64,
     _lock: File,
 }
 
@@ -135,9 +138,13 @@ impl Directory {
             TryLockError::WouldBlock => failed(io::Error::other("another command is using it")),
             TryLockError::Error(error) => failed(error),
         })?;
+        let inode = lock.metadata().map_err(failed)?.ino();
+        let mut plan: Plan = load(&path.join(PLAN))?;
+        plan.inode = plan.inode.or(Some(inode));
         Ok(Self {
             path: path.to_owned(),
-            plan: load(&path.join(PLAN))?,
+            plan,
+            inode,
             _lock: lock,
         })
     }
@@ -169,6 +176,22 @@ impl Directory {
             "`imprint mirror fail-back {step}` has not finished in {}; run it first",
             self.path.display()
         )))
+    }
+
+    /// Only the directory knows what is appended, so a copy would append that again.
+    pub fn check_original(&mut self, accepts_copy: bool) -> Result<(), CliError> {
+        if self.plan.inode == Some(self.inode) {
+            return Ok(());
+        }
+        if !accepts_copy {
+            return Err(CliError::Unusable(format!(
+                "{} is a copy, and would repeat what was appended from the original since it was made; \
+                 use the original, or pass --accept-copy and use only this one from now on",
+                self.path.display()
+            )));
+        }
+        self.plan.inode = Some(self.inode);
+        self.store()
     }
 
     pub fn warn_of_unreadable(&self) {

@@ -268,6 +268,21 @@ impl Saving<'_> {
         ))
     }
 
+    /// A promotion would refuse too, but its ways on delete records that the old cluster may no longer have.
+    async fn check_none_halted(&self) -> Result<(), CliError> {
+        let links = self.links().await?;
+        let ours = links
+            .iter()
+            .filter(|link| link.name == self.directory.plan.link);
+        let mut mirrors = ours.flat_map(|link| &link.mirrors);
+        match mirrors.find(|one| one.state() == v1::MirrorState::Halted) {
+            None => Ok(()),
+            Some(v1::Mirror { topic, .. }) => Err(CliError::Unusable(format!(
+                "mirror {topic:?} is halted; keep its records with `imprint mirror failover {topic} --force`, and run this again"
+            ))),
+        }
+    }
+
     /// Once the old cluster is back, the link mirrors the topics that were created during the lag. Those are promoted first.
     async fn delete_link(&mut self, args: &SaveArgs) -> Result<(), CliError> {
         let (name, mut failure) = (self.directory.plan.link.clone(), None);
@@ -287,6 +302,7 @@ impl Saving<'_> {
                     .err();
                 continue;
             }
+            self.check_none_halted().await?;
             let count = topics.len();
             let question = format!(
                 "Promote the {count} topic(s) that link {name} still mirrors, such as {}?",

@@ -35,7 +35,7 @@ impl LinkTask {
         earlier: &SeenTopics,
     ) -> Result<Vec<String>, Failure> {
         let mut grown = Vec::new();
-        self.notes.source_ends.clear();
+        let last_ends = std::mem::take(&mut self.notes.source_ends);
         for (name, mirror) in state.sections.mirrors.of_link(&self.link) {
             let topic = match source_of(survey, &link.spec, (name, mirror)) {
                 Ok(topic) => topic,
@@ -54,21 +54,26 @@ impl LinkTask {
             if topic.logs.iter().all(Option::is_none) {
                 self.seen.unseen.insert(mirror.topic_id);
             }
-            let mut lacking = 0_u64;
             for (index, (log, partition)) in
                 (0..).zip(topic.logs.iter().zip(&state.topics[name].partitions))
             {
-                let Some(log) = log else { continue };
-                self.seen.starts.insert((mirror.topic_id, index), log.start);
-                self.notes
-                    .source_ends
-                    .insert(partition.partition_id, log.end);
-                let promoted_end = mirror
-                    .partitions
-                    .get(index as usize)
-                    .map_or(0, |known| known.promoted_end);
-                lacking = lacking.saturating_add(log.end.saturating_sub(promoted_end));
+                let id = partition.partition_id;
+                let end = match log {
+                    Some(log) => {
+                        self.seen.starts.insert((mirror.topic_id, index), log.start);
+                        Some(log.end)
+                    }
+                    None => last_ends.get(&id).copied(),
+                };
+                self.notes.source_ends.extend(end.map(|end| (id, end)));
             }
+            // The source may have more partitions than were promoted.
+            let lacking = topic.logs.iter().enumerate().filter_map(|(index, log)| {
+                let known = mirror.partitions.get(index);
+                let promoted_end = known.map_or(0, |known| known.promoted_end);
+                Some(log.as_ref()?.end.saturating_sub(promoted_end))
+            });
+            let lacking = lacking.fold(0, u64::saturating_add);
             if mirror.is_promoted() && lacking > 0 {
                 grown.push(format!("the source has {lacking} offset(s) of topic {name:?} that were not copied before its promotion"));
             }

@@ -61,6 +61,18 @@ pub(super) fn needs_unfollowed(case: &Case<'_>) -> bool {
         && !Bug::DrilledGroupIsNotNamed.is_planted()
 }
 
+/// Without noted positions, only the source can give a group new ones.
+fn before_switch(there: &SourceGroupRecord) -> String {
+    let command = if there.is_queue { "reset" } else { "seek" };
+    let way_on = "unless they have moved here for good, run `imprint mirror follow-group` before the switch, or repeat its `move-group`";
+    match there.topics.values().any(|positions| positions.is_empty()) {
+        true => format!(
+            "{way_on}. If the source is gone, set its positions with `imprint group {command}` instead"
+        ),
+        false => way_on.to_owned(),
+    }
+}
+
 /// Adds the way on after a switch, when nothing follows a group any more.
 fn with_noted_positions(
     case: &Case<'_>,
@@ -145,14 +157,16 @@ pub(super) fn unfollowed(case: &Case<'_>, here: &Here) -> Vec<Finding> {
             ),
         };
         let text = format!(
-            "{kind} {name:?} is no longer followed, since it was used here. Its consumers at the source {outcome} after a switch"
+            "{kind} {name:?} is no longer followed, since it was moved or used here. Its consumers at the source {outcome} after a switch"
         );
         let finding = Finding::new("used-here", (subject, name), effect, text);
         Some(match case.ask {
             Ask::Move(_) => finding.way_on("--overwrite replaces its positions here"),
             Ask::Promote(_) if !case.is_preview => with_noted_positions(case, there, finding),
-            Ask::Failover(request) if !request.dry_run => with_noted_positions(case, there, finding),
-            _ => finding.way_on("unless they have moved here for good, run `imprint mirror follow-group` before the switch"),
+            Ask::Failover(request) if !request.dry_run => {
+                with_noted_positions(case, there, finding)
+            }
+            _ => finding.way_on(before_switch(there)),
         })
     };
     not_moved(case).filter_map(finding).collect()

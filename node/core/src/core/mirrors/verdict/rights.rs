@@ -207,7 +207,7 @@ impl Mirrors {
                 Effect::Unknown,
                 text,
             )
-            .way_on("allow that")
+            .way_on("allow that, or pass --ignore hidden-offsets for a group that has no copied position in it")
             .refuses(Step::MoveGroup, Flag::Ignore)
         };
         Ok(hidden.iter().map(finding).collect())

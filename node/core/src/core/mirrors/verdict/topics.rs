@@ -1,7 +1,10 @@
 //! The rules about the state of the mirrors.
 
 use super::{Ask, Case, Effect, Finding, Flag, Here, Step, Subject};
-use crate::controller::mirrors::MirrorRecord;
+use crate::{
+    controller::mirrors::MirrorRecord,
+    core::mirrors::sync::{is_gone, is_recreated},
+};
 use imprint_raft::planted::Bug;
 
 /// A mirror that has caught up once is a problem from this lag on.
@@ -77,13 +80,19 @@ pub(super) fn stopped(case: &Case<'_>, _: &Here) -> Vec<Finding> {
             format!("mirror {name:?} is halted: {}", halt.reason),
         )
         .refuses(Step::Promote, Flag::None)
+        .when(is_recreated(halt), |one| {
+            one.way_on("fail it over to keep its records, or delete the topic here and copy it again with `imprint mirror add`")
+        })
         .when(halt.is_final, |one| {
             one.way_on("delete the topic here, and copy it again with `imprint mirror add`")
         });
         let refuses_move = !Bug::GroupMovesOntoHaltedMirror.is_planted();
-        findings.push(halted.when(refuses_move, |one| {
-            one.refuses(Step::MoveGroup, Flag::Ignore)
-        }));
+        // The source then has no offsets in the log that was copied.
+        let flag = match is_gone(halt) || is_recreated(halt) {
+            true => Flag::None,
+            false => Flag::Ignore,
+        };
+        findings.push(halted.when(refuses_move, |one| one.refuses(Step::MoveGroup, flag)));
     }
     findings
 }
@@ -116,7 +125,7 @@ pub(super) fn behind(case: &Case<'_>, here: &Here) -> Vec<Finding> {
     for (name, mirror) in case.records().filter(|(_, mirror)| mirror.follows()) {
         let mut held = Vec::new();
         for (index, partition) in case.state.topics[name].partitions.iter().enumerate() {
-            let Some(progress) = case.report.partitions.get(&partition.partition_id) else {
+            let Some(progress) = case.report.progress(case.link, partition.partition_id) else {
                 held.push((false, index, None));
                 continue;
             };
@@ -139,6 +148,7 @@ pub(super) fn behind(case: &Case<'_>, here: &Here) -> Vec<Finding> {
             Some((progress, lag_ms)) => {
                 let records = progress
                     .lag_records()
+                    .filter(|records| *records > 0)
                     .map_or(String::new(), |records| format!("{records} record(s) and "));
                 let cause = match progress.problem.as_str() {
                     "" => "it copies too slowly, or a transaction is open at the source",

@@ -121,6 +121,12 @@ async fn a_denied_topic_holds_up_only_itself_and_the_group_offsets() {
     says(&standby, "consume secret --decode -n 1", 0, "salary");
     wait_position(&standby, "billing", "orders", 1).await;
     ok(&standby, "mirror promote --link main");
+
+    ok(&main, "topic create hr");
+    wait_says(&standby, "mirror status", "denials may be missing here").await;
+    assert!(mirrors(&standby).get("hr").is_none());
+    ok(&standby, "mirror add main hr");
+    wait_state(&standby, &["hr"], "mirroring").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -271,7 +277,7 @@ async fn a_dry_run_lists_a_followed_fence_and_a_topic_that_the_source_has_delete
         &standby,
         "mirror failover --link main --yes",
         0,
-        "imprint acl unbind",
+        "imprint acl unbind --permission deny --operation write --resource topic --principal",
     );
     says(&standby, &write, 1, "denies");
     ok(&standby, "acl unbind --permission deny --operation write");

@@ -130,6 +130,38 @@ pub(super) fn is_recreated(halt: &Halt) -> bool {
     halt.reason.contains("deleted and created again")
 }
 
+/// Why a link does not copy a topic that its patterns match.
+pub(super) fn why_skipped(
+    state: &ControllerState,
+    (name, link): (&str, &LinkRecord),
+    topic: &str,
+) -> Option<String> {
+    state.why_not_mirrored(name, link, topic).or_else(|| {
+        may_expose(state, (name, link), topic).then(|| {
+            "the link has switched and follows no rights, so the topic's denials may be missing here; `imprint mirror add` copies it anyway".to_owned()
+        })
+    })
+}
+
+/// A link from an Imprint with logins may have followed its rights. The switch ends that, so a later topic has to be named.
+fn may_expose(state: &ControllerState, (name, link): (&str, &LinkRecord), topic: &str) -> bool {
+    let (source, mirrors) = (&link.spec.source, &state.sections.mirrors);
+    let is_named = |topic: &str| link.spec.topics.iter().any(|one| one == topic);
+    // Only Imprint's topic ids are numbers.
+    let is_from_imprint = |mirror: &MirrorRecord| mirror.source_id.parse::<u64>().is_ok();
+    !source.file.is_empty()
+        && !source.allow_open
+        && !mirrors.topics.contains_key(topic)
+        && !is_named(topic)
+        && state.following(link.first_producer_id).is_none()
+        && mirrors
+            .of_link(name)
+            .all(|(other, one)| one.is_promoted() || is_named(other.as_str()))
+        && mirrors
+            .of_link(name)
+            .any(|(_, one)| one.is_promoted() && is_from_imprint(one))
+}
+
 /// The topics that a link copies or would copy, and the others that its patterns match.
 pub(super) async fn survey_link(
     client: &SourceClient,
@@ -142,7 +174,7 @@ pub(super) async fn survey_link(
         let Some(why) = link
             .spec
             .matches(topic)
-            .then(|| state.why_not_mirrored(name, link, topic))
+            .then(|| why_skipped(state, (name, link), topic))
         else {
             return false;
         };

@@ -336,7 +336,7 @@ impl Verifier<'_> {
             let record = state.sections.mirrors.link(link)?;
             let coming = surveyed
                 .unselected(patterns)
-                .find(|topic| state.why_not_mirrored(link, record, topic).is_none());
+                .find(|topic| super::sync::why_skipped(&state, (link, record), topic).is_none());
             // A promotion checks that itself, after the verification.
             match coming
                 .filter(|_| self.request.goal == Goal::Verify)

@@ -116,11 +116,12 @@ fn fences(case: &Case<'_>, following: &Following) -> Vec<Finding> {
             and_more(count)
         );
         let flags = format!(
-            "--permission deny --operation {}",
-            operation_name(first.operation).to_lowercase()
+            "--permission deny --operation {} --resource {}",
+            operation_name(first.operation).to_lowercase(),
+            bindings::resource_name(first.to_wire().resource()).to_lowercase()
         );
         about_rights(case, "fenced", Effect::Blocks, text).way_on(format!(
-            "if it only fences the source, lift it once the link's last mirror is promoted: `imprint acl unbind {flags}` removes all that `imprint acl bindings` lists with those flags"
+            "if it only fences the source, lift it once the link's last mirror is promoted: `imprint acl unbind {flags} --principal PRINCIPAL --name NAME`. Without the last two flags, that also lifts denials that are meant to stay"
         ))
     };
     alike.into_values().map(finding).collect()

@@ -9,7 +9,7 @@ use crate::{
         contains_topic,
         groups::CopiedGroup,
         switch::{ends_of, first_difference},
-        sync::{HIDDEN_TOPICS, Surveyed, digest_of, not_mirrored_yet},
+        sync::{HIDDEN_TOPICS, Surveyed, digest_of, not_mirrored_yet, why_skipped},
     },
     failure::Failure,
     request::context::CallContext,
@@ -98,7 +98,7 @@ pub(super) fn without_mirror(case: &Case<'_>, topic: &str) -> Option<Finding> {
             case.link
         )));
     }
-    match case.state.why_not_mirrored(case.link, link, topic) {
+    match why_skipped(case.state, (case.link, link), topic) {
         _ if link.why_excluded(topic).is_some() => None,
         Some(why) => Some(
             about(

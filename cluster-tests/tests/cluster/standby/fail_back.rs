@@ -92,12 +92,8 @@ async fn failing_back_as_the_page_says_loses_and_doubles_nothing() {
 
     main.start_all().await;
     says(&main, "cluster status", 0, "has storage.pause_cleanup");
-    says(
-        &main,
-        "topic compact table --wait --timeout 1s",
-        4,
-        "storage.pause_cleanup",
-    );
+    // Only the pause keeps both values of one key.
+    ok(&main, "topic compact table");
     wait_state(&standby, &["late"], "mirroring").await;
     let lacking = r#"3 offset(s) of topic "shop.orders""#;
     wait_says(&standby, "mirror status", lacking).await;
@@ -197,7 +193,8 @@ async fn failing_back_between_sites_with_logins_outlasts_kills_and_names_what_is
         &main,
         &[
             "topic create t-wide -p 6",
-            "topic create t-cut t-output t-gone apart",
+            "topic create t-cut t-gone apart",
+            "topic create t-output --set cleanup_policy=compact --set delete_retention_ms=1s",
         ],
     );
     ok(&standby, "mirror create main --source main --topics t-*");
@@ -224,13 +221,14 @@ async fn failing_back_between_sites_with_logins_outlasts_kills_and_names_what_is
         );
     }
     produce(&main, "t-cut", "gone\nleft");
-    produce(&main, "t-output", "repeated");
+    produce(&main, "t-output -k key", "repeated");
+    let tombstones_expire = tokio::time::sleep(Duration::from_millis(1100));
     produce(&main, "apart", "read\nunread");
     all_ok(
         &main,
         &[
             "consume apart -g billing -n 1",
-            "acl deny intern read --topic apart",
+            "acl deny intern read --topic apart --topic t-cut",
             "topic alter apart --set retention_ms=1",
             "topic trim t-cut --before 1 --yes",
         ],
@@ -252,7 +250,16 @@ async fn failing_back_between_sites_with_logins_outlasts_kills_and_names_what_is
         1,
         "acl deny 'intern' read --topic apart",
     );
-    ok(&standby, "acl deny intern read --topic apart");
+    tombstones_expire.await;
+    answers(
+        "mirror fail-back append old --abandon-topic t-wide --context standby",
+        1,
+        "--accept-stale-keys appends it anyway",
+    );
+    let exposes = "read --topic t-cut` first, or pass --accept-exposed";
+    answers(&format!("{append} --abandon-topic t-wide"), 1, exposes);
+    assert_eq!(ok(&standby, "consume t-cut -e"), "");
+    ok(&standby, "acl deny intern read --topic apart --topic t-cut");
     // Each run is killed later than the one before it.
     for step in 1.. {
         let mut run = command(append)

@@ -38,6 +38,12 @@ pub struct AppendArgs {
     /// Go on although DIR is a copy. What was appended from the original since it was made then comes twice
     #[arg(long)]
     accept_copy: bool,
+    /// A topic whose lag is appended although the standby lacks a denial of reading it, such as a fence; * stands for any text
+    #[arg(long, value_name = "TOPIC")]
+    accept_exposed: Vec<String>,
+    /// A compacted topic whose lag is appended although it may bring back keys that were deleted since; * stands for any text
+    #[arg(long, value_name = "TOPIC")]
+    accept_stale_keys: Vec<String>,
     #[command(flatten)]
     store: StoreArgs,
 }
@@ -149,6 +155,10 @@ impl Appending<'_> {
         if topic.lags.iter().all(|lag| lag.records == 0) {
             return Ok((target, counts));
         }
+        // A restore has checked that already.
+        if topic.backup.is_none() && !is_named(&self.args.accept_exposed, &topic.name) {
+            self.check_denials(topic, &target).await?;
+        }
         let settings = TopicSettings::of(&here.settings.into_iter().collect());
         if !settings.transactions {
             output::say(&format!(
@@ -173,6 +183,7 @@ impl Appending<'_> {
         let promoted = self.directory.plan.promotions.get(&topic.name);
         let count = here.partitions.len().max(topic.lags.len());
         let is_repartitioned = promoted.is_some_and(|promoted| promoted.offsets.len() != count);
+        let accepts_stale = is_named(&self.args.accept_stale_keys, &topic.name);
         let appended = async {
             for together in lags.chunks(if is_repartitioned { lags.len() } else { 1 }) {
                 let watched = (0_u32..)
@@ -190,6 +201,7 @@ impl Appending<'_> {
                         together,
                         watched.collect(),
                         settings.delete_retention_ms,
+                        accepts_stale,
                     )?),
                     false => None,
                 };
@@ -255,7 +267,7 @@ impl Appending<'_> {
         Ok(target)
     }
 
-    /// Whoever is denied the topic on either side must be denied its restored records.
+    /// Whoever is denied the topic on either side must be denied its saved records.
     async fn check_denials(&self, topic: &Topic, target: &str) -> Result<(), CliError> {
         let old = self.archive.bindings(&self.directory.plan.backup).await?;
         let here = self.context.client.access().list_bindings().await?;
@@ -272,8 +284,12 @@ impl Appending<'_> {
             .filter(|one| denies_reading(one, &topic.name));
         denials.find(|denial| !is_kept(denial)).map_or(Ok(()), |denial| {
             let user = denial.principal.strip_prefix("User:").unwrap_or(&denial.principal);
+            let other_way = match topic.backup {
+                Some(_) => "",
+                None => ", or pass --accept-exposed if that denial only fenced the old cluster",
+            };
             Err(CliError::Unusable(format!(
-                "{} may not read topic {}, and could here; run `imprint acl deny '{user}' read --topic {target}` first",
+                "{} may not read topic {}, and could here; run `imprint acl deny '{user}' read --topic {target}` first{other_way}",
                 denial.principal, topic.name
             )))
         })

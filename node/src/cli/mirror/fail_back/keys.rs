@@ -21,6 +21,7 @@ pub struct Keys<'a> {
     watched: Vec<(Log<'a>, u64)>,
     /// Set until the user was told that a newer value may have been deleted.
     should_warn: bool,
+    accepts_stale: bool,
     is_older_than_tombstones: bool,
 }
 
@@ -41,6 +42,7 @@ impl<'a> Keys<'a> {
         lags: &[(LagFiles, &Lag)],
         watched: Vec<(Log<'a>, u64)>,
         tombstone_ms: u64,
+        accepts_stale: bool,
     ) -> Result<Self, CliError> {
         let records: u64 = lags.iter().map(|(_, lag)| lag.records).sum();
         if records > MAX_RECORDS {
@@ -64,6 +66,7 @@ impl<'a> Keys<'a> {
             own,
             watched,
             should_warn: true,
+            accepts_stale,
             is_older_than_tombstones: now_micros().saturating_sub(last_us) / 1000 > tombstone_ms,
         })
     }
@@ -85,9 +88,15 @@ impl<'a> Keys<'a> {
             if (trimmed > 0 || self.is_older_than_tombstones)
                 && std::mem::take(&mut self.should_warn)
             {
-                output::say(&format!(
-                    "warning: {log} may have removed tombstones or values since the failover, and the lag brings their keys back"
-                ));
+                let risk = format!(
+                    "{log} may have removed tombstones or values since the failover, and the lag brings their keys back"
+                );
+                if !self.accepts_stale {
+                    return Err(CliError::Unusable(format!(
+                        "{risk}; --accept-stale-keys appends it anyway"
+                    )));
+                }
+                output::say(&format!("warning: {risk}"));
             }
         }
         Ok(())

@@ -37,7 +37,7 @@ fn assert_has(output: &str, expected: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Java and kcat"]
-async fn kafka_configs_and_kafka_acls_set_up_a_scram_user() {
+async fn long_kafka_configs_and_kafka_acls_set_up_a_scram_user() {
     let (cluster, _) = &secured().await;
     output(
         cluster,

@@ -14,7 +14,7 @@ async fn expect(cluster: &Cluster, arguments: &str, expected: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Java"]
-async fn kafka_configs_alters_and_describes_topics_brokers_and_groups() {
+async fn long_kafka_configs_alters_and_describes_topics_brokers_and_groups() {
     let cluster = &cluster_with("t").await;
     for (resource, config, default) in [
         (

@@ -52,7 +52,7 @@ async fn the_console_consumer_subscribes_by_pattern_and_follows_an_offset_reset(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Java"]
-async fn a_rolling_change_of_protocol_and_back_delivers_each_message_once() {
+async fn long_a_rolling_change_of_protocol_and_back_delivers_each_message_once() {
     let cluster = &cluster().await;
     let (mut consumers, mut stopped) = (Vec::new(), Vec::new());
     // Each round starts a consumer. From the third on, the oldest stops first.

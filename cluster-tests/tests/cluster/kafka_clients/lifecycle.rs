@@ -260,7 +260,7 @@ async fn long_apache_kafka_reads_as_the_table_says() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Kafka clients"]
-async fn changes_to_a_topic_skip_and_repeat_nothing() {
+async fn long_changes_to_a_topic_skip_and_repeat_nothing() {
     let events = ["grown", "recreated", "trimmed", "compacted", "tiered"];
     let (cluster, _) = secured_with(&[]).await;
     System::Imprint(&cluster).prepare(&events).await;
@@ -276,7 +276,7 @@ async fn changes_to_a_topic_skip_and_repeat_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Kafka clients"]
-async fn an_idle_queue_keeps_its_position() {
+async fn long_an_idle_queue_keeps_its_position() {
     let (cluster, _) = secured_with(&[("IMPRINT_GROUPS_FORGET_AFTER", "1m")]).await;
     System::Imprint(&cluster).prepare(&["idle"]).await;
     tokio::time::sleep(Duration::from_secs(60)).await;

@@ -35,7 +35,7 @@ const TOPIC_SETTINGS: [(&str, &str); 3] = [
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root and weed"]
-async fn twice_the_disk_size_outlasts_kills_and_an_outage() {
+async fn long_twice_the_disk_size_outlasts_kills_and_an_outage() {
     outgrow_the_disks(2 * DISK_MIB, 1).await;
 }
 

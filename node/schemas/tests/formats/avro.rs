@@ -244,7 +244,7 @@ fn generate(dice: &mut Dice, depth: u32, names: &mut Vec<String>) -> Value {
 
 #[test]
 #[ignore = "needs Java and Maven"]
-fn ten_thousand_generated_pairs_get_the_verdict_of_java() {
+fn long_ten_thousand_generated_pairs_get_the_verdict_of_java() {
     let pairs = (0..).filter_map(|seed| {
         let [reader, writer] =
             Dice::pair(seed).map(|mut dice| generate(&mut dice, 3, &mut Vec::new()).to_string());

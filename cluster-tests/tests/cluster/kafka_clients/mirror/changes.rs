@@ -144,7 +144,7 @@ async fn assert_moves_lose_nothing(seeds: Range<u64>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Java"]
-async fn three_seeded_moves_lose_nothing() {
+async fn long_three_seeded_moves_lose_nothing() {
     assert_moves_lose_nothing(1..4).await;
 }
 

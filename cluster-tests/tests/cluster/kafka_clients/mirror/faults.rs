@@ -100,7 +100,7 @@ async fn each_fault_of_the_source_stops_only_its_own_topic_and_deletes_nothing()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Java"]
-async fn a_quota_at_the_source_slows_the_copy_and_status_says_so() {
+async fn long_a_quota_at_the_source_slows_the_copy_and_status_says_so() {
     let (kafka, cluster) = (
         ApacheKafka::start_with(brisk(1)),
         Cluster::start_kafka(&[QUICK]).await,

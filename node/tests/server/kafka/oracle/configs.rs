@@ -121,7 +121,7 @@ async fn sync(source: &mut Side<'_>, target: &mut Side<'_>, topic: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Apache Kafka"]
-async fn every_topic_config_is_checked_as_in_kafka_and_mirror_maker_can_sync_it() {
+async fn long_every_topic_config_is_checked_as_in_kafka_and_mirror_maker_can_sync_it() {
     let brokers = Brokers::start();
     let (imprint, _node) = System::imprint(1).await;
     let kafka = System::kafka(&brokers).await;

@@ -124,7 +124,7 @@ async fn a_denied_topic_holds_up_only_itself_and_the_group_offsets() {
 
     ok(&main, "topic create hr");
     wait_says(&standby, "mirror status", "denials may be missing here").await;
-    assert!(mirrors(&standby).get("hr").is_none());
+    assert!(!mirrors(&standby).contains_key("hr"));
     ok(&standby, "mirror add main hr");
     wait_state(&standby, &["hr"], "mirroring").await;
 }

@@ -72,7 +72,7 @@ impl Appender<'_> {
                 bytes = 0;
             }
         }
-        self.append(waiting, &mut next, keys.as_deref_mut()).await?;
+        self.append(waiting, &mut next, keys).await?;
         if count != lag.records {
             output::say(&format!(
                 "warning: the files of {} have {count} record(s), and {} were saved",

@@ -80,7 +80,7 @@ impl Finding {
     }
 
     /// The cluster's health reports it.
-    pub fn is_problem(mut self) -> Self {
+    pub fn in_health(mut self) -> Self {
         self.0.is_problem = true;
         self
     }

@@ -20,7 +20,7 @@ pub(super) fn problems(case: &Case<'_>, _: &Here) -> Vec<Finding> {
         .map(|text| ("following", text));
     let finding = |(code, text)| {
         let text = format!("link {:?}: {text}", case.link);
-        Finding::new(code, (Subject::Link, case.link), Effect::LeavesBehind, text).is_problem()
+        Finding::new(code, (Subject::Link, case.link), Effect::LeavesBehind, text).in_health()
     };
     let of_standby = of_standby
         .map(finding)

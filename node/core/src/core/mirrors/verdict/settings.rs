@@ -14,7 +14,7 @@ pub(super) fn pending(case: &Case<'_>, _: &Here) -> Vec<Finding> {
             value => format!("{key} to {value:?}"),
         }));
         let changes = Some(changes.join(", ")).filter(|changes| !changes.is_empty())?;
-        let about = |code, text| Finding::new(code, (Subject::Setting, name), Effect::LeavesBehind, text).is_problem();
+        let about = |code, text| Finding::new(code, (Subject::Setting, name), Effect::LeavesBehind, text).in_health();
         let changed = format!("the source of mirror {name:?} has changed {changes}, which could delete records");
         Some(match (case.state.awaits_cleanup_policy(&case.state.topics[name]), case.ask.step()) {
             (true, None | Some(Step::Promote)) => {

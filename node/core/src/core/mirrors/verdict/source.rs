@@ -135,7 +135,7 @@ pub(super) fn hidden_records(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<F
                 "the source holds {count} record(s) of {name}/{index} from offset {shown} that it does not show yet, with {in_sync} of {replicas} replicas in sync"
             );
             let finding = about(Effect::Loses, text).way_on("bring its replicas back, or lower min.insync.replicas there");
-            Some(finding.delays(Step::Promote, Flag::Ignore).is_problem())
+            Some(finding.delays(Step::Promote, Flag::Ignore).in_health())
         })
     });
     findings.collect()

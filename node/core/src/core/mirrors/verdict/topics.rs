@@ -55,7 +55,7 @@ pub(super) fn stopped(case: &Case<'_>, _: &Here) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (name, mirror) in case.records() {
         let about = |code, effect, text| {
-            Finding::new(code, (Subject::Topic, name), effect, text).is_problem()
+            Finding::new(code, (Subject::Topic, name), effect, text).in_health()
         };
         if mirror.sealed_by.is_some() && case.ask.step().is_none() {
             let sealed = about(
@@ -108,7 +108,7 @@ pub(super) fn suspect(case: &Case<'_>, _: &Here) -> Vec<Finding> {
             format!("mirror {name:?} may differ from its source"),
         )
         .way_on("run `imprint mirror verify`")
-        .is_problem()
+        .in_health()
         .when(!Bug::GroupMovesOntoHaltedMirror.is_planted(), |one| {
             one.refuses(Step::MoveGroup, Flag::Ignore)
         })
@@ -164,7 +164,7 @@ pub(super) fn behind(case: &Case<'_>, here: &Here) -> Vec<Finding> {
         findings.push(
             finding
                 .delays(Step::Promote, Flag::None)
-                .when(*is_late, Finding::is_problem),
+                .when(*is_late, Finding::in_health),
         );
     }
     if lag > 0 {

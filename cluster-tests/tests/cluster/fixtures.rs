@@ -109,6 +109,7 @@ async fn the_state_of_version_7_is_read_back() {
     let warning = "topic reduced has 1 of its 3 replicas since `imprint cluster recover`. Once";
     let health = String::from_utf8(cluster.imprint(&["cluster", "health"]).stdout).unwrap();
     assert!(health.contains(warning), "{health}");
+    wait_for_drilled_group(&cluster).await;
 }
 
 fn path_of(name: &str) -> PathBuf {
@@ -163,6 +164,7 @@ async fn write_version_6(dir: &Path) {
 }
 
 async fn write_version_7(dir: &Path) {
+    let _pair = Cluster::lock_pair();
     std::fs::create_dir(dir).expect("a released fixture never changes");
     let mut cluster = Cluster::start().await;
     run(&cluster, "topic create chosen reduced -r 3");
@@ -173,6 +175,7 @@ async fn write_version_7(dir: &Path) {
         &cluster,
         &format!("cluster recover {} --yes", data.display()),
     );
+    cluster.set(&[mirrored::SOURCES, super::mirror::QUICK]);
     cluster.start_node(1);
     let chosen = ["topic", "set-replication", "chosen", "1"];
     eventually!(
@@ -190,8 +193,33 @@ async fn write_version_7(dir: &Path) {
         &format!("produce counted --batch 4 --file {}", input.display()),
     );
     eventually!("a segment is history", has_appended_history(&data)).await;
+    write_drilled_group(&cluster, &input).await;
     assert_eq!(cluster.stop(1), Some(0));
     fixture::copy_data_dir(&data, &dir.join("data"));
+}
+
+/// A link that has noted its source's position of a group, which has then read on here. The source is gone afterwards.
+async fn write_drilled_group(cluster: &Cluster, input: &Path) {
+    let source = start_one_node(None).await;
+    run(&source, "topic create far");
+    run(&source, &format!("produce far --file {}", input.display()));
+    run(&source, "group seek drilled far --to 2 --yes");
+    let address = format!("imprint = '{}'", source.servers()[0]);
+    std::fs::write(cluster.dir().join("site.toml"), address).unwrap();
+    run(cluster, "mirror create site --source site --topics far");
+    let status = || run(cluster, "mirror status");
+    eventually!("the group is copied", status().contains("mirroring")).await;
+    run(cluster, "consume far -g drilled -n 3");
+    wait_for_drilled_group(cluster).await;
+}
+
+async fn wait_for_drilled_group(cluster: &Cluster) {
+    eventually!(
+        "the group is named",
+        run(cluster, "mirror status"),
+        |status| status.contains("would skip 3 offset(s)")
+    )
+    .await;
 }
 
 /// Whether there are counts of Kafka's bytes, and a manifest with an appended change.

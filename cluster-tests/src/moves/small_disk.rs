@@ -97,7 +97,9 @@ pub async fn run<S: Sites>(
 
 impl Run<'_> {
     fn payload(&self, offset: u64) -> Vec<u8> {
-        format!("{offset:0$}", self.record_bytes as usize).into_bytes()
+        let mut payload = offset.to_string().into_bytes();
+        payload.resize(self.record_bytes as usize, b' ');
+        payload
     }
 
     async fn health(&self) -> Vec<String> {

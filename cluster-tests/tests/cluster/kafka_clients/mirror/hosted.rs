@@ -146,7 +146,7 @@ async fn links_outlast_their_tokens_and_sessions_and_match_a_common_name_on_requ
         ("read all", "write", "invalid_token"),
         ("lkc-1", "lkc-2", "no such cluster"),
         ("/token", "/nothing", "without a token"),
-        ("urlencode = true", "", "needs urlencode = true"),
+        ("urlencode = true", "", "may need urlencode = true"),
     ] {
         says(
             &cluster,

@@ -111,6 +111,7 @@ pub(super) async fn configure(context: &Context, args: ConfigureArgs) -> Result<
         topics: args.topics,
         backoff: args.backoff,
         delay_ms: args.delay,
+        warnings: Vec::new(),
     };
     let queues = context.client.queues();
     let settings = match args.replace {

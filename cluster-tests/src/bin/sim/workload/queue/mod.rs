@@ -100,11 +100,11 @@ pub async fn set_up(actor: Actor, settings: Settings) {
         dead_letter_copies: Some(true),
         isolation: v1::Isolation::Committed.into(),
         start: Some(v1::queue_settings::Start::Earliest(true)),
-        topics: None,
         backoff: Some(v1::QueueBackoff {
             pauses_ms: settings.backoff.into(),
         }),
         delay_ms: Some(settings.delay),
+        ..Default::default()
     };
     if let Err(error) = actor.client.queues().configure(GROUP, wanted).await {
         violated!(Liveness, "a healthy cluster configures no queue: {error}");

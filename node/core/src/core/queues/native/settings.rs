@@ -82,6 +82,7 @@ impl Queues {
                     Start::MaxAgeMs(u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
                 }
             }),
+            warnings: Vec::new(),
         }
     }
 

@@ -141,13 +141,26 @@ impl Admin {
         set: HashMap<String, String>,
         unset: Vec<String>,
     ) -> Result<v1::Topic, ClientError> {
+        let reply = self.update_topic_with_warnings(name, set, unset).await?;
+        Ok(reply.topic.unwrap_or_default())
+    }
+
+    /// As [`Admin::update_topic`], with what the node warns of.
+    ///
+    /// # Errors
+    /// Those of [`Admin::update_topic`].
+    pub async fn update_topic_with_warnings(
+        &self,
+        name: &str,
+        set: HashMap<String, String>,
+        unset: Vec<String>,
+    ) -> Result<v1::UpdateTopicResponse, ClientError> {
         let request = v1::UpdateTopicRequest {
             name: name.to_owned(),
             set,
             unset,
         };
-        let reply = self.client.ask_with(request, self.policy()).await?;
-        Ok(reply.topic.unwrap_or_default())
+        self.client.ask_with(request, self.policy()).await
     }
 
     /// Advances the start offset of a topic's partitions and permanently deletes earlier messages. Each partition succeeds

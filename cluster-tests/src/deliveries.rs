@@ -200,12 +200,16 @@ impl Deliveries {
         (time < until && self.is_timed(last)).then_some(last)
     }
 
-    /// The earliest end of the pause after a delivery. A member that leaves causes none.
+    /// The earliest end of the pause after a delivery. A member that leaves causes none after a first delivery.
     fn due_after(&self, offset: u64, failed: &Delivery) -> Option<u64> {
         let pause = self
             .backoff_ms
             .get(failed.count as usize - 1)
             .or(self.backoff_ms.last())?;
+        if self.leaving.contains(&failed.member) {
+            return (failed.count > 1 && failed.asked_at >= self.steady_since)
+                .then_some(failed.asked_at + pause);
+        }
         let releases = self.acks_of(offset).filter(|ack| {
             ack.member == failed.member && ack.action == Action::Release && ack.may_take_effect()
         });

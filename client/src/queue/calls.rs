@@ -133,6 +133,26 @@ impl Queues {
         Ok(reply.results)
     }
 
+    /// Makes the messages that wait for a retry due now, also while workers run, and returns their number. It covers all topics
+    /// that the caller may describe, or one topic's `partitions`, where none means all.
+    ///
+    /// # Errors
+    /// `GROUP_NOT_FOUND`, `TOPIC_NOT_FOUND`, `FEATURE_INACTIVE` before logical version 7, or one of the [common
+    /// errors](ClientError#common-errors).
+    pub async fn retry(
+        &self,
+        group: &str,
+        topic: Option<&str>,
+        partitions: &[u32],
+    ) -> Result<u64, ClientError> {
+        let request = v1::RetryQueueRequest {
+            group: group.to_owned(),
+            topic: topic.unwrap_or_default().to_owned(),
+            partitions: partitions.to_vec(),
+        };
+        Ok(self.client.ask(request).await?.messages)
+    }
+
     /// Adds a worker, or keeps its session alive.
     ///
     /// # Errors

@@ -121,6 +121,19 @@ fn a_lock_lasts_from_the_request_or_the_last_confirmed_renewal() {
 }
 
 #[test]
+fn a_member_that_leaves_causes_a_pause_from_the_second_delivery_on() {
+    let mut history = History(Deliveries::new(LOCK_MS, LIMIT).with_backoff(vec![500]));
+    history.0.may_leave("a");
+    history.deliver("a", 1, 0).unwrap();
+    history.deliver("a", 2, 100).unwrap();
+    assert_eq!(
+        history.deliver("b", 3, 200),
+        Err(DeliveredEarly(OFFSET, 600))
+    );
+    assert_eq!(history.deliver("b", 3, 600), Ok(()));
+}
+
+#[test]
 fn only_a_possible_holder_gets_a_confirmation() {
     let unheld = |member: &str, action| Err(ConfirmedUnheld(OFFSET, member.into(), action));
     let stranger = History::held_by_a().ack("b", Release, Confirmed, 2000);

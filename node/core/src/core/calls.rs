@@ -116,6 +116,8 @@ macro_rules! with_calls {
                 configure(ConfigureQueueRequest) -> QueueSettings { queues.configure_queue, needs to_configure_queue(r) }
                 reset(ResetQueueRequest) -> SeekGroupResponse
                     { queues.reset_queue, needs [(Read, Group(&r.group)), (Read, Topic(&r.topic))], audit whole(r), waits LONG }
+                retry(RetryQueueRequest) -> RetryQueueResponse
+                    { queues.retry_queue, needs group_and_topics(Read, &r.group, [&r.topic].into_iter()), audit whole(r) }
             }
 
             TransactionService {

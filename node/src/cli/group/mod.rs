@@ -26,6 +26,8 @@ pub enum GroupCommand {
     Seek(seek::SeekArgs),
     /// Change a queue's settings, and show them
     Configure(queue::ConfigureArgs),
+    /// Make a queue's messages that wait for a retry due now; workers may be running
+    Retry(queue::RetryArgs),
     /// Restart a queue's delivery at a position, creating the queue if needed; fails while it has workers
     Reset(seek::SeekArgs),
     /// Delete consumer groups or queues, with their committed offsets or delivery state; fails while they have members
@@ -46,6 +48,7 @@ pub async fn run(context: &Context, command: GroupCommand) -> Result<(), CliErro
         GroupCommand::Describe { group } => describe::run(context, &group).await,
         GroupCommand::Seek(args) => seek::run(context, args, seek::Kind::ConsumerGroup).await,
         GroupCommand::Configure(args) => queue::configure(context, args).await,
+        GroupCommand::Retry(args) => queue::retry(context, args).await,
         GroupCommand::Reset(args) => seek::run(context, args, seek::Kind::Queue).await,
         GroupCommand::Delete { groups, yes } => delete(context, &groups, yes).await,
     }

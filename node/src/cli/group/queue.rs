@@ -1,12 +1,12 @@
-//! `imprint group describe` and `configure` for a work queue.
+//! `imprint group describe`, `configure` and `retry` for a work queue.
 
 use super::describe::{millis, name_of};
-use crate::cli::args::Isolation;
+use crate::cli::args::{Isolation, PartitionArgs};
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, or_dash, table};
 use crate::cli::time::{StartAt, TimeSpec};
-use crate::cli::units;
+use crate::cli::{topic::warn, units};
 use clap::Args;
 use imprint_client::v1::{self, queue_settings::Start};
 use imprint_node_state::controller::configs::{MAX_DELAY_MS, items};
@@ -28,7 +28,7 @@ pub struct ConfigureArgs {
     max_deliveries: Option<u32>,
     /// Pauses after a message's first failed delivery, its second, and so on; the last one repeats, and '' sets none
     #[arg(long, value_name = "TIME,...", allow_hyphen_values = true, value_parser = backoff)]
-    backoff: Option<v1::QueueBackoff>,
+    backoff: Option<Backoff>,
     /// Deliver each message only this long after the server stored it; 0 delivers at once
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = delay_ms)]
     delay: Option<u64>,
@@ -52,6 +52,26 @@ pub struct ConfigureArgs {
     replace: bool,
 }
 
+/// `imprint group retry`.
+#[derive(Debug, Args)]
+#[command(mut_arg("partition", |partition| partition.requires("topic")))]
+pub struct RetryArgs {
+    /// Queue
+    group: String,
+    /// Topic [default: all]
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    topic: Option<String>,
+    #[command(flatten)]
+    partitions: PartitionArgs,
+}
+
+#[derive(Debug, Clone)]
+struct Backoff {
+    pauses_ms: Vec<u32>,
+    /// The first pause that is a bare number, and large enough to be meant as milliseconds.
+    doubtful: Option<u64>,
+}
+
 fn lock_ms(text: &str) -> Result<u32, String> {
     u32::try_from(units::timeout(text)?.as_millis())
         .map_err(|_| "must be less than 49 days".to_owned())
@@ -66,10 +86,16 @@ fn millis_up_to(text: &str, max_ms: u64) -> Result<u64, String> {
         .ok_or_else(|| format!("{text:?} is too long; {allowed}"))
 }
 
-fn backoff(text: &str) -> Result<v1::QueueBackoff, String> {
+fn backoff(text: &str) -> Result<Backoff, String> {
     let pause = |item| Ok(millis_up_to(item, MAX_RETRY_PAUSE_MS.into())? as u32);
     let pauses_ms = items(text).map(pause).collect::<Result<_, String>>()?;
-    Ok(v1::QueueBackoff { pauses_ms })
+    let doubtful = items(text)
+        .flat_map(str::parse::<u64>)
+        .find(|number| *number >= 100);
+    Ok(Backoff {
+        pauses_ms,
+        doubtful,
+    })
 }
 
 fn delay_ms(text: &str) -> Result<u64, String> {
@@ -100,6 +126,7 @@ pub(super) async fn configure(context: &Context, args: ConfigureArgs) -> Result<
         Some(Isolation::Committed) => v1::Isolation::Committed,
         Some(Isolation::Uncommitted) => v1::Isolation::Uncommitted,
     };
+    let doubtful = args.backoff.as_ref().and_then(|backoff| backoff.doubtful);
     let settings = v1::QueueSettings {
         lock_ms: args.lock_time,
         delivery_limit: args.max_deliveries,
@@ -109,7 +136,9 @@ pub(super) async fn configure(context: &Context, args: ConfigureArgs) -> Result<
         isolation: isolation.into(),
         start: args.from,
         topics: args.topics,
-        backoff: args.backoff,
+        backoff: args
+            .backoff
+            .map(|Backoff { pauses_ms, .. }| v1::QueueBackoff { pauses_ms }),
         delay_ms: args.delay,
         warnings: Vec::new(),
     };
@@ -118,8 +147,26 @@ pub(super) async fn configure(context: &Context, args: ConfigureArgs) -> Result<
         true => queues.replace_settings(&args.group, settings).await?,
         false => queues.configure(&args.group, settings).await?,
     };
+    if let Some(number) = doubtful {
+        let pause = millis(number * 1000);
+        output::say(&format!(
+            "warning: {number} in --backoff has no unit, so it is {number} seconds ({pause}); for milliseconds, write {number}ms"
+        ));
+    }
+    warn(&settings.warnings);
     output::document(context.format, &settings_value(&settings), || {
         lines(settings_facts(&settings))
+    })
+}
+
+pub(super) async fn retry(context: &Context, args: RetryArgs) -> Result<(), CliError> {
+    let (queues, partitions) = (context.client.queues(), args.partitions.numbers());
+    let count = queues
+        .retry(&args.group, args.topic.as_deref(), &partitions)
+        .await?;
+    let value = json!({ "group": args.group, "messages": count });
+    output::document(context.format, &value, || {
+        format!("{count} waiting message(s) are due now\n")
     })
 }
 

@@ -175,7 +175,7 @@ async fn create_one(
     }
 }
 
-fn warn(warnings: &[String]) {
+pub(super) fn warn(warnings: &[String]) {
     for warning in warnings {
         output::say(&format!("warning: {warning}"));
     }
@@ -201,7 +201,12 @@ async fn alter(
     unset: Vec<String>,
 ) -> Result<(), CliError> {
     let set = set.into_iter().collect();
-    let topic = context.admin().update_topic(name, set, unset).await?;
+    let reply = context
+        .admin()
+        .update_topic_with_warnings(name, set, unset)
+        .await?;
+    warn(&reply.warnings);
+    let topic = reply.topic.unwrap_or_default();
     output::document(context.format, &topic_value(&topic), || {
         format!(
             "changed topic {}\n{}",

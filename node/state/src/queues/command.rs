@@ -21,7 +21,7 @@ envelope! {
 envelope! {
     /// The group's configs and the node's limit, as the proposer knew them.
     #[derive(Debug, Clone, PartialEq)]
-    pub struct QueueRules: version 2, compat 0 {
+    pub struct QueueRules: version 3, compat 0 {
         lock_us: u64,
         delivery_limit: u16,
         max_in_flight: u32,
@@ -37,6 +37,9 @@ envelope! {
         /// Empty before logical version 6.
         #[since(2)]
         backoff_ms: Vec<u32> = Vec::new(),
+        /// From logical version 7: the backoff also follows a redelivery whose worker has left.
+        #[since(3)]
+        pauses_abandoned: bool = false,
     }
 }
 
@@ -93,6 +96,7 @@ envelope_union! {
         8 => Rewind(RewindQueue),
         9 => Undo(UndoClaim),
         10 => Trim(TrimQueue),
+        11 => EndPauses(EndPauses),
     }
 }
 
@@ -200,6 +204,12 @@ envelope! {
     /// Releases the locks that have timed out by the command's time, and ends the pauses that are over.
     #[derive(Debug, Clone, PartialEq)]
     pub struct ExpireLocks: version 0, compat 0 {}
+}
+
+envelope! {
+    /// Makes all waiting messages available. From logical version 7.
+    #[derive(Debug, Clone, PartialEq)]
+    pub struct EndPauses: version 0, compat 0 {}
 }
 
 envelope! {

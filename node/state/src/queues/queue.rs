@@ -280,8 +280,14 @@ impl Queue {
             QueueChange::Claim(claim) => outcome.acquired = self.claim(claim, rules, now_us),
             QueueChange::Acknowledge(acks) => outcome = self.acknowledge(acks, rules, now_us),
             QueueChange::Undo(undo) => self.undo(undo),
-            QueueChange::Release(all) => self.release(all.holder, rules),
+            QueueChange::Release(all) => self.release(all.holder, rules, now_us),
             QueueChange::Expire(_) => self.expire(rules, now_us),
+            QueueChange::EndPauses(_) => {
+                let spans = self.spans.iter_mut();
+                spans
+                    .filter(|span| span.phase == Phase::Waiting)
+                    .for_each(|span| span.enter(Phase::Available));
+            }
             QueueChange::Trim(trim) => self.trim(trim.log_start),
             QueueChange::DeadLettered(written) => {
                 for &(from, to) in &written.ranges {
@@ -400,11 +406,13 @@ impl Queue {
         Some(offset)
     }
 
-    /// A member that leaves has not failed, so its messages get no pause.
-    fn release(&mut self, holder: u64, rules: &QueueRules) {
+    /// A member that leaves has probably not failed, so a first delivery gets no pause. Later ones do: a worker that crashes and
+    /// restarts would otherwise use up a message's deliveries at once.
+    fn release(&mut self, holder: u64, rules: &QueueRules, now_us: u64) {
         for at in 0..self.spans.len() {
             if self.spans[at].is_held_by(holder) {
-                self.settle(at, AckKind::Release, Some(0), rules, 0);
+                let pauses = rules.pauses_abandoned && self.spans[at].deliveries > 1;
+                self.settle(at, AckKind::Release, (!pauses).then_some(0), rules, now_us);
             }
         }
     }

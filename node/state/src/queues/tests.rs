@@ -15,6 +15,7 @@ const RULES: QueueRules = QueueRules {
     counts_dropped: true,
     limits_unfinished: true,
     backoff_ms: Vec::new(),
+    pauses_abandoned: true,
 };
 const BACKOFF_MS: [u32; 3] = [0, 700, 2500];
 /// The time between two commands of a random history.
@@ -73,6 +74,8 @@ struct Model {
     offsets: BTreeMap<u64, Offset>,
     /// Follows the rules of logical version 6.
     has_delays: bool,
+    /// And those of version 7.
+    has_retries: bool,
     trimmed: u64,
 }
 
@@ -121,6 +124,14 @@ impl Model {
         }
     }
 
+    fn end_pauses(&mut self, until_us: u64) {
+        for state in self.offsets.values_mut() {
+            if state.0 == Phase::Waiting && state.3 <= until_us {
+                *state = (Phase::Available, state.1, 0, 0);
+            }
+        }
+    }
+
     /// Returns what was acquired, or `None` for a refusal.
     fn apply(&mut self, change: &QueueChange, now_us: u64) -> Option<Vec<(u64, u16)>> {
         let mut acquired = Vec::new();
@@ -165,15 +176,16 @@ impl Model {
                 self.offsets.retain(|_, state| *state != UNDELIVERED);
             }
             QueueChange::Release(all) => {
+                if self.has_retries {
+                    let is_repeat = |(_, count, holder, _)| holder == all.holder && count > 1;
+                    self.release(None, now_us, is_repeat);
+                }
                 self.release(Some(0), now_us, |(_, _, holder, _)| holder == all.holder)
             }
+            QueueChange::EndPauses(_) => self.end_pauses(u64::MAX),
             QueueChange::Expire(_) => {
                 self.release(None, now_us, |(.., expires_us)| expires_us <= now_us);
-                for state in self.offsets.values_mut() {
-                    if state.0 == Phase::Waiting && state.3 <= now_us {
-                        *state = (Phase::Available, state.1, 0, 0);
-                    }
-                }
+                self.end_pauses(now_us);
             }
             QueueChange::Trim(trim) => {
                 for offset in 0..trim.log_start {
@@ -247,6 +259,7 @@ fn random_change(rng: &mut StdRng, model: &Model) -> QueueChange {
         18 if model.has_delays && rng.random_bool(0.1) => {
             QueueChange::Trim(TrimQueue { log_start: to })
         }
+        19 if model.has_retries && rng.random_bool(0.2) => QueueChange::EndPauses(EndPauses {}),
         _ => QueueChange::DeadLettered(DeadLettered {
             ranges: vec![(from, to)],
         }),
@@ -278,8 +291,9 @@ fn random_histories_follow_the_model_also_with_repeats_and_snapshots() {
     let (mut exhausted, mut refusals) = (0, 0);
     for seed in 0..40 {
         let (rng, mut model) = (&mut StdRng::seed_from_u64(seed), Model::default());
-        model.has_delays = seed % 2 == 0;
+        (model.has_delays, model.has_retries) = (seed % 2 == 0, seed % 4 == 0);
         let rules = QueueRules {
+            pauses_abandoned: model.has_retries,
             limits_unfinished: model.has_delays,
             backoff_ms: Vec::from_iter(BACKOFF_MS.into_iter().filter(|_| model.has_delays)),
             ..RULES

@@ -143,6 +143,8 @@ pub const FORMER_REPLICATION: &str = "former-replication";
 pub const MANIFEST_CHANGES: &str = "manifest-changes";
 /// A link lists its source's groups, can follow one again, and lets retention go on while its checkpoint waits.
 pub const SOURCE_GROUPS: &str = "source-groups";
+/// A queue's pauses can be ended early, and also follow the redeliveries of a worker that leaves.
+pub const QUEUE_RETRIES: &str = "queue-retries";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -409,6 +411,12 @@ pub const FEATURES: &[Feature] = &[
         since: 7,
         always: true,
         about: "links name the groups that they no longer follow, and one topic does not stop the retention of the others",
+    },
+    Feature {
+        name: QUEUE_RETRIES,
+        since: 7,
+        always: true,
+        about: "a queue's backoff holds for workers that keep crashing, and waiting messages can be retried at once",
     },
 ];
 

@@ -211,10 +211,16 @@ fn a_failed_command_waits_for_the_backoff_or_for_retry_after_beyond_its_worker()
         described.contains("next due") && !described.contains("attention"),
         "{described}"
     );
+    let mistaken = live.run("group configure q --backoff 5000", "");
+    assert_reports(&mistaken, 0, "for milliseconds, write 5000ms");
+    assert_reports(&mistaken, 0, "`imprint group retry q` makes them due");
     assert_eq!(
         live.json("group configure q --backoff=")["backoff_ms"],
         json!([])
     );
+    assert_reports(&live.run("group retry q -p 0", ""), 2, "TOPIC");
+    assert_eq!(live.json("group retry q")["messages"], 2);
+    assert_eq!(live.json("group describe q")["waiting"], 0);
 }
 
 #[test]

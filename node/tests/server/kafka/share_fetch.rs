@@ -1,6 +1,7 @@
 //! ShareFetch and ShareAcknowledge. The oracle test has their answers to bad requests.
 
 mod memory;
+mod waits;
 
 use super::{codecs::compressed, topic_ids::id_of, transactions::Producer, *};
 use imprint_client::{NewMessage, ProducerOptions};

@@ -9,6 +9,7 @@ use crate::{
     },
     core::{
         control::refusal,
+        health::capacity::replica_memory_warning,
         routing::lookup::{all_partitions, check_not_internal},
     },
     failure::Failure,
@@ -40,11 +41,11 @@ impl Admin {
             .commit_topic(request, Vec::new(), false, context)
             .await?;
         self.router.wait_usable(&topic, context).await?;
+        let mut warnings = self.node.retention_warnings(&topic, context);
+        warnings.extend(replica_memory_warning(&self.node, &topic, context));
         Ok(v1::CreateTopicResponse {
             topic: Some(to_wire(&topic)),
-            warnings: Vec::from_iter(crate::core::health::capacity::replica_memory_warning(
-                &self.node, &topic, context,
-            )),
+            warnings,
         })
     }
 
@@ -225,6 +226,7 @@ impl Admin {
         self.wait_updated(&topic, context).await;
         Ok(v1::UpdateTopicResponse {
             topic: Some(to_wire(&topic)),
+            warnings: self.node.retention_warnings(&topic, context),
         })
     }
 

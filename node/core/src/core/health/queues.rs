@@ -1,8 +1,16 @@
 //! Warns of the queues that retention is about to overtake, among those that this node coordinates.
 
 use super::{Health, mirrors::summarize};
-use crate::{controller::QUEUES_TOPIC, queues::QueuesState};
-use std::collections::BTreeSet;
+use crate::{
+    controller::QUEUES_TOPIC,
+    core::{
+        CONTROLLER,
+        coordinator::place_in,
+        queues::waits::{SHORT_RETENTION, named_topics},
+    },
+    queues::QueuesState,
+};
+use std::{collections::BTreeSet, sync::Arc};
 
 impl Health {
     pub(crate) fn queue_warning(&self) -> Option<String> {
@@ -14,6 +22,18 @@ impl Health {
             let shard = self.shards.hosted.of::<QueuesState>(log);
             for ((group, _), outlook) in shard.outlooks.lock().iter() {
                 risks.extend(outlook.risk.map(|risk| (group.clone(), risk)));
+            }
+        }
+        // A queue that no worker has begun has no outlook, and the cluster's first has no coordinator either.
+        let state = self.node.controller();
+        let places = state.topics.get(QUEUES_TOPIC);
+        for (group, topic) in named_topics(&state) {
+            let log = places.map_or(CONTROLLER, |all| place_in(Arc::clone(all), group).group());
+            if self.node.led_replica(log).is_some()
+                && let Some(topic) = state.topics.get(topic)
+                && self.node.short_retention(group, topic).is_some()
+            {
+                risks.insert((group.to_owned(), SHORT_RETENTION));
             }
         }
         summarize(

@@ -85,6 +85,7 @@ pub fn envelopes() -> Vec<Kind> {
         Kind::of::<queues::ClaimRun>(),
         Kind::of::<queues::DeadLettered>(),
         Kind::of::<queues::DeleteQueue>(),
+        Kind::of::<queues::EndPauses>(),
         Kind::of::<queues::ExchangeId>(),
         Kind::of::<queues::ExpireLocks>(),
         Kind::of::<queues::GroupQueues>(),

@@ -8,7 +8,7 @@ use crate::{
     access::{Principal, Resource, Right},
     controller::configs::{
         ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition, SHARE_TOPICS, directs,
-        directs_dead_letters,
+        directs_dead_letters, record_delay_start,
     },
     core::local::LocalNode,
     failure::Failure,
@@ -67,7 +67,7 @@ impl Queues {
         result.map(drop)
     }
 
-    /// Refuses a caller who could not have the dead letters of today's topics, and records who it is.
+    /// Refuses a caller who could not have the dead letters of today's topics, and records who it is, and when a delay began.
     async fn prepare(
         &self,
         change: &mut ChangeConfigs,
@@ -75,6 +75,8 @@ impl Queues {
     ) -> Result<(), Failure> {
         if change.sets_queue_delays() {
             self.control.need_feature(QUEUE_DELAYS, context).await?;
+            // A delay that was set through another node a moment ago keeps its start.
+            self.router.catch_up_with_controller(context).await?;
         }
         for (group, edits) in &mut change.groups {
             if edits.get(SHARE_TOPICS.name).is_some_and(Option::is_some) {
@@ -91,6 +93,7 @@ impl Queues {
             }
             let state = self.node.controller();
             let stored = state.sections.configs.groups.get(group);
+            record_delay_start(edits, stored, self.clock.now_micros());
             for config in [&DEAD_LETTER_TOPIC, &DEAD_LETTER_COPIES] {
                 let (Some(value), key) = (edits.get(config.name), config.director_key()) else {
                     continue;

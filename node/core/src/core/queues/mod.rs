@@ -27,6 +27,7 @@ mod plan;
 mod reader;
 mod slot;
 mod status;
+pub(super) mod waits;
 
 pub use exchange::{Delivery, QueueFetch, QueueRequest};
 pub use status::QueueDetail;
@@ -51,7 +52,7 @@ use crate::{
     failure::Failure,
     queues::{PutQueue, Queue, QueueChange, QueueRules, QueuesState},
     request::context::CallContext,
-    version::{MIRROR_SAFEGUARDS, QUEUE_DELAYS, QUEUE_SAFEGUARDS},
+    version::{MIRROR_SAFEGUARDS, QUEUE_DELAYS, QUEUE_RETRIES, QUEUE_SAFEGUARDS},
 };
 use imprint_raft::seams::{Clock, Entropy};
 use parking_lot::Mutex;
@@ -133,6 +134,7 @@ impl Queues {
             } else {
                 Vec::new()
             },
+            pauses_abandoned: self.node.controller().versions.is_on(QUEUE_RETRIES),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Looks up in a partition's log how far a queue's messages are due, and whether retention is about to overtake the queue.
 
-use super::{Queues, admin::ASK_WITHIN};
+use super::{Queues, admin::ASK_WITHIN, waits::SHORT_RETENTION};
 use crate::{
     controller::settings::{COMPACTION, TopicSettings},
     core::Found,
@@ -11,7 +11,6 @@ use crate::{
 use imprint_proto::v1::{self, position::At};
 use std::ops::Range;
 
-const SHORT_RETENTION: &str = "the topic's retention_ms is shorter than the queue's delay and backoff, so messages can expire while they wait";
 const NEAR_RETENTION_MS: &str =
     "unfinished messages are close to the topic's retention_ms, which will remove them";
 const NEAR_RETENTION_BYTES: &str =
@@ -80,29 +79,21 @@ impl Queues {
         let is_large = retention
             .bytes
             .is_some_and(|limit| is_near(bytes_from(log, first), limit));
-        let by_time = retention
+        let is_old = retention
             .age_us
-            .and_then(|limit| self.expiry_risk(group, &outlook, limit / 1000));
-        outlook.risk = by_time.or(is_large.then_some(NEAR_RETENTION_BYTES));
+            .zip(outlook.oldest)
+            .is_some_and(|(limit, (_, stamp_us))| {
+                let age_us = self.clock.now_micros().saturating_sub(stamp_us);
+                is_near(
+                    age_us.saturating_sub(delay_us),
+                    limit.saturating_sub(delay_us),
+                )
+            });
+        let is_short = self.node.short_retention(group, &found.topic).is_some();
+        outlook.risk = (is_short.then_some(SHORT_RETENTION))
+            .or(is_old.then_some(NEAR_RETENTION_MS))
+            .or(is_large.then_some(NEAR_RETENTION_BYTES));
         outlook
-    }
-
-    fn expiry_risk(
-        &self,
-        group: &str,
-        outlook: &Outlook,
-        retention_ms: u64,
-    ) -> Option<&'static str> {
-        let (rules, delay_ms) = (self.rules(group), self.delay_us(group) / 1000);
-        let pauses =
-            (1..rules.delivery_limit).map(|deliveries| u64::from(rules.pause_ms(deliveries)));
-        if retention_ms <= delay_ms + pauses.sum::<u64>() {
-            return Some(SHORT_RETENTION);
-        }
-        let (_, stamp_us) = outlook.oldest?;
-        let age_ms = self.clock.now_micros().saturating_sub(stamp_us) / 1000;
-        is_near(age_ms.saturating_sub(delay_ms), retention_ms - delay_ms)
-            .then_some(NEAR_RETENTION_MS)
     }
 
     /// A position's offset, and the server time of its message if there is one.

@@ -183,6 +183,7 @@ mod tests {
         counts_dropped: true,
         limits_unfinished: true,
         backoff_ms: Vec::new(),
+        pauses_abandoned: true,
     };
 
     /// A batch for each range, in a log that ends at `end`.

@@ -2,7 +2,7 @@
 
 use super::Queues;
 use crate::{
-    controller::configs::{ISOLATION_LEVEL, SHARE_START, ShareStart},
+    controller::configs::{ISOLATION_LEVEL, SHARE_START, ShareStart, delay_start_us},
     core::{Form, Found, configs::GroupConfigs, fetch::expand::unreadable},
     failure::{Failure, Reason},
     permits::Permit,
@@ -173,7 +173,13 @@ impl Queues {
             .check_has_offsets(&found.topic.name)?;
         let at = match self.reading(group, native_defaults).0 {
             ShareStart::Earliest => At::First(true),
-            ShareStart::Latest => At::Last(0),
+            ShareStart::Latest => {
+                let state = self.node.controller();
+                let own = state.sections.configs.groups.get(group);
+                let own = own.filter(|own| !own.contains_key(SHARE_START.name));
+                own.and_then(delay_start_us)
+                    .map_or(At::Last(0), At::TimestampUs)
+            }
             ShareStart::ByDuration(age) => {
                 let age_us = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
                 let since_us = self.clock.now_micros().saturating_sub(age_us);

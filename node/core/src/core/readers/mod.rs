@@ -10,6 +10,7 @@ pub use positions::{AskedTopic, Positions, Reader, ReadersQuery, ReadersReply};
 use super::{
     Base, Found, ask_each, forwarded,
     local::LocalNode,
+    queues::waits::named_topics,
     replicated::Host,
     routing::{
         Router,
@@ -19,10 +20,7 @@ use super::{
 };
 use crate::{
     consumer_groups::GroupsState,
-    controller::{
-        ControllerState, GROUPS_TOPIC, QUEUES_TOPIC,
-        configs::{SHARE_TOPICS, items},
-    },
+    controller::{ControllerState, GROUPS_TOPIC, QUEUES_TOPIC},
     failure::Failure,
     queues::QueuesState,
     replicated::StateMachine,
@@ -122,11 +120,8 @@ fn configured_queues(
     state: &ControllerState,
     topics: &BTreeMap<String, AskedTopic>,
 ) -> BTreeSet<(String, String)> {
-    let mut queues = BTreeSet::new();
-    for (queue, configs) in &state.sections.configs.groups {
-        let named = items(configs.get(SHARE_TOPICS.name).map_or("", String::as_str));
-        let asked = named.filter(|topic| topics.contains_key(*topic));
-        queues.extend(asked.map(|topic| (topic.to_owned(), queue.clone())));
-    }
-    queues
+    let asked = named_topics(state).filter(|(_, topic)| topics.contains_key(*topic));
+    asked
+        .map(|(queue, topic)| (topic.to_owned(), queue.to_owned()))
+        .collect()
 }

@@ -1,4 +1,4 @@
-//! Describes and resets a queue.
+//! Describes and resets a queue, and ends its pauses.
 
 use super::Queues;
 use crate::{
@@ -6,8 +6,10 @@ use crate::{
     core::queues::QueueDetail,
     core::{ask_each, coordinator::Seek, queues::QueueStatus},
     failure::{Failure, Reason},
+    queues::{EndPauses, QueueChange},
     request::context::CallContext,
     support::btree,
+    version::QUEUE_RETRIES,
 };
 use imprint_proto::v1;
 use std::collections::BTreeMap;
@@ -19,12 +21,7 @@ impl Queues {
         context: &CallContext,
     ) -> Result<v1::QueueDescription, Failure> {
         let name = request.group;
-        let Some(group) = self.find_queue(&name, context).await? else {
-            return Err(Failure::new(
-                Reason::GroupNotFound,
-                format!("there is no queue {name:?}"),
-            ));
-        };
+        let group = self.existing_queue(&name, context).await?;
         let unread = group.partitions.into_iter().map(|one| v1::QueuePartition {
             topic: one.topic,
             partition: one.partition,
@@ -96,6 +93,55 @@ impl Queues {
             self.set_queue_offsets(group, &offsets, context).await?;
         }
         Ok(v1::SeekGroupResponse { results })
+    }
+
+    /// Passes over the topics that the caller may not describe, as a description does.
+    pub(in crate::core) async fn retry_queue(
+        &self,
+        request: v1::RetryQueueRequest,
+        context: &CallContext,
+    ) -> Result<v1::RetryQueueResponse, Failure> {
+        let v1::RetryQueueRequest {
+            group,
+            topic,
+            partitions,
+        } = &request;
+        if !topic.is_empty() {
+            self.router
+                .chosen_partitions(topic, partitions, context)
+                .await?;
+        } else if !partitions.is_empty() {
+            return Err(Failure::invalid("partitions", "needs a topic"));
+        }
+        self.control.need_feature(QUEUE_RETRIES, context).await?;
+        self.existing_queue(group, context).await?;
+        let (indexes, mut chosen, mut messages) = (btree::set(partitions), Vec::new(), 0);
+        for one in self
+            .describe_queues(group, QueueDetail::State, context)
+            .await?
+        {
+            if one.waiting > 0
+                && (topic.is_empty() || one.topic == *topic)
+                && (indexes.is_empty() || indexes.contains(&one.partition))
+            {
+                self.authorize(context, Right::Read, Resource::Topic(&one.topic))?;
+                chosen.push(self.router.find(&one.topic, one.partition, context).await?);
+                messages += one.waiting;
+            }
+        }
+        let change = QueueChange::EndPauses(EndPauses {});
+        self.change_each(group, Some(&chosen), change, context)
+            .await?;
+        Ok(v1::RetryQueueResponse { messages })
+    }
+
+    async fn existing_queue(
+        &self,
+        name: &str,
+        context: &CallContext,
+    ) -> Result<v1::GroupDescription, Failure> {
+        let missing = || Failure::new(Reason::GroupNotFound, format!("there is no queue {name:?}"));
+        self.find_queue(name, context).await?.ok_or_else(missing)
     }
 
     /// `None` if no group has that name. A consumer group is refused.

@@ -1,17 +1,25 @@
 //! A queue's settings are its group's configs, which have Kafka's names.
 
-use super::{super::dead_letters::check_takes_dead_letters, Queues, as_ms};
+use super::{Queues, as_ms};
 use crate::{
+    access::{Resource, Right},
     controller::configs::{
         ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, ISOLATION_LEVEL,
         LOCK_DURATION, MAX_IN_FLIGHT, SHARE_BACKOFF, SHARE_DELAY, SHARE_START, SHARE_TOPICS,
         ShareStart,
     },
     controller::mutation::Mutation,
-    core::queues::QueueDetail,
-    core::{access::rules::named, configs::GroupConfigs, coordinator::any_group},
+    core::queues::{
+        QueueDetail, admin::ASK_WITHIN, dead_letters::check_takes_dead_letters, waits::MAX_WARNINGS,
+    },
+    core::{
+        access::rules::named,
+        configs::{GroupConfigs, ShareConfigs},
+        coordinator::any_group,
+    },
     failure::Failure,
     request::context::CallContext,
+    support::btree,
 };
 use imprint_proto::v1::{self, Isolation, queue_settings::Start};
 use std::collections::BTreeMap;
@@ -39,7 +47,7 @@ impl Queues {
             }
             settings.dead_letter_copies.get_or_insert(true);
         }
-        let mut edits = configs(settings)?;
+        let (mut edits, before) = (configs(settings)?, self.node.share_configs(&group));
         edits.retain(|_, value| value.is_some() || request.replace);
         let is_new = !exists && edits.values().any(Option::is_some);
         if !edits.is_empty() {
@@ -49,7 +57,55 @@ impl Queues {
             // It is then listed. This fails if a worker has just made it, and the settings hold either way.
             let _ = self.groups.make_share_group(&group, context).await;
         }
-        Ok(self.queue_settings(&group))
+        Ok(v1::QueueSettings {
+            warnings: Box::pin(self.settings_warnings(&group, &before, context)).await,
+            ..self.queue_settings(&group)
+        })
+    }
+
+    /// Leaves out the topics that the caller may not describe. It cannot fail, since the settings have changed already.
+    async fn settings_warnings(
+        &self,
+        group: &str,
+        before: &ShareConfigs,
+        context: &CallContext,
+    ) -> Vec<String> {
+        let (after, mut warnings) = (self.node.share_configs(group), Vec::new());
+        let is_shorter = after
+            .pauses_ms()
+            .zip(before.pauses_ms())
+            .any(|(new, old)| new < old);
+        if !is_shorter && self.node.longest_wait(group).is_zero() {
+            return warnings;
+        }
+        let as_node = &CallContext::node(ASK_WITHIN.min(context.left() / 2));
+        let begun = self
+            .describe_queues(group, QueueDetail::State, as_node)
+            .await;
+        let begun = begun.unwrap_or_else(|failure| {
+            tracing::debug!(?group, %failure, "a queue's new settings were not checked");
+            warnings.push("the settings were applied, but the queue's state is unavailable: `imprint group describe` shows later whether messages wait or may expire".to_owned());
+            Vec::new()
+        });
+        let is_visible = |topic: &str| {
+            self.node
+                .access
+                .may(context, Right::Describe, Resource::Topic(topic))
+        };
+        let visible = begun.iter().filter(|one| is_visible(&one.topic));
+        let waiting: u64 = visible.map(|one| one.waiting).sum();
+        if is_shorter && waiting > 0 {
+            warnings.push(format!(
+                "{waiting} message(s) still wait for their earlier pause; `imprint group retry {group}` makes them due now"
+            ));
+        }
+        let state = self.node.controller();
+        let topics = btree::set(begun.iter().map(|one| &one.topic).chain(&after.topics));
+        let topics = topics.into_iter().filter(|topic| is_visible(topic));
+        let short =
+            topics.filter_map(|topic| self.node.retention_warning(group, state.topics.get(topic)?));
+        warnings.extend(short.take(MAX_WARNINGS));
+        warnings
     }
 
     /// The start and the isolation level are unset by default, since the default depends on the worker's protocol.

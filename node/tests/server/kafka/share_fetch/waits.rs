@@ -22,7 +22,8 @@ async fn member_of(broker: &Broker, group: &str) -> Worker {
 /// With two messages, and a queue `g` that a native worker has joined, so that it can be described.
 async fn with_backoff(settings: &[(&str, &str)]) -> Broker {
     let broker = Broker::start_with(1, settings).await;
-    let mut wire = prepare(&broker, 1, &[(BACKOFF, "3600000")]).await;
+    let configs = [(BACKOFF, "3600000"), ("share.delivery.count.limit", "20")];
+    let mut wire = prepare(&broker, 1, &configs).await;
     assert_eq!(wire.produce("t", 0, filled(2)).await.0, 0);
     let worker = v1::QueueWorker {
         group: "g".into(),
@@ -155,6 +156,7 @@ async fn a_short_retention_is_warned_of_before_the_first_worker() {
     check(delay(HOUR_MS).await, 0);
     let topic = NewTopic {
         name: "t".into(),
+        partitions: 1,
         settings: retention("10000"),
         ..NewTopic::default()
     };

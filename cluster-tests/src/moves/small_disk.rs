@@ -102,14 +102,16 @@ impl Run<'_> {
         payload
     }
 
+    /// What `imprint cluster health` says of disks and readers, or why a call has failed.
     async fn health(&self) -> Vec<String> {
-        let health = self
-            .client
-            .admin()
-            .replication_status()
-            .await
-            .unwrap_or_default();
-        [health.problems, health.warnings].concat()
+        let admin = self.client.admin();
+        let status = admin.status().await.map(|it| vec![it.not_ready_reason]);
+        let survey = admin.replication_status().await;
+        let survey = survey.map(|it| [it.problems, it.warnings].concat());
+        let failed = |error| vec![format!("a call has failed: {error}")];
+        [status, survey]
+            .map(|lines| lines.unwrap_or_else(failed))
+            .concat()
     }
 
     /// Tries to append the next record, which is stored at most once.
@@ -162,15 +164,16 @@ impl Run<'_> {
                 continue;
             }
             let lines = self.health().await;
-            let named = require(
-                lines.iter().any(|line| line.contains(&self.slow.group)),
-                || {
-                    format!(
-                        "writes are refused, and health does not name {}: {lines:?}",
-                        self.slow.group
-                    )
-                },
-            );
+            // A queue that nears its retention limit is named too, whatever the disks have.
+            let names_holder = |line: &String| {
+                line.contains("is still unread by") && line.contains(&self.slow.group)
+            };
+            let named = require(lines.iter().any(names_holder), || {
+                format!(
+                    "writes are refused, and health does not name {}: {lines:?}",
+                    self.slow.group
+                )
+            });
             if named.is_ok() || written_at.elapsed() > NAMED_WITHIN {
                 return Ok(named);
             }

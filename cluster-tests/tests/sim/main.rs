@@ -131,6 +131,14 @@ fn workers_and_group_members_get_retriable_errors_without_a_quorum() {
     }
 }
 
+/// In this seed the partitions of the groups' topic get their first records just after the promotion.
+#[test]
+#[ignore = "slow"]
+fn long_a_promoted_topic_on_small_disks_is_written_on_after_its_leader_restarts() {
+    let run = sim(&["--seed", "181", "--mirror", "--changes"]);
+    assert!(run.status.success(), "{}", text(&run.stderr));
+}
+
 #[test]
 fn the_runner_counts_failures_and_prints_commands_that_replay_them() {
     let run = sim(&["--seeds", "4..6", "--jobs", "2", "--break-sync"]);

@@ -256,13 +256,15 @@ impl Drive {
         self.state.lock().watch = Some(Arc::clone(watch));
     }
 
-    pub fn used_bytes(&self) -> u64 {
+    /// Without the files of the Raft groups after `last_group`.
+    pub fn used_bytes(&self, last_group: u64) -> u64 {
         let len = |path: &PathBuf| {
             self.disk
                 .contents(path)
                 .map_or(0, |bytes| bytes.len() as u64)
         };
-        self.disk.files().iter().map(len).sum()
+        let counts = |path: &&PathBuf| group_of(path).is_none_or(|group| group <= last_group);
+        self.disk.files().iter().filter(counts).map(len).sum()
     }
 
     /// At zero, writes to a Raft group's files fail.

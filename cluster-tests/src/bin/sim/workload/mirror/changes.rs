@@ -21,6 +21,9 @@ const PRODUCER: i64 = 7;
 const TOMBSTONE_MS: u64 = 86_400_000;
 /// The nodes' `storage.disk_soft_floor` in [`run_on_small_disks`].
 pub const SOFT_FLOOR_BYTES: u64 = 1 << 20;
+/// The Raft groups after it are those of internal topics, and take nothing from a small disk. Each preallocates 64 KiB at its first write,
+/// and together they would leave too little for what the topic's limit keeps.
+const LAST_MIRROR_GROUP: u64 = 2;
 
 fn start(actor: Actor, stage: Rc<Stage>) -> Run {
     let run = super::start(actor, stage);
@@ -49,10 +52,12 @@ pub async fn run_on_small_disks(
     let run = start(actor, stage);
     let leave_free = |bytes: u64| {
         for drive in drives {
-            let capacity = drive.used_bytes() + SOFT_FLOOR_BYTES + bytes;
+            let capacity = drive.used_bytes(LAST_MIRROR_GROUP) + SOFT_FLOOR_BYTES + bytes;
             tokio::task::spawn_local(async move {
                 loop {
-                    drive.set_free_bytes(capacity.saturating_sub(drive.used_bytes()));
+                    drive.set_free_bytes(
+                        capacity.saturating_sub(drive.used_bytes(LAST_MIRROR_GROUP)),
+                    );
                     sleep(100).await;
                 }
             });

@@ -28,6 +28,8 @@ use imprint_proto::v1::log_service_client::LogServiceClient;
 use imprint_raft::disk::{Disk, RealDisk};
 use tonic::{Code, Status};
 
+use crate::mirror::QUICK;
+
 const TOPIC: &str = "events";
 /// What is only asked whether it takes writes; the ledger knows nothing of it.
 const PROBED: &str = "probed";
@@ -67,6 +69,24 @@ impl Drop for Mounts {
             }
         }
     }
+}
+
+/// A node with a large disk, and three with small ones.
+pub async fn large_and_small(soft_floor: &str) -> (Cluster, Cluster, Mounts) {
+    let mut source = Cluster::prepare_growing(1, 0).await;
+    source.start_all().await;
+    let (mut small, mut mounts) = (Cluster::prepare().await, Mounts::default());
+    for node in &small.nodes {
+        mounts.add(&node.data_dir).expect("root may mount a tmpfs");
+    }
+    small.bypass_links();
+    small.set(&[
+        ("IMPRINT_STORAGE_WAL_BYTES", "1MiB"),
+        ("IMPRINT_STORAGE_DISK_SOFT_FLOOR", soft_floor),
+        QUICK,
+    ]);
+    small.start_all().await;
+    (source, small, mounts)
 }
 
 /// Takes every byte of a disk but a few, again and again, until it is dropped.

@@ -5,30 +5,14 @@ use std::fs;
 use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::tamper::noise;
 
-use crate::disk_full::Mounts;
-use crate::mirror::{QUICK, ok, says, wait_state};
+use crate::disk_full::large_and_small;
+use crate::mirror::{ok, says, wait_state};
 
 /// More than a small disk has above its soft floor.
 const TOPIC_MIB: usize = 20;
 const LINE_BYTES: usize = 16 << 10;
-
-/// A node with a large disk, and three with 14 MiB for messages.
-async fn clusters() -> (Cluster, Cluster, Mounts) {
-    let mut source = Cluster::prepare_growing(1, 0).await;
-    source.start_all().await;
-    let (mut small, mut mounts) = (Cluster::prepare().await, Mounts::default());
-    for node in &small.nodes {
-        mounts.add(&node.data_dir).expect("root may mount a tmpfs");
-    }
-    small.bypass_links();
-    small.set(&[
-        ("IMPRINT_STORAGE_WAL_BYTES", "1MiB"),
-        ("IMPRINT_STORAGE_DISK_SOFT_FLOOR", "48MiB"),
-        QUICK,
-    ]);
-    small.start_all().await;
-    (source, small, mounts)
-}
+/// It leaves 14 MiB for messages.
+const SOFT_FLOOR: &str = "48MiB";
 
 fn text() -> String {
     String::from_iter((0..(TOPIC_MIB << 20) / LINE_BYTES).map(|n| format!("{n:LINE_BYTES$}\n")))
@@ -55,7 +39,7 @@ fn write(cluster: &Cluster, topic: &str, settings: &str, lines: &[u8]) {
 #[ignore = "needs root"]
 async fn a_restore_compresses_while_it_fills_and_refuses_what_would_not_shrink() {
     let _pair = Cluster::lock_pair();
-    let ((source, small, _mounts), text) = (clusters().await, text());
+    let ((source, small, _mounts), text) = (large_and_small(SOFT_FLOOR).await, text());
     let topics = [
         ("compressed", "compress_history=true"),
         ("no-longer-compressed", "compress_history=false"),
@@ -99,7 +83,7 @@ async fn a_restore_compresses_while_it_fills_and_refuses_what_would_not_shrink()
 #[ignore = "needs root"]
 async fn a_mirror_compresses_while_it_fills() {
     let _pair = Cluster::lock_pair();
-    let ((source, small, _mounts), text) = (clusters().await, text());
+    let ((source, small, _mounts), text) = (large_and_small(SOFT_FLOOR).await, text());
     write(&source, "events", "compress_history=true", text.as_bytes());
     ok(
         &small,

@@ -7,11 +7,13 @@ use imprint_cluster_tests::load::batch_of;
 use imprint_cluster_tests::tamper::noise;
 use imprint_corpus::eventually;
 
-use super::{Mounts, deleting::fill_with};
-use crate::mirror::{QUICK, ok, wait_says, wait_state};
+use super::{deleting::fill_with, large_and_small};
+use crate::mirror::{ok, wait_says, wait_state};
 
 const RECORD_BYTES: usize = 250 << 10;
 const LIMIT_BYTES: u64 = 10 << 20;
+/// It leaves about 18 MiB for messages.
+const SOFT_FLOOR: &str = "44MiB";
 
 async fn write(cluster: &Cluster, topic: &str) -> bool {
     let (client, batch) = (cluster.client(), batch_of(&noise(RECORD_BYTES)));
@@ -29,29 +31,11 @@ async fn log(cluster: &Cluster) -> (Range<u64>, u64) {
     )
 }
 
-/// A node with a large disk, and three with about 18 MiB for messages.
-async fn clusters() -> (Cluster, Cluster, Mounts) {
-    let mut source = Cluster::prepare_growing(1, 0).await;
-    source.start_all().await;
-    let (mut small, mut mounts) = (Cluster::prepare().await, Mounts::default());
-    for node in &small.nodes {
-        mounts.add(&node.data_dir).expect("root may mount a tmpfs");
-    }
-    small.bypass_links();
-    small.set(&[
-        ("IMPRINT_STORAGE_WAL_BYTES", "1MiB"),
-        ("IMPRINT_STORAGE_DISK_SOFT_FLOOR", "44MiB"),
-        QUICK,
-    ]);
-    small.start_all().await;
-    (source, small, mounts)
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
 async fn a_promoted_topic_that_fills_the_disks_gives_up_what_its_readers_have_read() {
     let _pair = Cluster::lock_pair();
-    let (source, small, _mounts) = clusters().await;
+    let (source, small, _mounts) = large_and_small(SOFT_FLOOR).await;
     let settings = format!("--set retention_bytes={LIMIT_BYTES} --set segment_bytes=512KiB");
     ok(&source, &format!("topic create full {settings}"));
     for _ in 0..LIMIT_BYTES / RECORD_BYTES as u64 {

@@ -136,6 +136,19 @@ fn is_promoted(mirror: &v1::Mirror) -> bool {
     mirror.state() == v1::MirrorState::Promoted
 }
 
+/// A promotion would refuse too, but its ways on delete records that the old cluster may no longer have.
+fn check_none_halted(mirrors: &[v1::Mirror]) -> Result<(), CliError> {
+    match mirrors
+        .iter()
+        .find(|one| one.state() == v1::MirrorState::Halted)
+    {
+        None => Ok(()),
+        Some(v1::Mirror { topic, .. }) => Err(CliError::Unusable(format!(
+            "mirror {topic:?} is halted; keep its records with `imprint mirror failover {topic} --force`, and run this again"
+        ))),
+    }
+}
+
 impl Saving<'_> {
     async fn links(&self) -> Result<Vec<v1::Link>, CliError> {
         let all = v1::ListLinksRequest::default();
@@ -245,7 +258,7 @@ impl Saving<'_> {
     }
 
     /// Stores the promoted offsets, and returns the other mirrors; `None` if the link is gone.
-    async fn note_promotions(&mut self) -> Result<Option<Vec<String>>, CliError> {
+    async fn note_promotions(&mut self) -> Result<Option<Vec<v1::Mirror>>, CliError> {
         let (mut links, plan) = (self.links().await?.into_iter(), &mut self.directory.plan);
         let is_ours = |link: &v1::Link| {
             link.name == plan.link && is_same_cluster(&link.source_cluster_id, &plan.old_id)
@@ -263,31 +276,14 @@ impl Saving<'_> {
             plan.promotions.insert(mirror.topic, promotion);
         }
         self.directory.store()?;
-        Ok(Some(
-            others.into_iter().map(|mirror| mirror.topic).collect(),
-        ))
-    }
-
-    /// A promotion would refuse too, but its ways on delete records that the old cluster may no longer have.
-    async fn check_none_halted(&self) -> Result<(), CliError> {
-        let links = self.links().await?;
-        let ours = links
-            .iter()
-            .filter(|link| link.name == self.directory.plan.link);
-        let mut mirrors = ours.flat_map(|link| &link.mirrors);
-        match mirrors.find(|one| one.state() == v1::MirrorState::Halted) {
-            None => Ok(()),
-            Some(v1::Mirror { topic, .. }) => Err(CliError::Unusable(format!(
-                "mirror {topic:?} is halted; keep its records with `imprint mirror failover {topic} --force`, and run this again"
-            ))),
-        }
+        Ok(Some(others))
     }
 
     /// Once the old cluster is back, the link mirrors the topics that were created during the lag. Those are promoted first.
     async fn delete_link(&mut self, args: &SaveArgs) -> Result<(), CliError> {
         let (name, mut failure) = (self.directory.plan.link.clone(), None);
-        while let Some(topics) = self.note_promotions().await? {
-            if topics.is_empty() {
+        while let Some(mirrors) = self.note_promotions().await? {
+            if mirrors.is_empty() {
                 if let Some(error) = failure {
                     return Err(CliError::Call(error));
                 }
@@ -302,7 +298,8 @@ impl Saving<'_> {
                     .err();
                 continue;
             }
-            self.check_none_halted().await?;
+            check_none_halted(&mirrors)?;
+            let topics = Vec::from_iter(mirrors.into_iter().map(|mirror| mirror.topic));
             let count = topics.len();
             let question = format!(
                 "Promote the {count} topic(s) that link {name} still mirrors, such as {}?",

@@ -3,6 +3,7 @@
 mod denials;
 mod fail_back;
 mod offsets;
+mod queues;
 mod seeded;
 
 use imprint_cluster_tests::cluster::{Cluster, tls::TlsUse};

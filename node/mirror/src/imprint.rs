@@ -142,6 +142,8 @@ impl Source for ImprintSource {
         let mut survey = Survey {
             cluster_id: checkpoint.cluster_id,
             hidden_count: Some(withheld.hidden_topics as usize),
+            group_configs: checkpoint.group_configs,
+            withheld_group_configs: BTreeSet::from_iter(withheld.group_configs),
             ..Survey::default()
         };
         for topic in checkpoint

@@ -119,6 +119,10 @@ pub struct Survey {
     pub hidden_count: Option<usize>,
     /// The topics of [`Survey::add_hidden`].
     pub hidden: BTreeSet<String>,
+    /// As in [`v1::Checkpoint`]. Empty for Kafka.
+    pub group_configs: Bytes,
+    /// The groups whose configs the link's user may not read.
+    pub withheld_group_configs: BTreeSet<String>,
 }
 
 impl Survey {

@@ -17,6 +17,7 @@ mod admin;
 mod backup;
 pub mod batch_size;
 pub mod calls;
+mod carried;
 pub mod configs;
 mod control;
 pub mod coordinator;

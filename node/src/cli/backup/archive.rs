@@ -4,6 +4,7 @@ use super::{
     BackupArgs,
     format::{BackupId, Manifest},
     lacks,
+    queue_settings::IgnoreArgs,
     restore::decode,
     restore_topic::{self, TopicArgs},
     schemas::Saved,
@@ -123,6 +124,7 @@ impl Archive {
         (backup, name): (&str, &str),
         new_name: &str,
         is_wanted: impl Fn(&str) -> bool,
+        ignore: IgnoreArgs,
     ) -> Result<(), CliError> {
         let (id, mut manifest) = self.find(backup).await?;
         if !manifest.keep_only(name) {
@@ -141,7 +143,7 @@ impl Archive {
         manifest.topics[0]
             .groups
             .retain(|group, _| is_wanted(group));
-        let args = TopicArgs::with_offsets(Some(new_name).filter(|new| *new != name));
+        let args = TopicArgs::with_offsets(Some(new_name).filter(|new| *new != name), ignore);
         Box::pin(restore_topic::run(
             context,
             &self.0,

@@ -12,6 +12,7 @@ mod format;
 mod generations;
 mod lacks;
 mod meter;
+mod queue_settings;
 pub mod restore;
 mod restore_topic;
 mod schemas;
@@ -21,6 +22,7 @@ mod transactions;
 mod verify;
 
 pub use archive::Archive;
+pub use queue_settings::IgnoreArgs;
 pub use schemas::export as export_schemas;
 pub use store::{StoreArgs, origin};
 

@@ -4,6 +4,7 @@ use super::{
     fill::Fill,
     format::{BackupId, Manifest, Topic},
     meter::Meter,
+    queue_settings::{IgnoreArgs, QueueSettings},
     restore::{check_batch_limit, tiering_warning, to_wire, topic_warnings},
     space::Space,
     store::Store,
@@ -37,23 +38,26 @@ pub struct TopicArgs {
     /// With --topic: leave out what was stored after this time, such as 2026-01-31T12:00:00Z or -1h
     #[arg(long, value_name = "TIME", requires = "topic", conflicts_with = "verify", allow_hyphen_values = true, value_parser = parse_time)]
     until: Option<TimeSpec>,
-    /// With --topic: also restore the offsets that consumer groups had committed in it
+    /// With --topic: also restore the offsets that consumer groups had committed in it, and its queues with their settings
     #[arg(long, requires = "topic", conflicts_with = "verify")]
     offsets: bool,
     /// As --offsets, but only those of this consumer group; may be repeated
     #[arg(long, value_name = "GROUP", requires = "topic", conflicts_with_all = ["verify", "offsets"])]
     group: Vec<String>,
+    #[command(flatten)]
+    ignore: IgnoreArgs,
 }
 
 impl TopicArgs {
     /// All of the manifest's topic, with its groups' offsets.
-    pub(super) fn with_offsets(new_name: Option<&str>) -> Self {
+    pub(super) fn with_offsets(new_name: Option<&str>, ignore: IgnoreArgs) -> Self {
         Self {
             topic: None,
             new_name: new_name.map(str::to_owned),
             until: None,
             offsets: true,
             group: Vec::new(),
+            ignore,
         }
     }
 
@@ -144,6 +148,7 @@ pub async fn run(
     let backups = context.client.backups();
     let until_us = args.until_us();
     let topic = &mut manifest.topics[0];
+    let original_name = topic.name.clone();
     let mut source = format!("--backup {id} --topic {}", topic.name);
     if let Some(name) = &args.new_name {
         source += &format!(" --as {name}");
@@ -157,8 +162,13 @@ pub async fn run(
         source: source.clone(),
         topic: Some(to_wire(topic)),
         dry_run: true,
+        original_name,
+        ..Default::default()
     };
+    let queues = QueueSettings::of(&manifest)?;
+    request.group_configs = queues.encode();
     let plan = begin(&backups, request.clone()).await?;
+    let lacks = queues.check(&plan, &args.ignore)?;
 
     let mut space = Space::of(context, &manifest, plan.max_replication).await?;
     let verified = verify(store, &manifest, until_us.unwrap_or(u64::MAX), &mut space).await?;
@@ -179,6 +189,7 @@ pub async fn run(
             "backup {id} is older than --until, and lacks what was stored after it"
         ));
     }
+    warnings.extend(lacks);
     warnings.extend(topic_warnings(&manifest, plan.max_replication, &verified));
     warnings.extend(tiering_warning(context, &manifest).await?);
     for warning in &warnings {
@@ -187,7 +198,8 @@ pub async fn run(
 
     request.dry_run = false;
     let meter = Meter::new("restored", manifest.bytes(), max_rate);
-    let topic_id = begin(&backups, request).await?.topic_id;
+    let begun = begin(&backups, request).await?;
+    let topic_id = begun.topic_id;
     let fill = Fill {
         backups: &backups,
         backup_id: "",
@@ -197,6 +209,8 @@ pub async fn run(
         meter: &meter,
     };
     let is_filled = async {
+        // The cluster may have changed while the backup was verified.
+        queues.check(&begun, &args.ignore)?;
         let is_filled = fill.run(&manifest).await?.is_empty();
         if is_filled {
             backups.finish_topic_restore(&name, topic_id).await?;

@@ -29,7 +29,7 @@ pub struct MoveGroupArgs {
     /// Replace offsets that were committed here, as by a trial run
     #[arg(long)]
     overwrite: bool,
-    /// Move a group although one of its mirrors is halted or suspect, or the source hides a topic's offsets
+    /// Move a group although one of its mirrors is halted or suspect, the source hides a topic's offsets, or some of a queue's settings cannot come
     #[arg(long, value_name = "FINDING", value_delimiter = ',', value_parser = verdict::ignorable(SwitchStep::MoveGroup))]
     ignore: Vec<String>,
     /// Show the groups and what stands in their way, without changing anything

@@ -34,7 +34,7 @@ pub struct PromoteArgs {
     /// Go on although the source has aborted a transaction that a promotion has waited for
     #[arg(long)]
     accept_aborted: bool,
-    /// Go on in spite of a finding. `hidden-records`: the source may hold records that it does not show, which then stay behind
+    /// Go on in spite of a finding. `hidden-records`: the source may hold records that it does not show, which then stay behind. `queue-settings`: some of a queue's settings cannot come
     #[arg(long, value_name = "FINDING", value_delimiter = ',', value_parser = verdict::ignorable(SwitchStep::Promote))]
     ignore: Vec<String>,
     /// Show what stands in the way or would stay behind, without comparing records or changing anything

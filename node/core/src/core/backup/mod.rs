@@ -2,6 +2,7 @@
 
 mod batches;
 mod pause;
+mod queues;
 mod topic;
 mod withhold;
 
@@ -256,14 +257,11 @@ impl Backups<'_> {
             .chain(begin.users.needs_kafka_access().then_some(KAFKA_ACCESS))
             .chain(begin.users.has_backup_grant().then_some(BACKUP_RIGHT))
             .chain(configs.as_ref().map(|_| KAFKA_CONFIGS))
-            .chain(
-                configs
-                    .as_ref()
-                    .is_some_and(ChangeConfigs::sets_queue_delays)
-                    .then_some(crate::version::QUEUE_DELAYS),
-            )
         {
             Box::pin(self.control.need_feature(feature, context)).await?;
+        }
+        if let Some(configs) = &configs {
+            Box::pin(self.control.need_group_features(configs, context)).await?;
         }
         self.router.catch_up_with_controller(context).await?;
         let mut trial = self.node.controller().as_ref().clone();

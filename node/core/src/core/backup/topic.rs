@@ -1,6 +1,6 @@
 //! `BeginTopicRestore` and `FinishTopicRestore`.
 
-use super::Backups;
+use super::{Backups, queues::omitted};
 use crate::{
     controller::{
         ControllerState,
@@ -43,6 +43,9 @@ impl Backups<'_> {
             Box::pin(self.control.need_feature(feature, context)).await?;
         }
         self.router.catch_up_with_controller(context).await?;
+        let names = (request.original_name.as_str(), begin.name.as_str());
+        let planned =
+            Box::pin(self.plan_queue_settings(&request.group_configs, names, context)).await?;
         if !request.dry_run {
             Box::pin(self.control.prepare_placement(context)).await?;
         }
@@ -50,7 +53,14 @@ impl Backups<'_> {
             .control
             .mutate_or_preview(begin, request.dry_run, context)
             .await?;
-        v1::BeginTopicRestoreResponse::decode(reply).map_err(Failure::internal)
+        let mut response =
+            v1::BeginTopicRestoreResponse::decode(reply).map_err(Failure::internal)?;
+        response.takes_group_configs = true;
+        response.omitted_settings.extend(omitted(&planned));
+        if !request.dry_run {
+            self.queues.carry(planned, context).await?;
+        }
+        Ok(response)
     }
 
     pub async fn finish_topic_restore(

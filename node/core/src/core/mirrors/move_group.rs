@@ -123,6 +123,7 @@ impl Mirrors {
             });
         }
         self.store_group(&copied[0], &ends, mode).await?;
+        Box::pin(self.carry_queue_settings(case, context)).await?;
         let stored = btree::set(group.offsets.iter().map(|one| (&one.topic, one.partition)));
         let count = |(topic, (_, ends)): (&String, &(_, Vec<u64>))| {
             (

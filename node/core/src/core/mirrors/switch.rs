@@ -257,7 +257,7 @@ impl Mirrors {
             .await?;
         let case = Case::new(Ask::Promote(request), &state, (link, mirrors), report);
         let before = Box::pin(self.judge_source(case, (verified, ends), &groups, caller));
-        if let Some(waiting_for) = before.await?.ruling()? {
+        if let Some(waiting_for) = before.await?.0.ruling()? {
             return Ok(Outcome::Waits(waiting_for));
         }
         let is_wanted = |group: &str| !matches_any(&request.abandon_groups, group);
@@ -289,10 +289,18 @@ impl Mirrors {
         }
         // The last sync may have brought rights that block clients here.
         let state = &self.node.controller();
-        let verdict =
-            Box::pin(self.judge_source(Case { state, ..case }, (verified, ends), &groups, caller))
-                .await?;
-        match verdict.ruling() {
+        let case = Case { state, ..case };
+        let (verdict, look) =
+            Box::pin(self.judge_source(case, (verified, ends), &groups, caller)).await?;
+        let ruling = async {
+            let waiting_for = verdict.ruling()?;
+            if waiting_for.is_none() {
+                let source = look.facts(&groups);
+                Box::pin(self.carry_queue_settings(Case { source, ..case }, caller)).await?;
+            }
+            Ok::<_, Failure>(waiting_for)
+        };
+        match ruling.await {
             Ok(None) => {
                 self.commit_promotion(attempt, sealed, true, context)
                     .await?
@@ -310,7 +318,7 @@ impl Mirrors {
         (verified, ends): (&Request, &EndOffsets),
         groups: &[CopiedGroup],
         caller: &CallContext,
-    ) -> Result<Verdict, Failure> {
+    ) -> Result<(Verdict, Look), Failure> {
         let look = self
             .look(case.link, case.mirrors, &CallContext::node(caller.left()))
             .await?;
@@ -319,16 +327,13 @@ impl Mirrors {
             Some(ends),
             &look,
         );
-        Ok(self
-            .verdict(
-                Case {
-                    source: look.facts(groups),
-                    found: &found,
-                    ..case
-                },
-                caller,
-            )
-            .await)
+        let case = Case {
+            source: look.facts(groups),
+            found: &found,
+            ..case
+        };
+        let verdict = self.verdict(case, caller).await;
+        Ok((verdict, look))
     }
 
     pub async fn fail_over(

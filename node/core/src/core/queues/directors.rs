@@ -7,13 +7,13 @@ use super::{QueueDetail, Queues};
 use crate::{
     access::{Principal, Resource, Right},
     controller::configs::{
-        ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition, SHARE_TOPICS, directs,
+        ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition, SHARE_DELAY, directs,
         directs_dead_letters, record_delay_start,
     },
     core::local::LocalNode,
     failure::Failure,
     request::context::CallContext,
-    version::{QUEUE_DELAYS, QUEUE_SAFEGUARDS},
+    version::QUEUE_SAFEGUARDS,
 };
 use std::collections::BTreeMap;
 
@@ -73,15 +73,13 @@ impl Queues {
         change: &mut ChangeConfigs,
         context: &CallContext,
     ) -> Result<(), Failure> {
-        if change.sets_queue_delays() {
-            self.control.need_feature(QUEUE_DELAYS, context).await?;
+        self.control.need_group_features(change, context).await?;
+        let mut edited = change.groups.values().flat_map(BTreeMap::keys);
+        if edited.any(|name| name == SHARE_DELAY.name) {
             // A delay that was set through another node a moment ago keeps its start.
             self.router.catch_up_with_controller(context).await?;
         }
         for (group, edits) in &mut change.groups {
-            if edits.get(SHARE_TOPICS.name).is_some_and(Option::is_some) {
-                self.control.need_feature(QUEUE_SAFEGUARDS, context).await?;
-            }
             if directs_dead_letters(edits) {
                 let as_node = &CallContext::node(context.left());
                 for queue in self

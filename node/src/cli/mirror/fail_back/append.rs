@@ -9,7 +9,7 @@ use super::{
     schemas,
 };
 use crate::cli::{
-    backup::{Archive, StoreArgs},
+    backup::{Archive, IgnoreArgs, StoreArgs},
     context::Context,
     exit::CliError,
     mirror::lines,
@@ -46,6 +46,8 @@ pub struct AppendArgs {
     accept_stale_keys: Vec<String>,
     #[command(flatten)]
     store: StoreArgs,
+    #[command(flatten)]
+    ignore: IgnoreArgs,
 }
 
 struct Appending<'a> {
@@ -258,7 +260,13 @@ impl Appending<'_> {
                 let source = (topic.backup.as_deref().unwrap_or_default(), name.as_str());
                 let is_wanted = |group: &str| !is_named(&self.args.abandon_group, group);
                 self.archive
-                    .restore(self.context, source, &target, is_wanted)
+                    .restore(
+                        self.context,
+                        source,
+                        &target,
+                        is_wanted,
+                        self.args.ignore.clone(),
+                    )
                     .await?;
                 target
             }

@@ -48,15 +48,6 @@ envelope! {
     }
 }
 
-impl ChangeConfigs {
-    pub fn sets_queue_delays(&self) -> bool {
-        let mut edits = self.groups.values().flatten();
-        edits.any(|(name, value)| {
-            value.is_some() && (name == SHARE_BACKOFF.name || name == SHARE_DELAY.name)
-        })
-    }
-}
-
 impl Mutation for ChangeConfigs {
     const KIND: u32 = 85;
     const FEATURE: &'static str = KAFKA_CONFIGS;

@@ -94,6 +94,7 @@ impl Mutation for BeginTopicRestore {
                 resumed,
                 topic_id,
                 max_replication,
+                ..Default::default()
             };
             Ok(reply.encode_to_vec().into())
         };

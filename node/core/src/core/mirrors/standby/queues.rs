@@ -4,16 +4,16 @@ use super::{round::Round, scope::Scope, users::edits};
 use crate::{
     access::{Resource, Right},
     controller::{
-        configs::{ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC},
+        configs::{DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC},
         settings::Settings,
         standby::FollowQueues,
     },
-    core::mirrors::{node_context, sources::unavailable},
+    core::{carried, mirrors::node_context},
     failure::Failure,
     support::btree,
 };
 use bytes::Bytes;
-use imprint_proto::{envelope, v1::AclResource};
+use imprint_proto::v1::AclResource;
 use std::collections::{BTreeMap, BTreeSet};
 
 fn dead_letter_topic(settings: &Settings) -> Option<&String> {
@@ -31,27 +31,24 @@ impl Round<'_> {
         scope: &Scope,
         omissions: &mut Vec<String>,
     ) -> Result<(), Failure> {
-        let source = match exported.is_empty() {
-            true => ChangeConfigs::default(),
-            false => envelope::decode_checked(exported).map_err(unavailable)?,
-        };
         let (mut wanted, local_names) = (BTreeMap::new(), self.local_names());
-        for (group, configs) in source.groups {
-            let mut settings = btree::map(
-                configs
-                    .into_iter()
-                    .filter_map(|(key, value)| Some((key, value?))),
-            );
-            if let Some(why) = self.why_omitted((&group, &settings), scope, &local_names) {
+        for (group, mut settings) in carried::decode(&exported)? {
+            if let Some(why) = self.why_omitted(&group, scope) {
                 omissions.push(format!("the settings of group {group:?}: {why}"));
                 continue;
+            }
+            let unsupported = carried::remove_unsupported(self.state, &mut settings).into_iter();
+            omissions.extend(unsupported.map(|one| format!("of group {group:?}, {}", one.what)));
+            if let Some(why) = self.why_no_dead_letters(&settings, scope, &local_names) {
+                omissions.push(format!("where queue {group:?} sends dead letters: {why}"));
+                carried::remove_dead_letters(&mut settings);
             }
             self.name_directors(&mut settings);
             let refusal = self.dead_letter_refusal(&settings);
             omissions.extend(refusal.map(|why| {
                 format!("the right to write the dead letters of queue {group:?}: {why}")
             }));
-            wanted.insert(group, settings);
+            wanted.extend((!settings.is_empty()).then_some((group, settings)));
         }
         let here = &self.state.sections.configs.groups;
         let mut groups = edits(self.following.queues.keys(), &wanted, |group, settings| {
@@ -87,18 +84,20 @@ impl Round<'_> {
             .map(drop)
     }
 
-    fn why_omitted(
+    fn why_omitted(&self, group: &str, scope: &Scope) -> Option<&'static str> {
+        if !scope.contains(AclResource::Group, group) {
+            return Some("it is not among the link's resources");
+        }
+        let is_local = self.following.has_local_settings(self.state, group);
+        is_local.then_some("it was configured here")
+    }
+
+    fn why_no_dead_letters(
         &self,
-        (group, settings): (&str, &Settings),
+        settings: &Settings,
         scope: &Scope,
         local_names: &BTreeSet<&str>,
     ) -> Option<String> {
-        if !scope.contains(AclResource::Group, group) {
-            return Some("it is not among the link's resources".to_owned());
-        }
-        if self.following.has_local_settings(self.state, group) {
-            return Some("it was configured here".to_owned());
-        }
         let topic = dead_letter_topic(settings)?;
         if !scope.contains(AclResource::Topic, topic) {
             return Some(format!(

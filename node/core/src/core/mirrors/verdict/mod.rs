@@ -10,6 +10,7 @@ mod finding;
 mod groups;
 mod link;
 mod offsets;
+mod queues;
 mod rights;
 mod ruling;
 mod seen;
@@ -65,6 +66,7 @@ const RULES: &[Rule] = &[
 /// The rules that need [`Case::source`]. The link's task runs them too, for the cases without one.
 const SOURCE_RULES: &[fn(&Case<'_>, &SourceFacts<'_>) -> Vec<Finding>] = &[
     groups::at_source,
+    queues::settings,
     source::unmirrored,
     source::hidden_records,
 ];

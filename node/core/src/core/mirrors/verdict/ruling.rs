@@ -5,7 +5,7 @@ use crate::{
     access::{Resource, Right},
     controller::mirrors::refused,
     failure::Failure,
-    support::link_view::{sentence, stop_of},
+    support::link_view::{QUEUE_SETTINGS, sentence, stop_of},
 };
 use imprint_proto::v1;
 use prost::Message;
@@ -50,6 +50,7 @@ impl Verdict {
             if topics
                 .chain([subject])
                 .all(|resource| may(Right::Describe, resource))
+                && (one.code != QUEUE_SETTINGS || may(Right::DescribeConfigs, subject))
             {
                 return true;
             }

@@ -143,6 +143,12 @@ pub enum Bug {
     DrilledGroupIsNotNamed,
     /// A group is moved onto a mirror that is halted.
     GroupMovesOntoHaltedMirror,
+    /// An ordered queue grants a claim although an earlier message, which its plan predicted to be done, is not.
+    ClaimTrustsPrediction,
+    /// An ordered queue grants a claim that was planned before a reset.
+    ClaimIgnoresGeneration,
+    /// In an ordered queue, later messages pass a held one that the log no longer has.
+    UnknownKeyBlocksNothing,
 }
 
 #[cfg(debug_assertions)]

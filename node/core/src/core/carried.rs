@@ -10,13 +10,13 @@ use crate::{
         ControllerState,
         configs::{
             ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELAY_START_KEY, Definition,
-            GROUP, SHARE_BACKOFF, SHARE_DELAY, SHARE_TOPICS, delay_start_us,
+            GROUP, SHARE_BACKOFF, SHARE_DELAY, SHARE_ORDER, SHARE_TOPICS, delay_start_us,
         },
         settings::Settings,
     },
     failure::Failure,
     request::context::CallContext,
-    version::{QUEUE_DELAYS, QUEUE_SAFEGUARDS},
+    version::{KEY_ORDER, QUEUE_DELAYS, QUEUE_SAFEGUARDS},
 };
 use bytes::Bytes;
 use imprint_proto::envelope;
@@ -26,6 +26,7 @@ use std::collections::BTreeMap;
 const FEATURES: &[(&str, &str)] = &[
     (SHARE_BACKOFF.name, QUEUE_DELAYS),
     (SHARE_DELAY.name, QUEUE_DELAYS),
+    (SHARE_ORDER.name, KEY_ORDER),
     (SHARE_TOPICS.name, QUEUE_SAFEGUARDS),
 ];
 

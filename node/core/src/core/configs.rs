@@ -12,14 +12,17 @@ use crate::{
         configs::{
             ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, Definition,
             GROUP, HEARTBEAT_INTERVAL, ISOLATION_LEVEL, LOCK_DURATION, MAX_IN_FLIGHT, RENEW,
-            SESSION_TIMEOUT, SHARE_BACKOFF, SHARE_HEARTBEAT_INTERVAL, SHARE_SESSION_TIMEOUT,
-            SHARE_START, SHARE_TOPICS, ShareStart, items,
+            SESSION_TIMEOUT, SHARE_BACKOFF, SHARE_HEARTBEAT_INTERVAL, SHARE_ORDER,
+            SHARE_SESSION_TIMEOUT, SHARE_START, SHARE_TOPICS, ShareStart, is_key_order, items,
         },
     },
     failure::{Failure, Subreason},
 };
 use imprint_proto::v1::AclResource;
 use std::{collections::BTreeMap, time::Duration};
+
+/// The default with key order, where blocked messages count too.
+const ORDERED_IN_FLIGHT: u32 = 10_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ShareConfigs {
@@ -91,6 +94,10 @@ impl<'a> GroupConfigs<'a> {
         Duration::from_millis(self.number(config))
     }
 
+    pub fn is_ordered(self) -> bool {
+        is_key_order(self.own(&SHARE_ORDER))
+    }
+
     /// Checks the configs against each other.
     pub fn check(self) -> Result<(), Failure> {
         for (session, interval) in [
@@ -142,7 +149,10 @@ impl ShareConfigs {
             heartbeat_interval,
             lock_duration: configs.duration(&LOCK_DURATION),
             delivery_limit: configs.number(&DELIVERY_LIMIT) as u16,
-            max_in_flight: configs.number(&MAX_IN_FLIGHT) as u32,
+            max_in_flight: match configs.own(&MAX_IN_FLIGHT) {
+                None if configs.is_ordered() => ORDERED_IN_FLIGHT,
+                _ => configs.number(&MAX_IN_FLIGHT) as u32,
+            },
             start: ShareStart::parse(configs.text(&SHARE_START)).unwrap_or(ShareStart::Latest),
             read_committed: configs.text(&ISOLATION_LEVEL) == "read_committed",
             renew: configs.text(&RENEW) == "true",

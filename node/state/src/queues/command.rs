@@ -97,6 +97,7 @@ envelope_union! {
         9 => Undo(UndoClaim),
         10 => Trim(TrimQueue),
         11 => EndPauses(EndPauses),
+        12 => SetOrder(SetOrder),
     }
 }
 
@@ -130,12 +131,26 @@ impl DeleteQueue {
 envelope! {
     /// Locks what is still available of some messages.
     #[derive(Debug, Clone, PartialEq)]
-    pub struct Claim: version 0, compat 0 {
+    pub struct Claim: version 1, compat 0 {
         holder: u64,
         /// Ascending.
         runs: Vec<ClaimRun>,
         /// For [`Queue::epoch`].
         epoch: u64,
+        /// The [`Queue::generation`] that it was planned for. 0 for an unordered queue.
+        #[since(1)]
+        generation: u64 = 0,
+        /// Nothing is locked unless these offsets are done. Empty for an unordered queue.
+        #[since(1)]
+        after: Vec<u64> = Vec::new(),
+    }
+}
+
+envelope! {
+    /// Turns key order on or off. From logical version 7.
+    #[derive(Debug, Clone, PartialEq)]
+    pub struct SetOrder: version 0, compat 0 {
+        is_ordered: bool,
     }
 }
 

@@ -1,6 +1,6 @@
 //! Makes the delivery state a replicated state machine.
 
-use super::{EditOutcome, QueueAnswers, QueuesState};
+use super::{EditOutcome, QueueAnswers, QueuesState, Report};
 use crate::{
     controller::{CommandError, CreateQueuesTopic, QUEUES_TOPIC, mutation::Mutation as _},
     replicated::{Creation, StateMachine},
@@ -23,6 +23,8 @@ pub struct Local {
     pub dead_letter_errors: Mutex<BTreeMap<(String, u64), String>>,
     /// By group and partition id, as of the last survey.
     pub outlooks: Mutex<BTreeMap<(String, u64), Outlook>>,
+    /// By group and partition id, for ordered queues.
+    pub blockages: Mutex<BTreeMap<(String, u64), Report>>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -110,6 +112,7 @@ impl StateMachine for QueuesState {
     fn resign(local: &Local) -> bool {
         local.dead_letter_errors.lock().clear();
         local.outlooks.lock().clear();
+        local.blockages.lock().clear();
         local.anchor.lock().take().is_some()
     }
 }

@@ -12,14 +12,16 @@
 //! ```
 //!
 //! With a backoff, a release or a lock timeout leads through `Waiting`. A delay needs no state: `core::queues` does not claim a
-//! message before it is due.
+//! message before it is due. With key order, the offsets that a claim passes over stay `Available`: see `order`.
 //!
 //! Unlike in Kafka, locks are replicated too: a message is delivered only after its claim is committed. So a deposed leader
 //! delivers nothing, and locks and delivery counts survive a failover. The machine never sees the log of messages; a claim
 //! says which offsets hold deliverable ones. `core::queues` makes the claims.
 
+mod blockage;
 mod command;
 mod machine;
+mod order;
 mod queue;
 mod state;
 #[cfg(test)]
@@ -27,6 +29,7 @@ mod tests;
 
 pub use command::*;
 
+pub use blockage::{Blockage, Report};
 pub use machine::{LogExtent, Outlook};
 pub use queue::{Phase, Queue, Span};
 pub use state::{GroupQueues, LastExchange, QueuesRecord, QueuesState};

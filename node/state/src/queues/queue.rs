@@ -43,7 +43,7 @@ envelope! {
 envelope! {
     /// Between two changes, neighbouring spans differ, the first is not done, and the last is not undelivered.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub struct Queue: version 3, compat 0 {
+    pub struct Queue: version 4, compat 0 {
         topic: String,
         partition: u32,
         /// All offsets below it are done.
@@ -74,6 +74,12 @@ envelope! {
         /// Unfinished offsets that retention or a trim removed, counted from logical version 6.
         #[since(3)]
         trimmed: u64 = 0,
+        /// Each key's messages are delivered in order. False before logical version 7.
+        #[since(4)]
+        is_ordered: bool = false,
+        /// The state's revision when an ordered queue was last put, rewound or ordered; 0 for other queues.
+        #[since(4)]
+        generation: u64 = 0,
     }
 }
 
@@ -198,6 +204,10 @@ impl Queue {
             spans.push(span(Phase::Waiting, waiting_end));
             spans.extend((waiting_end < start).then(|| span(Phase::Done, start)));
         }
+        self.with_spans(spans)
+    }
+
+    pub(super) fn with_spans(&self, spans: Vec<Span>) -> Self {
         Self {
             topic: self.topic.clone(),
             spans,
@@ -246,6 +256,7 @@ impl Queue {
             }
         }
         (self.epoch, self.revision, self.writer, self.copy_order) = (0, 0, 0, 0);
+        self.generation = 0;
         self.truncate(log_end);
         self.normalize();
         self
@@ -277,6 +288,7 @@ impl Queue {
         let mut outcome = EditOutcome::default();
         match change {
             QueueChange::Put(_) | QueueChange::Delete(_) => {}
+            QueueChange::Claim(claim) if !self.admits(claim) => {}
             QueueChange::Claim(claim) => outcome.acquired = self.claim(claim, rules, now_us),
             QueueChange::Acknowledge(acks) => outcome = self.acknowledge(acks, rules, now_us),
             QueueChange::Undo(undo) => self.undo(undo),
@@ -300,11 +312,20 @@ impl Queue {
             }
             QueueChange::Rewind(rewind) if rewind.from == self.end() => {
                 self.truncate(rewind.to);
-                self.epoch = 0;
+                (self.epoch, self.generation) = (0, 0);
             }
-            QueueChange::Rewind(_) => {}
+            QueueChange::SetOrder(order) if order.is_ordered != self.is_ordered => {
+                (self.is_ordered, self.generation) = (order.is_ordered, 0);
+            }
+            QueueChange::Rewind(_) | QueueChange::SetOrder(_) => {}
         }
-        self.normalize();
+        // Blocked and waiting messages may leave thousands of spans before those in use.
+        let first_changed = match change {
+            QueueChange::Claim(claim) => claim.runs.iter().map(|run| run.from).min(),
+            QueueChange::Acknowledge(acks) => acks.runs.iter().map(|run| run.from).min(),
+            _ => None,
+        };
+        self.normalize_from(first_changed.unwrap_or(0));
         outcome
     }
 
@@ -318,21 +339,28 @@ impl Queue {
     }
 
     /// The cap on offsets in flight is checked once, so a claim may pass it by a batch, or by a gap of any length.
+    /// In an ordered queue only the plan applies it. Its view may be old, but then counts more offsets as unfinished.
     fn claim(&mut self, claim: &Claim, rules: &QueueRules, now_us: u64) -> Vec<((u64, u64), u16)> {
-        let (has_room, mut acquired) = (self.room(rules) > 0, Vec::new());
+        let (has_room, mut acquired) = (self.is_ordered || self.room(rules) > 0, Vec::new());
         if self.copy_order > 0 {
             self.copy_order = LOCAL;
         }
         for run in &claim.runs {
-            // A run beyond the end was planned before the queue was set back.
-            if (run.from..run.to).contains(&self.end()) && (has_room || !run.has_messages) {
+            // A run beyond the end has passed over blocked messages, or else was planned before the queue was set back.
+            let follows = self.is_ordered || run.from <= self.end();
+            if follows && self.end() < run.to && (has_room || !run.has_messages) {
                 self.spans.push(Span::undelivered(run.to));
                 self.epoch = claim.epoch;
             }
             for at in self.isolate(run.from..run.to) {
                 let offsets = self.offsets_at(at);
                 let span = &mut self.spans[at];
-                if span.phase != Phase::Available {
+                // A removed message that waits would block every key.
+                let is_takeable = match self.is_ordered && !run.has_messages {
+                    true => span.awaits_delivery(),
+                    false => span.phase == Phase::Available,
+                };
+                if !is_takeable {
                     continue;
                 }
                 if !run.has_messages {
@@ -497,11 +525,11 @@ impl Queue {
     }
 
     /// The first span that ends after `offset`.
-    fn index_of(&self, offset: u64) -> usize {
+    pub(super) fn index_of(&self, offset: u64) -> usize {
         self.spans.partition_point(|span| span.end <= offset)
     }
 
-    fn offsets_at(&self, at: usize) -> Range<u64> {
+    pub(super) fn offsets_at(&self, at: usize) -> Range<u64> {
         let before = at.checked_sub(1);
         before.map_or(self.start, |before| self.spans[before].end)..self.spans[at].end
     }
@@ -527,13 +555,18 @@ impl Queue {
     }
 
     fn normalize(&mut self) {
-        self.spans.dedup_by(|later, earlier| {
-            let is_like = earlier.is_like(later);
-            if is_like {
-                earlier.end = later.end;
-            }
-            is_like
-        });
+        self.normalize_from(0);
+    }
+
+    /// The spans below `offset` are as the last change left them.
+    fn normalize_from(&mut self, offset: u64) {
+        let mut last = self.index_of(offset).saturating_sub(1);
+        for at in last + 1..self.spans.len() {
+            let span = self.spans[at];
+            last += usize::from(!self.spans[last].is_like(&span));
+            self.spans[last] = span;
+        }
+        self.spans.truncate(last + 1);
         self.spans
             .pop_if(|last| last.is_like(&Span::undelivered(0)));
         if self

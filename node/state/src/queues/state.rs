@@ -9,7 +9,7 @@ use super::{
 use imprint_proto::envelope;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// At least the encoded sizes, without names.
+/// About the encoded sizes, without names. They decide what is refused, so replicas must agree on them.
 const QUEUE_BYTES: u64 = 128 + FREE_SPANS as u64 * SPAN_BYTES;
 const SPAN_BYTES: u64 = 36;
 const OUTCOME_BYTES: u64 = 24;
@@ -207,6 +207,9 @@ impl QueuesState {
         };
         if let Some(mut queue) = after {
             (queue.revision, queue.changed_us) = (self.record.revision, self.record.now_us);
+            if queue.is_ordered && queue.generation == 0 {
+                queue.generation = queue.revision;
+            }
             queue.writer = command.origin.map_or(0, |origin| origin.process);
             self.insert(group, id, queue);
         }
@@ -232,7 +235,10 @@ impl QueuesState {
         {
             return (before, EditOutcome::refused(QueueRefusal::Full, limit));
         }
-        let mut queue = queue.clone();
+        let mut queue = Queue {
+            generation: 0,
+            ..queue.clone()
+        };
         if let Some(first_id) = put.first_partition_id
             && let Some(known) =
                 self.known_partitions(group, before.as_ref(), &queue.topic, first_id)

@@ -51,6 +51,8 @@ fn claim(holder: u64, from: u64, to: u64) -> QueueChange {
         holder,
         runs,
         epoch: 1,
+        generation: 0,
+        after: Vec::new(),
     })
 }
 

@@ -145,6 +145,8 @@ pub const MANIFEST_CHANGES: &str = "manifest-changes";
 pub const SOURCE_GROUPS: &str = "source-groups";
 /// A queue's pauses can be ended early, and also follow the redeliveries of a worker that leaves.
 pub const QUEUE_RETRIES: &str = "queue-retries";
+/// A queue can deliver the messages of each key in order.
+pub const KEY_ORDER: &str = "key-order";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -417,6 +419,12 @@ pub const FEATURES: &[Feature] = &[
         since: 7,
         always: true,
         about: "a queue's backoff holds for workers that keep crashing, and waiting messages can be retried at once",
+    },
+    Feature {
+        name: KEY_ORDER,
+        since: 7,
+        always: true,
+        about: "a queue can deliver each key's messages in order",
     },
 ];
 

@@ -1,4 +1,4 @@
-//! Warns of the queues that retention is about to overtake, among those that this node coordinates.
+//! Warns of the queues that retention is about to overtake, and of ordered ones that stand still, among those that this node coordinates.
 
 use super::{Health, mirrors::summarize};
 use crate::{
@@ -21,8 +21,18 @@ impl Health {
             }
             let shard = self.shards.hosted.of::<QueuesState>(log);
             for ((group, _), outlook) in shard.outlooks.lock().iter() {
-                risks.extend(outlook.risk.map(|risk| (group.clone(), risk)));
+                risks.extend(outlook.risk.map(|risk| (group.clone(), risk.to_owned())));
             }
+            shard.read(|state| {
+                for ((group, id), report) in shard.blockages.lock().iter() {
+                    if let Some(queue) = state.queue(group, *id)
+                        && let Some(stall) = report.current(queue).stall(queue)
+                    {
+                        let index = queue.partition;
+                        risks.insert((group.clone(), format!("in partition {index}, {stall}")));
+                    }
+                }
+            });
         }
         // A queue that no worker has begun has no outlook, and the cluster's first has no coordinator either.
         let state = self.node.controller();
@@ -33,7 +43,7 @@ impl Health {
                 && let Some(topic) = state.topics.get(topic)
                 && self.node.short_retention(group, topic).is_some()
             {
-                risks.insert((group.to_owned(), SHORT_RETENTION));
+                risks.insert((group.to_owned(), SHORT_RETENTION.to_owned()));
             }
         }
         summarize(

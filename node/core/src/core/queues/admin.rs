@@ -165,6 +165,7 @@ impl Queues {
         };
         let reply = self.inspect(&place, Some(group), context).await?;
         let (state, errors) = (self.node.controller(), &reply.dead_letter_errors);
+        let blockages = &reply.blockages;
         let (access, mut asks) = (&self.node.access, Vec::new());
         let now_us = reply.now_us;
         for (id, queue) in reply.groups.values().flatten() {
@@ -184,7 +185,8 @@ impl Queues {
                         let window = queue.start..queue.end();
                         outlook = Some(self.outlook(group, &found, window, known, context).await);
                     }
-                    self.status(group, queue, outlook, now_us, errors.get(id).cloned())
+                    let notes = (errors.get(id).cloned(), blockages.get(id).cloned());
+                    self.status(group, queue, outlook, now_us, notes)
                 });
             }
         }
@@ -213,7 +215,7 @@ impl Queues {
         );
         for ((found, start), log) in offsets.iter().zip(ask_each(logs).await) {
             // Offsets before the log's start would count as lost.
-            let put = self.put_change(found, log.map_or(0, |log| log.0).max(*start), true);
+            let put = self.put_change(group, found, log.map_or(0, |log| log.0).max(*start), true);
             edits.push(QueueEdit::of(found.group().0, put));
         }
         self.put(group, &edits, context).await
@@ -281,8 +283,13 @@ impl Queues {
                     if let Some(log) = self.local_log(&found) {
                         outlook.get_or_insert_default().log = log;
                     }
-                    let status =
-                        self.status(&key.0, &queue, outlook, now_us, errors.get(&key).cloned());
+                    let blockage = shard
+                        .blockages
+                        .lock()
+                        .get(&key)
+                        .map(|it| it.current(&queue));
+                    let notes = (errors.get(&key).cloned(), blockage);
+                    let status = self.status(&key.0, &queue, outlook, now_us, notes);
                     all.push((key.0, status));
                 }
             }

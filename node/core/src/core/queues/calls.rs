@@ -2,8 +2,9 @@
 
 use crate::{
     controller::CreateQueuesTopic,
-    queues::{self, EditOutcome, Queue, QueueCommand},
+    queues::{self, Blockage, EditOutcome, Queue, QueueCommand},
 };
+use bytes::Bytes;
 use imprint_proto::{envelope, envelope::Kind, envelope_union};
 use std::collections::BTreeMap;
 
@@ -29,12 +30,15 @@ envelope_union! {
 envelope! {
     /// Waits until another process has changed one of a group's queues, and returns those.
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct WatchQueues: version 0, compat 0 {
+    pub(crate) struct WatchQueues: version 1, compat 0 {
         group: String,
         process: u64,
         /// By partition id, the revision at which the queue was last seen. `None` asks for it at once.
         seen: BTreeMap<u64, Option<u64>>,
         wait_ms: u32,
+        /// By partition id, the dispatcher's report on its ordered queues. Empty from a release that has none.
+        #[since(1)]
+        blockages: BTreeMap<u64, Blockage> = BTreeMap::new(),
     }
 }
 
@@ -49,7 +53,7 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub struct CoordinatorReply: version 1, compat 0 {
+    pub struct CoordinatorReply: version 2, compat 0 {
         /// Of a command's edits.
         outcomes: Vec<EditOutcome>,
         /// The state's revision when the queues were read.
@@ -63,6 +67,12 @@ envelope! {
         /// The time of locks and pauses at an inspection. 0 from a release that has no pauses.
         #[since(1)]
         now_us: u64 = 0,
+        /// The views of ordered queues are exact, and have their spans here, [packed](Queue::packed). Empty if there are none.
+        #[since(2)]
+        spans: BTreeMap<u64, Bytes> = BTreeMap::new(),
+        /// Of the inspected group, by partition id. Empty if it has no ordered queues.
+        #[since(2)]
+        blockages: BTreeMap<u64, Blockage> = BTreeMap::new(),
     }
 }
 
@@ -81,6 +91,7 @@ pub fn envelopes() -> Vec<Kind> {
         Kind::of::<Queue>(),
         Kind::of::<queues::AckRun>(),
         Kind::of::<queues::Acknowledge>(),
+        Kind::of::<Blockage>(),
         Kind::of::<queues::Claim>(),
         Kind::of::<queues::ClaimRun>(),
         Kind::of::<queues::DeadLettered>(),
@@ -98,6 +109,7 @@ pub fn envelopes() -> Vec<Kind> {
         Kind::of::<queues::QueuesRecord>(),
         Kind::of::<queues::ReleaseHeld>(),
         Kind::of::<queues::RewindQueue>(),
+        Kind::of::<queues::SetOrder>(),
         Kind::of::<queues::Span>(),
         Kind::of::<queues::TrimQueue>(),
         Kind::of::<queues::UndoClaim>(),

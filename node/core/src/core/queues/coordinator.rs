@@ -15,7 +15,7 @@ use crate::{
         },
     },
     failure::{Failure, Reason},
-    queues::{ExchangeId, Queue, QueueCommand, QueueEdit, QueuesState},
+    queues::{ExchangeId, Queue, QueueCommand, QueueEdit, QueuesState, Report},
     request::context::CallContext,
 };
 use imprint_proto::{
@@ -154,7 +154,14 @@ impl Queues {
         let context = &questions(context);
         let local = |_| self.serve(call, context);
         let leader = self.router.leader(place, Effect::Repeats, context);
-        Box::pin(leader.call(forwarded::queue(call), local)).await
+        let mut reply: CoordinatorReply =
+            Box::pin(leader.call(forwarded::queue(call), local)).await?;
+        for (id, spans) in std::mem::take(&mut reply.spans) {
+            let view = reply.views.get_mut(&id).and_then(Option::as_mut);
+            view.and_then(|view| view.unpack(spans))
+                .ok_or_else(|| Failure::internal("the view of a queue is malformed"))?;
+        }
+        Ok(reply)
     }
 
     /// Serves a request at this node's replica. The node that took the client's call has checked the rights.
@@ -221,6 +228,7 @@ impl Queues {
         watch: &WatchQueues,
     ) -> Result<CoordinatorReply, Failure> {
         let until = Instant::now() + Duration::from_millis(watch.wait_ms.into());
+        note_blockages(coordinator, watch);
         let mut changes = coordinator.shard.watch();
         // A process learns its own changes from their replies, unless it has given up on one.
         let mut ignored = None;
@@ -243,16 +251,36 @@ impl Queues {
     }
 }
 
+fn note_blockages(coordinator: &Coordinator, watch: &WatchQueues) {
+    for (id, blockage) in &watch.blockages {
+        coordinator.shard.read(|state| {
+            let (key, mut reports) = (
+                (watch.group.clone(), *id),
+                coordinator.shard.blockages.lock(),
+            );
+            let queue = state.queue(&watch.group, *id);
+            let report = queue.and_then(|queue| Report::new(blockage, queue, reports.get(&key)));
+            reports.extend(report.map(|report| (key, report)));
+        });
+    }
+}
+
 fn views(state: &QueuesState, group: &str, ids: impl Iterator<Item = u64>) -> CoordinatorReply {
-    let mut views = BTreeMap::new();
+    let (mut views, mut spans) = (BTreeMap::new(), BTreeMap::new());
     for id in ids {
-        views
-            .entry(id)
-            .or_insert_with(|| state.queue(group, id).map(Queue::condensed));
+        views.entry(id).or_insert_with(|| {
+            let queue = state.queue(group, id);
+            let Some((view, packed)) = queue.filter(|it| it.is_ordered).map(Queue::packed) else {
+                return queue.map(Queue::condensed);
+            };
+            spans.insert(id, packed);
+            Some(view)
+        });
     }
     CoordinatorReply {
         revision: state.record().revision,
         views,
+        spans,
         ..CoordinatorReply::default()
     }
 }
@@ -263,6 +291,13 @@ fn inspect(coordinator: &Coordinator, query: &InspectQueues) -> CoordinatorReply
         for (name, group) in &state.record().groups {
             if query.group.as_ref().is_none_or(|wanted| wanted == name) {
                 reply.groups.insert(name.clone(), group.queues.clone());
+            }
+        }
+        for ((group, id), report) in coordinator.shard.blockages.lock().iter() {
+            if query.group.as_ref() == Some(group)
+                && let Some(queue) = state.queue(group, *id)
+            {
+                reply.blockages.insert(*id, report.current(queue));
             }
         }
     });

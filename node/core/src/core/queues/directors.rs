@@ -59,12 +59,15 @@ impl Queues {
         context: &CallContext,
     ) -> Result<(), Failure> {
         let action = self.node.access.admit(&change, context)?;
-        let result = match Box::pin(self.prepare(&mut change, context)).await {
-            Ok(()) => self.control.mutate(change, context).await,
-            Err(failure) => Err(failure),
-        };
+        let result = Box::pin(async {
+            self.prepare(&mut change, context).await?;
+            let orders = self.check_order_changes(&change, context).await?;
+            self.control.mutate(change, context).await?;
+            self.change_orders(orders, context).await
+        });
+        let result = result.await;
         action.ended(result.as_ref().err());
-        result.map(drop)
+        result
     }
 
     /// Refuses a caller who could not have the dead letters of today's topics, and records who it is, and when a delay began.

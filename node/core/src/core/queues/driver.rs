@@ -137,6 +137,8 @@ async fn survey(queues: &Queues, coordinator: &Coordinator) -> Result<(), Failur
         }
         let mut errors = shard.dead_letter_errors.lock();
         errors.retain(|(group, id), _| state.queue(group, *id).is_some());
+        let mut blockages = shard.blockages.lock();
+        blockages.retain(|(group, id), _| state.queue(group, *id).is_some());
     });
     let outlooks = outlooks(queues, coordinator, live).await;
     if queues.has_delays() {

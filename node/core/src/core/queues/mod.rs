@@ -9,7 +9,7 @@
 //! A node has a `dispatcher` for each group that works through it. That reads the log ahead (`reader`), shares it out among the
 //! waiting workers (`plan`), and commits their claims in one command with the acknowledgements that have arrived. The
 //! `coordinator` leads the group's partition of `@queues`; its `driver` times out locks and writes `dead_letters`.
-//! `native` serves the gRPC API. The rules are in [`crate::queues`].
+//! With key order, a `window` of keys takes the place of `plan`. `native` serves the gRPC API. The rules are in [`crate::queues`].
 
 mod admin;
 mod backup;
@@ -22,12 +22,14 @@ pub(super) mod driver;
 mod exchange;
 mod mirrored;
 mod native;
+mod order;
 mod outlook;
 mod plan;
 mod reader;
 mod slot;
 mod status;
 pub(super) mod waits;
+mod window;
 
 pub use exchange::{Delivery, QueueFetch, QueueRequest};
 pub use status::QueueDetail;
@@ -50,9 +52,10 @@ use crate::{
     consumer_groups::mirrored::LOCAL,
     controller::{ControllerState, configs::SHARE_DELAY},
     failure::Failure,
+    permits::Budget,
     queues::{PutQueue, Queue, QueueChange, QueueRules, QueuesState},
     request::context::CallContext,
-    version::{MIRROR_SAFEGUARDS, QUEUE_DELAYS, QUEUE_RETRIES, QUEUE_SAFEGUARDS},
+    version::{KEY_ORDER, MIRROR_SAFEGUARDS, QUEUE_DELAYS, QUEUE_RETRIES, QUEUE_SAFEGUARDS},
 };
 use imprint_raft::seams::{Clock, Entropy};
 use parking_lot::Mutex;
@@ -76,6 +79,8 @@ pub struct Queues {
     serial: AtomicU64,
     /// By group.
     dispatchers: Mutex<BTreeMap<String, dispatcher::Inbox>>,
+    /// For the keys in the windows of ordered queues.
+    key_budget: Arc<Budget>,
 }
 
 /// A partition of `@queues` that this node leads.
@@ -101,6 +106,7 @@ impl Queues {
             process: OnceLock::new(),
             serial: AtomicU64::new(0),
             dispatchers: Mutex::default(),
+            key_budget: Budget::new(base.parts.limits.read_bytes / 4),
         })
     }
 
@@ -152,8 +158,12 @@ impl Queues {
         self.node.controller().versions.is_on(QUEUE_SAFEGUARDS)
     }
 
+    fn has_order(&self) -> bool {
+        self.node.controller().versions.is_on(KEY_ORDER)
+    }
+
     /// The change that opens a queue, or with `replaces` resets it.
-    fn put_change(&self, found: &Found, start: u64, replaces: bool) -> QueueChange {
+    fn put_change(&self, group: &str, found: &Found, start: u64, replaces: bool) -> QueueChange {
         let mut put = PutQueue {
             queue: Queue::new(&found.topic.name, found.index, start),
             replaces,
@@ -167,6 +177,7 @@ impl Queues {
         if self.node.controller().versions.is_on(MIRROR_SAFEGUARDS) {
             put.queue.copy_order = LOCAL;
         }
+        put.queue.is_ordered = self.wants_order(group);
         QueueChange::Put(put)
     }
 }

@@ -7,7 +7,7 @@ use std::{ops::Range, sync::Arc};
 /// How many messages a fetch may take beyond its limits to reach the end of a batch.
 const MAX_OVERSHOOT: u64 = 10_000;
 /// Bounds a claim's size where messages alternate with markers or removed offsets.
-const MAX_RUNS: usize = 2_000;
+pub(super) const MAX_RUNS: usize = 2_000;
 
 /// What a fetch may still take, over all its partitions.
 #[derive(Debug, Clone, Copy)]
@@ -24,6 +24,45 @@ pub(super) struct Plan {
     pub runs: Vec<ClaimRun>,
     /// The batches with the messages of those runs.
     pub batches: Vec<Arc<Stored>>,
+    /// For [`crate::queues::Claim::after`].
+    pub after: Vec<u64>,
+}
+
+impl Allowance {
+    pub fn fits(&self, stored: &Stored) -> bool {
+        self.is_unused || stored.batch.len() <= self.bytes
+    }
+}
+
+impl Plan {
+    /// Adds a batch whose messages follow.
+    pub fn begin(&mut self, stored: &Arc<Stored>, allowance: &mut Allowance) {
+        allowance.bytes = allowance.bytes.saturating_sub(stored.batch.len());
+        allowance.is_unused = false;
+        self.batches.push(Arc::clone(stored));
+    }
+
+    pub fn push(&mut self, offsets: Range<u64>, has_messages: bool) {
+        if offsets.is_empty() {
+            return;
+        }
+        match self.runs.last_mut() {
+            Some(last) if last.to == offsets.start && last.has_messages == has_messages => {
+                last.to = offsets.end
+            }
+            _ => self.runs.push(ClaimRun {
+                from: offsets.start,
+                to: offsets.end,
+                has_messages,
+            }),
+        }
+    }
+}
+
+/// Messages that keep failing come apart from others, so that one that crashes its worker does not take them to the dead letters.
+/// This is 1 after the first delivery to which that applies.
+pub(super) fn suspicion(rules: &QueueRules, deliveries: u16) -> Option<u16> {
+    Some(deliveries.checked_sub(rules.delivery_limit.div_ceil(2).max(2))? + 1)
 }
 
 struct Planner<'a> {
@@ -80,7 +119,7 @@ impl Planner<'_> {
                 if messages.start >= end {
                     break 'batches;
                 }
-                self.push(at..messages.start, false);
+                self.plan.push(at..messages.start, false);
                 let wanted = messages.start.max(at)..messages.end.min(end);
                 at = wanted.end;
                 if !self.take(stored, wanted, deliveries) {
@@ -91,7 +130,7 @@ impl Planner<'_> {
                 }
             }
         }
-        self.push(at..end, false);
+        self.plan.push(at..end, false);
         end == offsets.end
     }
 
@@ -108,9 +147,8 @@ impl Planner<'_> {
             None if !self.had_room => return false,
             None => self.allowance.records.min(self.room),
         };
-        let fits = self.allowance.is_unused || stored.batch.len() <= self.allowance.bytes;
         let portion = deliveries.and_then(|deliveries| self.portion(deliveries, length));
-        if !is_begun && (within == 0 || !fits)
+        if !is_begun && (within == 0 || !self.allowance.fits(stored))
             || portion.is_some() && !self.plan.batches.is_empty()
             || self.plan.runs.len() >= MAX_RUNS
         {
@@ -125,44 +163,27 @@ impl Planner<'_> {
             self.room = self.room.saturating_sub(count);
         }
         if !is_begun {
-            self.allowance.bytes = self.allowance.bytes.saturating_sub(stored.batch.len());
-            self.allowance.is_unused = false;
-            self.plan.batches.push(Arc::clone(stored));
+            self.plan.begin(stored, self.allowance);
         }
-        self.push(wanted.start..wanted.start + count, true);
+        self.plan.push(wanted.start..wanted.start + count, true);
         count == length && portion.is_none()
     }
 
-    /// Messages that keep failing come apart from others, in halves and at last alone. So one that crashes its worker does not
-    /// take its neighbours to the dead letters.
+    /// Suspect messages come in halves, and at last alone.
     fn portion(&self, deliveries: u16, length: u64) -> Option<u64> {
-        let limit = self.rules.delivery_limit;
-        let halvings = deliveries.checked_sub(limit.div_ceil(2).max(2))? + 1;
+        let (limit, halvings) = (
+            self.rules.delivery_limit,
+            suspicion(self.rules, deliveries)?,
+        );
         Some(match deliveries >= limit.saturating_sub(1) {
             true => 1,
             false => length.checked_shr(halvings.into()).unwrap_or(0).max(1),
         })
     }
-
-    fn push(&mut self, offsets: Range<u64>, has_messages: bool) {
-        if offsets.is_empty() {
-            return;
-        }
-        match self.plan.runs.last_mut() {
-            Some(last) if last.to == offsets.start && last.has_messages == has_messages => {
-                last.to = offsets.end
-            }
-            _ => self.plan.runs.push(ClaimRun {
-                from: offsets.start,
-                to: offsets.end,
-                has_messages,
-            }),
-        }
-    }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::{
         permits::Budget,
@@ -173,7 +194,7 @@ mod tests {
         limits::BatchLimits,
     };
 
-    const RULES: QueueRules = QueueRules {
+    pub(in crate::core::queues) const RULES: QueueRules = QueueRules {
         lock_us: 1_000_000,
         delivery_limit: 5,
         max_in_flight: 100,
@@ -225,6 +246,8 @@ mod tests {
             holder: 1,
             runs,
             epoch: 1,
+            generation: 0,
+            after: Vec::new(),
         });
         let acquired = queue.apply(&claim, &RULES, 0).acquired;
         acquired.into_iter().map(|(offsets, _)| offsets).collect()

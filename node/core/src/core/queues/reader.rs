@@ -1,6 +1,6 @@
 //! Reads a partition for a queue: where it starts, and which offsets hold messages to deliver.
 
-use super::Queues;
+use super::{Queues, window::Entry};
 use crate::{
     controller::configs::{ISOLATION_LEVEL, SHARE_START, ShareStart, delay_start_us},
     core::{Form, Found, configs::GroupConfigs, fetch::expand::unreadable},
@@ -57,6 +57,22 @@ impl Stretch {
             .map(|run| run.start.max(from))
     }
 
+    /// The batch with the message at `offset`.
+    pub fn batch_of(&self, offset: u64) -> Option<&Arc<Stored>> {
+        let stored = self.batches_from(offset).next()?;
+        let next = stored.messages.partition_point(|run| run.end <= offset);
+        let has_it = self.offsets.contains(&offset) && stored.messages.get(next)?.contains(&offset);
+        has_it.then_some(stored)
+    }
+
+    /// Drops the offsets from `end` on.
+    pub fn end_at(&mut self, end: u64) {
+        let start = self.offsets.start;
+        self.offsets.end = end.clamp(start, self.offsets.end);
+        self.batches
+            .retain(|one| one.batch.base_offset().max(start) < end);
+    }
+
     pub fn bytes_from(&self, offset: u64) -> u64 {
         self.batches_from(offset).map(|one| one.batch.len()).sum()
     }
@@ -84,11 +100,8 @@ impl Stretch {
             .batches_from(from)
             .find(|one| !is_due(one.batch.base_timestamp()))?
             .batch;
-        let (start, stamp_us) = (self.offsets.start, first.base_timestamp());
-        let end = first.base_offset().max(from).max(start);
-        self.batches
-            .retain(|one| one.batch.base_offset().max(start) < end);
-        self.offsets.end = end;
+        let (end, stamp_us) = (first.base_offset().max(from), first.base_timestamp());
+        self.end_at(end);
         Some(stamp_us)
     }
 
@@ -110,6 +123,8 @@ impl Stretch {
 
 pub(super) enum Read {
     Stretch(Stretch),
+    /// For an ordered queue: with an entry for each of its offsets.
+    Keyed((Stretch, Vec<Entry>)),
     /// The offsets up to the log's start, without batches.
     Trimmed(Stretch),
     /// The log has lost offsets below the queue's end.

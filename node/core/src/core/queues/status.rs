@@ -1,7 +1,7 @@
 //! What descriptions and metrics show of a queue.
 
 use super::Queues;
-use crate::queues::{Outlook, Phase, Queue, Span};
+use crate::queues::{Blockage, Outlook, Phase, Queue, Span};
 use std::time::Duration;
 
 /// How much a description asks of the partitions' leaders.
@@ -52,6 +52,22 @@ pub struct QueueStatus {
     /// Those that are not in that count yet.
     pub overtaken: u64,
     pub warnings: Vec<String>,
+    pub is_ordered: bool,
+    /// Every message that was begun is finished.
+    pub is_drained: bool,
+    /// Messages in the window that wait for an earlier one with their key.
+    pub blocked: u64,
+    /// The few offsets that block most, in that order.
+    pub blockers: Vec<Blocker>,
+}
+
+/// An unfinished offset of an ordered queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Blocker {
+    pub offset: u64,
+    pub phase: Phase,
+    /// The messages that wait for it.
+    pub blocked: u64,
 }
 
 impl QueueStatus {
@@ -88,12 +104,34 @@ impl QueueStatus {
             trimmed: queue.trimmed,
             overtaken: queue.overtaken(start_offset),
             warnings: Vec::from_iter(outlook.and_then(|outlook| outlook.risk).map(str::to_owned)),
+            is_ordered: queue.is_ordered,
+            is_drained: queue.spans.is_empty(),
+            blocked: 0,
+            blockers: Vec::new(),
         }
     }
 
-    /// The backlog without the waiting and the delayed messages.
+    /// The report is a few seconds old, so the backlog may have shrunk since.
+    fn add_blockage(&mut self, blockage: &Blockage, queue: &Queue) {
+        let begun = self.in_flight + self.waiting + self.dead_letters_pending;
+        let most = self
+            .backlog
+            .map_or(u64::MAX, |all| all.saturating_sub(begun));
+        self.blocked = blockage.blocked.min(most);
+        self.blockers =
+            Vec::from_iter(blockage.blockers.iter().map(|&(offset, blocked)| Blocker {
+                offset,
+                phase: queue.phase_of(offset),
+                blocked,
+            }));
+        self.warnings
+            .extend(blockage.stall(queue).or_else(|| blockage.full_window()));
+    }
+
+    /// The backlog without the waiting, the delayed and the blocked messages.
     pub fn due(&self) -> Option<u64> {
-        Some(self.backlog?.saturating_sub(self.waiting + self.delayed?))
+        let not_due = self.waiting + self.delayed? + self.blocked;
+        Some(self.backlog?.saturating_sub(not_due))
     }
 }
 
@@ -105,9 +143,11 @@ impl Queues {
         queue: &Queue,
         outlook: Option<Outlook>,
         now_us: u64,
-        dead_letter_error: Option<String>,
+        (dead_letter_error, blockage): (Option<String>, Option<Blockage>),
     ) -> QueueStatus {
         let mut status = QueueStatus::new(queue, outlook, dead_letter_error);
+        let blockage = blockage.unwrap_or_default();
+        status.add_blockage(&blockage, queue);
         let Outlook {
             log,
             due_end,
@@ -135,6 +175,7 @@ impl Queues {
         status.next_due = pauses.chain(delay).min().map(Duration::from_micros);
         if undelivered > delayed
             && status.awaiting_redelivery == 0
+            && blockage.full_window().is_none()
             && queue.room(&self.rules(group)) == 0
         {
             status.warnings.push(format!(

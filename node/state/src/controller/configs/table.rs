@@ -207,6 +207,17 @@ pub const SHARE_DELAY: Definition = config(
 )
 .or("0");
 
+pub const SHARE_ORDER: Definition = config(
+    "imprint.share.order",
+    Choice(&["key", "none"]),
+    "With `key`, a share group delivers a message only once the earlier ones with its key are finished.",
+)
+.or("none");
+
+pub fn is_key_order(value: Option<&str>) -> bool {
+    value == Some("key")
+}
+
 pub const SHARE_TOPICS: Definition = config(
     "imprint.share.topics",
     Values::Topics,
@@ -279,6 +290,7 @@ pub const GROUP: &[Definition] = &[
     DEAD_LETTER_TOPIC,
     SHARE_BACKOFF,
     SHARE_DELAY,
+    SHARE_ORDER,
     SHARE_TOPICS,
     config("share.assignment.interval.ms", int(0), "No effect in Imprint: it assigns at once.").or("0").like("group.share.assignment.interval.ms"),
     SHARE_START,

@@ -5,12 +5,12 @@ use crate::{
     core::queues::{
         Delivery,
         calls::CoordinatorReply,
-        plan::{Allowance, plan},
+        plan::Allowance,
         reader::Stored,
         slot::{Slot, View},
     },
     failure::Failure,
-    queues::{Acquired, Claim, EditOutcome, QueueChange, QueueEdit, QueueRefusal, QueueRules},
+    queues::{Acquired, EditOutcome, QueueChange, QueueEdit, QueueRefusal, QueueRules},
     request::context::CallContext,
 };
 use imprint_proto::v1;
@@ -55,7 +55,7 @@ impl Draft {
     fn add(&mut self, partition_id: u64, change: QueueChange, purpose: Purpose) {
         self.items += match &change {
             QueueChange::Acknowledge(acks) => 1 + acks.runs.len(),
-            QueueChange::Claim(claim) => 1 + claim.runs.len(),
+            QueueChange::Claim(claim) => 1 + claim.runs.len() + claim.after.len(),
             QueueChange::Undo(undo) => 1 + undo.acquired.len(),
             // It may hold a topic's name.
             _ => 16,
@@ -77,6 +77,7 @@ impl Dispatcher {
                 draft.add(*id, change, Purpose::Change);
             }
         }
+        self.refresh(rules);
         let has_messages = self.slots.values().any(Slot::has_next);
         for mut waiter in std::mem::take(&mut self.waiters) {
             if has_messages && self.awaits_min_bytes(&waiter, rules) {
@@ -129,12 +130,9 @@ impl Dispatcher {
             && let Some(mut ack) = self.acks.pop_front()
         {
             let change = ack.change;
-            let view = self
-                .slots
-                .get_mut(&ack.partition_id)
-                .map(|slot| &mut slot.view);
-            if let Some(View::Present(queue)) = view
-                && queue.predict(&change, rules).refusal.is_none()
+            let slot = self.slots.get_mut(&ack.partition_id);
+            if let Some(outcome) = slot.and_then(|slot| slot.predict(&change, rules))
+                && outcome.refusal.is_none()
                 && let Some(reply) = ack.reply.take_if(|_| Bug::AcceptBeforeCommit.is_planted())
             {
                 confirms_early = reply.send(Ok(())).is_ok();
@@ -146,7 +144,7 @@ impl Dispatcher {
 
     /// Returns whether there was anything to claim.
     fn add_claims(&mut self, draft: &mut Draft, waiter: &Waiter, rules: &QueueRules) -> bool {
-        let (fetch, before, now) = (&waiter.fetch, draft.edits.len(), Instant::now());
+        let (fetch, before) = (&waiter.fetch, draft.edits.len());
         let mut allowance = Allowance {
             records: fetch.max_records.into(),
             bytes: fetch.max_bytes as u64,
@@ -164,27 +162,16 @@ impl Dispatcher {
             if allowance.records == 0 || !draft.has_space() {
                 break;
             }
-            let Some(slot) = self.slots.get_mut(&found.group().0) else {
-                continue;
-            };
-            let is_ready =
-                !slot.awaits_change && slot.mode == Some(waiter.mode) && !waiter.has_result(found);
-            let (true, View::Present(queue)) = (is_ready, &mut slot.view) else {
-                continue;
-            };
-            let plan = plan(queue, &slot.log, rules, &mut allowance);
-            if plan.runs.is_empty() {
-                continue;
+            let (id, worker) = (found.group().0, (waiter.holder, waiter.mode));
+            if let Some(slot) = self
+                .slots
+                .get_mut(&id)
+                .filter(|_| !waiter.has_result(found))
+                && let Some((change, batches)) = slot.claim(worker, rules, &mut allowance)
+            {
+                let purpose = Purpose::Claim(draft.exchange.waiters.len(), batches);
+                draft.add(id, change, purpose);
             }
-            let change = QueueChange::Claim(Claim {
-                holder: waiter.holder,
-                runs: plan.runs,
-                epoch: slot.log.epoch,
-            });
-            queue.predict(&change, rules);
-            slot.claimed_at = Some(now);
-            let purpose = Purpose::Claim(draft.exchange.waiters.len(), plan.batches);
-            draft.add(found.group().0, change, purpose);
         }
         let has_claims = draft.edits.len() > before;
         self.turn = self.turn.wrapping_add(has_claims.into());

@@ -51,15 +51,27 @@ impl Dispatcher {
             }
         }
         let (max_bytes, delay) = (self.read_bytes(), self.delay());
-        let mut reads = BTreeMap::new();
+        let (wants_order, mut reads) = (self.queues.wants_order(&self.group), BTreeMap::new());
         for (&id, slot) in &mut self.slots {
             slot.is_deferred = false;
             slot.set_delay(delay);
+            slot.refresh(rules);
             let waiter = first_waiters.get(&id);
             if waiter.is_some() {
                 slot.wanted_at = now;
             }
+            let lacks_order = wants_order && slot.is_unordered();
+            if lacks_order {
+                slot.clear_log(0);
+            }
             if !slot.may_read(now) {
+                continue;
+            }
+            if lacks_order {
+                let (queues, group) = (Arc::clone(&self.queues), Arc::clone(&self.group));
+                let order = async move { Event::Located(id, queues.confirmed_order(&group).await) };
+                Self::spawn(&self.tasks, order);
+                slot.awaits_change = true;
                 continue;
             }
             let replica = slot
@@ -77,7 +89,10 @@ impl Dispatcher {
                     (Arc::clone(&self.group), waiter.fetch.native_defaults);
                 let search = async move {
                     let start = queues.start_offset(&group, &found, native_defaults).await;
-                    Event::Located(id, start.map(|at| queues.put_change(&found, at, false)))
+                    Event::Located(
+                        id,
+                        start.map(|at| queues.put_change(&group, &found, at, false)),
+                    )
                 };
                 let (abort, is_long) = (Self::spawn(&self.tasks, search), false);
                 slot.job = Some(Job { abort, is_long });
@@ -87,16 +102,26 @@ impl Dispatcher {
         for (id, request) in reads {
             let slot = self.slots.get_mut(&id).expect("a read has a slot");
             let (queues, found) = (Arc::clone(&self.queues), slot.found.clone());
-            let read = async move { Event::Read(id, queues.read(&found, request).await) };
+            let max_entries = slot.max_entries();
+            let read = async move {
+                let read = match max_entries {
+                    Some(most) => Box::pin(queues.read_with_keys(&found, request, most)).await,
+                    None => queues.read(&found, request).await,
+                };
+                Event::Read(id, read)
+            };
             let (abort, is_long) = (Self::spawn(&self.tasks, read), !request.wait.is_zero());
             (slot.job, slot.requested_at) = (Some(Job { abort, is_long }), now);
         }
         if self.watch.is_none() {
-            self.start_watch();
+            self.start_watch(rules);
         }
     }
 
-    fn start_watch(&mut self) {
+    fn start_watch(&mut self, rules: &QueueRules) {
+        let blockages = self.slots.iter_mut();
+        let blockages = blockages.filter_map(|(id, slot)| Some((*id, slot.blockage(rules)?)));
+        let blockages = blockages.collect();
         let seen = self.slots.iter().filter_map(|(id, slot)| match slot.view {
             View::Unknown => Some((*id, None)),
             View::Absent => None,
@@ -107,6 +132,7 @@ impl Dispatcher {
             process: self.queues.process(),
             seen: seen.collect(),
             wait_ms: 0,
+            blockages,
         };
         if !watch.seen.is_empty() {
             let queues = Arc::clone(&self.queues);
@@ -139,8 +165,8 @@ impl Dispatcher {
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
-        slot.job = None;
-        match result {
+        (slot.job, slot.awaits_change) = (None, slot.change.is_some());
+        match result.inspect_err(|failure| slot.note_failure(failure)) {
             Ok(value) => {
                 slot.change = take(slot, value);
                 slot.awaits_change = slot.change.is_some();

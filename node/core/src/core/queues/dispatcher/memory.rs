@@ -24,7 +24,7 @@ impl Dispatcher {
             return 0;
         }
         let share = allowed / self.queues.dispatchers.lock().len().max(1) as u64;
-        let own: u64 = self.slots.values().map(|slot| slot.log.held_bytes()).sum();
+        let own: u64 = self.slots.values().map(Slot::held_bytes).sum();
         of_node.min((own + more).saturating_sub(share))
     }
 
@@ -111,10 +111,10 @@ impl Dispatcher {
         }
         let needed = self.needed_slots(rules);
         let mut slots = Vec::from_iter(&mut self.slots);
-        slots.retain(|(id, slot)| !needed.contains(id) && !slot.log.batches.is_empty());
+        slots.retain(|(id, slot)| !needed.contains(id) && slot.held_bytes() > 0);
         slots.sort_by_key(|(_, slot)| slot.read_at);
         for (_, slot) in slots {
-            excess = excess.saturating_sub(slot.log.held_bytes());
+            excess = excess.saturating_sub(slot.held_bytes());
             slot.evict();
             if excess == 0 {
                 break;

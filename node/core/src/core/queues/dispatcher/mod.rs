@@ -21,7 +21,7 @@ use super::{
 use crate::{
     core::Found,
     failure::Failure,
-    queues::{Acquired, Queue, QueueChange, UndoClaim},
+    queues::{Acquired, Queue, QueueChange, QueueRules, UndoClaim},
 };
 use claims::Exchange;
 use futures_util::{
@@ -160,6 +160,7 @@ impl Drop for Grant {
 enum Event {
     Exchanged(Result<CoordinatorReply, Failure>),
     Watched(Result<CoordinatorReply, Failure>),
+    /// The change that opens or orders a queue.
     Located(u64, Result<QueueChange, Failure>),
     Read(u64, Result<Read, Failure>),
 }
@@ -221,6 +222,7 @@ impl Dispatcher {
                 self.handle(event);
             }
             self.start_exchange(&rules);
+            self.refresh(&rules);
             self.evict(&rules);
             self.start_jobs(&rules);
             self.answer_waiters();
@@ -239,6 +241,10 @@ impl Dispatcher {
                 self.admit(order);
             }
         }
+    }
+
+    fn refresh(&mut self, rules: &QueueRules) {
+        self.slots.values_mut().for_each(|slot| slot.refresh(rules));
     }
 
     fn admit(&mut self, order: Order) {
@@ -319,7 +325,7 @@ impl Dispatcher {
                     // It did not cover this partition.
                     self.watch = None;
                 }
-                slot.adopt(revision, queue);
+                slot.adopt(revision, queue, &self.queues.key_budget);
             }
         }
     }

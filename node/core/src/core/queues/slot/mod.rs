@@ -1,13 +1,20 @@
 //! What a dispatcher knows of one partition: the queue as it last saw it, and the log from there on.
 
-use super::reader::{Read, ReadMode, ReadRequest, Stretch};
+mod ordered;
+
+use super::{
+    plan::{Allowance, Plan, plan},
+    reader::{Read, ReadMode, ReadRequest, Stored, Stretch},
+    window::Terms,
+};
 use crate::{
     core::Found,
-    queues::{Queue, QueueChange, QueueRules, TrimQueue},
+    permits::Budget,
+    queues::{Claim, EditOutcome, Queue, QueueChange, QueueRules, TrimQueue},
 };
 use futures_util::future::AbortHandle;
-
-use std::time::Duration;
+use ordered::Ordered;
+use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// Batches that nobody has claimed for this long are dropped, since they hold a part of the node's read budget.
@@ -29,7 +36,7 @@ pub(super) struct Delay {
 }
 
 impl Delay {
-    fn is_due(self, stamp_us: u64) -> bool {
+    pub fn is_due(self, stamp_us: u64) -> bool {
         stamp_us.saturating_add(self.length_us) <= self.now_us
     }
 }
@@ -60,12 +67,14 @@ pub(super) struct Slot {
     /// The state's revision at the view.
     pub revision: u64,
     /// Has only messages that are due.
-    pub log: Stretch,
+    log: Stretch,
+    /// Takes the place of `log` while the queue is ordered.
+    ordered: Option<Ordered>,
     delay: Option<Delay>,
     /// The server time of the message after `log`, if that was not due when it was read.
     delayed_stamp_us: Option<u64>,
     /// The mode of `log`; `None` before the first read.
-    pub mode: Option<ReadMode>,
+    mode: Option<ReadMode>,
     pub job: Option<Job>,
     /// Opens, trims or rewinds the queue in the next exchange. The slot rests until that is answered.
     pub change: Option<QueueChange>,
@@ -94,6 +103,7 @@ impl Slot {
             view: View::Unknown,
             revision: 0,
             log: Stretch::default(),
+            ordered: None,
             delay: None,
             delayed_stamp_us: None,
             mode: None,
@@ -112,10 +122,71 @@ impl Slot {
         }
     }
 
-    pub fn adopt(&mut self, revision: u64, queue: Option<Queue>) {
+    /// Takes a committed view. `key_budget` is for the window of an ordered queue.
+    pub fn adopt(&mut self, revision: u64, queue: Option<Queue>, key_budget: &Arc<Budget>) {
         if revision >= self.revision || matches!(self.view, View::Unknown) {
+            self.adopt_order(queue.as_ref(), key_budget);
             (self.revision, self.view) = (revision, queue.map_or(View::Absent, View::Present));
         }
+    }
+
+    /// Applies an acknowledgement to the view. `None` if there is none.
+    pub fn predict(&mut self, change: &QueueChange, rules: &QueueRules) -> Option<EditOutcome> {
+        let View::Present(queue) = &mut self.view else {
+            return None;
+        };
+        if let Some(ordered) = &mut self.ordered {
+            ordered.window.note_change();
+        }
+        Some(queue.predict(change, rules))
+    }
+
+    /// Plans a claim, and applies it to the view. Returns it with its batches.
+    pub fn claim(
+        &mut self,
+        (holder, mode): (u64, ReadMode),
+        rules: &QueueRules,
+        allowance: &mut Allowance,
+    ) -> Option<(QueueChange, Vec<Arc<Stored>>)> {
+        let (false, View::Present(queue)) = (self.awaits_change, &mut self.view) else {
+            return None;
+        };
+        let (plan, epoch) = match self.ordered.as_mut().map(|it| &mut it.window) {
+            Some(window) if window.suits(mode.isolation) => {
+                let delay = self.delay;
+                let terms = Terms {
+                    queue,
+                    rules,
+                    delay,
+                };
+                (window.plan(terms, allowance), window.epoch)
+            }
+            None if self.mode == Some(mode) => {
+                (plan(queue, &self.log, rules, allowance), self.log.epoch)
+            }
+            _ => return None,
+        };
+        let Plan {
+            runs,
+            batches,
+            after,
+        } = Some(plan).filter(|plan| !plan.runs.is_empty())?;
+        let change = QueueChange::Claim(Claim {
+            holder,
+            runs,
+            epoch,
+            generation: queue.generation,
+            after,
+        });
+        queue.predict(&change, rules);
+        self.claimed_at = Some(Instant::now());
+        Some((change, batches))
+    }
+
+    /// Its batches' share of the read budget.
+    pub fn held_bytes(&self) -> u64 {
+        let ordered = self.ordered.as_ref();
+        ordered.map_or_else(|| self.log.held_bytes(), |it| it.window.held_bytes())
     }
 
     /// Whether a fetch that finds nothing here may conclude that there is nothing.
@@ -134,6 +205,10 @@ impl Slot {
     pub fn clear_log(&mut self, offset: u64) {
         (self.log, self.job, self.is_at_end) = (Stretch::at(offset), None, false);
         self.delayed_stamp_us = None;
+        if let Some(ordered) = &mut self.ordered {
+            ordered.window.drop_batches_below(u64::MAX);
+            ordered.window.note_change();
+        }
     }
 
     pub fn set_delay(&mut self, delay: Option<Delay>) {
@@ -179,7 +254,7 @@ impl Slot {
 
     /// Drops the batches. The next read waits until they would all fit again.
     pub fn evict(&mut self) {
-        self.expected_bytes = self.log.held_bytes().max(BACKLOG_BYTES);
+        self.expected_bytes = self.held_bytes().max(BACKLOG_BYTES);
         self.paused_until = None;
         self.clear_log(0);
     }
@@ -188,15 +263,20 @@ impl Slot {
     pub fn take_read(&mut self, read: Read) -> Option<QueueChange> {
         match read {
             Read::Stretch(mut stretch) => {
-                (self.is_verified, self.read_at) = (true, Instant::now());
-                self.is_at_end = stretch.offsets.is_empty();
                 self.delayed_stamp_us = self.delay.and_then(|delay| {
                     stretch.keep_due(self.queue_end(), |stamp_us| delay.is_due(stamp_us))
                 });
-                let bytes = stretch.held_bytes();
-                let has_backlog = bytes >= BACKLOG_BYTES && self.delayed_stamp_us.is_none();
-                self.expected_bytes = if has_backlog { bytes } else { 0 };
+                self.note_read(&stretch);
                 self.log.append(stretch);
+                None
+            }
+            Read::Keyed(read) => {
+                self.note_read(&read.0);
+                self.ordered.as_mut()?.take(read);
+                None
+            }
+            Read::Trimmed(gap) if self.ordered.is_some() => {
+                self.ordered.as_mut()?.window.take_trimmed(gap.offsets);
                 None
             }
             Read::Trimmed(gap) => {
@@ -206,19 +286,39 @@ impl Slot {
             }
             Read::Lost(rewind) => {
                 self.clear_log(0);
+                if let Some(ordered) = &mut self.ordered {
+                    ordered.window.restart();
+                }
                 (rewind.to < rewind.from).then_some(QueueChange::Rewind(rewind))
             }
         }
     }
 
+    fn note_read(&mut self, read: &Stretch) {
+        (self.is_verified, self.read_at) = (true, Instant::now());
+        let (bytes, is_delayed) = (read.held_bytes(), self.delayed_stamp_us.is_some());
+        self.is_at_end = read.offsets.is_empty() && !is_delayed;
+        self.expected_bytes = if bytes >= BACKLOG_BYTES && !is_delayed {
+            bytes
+        } else {
+            0
+        };
+    }
+
     /// Whether the next offset to deliver was read.
     pub fn has_next(&self) -> bool {
-        matches!(&self.view, View::Present(queue) if self.log.offsets.contains(&queue.next_offset()))
+        self.queue().is_some_and(|queue| match &self.ordered {
+            Some(ordered) => ordered.window.has_next(),
+            None => self.log.offsets.contains(&queue.next_offset()),
+        })
     }
 
     /// Whether the queue would grant its next offset.
     pub fn is_claimable(&self, rules: &QueueRules) -> bool {
-        matches!(&self.view, View::Present(queue) if queue.next_offset() < queue.end() || queue.room(rules) > 0)
+        // A window asks for a read only if that can lead to a claim.
+        self.queue().is_some_and(|queue| {
+            queue.is_ordered || queue.next_offset() < queue.end() || queue.room(rules) > 0
+        })
     }
 
     /// Whether the read-ahead from `next` is at its limit, with reads of `max_bytes`.
@@ -231,6 +331,7 @@ impl Slot {
     /// The size of the batches from the next offset to deliver. `None` if no more are read before a claim.
     pub fn ready_bytes(&self, rules: &QueueRules, max_bytes: u32) -> Option<u64> {
         match &self.view {
+            _ if self.ordered.is_some() && self.has_next() => None,
             View::Present(queue) if self.has_next() && self.is_claimable(rules) => {
                 let next = queue.next_offset();
                 let may_grow = !self.is_deferred && !self.is_full(next, rules, max_bytes);
@@ -249,15 +350,11 @@ impl Slot {
         rules: &QueueRules,
         max_bytes: u32,
     ) -> Option<ReadRequest> {
-        let View::Present(queue) = &self.view else {
-            return None;
-        };
-        let (start, next, end, epoch) =
-            (queue.start, queue.next_offset(), queue.end(), queue.epoch);
-        let is_busy = self
-            .claimed_at
-            .is_some_and(|at| at.elapsed() < KEEP_BATCHES);
-        let is_stale = !is_busy && self.read_at.elapsed() >= KEEP_BATCHES;
+        if self.ordered.is_some() {
+            return self.next_ordered_read(wanted, log_start, max_bytes);
+        }
+        let queue = self.queue()?;
+        let (start, next, is_stale) = (queue.start, queue.next_offset(), self.is_stale());
         let is_trimmed = self
             .log
             .first_message(next)
@@ -278,27 +375,43 @@ impl Slot {
         if self.job.is_some() || self.awaits_delay() || self.is_full(next, rules, max_bytes) {
             return None;
         }
-        if !is_awaited && !is_busy {
+        let needs_little = self.delayed_stamp_us.is_some() || self.is_straggler(next, rules);
+        let max_bytes = if needs_little {
+            SMALL_READ_BYTES
+        } else {
+            max_bytes
+        };
+        self.request(self.log.offsets.end, max_bytes, is_awaited)
+    }
+
+    fn is_busy(&self) -> bool {
+        self.claimed_at
+            .is_some_and(|at| at.elapsed() < KEEP_BATCHES)
+    }
+
+    fn is_stale(&self) -> bool {
+        !self.is_busy() && self.read_at.elapsed() >= KEEP_BATCHES
+    }
+
+    /// `None` if no fetch waits, and none is likely soon.
+    fn request(&mut self, offset: u64, max_bytes: u32, is_awaited: bool) -> Option<ReadRequest> {
+        if !is_awaited && !self.is_busy() {
             // What arrives meanwhile is not seen, so the next fetch must look before it waits.
             self.is_at_end = false;
             return None;
         }
-        let needs_little = self.delayed_stamp_us.is_some() || self.is_straggler(next, rules);
+        let queue = self.queue()?;
         Some(ReadRequest {
-            offset: self.log.offsets.end,
-            max_bytes: if needs_little {
-                SMALL_READ_BYTES
-            } else {
-                max_bytes
-            },
+            offset,
+            max_bytes,
             mode: self.mode?,
             wait: if self.is_at_end {
                 LONG_POLL
             } else {
                 Duration::ZERO
             },
-            queue_end: end,
-            verify_epoch: (!self.is_verified && epoch != 0).then_some(epoch),
+            queue_end: queue.end(),
+            verify_epoch: (!self.is_verified && queue.epoch != 0).then_some(queue.epoch),
         })
     }
 }

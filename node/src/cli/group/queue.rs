@@ -7,7 +7,7 @@ use crate::cli::exit::CliError;
 use crate::cli::output::{self, or_dash, table};
 use crate::cli::time::{StartAt, TimeSpec};
 use crate::cli::{topic::warn, units};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use imprint_client::v1::{self, queue_settings::Start};
 use imprint_node_state::controller::configs::{MAX_DELAY_MS, items};
 use imprint_node_state::support::{escape, units::format_duration};
@@ -32,7 +32,10 @@ pub struct ConfigureArgs {
     /// Deliver each message only this long after the server stored it; 0 delivers at once
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = delay_ms)]
     delay: Option<u64>,
-    /// Most messages of one partition that are delivered and unfinished, including those that wait for a retry
+    /// Whether a message waits until the earlier ones with its key are finished
+    #[arg(long, value_name = "ORDER", value_enum, ignore_case = true)]
+    order: Option<Order>,
+    /// Most messages of one partition that are delivered and unfinished, including those that wait for a retry or for their key
     #[arg(long, value_name = "N", value_parser = units::count::<{ u32::MAX }>)]
     max_in_flight: Option<u32>,
     /// Copy rejected messages and those that are given up to this topic; '' drops them
@@ -63,6 +66,12 @@ pub struct RetryArgs {
     topic: Option<String>,
     #[command(flatten)]
     partitions: PartitionArgs,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Order {
+    Key,
+    None,
 }
 
 #[derive(Debug, Clone)]
@@ -126,6 +135,11 @@ pub(super) async fn configure(context: &Context, args: ConfigureArgs) -> Result<
         Some(Isolation::Committed) => v1::Isolation::Committed,
         Some(Isolation::Uncommitted) => v1::Isolation::Uncommitted,
     };
+    let order = match args.order {
+        None => v1::QueueOrder::Unspecified,
+        Some(Order::Key) => v1::QueueOrder::Key,
+        Some(Order::None) => v1::QueueOrder::None,
+    };
     let doubtful = args.backoff.as_ref().and_then(|backoff| backoff.doubtful);
     let settings = v1::QueueSettings {
         lock_ms: args.lock_time,
@@ -140,6 +154,7 @@ pub(super) async fn configure(context: &Context, args: ConfigureArgs) -> Result<
             .backoff
             .map(|Backoff { pauses_ms, .. }| v1::QueueBackoff { pauses_ms }),
         delay_ms: args.delay,
+        order: order.into(),
         warnings: Vec::new(),
     };
     let queues = context.client.queues();

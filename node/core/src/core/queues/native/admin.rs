@@ -3,10 +3,10 @@
 use super::Queues;
 use crate::{
     access::{Resource, Right},
-    core::queues::QueueDetail,
+    core::queues::{QueueDetail, status::Blocker},
     core::{ask_each, coordinator::Seek, queues::QueueStatus},
     failure::{Failure, Reason},
-    queues::{EndPauses, QueueChange},
+    queues::{EndPauses, Phase, QueueChange},
     request::context::CallContext,
     support::btree,
     version::QUEUE_RETRIES,
@@ -186,5 +186,23 @@ fn partition(status: QueueStatus) -> v1::QueuePartition {
         warnings: status.warnings,
         dead_letters_pending: status.dead_letters_pending,
         dead_letter_error: status.dead_letter_error.unwrap_or_default(),
+        ordered: status.is_ordered,
+        blocked: status.blocked,
+        blockers: status.blockers.iter().filter_map(blocker).collect(),
     }
+}
+
+fn blocker(blocker: &Blocker) -> Option<v1::QueueBlocker> {
+    let state = match blocker.phase {
+        Phase::Available => v1::QueueBlockerState::Available,
+        Phase::Held => v1::QueueBlockerState::InFlight,
+        Phase::Waiting => v1::QueueBlockerState::Waiting,
+        Phase::Rejected | Phase::Exhausted => v1::QueueBlockerState::DeadLetterPending,
+        Phase::Done => return None,
+    };
+    Some(v1::QueueBlocker {
+        offset: blocker.offset,
+        blocked: blocker.blocked,
+        state: state.into(),
+    })
 }

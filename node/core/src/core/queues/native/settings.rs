@@ -5,8 +5,8 @@ use crate::{
     access::{Resource, Right},
     controller::configs::{
         ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, ISOLATION_LEVEL,
-        LOCK_DURATION, MAX_IN_FLIGHT, SHARE_BACKOFF, SHARE_DELAY, SHARE_START, SHARE_TOPICS,
-        ShareStart,
+        LOCK_DURATION, MAX_IN_FLIGHT, SHARE_BACKOFF, SHARE_DELAY, SHARE_ORDER, SHARE_START,
+        SHARE_TOPICS, ShareStart,
     },
     controller::mutation::Mutation,
     core::queues::{
@@ -21,7 +21,7 @@ use crate::{
     request::context::CallContext,
     support::btree,
 };
-use imprint_proto::v1::{self, Isolation, queue_settings::Start};
+use imprint_proto::v1::{self, Isolation, QueueOrder, queue_settings::Start};
 use std::collections::BTreeMap;
 
 impl Queues {
@@ -117,7 +117,13 @@ impl Queues {
             Some(_) if configs.read_committed => Isolation::Committed,
             Some(_) => Isolation::Uncommitted,
         };
+        let order = match group.own(&SHARE_ORDER) {
+            None => QueueOrder::Unspecified,
+            Some(_) if group.is_ordered() && self.has_order() => QueueOrder::Key,
+            Some(_) => QueueOrder::None,
+        };
         v1::QueueSettings {
+            order: order.into(),
             lock_ms: Some(as_ms(configs.lock_duration)),
             delivery_limit: Some(configs.delivery_limit.into()),
             max_in_flight: Some(configs.max_in_flight),
@@ -171,6 +177,15 @@ fn configs(settings: v1::QueueSettings) -> Result<BTreeMap<String, Option<String
         Isolation::Committed => Some("read_committed"),
         Isolation::Uncommitted => Some("read_uncommitted"),
     };
+    let order = match QueueOrder::try_from(settings.order) {
+        Ok(QueueOrder::Unspecified) => None,
+        Ok(QueueOrder::None) => Some("none"),
+        Ok(QueueOrder::Key) => Some("key"),
+        Err(_) => {
+            let problem = format!("{} is neither NONE nor KEY", settings.order);
+            return Err(Failure::invalid("settings.order", problem));
+        }
+    };
     let start = match settings.start {
         None => None,
         Some(Start::Earliest(true)) => Some("earliest".to_owned()),
@@ -197,6 +212,7 @@ fn configs(settings: v1::QueueSettings) -> Result<BTreeMap<String, Option<String
         (DEAD_LETTER_TOPIC, settings.dead_letter_topic),
         (DEAD_LETTER_COPIES, text(settings.dead_letter_copies)),
         (ISOLATION_LEVEL, text(isolation)),
+        (SHARE_ORDER, text(order)),
         (SHARE_START, start),
         (SHARE_TOPICS, settings.topics),
     ];

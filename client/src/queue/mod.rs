@@ -1,7 +1,8 @@
 //! Takes jobs from a work queue, which Kafka calls a share group.
 //!
 //! Any number of [`Worker`]s take messages from the same partitions. Each message becomes a [`Job`], which is locked for its worker
-//! until it is accepted, released or rejected. Delivery is *at least once*, and not in order.
+//! until it is accepted, released or rejected. Delivery is *at least once*. It is in no order, unless the queue is configured
+//! with [`QueueOrder::Key`](crate::v1::QueueOrder::Key).
 //!
 //! ```no_run
 //! # async fn example(client: imprint_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -227,6 +228,7 @@ impl Worker {
             max_messages: u32::try_from(most).unwrap_or(u32::MAX),
             max_bytes: self.options.max_bytes,
             max_wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
+            acknowledgements: Vec::new(),
         };
         AbortOnDropHandle::new(tokio::spawn(async move {
             let mut reply = locks.queues.receive(request).await?;

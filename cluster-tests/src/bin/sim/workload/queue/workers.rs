@@ -203,6 +203,7 @@ impl Manual<'_> {
             max_messages: actor.messages_to_take(),
             max_bytes: actor.rng.pick(&[0, 1, 20_000]),
             max_wait_ms: actor.max_wait() as u32,
+            acknowledgements: Vec::new(),
         };
         // A new handle does not know the leader, so it asks any node.
         let queues = actor

@@ -37,7 +37,8 @@ impl Batches {
         }
     }
 
-    /// Makes room for it by dropping the reads that were used longest ago.
+    /// First drops the reads that were used longest ago, until the rest is below `max_bytes`. Its own size does not count, or two
+    /// large reads that are both needed would replace each other without end.
     pub fn add(&mut self, mut read: Stretch, max_bytes: u64) {
         if let Some((_, next)) = self.reads.range(read.offsets.start + 1..).next() {
             read.end_at(next.read.offsets.start);
@@ -46,10 +47,10 @@ impl Batches {
             return;
         }
         let bytes = read.held_bytes();
-        if self.bytes + bytes > max_bytes {
+        if self.bytes >= max_bytes {
             let mut oldest = Vec::from_iter(self.reads.iter().map(|(end, it)| (it.turn, *end)));
             oldest.sort_unstable_by(|one, other| other.cmp(one));
-            while let Some((_, end)) = oldest.pop_if(|_| self.bytes + bytes > max_bytes) {
+            while let Some((_, end)) = oldest.pop_if(|_| self.bytes >= max_bytes) {
                 self.bytes -= self.reads.remove(&end).map_or(0, |kept| kept.bytes);
             }
         }

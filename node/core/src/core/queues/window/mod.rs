@@ -31,8 +31,8 @@ use std::{collections::VecDeque, ops::Range, sync::Arc};
 const MAX_ENTRIES: usize = 10_000;
 /// The same while the node's memory for keys is used up. A window may always look this far beyond the queue's end.
 const FEW_ENTRIES: usize = 100;
-/// The batches of a window take at most as much as this many full reads.
-const READS_KEPT: u64 = 16;
+/// The batches of a window take less than this many full reads, besides its last read.
+const READS_KEPT: u64 = 15;
 
 pub(super) struct Window {
     pub generation: u64,
@@ -209,7 +209,7 @@ impl Window {
     /// A read replaces other batches only if the oldest deliverable message needs it, or if there is none.
     pub fn need(&self, queue: &Queue, max_bytes: u32) -> Option<Need> {
         let scan = self.scan.as_ref()?;
-        let has_space = self.held_bytes() < (READS_KEPT - 1) * u64::from(max_bytes);
+        let has_space = self.held_bytes() < READS_KEPT * u64::from(max_bytes);
         let mut offsets = scan.ready.iter().map(|ready| ready.offset).enumerate();
         if let Some((place, offset)) = offsets.find(|(_, at)| self.batches.get(*at).is_none()) {
             return (place == 0 || has_space).then_some(Need::Batch(offset));

@@ -21,7 +21,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use std::{collections::BTreeSet, sync::Arc};
 
 const READ_OFFSETS: u64 = 20;
-/// Each batch counts as one byte, so a window keeps about three reads.
+/// With batches that count as one byte, a window keeps about four reads.
 const READ_BYTES: u32 = 4;
 
 struct Log {
@@ -29,6 +29,7 @@ struct Log {
     keys: Vec<u32>,
     compacted: BTreeSet<u64>,
     start: u64,
+    batch_bytes: u64,
 }
 
 impl Log {
@@ -37,6 +38,7 @@ impl Log {
             keys: keys.into_iter().collect(),
             compacted: BTreeSet::new(),
             start: 0,
+            batch_bytes: 1,
         }
     }
 
@@ -58,7 +60,7 @@ impl Log {
             batch: admitted.unwrap().stamp(offset, 1).unwrap(),
             epoch: 1,
             messages: Vec::from_iter(std::iter::once(offset..offset + 1)),
-            held: Arc::new(Budget::new(0).take_anyway(1)),
+            held: Arc::new(Budget::new(0).take_anyway(self.batch_bytes)),
         })
     }
 }
@@ -332,4 +334,21 @@ fn a_stuck_key_stops_others_only_once_it_fills_the_window() {
         world.queue().count(0..u64::MAX, |span| span.deliveries > 0),
         1
     );
+}
+
+#[test]
+fn reading_ahead_ends_although_the_ready_messages_do_not_fit() {
+    for batch_bytes in [1, 3, 100] {
+        let world = World::new(Log {
+            batch_bytes,
+            ..Log::of(1..=100)
+        });
+        // Keys are known and batches are not, as after an idle second.
+        let mut planner = Planner::new(world.queue());
+        let light = Log::of(1..=100);
+        while planner.read(&light) {}
+        planner.1.drop_batches_below(u64::MAX);
+        let reads = (0..100).take_while(|_| planner.read(&world.log)).count();
+        assert!(reads < 10 && planner.1.has_next(), "{reads} reads");
+    }
 }

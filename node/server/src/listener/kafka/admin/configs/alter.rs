@@ -28,7 +28,7 @@ use kafka_protocol::messages::{
     IncrementalAlterConfigsResponse, alter_configs_request, alter_configs_response,
     incremental_alter_configs_request, incremental_alter_configs_response,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 // Operations of IncrementalAlterConfigs.
 pub(super) const SET: i8 = 0;
@@ -68,6 +68,12 @@ pub(crate) async fn incremental_alter_configs(
         results.push(result.with_error_code(code).with_error_message(message));
     }
     IncrementalAlterConfigsResponse::default().with_responses(results)
+}
+
+/// The partitions may be in another mode than the config: a change reaches them afterwards, and may have failed there.
+fn sets_order(edits: &BTreeMap<String, Option<String>>) -> bool {
+    let value = edits.get(configs::SHARE_ORDER.name);
+    value.is_some_and(Option::is_some)
 }
 
 #[derive(Clone, Copy)]
@@ -241,6 +247,7 @@ impl<'a> Alter<'a> {
         // kafka-reassign-partitions deletes throttles that it never set, at any logical version.
         let is_needless = self.refreshed.is_ok()
             && after.sections.configs == before.sections.configs
+            && !command.groups.values().any(sets_order)
             && !command.directs_dead_letters();
         if self.validate_only || is_needless {
             return Ok(());

@@ -19,7 +19,7 @@ tests:
           - exp_labels: {severity: critical, job: imprint}
             exp_annotations:
               summary: "No node of imprint can be scraped."
-              runbook_url: docs/operations.md#node-alerts
+              runbook_url: docs/monitoring.md#node-alerts
       - {alertname: ImprintClusterDown, eval_time: 5m}
 
   - name: a node is down for longer than a restart
@@ -36,7 +36,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a}
             exp_annotations:
               summary: "a cannot be scraped."
-              runbook_url: docs/operations.md#node-alerts
+              runbook_url: docs/monitoring.md#node-alerts
       - {alertname: ImprintNodeDown, eval_time: 3m}
 
   - name: a node stays unready
@@ -52,7 +52,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a}
             exp_annotations:
               summary: "a runs but is not ready."
-              runbook_url: docs/operations.md#node-alerts
+              runbook_url: docs/monitoring.md#node-alerts
       - {alertname: ImprintNodeNotReady, eval_time: 6m}
 
   - name: an upgrade and its rollback are no crash loop
@@ -68,7 +68,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a}
             exp_annotations:
               summary: "a restarted at least three times in 30 minutes."
-              runbook_url: docs/operations.md#node-alerts
+              runbook_url: docs/monitoring.md#node-alerts
       - {alertname: ImprintNodeRestarting, eval_time: 35m}
 
   - name: a stopped peer is no network partition
@@ -85,7 +85,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a}
             exp_annotations:
               summary: "a cannot reach a node that is running."
-              runbook_url: docs/operations.md#node-alerts
+              runbook_url: docs/monitoring.md#node-alerts
       - {alertname: ImprintPeerUnreachable, eval_time: 6m}
 
   - name: one alert names a sick node, however many see it
@@ -102,7 +102,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, node: "3", cause: cannot_dial}
             exp_annotations:
               summary: "Node 3 is not fit to lead: cannot_dial."
-              runbook_url: docs/operations.md#node-alerts
+              runbook_url: docs/monitoring.md#node-alerts
       - {alertname: ImprintNodeSick, eval_time: 4m}
 
   - name: descriptors run low
@@ -120,7 +120,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a}
             exp_annotations:
               summary: "a uses over 90% of its open-file limit."
-              runbook_url: docs/operations.md#node-alerts
+              runbook_url: docs/monitoring.md#node-alerts
       - {alertname: ImprintFileDescriptorsLow, eval_time: 6m}
 
   - name: a leader without a majority, or of another cluster, does not count
@@ -140,7 +140,7 @@ tests:
           - exp_labels: {severity: critical, job: imprint}
             exp_annotations:
               summary: "The controller of imprint has no leader."
-              runbook_url: docs/operations.md#replication-alerts
+              runbook_url: docs/monitoring.md#replication-alerts
       - {alertname: ImprintControllerLeaderless, eval_time: 2m}
 
   - name: nodes report the same leaderless partitions
@@ -156,7 +156,7 @@ tests:
           - exp_labels: {severity: critical, job: imprint}
             exp_annotations:
               summary: "Leaderless partitions in imprint: 4."
-              runbook_url: docs/operations.md#replication-alerts
+              runbook_url: docs/monitoring.md#replication-alerts
       - {alertname: ImprintPartitionsLeaderless, eval_time: 2m}
 
   - name: each leader reports its own under-replicated partitions
@@ -172,7 +172,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint}
             exp_annotations:
               summary: "Under-replicated partitions in imprint: 4."
-              runbook_url: docs/operations.md#replication-alerts
+              runbook_url: docs/monitoring.md#replication-alerts
       - {alertname: ImprintPartitionsUnderReplicated, eval_time: 6m}
 
   - name: a burst of elections is normal, a steady rate is not
@@ -188,7 +188,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint}
             exp_annotations:
               summary: "imprint has had elections for 30 minutes."
-              runbook_url: docs/operations.md#replication-alerts
+              runbook_url: docs/monitoring.md#replication-alerts
       - {alertname: ImprintFrequentElections, eval_time: 40m}
 
   - name: a replica can't obtain a history file
@@ -203,7 +203,7 @@ tests:
           - exp_labels: {severity: critical, job: imprint, instance: a}
             exp_annotations:
               summary: "a can't obtain a history file of a compacted partition."
-              runbook_url: docs/operations.md#replication-alerts
+              runbook_url: docs/monitoring.md#replication-alerts
       - {alertname: ImprintHistoryStuck, eval_time: 11m}
 
   - name: a damaged replica stops and is not repaired
@@ -219,7 +219,7 @@ tests:
           - exp_labels: {severity: critical, job: imprint, instance: a}
             exp_annotations:
               summary: "a has a damaged or stopped replica that is not repaired."
-              runbook_url: docs/operations.md#replication-alerts
+              runbook_url: docs/monitoring.md#replication-alerts
       - {alertname: ImprintReplicaDamaged, eval_time: 11m}
 
   - name: of a filling, a steady and a mostly empty disk, only the first alerts
@@ -245,7 +245,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a}
             exp_annotations:
               summary: "The disk of a will reach its soft floor within four hours."
-              runbook_url: docs/operations.md#disk-alerts
+              runbook_url: docs/monitoring.md#disk-alerts
       - {alertname: ImprintDiskFillingUp, eval_time: 26m}
 
   - name: a low disk becomes a full one
@@ -261,7 +261,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a}
             exp_annotations:
               summary: "The disk of a is below its soft floor."
-              runbook_url: docs/operations.md#disk-alerts
+              runbook_url: docs/monitoring.md#disk-alerts
       - {alertname: ImprintDiskLow, eval_time: 2m}
 
   - name: a full disk alerts at once
@@ -276,7 +276,7 @@ tests:
           - exp_labels: {severity: critical, job: imprint, instance: a}
             exp_annotations:
               summary: "The disk of a is below its hard floor."
-              runbook_url: docs/operations.md#disk-alerts
+              runbook_url: docs/monitoring.md#disk-alerts
       - {alertname: ImprintDiskFull, eval_time: 2m}
 
   - name: rare slow syncs and an idle disk are fine
@@ -296,7 +296,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a}
             exp_annotations:
               summary: "Over 1% of the syncs on a take longer than 0.5 s."
-              runbook_url: docs/operations.md#disk-alerts
+              runbook_url: docs/monitoring.md#disk-alerts
       - {alertname: ImprintDiskSlow, eval_time: 20m}
 
   - name: a client's mistakes and one failover do not alert
@@ -313,7 +313,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, reason: INTERNAL}
             exp_annotations:
               summary: "Requests to imprint keep failing with INTERNAL."
-              runbook_url: docs/operations.md#client-alerts
+              runbook_url: docs/monitoring.md#client-alerts
       - {alertname: ImprintRequestsFailing, eval_time: 20m}
 
   - name: a node's limits alert, a user's quota does not
@@ -330,11 +330,11 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a, reason: connections}
             exp_annotations:
               summary: "a keeps refusing clients at a limit (connections)."
-              runbook_url: docs/operations.md#client-alerts
+              runbook_url: docs/monitoring.md#client-alerts
           - exp_labels: {severity: warning, job: imprint, instance: a, reason: OVERLOADED_BYTES}
             exp_annotations:
               summary: "a keeps refusing clients at a limit (OVERLOADED_BYTES)."
-              runbook_url: docs/operations.md#client-alerts
+              runbook_url: docs/monitoring.md#client-alerts
       - {alertname: ImprintOverloaded, eval_time: 20m}
 
   - name: lag lasts through a change of coordinator
@@ -351,7 +351,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, group: g, topic: t}
             exp_annotations:
               summary: "Group g is over ten minutes behind in t."
-              runbook_url: docs/operations.md#client-alerts
+              runbook_url: docs/monitoring.md#client-alerts
       - {alertname: ImprintConsumerGroupLagging, eval_time: 11m}
 
   - name: a queue stalls, unlike a busy, a delayed and an idle one
@@ -375,7 +375,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, group: stalled, topic: t, partition: "0"}
             exp_annotations:
               summary: "Queue stalled makes no progress in t/0."
-              runbook_url: docs/operations.md#client-alerts
+              runbook_url: docs/monitoring.md#client-alerts
       - {alertname: ImprintQueueStalled, eval_time: 17m}
 
   - name: retention overtakes a queue
@@ -390,7 +390,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, group: q, topic: t}
             exp_annotations:
               summary: "Queue q has lost unfinished messages of t to retention or a trim."
-              runbook_url: docs/operations.md#client-alerts
+              runbook_url: docs/monitoring.md#client-alerts
       - {alertname: ImprintQueueTrimmed, eval_time: 25m}
 
   - name: a queue drops a message
@@ -405,7 +405,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, group: q, topic: t}
             exp_annotations:
               summary: "Queue q has dropped messages of t: it has no dead-letter topic."
-              runbook_url: docs/operations.md#client-alerts
+              runbook_url: docs/monitoring.md#client-alerts
       - {alertname: ImprintQueueDropsMessages, eval_time: 25m}
 
   - name: a limit is nearly reached, and alerts once for all replicas
@@ -423,7 +423,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, cap: users}
             exp_annotations:
               summary: "imprint uses 80% of its limit on users."
-              runbook_url: docs/operations.md#client-alerts
+              runbook_url: docs/monitoring.md#client-alerts
       - {alertname: ImprintCapacityLow, eval_time: 6m}
 
   - name: a transaction outlives the longest timeout
@@ -439,7 +439,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a}
             exp_annotations:
               summary: "A transaction on a has outlived the longest timeout."
-              runbook_url: docs/operations.md#client-alerts
+              runbook_url: docs/monitoring.md#client-alerts
       - {alertname: ImprintTransactionStuck, eval_time: 3m}
 
   - name: a late clock alerts once, however many nodes see it
@@ -456,7 +456,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, node: 3}
             exp_annotations:
               summary: "The clock of node 3 is over 5 s from cluster time."
-              runbook_url: docs/operations.md#clock-alerts
+              runbook_url: docs/monitoring.md#clock-alerts
       - {alertname: ImprintClockSkew, eval_time: 6m}
 
   - name: clocks disagree
@@ -472,7 +472,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a}
             exp_annotations:
               summary: "Nothing expires on a, because no majority of clocks agrees."
-              runbook_url: docs/operations.md#clock-alerts
+              runbook_url: docs/monitoring.md#clock-alerts
       - {alertname: ImprintExpiryPaused, eval_time: 11m}
 
   - name: a compaction pass takes over an hour
@@ -487,7 +487,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a, topic: t, partition: "0"}
             exp_annotations:
               summary: "Compaction of t partition 0 has been due for over an hour."
-              runbook_url: docs/operations.md#compaction-alerts
+              runbook_url: docs/monitoring.md#compaction-alerts
       - {alertname: ImprintCompactionBehind, eval_time: 62m}
 
   - name: compaction fails for ten minutes
@@ -502,7 +502,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a, topic: t, partition: "0"}
             exp_annotations:
               summary: "Compaction of t partition 0 keeps failing."
-              runbook_url: docs/operations.md#compaction-alerts
+              runbook_url: docs/monitoring.md#compaction-alerts
       - {alertname: ImprintCompactionFailing, eval_time: 11m}
 
   - name: uploads stall, and then continue
@@ -517,7 +517,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a, topic: t, partition: "0"}
             exp_annotations:
               summary: "Nothing of t partition 0 has been uploaded for over 30 minutes."
-              runbook_url: docs/operations.md#tiering-alerts
+              runbook_url: docs/monitoring.md#tiering-alerts
       - {alertname: ImprintUploadStalled, eval_time: 32m}
 
   - name: an object is missing for ten minutes
@@ -532,7 +532,7 @@ tests:
           - exp_labels: {severity: critical, job: imprint, instance: a}
             exp_annotations:
               summary: "a finds an object of a tiered partition missing or altered."
-              runbook_url: docs/operations.md#tiering-alerts
+              runbook_url: docs/monitoring.md#tiering-alerts
       - {alertname: ImprintObjectLost, eval_time: 11m}
 
   - name: the bucket refuses deletes for ten minutes, and uploads briefly
@@ -548,7 +548,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a, work: delete}
             exp_annotations:
               summary: "a keeps failing to delete in tiered storage."
-              runbook_url: docs/operations.md#tiering-alerts
+              runbook_url: docs/monitoring.md#tiering-alerts
       - {alertname: ImprintTieringFailing, eval_time: 11m}
 
   - name: tiering is paused until it is resumed
@@ -563,7 +563,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a}
             exp_annotations:
               summary: "a uploads and deletes nothing, since another cluster may use its objects."
-              runbook_url: docs/operations.md#tiering-alerts
+              runbook_url: docs/monitoring.md#tiering-alerts
       - {alertname: ImprintTieringPaused, eval_time: 6m}
 
   - name: a mirror halts for a quarter of an hour
@@ -582,7 +582,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, link: old, topic: t}
             exp_annotations:
               summary: "Mirror t is more than five minutes behind its source."
-              runbook_url: docs/operations.md#mirror-alerts
+              runbook_url: docs/monitoring.md#mirror-alerts
       - {alertname: ImprintMirrorBehind, eval_time: 17m}
       - {alertname: ImprintMirrorStopped, eval_time: 4m}
       - alertname: ImprintMirrorStopped
@@ -591,7 +591,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, link: old}
             exp_annotations:
               summary: "A mirror of link old is halted or sealed."
-              runbook_url: docs/operations.md#mirror-alerts
+              runbook_url: docs/monitoring.md#mirror-alerts
       - {alertname: ImprintMirrorStopped, eval_time: 17m}
       - {alertname: ImprintMirrorSuspect, eval_time: 4m}
       - alertname: ImprintMirrorSuspect
@@ -600,7 +600,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, link: old}
             exp_annotations:
               summary: "A mirror of link old may differ from its source."
-              runbook_url: docs/operations.md#mirror-alerts
+              runbook_url: docs/monitoring.md#mirror-alerts
       - {alertname: ImprintMirrorSuspect, eval_time: 17m}
       - {alertname: ImprintMirrorOffsetsStale, eval_time: 15m}
       - alertname: ImprintMirrorOffsetsStale
@@ -609,7 +609,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, link: old}
             exp_annotations:
               summary: "Link old has copied no group offsets for 15 minutes."
-              runbook_url: docs/operations.md#mirror-alerts
+              runbook_url: docs/monitoring.md#mirror-alerts
       - {alertname: ImprintMirrorOffsetsStale, eval_time: 17m}
 
   - name: a certificate enters its last 14 days and is renewed
@@ -624,7 +624,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a, certificate: node}
             exp_annotations:
               summary: "The node certificate of a expires within 14 days."
-              runbook_url: docs/operations.md#certificate-alerts
+              runbook_url: docs/monitoring.md#certificate-alerts
       - {alertname: ImprintCertificateExpiring, eval_time: 2m}
 
   - name: a short-lived revocation list is not replaced
@@ -640,7 +640,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a, certificate: crl}
             exp_annotations:
               summary: "A revocation list of a is past its next update."
-              runbook_url: docs/operations.md#certificate-alerts
+              runbook_url: docs/monitoring.md#certificate-alerts
 
   - name: the OpenID Connect provider stays down
     interval: 1m
@@ -654,7 +654,7 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a}
             exp_annotations:
               summary: "a can't fetch the OpenID Connect provider's keys."
-              runbook_url: docs/operations.md#certificate-alerts
+              runbook_url: docs/monitoring.md#certificate-alerts
       - {alertname: ImprintProviderKeysUnavailable, eval_time: 6m}
 
   - name: TLS files stay unusable
@@ -670,5 +670,5 @@ tests:
           - exp_labels: {severity: warning, job: imprint, instance: a}
             exp_annotations:
               summary: "The TLS files of a are unusable, so it would not start again."
-              runbook_url: docs/operations.md#certificate-alerts
+              runbook_url: docs/monitoring.md#certificate-alerts
       - {alertname: ImprintCertificateReloadFailed, eval_time: 6m}

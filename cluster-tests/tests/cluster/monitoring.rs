@@ -212,14 +212,14 @@ impl Drop for Prometheus {
 #[test]
 fn every_alert_has_a_remedy_and_a_firing_and_a_quiet_case() {
     let (rules, cases) = (read("observe/alerts.yml"), read("observe/alerts.test.yml"));
-    let (manual, errors) = (read("operations.md"), read("errors.md"));
+    let (manual, errors) = (read("monitoring.md"), read("errors.md"));
     assert_eq!(
         rules.matches("- alert: ").count(),
         manual.matches("\n| `Imprint").count()
     );
     for rule in rules.split("- alert: ").skip(1) {
         let name = rule.lines().next().expect("a name");
-        let anchor = between(rule, "runbook_url: docs/operations.md#", "\n")
+        let anchor = between(rule, "runbook_url: docs/monitoring.md#", "\n")
             .next()
             .expect(name);
         let heading = format!("{}\n", anchor.replace('-', " "));

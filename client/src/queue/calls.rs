@@ -269,20 +269,25 @@ impl Queues {
                     .is_some_and(|backoff| !backoff.pauses_ms.is_empty())
         };
         let is_to_wait = request.settings.as_ref().is_some_and(waits);
+        let order = request.settings.as_ref().map(v1::QueueSettings::order);
         let settings: v1::QueueSettings = self.client.ask(request).await?;
         // An older server ignores the fields that it does not know.
-        if is_to_wait && settings.delay_ms.is_none() && settings.backoff.is_none() {
-            let message = "a backoff or a delay needs logical version 6: upgrade every node; the other settings were applied";
-            let code = tonic::Code::FailedPrecondition;
-            return Err(ClientError::local(
-                code,
-                "FEATURE_INACTIVE",
-                message.to_owned(),
-                Outcome::Refused,
-                "",
-            ));
-        }
-        Ok(settings)
+        let ignored = if is_to_wait && settings.delay_ms.is_none() && settings.backoff.is_none() {
+            "a backoff or a delay needs logical version 6"
+        } else if order == Some(v1::QueueOrder::Key)
+            && settings.order() == v1::QueueOrder::Unspecified
+        {
+            "key order needs logical version 7"
+        } else {
+            return Ok(settings);
+        };
+        Err(ClientError::local(
+            tonic::Code::FailedPrecondition,
+            "FEATURE_INACTIVE",
+            format!("{ignored}: upgrade every node; the other settings were applied"),
+            Outcome::Refused,
+            "",
+        ))
     }
 
     fn policy(&self) -> Policy {

@@ -11,6 +11,7 @@ use crate::{
         configs::{
             ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELAY_START_KEY, Definition,
             GROUP, SHARE_BACKOFF, SHARE_DELAY, SHARE_ORDER, SHARE_TOPICS, delay_start_us,
+            is_key_order,
         },
         settings::Settings,
     },
@@ -169,9 +170,9 @@ fn set_by(edits: BTreeMap<String, Option<String>>) -> Settings {
         .collect()
 }
 
-fn feature_of(name: &str) -> Option<&'static str> {
+fn feature_of(name: &str, value: &str) -> Option<&'static str> {
     let (_, feature) = FEATURES.iter().find(|(config, _)| *config == name)?;
-    Some(feature)
+    (name != SHARE_ORDER.name || is_key_order(Some(value))).then_some(feature)
 }
 
 /// By group, the configs in a checkpoint.
@@ -201,7 +202,7 @@ pub(in crate::core) fn remove_unsupported(
 ) -> Vec<Omission> {
     let is_supported = |name: &str, value: &str| {
         Definition::find(GROUP, name).is_some_and(|config| config.check(value).is_ok())
-            && feature_of(name).is_none_or(|feature| state.versions.is_on(feature))
+            && feature_of(name, value).is_none_or(|feature| state.versions.is_on(feature))
     };
     let (kept, removed): (Settings, Settings) = std::mem::take(settings)
         .into_iter()
@@ -226,15 +227,15 @@ impl Control {
         for (group, edits) in &change.groups {
             let set = edits
                 .iter()
-                .filter(|(name, value)| value.is_some() && !is_note(name));
-            for (name, _) in set {
+                .filter_map(|(name, value)| Some((name, value.as_ref()?)));
+            for (name, value) in set.filter(|(name, _)| !is_note(name)) {
                 let about = |problem: &str| format!("group {group:?} has {name:?}: {problem}");
                 if Definition::find(GROUP, name).is_none() {
                     let problem =
                         about("this release does not know it, so upgrade every node first");
                     return Err(Failure::invalid("configs", problem));
                 }
-                if let Some(feature) = feature_of(name) {
+                if let Some(feature) = feature_of(name, value) {
                     let needed = Box::pin(self.need_feature(feature, context)).await;
                     needed.map_err(|failure| Failure {
                         message: about(&failure.message),

@@ -3,6 +3,7 @@
 //! Every object is written once, and its name holds its digest. So a listing tells what an interrupted run has stored, and runs
 //! cannot overwrite each other's work.
 
+use super::ordered_queues::OrderedQueues;
 use bytes::Bytes;
 use imprint_mirror::signed_offset;
 use imprint_proto::batch::{StampedBatch, split_batches};
@@ -19,6 +20,8 @@ const PACKED_FORMAT: u32 = 2;
 const SCHEMAS_FORMAT: u32 = 3;
 /// Adds negative offsets and the empty group id.
 const KAFKA_OFFSETS_FORMAT: u32 = 4;
+/// Adds queues with key order.
+const KEY_ORDER_FORMAT: u32 = 5;
 pub const DATA: &str = "data";
 pub const MANIFESTS: &str = "manifests";
 /// Has the manifests of backups that lack something. Older releases do not look there.
@@ -40,7 +43,7 @@ pub enum Damage {
     #[error("the file's content does not match its name")]
     Name,
     #[error(
-        "the backup has format {0}, and this release reads formats {PLAIN_FORMAT} to {KAFKA_OFFSETS_FORMAT}"
+        "the backup has format {0}, and this release reads formats {PLAIN_FORMAT} to {KEY_ORDER_FORMAT}"
     )]
     Format(u32),
     #[error("the chunks of partition id {0} do not cover its offsets")]
@@ -214,6 +217,7 @@ impl Manifest {
         let needs_format_4 =
             groups.any(|(name, offsets)| name.is_empty() || offsets.iter().any(is_signed));
         self.format = match needs_format_2 {
+            _ if !OrderedQueues::of(self).is_empty() => KEY_ORDER_FORMAT,
             _ if needs_format_4 => KAFKA_OFFSETS_FORMAT,
             _ if !self.schemas_base64.is_empty() => SCHEMAS_FORMAT,
             true => PACKED_FORMAT,
@@ -239,7 +243,7 @@ impl Manifest {
         }
         check_digest(bytes, id.digest)?;
         let AnyFormat { format } = serde_json::from_slice(bytes)?;
-        if !(PLAIN_FORMAT..=KAFKA_OFFSETS_FORMAT).contains(&format) {
+        if !(PLAIN_FORMAT..=KEY_ORDER_FORMAT).contains(&format) {
             return Err(Damage::Format(format));
         }
         let manifest: Self = serde_json::from_slice(bytes)?;
@@ -386,7 +390,7 @@ mod tests {
 
     #[test]
     fn a_later_format_is_named_whatever_its_fields() {
-        let bytes = br#"{"format": 5}"#;
+        let bytes = br#"{"format": 6}"#;
         let id = BackupId {
             time: Timestamp::UNIX_EPOCH,
             digest: xxh3_64(bytes),
@@ -395,7 +399,7 @@ mod tests {
         assert_eq!(BackupId::from_path(&id.path()), Some(id));
         assert!(matches!(
             Manifest::decode(id, bytes),
-            Err(Damage::Format(5))
+            Err(Damage::Format(6))
         ));
         assert!(matches!(
             Manifest::decode(id, b"{}"),

@@ -12,6 +12,7 @@ mod format;
 mod generations;
 mod lacks;
 mod meter;
+mod ordered_queues;
 mod queue_settings;
 pub mod restore;
 mod restore_topic;

@@ -4,6 +4,7 @@ use super::{
     fill::Fill,
     format::{BackupId, Manifest, Topic},
     meter::Meter,
+    ordered_queues::OrderedQueues,
     restore_topic::{self, TopicArgs},
     schemas::Saved,
     space::Space,
@@ -108,6 +109,9 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
         .begin_restore(begin.clone())
         .await
         .map_err(|error| too_old(error.into()))?;
+    OrderedQueues::of(&manifest)
+        .check(context, "restore single topics with --topic")
+        .await?;
     let mut space = match plan.resumed {
         true => Space::default(),
         false => Space::of(context, &manifest, plan.max_replication).await?,

@@ -4,6 +4,7 @@ use super::{
     fill::Fill,
     format::{BackupId, Manifest, Topic},
     meter::Meter,
+    ordered_queues::OrderedQueues,
     queue_settings::{IgnoreArgs, QueueSettings},
     restore::{check_batch_limit, tiering_warning, to_wire, topic_warnings},
     space::Space,
@@ -168,6 +169,9 @@ pub async fn run(
     let queues = QueueSettings::of(&manifest)?;
     request.group_configs = queues.encode();
     let plan = begin(&backups, request.clone()).await?;
+    OrderedQueues::with_position(&manifest)
+        .check(context, "restore only the other groups")
+        .await?;
     let lacks = queues.check(&plan, &args.ignore)?;
 
     let mut space = Space::of(context, &manifest, plan.max_replication).await?;

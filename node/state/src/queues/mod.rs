@@ -20,6 +20,7 @@
 
 mod blockage;
 mod command;
+mod export;
 mod machine;
 mod order;
 mod queue;

@@ -36,6 +36,8 @@ pub(in crate::core) struct StoreMode {
     pub overwrites: bool,
     /// Copies follow resets and deletions, which needs logical version 6.
     pub has_safeguards: bool,
+    /// The positions don't tell whether a queue is ordered, so it stays as it is.
+    pub keeps_key_order: bool,
 }
 
 /// Describes the first partition that has not reached its offset in `ends`, with the reason if its leader knows one.
@@ -93,6 +95,7 @@ impl Mirrors {
             is_move: false,
             overwrites: false,
             has_safeguards: self.has_safeguards(),
+            keeps_key_order: false,
         }
     }
 

@@ -254,6 +254,7 @@ impl Mirrors {
         // Any checkpoint outranks these.
         let mode = StoreMode {
             order: STALE + 1,
+            keeps_key_order: true,
             ..self.mode(false)
         };
         let copied = CopiedGroup::new(group, Some(own.clone()));

@@ -4,7 +4,7 @@ use super::{Queues, partition_of_queue};
 use crate::{
     controller::{ControllerState, TopicRecord},
     core::{all_partitions, coordinator::check_restored},
-    failure::Failure,
+    failure::{Failure, Reason},
     queues::{PutQueue, Queue, QueueChange, QueueEdit, QueuesState},
     request::context::CallContext,
 };
@@ -32,10 +32,15 @@ impl Queues {
             let ahead_us =
                 reply.now_us.saturating_sub(self.clock.now_micros()) / 1_000_000 * 1_000_000;
             let mut groups = reply.groups;
-            for queue in groups.values_mut().flat_map(BTreeMap::values_mut) {
-                queue.shorten_pauses(ahead_us);
-            }
             self.router.catch_up_with_controller(context).await?;
+            for (group, queues) in &mut groups {
+                // A dispatcher would order such a partition before its next delivery.
+                let wants_order = self.wants_order(group);
+                for queue in queues.values_mut() {
+                    queue.shorten_pauses(ahead_us);
+                    queue.is_ordered |= wants_order;
+                }
+            }
             let state = self.node.controller();
             response
                 .groups
@@ -61,14 +66,14 @@ impl Queues {
         let look = |state: &ControllerState| state.filling_topic(restore, &topic, last);
         let topic = self.router.look_up(context, look).await?;
         let state = self.node.controller();
-        self.replacing(&topic, &offsets, 0, |index| {
+        self.replacing((&request.group, &topic), &offsets, 0, |index| {
             state.sections.restore.end_of(&topic, index)
         })
     }
 
     pub(super) fn replacing(
         &self,
-        topic: &TopicRecord,
+        (group, topic): (&str, &TopicRecord),
         offsets: &[v1::BackupOffset],
         copy_order: u64,
         end_of: impl Fn(u32) -> Option<u64>,
@@ -82,6 +87,12 @@ impl Queues {
                 .map_err(|error| invalid(error.to_string()))?;
             if !queue.is_ascending() {
                 return Err(invalid("its offsets do not ascend".to_owned()));
+            }
+            if queue.is_ordered && !self.has_order() {
+                let message = format!(
+                    "queue {group:?} keeps each key in order, which needs logical version 7: finish the upgrade of this cluster first"
+                );
+                return Err(Failure::new(Reason::FeatureInactive, message));
             }
             let end = end_of(one.partition);
             let mut queue = Queue {
@@ -134,7 +145,7 @@ pub(super) fn exported(
             partition: queue.partition,
             next_offset: queue.start,
             metadata: String::new(),
-            queue: envelope::encode_checked(&queue.detached(u64::MAX)),
+            queue: queue.export(),
         });
     }
     topics.into_values().collect()

@@ -178,9 +178,16 @@ impl Queues {
             }
         }
         let order = if mode.has_safeguards { mode.order } else { 0 };
-        let edits = self.replacing(topic, &copies, order, |index| {
+        let mut edits = self.replacing((group, topic), &copies, order, |index| {
             ends.get(index as usize).copied()
         })?;
+        if mode.keeps_key_order && known.values().any(|own| own.is_ordered) {
+            for edit in &mut edits {
+                if let QueueChange::Put(put) = &mut edit.change {
+                    put.queue.is_ordered = true;
+                }
+            }
+        }
         self.put(group, &edits, context).await
     }
 }

@@ -10,8 +10,10 @@ use crate::{
         contains_topic,
     },
     failure::Failure,
+    queues::Queue,
     request::context::CallContext,
     support::btree,
+    version::KEY_ORDER,
 };
 use imprint_mirror::{SourceGroup, Survey};
 use imprint_proto::v1;
@@ -45,6 +47,7 @@ pub(super) fn at_source(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Findin
         findings.extend(
             running
                 .into_iter()
+                .chain(lacks_order(case, group))
                 .chain(unreadable().or_else(|| left_out(source.survey, group, floor))),
         );
     }
@@ -95,6 +98,28 @@ fn not_movable(finding: Finding) -> Finding {
     finding
         .refuses(Step::MoveGroup, Flag::None)
         .refuses(Step::Promote, Flag::AbandonGroup)
+}
+
+/// An ordered queue is not copied to a cluster that would deliver it in any order.
+fn lacks_order(case: &Case<'_>, group: &SourceGroup) -> Option<Finding> {
+    if case.state.versions.is_on(KEY_ORDER) {
+        return None;
+    }
+    let mut ordered = group
+        .offsets
+        .iter()
+        .filter(|one| Queue::needs_order(&one.queue));
+    let first = ordered.find(|one| contains_topic(case.mirrors, &one.topic))?;
+    let text = format!(
+        "queue {:?} would lack its position and its key order, which needs logical version 7",
+        group.name
+    );
+    let finding = Finding::new("key-order", subject_of(group), Effect::Repeats, text);
+    Some(not_movable(
+        finding
+            .in_topic(&first.topic)
+            .way_on("finish the upgrade of this cluster first"),
+    ))
 }
 
 /// The link's checkpoints go on without such a group, so their age says nothing about it.

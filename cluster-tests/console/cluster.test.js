@@ -141,6 +141,19 @@ test("a queue shows its backlog, workers and messages in flight", async (page) =
   worker.kill();
 });
 
+test("an ordered queue shows what is blocked, and behind which offset", async (page) => {
+  await cluster.run("topic create invoices");
+  await cluster.run("produce invoices -K :", "ada:1\nada:2\nada:3\n");
+  await cluster.run("group configure clerks --order key --lock-time 1h");
+  const worker = cluster.spawn(IMPRINT, ["consume", "invoices", "--queue", "clerks", "--exec", "sleep 600"]);
+  await page.goto(`${cluster.url()}#/groups/clerks`);
+  await see(card(page, "Settings"), "By key");
+  await hasTexts(card(page, "Blocked by key order").locator("tbody td"), ["invoices", "0", "2", "0", "In flight"]);
+  await review(page, "ordered-queue");
+  worker.kill();
+  await cluster.run("topic delete invoices --yes");
+});
+
 test("a node that has not opted in shows no messages and has no actions", async (page) => {
   for (const tab of ["messages", "search"]) {
     await page.goto(`${cluster.url(2)}#/topics/orders/${tab}`);

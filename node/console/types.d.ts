@@ -219,6 +219,7 @@ export interface Queue {
     dead_letter_topic: string;
     backoff_ms: number[];
     delay_ms: number;
+    ordered: boolean;
   } | null;
 }
 
@@ -242,6 +243,16 @@ export interface QueuePartition {
   next_due_ms: number | null;
   trimmed: number;
   warnings: string[];
+  ordered: boolean;
+  blocked: number;
+  blockers: Blocker[];
+}
+
+/** An unfinished message that later ones with its key wait for. */
+export interface Blocker {
+  offset: string;
+  blocked: number;
+  state: "AVAILABLE" | "IN_FLIGHT" | "WAITING" | "DEAD_LETTER_PENDING";
 }
 
 /** The first bytes of something that has `size` bytes. */

@@ -1,7 +1,7 @@
 // One work queue: its backlog over time, its workers, its delivery state and its settings.
 
 /** @import { Context } from "../main.js" */
-/** @import { Member, Queue, QueuePartition } from "../types.js" */
+/** @import { Blocker, Member, Queue, QueuePartition } from "../types.js" */
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
 import { compact, duration, integer, plural } from "../format.js";
@@ -12,6 +12,14 @@ import { hostOf } from "./groups.js";
 
 /** One cause often affects every partition. */
 const MAX_WARNINGS = 3;
+
+/** @type {Record<Blocker["state"], string>} */
+const STATES = {
+  AVAILABLE: "Waiting for a worker",
+  IN_FLIGHT: "In flight",
+  WAITING: "Waiting for a retry",
+  DEAD_LETTER_PENDING: "Waiting for its dead letter",
+};
 
 /**
  * @param {Context["history"]} history
@@ -42,6 +50,14 @@ export function queueView(history, name) {
     ],
     (one, filter) => one.topic.toLowerCase().includes(filter),
   );
+  /** @type {Table<Blocker & { topic: string, partition: number }>} */
+  const blockers = new Table([
+    { title: "Topic", cell: (one) => link("topics", one.topic), sort: (one) => one.topic },
+    { title: "Partition", cell: (one) => `${one.partition}`, sort: (one) => one.partition },
+    numeric("Blocked", (one) => one.blocked),
+    { title: "Behind offset", numeric: true, cell: (one) => messageLink(one.topic, one.partition, one.offset) },
+    { title: "Which is", cell: (one) => STATES[one.state] },
+  ]);
 
   /** @param {Queue} data */
   return (data) => {
@@ -53,6 +69,10 @@ export function queueView(history, name) {
     const trimmed = sum(data.partitions.map((one) => one.trimmed));
     const warnings = data.partitions.flatMap((one) => one.warnings.map((text) => `${one.topic}/${one.partition}: ${text}.`));
     const nextDue = data.partitions.reduce((least, one) => Math.min(least, one.next_due_ms ?? Infinity), Infinity);
+    const isOrdered = data.partitions.some((one) => one.ordered);
+    const blocking = data.partitions
+      .flatMap(({ topic, partition, blockers }) => blockers.map((one) => ({ topic, partition, ...one })))
+      .sort((a, b) => b.blocked - a.blocked);
     return [
       trimmed > 0 && notice("warning", `${plural(trimmed, "unfinished message")} removed by retention or a trim.`),
       warnings.length > 0 && notice("warning", warnings.slice(0, MAX_WARNINGS).join(" ")),
@@ -62,6 +82,7 @@ export function queueView(history, name) {
       stats({
         Backlog: total((one) => one.backlog),
         "In flight": total((one) => one.in_flight),
+        ...(isOrdered && { Blocked: total((one) => one.blocked) }),
         ...(nextDue < Infinity && {
           "Not due": total((one) => one.waiting + (one.delayed ?? 0)),
           "Next due in": duration(nextDue),
@@ -73,6 +94,7 @@ export function queueView(history, name) {
       h("div.pair", {}, chart("Backlog over time", history, { Messages: `lag ${name}` }, compact), settings(data)),
       card("Workers", null, workers.view(data.members, empty("No worker is connected"))),
       card("Partitions", partitions.search("Filter by topic"), partitions.view(data.partitions, empty("No partitions"))),
+      isOrdered && card("Blocked by key order", null, blockers.view(blocking, empty("No message is blocked"))),
     ];
   };
 }
@@ -80,7 +102,7 @@ export function queueView(history, name) {
 /** @param {Queue} queue */
 function settings({ settings }) {
   if (!settings) return card("Settings", null, empty("You may not see this queue's settings"));
-  const { lock_ms, delivery_limit, max_in_flight, dead_letter_topic, backoff_ms, delay_ms } = settings;
+  const { lock_ms, delivery_limit, max_in_flight, dead_letter_topic, backoff_ms, delay_ms, ordered } = settings;
   return card(
     "Settings",
     null,
@@ -89,6 +111,7 @@ function settings({ settings }) {
       ["Delivery limit", integer(delivery_limit)],
       ["Backoff", backoff_ms.map((pause) => duration(pause)).join(", ") || "None"],
       ["Delay", delay_ms ? duration(delay_ms) : "None"],
+      ["Order", ordered ? "By key" : "None"],
       ["In flight per partition", integer(max_in_flight)],
       ["Dead letters", dead_letter_topic ? link("topics", dead_letter_topic) : "Dropped"],
     ]),

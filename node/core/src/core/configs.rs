@@ -22,7 +22,7 @@ use imprint_proto::v1::AclResource;
 use std::{collections::BTreeMap, time::Duration};
 
 /// The default with key order, where blocked messages count too.
-const ORDERED_IN_FLIGHT: u32 = 10_000;
+const ORDERED_IN_FLIGHT: u64 = 10_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ShareConfigs {
@@ -71,8 +71,20 @@ impl<'a> GroupConfigs<'a> {
     }
 
     pub fn default_of(node: &Settings, config: &Definition) -> String {
-        let number = || node_default(node, config).to_string();
+        GroupConfigs { own: None, node }.own_default(config)
+    }
+
+    /// As [`GroupConfigs::default_of`], with what this group's other configs change.
+    pub fn own_default(self, config: &Definition) -> String {
+        let number = || self.default_number(config).to_string();
         config.default.map_or_else(number, str::to_owned)
+    }
+
+    fn default_number(self, config: &Definition) -> u64 {
+        match config.name == MAX_IN_FLIGHT.name && self.is_ordered() {
+            true => ORDERED_IN_FLIGHT,
+            false => node_default(self.node, config),
+        }
     }
 
     /// The session timeout and the heartbeat interval, by their configs.
@@ -87,7 +99,7 @@ impl<'a> GroupConfigs<'a> {
 
     fn number(self, config: &Definition) -> u64 {
         let own = self.own(config).and_then(|text| text.parse().ok());
-        own.unwrap_or_else(|| node_default(self.node, config))
+        own.unwrap_or_else(|| self.default_number(config))
     }
 
     pub fn duration(self, config: &Definition) -> Duration {
@@ -149,10 +161,7 @@ impl ShareConfigs {
             heartbeat_interval,
             lock_duration: configs.duration(&LOCK_DURATION),
             delivery_limit: configs.number(&DELIVERY_LIMIT) as u16,
-            max_in_flight: match configs.own(&MAX_IN_FLIGHT) {
-                None if configs.is_ordered() => ORDERED_IN_FLIGHT,
-                _ => configs.number(&MAX_IN_FLIGHT) as u32,
-            },
+            max_in_flight: configs.number(&MAX_IN_FLIGHT) as u32,
             start: ShareStart::parse(configs.text(&SHARE_START)).unwrap_or(ShareStart::Latest),
             read_committed: configs.text(&ISOLATION_LEVEL) == "read_committed",
             renew: configs.text(&RENEW) == "true",

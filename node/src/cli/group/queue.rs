@@ -13,7 +13,10 @@ use imprint_node_state::controller::configs::{MAX_DELAY_MS, items};
 use imprint_node_state::support::{escape, units::format_duration};
 use imprint_proto::limits::MAX_RETRY_PAUSE_MS;
 use serde_json::{Value, json};
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
+
+/// The blocking offsets that a description lists as text.
+const MAX_BLOCKERS: usize = 10;
 
 /// `imprint group configure`.
 #[derive(Debug, Args)]
@@ -221,6 +224,40 @@ fn delayed(queue: &v1::QueueDescription) -> u64 {
     total(queue, v1::QueuePartition::delayed)
 }
 
+fn blocked(queue: &v1::QueueDescription) -> u64 {
+    total(queue, |one| one.blocked)
+}
+
+fn state_of(blocker: &v1::QueueBlocker) -> &'static str {
+    match blocker.state() {
+        v1::QueueBlockerState::Unspecified => "unknown",
+        v1::QueueBlockerState::Available => "available",
+        v1::QueueBlockerState::InFlight => "in flight",
+        v1::QueueBlockerState::Waiting => "waiting",
+        v1::QueueBlockerState::DeadLetterPending => "dead letter pending",
+    }
+}
+
+/// The offsets that block most, in all partitions.
+fn blockers_table(queue: &v1::QueueDescription) -> Option<String> {
+    let partitions = queue.partitions.iter();
+    let mut all = Vec::from_iter(
+        partitions.flat_map(|one| one.blockers.iter().map(move |blocker| (one, blocker))),
+    );
+    all.sort_by_key(|(_, blocker)| Reverse(blocker.blocked));
+    all.truncate(MAX_BLOCKERS);
+    (!all.is_empty()).then(|| {
+        table! {
+            for (one, blocker) in &all,
+            "TOPIC" => one.topic,
+            "PARTITION" => one.partition,
+            "BLOCKED" => blocker.blocked,
+            "BEHIND OFFSET" => blocker.offset,
+            "WHICH IS" => state_of(blocker),
+        }
+    })
+}
+
 fn described(queue: &v1::QueueDescription) -> String {
     let mut facts = vec![
         ("queue", queue.group.clone()),
@@ -233,6 +270,9 @@ fn described(queue: &v1::QueueDescription) -> String {
             total(queue, |one| one.redeliveries).to_string(),
         ),
     ];
+    if queue.partitions.iter().any(|one| one.ordered) {
+        facts.push(("blocked", blocked(queue).to_string()));
+    }
     if let Some(due_ms) = next_due_ms(queue) {
         facts.extend([
             ("waiting", waiting(queue).to_string()),
@@ -274,12 +314,14 @@ fn described(queue: &v1::QueueDescription) -> String {
             "DELAYED" => or_dash(one.delayed),
         });
     }
+    text.extend(blockers_table(queue).map(|table| format!("\n{table}")));
     text
 }
 
 fn problems(queue: &v1::QueueDescription) -> Vec<String> {
     let mut problems = Vec::new();
-    if queue.members.is_empty() && backlog(queue) > waiting(queue) + delayed(queue) {
+    let not_due = waiting(queue) + delayed(queue) + blocked(queue);
+    if queue.members.is_empty() && backlog(queue) > not_due {
         problems.push("the queue has a backlog and no workers".to_owned());
     }
     for one in &queue.partitions {
@@ -326,6 +368,7 @@ fn settings_facts(settings: &v1::QueueSettings) -> Vec<Fact> {
         ("max in flight", settings.max_in_flight().to_string()),
         ("dead letters", dead_letters),
     ];
+    facts.extend((settings.order() == v1::QueueOrder::Key).then(|| ("order", "key".to_owned())));
     let pauses = Vec::from_iter(
         pauses_ms(settings)
             .iter()
@@ -372,6 +415,7 @@ fn settings_value(settings: &v1::QueueSettings) -> Value {
         "dead_letter_copies": settings.dead_letter_copies,
         "backoff_ms": pauses_ms(settings),
         "delay_ms": settings.delay_ms(),
+        "order": if settings.order() == v1::QueueOrder::Key { "key" } else { "none" },
         "topics": settings.topics,
         "from": start_text(settings),
         "isolation": isolation_text(settings),
@@ -387,6 +431,9 @@ fn value(queue: &v1::QueueDescription) -> Value {
         })
     });
     let partitions = queue.partitions.iter().map(|one| {
+        let blockers = one.blockers.iter().map(|blocker| {
+            json!({ "offset": blocker.offset, "blocked": blocker.blocked, "state": state_of(blocker) })
+        });
         json!({
             "topic": one.topic,
             "partition": one.partition,
@@ -405,6 +452,9 @@ fn value(queue: &v1::QueueDescription) -> Value {
             "next_due_ms": one.next_due_ms,
             "trimmed": one.trimmed,
             "dead_letters_pending": one.dead_letters_pending,
+            "ordered": one.ordered,
+            "blocked": one.blocked,
+            "blockers": blockers.collect::<Value>(),
         })
     });
     json!({
@@ -416,6 +466,7 @@ fn value(queue: &v1::QueueDescription) -> Value {
         "redeliveries": total(queue, |one| one.redeliveries),
         "waiting": waiting(queue),
         "delayed": delayed(queue),
+        "blocked": blocked(queue),
         "next_due_ms": next_due_ms(queue),
         "settings": queue.settings.as_ref().map(settings_value),
         "problems": problems(queue),

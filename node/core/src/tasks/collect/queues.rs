@@ -26,7 +26,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
         (labels, status)
     }));
     type Read = fn(&QueueStatus) -> Option<u64>;
-    let levels: [(&str, &str, Read); 7] = [
+    let levels: [(&str, &str, Read); 9] = [
         (
             "queue_backlog_messages",
             "Messages that a queue has not finished, including those in flight",
@@ -43,8 +43,18 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
             |one| one.delayed,
         ),
         (
+            "queue_blocked_messages",
+            "Messages of an ordered queue that wait for an earlier one with their key",
+            |one| one.is_ordered.then_some(one.blocked),
+        ),
+        (
+            "queue_blocking_offset",
+            "The offset that blocks most messages of an ordered queue",
+            |one| Some(one.blockers.first()?.offset),
+        ),
+        (
             "queue_due_messages",
-            "A queue's backlog without its waiting and delayed messages",
+            "A queue's backlog without its waiting, delayed and blocked messages",
             QueueStatus::due,
         ),
         (

@@ -64,6 +64,13 @@ async fn describe_queue(
         .call(v1::DescribeQueueRequest { group }, context)
         .await?;
     let partitions = queue.partitions.iter().map(|one| {
+        let blockers = one.blockers.iter().map(|blocker| {
+            json!({
+                "offset": blocker.offset.to_string(),
+                "blocked": blocker.blocked,
+                "state": blocker.state().as_str_name().trim_start_matches("QUEUE_BLOCKER_STATE_"),
+            })
+        });
         json!({
             "topic": one.topic,
             "partition": one.partition,
@@ -79,6 +86,9 @@ async fn describe_queue(
             "delayed": one.delayed,
             "next_due_ms": one.next_due_ms,
             "trimmed": one.trimmed,
+            "ordered": one.ordered,
+            "blocked": one.blocked,
+            "blockers": Value::from_iter(blockers),
             "warnings": one.warnings,
             "dead_letter_error": one.dead_letter_error,
         })
@@ -91,6 +101,7 @@ async fn describe_queue(
             "dead_letter_topic": settings.dead_letter_topic,
             "backoff_ms": settings.backoff.clone().unwrap_or_default().pauses_ms,
             "delay_ms": settings.delay_ms(),
+            "ordered": settings.order() == v1::QueueOrder::Key,
         })
     });
     Ok(json!({

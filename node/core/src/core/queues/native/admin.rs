@@ -27,9 +27,13 @@ impl Queues {
             partition: one.partition,
             ..Default::default()
         });
-        let read = self
+        let mut read = self
             .describe_queues(&name, QueueDetail::Outlook, context)
             .await?;
+        let warning = self.unconfigured_order(&name, read.iter());
+        if let Some(first) = read.iter_mut().find(|one| one.is_ordered) {
+            first.warnings.extend(warning);
+        }
         let mut partitions = BTreeMap::new();
         for one in unread.chain(read.into_iter().map(partition)) {
             partitions.insert((one.topic.clone(), one.partition), one);

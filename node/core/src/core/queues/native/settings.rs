@@ -10,7 +10,8 @@ use crate::{
     },
     controller::mutation::Mutation,
     core::queues::{
-        QueueDetail, admin::ASK_WITHIN, dead_letters::check_takes_dead_letters, waits::MAX_WARNINGS,
+        QueueDetail, QueueStatus, admin::ASK_WITHIN, dead_letters::check_takes_dead_letters,
+        waits::MAX_WARNINGS,
     },
     core::{
         access::rules::named,
@@ -75,7 +76,8 @@ impl Queues {
             .pauses_ms()
             .zip(before.pauses_ms())
             .any(|(new, old)| new < old);
-        if !is_shorter && self.node.longest_wait(group).is_zero() {
+        let has_waits = is_shorter || !self.node.longest_wait(group).is_zero();
+        if !has_waits && (!self.has_order() || self.wants_order(group)) {
             return warnings;
         }
         let as_node = &CallContext::node(ASK_WITHIN.min(context.left() / 2));
@@ -84,7 +86,7 @@ impl Queues {
             .await;
         let begun = begun.unwrap_or_else(|failure| {
             tracing::debug!(?group, %failure, "a queue's new settings were not checked");
-            warnings.push("the settings were applied, but the queue's state is unavailable: `imprint group describe` shows later whether messages wait or may expire".to_owned());
+            warnings.push("the settings were applied, but the queue's state is unavailable: `imprint group describe` shows later what needs attention".to_owned());
             Vec::new()
         });
         let is_visible = |topic: &str| {
@@ -93,6 +95,10 @@ impl Queues {
                 .may(context, Right::Describe, Resource::Topic(topic))
         };
         let visible = begun.iter().filter(|one| is_visible(&one.topic));
+        warnings.extend(self.unconfigured_order(group, visible.clone()));
+        if !has_waits {
+            return warnings;
+        }
         let waiting: u64 = visible.map(|one| one.waiting).sum();
         if is_shorter && waiting > 0 {
             warnings.push(format!(
@@ -106,6 +112,21 @@ impl Queues {
             topics.filter_map(|topic| self.node.retention_warning(group, state.topics.get(topic)?));
         warnings.extend(short.take(MAX_WARNINGS));
         warnings
+    }
+
+    /// A warning if some of a queue's `partitions` are ordered, although its settings don't say so.
+    pub(super) fn unconfigured_order<'a>(
+        &self,
+        group: &str,
+        partitions: impl Iterator<Item = &'a QueueStatus>,
+    ) -> Option<String> {
+        let count = partitions.filter(|one| one.is_ordered).count();
+        (count > 0 && !self.wants_order(group)).then(|| {
+            format!(
+                "{count} partition(s) keep the key order of a backup or a link without that setting, and any that is begun or reset here \
+                 has none; run `imprint group configure {group} --order key`, or `--order none`"
+            )
+        })
     }
 
     /// The start and the isolation level are unset by default, since the default depends on the worker's protocol.

@@ -47,7 +47,7 @@ pub(super) fn describe(core: &Core, name: &str) -> Vec<Config> {
         }
         config.add(
             definition.synonym.unwrap_or(definition.name),
-            Some(GroupConfigs::default_of(node, definition)),
+            Some(configs.own_default(definition)),
             Source::Default,
         );
         config

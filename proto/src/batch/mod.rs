@@ -32,6 +32,7 @@ mod frame;
 mod header;
 pub(crate) mod marker;
 pub(crate) mod packed;
+mod part;
 mod pieces;
 mod prefix;
 pub(crate) mod producer;
@@ -44,6 +45,7 @@ pub use frame::{FrameIter, FrameView, TilingError, whole_frames};
 pub use header::BatchHeader;
 pub use marker::{Marker, Ticket, TransactionFilter};
 pub use packed::{Codec, Encoding, PACKED_HEADER_KEY, Packed, PackedError};
+pub use part::{BatchPart, IndexedBatch};
 pub use pieces::batches_in;
 pub use prefix::{BatchPrefix, MAX_SPAN, PACKED_MESSAGE_ID, PREFIX_LEN};
 pub use producer::{

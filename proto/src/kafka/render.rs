@@ -10,25 +10,47 @@ use super::{
 };
 use crate::batch::producer::{CONTROL_FLAG, StampWithFlags, TRANSACTIONAL_FLAG};
 use crate::batch::{
-    FrameIter, FrameView, Marker, PRODUCER_HEADER_KEY, ProducerStamp, StampedBatch,
+    BatchPart, FrameIter, FrameView, Marker, PRODUCER_HEADER_KEY, ProducerStamp, StampedBatch,
+    sequence_after,
 };
 use bytes::BufMut;
 
 /// Appends a plain `batch` to `out` as a record batch. For a packed one, see [`verbatim`](super::verbatim()).
 pub fn render(batch: &StampedBatch, leader_epoch: i32, out: &mut Vec<u8>) {
-    let start = out.len();
+    render_frames(batch, batch.frames(), 0, leader_epoch, out);
+}
+
+/// As [`render`], for a part of a plain batch. Its records have the offsets, times, producer and sequences that they have in the whole.
+pub fn render_part(part: &BatchPart, leader_epoch: i32, out: &mut Vec<u8>) {
+    let skipped = (part.offsets().start - part.batch().base_offset()) as u32;
+    render_frames(part.batch(), part.frames(), skipped, leader_epoch, out);
+}
+
+/// `frames` follow the first `skipped` of the batch.
+fn render_frames(
+    batch: &StampedBatch,
+    frames: FrameIter<'_>,
+    skipped: u32,
+    leader_epoch: i32,
+    out: &mut Vec<u8>,
+) {
+    let (start, count) = (out.len(), frames.len() as u32);
     out.resize(start + RECORDS_AT, 0);
     let (mut first_time, mut max_time, mut append_time) = (None, i64::MIN, None);
     let (mut headers, mut producer, mut marker) = (Headers::default(), None, None);
-    for frame in batch.frames() {
+    for frame in frames {
         let reserved = Reserved::of(&frame);
         let extra = reserved.extra.as_ref();
         if first_time.is_none() {
-            producer = reserved.producer;
+            // The batch's first frame has what applies to all.
+            let first = (skipped > 0).then(|| batch.frames().next()).flatten();
+            let first = first.as_ref().map(Reserved::of);
+            let first = first.as_ref().unwrap_or(&reserved);
+            producer = first.producer;
             marker = producer
                 .filter(|(_, flags)| flags & CONTROL_FLAG != 0)
                 .and_then(|_| batch.marker());
-            append_time = extra
+            append_time = (first.extra.as_ref())
                 .filter(|extra| extra.log_append_time)
                 .map(|_| server_time(batch));
         }
@@ -48,7 +70,7 @@ pub fn render(batch: &StampedBatch, leader_epoch: i32, out: &mut Vec<u8>) {
         put_record(
             out,
             time_delta,
-            frame.offset_delta.into(),
+            i64::from(frame.offset_delta) - i64::from(skipped),
             key,
             value,
             &headers,
@@ -63,15 +85,17 @@ pub fn render(batch: &StampedBatch, leader_epoch: i32, out: &mut Vec<u8>) {
     header.put_i16(
         append_time.map_or(0, |_| LOG_APPEND_TIME) | transactional | marker.map_or(0, |_| CONTROL),
     );
-    header.put_u32(batch.message_count() - 1);
+    header.put_u32(count - 1);
     header.put_i64(first_time.unwrap_or(-1));
     header.put_i64(append_time.unwrap_or(max_time));
     header.put_i64(producer.map_or(-1, |stamp| stamp.producer_id as i64));
     header.put_i16(producer.map_or(-1, |stamp| stamp.epoch as i16));
     let sequenced = producer.filter(|_| marker.is_none());
-    header.put_i32(sequenced.map_or(-1, |stamp| stamp.first_sequence as i32));
-    header.put_u32(batch.message_count());
-    finish_header(&mut out[start..], batch.base_offset(), leader_epoch);
+    let sequence = sequenced.map(|stamp| sequence_after(stamp.first_sequence, skipped));
+    header.put_i32(sequence.map_or(-1, |sequence| sequence as i32));
+    header.put_u32(count);
+    let base_offset = batch.base_offset() + u64::from(skipped);
+    finish_header(&mut out[start..], base_offset, leader_epoch);
 }
 
 /// A record batch without records, which moves a consumer's position past the span of an empty batch.

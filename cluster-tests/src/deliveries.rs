@@ -3,9 +3,13 @@
 //! A worker knows less than the server: a lost reply hides a delivery, and an acknowledgement without a reply may take effect at
 //! any later time. Each rule allows for both. Times are in milliseconds of one clock, and events at the same time are unordered.
 
+mod order;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use thiserror::Error;
+
+pub use order::Successor;
 
 /// A broken promise of the queue.
 #[derive(Debug, Error, PartialEq, Eq)]
@@ -34,6 +38,8 @@ pub enum Violation {
     DeadLetterWithoutCopy(u64),
     #[error("the queue counts {1} {0} messages, but there are {2} to {3}")]
     Total(&'static str, u64, u64, u64),
+    #[error("offset {0} is delivered before offset {1}, which has its key, is finished")]
+    OutOfOrder(u64, u64),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,6 +118,9 @@ struct Message {
     dead_letters: Vec<DeadLetter>,
     /// The start offset has passed it, and no trim or compaction can be the reason.
     is_finished: bool,
+    /// Only in an ordered queue.
+    successor: Option<Successor>,
+    dead_lettered_at: Option<u64>,
 }
 
 pub struct Deliveries {
@@ -152,6 +161,12 @@ impl Deliveries {
     /// The clock of locks and pauses may jump at any time before `until`.
     pub fn clock_may_jump(&mut self, until: u64) {
         self.steady_since = until;
+    }
+
+    /// The queue was reset. Acknowledgements in flight must not be answered any more.
+    pub fn reset(&mut self) {
+        self.messages.clear();
+        self.acks.clear();
     }
 
     fn is_timed(&self, delivery: &Delivery) -> bool {
@@ -250,7 +265,7 @@ impl Deliveries {
             })?;
         }
         self.message(offset).deliveries.push(new);
-        Ok(())
+        self.check_order(offset)
     }
 
     /// From now on the member's locks may be released without an acknowledgement.
@@ -315,7 +330,8 @@ impl Deliveries {
         }
         let ack = &mut self.acks[id.0];
         (ack.answer, ack.answered_at) = (answer, now);
-        Ok(())
+        let mut offsets = self.acks[id.0].offsets.iter();
+        offsets.try_for_each(|offset| self.check_order(*offset))
     }
 
     /// The queue's start offset has passed a message that is still in the topic.
@@ -331,6 +347,7 @@ impl Deliveries {
     /// Once the backlog is zero and all dead letters are known.
     pub fn audit(&self, totals: Totals) -> Result<(), Violation> {
         for (offset, message) in &self.messages {
+            self.audit_order(*offset)?;
             self.audit_message(*offset, message)?;
         }
         let count = |is_wanted: &dyn Fn(u64, bool) -> bool| {

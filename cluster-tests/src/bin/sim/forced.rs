@@ -2,7 +2,7 @@
 //!
 //! They change only the workload, the settings and the faults. The product and the invariants are those of any other run.
 
-use crate::plan::{Plan, forced as plans};
+use crate::plan::{Plan, forced as plans, order};
 use crate::scenario::{self, cuts::forced as cuts};
 use crate::workload::kafka::group::Protocol;
 use crate::workload::mirror::{changes, forced as scripts};
@@ -13,7 +13,7 @@ use crate::{clones, mirror};
 type Scenario = (&'static str, fn(u64));
 
 #[rustfmt::skip]
-pub(crate) const SCENARIOS: [Scenario; 30] = [
+pub(crate) const SCENARIOS: [Scenario; 33] = [
     ("slow-election", |seed| run_plan(seed, plans::slow_election())),
     ("flipped-bits", |seed| run_plan(seed, plans::flipped_bits())),
     ("trimmed-while-down", |seed| run_plan(seed, plans::trimmed_while_down())),
@@ -28,6 +28,9 @@ pub(crate) const SCENARIOS: [Scenario; 30] = [
     ("compressed-aborts", |seed| run_plan(seed, plans::compressed_aborts())),
     ("compacted-aborts", |seed| run_plan(seed, plans::compacted_aborts())),
     ("isolated-queue", |seed| run_plan(seed, plans::isolated_queue())),
+    ("late-acceptances", |seed| run_plan(seed, order::late_acceptances())),
+    ("stale-resets", |seed| run_plan(seed, order::stale_resets())),
+    ("trimmed-keys", |seed| run_plan(seed, order::trimmed_keys())),
     ("sleeper-cannot-dial", |seed| run_plan(seed, plans::sleeper_cannot_dial())),
     ("hanging-disk", |seed| run_plan(seed, plans::hanging_disk(false))),
     ("hanging-purge", |seed| run_plan(seed, plans::hanging_disk(true))),

@@ -52,7 +52,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 68] = [
+const BUGS: [(&str, Bug); 71] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -95,6 +95,9 @@ const BUGS: [(&str, Bug); 68] = [
     ("accept-before-commit", Bug::AcceptBeforeCommit),
     ("acknowledge-unheld", Bug::AcknowledgeUnheld),
     ("archive-before-dead-letter", Bug::ArchiveBeforeDeadLetter),
+    ("claim-trusts-prediction", Bug::ClaimTrustsPrediction),
+    ("claim-ignores-generation", Bug::ClaimIgnoresGeneration),
+    ("unknown-key-blocks-nothing", Bug::UnknownKeyBlocksNothing),
     ("sleep-hides-failed-dials", Bug::SleepHidesFailedDials),
     ("deposed-leader-waits", Bug::DeposedLeaderWaitsForDisk),
     ("small-pings-prove-link", Bug::SmallPingsProveLink),
@@ -183,6 +186,9 @@ struct Variant {
     /// Run a work queue in place of the readers and consumer groups; implies --lean
     #[arg(long, conflicts_with = "consumer_protocol")]
     queues: bool,
+    /// With --queues, keep each key in order, in a short run of its own
+    #[arg(long, requires = "queues", conflicts_with = "past")]
+    order: bool,
     /// Keep one node sick until the end, while clients must be served; implies --lean
     #[arg(long, conflicts_with_all = ["compaction", "queues", "flip_bit"])]
     lasting: bool,
@@ -224,6 +230,7 @@ impl Variant {
         arguments.extend(self.past.then(|| "--past".to_owned()));
         arguments.extend(self.lean.then(|| "--lean".to_owned()));
         arguments.extend(self.queues.then(|| "--queues".to_owned()));
+        arguments.extend(self.order.then(|| "--order".to_owned()));
         arguments.extend(self.lasting.then(|| "--lasting".to_owned()));
         arguments.extend(self.cuts.then(|| "--cuts".to_owned()));
         arguments.extend(self.clones.then(|| "--clones".to_owned()));

@@ -4,6 +4,7 @@
 
 pub(crate) mod forced;
 mod indexes;
+pub(crate) mod order;
 
 use std::ops::Range;
 
@@ -326,10 +327,14 @@ impl Plan {
                 target: Target::Node(Host(1 + rng.within(0..self.nodes))),
             });
         }
-        self.duration += BEFORE_FAULTS;
+        self.put_off_faults(BEFORE_FAULTS);
+    }
+
+    fn put_off_faults(&mut self, by: Millis) {
+        self.duration += by;
         let faults = self.actions.iter_mut().map(|action| &mut action.during);
         for period in faults.chain([&mut self.idle]) {
-            *period = period.start + BEFORE_FAULTS..period.end + BEFORE_FAULTS;
+            *period = period.start + by..period.end + by;
         }
     }
 
@@ -337,9 +342,8 @@ impl Plan {
     /// `waits` chooses its backoff and delay.
     pub fn add_queue(&mut self, rng: &Rng, waits: &Rng) {
         const BACKOFFS: [&[u32]; 4] = [&[], &[], &[1200], &[100, 2000]];
-        let is_skew = |action: &Action| matches!(action.fault, Fault::ClockSkew { .. });
         let settings = Settings {
-            has_wrong_clock: self.actions.iter().any(is_skew),
+            has_wrong_clock: self.has_wrong_clock(),
             lock: rng.pick(&[1000, 1000, 1500]),
             delivery_limit: rng.pick(&[2, 3, 5]),
             max_in_flight: rng.pick(&[100, 2000]),
@@ -347,6 +351,7 @@ impl Plan {
             backoff: waits.pick(&BACKOFFS),
             delay: waits.pick(&[0, 0, 400, 2000]),
             parks: waits.one_in(3),
+            order: None,
         };
         self.queue = Some(settings);
         let mut kept = vec![
@@ -373,14 +378,23 @@ impl Plan {
         self.roles
             .extend([Role::Burster, Role::QueueMonitor(settings)]);
         for topic in [QUEUE_STATE, rng.pick(&[QUEUE_STATE, DEAD_LETTERS])] {
-            let fault = rng.pick(&[
-                Fault::Stop(power_loss(rng)),
-                Fault::Stop(Stop::Kill),
-                Fault::Pause,
-                Fault::Partition(Cut::Isolate),
-            ]);
-            self.add_for(Target::LeaderOf(topic), fault, rng);
+            self.depose_leader_of(topic, rng);
         }
+    }
+
+    fn depose_leader_of(&mut self, topic: &'static str, rng: &Rng) {
+        let fault = rng.pick(&[
+            Fault::Stop(power_loss(rng)),
+            Fault::Stop(Stop::Kill),
+            Fault::Pause,
+            Fault::Partition(Cut::Isolate),
+        ]);
+        self.add_for(Target::LeaderOf(topic), fault, rng);
+    }
+
+    fn has_wrong_clock(&self) -> bool {
+        let is_skew = |action: &Action| matches!(action.fault, Fault::ClockSkew { .. });
+        self.actions.iter().any(is_skew)
     }
 
     /// One fault on one node takes the place of all others, and lasts until the end. Probes must be served meanwhile.

@@ -14,7 +14,7 @@ use crate::check::Invariant::{
 };
 use crate::check::replicas::Observer;
 use crate::check::{Log, Model, audit, lives, manifests, objects};
-use crate::faults::{Fault, Undo};
+use crate::faults::{Fault, Target, Undo};
 use crate::history::{note, require};
 use crate::plan::Plan;
 use crate::workload::{
@@ -33,6 +33,8 @@ const CAUGHT_UP_WITHIN: Millis = 30_000;
 /// For everything that has no bound of its own.
 const PATIENCE: Millis = 30_000;
 
+const BEFORE_RESET: Millis = 900;
+
 type Task = JoinHandle<()>;
 
 struct Scenario {
@@ -50,6 +52,10 @@ pub fn run(seed: u64, variant: &Variant) {
         return run_with_damaged_indexes(seed, variant);
     }
     let rng = Rng::new(seed);
+    if variant.order {
+        let (plan, bucket_rng) = (Plan::with_key_order(seed, variant, &rng.fork()), rng.fork());
+        return run_plan(&plan, rng, &bucket_rng, None, variant.break_sync);
+    }
     let mut plan = Plan::draw(&rng.fork());
     if variant.flip_bit {
         plan.add(Fault::BitFlip, &rng);
@@ -151,6 +157,11 @@ pub(crate) fn run_plan(plan: &Plan, rng: Rng, tier_rng: &Rng, past: Option<Rng>,
         plan.roles.iter().partition(|role| role.is_endless());
     let is_held_back = |role: &mut Role| past.is_some() && matches!(role, Role::Operator(_));
     let operator = Vec::from_iter(finite.extract_if(.., is_held_back));
+    let order = plan.queue.and_then(|queue| queue.order);
+    let resets = order.map_or(0, |order| order.resets);
+    let is_monitor = |role: &mut Role| resets > 0 && matches!(role, Role::QueueMonitor(_));
+    let monitor = Vec::from_iter(finite.extract_if(.., is_monitor));
+    scenario.shared.keys.set(order.map(|order| order.keys));
     let endless = scenario.start_clients(&endless, compacts);
     let mut finite = scenario.start_clients(&finite, compacts);
     finite.extend(scenario.start_clients(&plan.side_roles, !compacts));
@@ -158,6 +169,8 @@ pub(crate) fn run_plan(plan: &Plan, rng: Rng, tier_rng: &Rng, past: Option<Rng>,
         scenario.live_through_changes(plan, rng);
         finite.extend(scenario.start_clients(&operator, compacts));
     }
+    (0..resets).for_each(|_| scenario.reset_queue());
+    finite.extend(scenario.start_clients(&monitor, compacts));
     scenario.inject_faults(plan);
     scenario.set_bucket_outage(plan.tiering.and_then(|tiering| tiering.last_outage));
     scenario.recover(&finite);
@@ -302,10 +315,39 @@ impl Scenario {
             if is_compacted && !self.compacts && *role != Role::Trimmer {
                 actor.slowness = 3;
             }
+            // Or these, more than an ordered queue.
+            if self.shared.keys.get().is_some()
+                && (role.is_transactor() || *role == Role::KafkaProducer)
+            {
+                actor.slowness = 4;
+            }
             note!("{actor} is a {role:?}");
             self.world.spawn_client(role.run(actor))
         };
         roles.iter().map(start).collect()
+    }
+
+    /// Lets the workers get on, and then resets the queue. A partition's leader hears of that late, but no call fails.
+    fn reset_queue(&mut self) {
+        let until = now() + BEFORE_RESET;
+        while now() < until {
+            self.advance();
+        }
+        let (fault, mut model) = (Fault::Delay { ms: 60 }, self.shared.model.borrow_mut());
+        let host = Target::Leader.resolve(&self.world, &model, &self.rng)[0];
+        note!("fault on {host}: {fault:?}");
+        model.errors.fault_began(fault, now());
+        let undo = fault.inject(host, &mut self.world, &mut model, &self.rng);
+        drop(model);
+        let reset = self.world.spawn_client(queue::reset::reset(self.actor()));
+        self.join(
+            Liveness,
+            now() + PATIENCE,
+            &[reset],
+            "the queue was not reset",
+        );
+        note!("fault on {host} ends: {fault:?}");
+        undo(&mut self.world);
     }
 
     fn inject_faults(&mut self, plan: &Plan) {

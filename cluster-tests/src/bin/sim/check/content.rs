@@ -1,4 +1,4 @@
-//! The key and the value of a message on a compacted topic.
+//! The key and the value of a message on a compacted topic, or for an ordered queue.
 //!
 //! Both are a function of its *body*, the bytes that start with its id, so they draw no randomness. A message without a value
 //! has its body in a header, whose name says what the writer meant.
@@ -19,6 +19,15 @@ static NULL_VALUE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     extra.null_value();
     extra.build().expect("a null value needs an extra")
 });
+
+/// The keys of a topic that has an ordered queue and is not compacted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Keys {
+    Few,
+    Many,
+    /// One has most of the messages.
+    Hot,
+}
 
 pub struct Content<'a> {
     pub key: Option<Vec<u8>>,
@@ -59,6 +68,20 @@ impl<'a> Content<'a> {
             key: key.map(String::into_bytes),
             value,
             header,
+        }
+    }
+
+    /// An eighth of the messages have no key.
+    pub fn among(keys: Keys, body: &'a [u8]) -> Self {
+        let [kind, key, ..] = xxh3_64(&body[..8]).to_le_bytes();
+        let number = match keys {
+            Keys::Few => key % 3,
+            Keys::Hot if kind % 8 > 1 => 0,
+            Keys::Many | Keys::Hot => key % 40,
+        };
+        Self {
+            key: (kind % 8 > 0).then(|| format!("key-{number}").into_bytes()),
+            ..Self::plain(body)
         }
     }
 

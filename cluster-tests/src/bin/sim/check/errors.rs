@@ -14,6 +14,7 @@ const CLOCK_SLACK: Millis = 10;
 pub struct Errors {
     /// Partitions remember only a few producers.
     pub evicts_producers: bool,
+    has_had_fault: bool,
     has_wrong_clock: bool,
     /// The end of the last fault that can hold back a request or hide an election from a node.
     delays_until: Option<Millis>,
@@ -22,6 +23,7 @@ pub struct Errors {
 
 impl Errors {
     pub fn fault_began(&mut self, fault: Fault, until: Millis) {
+        self.has_had_fault = true;
         match fault {
             Fault::ClockSkew { .. } => self.has_wrong_clock = true,
             Fault::Stop(_)
@@ -31,6 +33,11 @@ impl Errors {
             | Fault::Bucket(_) => {}
             _ => self.delays_until = self.delays_until.max(Some(until)),
         }
+    }
+
+    /// No reply has been lost or held up so far.
+    pub fn is_calm(&self) -> bool {
+        !self.has_had_fault
     }
 
     pub fn had_delays_since(&self, time: Millis) -> bool {

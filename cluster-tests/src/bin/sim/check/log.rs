@@ -178,7 +178,10 @@ impl Log {
     pub fn committed_message(&self, offset: u64) -> Option<KeyValue<'_>> {
         match &self.records {
             Some(records) => records.committed_message(offset),
-            None => Some((None, self.messages.payload_at(offset))),
+            None => Some((
+                self.messages.key_at(offset),
+                self.messages.payload_at(offset),
+            )),
         }
     }
 

@@ -10,6 +10,7 @@ use super::Invariant::{DenseOffsets, Integrity, NoDuplicate, NoPhantom, Producer
 use super::Partition;
 use super::content::{Content, HEADER_BODY_BYTES, body};
 use super::producers::Producers;
+use super::queue::KeyValue;
 use crate::history::{note, require, violated};
 
 /// Counts the messages sent to a partition. It is the first eight bytes of the payload.
@@ -23,6 +24,8 @@ struct Sent {
     /// The end of what had been acknowledged or read when it was sent.
     not_before: u64,
     refused: bool,
+    /// As it was stored.
+    key: Option<Bytes>,
     /// More than one only after an eviction.
     offsets: Vec<u64>,
     /// The producer id of its last copy.
@@ -72,6 +75,7 @@ impl Messages {
             ordered_by,
             not_before,
             refused: false,
+            key: None,
             offsets: Vec::new(),
             producer: None,
         });
@@ -88,6 +92,10 @@ impl Messages {
 
     pub fn payload_at(&self, offset: u64) -> &[u8] {
         &self.sent[self.stored[offset as usize].0].payload
+    }
+
+    pub fn key_at(&self, offset: u64) -> Option<&[u8]> {
+        self.sent[self.stored[offset as usize].0].key.as_deref()
     }
 
     /// The client was told that the message is not stored.
@@ -126,7 +134,7 @@ impl Messages {
         for piece in batch.expand(0) {
             let piece = piece.unwrap_or_else(|error| violated!(Integrity, "{partition}: {error}"));
             for record in records_of(&piece) {
-                self.store(partition, body(&record), producer);
+                self.store(partition, (record.key(), body(&record)), producer);
                 self.times_ms
                     .push((record.origin_timestamp_us / 1000) as i64);
             }
@@ -141,7 +149,12 @@ impl Messages {
         self.producers.committed(partition, batch, ids);
     }
 
-    fn store(&mut self, partition: &Partition, payload: &[u8], producer: Option<u64>) {
+    fn store(
+        &mut self,
+        partition: &Partition,
+        (key, payload): KeyValue<'_>,
+        producer: Option<u64>,
+    ) {
         let offset = self.stored.len() as u64;
         let id = payload
             .first_chunk()
@@ -175,7 +188,7 @@ impl Messages {
             note!("{partition}: {id:?} is stored again at {offset}, after an eviction");
         }
         sent.offsets.push(offset);
-        sent.producer = producer;
+        (sent.producer, sent.key) = (producer, key.map(Bytes::copy_from_slice));
         require!(
             RealTime,
             offset >= sent.not_before,

@@ -1,5 +1,7 @@
 //! The model of the work queue (I23 to I25, I40 to I42). It joins the workers' [`Deliveries`] to the committed logs.
 
+pub mod order;
+
 use std::collections::BTreeMap;
 
 use imprint_client::{Record, v1};
@@ -7,7 +9,9 @@ use imprint_cluster_tests::deliveries::{
     AckId, Action, Answer, DeadLetter, Deliveries, Delivery, Totals, Violation,
 };
 
-use super::Invariant::{QueueDeliveries, QueueLocks, QueueOutcomes, QueueTiming, QueueTrims};
+use super::Invariant::{
+    KeyOrder, QueueDeliveries, QueueLocks, QueueOutcomes, QueueTiming, QueueTrims,
+};
 use super::quorums::Need;
 use super::{Model, Partition};
 use crate::history::{note, require, violated};
@@ -31,8 +35,9 @@ pub struct Settings {
     pub dead_letters_after: Option<Millis>,
     pub backoff: &'static [u32],
     pub delay: Millis,
-    /// One message is released for longer than the run, and must hold up no other.
+    /// One message is released for longer than the run, and must hold up no other, except those of its key in an ordered queue.
     pub parks: bool,
+    pub order: Option<order::Order>,
 }
 
 /// A message's key and payload.
@@ -44,6 +49,10 @@ struct Source {
     start: u64,
     /// The first one. The queue began there or before.
     first_start: Option<u64>,
+    /// The queue has passed over the offsets below it.
+    reset_to: u64,
+    /// So the queue is open.
+    has_delivered: bool,
 }
 
 #[derive(Default)]
@@ -55,6 +64,10 @@ pub struct Queue {
     parked: Option<(u64, u64)>,
     /// The highest term of the coordinator's Raft group, and whether that has a leader.
     coordinator: Option<(u64, bool)>,
+    /// Workers are to ask for nothing, so that the queue can be reset.
+    pub is_paused: bool,
+    /// Calls that began earlier are not judged.
+    known_since: Millis,
 }
 
 fn check(partition: &Partition, result: Result<(), Violation>) {
@@ -64,6 +77,7 @@ fn check(partition: &Partition, result: Result<(), Violation>) {
         DeliveredAgain(..) | DeliveryCount(..) => QueueDeliveries,
         DeliveredWhileLocked(..) | ConfirmedUnheld(..) | HolderRefused(..) => QueueLocks,
         DeliveredEarly(..) => QueueTiming,
+        OutOfOrder(..) => KeyOrder,
         Lost(_)
         | RejectedWithoutDeadLetter(_)
         | FalseDeadLetter(_)
@@ -77,6 +91,7 @@ fn check(partition: &Partition, result: Result<(), Violation>) {
 pub struct Pending {
     partition: Partition,
     id: AckId,
+    began_at: Millis,
     what: String,
 }
 
@@ -145,12 +160,16 @@ impl Queue {
         Pending {
             partition: partition.clone(),
             id: deliveries.acknowledging(member, offsets, action, now()),
+            began_at: now(),
             what,
         }
     }
 
     pub fn answered(&mut self, ack: Pending, answer: Answer) {
         note!("{}: {answer:?}", ack.what);
+        if ack.began_at < self.known_since {
+            return;
+        }
         let deliveries = &mut self.source(&ack.partition).deliveries;
         check(&ack.partition, deliveries.answered(ack.id, answer, now()));
     }
@@ -166,17 +185,20 @@ impl Model {
                 .with_backoff(backoff.clone()),
             first_start: None,
             start: 0,
+            reset_to: 0,
+            has_delivered: false,
         };
         self.queue.sources = self.logs.keys().map(|id| (*id, source())).collect();
     }
 
+    /// Returns false if the delivery has overlapped a reset. The worker must then not acknowledge it.
     pub fn queue_delivered(
         &mut self,
         partition: &Partition,
         offset: u64,
         content: KeyValue<'_>,
         delivery: Delivery,
-    ) {
+    ) -> bool {
         let Delivery { member, count, .. } = &delivery;
         note!("{member} {partition} receives {offset}, delivery {count}");
         let delay = self.queue.settings.map_or(0, |settings| settings.delay);
@@ -194,17 +216,30 @@ impl Model {
             delay == 0 || due <= now() + LOCK_SLACK,
             "{partition}: {member} receives offset {offset}, which is delayed until {due} ms"
         );
+        if delivery.asked_at < self.queue.known_since {
+            self.queue.may_leave(member);
+            return false;
+        }
+        if self.queue.is_ordered() {
+            self.ordered_delivery(partition, offset, *count);
+        }
         let deliveries = &mut self.queue.source(partition).deliveries;
         check(partition, deliveries.delivered(offset, delivery));
+        true
     }
 
-    /// One client describes the queue, one call at a time. Returns whether the partition has no backlog but a parked message.
+    /// One client describes the queue, one call at a time. Returns whether the partition has no backlog but a parked message,
+    /// and those that it blocks.
     pub fn queue_described(&mut self, described: &v1::QueuePartition) -> bool {
         let log = self.log_named(&described.topic, described.partition);
         let (partition, start) = (log.partition.clone(), described.start_offset.unwrap_or(0));
         log.claim_committed(start, QueueOutcomes);
         let is_parked = self.queue.parked == Some((partition.id, start))
             && described.next_due_ms() > Millis::from(PARK_MS / 2);
+        let stuck = match is_parked {
+            true => 1 + self.behind_parked(&partition, start).len() as u64,
+            false => 0,
+        };
         let (log, source) = (&self.logs[&partition.id], self.queue.source(&partition));
         source.first_start = source.first_start.or(described.start_offset);
         let before = source.start;
@@ -225,7 +260,7 @@ impl Model {
         ];
         described.end_offset == Some(log.end())
             && (is_parked || start == log.end())
-            && described.backlog == Some(is_parked.into())
+            && described.backlog == Some(stuck)
             && open == [0; 3]
     }
 
@@ -265,26 +300,32 @@ impl Model {
             is_copy || content == (None, &[]),
             "{partition}: the dead letter of offset {offset} has another message"
         );
+        let is_timed = self.queue.settings.is_some_and(|it| !it.has_wrong_clock);
         let deliveries = &mut self.queue.source(&partition).deliveries;
         deliveries.dead_letter(offset, DeadLetter { count, is_copy });
+        if is_timed {
+            let stored_at = letter.timestamp_us.saturating_sub(EPOCH_US) / 1000;
+            deliveries.dead_letter_stored(offset, stored_at.saturating_sub(LOCK_SLACK));
+        }
     }
 
     /// Once the partition has no backlog and all dead letters are read.
     pub fn audit_queue(&mut self, described: &v1::QueuePartition) {
         let log = self.log_named(&described.topic, described.partition);
         let partition = log.partition.clone();
+        let blocked = self.behind_parked(&partition, described.start_offset());
         let (log, source) = (&self.logs[&partition.id], self.queue.source(&partition));
         // Those after a parked message.
-        for offset in
-            (described.start_offset() + 1..log.end()).filter(|offset| log.must_keep(*offset))
-        {
+        let is_finished = |offset: &u64| log.must_keep(*offset) && !blocked.contains(offset);
+        for offset in (described.start_offset() + 1..log.end()).filter(is_finished) {
             source.deliveries.finished(offset);
         }
         let counted = described.accepted
             + described.rejected
             + described.exhausted
             + described.trimmed
-            + described.waiting;
+            + described.waiting
+            + blocked.len() as u64;
         let least = source
             .first_start
             .filter(|_| log.is_dense())
@@ -305,12 +346,13 @@ impl Model {
             self.queue.source(&partition).deliveries.audit(totals),
         );
         note!(
-            "audit: the queue of {partition} has {} accepted, {} rejected, {} exhausted, {} trimmed, {} parked, {} redeliveries",
+            "audit: the queue of {partition} has {} accepted, {} rejected, {} exhausted, {} trimmed, {} parked, {} blocked, {} redeliveries",
             totals.accepted,
             totals.rejected,
             totals.exhausted,
             described.trimmed,
             described.waiting,
+            blocked.len(),
             described.redeliveries
         );
     }

@@ -45,7 +45,7 @@ impl Plan {
         }
     }
 
-    fn with(mut self, fault: Fault, target: Target, during: Range<Millis>) -> Self {
+    pub(super) fn with(mut self, fault: Fault, target: Target, during: Range<Millis>) -> Self {
         self.actions.push(Action {
             during,
             fault,
@@ -186,6 +186,7 @@ pub(crate) fn isolated_queue() -> Plan {
         backoff: &[],
         delay: 0,
         parks: false,
+        order: None,
     };
     let worker = |kind| Role::Worker(kind, settings);
     let roles = [

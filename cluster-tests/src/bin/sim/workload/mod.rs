@@ -26,7 +26,7 @@ use std::time::Duration;
 use imprint_client::{Client, ClientError, ClientOptions};
 use parking_lot::Mutex;
 
-use crate::check::content::Content;
+use crate::check::content::{Content, Keys};
 use crate::check::queue::Settings;
 use crate::check::{Invariant, Log, Model, Partition};
 use crate::history::violated;
@@ -86,6 +86,8 @@ pub enum Role {
     KafkaAborter,
     /// Sends batches of many small messages.
     Burster,
+    /// Sends small batches for an ordered queue.
+    KeyWriter,
     /// Takes messages from the queue.
     Worker(WorkerKind, Settings),
     QueueMonitor(Settings),
@@ -97,6 +99,8 @@ pub enum WorkerKind {
     Library,
     /// Makes single calls, some of them wrong.
     Manual,
+    /// Stays with one node, and sends its acknowledgements with its next Receive.
+    Carrier,
     Kafka,
 }
 
@@ -132,9 +136,11 @@ impl Role {
             Self::KafkaTransactor => Box::pin(kafka::transactions::run(&actor)).await,
             Self::KafkaAborter => Box::pin(kafka::transactions::abort_all(&actor)).await,
             Self::Burster => writers::send_bursts(&actor).await,
+            Self::KeyWriter => writers::send_keys(&actor).await,
             Self::Worker(kind, Settings { lock, .. }) => match kind {
                 WorkerKind::Library => Box::pin(queue::workers::use_library(&actor, lock)).await,
                 WorkerKind::Manual => Box::pin(queue::workers::make_calls(&actor, lock)).await,
+                WorkerKind::Carrier => Box::pin(queue::carrier::work(&actor, lock)).await,
                 WorkerKind::Kafka => Box::pin(kafka::share::consume(&actor, lock)).await,
             },
             Self::QueueMonitor(settings) => Box::pin(queue::monitor(&actor, settings)).await,
@@ -177,6 +183,8 @@ pub struct Shared {
     pub activity: Cell<Activity>,
     /// As in the plan.
     pub long_segments: Cell<Option<&'static str>>,
+    /// Set if the queue is ordered.
+    pub keys: Cell<Option<Keys>>,
     actors: Cell<usize>,
 }
 
@@ -323,9 +331,10 @@ impl Actor {
     }
 
     fn content<'a>(&self, body: &'a [u8]) -> Content<'a> {
-        match self.is_compacted() {
-            true => Content::keyed(body),
-            false => Content::plain(body),
+        match self.shared.keys.get() {
+            _ if self.is_compacted() => Content::keyed(body),
+            Some(keys) => Content::among(keys, body),
+            None => Content::plain(body),
         }
     }
 

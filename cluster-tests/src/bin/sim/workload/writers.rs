@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{Actor, sleep};
 use crate::check::Invariant::{AcknowledgedIsStored, NoDuplicate};
-use crate::check::content::{Content, HEADER_BODY_BYTES};
+use crate::check::content::{Content, HEADER_BODY_BYTES, Keys};
 use crate::check::{MessageId, Partition};
 use crate::history::{note, require};
 
@@ -127,6 +127,16 @@ pub async fn send_bursts(actor: &Actor) {
     while actor.next_turn(300..3000).await {
         let lens = vec![HEADER_BODY_BYTES; actor.rng.pick(&[10, 40, 120])];
         let partition = actor.any_partition();
+        send_batch(actor, &partition, &lens, |body| actor.content(body), None).await;
+    }
+}
+
+/// A hot key begins with more messages than a small window holds.
+pub async fn send_keys(actor: &Actor) {
+    let mut burst = (actor.shared.keys.get() == Some(Keys::Hot)).then_some(150);
+    while actor.next_turn(10..200).await {
+        let count = burst.take().unwrap_or(actor.rng.pick(&[1, 1, 3, 8]));
+        let (partition, lens) = (actor.any_partition(), vec![HEADER_BODY_BYTES; count]);
         send_batch(actor, &partition, &lens, |body| actor.content(body), None).await;
     }
 }

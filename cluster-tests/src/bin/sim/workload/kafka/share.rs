@@ -68,6 +68,7 @@ pub async fn consume(actor: &Actor, lock: Millis) {
     actor.model().queue.may_leave(&member.id);
     loop {
         actor.next_turn(1..200).await;
+        actor.await_reset().await;
         member.heartbeat().await;
         if let Some(session) = member.session().await {
             session.run().await;
@@ -208,6 +209,7 @@ impl Session<'_, '_> {
 
     /// Returns the acquired offsets.
     async fn fetch(&mut self, acks: Acks) -> Option<Vec<u64>> {
+        self.member.client.actor.await_reset().await;
         let (actor, asked_at) = (self.member.client.actor, now());
         let batch = |(offset, types)| {
             AcknowledgementBatch::default()
@@ -261,13 +263,13 @@ impl Session<'_, '_> {
                     );
                 };
                 let value = record.value.as_deref().unwrap_or_default();
-                self.member.client.actor.received(
+                let is_known = self.member.client.actor.received(
                     (member, asked_at),
                     (partition, offset as u64),
                     (record.key.as_deref(), value),
                     acquired.delivery_count as u32,
                 );
-                offsets.push(offset as u64);
+                offsets.extend(is_known.then_some(offset as u64));
             }
         }
         offsets

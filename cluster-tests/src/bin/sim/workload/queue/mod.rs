@@ -1,5 +1,7 @@
-//! A work queue on all topics: its set-up, its monitor and its audit (I23 to I25, I40 to I42).
+//! A work queue on all topics: its set-up, its monitor and its audit (I23 to I25, I40 to I42, I46, I47).
 
+pub mod carrier;
+pub mod reset;
 pub mod workers;
 
 use std::error::Error;
@@ -25,9 +27,22 @@ impl Actor {
         topics
     }
 
+    /// A key moves one message at a time, and each failure stops it. So workers are quicker there, and fail less often.
+    fn has_ordered_queue(&self) -> bool {
+        self.shared.keys.get().is_some()
+    }
+
     /// Workers go on when the workload is over, but then they no longer stall or die.
     pub(super) fn misbehaves(&self, one_in: u64) -> bool {
-        !self.is_over() && self.rng.one_in(one_in)
+        let rarity = if self.has_ordered_queue() { 3 } else { 1 };
+        !self.is_over() && self.rng.one_in(one_in * rarity)
+    }
+
+    /// Call it before whatever joins the queue or asks for messages.
+    pub(super) async fn await_reset(&self) {
+        while self.model().queue.is_paused {
+            sleep(2).await;
+        }
     }
 
     pub(super) fn messages_to_take(&self) -> u32 {
@@ -39,8 +54,8 @@ impl Actor {
 
     /// Between two portions of messages. It is short in the end, since messages that keep failing come one at a time.
     pub(super) async fn rest(&self) {
-        self.next_turn(1..if self.is_over() { 30 } else { 200 })
-            .await;
+        let is_short = self.is_over() || self.has_ordered_queue();
+        self.next_turn(1..if is_short { 30 } else { 200 }).await;
     }
 
     pub(super) fn max_wait(&self) -> Millis {
@@ -51,6 +66,9 @@ impl Actor {
     }
 
     pub(super) fn verdict(&self) -> Action {
+        if self.has_ordered_queue() && !self.misbehaves(1) {
+            return Action::Accept;
+        }
         match self.rng.within(0..10) {
             0..5 => Action::Accept,
             // Waiting messages would keep a small window full for longer than the audit waits.
@@ -71,13 +89,14 @@ impl Actor {
         heaps
     }
 
+    /// Returns whether the worker may acknowledge it.
     pub(super) fn received(
         &self,
         (member, asked_at): (&str, Millis),
         (partition, offset): (&Partition, u64),
         content: KeyValue<'_>,
         count: u32,
-    ) {
+    ) -> bool {
         let delivery = Delivery {
             member: member.into(),
             count,
@@ -85,7 +104,7 @@ impl Actor {
             received_at: now(),
         };
         self.model()
-            .queue_delivered(partition, offset, content, delivery);
+            .queue_delivered(partition, offset, content, delivery)
     }
 }
 
@@ -104,6 +123,10 @@ pub async fn set_up(actor: Actor, settings: Settings) {
             pauses_ms: settings.backoff.into(),
         }),
         delay_ms: Some(settings.delay),
+        order: settings
+            .order
+            .map_or(v1::QueueOrder::Unspecified, |_| v1::QueueOrder::Key)
+            .into(),
         ..Default::default()
     };
     if let Err(error) = actor.client.queues().configure(GROUP, wanted).await {

@@ -31,6 +31,55 @@ fn partition_named(actor: &Actor, topic: &str, index: u32) -> Partition {
     actor.model().log_named(topic, index).partition.clone()
 }
 
+/// The offsets that a worker holds, by partition id.
+pub(super) type Held = BTreeMap<u64, (Partition, Vec<u64>)>;
+
+pub(super) fn new_worker(actor: &Actor, life: u64) -> v1::QueueWorker {
+    v1::QueueWorker {
+        group: GROUP.into(),
+        member_id: format!("{actor}-{life}"),
+        topics: actor.topics(),
+        client: actor.to_string(),
+    }
+}
+
+pub(super) fn receive_request(actor: &Actor, worker: &v1::QueueWorker) -> v1::ReceiveRequest {
+    v1::ReceiveRequest {
+        worker: Some(worker.clone()),
+        max_messages: actor.messages_to_take(),
+        max_bytes: actor.rng.pick(&[0, 1, 20_000]),
+        max_wait_ms: actor.max_wait() as u32,
+        acknowledgements: Vec::new(),
+    }
+}
+
+/// Checks the messages of a reply.
+pub(super) fn take(actor: &Actor, asked: (&str, Millis), messages: &[v1::QueueMessage]) -> Held {
+    if messages.is_empty() {
+        actor.model().queue_was_empty(asked.0, asked.1);
+    }
+    let mut held = Held::new();
+    for message in messages {
+        let partition = partition_named(actor, &message.topic, message.partition);
+        let key = Some(&message.key[..]).filter(|key| !key.is_empty());
+        let (place, content) = ((&partition, message.offset), (key, &message.payload[..]));
+        if actor.received(asked, place, content, message.deliveries) {
+            let (_, offsets) = held.entry(partition.id).or_insert((partition, Vec::new()));
+            offsets.push(message.offset);
+        }
+    }
+    held
+}
+
+pub(super) fn queue_action(action: Action) -> v1::QueueAction {
+    match action {
+        Action::Accept => v1::QueueAction::Accept,
+        Action::Release => v1::QueueAction::Release,
+        Action::Reject => v1::QueueAction::Reject,
+        Action::Renew => v1::QueueAction::Renew,
+    }
+}
+
 /// Runs one worker after another. Each is closed or dropped while it holds jobs.
 pub async fn use_library(actor: &Actor, lock: Millis) {
     let topics = actor.topics();
@@ -40,6 +89,7 @@ pub async fn use_library(actor: &Actor, lock: Millis) {
     options.max_handling = Duration::from_millis(lock * 3 / 2);
     loop {
         actor.next_turn(1..300).await;
+        actor.await_reset().await;
         options.max_bytes = actor.rng.pick(&[1, 20_000, 1 << 20]);
         match actor.client.worker(GROUP, &topics, options.clone()).await {
             Ok(worker) => {
@@ -56,6 +106,23 @@ pub async fn use_library(actor: &Actor, lock: Millis) {
     }
 }
 
+fn verdict(action: Action) -> Verdict {
+    match action {
+        Action::Accept => Verdict::Accept,
+        Action::Reject => Verdict::Reject,
+        _ => Verdict::Release,
+    }
+}
+
+fn answered(actor: &Actor, pending: Vec<Pending>, results: &[Result<(), AckError>]) {
+    for (ack, result) in pending.into_iter().zip(results) {
+        actor.model().queue.answered(ack, answer(result));
+    }
+}
+
+/// When the library's worker began to ask for jobs, and for how many.
+type Asked = (Millis, usize);
+
 struct Library<'a> {
     actor: &'a Actor,
     worker: Worker,
@@ -66,10 +133,15 @@ impl Library<'_> {
     async fn run(mut self) {
         let actor = self.actor;
         note!("{actor} is {}", self.worker.member_id());
+        let mut carried = None;
         let held = loop {
-            let jobs = self.receive().await;
+            let jobs = self.receive(carried.take()).await;
             if actor.misbehaves(15) {
                 break jobs;
+            }
+            if actor.has_ordered_queue() && !jobs.is_empty() && actor.rng.one_in(2) {
+                carried = Some(self.carry(jobs).await);
+                continue;
             }
             join_all(actor.deal(jobs).into_iter().map(|jobs| self.handle(jobs))).await;
             actor.rest().await;
@@ -85,21 +157,40 @@ impl Library<'_> {
         drop(held);
     }
 
-    async fn receive(&mut self) -> Vec<Job> {
-        let (actor, asked_at) = (self.actor, now());
-        let most = actor.messages_to_take() as usize;
+    async fn ask(&self) -> Asked {
+        self.actor.await_reset().await;
+        (now(), self.actor.messages_to_take() as usize)
+    }
+
+    /// Acknowledges with a call that takes the next jobs.
+    async fn carry(&mut self, jobs: Vec<Job>) -> Asked {
+        let (asked, action) = (self.ask().await, self.actor.verdict());
+        let pending = self.acknowledging(&jobs, action);
+        let call = self
+            .worker
+            .acknowledge_and_take_next(jobs, verdict(action), asked.1);
+        answered(self.actor, pending, &call.await);
+        asked
+    }
+
+    async fn receive(&mut self, carried: Option<Asked>) -> Vec<Job> {
+        let actor = self.actor;
+        let (asked_at, most) = match carried {
+            Some(asked) => asked,
+            None => self.ask().await,
+        };
         let wait = Duration::from_millis(actor.max_wait());
         let jobs = self.worker.next_batch_within(most, wait).await;
         let jobs = jobs.inspect_err(|error| note!("{actor} receives nothing: {error}"));
-        let jobs = jobs.unwrap_or_default();
-        for job in &jobs {
+        let mut jobs = jobs.unwrap_or_default();
+        jobs.retain(|job| {
             actor.received(
                 (self.worker.member_id(), asked_at),
                 (&self.partition_of(job), job.offset),
                 (job.key(), &job.payload),
                 job.deliveries,
-            );
-        }
+            )
+        });
         jobs
     }
 
@@ -130,29 +221,16 @@ impl Library<'_> {
             sleep(self.lock * 5 / 4).await;
         }
         let action = actor.verdict();
-        let verdict = match action {
-            Action::Accept => Verdict::Accept,
-            Action::Reject => Verdict::Reject,
-            _ => Verdict::Release,
-        };
         let pending = self.acknowledging(&jobs, action);
-        let results = self.worker.acknowledge(jobs, verdict).await;
-        for (ack, result) in pending.into_iter().zip(results) {
-            actor.model().queue.answered(ack, answer(&result));
-        }
+        let results = self.worker.acknowledge(jobs, verdict(action)).await;
+        answered(actor, pending, &results);
     }
 }
 
 /// Takes a new member id whenever it dies or leaves.
 pub async fn make_calls(actor: &Actor, lock: Millis) {
     for life in 0.. {
-        let worker = v1::QueueWorker {
-            group: GROUP.into(),
-            member_id: format!("{actor}-{life}"),
-            topics: actor.topics(),
-            client: actor.to_string(),
-        };
-        let queues = actor.client.queues();
+        let (worker, queues) = (new_worker(actor, life), actor.client.queues());
         Manual {
             actor,
             queues,
@@ -195,39 +273,20 @@ impl Manual<'_> {
         note!("{member} leaves: {left:?}");
     }
 
-    /// The offsets, by partition id.
-    async fn receive(&self) -> BTreeMap<u64, (Partition, Vec<u64>)> {
+    async fn receive(&self) -> Held {
+        self.actor.await_reset().await;
         let (actor, member, asked_at) = (self.actor, &self.worker.member_id, now());
-        let request = v1::ReceiveRequest {
-            worker: Some(self.worker.clone()),
-            max_messages: actor.messages_to_take(),
-            max_bytes: actor.rng.pick(&[0, 1, 20_000]),
-            max_wait_ms: actor.max_wait() as u32,
-            acknowledgements: Vec::new(),
-        };
+        let request = receive_request(actor, &self.worker);
         // A new handle does not know the leader, so it asks any node.
         let queues = actor
             .rng
             .pick(&[self.queues.clone(), actor.client.queues()]);
         let reply = queues.receive(request).await;
         let reply = reply.inspect_err(|error| note!("{member} receives nothing: {error}"));
-        let mut received = BTreeMap::new();
-        for message in reply.unwrap_or_default().messages {
-            let partition = partition_named(actor, &message.topic, message.partition);
-            let key = Some(&message.key[..]).filter(|key| !key.is_empty());
-            actor.received(
-                (member, asked_at),
-                (&partition, message.offset),
-                (key, &message.payload),
-                message.deliveries,
-            );
-            let entry = received.entry(partition.id);
-            entry
-                .or_insert((partition, Vec::new()))
-                .1
-                .push(message.offset);
-        }
-        received
+        reply.map_or_else(
+            |_| Held::new(),
+            |reply| take(actor, (member, asked_at), &reply.messages),
+        )
     }
 
     async fn handle(&self, partition: &Partition, offsets: Vec<u64>) {
@@ -280,12 +339,7 @@ impl Manual<'_> {
             retry_after_ms,
             partition: partition.index,
             offsets: offsets.into(),
-            action: match action {
-                Action::Accept => v1::QueueAction::Accept,
-                Action::Release => v1::QueueAction::Release,
-                Action::Reject => v1::QueueAction::Reject,
-                Action::Renew => v1::QueueAction::Renew,
-            } as i32,
+            action: queue_action(action).into(),
         };
         let actor = self.actor;
         let ack = actor

@@ -215,8 +215,13 @@ impl Window {
             return (place == 0 || has_space).then_some(Need::Batch(offset));
         }
         let is_wanted = scan.ready.is_empty() || has_space && self.runs_low(queue);
-        (scan.stop == Stop::Unread && is_wanted && !self.lacks_memory(queue))
-            .then(|| Need::Keys(first_open(&self.open, self.end)))
+        let may_look = match scan.stop {
+            Stop::Unread => !self.lacks_memory(queue),
+            // Nothing can pass it, but a report names it only if messages are known to wait.
+            Stop::UnknownKey(_) => self.runs_low(queue),
+            Stop::Enough | Stop::Full | Stop::Delayed => false,
+        };
+        (may_look && is_wanted).then(|| Need::Keys(first_open(&self.open, self.end)))
     }
 }
 

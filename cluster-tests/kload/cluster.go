@@ -35,8 +35,10 @@ type cluster struct {
 	pids []int
 	// dir holds the data directories of all servers, and nothing else.
 	dir string
-	// imprint is nil for Kafka.
+	// imprint is nil for Kafka and NATS.
 	imprint *nodes
+	// nats has the addresses of NATS's servers, which have no brokers.
+	nats []string
 }
 
 func parseKafka(text string) (cluster, error) {
@@ -108,11 +110,15 @@ func deleteTopic(client *kgo.Client, name string) {
 	syscall.Sync()
 }
 
-// topic creates a topic with one record in each partition, so that all have leaders.
-func (c cluster) topic(partitions int) (name string, drop func()) {
+// topic creates a topic with one record in each partition, so that all have leaders. Settings are NAME=VALUE.
+func (c cluster) topic(partitions int, settings ...string) (name string, drop func()) {
 	name = fmt.Sprint(topicPrefix, time.Now().UnixNano())
 	client := c.client(kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.UnknownTopicRetries(100))
 	configs := map[string]*string{}
+	for _, setting := range settings {
+		name, value, _ := strings.Cut(setting, "=")
+		configs[name] = &value
+	}
 	if *synced {
 		configs["flush.messages"] = kadm.StringPtr("1")
 	}

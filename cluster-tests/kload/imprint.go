@@ -79,10 +79,14 @@ func (c cluster) replaceNodes() {
 	c.startNodes()
 }
 
-func (c cluster) removeNodes() {
+func (c cluster) killNodes() {
 	for _, kill := range c.imprint.kill {
 		kill()
 	}
+}
+
+func (c cluster) removeNodes() {
+	c.killNodes()
 	must(os.RemoveAll(c.dir))
 	syscall.Sync()
 }

@@ -1,4 +1,5 @@
 // Kload measures Imprint on this machine with one Kafka client, franz-go: alone, or beside Kafka or another Imprint binary.
+// The jobs-* and key-order* workloads also use gRPC, and jobs can run beside NATS.
 // scripts/compare-with-kafka.sh builds and runs it, and starts Kafka. scripts/aged-cluster.sh runs the part in aged.go. It needs Linux.
 package main
 
@@ -13,12 +14,13 @@ import (
 )
 
 var (
-	rounds   = flag.Int("rounds", 3, "measured rounds")
-	length   = flag.Duration("length", 4*time.Second, "least duration of a timed workload, and of reading; steady-* and beside-* take twice that, and many 8 times")
-	scale    = flag.Float64("scale", 1, "factor on the records that a bulk, queue or compaction workload writes, and on the partitions of many")
+	rounds = flag.Int("rounds", 3, "measured rounds")
+	length = flag.Duration("length", 4*time.Second, "least duration of a timed workload, and of reading; steady-* and beside-* take twice that, and many 8 times")
+	scale  = flag.Float64("scale", 1, "factor on the records that a bulk, queue or compaction workload writes, and on the partitions of many;\n"+
+		"below 1 it shrinks what key-order* skip, and above 1 it lengthens the backlogs of jobs* and key-order")
 	warmUp   = flag.Duration("warm-up", time.Hour, "longest warm-up of Kafka; 0 for none")
 	together = flag.Bool("together", false, "with -baseline: load both clusters at the same time, so that the machine's speed cancels out of the CPU ratios")
-	synced   = flag.Bool("synced", false, "create topics with flush.messages=1")
+	synced   = flag.Bool("synced", false, "create topics with flush.messages=1, and run NATS with sync_interval: always")
 
 	partitions = flag.Int("partitions", 1, "partitions of the topic that a compaction workload compacts")
 	rest       = flag.Duration("rest", time.Minute, "time from deleting the topics until memory and many read the resident memory")
@@ -31,6 +33,7 @@ var (
 	binaryPath  = flag.String("imprint", "", "the `binary` to measure")
 	baseline    = flag.String("baseline", "", "another Imprint `binary` to compare it with")
 	kafka       = flag.String("kafka", "", "`'BROKERS TLS_BROKERS PIDS DATA_DIR'` of a running Kafka to compare it with")
+	natsServer  = flag.String("nats", "", "a nats-server `binary` to compare it with, in the workload jobs")
 	workDir     = flag.String("dir", "", "the `directory` for the data and logs of Imprint's nodes")
 	tlsDir      = flag.String("tls", "", "a `directory` from imprint tls init, which the tls-* workloads need")
 	sourceDir   = flag.String("source", "", "the path of the cluster-tests `directory`, which java-defaults needs")
@@ -62,8 +65,12 @@ func main() {
 	if len(names) == 0 {
 		names = standard
 	}
-	if *binaryPath == "" || *workDir == "" || *baseline != "" && *kafka != "" {
-		log.Fatal("needs -imprint, -dir, and at most one of -baseline and -kafka")
+	rivals := slices.DeleteFunc([]string{*baseline, *kafka, *natsServer}, func(value string) bool { return value == "" })
+	if *binaryPath == "" || *workDir == "" || len(rivals) > 1 {
+		log.Fatal("needs -imprint, -dir, and at most one of -baseline, -kafka and -nats")
+	}
+	if *natsServer != "" && !slices.Equal(names, []string{"jobs"}) {
+		log.Fatal("NATS can run only the workload jobs")
 	}
 	if *together && (*baseline == "" || slices.Contains(names, "java-defaults") || slices.Contains(names, "beside-mirror")) {
 		log.Fatal("-together needs -baseline, and cannot run java-defaults or beside-mirror")
@@ -87,6 +94,9 @@ func main() {
 	}
 	if *baseline != "" {
 		others = append(others, startImprint("Baseline", *baseline, *basePort+10*replicas))
+	}
+	if *natsServer != "" {
+		others = append(others, startNATS(*natsServer, *basePort+10*replicas))
 	}
 	clusters := append([]cluster{startImprint("Imprint", *binaryPath, *basePort)}, others...)
 	summarize(clusters, names, compare(clusters, names)).write()

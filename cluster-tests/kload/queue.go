@@ -29,12 +29,9 @@ func queue(records float64, measure func(cluster, figures, func() int), opts ...
 		must(writer.Flush(ctx))
 		startAtEarliest(writer, topic)
 
-		// Like Java's consumer, a member fetches only when it polls.
-		common := []kgo.Opt{kgo.ShareGroup(topic), kgo.ConsumeTopics(topic), kgo.MaxConcurrentFetches(0), kgo.FetchMaxWait(100 * time.Millisecond),
-			kgo.ShareAckCallback(func(_ *kgo.Client, results kgo.ShareAckResults) { must(results.Error()) })}
 		var members [workers]*kgo.Client
 		for i := range members {
-			members[i] = c.client(append(common, opts...)...)
+			members[i] = c.shareMember(topic, topic, opts...)
 		}
 		defer inParallel(workers, func(i int) { members[i].Close() })
 		awaitAssignments(writer, topic)
@@ -44,6 +41,42 @@ func queue(records float64, measure func(cluster, figures, func() int), opts ...
 		return f
 	}
 }
+
+// shareMember fetches only when it polls, like Java's consumer. An acknowledgement that fails ends the run.
+func (c cluster) shareMember(group, topic string, opts ...kgo.Opt) *kgo.Client {
+	common := []kgo.Opt{kgo.ShareGroup(group), kgo.ConsumeTopics(topic), kgo.MaxConcurrentFetches(0), kgo.FetchMaxWait(100 * time.Millisecond),
+		kgo.ShareAckCallback(func(_ *kgo.Client, results kgo.ShareAckResults) { must(results.Error()) })}
+	return c.client(append(common, opts...)...)
+}
+
+// shareWorker is a member that gets one record in each fetch. The next fetch carries its acceptance.
+type shareWorker struct{ member *kgo.Client }
+
+func (w shareWorker) next() (uint64, bool) {
+	w.member.MarkAcks(kgo.AckAccept)
+	limited, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	fetches := w.member.PollFetches(limited)
+	if limited.Err() != nil {
+		return 0, false
+	}
+	must(fetches.Err())
+	records := fetches.Records()
+	if len(records) > 1 {
+		log.Fatalf("a fetch of one record got %d", len(records))
+	}
+	if len(records) == 0 {
+		return 0, false
+	}
+	return uint64(records[0].Offset), true
+}
+
+func (w shareWorker) accept() {
+	w.member.MarkAcks(kgo.AckAccept)
+	must(w.member.FlushAcks(ctx))
+}
+
+func (w shareWorker) close() { w.member.Close() }
 
 func (c cluster) measureWithMemory(f figures, work func() int) {
 	f["server memory growth MiB"] = float64(c.memoryGrowth(func() { c.measure(f, "", work, 0) })) / (1 << 20)
@@ -76,16 +109,20 @@ func acceptAll(members [workers]*kgo.Client, n int) {
 }
 
 func startAtEarliest(client *kgo.Client, group string) {
+	configureGroup(client, group, "share.auto.offset.reset", "earliest")
+}
+
+func configureGroup(client *kgo.Client, group, name, value string) {
 	request := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	request.Resources = []kmsg.IncrementalAlterConfigsRequestResource{{
 		ResourceType: kmsg.ConfigResourceTypeGroupConfig,
 		ResourceName: group,
-		Configs:      []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "share.auto.offset.reset", Value: kmsg.StringPtr("earliest")}},
+		Configs:      []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: name, Value: &value}},
 	}}
 	response, err := request.RequestWith(ctx, client)
 	must(err)
 	if code := response.Resources[0].ErrorCode; code != 0 {
-		log.Fatalf("setting share.auto.offset.reset: error %d", code)
+		log.Fatalf("setting %s: error %d", name, code)
 	}
 }
 

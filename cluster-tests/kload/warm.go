@@ -39,9 +39,14 @@ func warm(c cluster, names []string) {
 
 // mix is the load that warms Kafka for the named workloads. The standard ones share their code paths, so they all run for any of them.
 func mix(names []string) []string {
-	// A JIT compiler counts calls, and the other workloads make few requests.
-	mixed := []string{"steady-100"}
+	var mixed []string
 	for _, name := range names {
+		if strings.HasPrefix(name, "jobs") {
+			mixed = append(mixed, "jobs-warm-up")
+			continue
+		}
+		// A JIT compiler counts calls, and the other workloads make few requests.
+		mixed = append(mixed, "steady-100")
 		if slices.Contains(standard, name) || name == "curve" || name == "many" || name == "memory" {
 			mixed = append(mixed, standard...)
 		} else {

@@ -50,6 +50,15 @@ var workloads = map[string]workload{
 	"queue":         queue(2e6, cluster.measureWithMemory),
 	"queue-singles": queue(1e4, cluster.measureWithMemory, kgo.ShareMaxRecords(1), kgo.ShareMaxRecordsStrict()),
 
+	"jobs":             jobCost(jobs{}),
+	"jobs-zstd":        jobCost(jobs{isZstd: true}),
+	"jobs-plain":       jobCost(jobs{isPlain: true}),
+	"jobs-share":       jobCost(jobs{isShare: true}),
+	"jobs-share-zstd":  jobCost(jobs{isShare: true, isZstd: true}),
+	"jobs-warm-up":     warmJobs,
+	"key-order":        keyOrder,
+	"key-order-memory": keyOrderMemory,
+
 	"beside-nothing": besideNothing,
 	"beside-1":       besideBacklog(1, oneRecordBatch, (*replayer).replay),
 	"beside-30":      besideBacklog(30, oneRecordBatch, (*replayer).replay),

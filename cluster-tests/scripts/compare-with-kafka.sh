@@ -4,7 +4,7 @@
 # usage: compare-with-kafka.sh IMPRINT [KLOAD_FLAG...] [WORKLOAD...]      -help lists the flags
 #        KAFKA_DIR=DIR compare-with-kafka.sh stop-kafka
 #
-# AGAINST    kafka (the default), none, or the path of another Imprint binary.
+# AGAINST    kafka (the default), nats (for the workload jobs), none, or the path of another Imprint binary.
 # KAFKA_DIR  Keeps the brokers, paused, in this directory. A later run resumes them, and has no warm-up unless -warm-up asks for one.
 # PORT       The servers use ports PORT+10 to PORT+64; 31500 by default. Their data is under TMPDIR.
 set -euo pipefail
@@ -90,6 +90,13 @@ use_kafka() {
   flags+=(-kafka "$(<"$kafka/addresses") $(commas "${brokers[@]}") $kafka/brokers")
 }
 
+use_nats() {
+  local version=v2.15.3
+  local dir=$CACHE/nats-server-$version
+  [[ -x $dir/nats-server ]] || GOBIN=$dir quietly go install "github.com/nats-io/nats-server/v2@$version"
+  flags+=(-nats "$dir/nats-server")
+}
+
 if [[ ${1-} == stop-kafka ]]; then
   [[ $keep ]] || die "stop-kafka needs KAFKA_DIR"
   find_brokers
@@ -108,9 +115,10 @@ flags=(-imprint "$work/bin/imprint" -tls "$kafka/tls" -dir "$work" -source "$ROO
 go build -C "$ROOT/cluster-tests/kload" -buildvcs=false -o "$work/bin/kload" .
 case ${AGAINST:-kafka} in
   kafka) use_kafka ;;
+  nats) use_nats ;;
   none) ;;
   *)
-    [[ -f $AGAINST && -x $AGAINST ]] || die "AGAINST must be kafka, none or an imprint binary, not $AGAINST"
+    [[ -f $AGAINST && -x $AGAINST ]] || die "AGAINST must be kafka, nats, none or an imprint binary, not $AGAINST"
     cp "$AGAINST" "$work/bin/baseline"
     flags+=(-baseline "$work/bin/baseline")
     ;;

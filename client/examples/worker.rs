@@ -15,7 +15,9 @@ pub async fn work(client: Client, stop: impl Future) -> Result<(), Box<dyn Error
         let acknowledged = match job.text().filter(|address| address.contains('@')) {
             // Another attempt would not help: it goes to the dead-letter topic.
             None => job.reject().await,
-            Some(address) if send_email(address).await.is_ok() => job.accept().await,
+            Some(address) if send_email(address).await.is_ok() => {
+                worker.accept_and_take_next(job).await
+            }
             // It comes again after the queue's backoff, or at once if there is none.
             Some(_) => job.release().await,
         };

@@ -169,6 +169,8 @@ impl Queues {
 
     /// Joins, then locks and returns messages. Nothing renews their locks.
     ///
+    /// With `acknowledgements`, the call is not repeated after a lost reply, and the caller checks the reply's `outcomes`.
+    ///
     /// # Errors
     /// As [`Client::worker`]. The messages of a lost reply are delivered again when their locks expire.
     pub async fn receive(
@@ -177,6 +179,10 @@ impl Queues {
     ) -> Result<v1::ReceiveResponse, ClientError> {
         let policy = Policy {
             wait: Duration::from_millis(request.max_wait_ms.into()),
+            repeat: match request.acknowledgements.is_empty() {
+                true => Repeat::Harmless,
+                false => Repeat::Writes(RetryUnknown::No),
+            },
             ..self.policy()
         };
         let reply = self.client.ask_with(request, policy).await?;
@@ -192,7 +198,7 @@ impl Queues {
     /// # Errors
     /// See [`AckError`].
     pub async fn acknowledge(&self, request: v1::AcknowledgeRequest) -> Result<(), AckError> {
-        self.send_acknowledgement(request).await.map(drop)
+        self.send_acknowledgement(request, None).await.map(drop)
     }
 
     /// Releases a worker's messages and ends its session.
@@ -207,13 +213,14 @@ impl Queues {
     }
 
     /// Retries after a lost reply, since the first attempt may not have arrived. If it did, the worker no longer holds the
-    /// messages, so that refusal leaves the outcome unknown.
+    /// messages, so that refusal leaves the outcome unknown. `lost_reply` is of an attempt that a Receive carried.
     pub(super) async fn send_acknowledgement(
         &self,
         request: v1::AcknowledgeRequest,
+        mut lost_reply: Option<ClientError>,
     ) -> Result<v1::AcknowledgeResponse, AckError> {
         let deadline = Instant::now() + self.options().deadline;
-        let (mut lost_reply, mut round) = (None, 0);
+        let mut round = 0;
         loop {
             let policy = Policy {
                 repeat: match request.action() {
@@ -234,8 +241,7 @@ impl Queues {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
-            // That node may be sick.
-            self.leader.store(0, Ordering::Relaxed);
+            self.forget_leader();
             let is_not_held = error.reason() == Some(MESSAGE_NOT_HELD);
             if is_not_held || error.outcome() != Outcome::Unknown {
                 return Err(match lost_reply {
@@ -251,6 +257,11 @@ impl Queues {
             (lost_reply, round) = (Some(error), round + 1);
             sleep(pause).await;
         }
+    }
+
+    /// After a failure, since that node may be sick.
+    pub(super) fn forget_leader(&self) {
+        self.leader.store(0, Ordering::Relaxed);
     }
 
     pub(super) fn options(&self) -> &ClientOptions {

@@ -3,9 +3,10 @@
 use super::calls::AckError;
 use super::locks::{Claim, Locks};
 use crate::group::Received;
+use futures_util::future::join_all;
 use imprint_proto::v1;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -50,7 +51,19 @@ pub struct Job {
 }
 
 impl Job {
-    pub(super) fn new(
+    /// Takes the messages out of `reply`.
+    pub(super) fn all_of(
+        locks: &Arc<Locks>,
+        reply: &mut v1::ReceiveResponse,
+        max_handling: Duration,
+    ) -> Vec<Job> {
+        locks.trimmed.fetch_max(reply.trimmed, Ordering::Relaxed);
+        let messages = std::mem::take(&mut reply.messages).into_iter();
+        let job = |message| Job::new(locks, message, reply, max_handling);
+        messages.map(job).collect()
+    }
+
+    fn new(
         locks: &Arc<Locks>,
         message: v1::QueueMessage,
         reply: &v1::ReceiveResponse,
@@ -93,7 +106,8 @@ impl Job {
     /// # Errors
     /// As [`Job::release`].
     pub async fn give_back(self) -> Result<(), AckError> {
-        self.locks.undo(&self.claim, self.deliveries).await
+        let claims = std::slice::from_ref(&self.claim);
+        self.locks.undo(claims, self.deliveries).await
     }
 
     /// Whether this verdict loses the message: it is rejected or at the delivery limit, and the queue has no dead-letter topic.
@@ -143,6 +157,23 @@ impl Job {
 
     pub(super) fn is_held(&self) -> bool {
         self.expiry.has_changed().is_ok()
+    }
+
+    /// `None` if another worker holds one of the jobs.
+    pub(super) fn claims_of(jobs: &[Job], locks: &Arc<Locks>) -> Option<Vec<Claim>> {
+        let claim = |job: &Job| Arc::ptr_eq(&job.locks, locks).then(|| job.claim.clone());
+        jobs.iter().map(claim).collect()
+    }
+
+    /// The jobs are of one reply. If a call fails, its messages return as after a release.
+    pub(super) async fn give_back_all(jobs: &[Job]) {
+        let mut calls = Vec::new();
+        for jobs in jobs.chunk_by(|a, b| a.partition == b.partition && a.deliveries == b.deliveries)
+        {
+            let claims = Vec::from_iter(jobs.iter().map(|job| job.claim.clone()));
+            calls.push(async move { jobs[0].locks.undo(&claims, jobs[0].deliveries).await });
+        }
+        join_all(calls).await;
     }
 
     /// The jobs may be of different workers.

@@ -3,7 +3,10 @@
 //! The server knows a lock by worker and offset. A worker whose lock expired may get the same message again while its first job
 //! still runs, so each delivery has a serial number here, and a job can act only on its own.
 
+mod carried;
+
 use super::calls::{AckError, Queues};
+use crate::error::ClientError;
 use crate::group::Received;
 use crate::partition::TopicPartition;
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
@@ -177,21 +180,8 @@ impl Locks {
         claims: Vec<Claim>,
         action: QueueAction,
     ) -> Vec<Result<(), AckError>> {
-        let held = Vec::from_iter(claims.iter().filter(|claim| self.remove(claim)).cloned());
-        let sent = self.send(held, action.into()).await;
-        let mut results = BTreeMap::from_iter(
-            sent.into_iter()
-                .map(|(claim, result)| (claim.serial, result)),
-        );
-        let mut result_of = |claim: &Claim| {
-            results
-                .remove(&claim.serial)
-                .unwrap_or(Err(AckError::NotHeld))
-        };
-        claims
-            .iter()
-            .map(|claim| result_of(claim).map(drop))
-            .collect()
+        let sent = self.send(self.remove_all(&claims), action.into()).await;
+        in_order(&claims, sent)
     }
 
     /// Renews and releases locks when they are due. A slow call delays no other.
@@ -278,13 +268,23 @@ impl Locks {
         claims: &[Claim],
         action: Action,
     ) -> Vec<(Claim, Result<Duration, AckError>)> {
-        let together = self.call(claims, action).await;
+        let together = self.call(claims, action, None).await;
+        self.resolve(claims, action, together).await
+    }
+
+    /// The result of each claim, from that of their common call.
+    async fn resolve(
+        &self,
+        claims: &[Claim],
+        action: Action,
+        together: Result<Duration, AckError>,
+    ) -> Vec<(Claim, Result<Duration, AckError>)> {
         let mut results = Vec::new();
         for some in claims.chunks(SINGLE_CALLS_AT_ONCE) {
             let each = some.iter().map(|claim| async {
                 let result = match &together {
                     Err(AckError::NotHeld) if claims.len() > 1 => {
-                        self.call(std::slice::from_ref(claim), action).await
+                        self.call(std::slice::from_ref(claim), action, None).await
                     }
                     result => result.clone(),
                 };
@@ -296,16 +296,23 @@ impl Locks {
     }
 
     /// Returns the lock time.
-    async fn call(&self, claims: &[Claim], action: Action) -> Result<Duration, AckError> {
+    async fn call(
+        &self,
+        claims: &[Claim],
+        action: Action,
+        lost_reply: Option<ClientError>,
+    ) -> Result<Duration, AckError> {
         let request = self.request(claims, action)?;
-        let reply = self.queues.send_acknowledgement(request).await?;
+        let reply = self
+            .queues
+            .send_acknowledgement(request, lost_reply)
+            .await?;
         Ok(Duration::from_millis(reply.lock_ms.into()))
     }
 
-    /// Releases a message so that its delivery, which has this count, does not count.
-    pub async fn undo(&self, claim: &Claim, deliveries: u32) -> Result<(), AckError> {
-        self.remove(claim).then_some(()).ok_or(AckError::NotHeld)?;
-        let mut request = self.request(std::slice::from_ref(claim), QueueAction::Release.into())?;
+    /// Releases messages of one partition so that their delivery, which has this count, does not count.
+    pub async fn undo(&self, claims: &[Claim], deliveries: u32) -> Result<(), AckError> {
+        let mut request = self.request(&self.remove_all(claims), QueueAction::Release.into())?;
         request.undo_delivery = deliveries;
         self.queues.acknowledge(request).await
     }
@@ -339,6 +346,11 @@ impl Locks {
         }
     }
 
+    /// Returns those whose locks were still there.
+    fn remove_all(&self, claims: &[Claim]) -> Vec<Claim> {
+        Vec::from_iter(claims.iter().filter(|claim| self.remove(claim)).cloned())
+    }
+
     /// Whether the lock was still there.
     fn remove(&self, claim: &Claim) -> bool {
         let mut held = self.held.lock();
@@ -347,6 +359,22 @@ impl Locks {
             .is_some_and(|lock| lock.serial == claim.serial);
         is_own && held.remove(&claim.message).is_some()
     }
+}
+
+/// A result for each of `claims`. One that was not sent was not held.
+fn in_order(
+    claims: &[Claim],
+    sent: Vec<(Claim, Result<Duration, AckError>)>,
+) -> Vec<Result<(), AckError>> {
+    let sent = sent.into_iter();
+    let mut results =
+        BTreeMap::from_iter(sent.map(|(claim, result)| (claim.serial, result.map(drop))));
+    let result_of = |claim: &Claim| {
+        results
+            .remove(&claim.serial)
+            .unwrap_or(Err(AckError::NotHeld))
+    };
+    claims.iter().map(result_of).collect()
 }
 
 /// `claims` are sorted.

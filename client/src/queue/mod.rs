@@ -10,7 +10,7 @@
 //! loop {
 //!     let job = worker.next().await?;
 //!     println!("sending {:?}", job.text());
-//!     if let Err(error) = job.accept().await {
+//!     if let Err(error) = worker.accept_and_take_next(job).await {
 //!         eprintln!("it may be sent again: {error}");
 //!     }
 //! }
@@ -36,6 +36,7 @@ use locks::Locks;
 use std::collections::VecDeque;
 use std::sync::{Arc, atomic::Ordering};
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -74,7 +75,7 @@ pub struct Worker {
     options: WorkerOptions,
     /// A task, so that messages are not lost if the caller stops waiting.
     receiving: Option<AbortOnDropHandle<Result<Vec<Job>, ClientError>>>,
-    /// What a cancelled call received beyond the next call's limit.
+    /// What came with an acknowledgement, or what a cancelled call received beyond the next call's limit.
     received: VecDeque<Job>,
     _tasks: [AbortOnDropHandle<()>; 2],
 }
@@ -173,6 +174,47 @@ impl Worker {
         Job::finish_all(&jobs, verdict).await
     }
 
+    /// As [`Job::accept`], and takes the next job in the same call and commit, if one is ready. [`Worker::next`] then returns it
+    /// at once. The acknowledgement never waits for a job.
+    ///
+    /// The worker holds that job meanwhile, so call `next` soon, or [`Worker::close`], which gives it back.
+    ///
+    /// # Errors
+    /// As [`Job::accept`].
+    pub async fn accept_and_take_next(&mut self, job: Job) -> Result<(), AckError> {
+        let results = self.acknowledge_and_take_next(vec![job], Verdict::Accept, 1);
+        results.await.into_iter().collect()
+    }
+
+    /// As [`Worker::acknowledge`], and takes up to `most` jobs as [`Worker::accept_and_take_next`] does.
+    pub async fn acknowledge_and_take_next(
+        &mut self,
+        jobs: Vec<Job>,
+        verdict: Verdict,
+        most: usize,
+    ) -> Vec<Result<(), AckError>> {
+        let takes = most > 0 && self.receiving.is_none() && self.received.is_empty();
+        let Some(claims) = Job::claims_of(&jobs, &self.locks).filter(|_| takes) else {
+            return self.acknowledge(jobs, verdict).await;
+        };
+        let (locks, max_handling) = (Arc::clone(&self.locks), self.options.max_handling);
+        let (request, count) = (self.request(most, Duration::ZERO), jobs.len());
+        let (report, results) = oneshot::channel();
+        self.receiving = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+            let call = locks.finish_and_receive((claims, verdict.into()), request, max_handling);
+            let (results, next) = call.await;
+            // Only now, since a job that is dropped while it is held is released.
+            drop(jobs);
+            let _ = report.send(results);
+            Ok(next)
+        })));
+        let next = self.await_receiving().await;
+        self.received.extend(next.into_iter().flatten());
+        // The runtime is shutting down.
+        let unsent = |_| vec![Err(AckError::Unknown(ClientError::timed_out(""))); count];
+        results.await.unwrap_or_else(unsent)
+    }
+
     /// The id under which `imprint group describe` lists this worker.
     pub fn member_id(&self) -> &str {
         &self.locks.worker.member_id
@@ -184,11 +226,21 @@ impl Worker {
         self.locks.trimmed.load(Ordering::Relaxed)
     }
 
-    /// Releases every job that the worker still holds, and leaves the queue.
+    /// Releases every job that the worker still holds, and leaves the queue. Those that it has taken but not handed out use up no
+    /// delivery.
     ///
     /// # Errors
     /// The [common errors](ClientError#common-errors). The locks and the session then expire.
-    pub async fn close(self) -> Result<(), ClientError> {
+    pub async fn close(mut self) -> Result<(), ClientError> {
+        if self
+            .receiving
+            .as_ref()
+            .is_some_and(|task| task.is_finished())
+        {
+            let late = self.await_receiving().await;
+            self.received.extend(late.into_iter().flatten());
+        }
+        Job::give_back_all(self.received.make_contiguous()).await;
         let locks = Arc::clone(&self.locks);
         drop(self);
         locks.forget_all();
@@ -197,17 +249,26 @@ impl Worker {
     }
 
     async fn receive(&mut self, most: usize, wait: Duration) -> Result<Vec<Job>, ClientError> {
-        let ended = match &mut self.receiving {
+        if self.receiving.is_some() {
             // A cancelled call began it, perhaps with a longer wait.
-            Some(earlier) => match timeout(wait, earlier).await {
-                Ok(ended) => ended,
-                Err(_) => return Ok(Vec::new()),
-            },
-            None => {
-                let task = self.start_receiving(most, wait);
-                self.receiving.insert(task).await
-            }
+            let ended = timeout(wait, self.await_receiving()).await;
+            return ended.unwrap_or(Ok(Vec::new()));
+        }
+        let (locks, max_handling) = (Arc::clone(&self.locks), self.options.max_handling);
+        let request = self.request(most, wait);
+        self.receiving = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+            let mut reply = locks.queues.receive(request).await?;
+            Ok(Job::all_of(&locks, &mut reply, max_handling))
+        })));
+        self.await_receiving().await
+    }
+
+    /// Safe to cancel.
+    async fn await_receiving(&mut self) -> Result<Vec<Job>, ClientError> {
+        let Some(task) = &mut self.receiving else {
+            return Ok(Vec::new());
         };
+        let ended = task.await;
         self.receiving = None;
         match ended.map_err(tokio::task::JoinError::try_into_panic) {
             Ok(jobs) => jobs,
@@ -217,30 +278,18 @@ impl Worker {
         }
     }
 
-    fn start_receiving(
-        &self,
-        most: usize,
-        wait: Duration,
-    ) -> AbortOnDropHandle<Result<Vec<Job>, ClientError>> {
-        let (locks, max_handling) = (Arc::clone(&self.locks), self.options.max_handling);
-        let request = v1::ReceiveRequest {
-            worker: Some(locks.worker.clone()),
+    fn request(&self, most: usize, wait: Duration) -> v1::ReceiveRequest {
+        v1::ReceiveRequest {
+            worker: Some(self.locks.worker.clone()),
             max_messages: u32::try_from(most).unwrap_or(u32::MAX),
             max_bytes: self.options.max_bytes,
             max_wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
             acknowledgements: Vec::new(),
-        };
-        AbortOnDropHandle::new(tokio::spawn(async move {
-            let mut reply = locks.queues.receive(request).await?;
-            locks.trimmed.fetch_max(reply.trimmed, Ordering::Relaxed);
-            let messages = std::mem::take(&mut reply.messages).into_iter();
-            let job = |message| Job::new(&locks, message, &reply, max_handling);
-            Ok(messages.map(job).collect())
-        }))
+        }
     }
 }
 
-/// Keeps the worker listed while it is busy. A failure needs no handling, since every Receive joins too.
+/// Keeps the worker listed while it is busy. A failure needs no handling, since Receive joins too.
 async fn keep_session(locks: Arc<Locks>, mut joined: v1::JoinQueueResponse) {
     loop {
         let interval = Duration::from_millis(joined.heartbeat_interval_ms.into());

@@ -3,6 +3,7 @@
 #[allow(dead_code, reason = "its main is not called")]
 #[path = "../../../client/examples/worker.rs"]
 mod example;
+mod take_next;
 
 use super::console::{OWN_HEADERS, request};
 use super::kafka::{Broker, PATIENCE, batch, capacity::metric, record, topic_name};

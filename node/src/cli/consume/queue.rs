@@ -1,7 +1,7 @@
 //! `imprint consume --queue`: takes messages from a work queue, and acknowledges each.
 //!
 //! A message is accepted once it is written and flushed, or once its `--exec` command has exited with 0. A signal ends a wait or a
-//! command, but never an acknowledgement.
+//! command, but never an acknowledgement. That also takes the next messages, which are given back if the worker ends first.
 
 use super::exec::{Failure, HANDLING_MARGIN, Handler};
 use super::range;
@@ -134,15 +134,20 @@ impl Session<'_> {
             let may_be_done = ends
                 .as_ref()
                 .is_some_and(|ends| jobs.iter().all(|job| ends.is_last_or_later(job)));
+            // How many to take with the acknowledgement of these.
+            let next = match may_be_done {
+                true => 0,
+                false => (left - jobs.len() as u64).min(most) as usize,
+            };
             match &mut handler {
                 Some(handler) => {
                     for job in jobs {
-                        left -= u64::from(self.execute(handler, job, out).await?);
+                        left -= u64::from(self.execute(handler, job, next, out).await?);
                     }
                 }
                 None => {
                     left -= jobs.len() as u64;
-                    self.print(jobs, style, out).await?;
+                    self.print(jobs, next, style, out).await?;
                 }
             }
             if let Some(ends) = ends.as_mut().filter(|_| may_be_done)
@@ -192,8 +197,9 @@ impl Session<'_> {
     }
 
     async fn print(
-        &self,
+        &mut self,
         jobs: Vec<Job>,
+        next: usize,
         style: &Style,
         out: &mut impl Write,
     ) -> Result<(), CliError> {
@@ -205,7 +211,7 @@ impl Session<'_> {
                 .await?;
         }
         out.flush()?;
-        self.acknowledge(jobs, Verdict::Accept).await;
+        self.acknowledge(jobs, Verdict::Accept, next).await;
         Ok(())
     }
 
@@ -214,6 +220,7 @@ impl Session<'_> {
         &mut self,
         handler: &mut Handler<'_>,
         job: Job,
+        next: usize,
         out: &mut impl Write,
     ) -> Result<bool, CliError> {
         let handled = self.stop.or(handler.handle(&job, job.lost(), out)).await;
@@ -261,12 +268,15 @@ impl Session<'_> {
                 return Ok(false);
             }
         };
-        self.acknowledge(vec![job], verdict).await;
+        self.acknowledge(vec![job], verdict, next).await;
         Ok(true)
     }
 
-    async fn acknowledge(&self, jobs: Vec<Job>, verdict: Verdict) {
-        let results = self.worker.acknowledge(jobs, verdict).await;
+    async fn acknowledge(&mut self, jobs: Vec<Job>, verdict: Verdict, next: usize) {
+        let results = self
+            .worker
+            .acknowledge_and_take_next(jobs, verdict, next)
+            .await;
         let failures = Vec::from_iter(results.into_iter().filter_map(Result::err));
         if let Some(first) = failures.first() {
             let (count, why) = (failures.len(), with_causes(first));

@@ -200,7 +200,16 @@ impl QueuesState {
                 EditOutcome::default(),
             ),
             (_, Some(mut queue)) => {
-                let _span = tracing::warn_span!("queue", ?group).entered();
+                // Only a release logs, and a span would cost more than a claim or an acceptance.
+                let may_log = match change {
+                    QueueChange::Claim(_) => false,
+                    QueueChange::Acknowledge(acks) => acks
+                        .runs
+                        .iter()
+                        .any(|run| run.kind == super::AckKind::Release),
+                    _ => true,
+                };
+                let _span = may_log.then(|| tracing::warn_span!("queue", ?group).entered());
                 let outcome = self.change(&mut queue, change, rules);
                 (Some(queue), outcome)
             }

@@ -1,7 +1,7 @@
 //! A worker's call: it acknowledges messages and acquires more.
 
 use super::{
-    Queues,
+    Delivery, Queues,
     dispatcher::{Grant, Order, PendingAck, Waiter},
 };
 use crate::{
@@ -11,11 +11,9 @@ use crate::{
         routing::lookup::check_not_internal,
     },
     failure::{Failure, Reason},
-    permits::Permit,
-    queues::{Ack, AckRun, Acknowledge, Acquired, QueueChange, holder_of},
+    queues::{Ack, AckRun, Acknowledge, QueueChange, holder_of},
     request::context::CallContext,
 };
-use imprint_proto::{batch::StampedBatch, v1};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::oneshot, time::timeout_at};
 
@@ -45,6 +43,8 @@ pub struct QueueFetch {
     /// Passes `max_records` to reach the end of a batch.
     pub whole_batches: bool,
     pub max_wait: Duration,
+    /// Takes only what can be claimed along with the acknowledgements, so that it does not hold up their confirmation.
+    pub looks_once: bool,
     /// Starts at the earliest offset and reads committed, unless the group's configs say otherwise.
     pub native_defaults: bool,
     /// The form of the returned batches; not `Filled`.
@@ -59,23 +59,6 @@ pub struct QueueReply {
     pub lock: Duration,
     /// The total of trimmed, unfinished offsets in the fetch's partitions.
     pub trimmed: u64,
-}
-
-/// The messages that a group member has acquired in one partition.
-pub struct Delivery {
-    /// Ascending. Each offset has a message.
-    pub acquired: Vec<Acquired>,
-    /// Whole, so they may hold messages that were not acquired.
-    pub batches: Vec<StampedBatch>,
-    pub epochs: Vec<v1::EpochRange>,
-    /// The batches' share of the read budget.
-    pub held: Arc<Permit>,
-}
-
-impl Delivery {
-    fn bytes(&self) -> u64 {
-        self.batches.iter().map(StampedBatch::len).sum()
-    }
 }
 
 impl Queues {
@@ -112,6 +95,7 @@ impl Queues {
         }
         let (reply, granted) = oneshot::channel();
         let (configs, mut throttled_for) = (self.node.share_configs(group), None);
+        let may_be_long = request.fetch.as_ref().is_some_and(|it| !it.looks_once);
         if let Some(mut fetch) = request.fetch {
             fetch.partitions.retain(|found| {
                 let checked = self.check_queue_topic(found, context);
@@ -152,9 +136,17 @@ impl Queues {
         let mut trimmed = 0;
         if waits && let Ok(Ok(grant)) = timeout_at(context.deadline, granted).await {
             trimmed = grant.trimmed;
+            for (_, claimed) in &grant.fetched {
+                if let Ok(claimed) = claimed {
+                    self.prepare_pieces(claimed, context).await;
+                }
+            }
             fetched.extend(self.hand_over(grant, group, context));
         }
-        let lock = self.node.share_configs(group).lock_duration;
+        let lock = match may_be_long {
+            true => self.node.share_configs(group).lock_duration,
+            false => configs.lock_duration,
+        };
         Ok(QueueReply {
             acks,
             fetched,
@@ -205,11 +197,9 @@ impl Queues {
                 &[(Right::Read, Resource::Group(group)), (Right::Read, topic)],
             ) {
                 Ok(()) => {
-                    access.charge(
-                        context,
-                        Direction::Read,
-                        result.as_ref().map_or(0, Delivery::bytes),
-                    );
+                    let result = result.map(|claimed| self.delivery(claimed));
+                    let bytes = result.as_ref().map_or(0, |delivery| delivery.held.bytes());
+                    access.charge(context, Direction::Read, bytes);
                     fetched.push((found, result));
                 }
                 Err(failure) => {

@@ -16,6 +16,7 @@ mod backup;
 pub mod calls;
 mod coordinator;
 mod dead_letters;
+mod delivery;
 mod directors;
 mod dispatcher;
 pub(super) mod driver;
@@ -31,7 +32,8 @@ mod status;
 pub(super) mod waits;
 mod window;
 
-pub use exchange::{Delivery, QueueFetch, QueueRequest};
+pub use delivery::Delivery;
+pub use exchange::{QueueFetch, QueueRequest};
 pub use status::QueueDetail;
 pub(crate) use status::QueueStatus;
 
@@ -81,6 +83,7 @@ pub struct Queues {
     dispatchers: Mutex<BTreeMap<String, dispatcher::Inbox>>,
     /// For the keys in the windows of ordered queues.
     key_budget: Arc<Budget>,
+    joins: native::Joins,
 }
 
 /// A partition of `@queues` that this node leads.
@@ -106,6 +109,7 @@ impl Queues {
             process: OnceLock::new(),
             serial: AtomicU64::new(0),
             dispatchers: Mutex::default(),
+            joins: native::Joins::default(),
             key_budget: Budget::new(base.parts.limits.read_bytes / 4),
         })
     }

@@ -83,11 +83,12 @@ pub(super) fn plan(
     rules: &QueueRules,
     allowance: &mut Allowance,
 ) -> Plan {
+    let room = queue.room(rules);
     let mut planner = Planner {
         log,
         rules,
-        room: queue.room(rules),
-        had_room: queue.room(rules) > 0,
+        room,
+        had_room: room > 0,
         overshoot: if allowance.whole_batches {
             MAX_OVERSHOOT
         } else {
@@ -216,12 +217,10 @@ pub(super) mod tests {
             );
             (from..to).for_each(|_| batch.push(Message::default()).unwrap());
             let admitted = AdmittedBatch::admit(batch.build().unwrap().into_bytes(), 1, &limits);
-            Arc::new(Stored {
-                batch: admitted.unwrap().stamp(from, 1).unwrap(),
-                epoch: 1,
-                messages: Vec::from_iter(std::iter::once(from..to)),
-                held: Arc::new(Budget::new(0).take_anyway(0)),
-            })
+            let batch = admitted.unwrap().stamp(from, 1).unwrap();
+            let messages = Vec::from_iter(std::iter::once(from..to));
+            let held = Arc::new(Budget::new(0).take_anyway(0));
+            Arc::new(Stored::new(batch, 1, messages, held))
         };
         Stretch {
             offsets: 0..end,

@@ -1,6 +1,6 @@
 //! Reads a partition for a queue: where it starts, and which offsets hold messages to deliver.
 
-use super::{Queues, window::Entry};
+use super::{Queues, delivery::Pieces, window::Entry};
 use crate::{
     controller::configs::{ISOLATION_LEVEL, SHARE_START, ShareStart, delay_start_us},
     core::{Form, Found, configs::GroupConfigs, fetch::expand::unreadable},
@@ -14,6 +14,7 @@ use imprint_proto::{
     v1::{self, Isolation, position::At},
 };
 use std::{collections::VecDeque, ops::Range, sync::Arc, time::Duration};
+use tokio::sync::OnceCell;
 
 /// The deadline of a read, beyond its wait.
 const READ_WITHIN: Duration = Duration::from_secs(5);
@@ -26,6 +27,28 @@ pub(super) struct Stored {
     pub messages: Vec<Range<u64>>,
     /// Shared by the batches of one read.
     pub held: Arc<Permit>,
+    /// Made when it is first delivered in part.
+    pub pieces: OnceCell<Pieces>,
+    /// The bytes of the batches before it in its stretch, also of dropped ones.
+    position: u64,
+}
+
+impl Stored {
+    pub fn new(
+        batch: StampedBatch,
+        epoch: u64,
+        messages: Vec<Range<u64>>,
+        held: Arc<Permit>,
+    ) -> Self {
+        Self {
+            batch,
+            epoch,
+            messages,
+            held,
+            pieces: OnceCell::new(),
+            position: 0,
+        }
+    }
 }
 
 /// A stretch of a log. An offset in it that no batch has a message for is never to be delivered.
@@ -74,17 +97,30 @@ impl Stretch {
     }
 
     pub fn bytes_from(&self, offset: u64) -> u64 {
-        self.batches_from(offset).map(|one| one.batch.len()).sum()
+        let first = self.batches_from(offset).next();
+        first.map_or(0, |first| self.end_position() - first.position)
+    }
+
+    fn end_position(&self) -> u64 {
+        let last = self.batches.back();
+        last.map_or(0, |last| last.position + last.batch.len())
+    }
+
+    fn push(&mut self, mut stored: Arc<Stored>) {
+        let unshared = Arc::get_mut(&mut stored).expect("nothing is claimed from a new read");
+        unshared.position = self.end_position();
+        self.batches.push_back(stored);
     }
 
     /// Its share of the read budget. A read counts whole until its last batch is dropped.
     pub fn held_bytes(&self) -> u64 {
         let mut previous = None;
         let permits = self.batches.iter().map(|one| &one.held);
-        permits
+        let reads = permits
             .filter(|held| previous.replace(Arc::as_ptr(held)) != Some(Arc::as_ptr(held)))
-            .map(|held| held.bytes())
-            .sum()
+            .map(|held| held.bytes());
+        let pieces = self.batches.iter().filter_map(|one| one.pieces.get());
+        reads.chain(pieces.map(Pieces::held_bytes)).sum()
     }
 
     pub fn drop_below(&mut self, offset: u64) {
@@ -116,7 +152,7 @@ impl Stretch {
             *self = next;
         } else if !next.offsets.is_empty() {
             (self.offsets.end, self.epoch) = (next.offsets.end, next.epoch);
-            self.batches.extend(next.batches);
+            next.batches.into_iter().for_each(|one| self.push(one));
         }
     }
 }
@@ -274,12 +310,8 @@ impl Queues {
                     run.start = run.start.max(offset);
                     run.start < run.end
                 });
-                stretch.batches.push_back(Arc::new(Stored {
-                    messages,
-                    batch,
-                    epoch,
-                    held: Arc::clone(&held),
-                }));
+                let stored = Stored::new(batch, epoch, messages, Arc::clone(&held));
+                stretch.push(Arc::new(stored));
             }
         }
         if head.next_offset > stretch.offsets.end {

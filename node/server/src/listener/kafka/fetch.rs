@@ -23,9 +23,9 @@ use crate::{
     request::context::CallContext,
 };
 use imprint_proto::{
-    batch::StampedBatch,
+    batch::{BatchPart, StampedBatch},
     ids::NodeId,
-    kafka::{render, verbatim},
+    kafka::{render, render_part, verbatim},
     v1::{EpochRange, Isolation},
 };
 use kafka_protocol::{
@@ -85,6 +85,23 @@ impl Records {
             fetch_version,
             out: Pieces::default(),
         }
+    }
+
+    /// As [`Sink::push`], without a limit.
+    pub fn push_part(
+        &mut self,
+        part: &BatchPart,
+        epochs: &[EpochRange],
+        loan: &Arc<Permit>,
+    ) -> Result<(), Failure> {
+        if part.is_whole() {
+            return self
+                .push(part.batch(), epochs, usize::MAX, Some(loan))
+                .map(drop);
+        }
+        let epoch = self.epochs.at(epochs, part.offsets().end - 1);
+        render_part(part, epoch, &mut self.out.tail);
+        Ok(())
     }
 
     pub fn finish(self) -> Frame {

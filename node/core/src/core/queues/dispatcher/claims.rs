@@ -3,17 +3,18 @@
 use super::{AckReply, Dispatcher, Event, Waiter};
 use crate::{
     core::queues::{
-        Delivery,
         calls::CoordinatorReply,
+        delivery::Claimed,
         plan::Allowance,
         reader::Stored,
         slot::{Slot, View},
     },
     failure::Failure,
-    queues::{Acquired, EditOutcome, QueueChange, QueueEdit, QueueRefusal, QueueRules},
+    queues::{
+        Acquired, EditOutcome, QueueChange, QueueCommand, QueueEdit, QueueRefusal, QueueRules,
+    },
     request::context::CallContext,
 };
-use imprint_proto::v1;
 use imprint_raft::planted::Bug;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
@@ -94,8 +95,13 @@ impl Dispatcher {
             return;
         }
         let queues = Arc::clone(&self.queues);
-        let mut command = queues.command(&self.group, draft.edits);
-        (command.rules, command.origin) = (rules.clone(), Some(queues.next_exchange()));
+        let command = QueueCommand {
+            group: self.group.to_string(),
+            now_us: 0,
+            rules: rules.clone(),
+            origin: Some(queues.next_exchange()),
+            edits: draft.edits,
+        };
         self.exchange = Some(draft.exchange);
         Self::spawn(&self.tasks, async move {
             if confirms_early {
@@ -218,14 +224,15 @@ impl Dispatcher {
                         id,
                         &mut waiters[waiter],
                         outcome.and_then(unless_gone),
-                        &batches,
+                        batches,
                     );
                 }
             }
         }
         for waiter in waiters.into_iter().rev() {
             let [_, look_ends] = waiter.deadlines();
-            match waiter.fetched.is_empty() && Instant::now() < look_ends {
+            let waits_on = waiter.fetched.is_empty() && !waiter.fetch.looks_once;
+            match waits_on && Instant::now() < look_ends {
                 true => self.waiters.push_front(waiter),
                 false => self.answer(waiter),
             }
@@ -237,7 +244,7 @@ impl Dispatcher {
         id: u64,
         waiter: &mut Waiter,
         mut outcome: Result<EditOutcome, Failure>,
-        batches: &[Arc<Stored>],
+        batches: Vec<Arc<Stored>>,
     ) {
         let Some(found) = waiter
             .fetch
@@ -257,45 +264,20 @@ impl Dispatcher {
         }
         match outcome {
             Ok(outcome) if outcome.acquired.is_empty() => {}
-            Ok(outcome) => waiter
-                .fetched
-                .push((found, Ok(self.delivery(outcome, batches)))),
+            Ok(outcome) => {
+                let acquired = outcome.acquired.into_iter();
+                let acquired = Vec::from_iter(acquired.map(|((from, to), deliveries)| Acquired {
+                    offsets: from..to,
+                    deliveries,
+                }));
+                waiter
+                    .fetched
+                    .push((found, Ok(Claimed { acquired, batches })));
+            }
             Err(failure) => {
                 waiter.fail(&found, &failure);
                 self.fail(id, &failure);
             }
-        }
-    }
-
-    /// Leaves out the batches whose messages another node has claimed first.
-    fn delivery(&self, outcome: EditOutcome, planned: &[Arc<Stored>]) -> Delivery {
-        let acquired = outcome.acquired.into_iter();
-        let acquired = Vec::from_iter(acquired.map(|((from, to), deliveries)| Acquired {
-            offsets: from..to,
-            deliveries,
-        }));
-        let (mut batches, mut epochs) = (Vec::new(), Vec::<v1::EpochRange>::new());
-        for Stored { batch, epoch, .. } in planned.iter().map(Arc::as_ref) {
-            let (epoch, start_offset) = (*epoch, batch.base_offset());
-            let next = acquired.partition_point(|one| one.offsets.end <= start_offset);
-            if acquired
-                .get(next)
-                .is_some_and(|one| one.offsets.start < batch.next_offset())
-            {
-                batches.push(batch.clone());
-                epochs.push(v1::EpochRange {
-                    epoch,
-                    start_offset,
-                });
-            }
-        }
-        epochs.dedup_by_key(|range| range.epoch);
-        let bytes = batches.iter().map(|batch| batch.len()).sum();
-        Delivery {
-            acquired,
-            batches,
-            epochs,
-            held: Arc::new(self.queues.fetch.read_budget.take_anyway(bytes)),
         }
     }
 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The two levels, as divisors of the read budget. Both leave the half that a large read waits for.
 const DEFER_LEVEL: u64 = 4;
-const EVICT_LEVEL: u64 = 3;
+pub(in crate::core::queues) const EVICT_LEVEL: u64 = 3;
 
 impl Dispatcher {
     /// By how many bytes this group would exceed a level if it read `more`.

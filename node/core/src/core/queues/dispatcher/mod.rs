@@ -12,9 +12,12 @@ mod claims;
 mod jobs;
 mod memory;
 
+pub(super) use memory::EVICT_LEVEL;
+
 use super::{
-    Delivery, QueueFetch, Queues,
+    QueueFetch, Queues,
     calls::CoordinatorReply,
+    delivery::Claimed,
     reader::{Read, ReadMode},
     slot::{Job, Slot, View},
 };
@@ -77,7 +80,7 @@ pub(super) struct Waiter {
     since: Instant,
     /// Claims were planned for it in this round of the dispatcher, and there were none.
     was_planned: bool,
-    fetched: Vec<(Found, Result<Delivery, Failure>)>,
+    fetched: Vec<(Found, Result<Claimed, Failure>)>,
     reply: oneshot::Sender<Grant>,
 }
 
@@ -132,7 +135,7 @@ impl Waiter {
 
 /// The result of a fetch. Whatever is still in it when it is dropped is given back.
 pub(super) struct Grant {
-    pub fetched: Vec<(Found, Result<Delivery, Failure>)>,
+    pub fetched: Vec<(Found, Result<Claimed, Failure>)>,
     pub trimmed: u64,
     holder: u64,
     inbox: Inbox,
@@ -213,8 +216,14 @@ impl Queues {
 
 impl Dispatcher {
     async fn run(mut self, mut orders: mpsc::UnboundedReceiver<Order>) {
+        // The rules change only with the controller's state.
+        let mut state = Arc::downgrade(&self.queues.node.controller());
+        let mut rules = self.queues.rules(&self.group);
         loop {
-            let rules = self.queues.rules(&self.group);
+            let current = Arc::downgrade(&self.queues.node.controller());
+            if !current.ptr_eq(&state) {
+                (state, rules) = (current, self.queues.rules(&self.group));
+            }
             self.waiters.retain(|waiter| !waiter.reply.is_closed());
             // What is in memory is read at once, and so joins this exchange.
             self.start_jobs(&rules);
@@ -354,7 +363,7 @@ impl Dispatcher {
             let was_looked_at = || waiter.was_planned && waiter.partition_ids().all(is_settled);
             if is_stopping
                 || now >= look_ends
-                || waiter.was_planned && !waiter.fetched.is_empty()
+                || waiter.was_planned && (waiter.fetch.looks_once || !waiter.fetched.is_empty())
                 || now >= wait_ends && (outage.is_some() || was_looked_at())
             {
                 if let Some((_, failure)) = outage {

@@ -371,7 +371,6 @@ impl Slot {
         let start = start.max(next.saturating_sub(rules.max_in_flight.into()));
         let is_large = self.log.bytes_from(start) > 4 * u64::from(max_bytes);
         self.log.drop_below(if is_large { next } else { start });
-        let is_awaited = wanted.is_some() && self.is_claimable(rules);
         if self.job.is_some() || self.awaits_delay() || self.is_full(next, rules, max_bytes) {
             return None;
         }
@@ -381,6 +380,7 @@ impl Slot {
         } else {
             max_bytes
         };
+        let is_awaited = wanted.is_some() && self.is_claimable(rules);
         self.request(self.log.offsets.end, max_bytes, is_awaited)
     }
 

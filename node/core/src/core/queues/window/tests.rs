@@ -56,12 +56,10 @@ impl Log {
         };
         batch.push(message).unwrap();
         let admitted = AdmittedBatch::admit(batch.build().unwrap().into_bytes(), 1, &limits);
-        Arc::new(Stored {
-            batch: admitted.unwrap().stamp(offset, 1).unwrap(),
-            epoch: 1,
-            messages: Vec::from_iter(std::iter::once(offset..offset + 1)),
-            held: Arc::new(Budget::new(0).take_anyway(self.batch_bytes)),
-        })
+        let batch = admitted.unwrap().stamp(offset, 1).unwrap();
+        let messages = Vec::from_iter(std::iter::once(offset..offset + 1));
+        let held = Arc::new(Budget::new(0).take_anyway(self.batch_bytes));
+        Arc::new(Stored::new(batch, 1, messages, held))
     }
 }
 

@@ -8,7 +8,7 @@ use super::{
 use crate::{
     access::Right,
     core::{
-        Form, Found, Sink,
+        Form, Found,
         queues::{Delivery, QueueFetch, QueueRequest},
     },
     failure::Failure,
@@ -210,6 +210,7 @@ impl Exchange<'_> {
                 true => Duration::ZERO,
                 false => wanted.max_wait.min(core.limits().max_wait),
             },
+            looks_once: false,
             native_defaults: false,
             form: Form::Kafka {
                 fetch_version: FETCH_VERSION,
@@ -268,8 +269,8 @@ impl Answer {
         batch_size: Option<u64>,
     ) -> Result<(), Failure> {
         let mut records = Records::new(call, found, FETCH_VERSION);
-        for batch in &delivery.batches {
-            records.push(batch, &delivery.epochs, usize::MAX, Some(&delivery.held))?;
+        for part in &delivery.parts {
+            records.push_part(part, &delivery.epochs, &delivery.held)?;
         }
         self.records = records.finish();
         self.acquired = acquired_ranges(&delivery, batch_size.unwrap_or(u64::MAX));
@@ -280,9 +281,9 @@ impl Answer {
 /// A range ends before the first stored batch that begins at least `batch_size` offsets into it.
 fn acquired_ranges(delivery: &Delivery, batch_size: u64) -> Vec<AcquiredRecords> {
     let mut bases = delivery
-        .batches
+        .parts
         .iter()
-        .map(|batch| batch.base_offset())
+        .map(|part| part.offsets().start)
         .peekable();
     let mut ranges = Vec::new();
     for one in &delivery.acquired {

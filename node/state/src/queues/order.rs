@@ -3,7 +3,7 @@
 //! The state knows no keys. A dispatcher reads them from the log, and claims only the first unfinished message of each. `Done` is
 //! final within a generation, so a plan from an old view is still right. What the plan only predicts, the claim lists.
 
-use super::{Claim, Phase, Queue, Span};
+use super::{Claim, ClaimRun, Phase, Queue, QueueChange, Span};
 use bytes::{Buf, BufMut, Bytes};
 use imprint_raft::planted::Bug;
 use prost::encoding::{decode_varint, encode_varint};
@@ -62,6 +62,22 @@ impl Queue {
             || Bug::ClaimTrustsPrediction.is_planted()
             || (claim.after.iter()).all(|offset| self.phase_of(*offset) == Phase::Done)
                 && gaps.all(|run| self.first_busy(run.from..run.to).is_none())
+    }
+
+    /// The part of a claim that takes an ordered queue's first unfinished offset. It adds one span at most, which goes when that
+    /// offset is finished.
+    pub(super) fn oldest_part(&self, change: &QueueChange) -> Option<QueueChange> {
+        let (true, QueueChange::Claim(claim)) = (self.is_ordered, change) else {
+            return None;
+        };
+        let from = self.start;
+        let mut runs = claim.runs.iter();
+        let run = *runs.find(|run| (run.from..run.to).contains(&from))?;
+        let to = if run.has_messages { from + 1 } else { run.to };
+        Some(QueueChange::Claim(Claim {
+            runs: vec![ClaimRun { from, to, ..run }],
+            ..claim.clone()
+        }))
     }
 
     /// A copy without spans, and the spans as varints, without their times.

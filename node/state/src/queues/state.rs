@@ -297,7 +297,11 @@ impl QueuesState {
         match before.filter(|before| span_bytes(queue) > span_bytes(before)) {
             Some(before) => {
                 *queue = before;
-                EditOutcome::refused(QueueRefusal::Full, rules.max_state_bytes)
+                // Blocked messages leave their span one at a time, so a full state could otherwise never drain.
+                match queue.oldest_part(change) {
+                    Some(oldest) => queue.apply(&oldest, rules, self.record.now_us),
+                    None => EditOutcome::refused(QueueRefusal::Full, rules.max_state_bytes),
+                }
             }
             None => outcome,
         }

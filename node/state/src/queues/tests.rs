@@ -373,6 +373,35 @@ fn a_late_exchange_changes_nothing_after_its_successor() {
 }
 
 #[test]
+fn a_full_state_still_grants_the_oldest_message_of_an_ordered_queue() {
+    let mut state = QueuesState::default();
+    state.apply(&command(1, open()));
+    let order = QueueChange::SetOrder(SetOrder { is_ordered: true });
+    state.apply(&command(1, order));
+    let generation = state.queue(GROUP, 1).unwrap().generation;
+    let mut take = |offsets: &[u64], max_state_bytes: u64| {
+        let runs = offsets.iter().map(|&from| ClaimRun {
+            from,
+            to: from + 1,
+            has_messages: true,
+        });
+        let change = QueueChange::Claim(Claim {
+            holder: 1,
+            runs: runs.collect(),
+            epoch: 1,
+            generation,
+            after: Vec::new(),
+        });
+        let mut command = command(1, change);
+        command.rules.max_state_bytes = max_state_bytes;
+        state.apply(&command).remove(0)
+    };
+    assert_eq!(take(&[2, 4, 6], 1 << 20).acquired.len(), 3);
+    assert_eq!(take(&[8], 0).refusal, Some(QueueRefusal::Full));
+    assert_eq!(take(&[0, 8], 0).acquired, [((0, 1), 1)]);
+}
+
+#[test]
 fn a_full_state_refuses_new_queues_and_fragments_but_not_ordinary_work() {
     const LIMIT: u64 = 4096;
     let mut state = QueuesState::default();

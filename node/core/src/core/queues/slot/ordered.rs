@@ -22,6 +22,8 @@ const REPORT_EVERY: Duration = Duration::from_secs(1);
 
 pub(super) struct Ordered {
     pub window: Window,
+    /// Of the last queue that the window has adopted.
+    revision: u64,
     /// Of the last read that was asked for.
     offset: u64,
     isolation: Isolation,
@@ -40,11 +42,14 @@ impl Ordered {
 }
 
 impl Slot {
-    /// Another generation gets a new window, since offsets that were done may be open again.
+    /// Another generation or an older view gets a new window, since offsets that were done may be open again.
     pub(super) fn adopt_order(&mut self, queue: Option<&Queue>, key_budget: &Arc<Budget>) {
         match (&mut self.ordered, queue.filter(|queue| queue.is_ordered)) {
             (None, None) => {}
-            (Some(own), Some(queue)) if own.window.generation == queue.generation => {
+            (Some(own), Some(queue))
+                if own.window.generation == queue.generation && own.revision <= queue.revision =>
+            {
+                own.revision = queue.revision;
                 own.window.adopt(queue);
                 own.unreadable
                     .take_if(|offset| queue.is_finished(*offset..*offset + 1));
@@ -54,6 +59,7 @@ impl Slot {
                 (self.mode, self.is_verified) = (None, false);
                 self.ordered = queue.map(|queue| Ordered {
                     window: Window::new(queue, key_budget),
+                    revision: queue.revision,
                     offset: 0,
                     isolation: Isolation::Committed,
                     max_bytes: SMALL_READ_BYTES,

@@ -102,6 +102,8 @@ func (c cluster) compareJobs(scale float64, kinds ...jobs) figures {
 		queues[i].open()
 	})
 	defer inParallel(len(kinds), func(i int) { queues[i].close() })
+	// What the set-up leaves to do must not burden the first queue, which the others are compared with.
+	queues[0].work(2 * leadIn)
 	backwards := slices.Clone(queues)
 	slices.Reverse(backwards)
 	for _, q := range slices.Concat(queues, backwards) {

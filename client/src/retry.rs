@@ -13,6 +13,8 @@ pub(crate) enum Repeat {
     Harmless,
     /// It writes: after an attempt without an answer the caller's choice counts.
     Writes(RetryUnknown),
+    /// It writes, and after any failure the caller has a better way than to repeat it.
+    Never,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +31,7 @@ pub(crate) fn next(error: &ClientError, repeat: Repeat) -> Next {
     let allowed = !lost || repeat != Repeat::Writes(RetryUnknown::No);
     // An unexplained failure inside a server may be that server's alone; a read may ask another one.
     let worth_it = error.is_transient() || (lost && !is_damage(error.code()));
-    if allowed && worth_it {
+    if allowed && worth_it && repeat != Repeat::Never {
         Next::TryAgain
     } else {
         Next::GiveUp

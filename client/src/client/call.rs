@@ -128,8 +128,8 @@ impl Client {
             routes, options, ..
         } = &*self.shared;
         let (address, channel) = self.reach(&plan.want, progress)?;
-        let repeatable =
-            plan.wait != ALL_THE_TIME && plan.repeat != Repeat::Writes(RetryUnknown::No);
+        let repeatable = plan.wait != ALL_THE_TIME
+            && ![Repeat::Never, Repeat::Writes(RetryUnknown::No)].contains(&plan.repeat);
         if !repeatable && routes.has_others(&[], &address) {
             Box::pin(self.check_responds(&address, channel.clone(), deadline)).await?;
         }

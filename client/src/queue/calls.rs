@@ -169,7 +169,7 @@ impl Queues {
 
     /// Joins, then locks and returns messages. Nothing renews their locks.
     ///
-    /// With `acknowledgements`, the call is not repeated after a lost reply, and the caller checks the reply's `outcomes`.
+    /// With `acknowledgements`, the call is not repeated. The caller acknowledges what the reply's `outcomes` do not settle.
     ///
     /// # Errors
     /// As [`Client::worker`]. The messages of a lost reply are delivered again when their locks expire.
@@ -181,7 +181,8 @@ impl Queues {
             wait: Duration::from_millis(request.max_wait_ms.into()),
             repeat: match request.acknowledgements.is_empty() {
                 true => Repeat::Harmless,
-                false => Repeat::Writes(RetryUnknown::No),
+                // An older server refuses it for reasons that would not stop an Acknowledge.
+                false => Repeat::Never,
             },
             ..self.policy()
         };

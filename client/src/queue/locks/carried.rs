@@ -35,8 +35,6 @@ impl Carried {
     fn by_error(error: &ClientError) -> Self {
         match error.outcome() {
             Outcome::Unknown => Self::MaybeApplied(error.clone()),
-            // It was retried until the deadline.
-            _ if error.is_transient() => Self::Settled(Err(AckError::Failed(error.clone()))),
             // No server has refused it: the reply may have been too large.
             _ if error.reason().is_none() => Self::MaybeApplied(error.clone()),
             _ => Self::NotApplied,

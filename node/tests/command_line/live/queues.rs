@@ -71,6 +71,16 @@ fn the_exit_status_accepts_releases_or_rejects() {
 }
 
 #[test]
+fn a_worker_with_a_count_takes_no_further_job() {
+    let live = with_messages("a\nb\nc\n");
+    live.ok("consume t --queue q -n 2 --exec true");
+    let partition = &live.json("group describe q")["partitions"][0];
+    let totals = ["accepted", "in_flight"].map(|name| partition[name].as_u64().unwrap());
+    assert_eq!(totals, [2, 0]);
+    assert_eq!(live.json("consume t --queue q -n 1")["deliveries"], 1);
+}
+
+#[test]
 fn a_long_job_keeps_its_lock_and_a_killed_workers_job_comes_again() {
     let live = with_messages("long\norphan\n");
     live.ok("group configure q --lock-time 6s");

@@ -163,6 +163,7 @@ async fn a_worker_that_has_left_through_another_node_joins_again() {
 const IGNORES: u8 = 0;
 const LOSES_REQUEST: u8 = 1;
 const LOSES_REPLY: u8 = 2;
+const REFUSES: u8 = 3;
 
 /// Passes calls on to a node, but mistreats a Receive that has acknowledgements.
 struct Relay {
@@ -211,6 +212,12 @@ impl Relay {
                 request.acknowledgements.clear();
             }
             Some(LOSES_REQUEST) => return Err(Status::unavailable("lost")),
+            Some(REFUSES) => {
+                let mut refusal = Status::unavailable("another partition has no leader");
+                let reason = "NO_LEADER".parse().unwrap();
+                refusal.metadata_mut().insert("imprint-reason", reason);
+                return Err(refusal);
+            }
             _ => {}
         }
         let mut reply = self.node.clone().receive(request).await?.into_inner();
@@ -225,7 +232,7 @@ impl Relay {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_acknowledgement_that_a_reply_does_not_confirm_is_sent_on_its_own() {
-    let broker = with_messages(1, &["a", "b", "c"]).await;
+    let broker = with_messages(1, &["a", "b", "c", "d"]).await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let fault = Arc::new(AtomicU8::new(IGNORES));
@@ -237,13 +244,17 @@ async fn an_acknowledgement_that_a_reply_does_not_confirm_is_sent_on_its_own() {
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
     let client = Client::connect(&[address], ClientOptions::default()).unwrap();
     let mut worker = worker(&client).await;
-    for (mistreatment, accepted, in_flight) in
-        [(IGNORES, 1, 1), (LOSES_REQUEST, 2, 0), (LOSES_REPLY, 3, 0)]
-    {
+    for (mistreatment, accepted, in_flight) in [
+        (IGNORES, 1, 1),
+        (LOSES_REQUEST, 2, 0),
+        (REFUSES, 3, 0),
+        (LOSES_REPLY, 4, 0),
+    ] {
         fault.store(mistreatment, Ordering::Relaxed);
         let job = next(&mut worker).await;
         match (mistreatment, worker.accept_and_take_next(job).await) {
-            (IGNORES | LOSES_REQUEST, Ok(())) | (LOSES_REPLY, Err(AckError::Unknown(_))) => {}
+            (IGNORES | LOSES_REQUEST | REFUSES, Ok(())) => {}
+            (LOSES_REPLY, Err(AckError::Unknown(_))) => {}
             unexpected => panic!("{unexpected:?}"),
         }
         let now = state(&broker.client, "q").await;

@@ -37,6 +37,9 @@ mod operations;
 mod power_cuts;
 mod producing;
 mod queue_delays;
+#[cfg(target_os = "linux")]
+mod queue_memory;
+mod queue_order;
 mod queue_state;
 mod reading;
 mod recovered;

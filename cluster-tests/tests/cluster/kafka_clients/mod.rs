@@ -15,6 +15,7 @@ mod flink;
 mod iceberg;
 mod idempotence;
 mod json_copy;
+mod key_order;
 mod lifecycle;
 pub mod mirror;
 mod operator_tools;

@@ -38,7 +38,7 @@ async fn finish(member: &Member, count: usize, action: v1::QueueAction) {
     member.acknowledge(action, &offsets).await;
 }
 
-async fn coordinator(cluster: &Cluster) -> u64 {
+pub async fn coordinator(cluster: &Cluster) -> u64 {
     let coordinates = |id: &u64| {
         cluster
             .metrics(*id)

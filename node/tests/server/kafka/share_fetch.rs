@@ -1,6 +1,8 @@
 //! ShareFetch and ShareAcknowledge. The oracle test has their answers to bad requests.
 
 mod memory;
+mod order;
+mod parts;
 mod waits;
 
 use super::{codecs::compressed, topic_ids::id_of, transactions::Producer, *};

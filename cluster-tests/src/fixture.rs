@@ -26,6 +26,7 @@ pub mod kafka_parity;
 pub mod kafka_records;
 pub mod mirrored;
 pub mod moved;
+pub mod ordered;
 pub mod packed;
 pub mod placement;
 pub mod producers;

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::fixture::{
-    self, Contents, Expected, TOPIC, clients, delays, kafka_parity, mirrored, moved, returned,
-    standby,
+    self, Contents, Expected, TOPIC, clients, delays, kafka_parity, mirrored, moved, ordered,
+    returned, standby,
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
@@ -110,6 +110,24 @@ async fn the_state_of_version_7_is_read_back() {
     let health = String::from_utf8(cluster.imprint(&["cluster", "health"]).stdout).unwrap();
     assert!(health.contains(warning), "{health}");
     wait_for_drilled_group(&cluster).await;
+    ordered::check_configs(&cluster).await;
+    ordered::finish(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_format_5_is_restored_with_its_key_order() {
+    let dir = path_of("backup-v5");
+    let store = dir.to_str().unwrap();
+    if std::env::var_os("WRITE_NODE_FIXTURE").is_some() {
+        std::fs::create_dir(&dir).expect("a released fixture never changes");
+        let cluster = start_one_node(None).await;
+        ordered::write(&cluster).await;
+        cluster.imprint_ok(&["backup", store]);
+    }
+    let cluster = start_one_node(None).await;
+    cluster.imprint_ok(&["restore", store]);
+    ordered::check_configs(&cluster).await;
+    ordered::finish(&cluster).await;
 }
 
 fn path_of(name: &str) -> PathBuf {
@@ -194,6 +212,7 @@ async fn write_version_7(dir: &Path) {
     );
     eventually!("a segment is history", has_appended_history(&data)).await;
     write_drilled_group(&cluster, &input).await;
+    ordered::write(&cluster).await;
     assert_eq!(cluster.stop(1), Some(0));
     fixture::copy_data_dir(&data, &dir.join("data"));
 }

@@ -2,6 +2,7 @@
 
 mod denials;
 mod fail_back;
+mod key_order;
 mod offsets;
 mod queues;
 mod seeded;

@@ -3,7 +3,7 @@
 use imprint_cluster_tests::deliveries::Action::{self, Accept, Reject, Release, Renew};
 use imprint_cluster_tests::deliveries::Answer::{self, Confirmed, Failed, NotHeld, Unknown};
 use imprint_cluster_tests::deliveries::Violation::{self, *};
-use imprint_cluster_tests::deliveries::{DeadLetter, Deliveries, Delivery, Totals};
+use imprint_cluster_tests::deliveries::{DeadLetter, Deliveries, Delivery, Successor, Totals};
 
 const OFFSET: u64 = 7;
 const LOCK_MS: u64 = 1000;
@@ -48,6 +48,16 @@ impl History {
         let is_copy = true;
         self.0.dead_letter(OFFSET, DeadLetter { count, is_copy });
         self
+    }
+
+    /// The next message with its key arrives.
+    fn follow(&mut self, received_at: u64, may_be_removed: bool) -> Result<(), Violation> {
+        let successor = Successor {
+            offset: OFFSET + 1,
+            received_at,
+            may_be_removed,
+        };
+        self.0.followed(OFFSET, successor)
     }
 
     fn finish(mut self, totals: [u64; 3]) -> Result<(), Violation> {
@@ -218,4 +228,49 @@ fn a_retry_comes_only_after_the_backoff() {
         Err(DeliveredEarly(0, 600))
     );
     deliveries.delivered(0, delivery(2, 600)).unwrap();
+}
+
+const OUT_OF_ORDER: Result<(), Violation> = Err(OutOfOrder(OFFSET + 1, OFFSET));
+
+#[test]
+fn a_successor_needs_an_acceptance_that_may_have_taken_effect() {
+    for (action, answer, expected) in [
+        (Accept, Confirmed, Ok(())),
+        (Accept, Unknown, Ok(())),
+        (Accept, Failed, OUT_OF_ORDER),
+        (Release, Confirmed, OUT_OF_ORDER),
+    ] {
+        let mut history = History::after(action, answer);
+        history.follow(2000, false).unwrap();
+        let totals = [expected.is_ok().into(), 0, 0];
+        assert_eq!(history.audit(totals), expected, "{action:?} {answer:?}");
+    }
+}
+
+#[test]
+fn a_removed_message_blocks_its_successor_only_while_it_is_unfinished() {
+    assert_eq!(History::held_by_a().follow(500, true), OUT_OF_ORDER);
+    let expired = || {
+        let mut history = History::held_by_a();
+        history.follow(2000, true).unwrap();
+        history
+    };
+    assert_eq!(expired().audit([0; 3]), Ok(()));
+    assert_eq!(expired().deliver("b", 2, 2001), OUT_OF_ORDER);
+    assert_eq!(expired().ack("a", Renew, Confirmed, 2001), OUT_OF_ORDER);
+    // That delivery may have come before the successor's.
+    let mut late_reply = History::after(Release, Confirmed);
+    late_reply.0.may_leave("b");
+    late_reply.follow(2000, true).unwrap();
+    assert_eq!(late_reply.deliver("b", 2, 1995), Ok(()));
+}
+
+#[test]
+fn a_successor_waits_for_the_dead_letter() {
+    for (stored_at, expected) in [(200, Ok(())), (201, OUT_OF_ORDER)] {
+        let mut history = History::after(Reject, Confirmed).dead(1);
+        history.follow(200, false).unwrap();
+        history.0.dead_letter_stored(OFFSET, stored_at);
+        assert_eq!(history.finish(REJECTED), expected);
+    }
 }

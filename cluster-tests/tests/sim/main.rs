@@ -83,6 +83,13 @@ fn a_queue_seed_redelivers_and_has_one_history() {
 }
 
 #[test]
+fn an_ordered_queue_is_reset_finishes_beside_a_stuck_key_and_has_one_history() {
+    let history = repeatable_history(&["--seed", "1", "--queues", "--order"]);
+    assert!(history.contains(" is reset to "), "{history}");
+    assert_counted(&history, &[" accepted", " blocked", " redeliveries"]);
+}
+
+#[test]
 fn a_seed_with_cut_links_serves_its_probes_and_has_one_history() {
     let history = repeatable_history(&["--seed", "1", "--lasting", "--cuts"]);
     assert!(history.contains("cut [(n"), "{history}");

@@ -133,6 +133,7 @@ forced_bugs! {
     /// Runs with every test run, as proof that the invariants are checked.
     a_snapshot_without_producers_is_caught: "snapshot-without-producers" by "I10" in "trimmed-while-down",
     a_lost_dead_letter_is_caught: "archive-before-dead-letter" by "I25" in "isolated-queue",
+    a_claim_on_a_wrong_prediction_is_caught: "claim-trusts-prediction" by "I46" in "late-acceptances",
 }
 
 forced_bugs! {
@@ -154,6 +155,8 @@ forced_bugs! {
     a_removed_last_marker_is_caught: "drop-last-marker" by "I21" in "compacted-aborts",
     an_acceptance_before_its_commit_is_caught: "accept-before-commit" by "I23" in "isolated-queue",
     an_acknowledgement_by_a_stranger_is_caught: "acknowledge-unheld" by "I24" in "isolated-queue",
+    a_claim_from_before_a_reset_is_caught: "claim-ignores-generation" by "I46" in "stale-resets",
+    a_message_that_passes_an_unknown_key_is_caught: "unknown-key-blocks-nothing" by "I46" in "trimmed-keys",
     sleep_under_a_leader_that_cannot_dial_is_caught: "sleep-hides-failed-dials" by "I26" in "sleeper-cannot-dial",
     a_deposed_leader_that_waits_for_its_disk_is_caught: "deposed-leader-waits" by "I26" in "hanging-disk",
     a_shared_heartbeat_for_a_blocked_leader_is_caught: "blocked-leader-vouched-for" by "I26" in "hanging-purge",

@@ -333,13 +333,15 @@ impl Scenario {
         while now() < until {
             self.advance();
         }
-        let (fault, mut model) = (Fault::Delay { ms: 60 }, self.shared.model.borrow_mut());
+        let (fault, mut model) = (Fault::Delay { ms: 40 }, self.shared.model.borrow_mut());
         let host = Target::Leader.resolve(&self.world, &model, &self.rng)[0];
         note!("fault on {host}: {fault:?}");
         model.errors.fault_began(fault, now());
         let undo = fault.inject(host, &mut self.world, &mut model, &self.rng);
         drop(model);
-        let reset = self.world.spawn_client(queue::reset::reset(self.actor()));
+        let other = self.world.nodes().into_iter().find(|node| *node != host);
+        let actor = self.actor().knowing_only(other.expect("several nodes"));
+        let reset = self.world.spawn_client(queue::reset::reset(actor));
         self.join(
             Liveness,
             now() + PATIENCE,

@@ -53,6 +53,8 @@ struct Source {
     reset_to: u64,
     /// So the queue is open.
     has_delivered: bool,
+    /// A lost reply may have had the messages that were stored before this time.
+    hidden_until: Millis,
 }
 
 #[derive(Default)]
@@ -187,6 +189,7 @@ impl Model {
             start: 0,
             reset_to: 0,
             has_delivered: false,
+            hidden_until: 0,
         };
         self.queue.sources = self.logs.keys().map(|id| (*id, source())).collect();
     }

@@ -95,16 +95,19 @@ impl Plan {
 
 /// Locks expire while their acceptances are on the way to the coordinator, together with the claims of the next messages.
 pub(crate) fn late_acceptances() -> Plan {
-    Plan::calm(&[Role::KeyWriter; 2], 4000)
-        .with_workers(settings(Keys::Many, 0), &[Carrier; 8])
-        .with(Fault::Delay { ms: 30 }, Target::All, 1200..4000)
+    Plan::calm(&[Role::KeyWriter; 2], 3500)
+        .with_workers(settings(Keys::Many, 0), &[Carrier; 12])
+        .with(Fault::Delay { ms: 40 }, Target::All, 1200..3500)
 }
 
-/// Share consumers fetch from a node that has not heard of a reset yet.
+/// Workers ask a node that has not heard of a reset yet.
 pub(crate) fn stale_resets() -> Plan {
     let mut plan = Plan::calm(&[Role::KeyWriter], 300);
     plan.topics[0].partitions = 2;
-    plan.with_workers(settings(Keys::Few, 3), &[Kafka; 4])
+    plan.with_workers(
+        settings(Keys::Many, 2),
+        &[Carrier, Carrier, Carrier, Carrier, Kafka, Kafka],
+    )
 }
 
 /// Messages are trimmed while they are held or await their dead letters, and a node that knew their keys restarts.

@@ -134,7 +134,7 @@ pub async fn send_bursts(actor: &Actor) {
 /// A hot key begins with more messages than a small window holds.
 pub async fn send_keys(actor: &Actor) {
     let mut burst = (actor.shared.keys.get() == Some(Keys::Hot)).then_some(150);
-    while actor.next_turn(10..200).await {
+    while actor.next_turn(10..140).await {
         let count = burst.take().unwrap_or(actor.rng.pick(&[1, 1, 3, 8]));
         let (partition, lens) = (actor.any_partition(), vec![HEADER_BODY_BYTES; count]);
         send_batch(actor, &partition, &lens, |body| actor.content(body), None).await;

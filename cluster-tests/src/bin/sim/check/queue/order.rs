@@ -4,17 +4,19 @@ use std::collections::BTreeSet;
 
 use imprint_cluster_tests::deliveries::Successor;
 
-use super::{Queue, check};
+use super::{Queue, Source, check};
 use crate::check::Invariant::{BlockedUsesNothing, QueueProgress};
 use crate::check::content::Keys;
 use crate::check::{Log, Model, Partition};
 use crate::history::{note, require};
-use crate::world::{Millis, now};
+use crate::world::{EPOCH_US, Millis, now};
 
 /// Without faults, a waiting worker gets a deliverable message within this time.
 const DELIVERED_WITHIN: Millis = 400;
 /// Cluster time lags, and a dispatcher looks at delayed messages only now and then.
 const DELAY_SLACK: Millis = 1000;
+/// Without faults, a node notices a closed connection within this time.
+const CLOSED_WITHIN: Millis = 50;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Order {
@@ -28,7 +30,24 @@ fn key_at(log: &Log, offset: u64) -> Option<&[u8]> {
     log.committed_message(offset)?.0
 }
 
+impl Source {
+    /// Holds only before the first fault.
+    fn is_undelivered(&self, log: &Log, offset: u64) -> bool {
+        let stored_at = log
+            .batch_at(offset)
+            .base_timestamp()
+            .saturating_sub(EPOCH_US)
+            / 1000;
+        stored_at >= self.hidden_until && !self.deliveries.was_delivered(offset)
+    }
+}
+
 impl Queue {
+    /// A Kafka client now and then drops its connection during a call, also without a fault.
+    pub fn reply_lost(&mut self, partition: &Partition) {
+        self.source(partition).hidden_until = now() + CLOSED_WITHIN;
+    }
+
     pub(super) fn is_ordered(&self) -> bool {
         self.settings
             .is_some_and(|settings| settings.order.is_some())
@@ -56,7 +75,7 @@ impl Model {
         let (log, source) = (&self.logs[&partition.id], self.queue.source(partition));
         require!(
             BlockedUsesNothing,
-            count == 1 || source.deliveries.was_delivered(offset) || !self.errors.is_calm(),
+            count == 1 || !self.errors.is_calm() || !source.is_undelivered(log, offset),
             "{partition}: offset {offset} first arrives as delivery {count}, but no reply was lost"
         );
         source.has_delivered = true;
@@ -110,7 +129,7 @@ impl Model {
                 let is_first = key_at(log, offset).is_none_or(|key| keys.insert(key));
                 require!(
                     QueueProgress,
-                    !is_first || deliveries.was_delivered(offset),
+                    !is_first || !source.is_undelivered(log, offset),
                     "{}: {member} waits in vain, but nothing has blocked offset {offset} since {since} ms",
                     log.partition
                 );

@@ -133,6 +133,8 @@ impl Session<'_, '_> {
     /// After a failure, or in place of a close, the connection is dropped.
     async fn run(mut self) {
         if self.work().await.is_none() {
+            let actor = self.member.client.actor;
+            actor.model().queue.reply_lost(&self.partition);
             self.member.client.forget_route(&self.partition);
             self.member.client.connections.close_all();
         }

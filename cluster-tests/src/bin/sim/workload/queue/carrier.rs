@@ -26,7 +26,7 @@ pub async fn work(actor: &Actor, lock: Millis) {
             }
             if !held.is_empty() && actor.misbehaves(4) {
                 // The lock expires about when its acknowledgement arrives.
-                sleep(lock - 150 + actor.rng.within(0..300)).await;
+                sleep(lock - 250 + actor.rng.within(0..300)).await;
             }
         }
     }

@@ -45,7 +45,9 @@ async fn try_reset(actor: &Actor) -> Result<Option<Vec<(Partition, u64)>>, Box<d
         group: GROUP.into(),
         topic: actor.any_partition().topic,
         partitions: Vec::new(),
-        to: actor.rng.pick(&[Position::First, Position::Last(25)]),
+        to: actor
+            .rng
+            .pick(&[Position::First, Position::First, Position::Last(25)]),
         dry_run: false,
     };
     let results = match queues.reset(seek).await {

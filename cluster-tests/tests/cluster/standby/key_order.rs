@@ -83,7 +83,7 @@ async fn descriptions_and_metrics_name_the_blocking_offset_and_no_key() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn key_order_comes_with_a_position_even_without_the_setting() {
     let _pair = Cluster::lock_pair();
-    let main = one_node(&[]).await;
+    let mut main = one_node(&[]).await;
     ordered::write(&main).await;
     let (store, _) = back_up(&main, "store");
     let standby = one_node(&[QUICK]).await;
@@ -103,7 +103,7 @@ async fn key_order_comes_with_a_position_even_without_the_setting() {
     ok(&standby, &format!("consume {NAME} --queue {NAME} -n 1"));
     ok(&main, &format!("group reset {NAME} {NAME} --to 1 --yes"));
     wait_says(&standby, "mirror status", "would repeat 1 offset(s)").await;
-    drop(main);
+    main.kill_all();
     ok(&standby, &format!("mirror follow-group {NAME} --yes"));
     ok(&standby, &format!("mirror failover {NAME} --yes"));
     let member = Member::new(&standby, NAME, "next");

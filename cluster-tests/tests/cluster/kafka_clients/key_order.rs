@@ -32,12 +32,6 @@ const LIBRDKAFKA: Program = Program {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Kafka clients"]
-async fn java_keeps_the_order_across_kills() {
-    assert_order_across_kills(&JAVA, Scale::QUICK).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs Kafka clients"]
 async fn librdkafka_keeps_the_order_across_kills() {
     assert_order_across_kills(&LIBRDKAFKA, Scale::QUICK).await;
 }

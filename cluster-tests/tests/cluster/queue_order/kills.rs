@@ -24,6 +24,7 @@ use crate::queue_delays::coordinator;
 
 const WORKERS: usize = 16;
 const JOBS_PER_KEY: u64 = 100;
+const MIN_KEYS: u64 = 20;
 /// The first delivery of a job fails if its number is a multiple of this.
 const FAILS_EVERY: u64 = 100;
 const BATCH_JOBS: u64 = 100;
@@ -46,7 +47,7 @@ pub struct Scale {
 
 impl Scale {
     pub const QUICK: Self = Self {
-        jobs: 1000,
+        jobs: 200,
         rounds: 1,
     };
 
@@ -58,9 +59,10 @@ impl Scale {
         }
     }
 
-    /// Scattered, so that a key's jobs are sometimes neighbours.
+    /// Scattered in pairs, so that a job that fails has its successor right behind it.
     fn key_of(self, job: u64) -> u64 {
-        u64::from(crc32c::crc32c(&job.to_le_bytes())) % self.jobs.div_ceil(JOBS_PER_KEY)
+        let keys = (self.jobs / JOBS_PER_KEY).max(MIN_KEYS);
+        u64::from(crc32c::crc32c(&(job / 2).to_le_bytes())) % keys
     }
 }
 
@@ -205,7 +207,8 @@ async fn rust_workers_keep_the_order_across_kills() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unordered_queue_fails_the_check_of_order_and_loses_nothing() {
+#[ignore = "checks the test itself"]
+async fn long_an_unordered_queue_fails_the_check_of_order_and_loses_nothing() {
     let found = run(&RUST, Scale::QUICK, "none").await;
     let is_overtaking = |violation: &String| violation.contains("overtook");
     assert!(

@@ -208,6 +208,7 @@ impl Queues {
             self.check_queue_topic(found, context)?;
             configs.check_topic(&found.topic.name)?;
         }
+        self.surely_wants_order(group).await?;
         let logs = Vec::from_iter(
             offsets
                 .iter()

@@ -16,7 +16,6 @@ use crate::{
     },
     failure::{Failure, Reason},
     queues::{ExchangeId, Queue, QueueCommand, QueueEdit, QueuesState, Report},
-    replicated::StateMachine,
     request::context::CallContext,
 };
 use imprint_proto::{
@@ -47,16 +46,7 @@ impl Queues {
         group: &str,
         context: &CallContext,
     ) -> Result<Found, Failure> {
-        let known = self
-            .node
-            .controller()
-            .topics
-            .get(QueuesState::TOPIC)
-            .cloned();
-        let topic = match known {
-            Some(topic) => topic,
-            None => Box::pin(self.host.topic_or_create::<QueuesState>(context)).await?,
-        };
+        let topic = Box::pin(self.host.topic_or_create::<QueuesState>(context)).await?;
         Ok(place_in(topic, group))
     }
 

@@ -21,12 +21,13 @@ impl Queues {
         self.has_order() && GroupConfigs::of(&state, &self.node.settings, group).is_ordered()
     }
 
-    /// The change to the mode that the controller has now. This node may not have heard yet that the order has ended.
-    pub(super) async fn confirmed_order(&self, group: &str) -> Result<QueueChange, Failure> {
-        let context = &CallContext::node(CATCH_UP_WITHIN);
-        self.router.catch_up_with_controller(context).await?;
-        let is_ordered = self.wants_order(group);
-        Ok(QueueChange::SetOrder(SetOrder { is_ordered }))
+    /// As [`Queues::wants_order`]. This node may not have heard yet that the order has ended.
+    pub(super) async fn surely_wants_order(&self, group: &str) -> Result<bool, Failure> {
+        if self.wants_order(group) {
+            let context = &CallContext::node(CATCH_UP_WITHIN);
+            self.router.catch_up_with_controller(context).await?;
+        }
+        Ok(self.wants_order(group))
     }
 
     /// The groups whose queues `change` puts into another mode. Refuses if messages are in flight there.

@@ -69,7 +69,8 @@ impl Dispatcher {
             }
             if lacks_order {
                 let (queues, group) = (Arc::clone(&self.queues), Arc::clone(&self.group));
-                let order = async move { Event::Located(id, queues.confirmed_order(&group).await) };
+                let order =
+                    async move { Event::Order(id, queues.surely_wants_order(&group).await) };
                 Self::spawn(&self.tasks, order);
                 slot.awaits_change = true;
                 continue;

@@ -24,7 +24,7 @@ use super::{
 use crate::{
     core::Found,
     failure::Failure,
-    queues::{Acquired, Queue, QueueChange, QueueRules, UndoClaim},
+    queues::{Acquired, Queue, QueueChange, QueueRules, SetOrder, UndoClaim},
 };
 use claims::Exchange;
 use futures_util::{
@@ -163,8 +163,9 @@ impl Drop for Grant {
 enum Event {
     Exchanged(Result<CoordinatorReply, Failure>),
     Watched(Result<CoordinatorReply, Failure>),
-    /// The change that opens or orders a queue.
     Located(u64, Result<QueueChange, Failure>),
+    /// Whether a queue is to become ordered.
+    Order(u64, Result<bool, Failure>),
     Read(u64, Result<Read, Failure>),
 }
 
@@ -312,6 +313,9 @@ impl Dispatcher {
                 }
             }
             Some(Event::Located(id, put)) => self.finish_job(id, put, |_, put| Some(put)),
+            Some(Event::Order(id, wanted)) => self.finish_job(id, wanted, |_, is_ordered| {
+                is_ordered.then_some(QueueChange::SetOrder(SetOrder { is_ordered }))
+            }),
             Some(Event::Read(id, read)) => self.finish_read(id, read),
         }
     }

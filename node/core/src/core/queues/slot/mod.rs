@@ -351,7 +351,7 @@ impl Slot {
         max_bytes: u32,
     ) -> Option<ReadRequest> {
         if self.ordered.is_some() {
-            return self.next_ordered_read(wanted, log_start, max_bytes);
+            return self.next_ordered_read(wanted, log_start, rules, max_bytes);
         }
         let queue = self.queue()?;
         let (start, next, is_stale) = (queue.start, queue.next_offset(), self.is_stale());

@@ -127,6 +127,7 @@ impl Slot {
         &mut self,
         wanted: Option<ReadMode>,
         log_start: u64,
+        rules: &QueueRules,
         max_bytes: u32,
     ) -> Option<ReadRequest> {
         let is_stale = self.is_stale();
@@ -139,7 +140,13 @@ impl Slot {
         {
             (ordered.isolation, self.job, self.is_at_end) = (mode.isolation, None, false);
             if !window.suits(mode.isolation) {
+                let delay = self.delay;
                 window.restart();
+                window.refresh(Terms {
+                    queue,
+                    rules,
+                    delay,
+                });
             }
         }
         window.drop_batches_below(if is_stale { u64::MAX } else { log_start });

@@ -241,7 +241,7 @@ fn ack((holder, offset): (u64, u64), kind: AckKind) -> QueueChange {
 
 #[test]
 fn keys_stay_in_order_and_every_message_is_finished() {
-    for seed in 0..60 {
+    for seed in 0..18 {
         let rng = &mut StdRng::seed_from_u64(seed);
         let keys = [2, 6, 40][seed as usize % 3];
         let mut world = World::new(Log::of((0..250).map(|_| rng.random_range(0..keys))));

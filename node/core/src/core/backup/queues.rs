@@ -57,6 +57,16 @@ impl Backups<'_> {
         };
         for (group, mut settings) in carried::decode(exported)? {
             any_group(&group)?;
+            if !may(Right::Describe, Resource::Group(&group)) {
+                // A plan would show what is set here.
+                let mut plan = Carried::default();
+                plan.omissions.push(Omission {
+                    what: "its settings, since you may not configure it".to_owned(),
+                    way_on: "get `admin` on the group".to_owned(),
+                });
+                planned.insert(group, plan);
+                continue;
+            }
             let here = state.sections.configs.groups.get(&group);
             if here.and_then(|own| own.get(SHARE_TOPICS.name)) != settings.get(SHARE_TOPICS.name) {
                 rename(&mut settings, (original, name));

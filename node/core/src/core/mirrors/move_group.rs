@@ -123,7 +123,14 @@ impl Mirrors {
             });
         }
         self.store_group(&copied[0], &ends, mode).await?;
-        Box::pin(self.carry_queue_settings(case, context)).await?;
+        let carried = Box::pin(self.carry_queue_settings(case, context)).await;
+        carried.map_err(|failure| Failure {
+            message: format!(
+                "the queue's position has moved, but its settings have not, so repeat this before its workers start: {}",
+                failure.message
+            ),
+            ..failure
+        })?;
         let stored = btree::set(group.offsets.iter().map(|one| (&one.topic, one.partition)));
         let count = |(topic, (_, ends)): (&String, &(_, Vec<u64>))| {
             (

@@ -83,10 +83,10 @@ fn a_queue_seed_redelivers_and_has_one_history() {
 }
 
 #[test]
-fn an_ordered_queue_is_reset_finishes_beside_a_stuck_key_and_has_one_history() {
+fn an_ordered_queue_is_reset_and_has_one_history() {
     let history = repeatable_history(&["--seed", "1", "--queues", "--order"]);
     assert!(history.contains(" is reset to "), "{history}");
-    assert_counted(&history, &[" accepted", " blocked", " redeliveries"]);
+    assert_counted(&history, &[" accepted", " redeliveries"]);
 }
 
 #[test]

@@ -105,7 +105,7 @@ pub(crate) fn stale_resets() -> Plan {
     let mut plan = Plan::calm(&[Role::KeyWriter], 300);
     plan.topics[0].partitions = 2;
     plan.with_workers(
-        settings(Keys::Many, 2),
+        settings(Keys::Many, 3),
         &[Carrier, Carrier, Carrier, Carrier, Kafka, Kafka],
     )
 }
@@ -114,7 +114,7 @@ pub(crate) fn stale_resets() -> Plan {
 pub(crate) fn trimmed_keys() -> Plan {
     let settings = Settings {
         dead_letters_after: Some(3500),
-        ..settings(Keys::Few, 0)
+        ..settings(Keys::Many, 0)
     };
     Plan::calm(&[Role::KeyWriter, Role::Trimmer, Role::Trimmer], 3500)
         .with_workers(settings, &[Carrier; 4])

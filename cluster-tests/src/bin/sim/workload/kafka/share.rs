@@ -210,8 +210,11 @@ impl Session<'_, '_> {
     }
 
     /// Returns the acquired offsets.
-    async fn fetch(&mut self, acks: Acks) -> Option<Vec<u64>> {
-        self.member.client.actor.await_reset().await;
+    async fn fetch(&mut self, mut acks: Acks) -> Option<Vec<u64>> {
+        if self.member.client.actor.await_reset().await {
+            // They would bring the node the new queue before it plans a claim.
+            acks = Acks::default();
+        }
         let (actor, asked_at) = (self.member.client.actor, now());
         let batch = |(offset, types)| {
             AcknowledgementBatch::default()

@@ -37,9 +37,12 @@ async fn exchange(
     actor: &Actor,
     queues: Queues,
     worker: &v1::QueueWorker,
-    held: Held,
+    mut held: Held,
 ) -> Option<Held> {
-    actor.await_reset().await;
+    if actor.await_reset().await {
+        // An acknowledgement would bring the node the new queue before it plans a claim.
+        held.clear();
+    }
     let (member, asked_at) = (&*worker.member_id, now());
     let mut request = receive_request(actor, worker);
     let pending = carry(actor, member, held, &mut request);

@@ -38,11 +38,13 @@ impl Actor {
         !self.is_over() && self.rng.one_in(one_in * rarity)
     }
 
-    /// Call it before whatever joins the queue or asks for messages.
-    pub(super) async fn await_reset(&self) {
+    /// Call it before whatever joins the queue or asks for messages. Returns whether it has waited for a reset.
+    pub(super) async fn await_reset(&self) -> bool {
+        let waits = self.model().queue.is_paused;
         while self.model().queue.is_paused {
             sleep(2).await;
         }
+        waits
     }
 
     pub(super) fn messages_to_take(&self) -> u32 {

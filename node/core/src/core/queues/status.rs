@@ -113,7 +113,9 @@ impl QueueStatus {
 
     /// The report is a few seconds old, so the backlog may have shrunk since.
     fn add_blockage(&mut self, blockage: &Blockage, queue: &Queue) {
-        let begun = self.in_flight + self.waiting + self.dead_letters_pending;
+        // A held message that was trimmed is no part of the backlog.
+        let is_begun = |span: &Span| !matches!(span.phase, Phase::Available | Phase::Done);
+        let begun = queue.count(self.start_offset..u64::MAX, is_begun);
         let most = self
             .backlog
             .map_or(u64::MAX, |all| all.saturating_sub(begun));

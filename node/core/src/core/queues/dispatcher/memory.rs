@@ -11,7 +11,7 @@ use crate::{
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The two levels, as divisors of the read budget. Both leave the half that a large read waits for.
-const DEFER_LEVEL: u64 = 4;
+pub(super) const DEFER_LEVEL: u64 = 4;
 pub(in crate::core::queues) const EVICT_LEVEL: u64 = 3;
 
 impl Dispatcher {

@@ -33,6 +33,7 @@ use futures_util::{
     stream::FuturesUnordered,
 };
 use imprint_proto::v1::Isolation;
+use memory::DEFER_LEVEL;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
@@ -195,6 +196,13 @@ impl Queues {
             None => Some(order),
         };
         let Some(order) = order else { return };
+        let budget = &self.fetch.read_budget;
+        if budget.used() > budget.limit() / DEFER_LEVEL {
+            // The other groups' shares shrink, which they would notice only at their next tick.
+            for other in dispatchers.values() {
+                let _ = other.send(Order::default());
+            }
+        }
         let (inbox, orders) = mpsc::unbounded_channel();
         dispatchers.insert(group.to_owned(), inbox.clone());
         let mut dispatcher = Dispatcher {

@@ -225,6 +225,8 @@ fn random_change(rng: &mut StdRng, model: &Model) -> QueueChange {
                 holder,
                 runs,
                 epoch: 1,
+                generation: 0,
+                after: Vec::new(),
             })
         }
         15 => QueueChange::Undo(UndoClaim {

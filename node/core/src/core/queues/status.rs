@@ -148,6 +148,10 @@ impl Queues {
         (dead_letter_error, blockage): (Option<String>, Option<Blockage>),
     ) -> QueueStatus {
         let mut status = QueueStatus::new(queue, outlook, dead_letter_error);
+        if queue.is_ordered && blockage.is_none() && !status.is_drained && status.in_flight == 0 {
+            let warning = "blocked messages are not counted until a worker asks for messages";
+            status.warnings.push(warning.to_owned());
+        }
         let blockage = blockage.unwrap_or_default();
         status.add_blockage(&blockage, queue);
         let Outlook {

@@ -46,7 +46,7 @@ async fn a_part_of_any_batch_has_the_records_that_the_whole_has() {
     {
         let one = |index: usize| Record {
             timestamp: 1000 + (index * 7 % 10) as i64,
-            key: (index % 3 > 0).then(|| index.to_string().into()),
+            key: (!index.is_multiple_of(3)).then(|| index.to_string().into()),
             value: (index != 16).then(|| value(index).into()),
             ..producer.record((round * RECORDS) as i32, "")
         };

@@ -55,6 +55,11 @@ impl Dispatcher {
         for (&id, slot) in &mut self.slots {
             slot.is_deferred = false;
             slot.set_delay(delay);
+            slot.follow_compaction(|found| {
+                let replica = self.queues.node.replica(found.group());
+                let last = replica.and_then(|replica| replica.last_generation());
+                last.map_or(0, |last| last.index)
+            });
             slot.refresh(rules);
             let waiter = first_waiters.get(&id);
             if waiter.is_some() {

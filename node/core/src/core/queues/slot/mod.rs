@@ -272,7 +272,7 @@ impl Slot {
             }
             Read::Keyed(read) => {
                 self.note_read(&read.0);
-                self.ordered.as_mut()?.take(read);
+                self.ordered.as_mut()?.take(read, &self.view);
                 None
             }
             Read::Trimmed(gap) if self.ordered.is_some() => {

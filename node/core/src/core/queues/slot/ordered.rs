@@ -3,7 +3,7 @@
 use super::{SMALL_READ_BYTES, Slot, View};
 use crate::{
     core::{
-        Form,
+        Form, Found,
         queues::{
             reader::{ReadMode, ReadRequest, Stretch},
             window::{Entry, Need, Terms, Window},
@@ -17,8 +17,8 @@ use imprint_proto::v1::Isolation;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// A report takes a scan of the whole window.
-const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// A report takes a scan of the whole window, and a look for a compaction one of the log's manifest.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 pub(super) struct Ordered {
     pub window: Window,
@@ -31,13 +31,20 @@ pub(super) struct Ordered {
     max_bytes: u32,
     unreadable: Option<u64>,
     reported_at: Option<Instant>,
+    /// The Raft index of the log's last compaction, and when that was looked up.
+    compaction: Option<(u64, Instant)>,
 }
 
 impl Ordered {
-    pub fn take(&mut self, read: (Stretch, Vec<Entry>)) {
+    pub fn take(&mut self, read: (Stretch, Vec<Entry>), view: &View) {
         self.unreadable
             .take_if(|offset| read.0.offsets.contains(offset));
-        self.window.take(read, self.isolation, self.max_bytes);
+        let is_busy = |offset| match view {
+            View::Present(queue) => queue.first_busy(offset..offset + 1).is_some(),
+            _ => false,
+        };
+        self.window
+            .take(read, is_busy, self.isolation, self.max_bytes);
     }
 }
 
@@ -65,6 +72,7 @@ impl Slot {
                     max_bytes: SMALL_READ_BYTES,
                     unreadable: None,
                     reported_at: None,
+                    compaction: None,
                 });
             }
         }
@@ -91,6 +99,23 @@ impl Slot {
         }
     }
 
+    /// Tells the window of a new compaction of the log.
+    pub fn follow_compaction(&mut self, last_compaction: impl FnOnce(&Found) -> u64) {
+        let (Some(ordered), View::Present(queue)) = (&mut self.ordered, &self.view) else {
+            return;
+        };
+        let known = ordered.compaction;
+        if known.is_some_and(|(_, at)| at.elapsed() < LOOK_EVERY) {
+            return;
+        }
+        let last = last_compaction(&self.found);
+        ordered.compaction = Some((last, Instant::now()));
+        if known.is_some_and(|(known, _)| known < last) {
+            ordered.window.note_compaction(queue);
+            self.job = None;
+        }
+    }
+
     pub fn note_failure(&mut self, failure: &Failure) {
         if let Some(ordered) = &mut self.ordered
             && failure.reason == Reason::Corrupt
@@ -106,7 +131,7 @@ impl Slot {
         };
         if ordered
             .reported_at
-            .is_some_and(|at| at.elapsed() < REPORT_EVERY)
+            .is_some_and(|at| at.elapsed() < LOOK_EVERY)
         {
             return None;
         }

@@ -48,6 +48,8 @@ pub(super) struct Window {
     /// It may have messages of open or aborted transactions.
     has_uncommitted: bool,
     batches: Batches,
+    /// Ascending. They were waiting at a compaction, which may have removed them, and have not been read since.
+    unchecked: VecDeque<Range<u64>>,
     /// `None` after a change.
     scan: Option<Scan>,
     budget: Arc<Budget>,
@@ -58,7 +60,7 @@ pub(super) struct Window {
 /// What a window has to read next.
 #[derive(Debug, PartialEq)]
 pub(super) enum Need {
-    /// The batch of a message that can be delivered.
+    /// The batch of a message that can be delivered, or may be gone.
     Batch(u64),
     /// The keys from this offset on.
     Keys(u64),
@@ -82,6 +84,7 @@ impl Window {
             log_start: 0,
             has_uncommitted: false,
             batches: Batches::default(),
+            unchecked: VecDeque::new(),
             scan: None,
             budget: Arc::clone(budget),
             memory: budget.take_anyway(0),
@@ -131,16 +134,18 @@ impl Window {
     }
 
     /// Adds a read that began where [`Window::need`] said. `max_bytes` is the size of a full read.
+    /// A removed message that `is_busy` keeps its key, so that it blocks no other.
     pub fn take(
         &mut self,
         (read, entries): (Stretch, Vec<Entry>),
+        is_busy: impl Fn(u64) -> bool,
         isolation: Isolation,
         max_bytes: u32,
     ) {
         let known = self.count_below(read.offsets.start)..self.count_below(read.offsets.end);
         for entry in self.entries.range_mut(known) {
             // Compaction has removed it since its key was read.
-            if read.batch_of(entry.offset).is_none() {
+            if read.batch_of(entry.offset).is_none() && !is_busy(entry.offset) {
                 entry.content = Content::Gap { end: entry.end() };
             }
         }
@@ -150,6 +155,7 @@ impl Window {
         }
         self.has_uncommitted |= isolation == Isolation::Uncommitted
             && read.batches.iter().any(|one| one.batch.is_transactional());
+        self.note_checked(read.offsets.clone());
         self.batches.add(read, READS_KEPT * u64::from(max_bytes));
         self.note_change();
     }
@@ -158,7 +164,27 @@ impl Window {
     pub fn take_trimmed(&mut self, gap: Range<u64>) {
         self.log_start = self.log_start.max(gap.end);
         self.extend([Entry::gap(gap.clone())], gap.end);
+        self.note_checked(gap);
         self.note_change();
+    }
+
+    /// Has the waiting messages read again: one that is gone would block its key until its pause ends.
+    pub fn note_compaction(&mut self, queue: &Queue) {
+        let waiting = queue.ranges().filter(|(_, it)| it.phase == Phase::Waiting);
+        let known = waiting.map(|(offsets, _)| offsets.start..offsets.end.min(self.end));
+        self.unchecked = known.filter(|offsets| !offsets.is_empty()).collect();
+        self.batches.drop_below(u64::MAX);
+    }
+
+    fn note_checked(&mut self, read: Range<u64>) {
+        while let Some(first) = self.unchecked.front_mut()
+            && read.contains(&first.start)
+        {
+            first.start = read.end;
+            if first.is_empty() {
+                self.unchecked.pop_front();
+            }
+        }
     }
 
     fn extend(&mut self, entries: impl IntoIterator<Item = Entry>, end: u64) {
@@ -213,6 +239,9 @@ impl Window {
         let mut offsets = scan.ready.iter().map(|ready| ready.offset).enumerate();
         if let Some((place, offset)) = offsets.find(|(_, at)| self.batches.get(*at).is_none()) {
             return (place == 0 || has_space).then_some(Need::Batch(offset));
+        }
+        if let Some(offsets) = self.unchecked.front() {
+            return Some(Need::Batch(offsets.start));
         }
         let is_wanted = scan.ready.is_empty() || has_space && self.runs_low(queue);
         let may_look = match scan.stop {

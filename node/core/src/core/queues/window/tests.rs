@@ -108,7 +108,8 @@ impl Planner {
             epoch: 1,
         };
         let read = with_keys(read, 15).unwrap();
-        self.1.take(read, Isolation::Committed, READ_BYTES);
+        let is_busy = |offset| self.0.first_busy(offset..offset + 1).is_some();
+        self.1.take(read, is_busy, Isolation::Committed, READ_BYTES);
         from < log.end()
     }
 
@@ -256,6 +257,7 @@ fn keys_stay_in_order_and_every_message_is_finished() {
                 14..30 => {
                     let offset = world.queue().start + rng.random_range(0..30);
                     world.log.compacted.insert(offset);
+                    planner.1.note_compaction(&planner.0);
                 }
                 30..90 => _ = planner.read(&world.log),
                 _ => {

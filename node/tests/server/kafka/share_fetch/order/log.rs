@@ -119,35 +119,15 @@ async fn a_trim_counts_waiting_and_blocked_messages_and_a_held_one_still_blocks_
     .await;
 }
 
-/// A dispatcher may still deliver a message from memory, so only the last of each key is certain.
 #[tokio::test(flavor = "multi_thread")]
-async fn compaction_under_a_dispatcher_leaves_each_key_in_order() {
+async fn compaction_frees_the_key_of_a_waiting_message_and_a_held_one_still_blocks_its_own() {
     for_each_kind(&[], async |queue, mut one, _| {
         let mut holder = queue.block_two_keys().await;
         queue.compact().await;
-        queue.write("c6").await;
-        one.expect("c6").await;
-        one.finish(Accept, "c6").await;
+        one.expect("b5").await;
         holder.finish(Accept, "a0").await;
-        queue.retry().await;
-        let mut last = [0, 0];
-        eventually!("the last message of each key is delivered", {
-            let deliveries = one.fetch(100).await?;
-            let names = deliveries.iter().map(|one| one.trim_end_matches("*2"));
-            let mut keys = Vec::new();
-            for name in names {
-                let key = usize::from(name.starts_with('b'));
-                assert!(!keys.contains(&key), "{deliveries:?}");
-                assert!(offset_of(name) > last[key], "{name} after {last:?}");
-                keys.push(key);
-                last[key] = offset_of(name);
-                one.finish(Accept, name).await;
-            }
-            (last == [4, 5]).then_some(())
-        })
-        .await;
-        let state = queue.state().await;
-        assert_eq!((state.backlog, state.trimmed), (Some(0), 0));
+        one.expect("a4").await;
+        assert_eq!(queue.state().await.trimmed, 0);
     })
     .await;
 }

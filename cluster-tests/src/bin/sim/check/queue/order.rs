@@ -15,8 +15,8 @@ use crate::world::{EPOCH_US, Millis, now};
 const DELIVERED_WITHIN: Millis = 400;
 /// Cluster time lags, and a dispatcher looks at delayed messages only now and then.
 const DELAY_SLACK: Millis = 1000;
-/// Without faults, a node notices a closed connection within this time.
-const CLOSED_WITHIN: Millis = 50;
+/// Without faults, a fetch ends this soon after its connection was closed, since a node lets requests go on for a second.
+const CLOSED_WITHIN: Millis = 1050;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Order {

@@ -110,6 +110,7 @@ async fn the_state_of_version_7_is_read_back() {
     let health = String::from_utf8(cluster.imprint(&["cluster", "health"]).stdout).unwrap();
     assert!(health.contains(warning), "{health}");
     wait_for_drilled_group(&cluster).await;
+    super::mirror::says(&cluster, "topic delete counted --yes", 1, "protected=true");
     ordered::check_configs(&cluster).await;
     ordered::finish(&cluster).await;
 }
@@ -202,7 +203,7 @@ async fn write_version_7(dir: &Path) {
         |output| output.status.success()
     )
     .await;
-    let settings = "--set segment_bytes=64KiB --set compress_history=true --set retention_in_kafka_bytes=true --set retention_bytes=1GiB";
+    let settings = "--set segment_bytes=64KiB --set compress_history=true --set retention_in_kafka_bytes=true --set retention_bytes=1GiB --set protected=true";
     let (input, line) = (cluster.dir().join("input"), format!("{:3000}\n", 0));
     std::fs::write(&input, format!("first\n{}last\n", line.repeat(38))).unwrap();
     run(&cluster, &format!("topic create counted -r 1 {settings}"));

@@ -4,6 +4,7 @@ mod denials;
 mod fail_back;
 mod key_order;
 mod offsets;
+mod protection;
 mod queues;
 mod seeded;
 

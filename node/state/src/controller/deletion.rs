@@ -20,10 +20,11 @@ impl Mutation for DeleteTopicById {
 
     fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
         let Self { name, topic_id } = self;
-        if state.topics.get(&name).map(|topic| topic.topic_id) == Some(topic_id) {
-            state.apply(Command::DeleteTopic { name });
+        if state.topics.get(&name).map(|topic| topic.topic_id) != Some(topic_id) {
+            return Ok(Bytes::new());
         }
-        Ok(Bytes::new())
+        let answer = state.apply(Command::DeleteTopic { name });
+        answer.protection_failure().map_or(Ok(Bytes::new()), Err)
     }
 }
 

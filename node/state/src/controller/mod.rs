@@ -30,6 +30,7 @@ pub mod moves;
 pub mod mutation;
 pub mod placement;
 mod producers;
+pub mod protection;
 mod queues;
 pub mod records;
 pub mod redundancy;

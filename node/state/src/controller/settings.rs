@@ -103,9 +103,10 @@ fn known(field: &str, name: &str) -> Result<&'static Row, Refusal> {
     })
 }
 
-/// The config that is stored under this name.
+/// The config that is stored under this name. Kafka's name of `protected` never is, and older replicas would reject it.
 fn config(name: &str) -> Option<&'static Definition> {
     Definition::find(configs::TOPIC, name.strip_prefix(configs::PREFIX)?)
+        .filter(|config| Some(config.name) != PROTECTED.kafka)
 }
 
 /// The settings that a backup holds. A list of throttled replicas names this cluster's nodes, and may be too long for a restore.
@@ -258,7 +259,8 @@ impl Change {
 
     /// Turns `compaction` on if this adds `compact` to the policy and the feature is `available`, unless it names that setting.
     /// Makes an unset of `compaction` false: the setting also marks a topic that may have gaps.
-    pub(crate) fn follow_cleanup_policy(mut self, before: &Settings, available: bool) -> Self {
+    #[doc(hidden)]
+    pub fn follow_cleanup_policy(mut self, before: &Settings, available: bool) -> Self {
         let compacts = |settings| TopicSettings::of(settings).cleanup_policy.compacts();
         let value = if self.unset.iter().any(|name| name == COMPACTION.name) {
             before.contains_key(COMPACTION.name).then_some(false)
@@ -297,7 +299,15 @@ impl Change {
             let entry = settings.entry(name.to_owned());
             entry.or_insert_with(|| false.to_string());
         }
+        drop_false_protection(&mut settings);
         settings
+    }
+}
+
+/// So that a cluster of an older release can restore every topic that is not protected.
+fn drop_false_protection(settings: &mut Settings) {
+    if !super::protection::is_protected(settings) {
+        settings.remove(PROTECTED.name);
     }
 }
 
@@ -327,6 +337,7 @@ pub fn write_out_initial(settings: &mut Settings, is_on: impl Fn(&'static str) -
     *settings = created
         .follow_cleanup_policy(&Settings::new(), available)
         .set;
+    drop_false_protection(settings);
     let topic = TopicSettings::of(settings);
     if (topic.is_compacted() || topic.tiered) && COMPRESS_HISTORY.feature.is_some_and(is_on) {
         let entry = settings.entry(COMPRESS_HISTORY.name.to_owned());

@@ -4,6 +4,7 @@ use super::GROUPS_TOPIC;
 use super::{
     command::{Answer, Command, CreateTopic, ReplaceVolume, UpdateTopic, Verdict},
     producers::Producers,
+    protection,
     records::{NodeRecord, PartitionRecord, StateRecord, TopicRecord, roll_record},
     registry::Sections,
     settings,
@@ -229,16 +230,23 @@ impl ControllerState {
         topic.first_roll.get_or_insert(roll_record(&topic.settings));
         let available = self.versions.is_on(crate::version::COMPACTION);
         let change = change.follow_cleanup_policy(&topic.settings, available);
-        topic.settings = change.apply(&topic.settings);
-        if let Err(refusal) = self.admit_tiered("set", &topic.settings) {
+        let after = change.clone().apply(&topic.settings);
+        let checked = protection::check_change(&topic, &change, &after);
+        if let Err(refusal) = checked.and_then(|()| self.admit_tiered("set", &after)) {
             return Answer::invalid(refusal);
         }
+        topic.settings = after;
         let name = topic.name.clone();
         self.topics.insert(name, Arc::new(topic.clone()));
         Answer::topic(topic)
     }
 
     fn delete_topic(&mut self, name: &str) -> Answer {
+        if let Some(topic) = self.topics.get(name)
+            && let Err(refusal) = protection::check(topic, "its deletion")
+        {
+            return Answer::invalid(refusal);
+        }
         match self.topics.remove(name) {
             Some(topic) => {
                 self.forget_moves(&topic.partitions);

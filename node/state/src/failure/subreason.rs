@@ -100,6 +100,8 @@ subreasons! {
     RestoreInProgress = "RESTORE_IN_PROGRESS", Unavailable, NotReady;
     /// The call belongs to a restore that has not begun, has finished, or whose topic was deleted.
     NotRestoring = "NOT_RESTORING", FailedPrecondition, InvalidArgument;
+    /// The topic has the setting `protected=true`, and the call could delete records. Nothing was changed.
+    TopicProtected = "TOPIC_PROTECTED", FailedPrecondition, InvalidArgument;
     /// The topic is a mirror, and takes no writes or added partitions until it is promoted.
     TopicIsMirror = "TOPIC_IS_MIRROR", FailedPrecondition, InvalidArgument;
     /// No link of that name.

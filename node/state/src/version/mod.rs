@@ -147,6 +147,8 @@ pub const SOURCE_GROUPS: &str = "source-groups";
 pub const QUEUE_RETRIES: &str = "queue-retries";
 /// A queue can deliver the messages of each key in order.
 pub const KEY_ORDER: &str = "key-order";
+/// The topic setting `protected`.
+pub const TOPIC_PROTECTION: &str = "topic-protection";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -425,6 +427,12 @@ pub const FEATURES: &[Feature] = &[
         since: 7,
         always: true,
         about: "a queue can deliver each key's messages in order",
+    },
+    Feature {
+        name: TOPIC_PROTECTION,
+        since: 7,
+        always: true,
+        about: "a topic can refuse deletions, trims and changes of settings that would delete records",
     },
 ];
 

@@ -70,7 +70,7 @@ async fn describe(
 }
 
 /// Each as `SOURCE:NAME=VALUE`. The first is in force.
-async fn synonyms(wire: &mut Wire, resource: Resource<'_>, name: &str) -> String {
+pub(super) async fn synonyms(wire: &mut Wire, resource: Resource<'_>, name: &str) -> String {
     let config = describe(wire, resource, name).await;
     if let Some(first) = config.synonyms.first() {
         assert_eq!(

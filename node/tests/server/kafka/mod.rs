@@ -19,6 +19,7 @@ mod oracle;
 mod packed;
 mod policy;
 mod producers;
+mod protection;
 pub mod share_fetch;
 mod sizes;
 mod slow_readers;

@@ -7,6 +7,7 @@
 use super::Admin;
 use crate::{
     backend::{LogOffsets, Replica},
+    controller::protection,
     core::forwarded,
     core::routing::{
         leader::{Effect, confirm_leader, propose_failure},
@@ -17,6 +18,7 @@ use crate::{
     failure::{Failure, Reason},
     metrics::TrimCause,
     request::context::CallContext,
+    version::TOPIC_PROTECTION,
 };
 use imprint_proto::v1;
 use std::{sync::Arc, time::Duration};
@@ -71,6 +73,9 @@ impl Admin {
                 Failure::new(Reason::OffsetOutOfRange, message).with_range(log.start, log.end)
             );
         }
+        if start > log.start {
+            Box::pin(self.check_unprotected(found, context)).await?;
+        }
         if start > log.start && !request.dry_run {
             let passed = replica.segments();
             let passed = passed
@@ -97,6 +102,18 @@ impl Admin {
             end_offset: replica.offsets().end,
             previous_start_offset: log.start,
         })
+    }
+
+    /// Asks the controller's leader, since this node may not have heard yet that the topic is protected.
+    async fn check_unprotected(&self, found: &Found, context: &CallContext) -> Result<(), Failure> {
+        if !self.control.is_or_becomes_active(TOPIC_PROTECTION) {
+            return Ok(());
+        }
+        self.router.catch_up_with_controller(context).await?;
+        let (state, name) = (self.node.controller(), &found.topic.name);
+        let topic = state.topics.get(name);
+        let topic = topic.ok_or_else(|| Failure::topic_not_found(name))?;
+        protection::check(topic, "a trim").map_err(protection::failure)
     }
 
     /// The log's offsets, in which `before` is at or below the high watermark.

@@ -212,7 +212,8 @@ pub(super) fn refusal(answer: Answer) -> Failure {
         Verdict::FeatureInactive => Reason::FeatureInactive,
         Verdict::Stale => Reason::Stale,
         Verdict::Invalid => {
-            return Failure::invalid(&answer.field, answer.reason);
+            let protected = answer.protection_failure();
+            return protected.unwrap_or_else(|| Failure::invalid(&answer.field, answer.reason));
         }
         Verdict::NotEnoughNodes => Reason::NotEnoughNodes,
         Verdict::Unknown => Reason::Unsupported,

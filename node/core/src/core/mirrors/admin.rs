@@ -213,19 +213,20 @@ impl Mirrors {
             one.find(&state)
                 .is_ok_and(|mirror| !mirror.follows() && !mirror.is_promoted())
         });
-        if request.skip {
+        let (topics, skip) = (names(&mirrors), request.skip);
+        let resume = ResumeMirrors { mirrors, skip };
+        if skip {
+            // Nothing is skipped if one of the mirrors refuses.
+            let preview = self
+                .control
+                .mutate_or_preview(resume.clone(), true, context);
+            preview.await?;
             let context = context.within(context.left() * 3 / 4);
-            self.skip_old_formats(&state, &mirrors, &context).await?;
+            self.skip_old_formats(&state, &resume.mirrors, &context)
+                .await?;
         }
-        let topics = names(&mirrors);
         self.control
-            .mutate(
-                ResumeMirrors {
-                    mirrors,
-                    skip: request.skip,
-                },
-                context,
-            )
+            .mutate(resume, context)
             .await
             .map(|_| v1::ResumeMirrorsResponse { topics })
     }

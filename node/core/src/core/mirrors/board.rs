@@ -43,6 +43,7 @@ pub(super) struct CopyStatus {
     pub current_at: Option<Instant>,
     /// The source's quota limits the rate, which is no failure.
     is_throttled: bool,
+    pub refuses_trim: bool,
     /// Why the last attempt to copy failed, and when the failures began.
     pub problem: Option<(String, Instant)>,
 }
@@ -62,7 +63,7 @@ impl CopyStatus {
 envelope! {
     /// A mirror's partition, as its leader reports it.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub struct Progress: version 1, compat 0 {
+    pub struct Progress: version 2, compat 0 {
         /// The mirror's high watermark.
         end: u64,
         source_end: Option<u64>,
@@ -76,6 +77,9 @@ envelope! {
         /// That transaction is not a short one.
         #[since(1)]
         is_lasting: bool = false,
+        /// The topic's protection keeps records that the source has trimmed.
+        #[since(2)]
+        refuses_trim: bool = false,
     }
 }
 
@@ -215,6 +219,7 @@ impl LocalNode {
                 problem_ms: problem.as_ref().map_or(0, |(_, at)| millis_since(*at)),
                 open_from: status.held_at.map(|(stable, _)| stable),
                 is_lasting: status.is_lasting,
+                refuses_trim: status.refuses_trim,
                 problem: match problem {
                     Some((text, _)) => text,
                     None if status.is_throttled && !has_all => THROTTLED.to_owned(),

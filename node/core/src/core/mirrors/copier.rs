@@ -17,6 +17,7 @@ use crate::{
         LinkSpec, MirrorRecord,
         topics::{MirrorName, NoteGap},
     },
+    controller::protection::is_protected,
     core::disk_guard::Allowance,
     core::routing::{
         leader::{confirm_leader, propose_failure, read_failure, transaction_failure},
@@ -205,7 +206,8 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Deletes the records before a skipped gap, or before the source's log start offset if the link follows its trims.
+    /// Deletes the records before a skipped gap, or before the source's log start offset if the link follows its trims and the topic
+    /// is not protected.
     async fn trim(&self, link: &LinkSpec, mirror: &MirrorRecord) -> Result<(), Failure> {
         let (known, log) = (
             &mirror.partitions[self.found.index as usize],
@@ -213,7 +215,13 @@ impl Copier<'_> {
         );
         let follows = known.floor > log.start
             && (link.follows_trims(&self.name.name) || Bug::MirrorFollowsEveryTrim.is_planted());
-        let upto = log.commit.min(if follows {
+        let is_refused = follows && {
+            let state = self.mirrors.node.controller();
+            let topic = state.topics.get(&self.name.name);
+            topic.is_some_and(|topic| is_protected(&topic.settings))
+        };
+        self.slot.status.lock().refuses_trim = is_refused;
+        let upto = log.commit.min(if follows && !is_refused {
             known.floor
         } else {
             known.skipped_to

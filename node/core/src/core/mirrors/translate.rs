@@ -3,7 +3,7 @@
 use crate::controller::{
     configs::{self, Definition, PREFIX},
     settings::{
-        self, COMPACTION, MAX_BATCH_BYTES, RETENTION_IN_KAFKA_BYTES, RETENTION_MS, ROWS,
+        self, COMPACTION, MAX_BATCH_BYTES, PROTECTED, RETENTION_IN_KAFKA_BYTES, RETENTION_MS, ROWS,
         SEGMENT_BYTES, SEGMENT_MS, Settings, TRANSACTIONS, TopicSettings,
     },
 };
@@ -74,6 +74,10 @@ pub(super) fn translate(configs: &Configs, local: &LocalLimits<'_>) -> Translate
     }
     if !(local.is_on)(crate::version::MIRROR_SAFEGUARDS) {
         out.settings.remove(RETENTION_IN_KAFKA_BYTES.name);
+    }
+    if !(local.is_on)(crate::version::TOPIC_PROTECTION) && source.protected {
+        out.settings.remove(PROTECTED.name);
+        out.note_not_copied(PROTECTED.name, "true", "it needs logical version 7");
     }
     if !(local.is_on)(crate::version::COMPACTION) {
         out.settings.remove(COMPACTION.name);

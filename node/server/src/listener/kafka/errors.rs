@@ -161,7 +161,8 @@ pub(super) fn error(failure: &Failure) -> Kafka {
         S(
             Subreason::TransactionsDisabled
             | Subreason::TransactionLimit
-            | Subreason::TopicIsMirror,
+            | Subreason::TopicIsMirror
+            | Subreason::TopicProtected,
         ) => Kafka::PolicyViolation,
         S(Subreason::Unauthenticated) => Kafka::ClusterAuthorizationFailed,
         S(Subreason::PermissionDenied) => match failure.denied_resource() {
@@ -193,7 +194,7 @@ mod tests {
                 Subreason::InvalidTransactionState => 48,
                 Subreason::TransactionalIdNotFound => 49,
                 Subreason::TransactionsDisabled | Subreason::TransactionLimit => 44,
-                Subreason::TopicIsMirror => 44,
+                Subreason::TopicIsMirror | Subreason::TopicProtected => 44,
                 Subreason::Unauthenticated | Subreason::PermissionDenied => 31,
                 Subreason::BucketUnavailable => 56,
                 Subreason::NotHeld => 121,

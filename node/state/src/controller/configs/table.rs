@@ -9,8 +9,8 @@ use super::{
 use crate::controller::settings::{
     CLEANUP_POLICY, COMPACTION, COMPRESSION, DELETE_RETENTION_MS, LOCAL_RETENTION_BYTES,
     LOCAL_RETENTION_MS, MAX_BATCH_BYTES, MAX_COMPACTION_LAG_MS, MIN_CLEANABLE_DIRTY_RATIO,
-    MIN_COMPACTION_LAG_MS, RETENTION_BYTES, RETENTION_MS, SEGMENT_BYTES, SEGMENT_MS, TIERED,
-    TIMESTAMP_TYPE,
+    MIN_COMPACTION_LAG_MS, PROTECTED, RETENTION_BYTES, RETENTION_MS, SEGMENT_BYTES, SEGMENT_MS,
+    TIERED, TIMESTAMP_TYPE,
 };
 
 const fn int(min: i32) -> Values {
@@ -110,6 +110,7 @@ pub const TOPIC: &[Definition] = &[
     config("flush.ms", Long(0), SYNCS).or(NO_LIMIT).like("log.flush.interval.ms"),
     config("follower.replication.throttled.replicas", Replicas, THROTTLED).or(""),
     Definition::of(&COMPACTION, Boolean),
+    Definition::of(&PROTECTED, Boolean),
     config("index.interval.bytes", int(0), FILES).or("4096").like("log.index.interval.bytes"),
     config("internal.segment.bytes", int(i32::MIN), "No effect in Imprint: see segment.bytes."),
     config("leader.replication.throttled.replicas", Replicas, THROTTLED).or(""),

@@ -28,6 +28,7 @@ impl Mutation for SkipRecords {
     const FEATURE: &'static str = MIRROR_SAFEGUARDS;
 
     fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
+        self.mirror.check_may_skip(state)?;
         self.mirror.change(state, |mirror| {
             if mirror.halt.is_some() && self.to <= MAX_OFFSET {
                 mirror.skip(self.index, self.from..self.to);

@@ -5,9 +5,11 @@ use crate::{
     controller::{
         Command, ControllerState, TopicRecord, UpdateTopic, Verdict,
         mutation::Mutation,
+        protection::is_protected,
         settings::{
             CLEANUP_POLICY, COMPACTION, DELETE_RETENTION_MS, MAX_COMPACTION_LAG_MS,
-            MIN_COMPACTION_LAG_MS, RETENTION_BYTES, RETENTION_MS, Settings, TopicSettings,
+            MIN_COMPACTION_LAG_MS, PROTECTED, RETENTION_BYTES, RETENTION_MS, Settings,
+            TopicSettings,
         },
     },
     failure::Failure,
@@ -30,6 +32,7 @@ fn may_delete(name: &str, before: &Settings, after: &Settings) -> bool {
             let limit = |settings| row.of(settings).parse().unwrap_or(u64::MAX);
             limit(after) < limit(before)
         }
+        None if name == PROTECTED.name => is_protected(before),
         None => name == CLEANUP_POLICY.name || name == COMPACTION.name,
     }
 }
@@ -80,6 +83,9 @@ fn apply(
         set,
         unset: unset.into_keys().collect(),
     }));
+    if let Some(failure) = answer.protection_failure() {
+        return Err(failure);
+    }
     let (Verdict::Done, Some(topic)) = (answer.verdict, answer.topic) else {
         return Err(refused(format!("topic {:?}: {}", name.name, answer.reason)));
     };

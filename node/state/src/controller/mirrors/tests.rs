@@ -169,6 +169,55 @@ fn a_gap_is_skipped_only_while_copying() {
 }
 
 #[test]
+fn a_protected_mirror_skips_only_what_deletes_nothing_or_its_source_has_expired() {
+    let skips = |is_inherited, is_copying: bool, from| {
+        let (mut state, name) = mirrored();
+        let protected = [("protected", "true")];
+        if is_inherited {
+            sync(&[5], &protected).apply(&mut state).unwrap();
+        }
+        state.apply(Command::UpdateTopic(UpdateTopic {
+            name: "t".into(),
+            set: settings(&protected),
+            unset: Vec::new(),
+        }));
+        if !is_copying {
+            checkpoint(&mut state, &name, 5);
+        }
+        let (mirror, index, to) = (name.clone(), 0, 10);
+        NoteGap {
+            mirror,
+            index,
+            from,
+            to,
+        }
+        .apply(&mut state)
+        .unwrap();
+        let Some(halt) = name.find(&state).unwrap().halt.clone() else {
+            return true;
+        };
+        assert!(halt.reason.contains("protected=true"), "{halt:?}");
+        let mirror = name.clone();
+        let skip = super::safeguards::SkipRecords {
+            mirror,
+            index,
+            from,
+            to,
+        };
+        let resume = ResumeMirrors {
+            mirrors: vec![name],
+            skip: true,
+        };
+        for refused in [skip.apply(&mut state), resume.apply(&mut state)] {
+            assert_eq!(refused.unwrap_err().reason_name(), "TOPIC_PROTECTED");
+        }
+        false
+    };
+    assert!(skips(false, true, 5) && skips(true, true, 6));
+    assert!(!skips(false, true, 6) && !skips(true, false, 6));
+}
+
+#[test]
 fn only_the_last_seal_promotes_and_a_doubt_voids_a_verification() {
     let (mut state, name) = mirrored();
     sync(&[5, 0], &[]).apply(&mut state).unwrap();

@@ -6,6 +6,7 @@ use crate::{
         ControllerState, CreateTopic,
         maintenance::AddPartitions,
         mutation::Mutation,
+        protection::{self, is_protected},
         settings::{COMPRESS_HISTORY, Settings, TIERED, TopicSettings},
     },
     failure::{Failure, Reason},
@@ -42,6 +43,16 @@ impl MirrorName {
         mirror
             .filter(|mirror| mirror.topic_id == self.topic_id)
             .ok_or_else(|| Failure::topic_not_found(&self.name))
+    }
+
+    /// Refuses to skip at a halt of a protected mirror, which would delete the records before the skipped offsets.
+    pub(super) fn check_may_skip(&self, state: &ControllerState) -> Result<(), Failure> {
+        let halt = self.find(state)?.halt.as_ref();
+        if halt.is_none_or(|halt| halt.is_final) {
+            return Ok(());
+        }
+        let what = "`resume --skip`, since that deletes the records before a gap";
+        protection::check(&state.topics[&self.name], what).map_err(protection::failure)
     }
 
     /// Changes a mirror, unless it is promoted.
@@ -243,11 +254,31 @@ envelope! {
     }
 }
 
+impl NoteGap {
+    /// Why the topic's protection does not allow the skip. It does if no record precedes the gap, or during the first copy of a
+    /// protected source, whose own retention has deleted those records.
+    fn refusal(&self, state: &ControllerState, mirror: &MirrorRecord) -> Option<String> {
+        let (topic, index) = (&state.topics[&self.mirror.name], self.index as usize);
+        let first_offsets = &state.sections.restore.first_offsets;
+        let first = first_offsets.get(&topic.partitions.get(index)?.partition_id);
+        let start = mirror
+            .partitions
+            .get(index)?
+            .skipped_to
+            .max(first.copied().unwrap_or(0));
+        if self.from <= start || mirror.is_copying && is_protected(&mirror.copied) {
+            return None;
+        }
+        Some(protection::check(topic, "that").err()?.problem)
+    }
+}
+
 impl Mutation for NoteGap {
     const KIND: u32 = 187;
     const FEATURE: &'static str = MIRRORING;
 
     fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
+        let refusal = self.refusal(state, self.mirror.find(state)?);
         let Self {
             mirror: name,
             index,
@@ -260,11 +291,12 @@ impl Mutation for NoteGap {
             let (follows, may_skip) = (mirror.follows(), mirror.is_copying || follows_trims);
             match mirror.partitions.get(index as usize).filter(|partition| follows && partition.skipped_to < to) {
                 None => {}
-                Some(_) if may_skip && to <= MAX_OFFSET => mirror.skip(index, from..to),
+                Some(_) if may_skip && refusal.is_none() && to <= MAX_OFFSET => mirror.skip(index, from..to),
                 Some(_) => mirror.halt(Halt {
                     reason: format!(
-                        "partition {index}: the source deleted offsets {from} to {} before they were copied; `imprint mirror resume --skip` deletes the older records here and goes on",
-                        to - 1
+                        "partition {index}: the source deleted offsets {from} to {} before they were copied; `imprint mirror resume --skip` deletes the older records here and goes on{}",
+                        to - 1,
+                        refusal.map_or(String::new(), |refusal| format!(", but {refusal}"))
                     ),
                     is_final: false,
                 }),
@@ -290,6 +322,9 @@ impl Mutation for ResumeMirrors {
 
     fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
         for name in &self.mirrors {
+            if self.skip {
+                name.check_may_skip(state)?;
+            }
             name.change(state, |mirror| {
                 match (
                     mirror.sealed_by.take(),

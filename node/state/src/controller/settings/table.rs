@@ -122,6 +122,14 @@ topic_settings! {
         feature: Some(version::COMPACTION_SETTINGS),
         kafka: Some("min.cleanable.dirty.ratio"),
     }
+    PROTECTED, protected: bool {
+        kind: Kind::Boolean,
+        default: "false",
+        meaning: "Whether deleting the topic, trims and changes of settings that could delete records are refused. Retention and compaction go on. Only a change that names nothing else clears it.",
+        feature: Some(version::TOPIC_PROTECTION),
+        kafka: Some("imprint.protected"),
+        spared_by_alter_configs: true,
+    }
     RETENTION_IN_KAFKA_BYTES, retention_in_kafka_bytes: bool {
         kind: Kind::Boolean,
         default: "false",

@@ -53,6 +53,7 @@ const RULES: &[Rule] = &[
     topics::stopped,
     settings::pending,
     topics::suspect,
+    topics::refused_trim,
     topics::behind,
     groups::further_here,
     groups::own_positions,

@@ -2,7 +2,7 @@
 
 use super::{Ask, Case, Effect, Finding, Flag, Here, Step, Subject};
 use crate::{
-    controller::mirrors::MirrorRecord,
+    controller::{mirrors::MirrorRecord, protection},
     core::mirrors::sync::{is_gone, is_recreated},
 };
 use imprint_raft::planted::Bug;
@@ -114,6 +114,30 @@ pub(super) fn suspect(case: &Case<'_>, _: &Here) -> Vec<Finding> {
         })
     };
     suspect.map(finding).collect()
+}
+
+/// A source that is protected itself has only applied its retention, as the mirror will.
+pub(super) fn refused_trim(case: &Case<'_>, _: &Here) -> Vec<Finding> {
+    let refusing = case.records().filter_map(|(name, mirror)| {
+        let topic = &case.state.topics[name];
+        let partitions = topic.partitions.iter();
+        partitions
+            .filter_map(|one| case.report.progress(case.link, one.partition_id))
+            .find(|progress| progress.refuses_trim)?;
+        let refusal = protection::check(topic, "its source's trims").err()?;
+        let text = format!("{}, and deletes the trimmed records", refusal.problem);
+        let finding = Finding::new(
+            "refused-trim",
+            (Subject::Topic, name),
+            Effect::Exposes,
+            text,
+        );
+        Some(finding.when(
+            !protection::is_protected(&mirror.copied),
+            Finding::in_health,
+        ))
+    });
+    refusing.collect()
 }
 
 /// Names the first partition of each topic that is held up, and sums up the ordinary lag.

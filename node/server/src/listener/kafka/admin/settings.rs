@@ -10,9 +10,11 @@ use crate::{
     controller::{
         TopicRecord,
         configs::{self, Definition, MAX_RECORD_BYTES, MIN_INSYNC_REPLICAS, PREFIX, TOPIC},
+        protection::is_protected,
         settings::{
             self, COMPACTION, Change, Kind, MAX_BATCH_BYTES, MAX_COMPACTION_LAG_MS,
-            MIN_COMPACTION_LAG_MS, ROWS, Row, SEGMENT_BYTES, Settings, TIERED, TopicSettings,
+            MIN_COMPACTION_LAG_MS, PROTECTED, ROWS, Row, SEGMENT_BYTES, Settings, TIERED,
+            TopicSettings,
         },
     },
     core::Core,
@@ -22,6 +24,9 @@ use crate::{
 use kafka_protocol::messages::{
     create_topics_request::CreatableTopicConfig, create_topics_response::CreatableTopicConfigs,
 };
+
+/// Kafka refuses the names of these settings, so they must not look like overrides to a tool that copies configs.
+const IMPRINTS_OWN: [&str; 2] = [COMPACTION.name, PROTECTED.name];
 
 /// The settings of every topic that a Kafka client creates.
 pub(crate) fn initial_settings() -> Settings {
@@ -84,8 +89,7 @@ impl<'a> Translation<'a> {
         settings::write_out_initial(&mut implicit, |feature| {
             core.controller().versions.is_on(feature)
         });
-        // Kafka refuses this name, so it must not look like an override to a tool that copies configs.
-        implicit.insert(COMPACTION.name.to_owned(), true.to_string());
+        implicit.extend(IMPRINTS_OWN.map(|name| (name.to_owned(), true.to_string())));
         // This stays behind when the config is deleted, to mark a topic that may have objects.
         implicit.insert(TIERED.name.to_owned(), false.to_string());
         Self { core, implicit }
@@ -102,7 +106,8 @@ impl<'a> Translation<'a> {
                     .map_err(|problem| wording::invalid_value(config, value, problem))
                     .or_else(|failure| excuse(self.core, name, failure))?,
                 (None, None) => change.unset.push(config.key()),
-                // MirrorMaker deletes what reads as a default, which must stop neither compaction nor uploads.
+                // MirrorMaker deletes what reads as a default, which must not end compaction, protection or uploads.
+                (None, Some(row)) if row.name == PROTECTED.name && edits.len() > 1 => {}
                 (None, Some(row)) if row.name == COMPACTION.name => {}
                 (None, Some(row))
                     if row.name == TIERED.name && TopicSettings::of(current).tiered => {}
@@ -135,7 +140,7 @@ impl<'a> Translation<'a> {
         let is_implicit = self.implicit.get(row.name) == Some(&stored);
         set.insert(row.name.to_owned(), stored);
         let reads_back = !is_implicit && self.in_force(set, config, row) == given;
-        if !reads_back && row.name != COMPACTION.name && config.check(&given).is_ok() {
+        if !reads_back && !IMPRINTS_OWN.contains(&row.name) && config.check(&given).is_ok() {
             set.insert(config.key(), given);
         }
         Ok(())
@@ -248,6 +253,7 @@ impl<'a> Translation<'a> {
         let is_on = |feature| self.core.controller().versions.is_on(feature);
         let is_listed = |config: &&Definition| match config.name {
             name if Some(name) == COMPACTION.kafka => compacts && is_on(version::COMPACTION),
+            name if Some(name) == PROTECTED.kafka => is_protected(settings),
             name if name == MAX_RECORD_BYTES.name => is_on(KAFKA_CONFIGS),
             _ => true,
         };

@@ -6,7 +6,7 @@ use crate::{
     controller::{
         configs::{self, ChangeConfigs, Changes, Definition},
         mutation::Mutation,
-        settings::Settings,
+        settings::{Change, PROTECTED, Settings},
     },
     core::configs::GroupConfigs,
     failure::Failure,
@@ -271,7 +271,7 @@ impl<'a> Alter<'a> {
             |name| translation.value(current, name),
             |name, failure| leniency::excuse(core, name, failure),
         )?;
-        let change = translation.change(current, &edits)?;
+        let mut change = translation.change(current, &edits)?;
         // As in Kafka, an invalid config comes before an unknown topic.
         topic.as_ref().map_err(Failure::clone)?;
         let after = change
@@ -282,6 +282,17 @@ impl<'a> Alter<'a> {
         let is_needless = self.refreshed.is_ok() && after == *current;
         if is_needless || change.set.is_empty() && change.unset.is_empty() {
             return Ok(());
+        }
+        // AlterConfigs also resets what it omits. If that changes nothing, the request names the protection alone.
+        let clear = Change {
+            set: Settings::new(),
+            unset: vec![PROTECTED.name.to_owned()],
+        };
+        if matches!(asked, Asked::Replace([_]))
+            && after != *current
+            && after == clear.clone().apply(current)
+        {
+            change = clear;
         }
         let update = v1::UpdateTopicRequest {
             name: name.to_owned(),

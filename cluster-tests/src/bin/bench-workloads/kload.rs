@@ -12,7 +12,6 @@ use crate::report::{Point, Subject, shown, with_range};
 /// The columns of kload's results.
 pub const IMPRINT: &str = "Imprint";
 pub const KAFKA: &str = "Kafka";
-pub const BASELINE: &str = "Baseline";
 
 pub struct Results(Vec<Value>);
 

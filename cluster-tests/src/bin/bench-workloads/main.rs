@@ -48,7 +48,7 @@ struct Args {
     /// Write the plot of latency against throughput to this SVG file
     #[arg(long)]
     plot: Option<PathBuf>,
-    /// Measure Imprint beside its last release, then beside a warm Kafka with the same clients, and write docs/performance.md's tables, its
+    /// Measure Imprint alone, then beside a warm Kafka with the same clients, and write docs/performance.md's tables, its
     /// plot and the README's figures
     #[arg(long, conflicts_with_all = ["systems", "only", "plot"])]
     write_docs: bool,
@@ -57,8 +57,8 @@ struct Args {
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = Args::parse();
     if args.write_docs {
-        let replaced = [Workload::Curve, Workload::KafkaTools, Workload::Many];
-        args.only.retain(|workload| !replaced.contains(workload));
+        args.only = [Workload::REPEATED, &[Workload::W6, Workload::W7]].concat();
+        args.systems = vec![Subject::Imprint];
     }
     let mut report = Report::default();
     let runs = [Subject::Imprint, Subject::Released]
@@ -68,7 +68,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     measure(runs.collect(), &args, &mut report);
     print!("{}", report.table());
     if args.write_docs {
-        return pages::write(&report, args.rounds, &released_binary());
+        return pages::write(&report, args.rounds);
     }
     args.plot
         .map_or(Ok(()), |path| plot::draw(&path, &report.curves))

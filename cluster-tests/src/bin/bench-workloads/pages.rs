@@ -4,89 +4,47 @@ use std::error::Error;
 use std::fmt::Write;
 use std::path::Path;
 
-use crate::kload::{BASELINE, IMPRINT, KAFKA, Results};
+use crate::kload::{IMPRINT, KAFKA, Results};
 use crate::plot;
-use crate::report::{Report, Subject, quotient};
+use crate::report::{Report, quotient};
 
 /// A workload of kload, and one of its figures.
 type Row = (&'static str, &'static str);
 
 const WITH_KAFKA: &[Row] = &[
     ("single", "p50 ms"),
-    ("singles-1", "records/s"),
     ("singles-16", "records/s"),
-    ("slow-12", "server cores"),
     ("light-12", "p50 ms"),
     ("light-12", "p99 ms"),
     ("light-12", "server cores"),
-    ("tls-light-12", "p99 ms"),
     ("tls-light-12", "server cores"),
-    ("fan-out", "p99 ms"),
     ("fan-out", "server cores"),
     ("light-100", "p99 ms"),
     ("light-100", "server cores"),
-    ("steady-100", "p50 ms"),
-    ("steady-100", "p99 ms"),
-    ("steady-100", "server cores"),
-    ("steady-1000", "p50 ms"),
-    ("steady-1000", "server cores"),
     ("small", "write: records/s"),
     ("small", "read: records/s"),
-    ("small", "disk: allocated bytes/record"),
     ("large", "write: records/s"),
     ("large", "read: records/s"),
-    ("large", "disk: allocated bytes/record"),
     ("json-zstd", "write: records/s"),
-    ("json-zstd", "write: server µs/record"),
     ("json-zstd", "read: records/s"),
-    ("json-zstd", "read: server µs/record"),
-    ("json-zstd", "read: fetched bytes/record"),
     ("json-zstd", "disk: allocated bytes/record"),
     ("closed-events", "disk: allocated bytes/record"),
-    ("closed-events", "read: records/s"),
     ("closed-events", "read: server µs/record"),
     ("batches-16k", "write: server µs/record"),
     ("batches-16k", "read: server µs/record"),
-    ("tls-batches-16k", "write: server µs/record"),
-    ("tls-batches-16k", "read: server µs/record"),
     ("java-defaults", "write: records/s"),
-    ("java-defaults", "write: server µs/record"),
     ("java-defaults", "read: records/s"),
-    ("java-defaults", "read: server µs/record"),
     ("transactions", "p50 ms"),
-    ("transactions", "server µs/record"),
-    ("beside-nothing", "p99 ms"),
     ("beside-30", "p99 ms"),
     ("beside-30", "neighbour: records/s"),
 ];
 
-const WRITES: &[Row] = &[
-    ("slow-12", "server µs/record"),
-    ("light-12", "server µs/record"),
-    ("light-100", "server µs/record"),
-    ("fan-out", "server µs/record"),
-    ("batches-16k", "both: server µs/record"),
-    ("closing", "write: server µs/record"),
-];
-
-const THREADED: &[Row] = &[
-    ("light-12", "server µs/record"),
-    ("batches-16k", "both: server µs/record"),
-];
-
+/// Measured with a small tail cache, which would otherwise keep all their batches.
 const UNCACHED: &[Row] = &[
-    ("closed-events", "read plain: server µs/record"),
-    ("closed-events", "read: server µs/record"),
     ("used-replicas", "memory: KiB/new replica"),
     ("used-replicas", "memory: KiB/used replica"),
 ];
-
-/// The runs beside the last release: a setting, its value and the rows.
-const WITH_RELEASE: &[(&str, &str, &[Row])] = &[
-    ("worker_threads", "1", WRITES),
-    ("worker_threads", "4", THREADED),
-    ("storage.tail_cache_total_bytes", "4MiB", UNCACHED),
-];
+const SMALL_CACHE: (&str, &str) = ("IMPRINT_STORAGE_TAIL_CACHE_TOTAL_BYTES", "4MiB");
 
 /// Omits the peak memory of `many`, whose partitions get too few messages to reach their working size.
 const ALONE: &[Row] = &[
@@ -99,8 +57,6 @@ const ALONE: &[Row] = &[
     ("many", "elections"),
     ("many", "memory: rested/idle"),
     ("many", "leaders after kill -9, s"),
-    ("used-replicas", "memory: KiB/used replica"),
-    ("closed-events", "read: rate compressed/plain"),
 ];
 
 /// The README's rows: a description, the workload and its figure.
@@ -144,22 +100,28 @@ const HEADLINES: &[[&str; 3]] = &[
     ],
 ];
 
+const AGED_ROW: &str = "| until ready after `kill -9`, s |";
+const AGED_HEADLINE: &str =
+    "an aged cluster of 300 partitions on slow volumes: until ready after `kill -9`, s";
+
 /// Runs kload's workloads, and replaces the pages' tables with its results and with `native`.
-pub fn write(native: &Report, rounds: u32, released: &str) -> Result<(), Box<dyn Error>> {
+pub fn write(native: &Report, rounds: u32) -> Result<(), Box<dyn Error>> {
     let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     let page = root.join("docs/performance.md");
     replace(&page, "native", &native.table())?;
-    replace(&page, "released", &released_table(released, rounds)?)?;
 
     let workloads = [workloads_of(WITH_KAFKA), vec!["curve"]].concat();
     let compared = Results::measure("kafka", &[], rounds, &workloads)?;
     replace(&page, "kafka", &kafka_table(&compared))?;
-    replace(&root.join("README.md"), "headlines", &headlines(&compared))?;
+    let table = headlines(&compared, &aged_headline(&page)?);
+    replace(&root.join("README.md"), "headlines", &table)?;
     plot::draw(&root.join("docs/latency.svg"), &compared.curves())?;
 
-    let workloads = [vec!["small", "large", "steady-100"], workloads_of(ALONE)].concat();
+    let workloads = [vec!["small", "large", "light-100"], workloads_of(ALONE)].concat();
     let alone = Results::measure("none", &[], 1, &workloads)?;
-    replace(&page, "alone", &alone_table(&alone))
+    let uncached = Results::measure("none", &[SMALL_CACHE], 1, &workloads_of(UNCACHED))?;
+    let table = alone_table(&[(&alone, ALONE), (&uncached, UNCACHED)]);
+    replace(&page, "alone", &table)
 }
 
 fn workloads_of(rows: &[Row]) -> Vec<&'static str> {
@@ -168,62 +130,49 @@ fn workloads_of(rows: &[Row]) -> Vec<&'static str> {
     workloads
 }
 
-/// A table's line with Imprint's figure, that of the column `other`, and their ratio.
-fn comparison(results: &Results, (workload, figure): Row, other: &str) -> String {
-    let [ours, theirs] = [IMPRINT, other].map(|column| results.rounds(workload, figure, column));
-    let ratio = quotient(ours.median(), theirs.median());
-    let cells = [ours.with_range(), theirs.with_range(), ratio];
-    format!("| `{workload}` | {figure} | {} |\n", cells.join(" | "))
-}
-
 fn kafka_table(results: &Results) -> String {
     let mut table =
         "| workload | figure | Imprint | Kafka | ratio |\n|---|---|---:|---:|---:|\n".to_owned();
-    table.extend(
-        WITH_KAFKA
-            .iter()
-            .map(|row| comparison(results, *row, KAFKA)),
-    );
+    for (workload, figure) in WITH_KAFKA {
+        let [ours, theirs] =
+            [IMPRINT, KAFKA].map(|column| results.rounds(workload, figure, column));
+        let ratio = quotient(ours.median(), theirs.median());
+        let cells = [ours.with_range(), theirs.with_range(), ratio].join(" | ");
+        _ = writeln!(table, "| `{workload}` | {figure} | {cells} |");
+    }
     table
 }
 
-fn released_table(binary: &str, rounds: u32) -> Result<String, Box<dyn Error>> {
-    let mut table = format!(
-        "| setting | workload | figure | Imprint | {} | ratio |\n|---|---|---|---:|---:|---:|\n",
-        Subject::Released.title()
-    );
-    for (key, value, rows) in WITH_RELEASE {
-        let variable = format!("IMPRINT_{}", key.to_uppercase().replace('.', "_"));
-        let arguments = [vec!["-together", "-scale=0.5"], workloads_of(rows)].concat();
-        let results = Results::measure(binary, &[(&variable, value)], rounds, &arguments)?;
-        for row in *rows {
-            _ = write!(
-                table,
-                "| `{key}={value}` {}",
-                comparison(&results, *row, BASELINE)
-            );
+fn alone_table(runs: &[(&Results, &[Row])]) -> String {
+    let mut table = "| workload | figure | Imprint |\n|---|---|---:|\n".to_owned();
+    for (results, rows) in runs {
+        for (workload, figure) in *rows {
+            let value = results.rounds(workload, figure, IMPRINT).shown();
+            _ = writeln!(table, "| `{workload}` | {figure} | {value} |");
         }
     }
-    Ok(table)
-}
-
-fn alone_table(results: &Results) -> String {
-    let mut table = "| workload | figure | Imprint |\n|---|---|---:|\n".to_owned();
-    for (workload, figure) in ALONE {
-        let value = results.rounds(workload, figure, IMPRINT).shown();
-        _ = writeln!(table, "| `{workload}` | {figure} | {value} |");
-    }
     table
 }
 
-fn headlines(results: &Results) -> String {
-    let mut table = "| workload | Imprint | Kafka 4.4 |\n|---|---:|---:|\n".to_owned();
-    for [description, workload, figure] in HEADLINES {
+/// The README's row from the page's table of an aged cluster, which another script measures.
+fn aged_headline(page: &Path) -> Result<String, Box<dyn Error>> {
+    let text = std::fs::read_to_string(page)?;
+    let cells = text.lines().find_map(|line| line.strip_prefix(AGED_ROW));
+    match Vec::from_iter(cells.unwrap_or_default().split('|').map(str::trim))[..] {
+        [_, _, _, ours, theirs, ..] => Ok(format!("| {AGED_HEADLINE} | {ours} | {theirs} |\n")),
+        _ => Err(format!("{} lacks the row {AGED_ROW}", page.display()).into()),
+    }
+}
+
+/// The worst row stays the last.
+fn headlines(results: &Results, aged: &str) -> String {
+    let mut rows = Vec::from_iter(HEADLINES.iter().map(|[description, workload, figure]| {
         let [ours, theirs] =
             [IMPRINT, KAFKA].map(|column| results.rounds(workload, figure, column).shown());
-        _ = writeln!(table, "| {description} | {ours} | {theirs} |");
-    }
-    table
+        format!("| {description} | {ours} | {theirs} |\n")
+    }));
+    rows.insert(rows.len() - 1, aged.to_owned());
+    "| workload | Imprint | Kafka 4.4 |\n|---|---:|---:|\n".to_owned() + &rows.concat()
 }
 
 /// Replaces what stands between `<!-- name -->` and the next `<!-- end -->`.

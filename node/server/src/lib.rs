@@ -8,6 +8,7 @@
 )]
 
 pub mod dev;
+mod dual_stack;
 pub mod listener;
 pub mod node;
 pub mod serve;
@@ -16,5 +17,5 @@ use imprint_node_core::{core, tasks};
 use imprint_node_state::{
     access, backend, cluster_time, config, consumer_groups, controller, disk_space, failure,
     file_limit, formation, forward, logging, metrics, oidc, permits, queues, replicated, request,
-    retention, schema_codecs, schemas, support, tls, transactions, turns, version,
+    schema_codecs, schemas, support, tls, transactions, turns, version,
 };

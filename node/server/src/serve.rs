@@ -15,6 +15,7 @@
 pub use crate::config::ServeArgs;
 use crate::{
     config::{self, NodeConfig, keys},
+    dual_stack::DualStack,
     file_limit::{self, Need},
     formation::FormationError,
     logging::{self, ExitOnPanic},
@@ -27,7 +28,7 @@ use imprint_raft::{
     causes::with_causes,
     disk::{Io, RealDisk, RealOffload},
     rpc::RpcConfig,
-    seams::{SystemClock, SystemEntropy, TcpNet},
+    seams::{SystemClock, SystemEntropy},
 };
 use std::{
     fmt,
@@ -109,11 +110,11 @@ fn print_config(text: &str) -> ExitCode {
 
 impl Seams {
     /// The machine's disk, network, clock and randomness, on the current runtime.
-    pub(crate) fn real() -> Self {
+    pub(crate) async fn real(config: &NodeConfig, settings: &config::Settings) -> Self {
         let offload = RealOffload::new(tokio::runtime::Handle::current());
         Self {
             io: Io::new(Arc::new(RealDisk), Arc::new(offload), Arc::new(SystemClock)),
-            net: Arc::new(TcpNet),
+            net: Arc::new(DualStack::for_node(config, settings).await),
             entropy: Arc::new(SystemEntropy),
             open_meta: crate::node::open_sled,
         }
@@ -121,8 +122,8 @@ impl Seams {
 }
 
 /// The real world; a failed write or sync ends the process, since nothing more can be promised.
-fn seams() -> Seams {
-    let mut seams = Seams::real();
+async fn seams(config: &NodeConfig, settings: &config::Settings) -> Seams {
+    let mut seams = Seams::real(config, settings).await;
     seams.io = seams
         .io
         .with_fatal_hook(Arc::new(|_| logging::exit(EXIT_DISK)));
@@ -164,7 +165,7 @@ async fn serve(mut config: NodeConfig, settings: config::Settings) -> ExitCode {
         memory_limit = settings.text(keys::LIMITS_MEMORY_BYTES.path),
         "starting"
     );
-    let seams = seams();
+    let seams = seams(&config, &settings).await;
     let connections = config.limits.max_connections + RpcConfig::default().max_connections;
     let need = Need::of(seams.io.disk.as_ref(), &config.data_dir, connections);
     let open_files = file_limit::raise();

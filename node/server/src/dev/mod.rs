@@ -16,7 +16,7 @@ use crate::{
 };
 use imprint_proto::ids::NodeId;
 use imprint_raft::{causes::with_causes, disk::RealDisk};
-use network::NetworkArgs;
+use network::{LOOPBACK, NetworkArgs};
 use secure::Secured;
 use std::{
     collections::BTreeMap,
@@ -120,7 +120,7 @@ pub fn ports(nodes: u16, ephemeral: bool) -> io::Result<Vec<Ports>> {
         };
         return Ok((0..nodes).map(at).collect());
     }
-    let bind = |_| TcpListener::bind(("127.0.0.1", 0));
+    let bind = |_| TcpListener::bind((*LOOPBACK, 0));
     let bound: Vec<TcpListener> = (0..3 * nodes).map(bind).collect::<io::Result<_>>()?;
     let free: Vec<u16> = bound.into_iter().map(reserve).collect::<io::Result<_>>()?;
     Ok(free
@@ -148,7 +148,7 @@ fn reserve(listener: TcpListener) -> io::Result<u16> {
 pub fn configs(data: &Path, ports: &[Ports]) -> Vec<NodeConfig> {
     let seeds: Vec<HostPort> = ports
         .iter()
-        .map(|ports| HostPort::new("127.0.0.1", ports.peer))
+        .map(|ports| HostPort::new(*LOOPBACK, ports.peer))
         .collect();
     (1u64..)
         .zip(ports)
@@ -157,6 +157,9 @@ pub fn configs(data: &Path, ports: &[Ports]) -> Vec<NodeConfig> {
             let mut config =
                 NodeConfig::loopback(NodeId(id), dir, ports.client, ports.peer, ports.http);
             config.seeds.clone_from(&seeds);
+            config.peer.listen = HostPort::new(*LOOPBACK, ports.peer);
+            config.peer.advertise = config.peer.listen.clone();
+            NetworkArgs::default().apply(&mut config);
             config
         })
         .collect()
@@ -181,11 +184,9 @@ impl DevCluster {
     pub async fn start_with(configs: Vec<(NodeConfig, Settings)>) -> Result<Self, Arc<NodeError>> {
         let mut nodes = Vec::new();
         for (config, settings) in configs {
-            nodes.push(
-                Node::start_with(config, settings, Seams::real())
-                    .await
-                    .map_err(Arc::new)?,
-            );
+            let seams = Seams::real(&config, &settings).await;
+            let node = Node::start_with(config, settings, seams).await;
+            nodes.push(node.map_err(Arc::new)?);
         }
         let ready = nodes.iter().map(RunningNode::wait_ready);
         // The others would wait for a node that has failed.

@@ -5,11 +5,18 @@ use crate::{
     serve::say,
 };
 use std::{
+    io::ErrorKind,
     net::{IpAddr, TcpListener},
     num::NonZero,
+    sync::LazyLock,
 };
 
-const LOOPBACK: &str = "127.0.0.1";
+/// That of IPv4, unless the machine lacks it.
+pub(super) static LOOPBACK: LazyLock<&str> =
+    LazyLock::new(|| match TcpListener::bind(("127.0.0.1", 0)) {
+        Err(error) if error.kind() == ErrorKind::AddrNotAvailable => "::1",
+        _ => "127.0.0.1",
+    });
 /// The first node's Kafka port; each further node has the next one.
 const FIRST_KAFKA_PORT: u16 = 9092;
 /// The same for the schema registry.
@@ -48,14 +55,15 @@ fn kafka_port(text: &str) -> Result<KafkaPort, String> {
 
 fn host(text: &str) -> Result<String, String> {
     let in_name = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-    match text.parse::<IpAddr>() {
+    match text.trim_matches(['[', ']']).parse::<IpAddr>() {
         Ok(ip) if ip.is_unspecified() => {
             Err("clients can't connect to a wildcard; see --listen-host".into())
         }
+        Ok(ip) => Ok(ip.to_string()),
         Err(_) if text.is_empty() || !text.chars().all(in_name) => {
             Err("expected a host name or IP address, without a port".into())
         }
-        _ => Ok(text.to_owned()),
+        Err(_) => Ok(text.to_owned()),
     }
 }
 
@@ -110,7 +118,7 @@ impl NetworkArgs {
         match (&self.advertise_host, self.listen_host) {
             (Some(host), _) => host.clone(),
             (None, Some(ip)) if !ip.is_unspecified() => ip.to_string(),
-            (None, _) => LOOPBACK.to_owned(),
+            (None, _) => LOOPBACK.to_string(),
         }
     }
 
@@ -121,8 +129,7 @@ impl NetworkArgs {
     fn listening(&self, port: u16) -> HostPort {
         match self.listen_host {
             Some(ip) => HostPort::new(ip.to_string(), port),
-            None if self.advertised(port).is_loopback() => HostPort::new(LOOPBACK, port),
-            None => HostPort::new("0.0.0.0", port),
+            None => self.advertised(port).default_listen(port),
         }
     }
 }
@@ -147,14 +154,19 @@ mod tests {
 
     #[test]
     fn a_taken_kafka_port_gives_way_to_a_free_one() {
-        let taken = TcpListener::bind((LOOPBACK, 0)).expect("a free port");
+        let taken = TcpListener::bind((*LOOPBACK, 0)).expect("a free port");
         let port = taken.local_addr().expect("bound").port();
-        assert_eq!(or_any_port(&HostPort::new(LOOPBACK, port), "a test"), 0);
+        assert_eq!(or_any_port(&HostPort::new(*LOOPBACK, port), "a test"), 0);
     }
 
     #[test]
     fn only_a_remote_host_opens_the_ports() {
-        for (host, listening) in [("localhost", "127.0.0.1:1"), ("broker", "0.0.0.0:1")] {
+        for (host, listening) in [
+            ("localhost", "127.0.0.1:1"),
+            ("broker", "0.0.0.0:1"),
+            ("::1", "[::1]:1"),
+            ("fd00::1", "[::]:1"),
+        ] {
             let network = NetworkArgs {
                 advertise_host: Some(host.to_owned()),
                 ..NetworkArgs::default()

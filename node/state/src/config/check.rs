@@ -310,9 +310,9 @@ impl Reader<'_> {
         port: u16,
     ) -> Listener {
         let advertised = self.get(advertise);
-        let listening = self.get(listen).unwrap_or_else(|| {
-            let remote = advertised.as_ref().is_some_and(|a| !a.is_loopback());
-            HostPort::new(if remote { "0.0.0.0" } else { "127.0.0.1" }, port)
+        let listening = self.get(listen).unwrap_or_else(|| match &advertised {
+            Some(address) => address.default_listen(port),
+            None => HostPort::new("127.0.0.1", port),
         });
         if let Some(address) = &advertised {
             if address.is_wildcard() {

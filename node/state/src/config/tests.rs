@@ -60,6 +60,18 @@ fn flags_beat_environment_beats_file() {
 }
 
 #[test]
+fn a_node_that_advertises_ipv6_listens_on_it() {
+    let env = env(&[
+        ("IMPRINT_ADVERTISE_CLIENT", "[fd00::1]:7460"),
+        ("IMPRINT_ADVERTISE_PEER", "[::1]:7461"),
+    ]);
+    let (config, _) = load(&ServeArgs::default(), &env).expect("configuration");
+    assert_eq!(config.listeners[0].listen.to_string(), "[::]:7460");
+    assert_eq!(config.http.to_string(), "[::]:7462");
+    assert_eq!(config.peer.listen.to_string(), "[::1]:7461");
+}
+
+#[test]
 fn the_environment_alone_describes_a_node() {
     let env = env(&[
         ("IMPRINT_NODE_ID", "2"),

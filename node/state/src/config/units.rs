@@ -35,6 +35,18 @@ impl HostPort {
                 .parse::<std::net::IpAddr>()
                 .is_ok_and(|ip| ip.is_loopback())
     }
+
+    /// Where a node listens if it is told only to advertise this address.
+    #[doc(hidden)]
+    pub fn default_listen(&self, port: u16) -> Self {
+        let host = match (self.is_loopback(), self.host.contains(':')) {
+            (true, false) => "127.0.0.1",
+            (true, true) => "::1",
+            (false, false) => "0.0.0.0",
+            (false, true) => "::",
+        };
+        Self::new(host, port)
+    }
 }
 
 impl fmt::Display for HostPort {

@@ -35,9 +35,9 @@ keys! {
         "error, warn, info, debug or trace, or directives such as info,imprint_raft=debug. Aliases such as warning and verbose work; an unknown level gives a warning and info.";
 
     LISTEN_CLIENT: Option<HostPort> = "listen.client", ADDRESS, "",
-        "Listen address for gRPC clients. Default: port 7460 on 0.0.0.0 if advertise.client is not a loopback address, otherwise on 127.0.0.1.";
+        "Listen address for gRPC clients. Default: port 7460 on 0.0.0.0 if advertise.client is not a loopback address, otherwise on 127.0.0.1; for an IPv6 address, [::] or [::1]. Any listener on 0.0.0.0 takes IPv6 too if the machine or its advertised host has only IPv6 addresses.";
     LISTEN_PEER: Option<HostPort> = "listen.peer", ADDRESS, "",
-        "Listen address for other nodes. Default: port 7461 on 0.0.0.0 if advertise.peer is not a loopback address, otherwise on 127.0.0.1.";
+        "Listen address for other nodes. Default: port 7461, on a host that follows advertise.peer in the same way.";
     LISTEN_HTTP: Option<HostPort> = "listen.http", ADDRESS, "",
         "Listen address for the console, /metrics, /livez and /readyz. Default: port 7462 on the host of listen.client. Port 0 chooses a free one.";
     LISTEN_REGISTRY: Option<HostPort> = "listen.registry", ADDRESS, "",
@@ -281,7 +281,7 @@ keys! {
         "Overrides tls.mode between nodes.";
 
     AUTH_REQUIRED: bool = "auth.required", BOOLEAN, "false",
-        "Whether clients must authenticate. Rights, quotas and the audit log apply only then, except for Kafka ACLs that deny.";
+        "Whether clients must authenticate. Rights and quotas apply only then, except for Kafka ACLs that deny.";
     AUTH_ADMINS: Option<String> = "auth.admins", TEXT, "admin",
         "Comma-separated users who have every right and need no user record. Use the same list on every node.";
     AUTH_ADMIN_PASSWORD_FILE: Option<String> = "auth.admin_password_file", TEXT, "",

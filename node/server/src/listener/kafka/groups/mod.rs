@@ -29,7 +29,7 @@ fn client_id(call: &Call) -> String {
 }
 
 fn client_host(call: &Call) -> String {
-    format!("/{}", call.connection.peer.ip())
+    format!("/{}", call.connection.peer.ip().to_canonical())
 }
 
 fn code_of<T>(result: &Result<T, Failure>) -> i16 {

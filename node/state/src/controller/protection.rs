@@ -3,11 +3,11 @@
 //! Deletions and changes of settings are refused when they are applied. A partition's leader refuses trims.
 
 use super::{
-    TopicRecord,
+    ControllerState, TopicRecord,
     settings::{
         CLEANUP_POLICY, COMPACTION, Change, DELETE_RETENTION_MS, MAX_COMPACTION_LAG_MS,
         MIN_CLEANABLE_DIRTY_RATIO, MIN_COMPACTION_LAG_MS, PROTECTED, RETENTION_BYTES,
-        RETENTION_IN_KAFKA_BYTES, RETENTION_MS, Refusal, Settings, TopicSettings,
+        RETENTION_IN_KAFKA_BYTES, RETENTION_MS, Refusal, SEGMENT_BYTES, Settings, TopicSettings,
     },
 };
 use crate::failure::{Failure, Subreason};
@@ -64,13 +64,26 @@ pub fn deleting_change(before: &Settings, after: &Settings) -> Option<&'static s
     rules.find_map(|(row, deletes)| deletes.then_some(row.name))
 }
 
-pub fn is_protected(settings: &Settings) -> bool {
-    PROTECTED.of(settings) == "true"
+/// Whether a change of the setting with this canonical name can ever delete records.
+pub fn can_delete(name: &str) -> bool {
+    let rows = [
+        &CLEANUP_POLICY,
+        &COMPACTION,
+        &DELETE_RETENTION_MS,
+        &MAX_COMPACTION_LAG_MS,
+        &MIN_CLEANABLE_DIRTY_RATIO,
+        &MIN_COMPACTION_LAG_MS,
+        &PROTECTED,
+        &RETENTION_BYTES,
+        &RETENTION_IN_KAFKA_BYTES,
+        &RETENTION_MS,
+        &SEGMENT_BYTES,
+    ];
+    rows.iter().any(|row| row.name == name)
 }
 
-/// The command that ends a topic's protection, for messages.
-pub fn way_on(topic: &str) -> String {
-    format!("`imprint topic alter {topic} --unset protected` ends the protection")
+pub fn is_protected(settings: &Settings) -> bool {
+    PROTECTED.of(settings) == "true"
 }
 
 /// Refuses `what`, such as "a trim", if the topic is protected.
@@ -81,9 +94,8 @@ pub fn check(topic: &TopicRecord, what: &str) -> Result<(), Refusal> {
     Err(Refusal {
         field: PROTECTED.name.to_owned(),
         problem: format!(
-            "topic {:?} has protected=true (imprint.protected in Kafka), which refuses {what}; {}",
-            topic.name,
-            way_on(&topic.name)
+            "topic {0:?} has protected=true (imprint.protected in Kafka), which refuses {what}; `imprint topic alter {0} --unset protected` ends the protection",
+            topic.name
         ),
     })
 }
@@ -93,8 +105,35 @@ pub fn failure(refusal: Refusal) -> Failure {
     Subreason::TopicProtected.failure(refusal.problem)
 }
 
+/// The size limit of a promoted mirror is one segment higher, and may count Kafka's bytes without that setting.
+fn lowers_promoted_limit(before: &Settings, after: &Settings) -> Option<&'static str> {
+    let (old, new) = (TopicSettings::of(before), TopicSettings::of(after));
+    new.retention_bytes
+        .filter(|_| new.cleanup_policy.deletes())?;
+    let counting = RETENTION_IN_KAFKA_BYTES.name;
+    if !before.contains_key(counting)
+        && after.contains_key(counting)
+        && !new.retention_in_kafka_bytes
+    {
+        return Some(counting);
+    }
+    (new.segment_bytes < old.segment_bytes).then_some(SEGMENT_BYTES.name)
+}
+
+impl ControllerState {
+    /// As [`deleting_change`], and with the wider limits of a promoted mirror.
+    #[doc(hidden)]
+    pub fn deleting_change(&self, topic: &TopicRecord, after: &Settings) -> Option<&'static str> {
+        let mirror = self.sections.mirrors.of(topic);
+        let promoted = mirror.filter(|mirror| mirror.is_promoted());
+        let lowered = promoted.and_then(|_| lowers_promoted_limit(&topic.settings, after));
+        deleting_change(&topic.settings, after).or(lowered)
+    }
+}
+
 /// Checks a change that would leave the topic with the settings `after`.
 pub(super) fn check_change(
+    state: &ControllerState,
     topic: &TopicRecord,
     change: &Change,
     after: &Settings,
@@ -106,7 +145,7 @@ pub(super) fn check_change(
             "a change that clears it and names other settings too",
         );
     }
-    deleting_change(&topic.settings, after).map_or(Ok(()), |name| {
+    state.deleting_change(topic, after).map_or(Ok(()), |name| {
         check(
             topic,
             &format!("this change of {name}, since it could delete records"),
@@ -118,7 +157,7 @@ pub(super) fn check_change(
 mod tests {
     use super::*;
     use crate::controller::{
-        Command, ControllerState, UpdateTopic, Verdict,
+        Command, UpdateTopic, Verdict,
         deletion::DeleteTopicById,
         mutation::Mutation,
         tests::{create, node},

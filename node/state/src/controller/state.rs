@@ -231,7 +231,7 @@ impl ControllerState {
         let available = self.versions.is_on(crate::version::COMPACTION);
         let change = change.follow_cleanup_policy(&topic.settings, available);
         let after = change.clone().apply(&topic.settings);
-        let checked = protection::check_change(&topic, &change, &after);
+        let checked = protection::check_change(self, &topic, &change, &after);
         if let Err(refusal) = checked.and_then(|()| self.admit_tiered("set", &after)) {
             return Answer::invalid(refusal);
         }

@@ -75,7 +75,7 @@ async fn is_protected(broker: &Broker) -> bool {
 
 /// The topic `t` with one record, and these configs.
 async fn with_record(configs: &[(&str, Option<&str>)]) -> (Broker, Wire) {
-    let broker = Broker::start().await;
+    let broker = Broker::start_with(1, &[("console.actions", "true")]).await;
     broker.create_topic("t", 1).await;
     let mut wire = broker.connect().await;
     assert_eq!(alter(&mut wire, T, configs).await.0, 0);
@@ -107,8 +107,8 @@ async fn no_protocol_deletes_a_record_of_a_protected_topic() {
             before: Position::Offset(1),
             dry_run,
         };
-        let result = admin.trim_topic(trim).await.expect("an answer").remove(0);
-        assert_eq!(result.reason, "TOPIC_PROTECTED", "{result:?}");
+        let error = admin.trim_topic(trim).await.expect_err("it is protected");
+        assert!(error.to_string().contains(REFUSAL), "{error}");
         let set = json!({ "retention_ms": "7" });
         let change = json!({ "name": "t", "set": set, "unset": [], "dry_run": dry_run });
         let (status, body) = post(&broker, "update-topic", change).await;

@@ -15,16 +15,48 @@ use crate::{
         position,
         query::ask_each,
     },
-    failure::{Failure, Reason},
+    failure::{Failure, Reason, Subreason},
     metrics::TrimCause,
     request::context::CallContext,
     version::TOPIC_PROTECTION,
 };
 use imprint_proto::v1;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 /// Markers follow a moment after their commit is acknowledged, so a trim waits this long for them.
 const MARKER_WAIT: Duration = Duration::from_secs(1);
+/// Not a caller's deadline, since other trims share the result.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Lets the trims of many partitions share a round trip to the controller's leader.
+#[derive(Default)]
+pub(super) struct CatchUps {
+    begun: AtomicU64,
+    /// The number of the last one that has ended, and its failure.
+    last: tokio::sync::Mutex<(u64, Option<Failure>)>,
+}
+
+impl CatchUps {
+    /// The result of a catch-up that begins after this call.
+    async fn share(
+        &self,
+        catch_up: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        let earlier = self.begun.load(Ordering::SeqCst);
+        let mut last = self.last.lock().await;
+        if last.0 <= earlier {
+            let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+            *last = (number, catch_up.await.err());
+        }
+        last.1.clone().map_or(Ok(()), Err)
+    }
+}
 
 impl Admin {
     /// Advances one partition's start offset.
@@ -74,7 +106,7 @@ impl Admin {
             );
         }
         if start > log.start {
-            Box::pin(self.check_unprotected(found, context)).await?;
+            Box::pin(self.check_unprotected(found)).await?;
         }
         if start > log.start && !request.dry_run {
             let passed = replica.segments();
@@ -105,11 +137,13 @@ impl Admin {
     }
 
     /// Asks the controller's leader, since this node may not have heard yet that the topic is protected.
-    async fn check_unprotected(&self, found: &Found, context: &CallContext) -> Result<(), Failure> {
+    async fn check_unprotected(&self, found: &Found) -> Result<(), Failure> {
         if !self.control.is_or_becomes_active(TOPIC_PROTECTION) {
             return Ok(());
         }
-        self.router.catch_up_with_controller(context).await?;
+        let context = CallContext::node(CATCH_UP_TIMEOUT);
+        let catch_up = self.router.catch_up_with_controller(&context);
+        self.catch_ups.share(catch_up).await?;
         let (state, name) = (self.node.controller(), &found.topic.name);
         let topic = state.topics.get(name);
         let topic = topic.ok_or_else(|| Failure::topic_not_found(name))?;
@@ -159,12 +193,28 @@ impl Admin {
                 before: request.before,
                 dry_run: request.dry_run,
             };
-            async move {
-                let result = self.trim_partition(request, context).await;
-                trimmed(found.index, result)
-            }
+            async move { (found.index, self.trim_partition(request, context).await) }
         });
-        let partitions = ask_each(trims).await;
+        let results = ask_each(trims).await;
+        // A protected topic refuses the call as a whole, which is also what the audit log should say.
+        let mut failures = results
+            .iter()
+            .filter_map(|(_, result)| result.as_ref().err());
+        let has_moved =
+            |done: &v1::TrimPartitionResponse| done.start_offset > done.previous_start_offset;
+        if let Some(refusal) =
+            failures.find(|one| one.subreason() == Some(Subreason::TopicProtected))
+            && !results
+                .iter()
+                .any(|(_, result)| result.as_ref().is_ok_and(has_moved))
+        {
+            return Err(refusal.clone());
+        }
+        let partitions = Vec::from_iter(
+            results
+                .into_iter()
+                .map(|(index, result)| trimmed(index, result)),
+        );
         Ok(v1::TrimTopicResponse { partitions })
     }
 }

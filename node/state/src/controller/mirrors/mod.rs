@@ -203,6 +203,12 @@ impl MirrorRecord {
         self.promoted_us.is_some()
     }
 
+    /// Whether the source's topic was protected at the last sync.
+    pub fn has_protected_source(&self) -> bool {
+        super::protection::is_protected(&self.copied)
+            && !self.pending.contains_key(super::settings::PROTECTED.name)
+    }
+
     /// An Imprint source's topic ids are numbers; Kafka's are in base64, or empty.
     pub fn is_from_kafka(&self) -> bool {
         self.source_id.parse::<u64>().is_err()

@@ -5,7 +5,7 @@ use crate::{
     controller::{
         Command, ControllerState, TopicRecord, UpdateTopic, Verdict,
         mutation::Mutation,
-        protection::is_protected,
+        protection::{deleting_change, is_protected},
         settings::{
             CLEANUP_POLICY, COMPACTION, DELETE_RETENTION_MS, MAX_COMPACTION_LAG_MS,
             MIN_COMPACTION_LAG_MS, PROTECTED, RETENTION_BYTES, RETENTION_MS, Settings,
@@ -37,11 +37,31 @@ fn may_delete(name: &str, before: &Settings, after: &Settings) -> bool {
     }
 }
 
+/// Whether the topic's protection refuses the change of one setting, which must not hold up the others.
+fn is_refused(name: &str, own: &Settings, wanted: &Settings) -> bool {
+    let mut after = own.clone();
+    after.remove(name);
+    after.extend(
+        wanted
+            .get(name)
+            .map(|value| (name.to_owned(), value.clone())),
+    );
+    is_protected(own) && deleting_change(own, &after).is_some()
+}
+
 pub(super) fn follow_settings(
     state: &mut ControllerState,
     name: &MirrorName,
     wanted: &Settings,
 ) -> Result<(), Failure> {
+    // A protection that has ended on both sides is no local override, so it returns with the source's.
+    let has_ended = !(name.find(state)?.has_protected_source() && is_protected(wanted));
+    if has_ended && !is_protected(&state.topics[&name.name].settings) {
+        name.change(state, |mirror| {
+            mirror.copied.remove(PROTECTED.name);
+            Ok(())
+        })?;
+    }
     let (copied, own) = (
         &name.find(state)?.copied,
         &state.topics[&name.name].settings,
@@ -53,8 +73,8 @@ pub(super) fn follow_settings(
     let changes = changed
         .filter(|key| own.get(*key) == copied.get(*key))
         .map(|key| (key.clone(), wanted.get(key).cloned().unwrap_or_default()));
-    let (mut pending, mut harmless): (Settings, Settings) =
-        changes.partition(|(key, _)| may_delete(key, copied, wanted));
+    let (mut pending, mut harmless): (Settings, Settings) = changes
+        .partition(|(key, _)| may_delete(key, copied, wanted) || is_refused(key, own, wanted));
     if apply(state, name, &harmless).is_err() {
         pending.append(&mut harmless);
     }

@@ -218,6 +218,51 @@ fn a_protected_mirror_skips_only_what_deletes_nothing_or_its_source_has_expired(
 }
 
 #[test]
+fn a_protected_mirror_follows_what_it_may_and_regains_its_protection_with_the_source() {
+    let (mut state, name) = mirrored();
+    let on = ("protected", "true");
+    let alter = |state: &mut ControllerState, pair| {
+        let (name, set, unset) = ("t".into(), settings(&[pair]), Vec::new());
+        state
+            .apply(Command::UpdateTopic(UpdateTopic { name, set, unset }))
+            .reason
+    };
+    let mut source = vec![
+        ("retention_ms", "1000"),
+        ("retention_in_kafka_bytes", "true"),
+    ];
+    alter(&mut state, ("retention_bytes", "1GiB"));
+    source.push(on);
+    sync(&[5], &source).apply(&mut state).unwrap();
+    sync(&[5], &[("retention_ms", "2000"), on])
+        .apply(&mut state)
+        .unwrap();
+    assert_eq!(state.topics["t"].settings["retention_ms"], "2000");
+    assert_eq!(
+        state.pending_settings("t"),
+        settings(&[("retention_in_kafka_bytes", "")])
+    );
+
+    sync(&[5], &[("retention_ms", "2000")])
+        .apply(&mut state)
+        .unwrap();
+    assert!(!name.find(&state).unwrap().has_protected_source());
+    assert_eq!(alter(&mut state, ("protected", "false")), "");
+    sync(&[5], &[("retention_ms", "2000"), on])
+        .apply(&mut state)
+        .unwrap();
+    assert_eq!(state.topics["t"].settings["protected"], "true");
+
+    assert_eq!(alter(&mut state, ("segment_bytes", "2MiB")), "");
+    let promote = |mirror: &mut MirrorRecord| {
+        mirror.promoted_us = Some(1);
+        Ok(())
+    };
+    name.change(&mut state, promote).unwrap();
+    assert!(alter(&mut state, ("segment_bytes", "1MiB")).contains("change of segment_bytes"));
+}
+
+#[test]
 fn only_the_last_seal_promotes_and_a_doubt_voids_a_verification() {
     let (mut state, name) = mirrored();
     sync(&[5, 0], &[]).apply(&mut state).unwrap();

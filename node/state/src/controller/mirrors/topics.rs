@@ -6,7 +6,7 @@ use crate::{
         ControllerState, CreateTopic,
         maintenance::AddPartitions,
         mutation::Mutation,
-        protection::{self, is_protected},
+        protection,
         settings::{COMPRESS_HISTORY, Settings, TIERED, TopicSettings},
     },
     failure::{Failure, Reason},
@@ -255,21 +255,18 @@ envelope! {
 }
 
 impl NoteGap {
-    /// Why the topic's protection does not allow the skip. It does if no record precedes the gap, or during the first copy of a
-    /// protected source, whose own retention has deleted those records.
-    fn refusal(&self, state: &ControllerState, mirror: &MirrorRecord) -> Option<String> {
+    /// Whether even a protected mirror may skip the gap: if no record precedes it, or during the first copy of a protected source,
+    /// whose own retention has deleted those records.
+    fn spares_protected(&self, state: &ControllerState, mirror: &MirrorRecord) -> bool {
         let (topic, index) = (&state.topics[&self.mirror.name], self.index as usize);
         let first_offsets = &state.sections.restore.first_offsets;
-        let first = first_offsets.get(&topic.partitions.get(index)?.partition_id);
-        let start = mirror
+        let first = topic
             .partitions
-            .get(index)?
-            .skipped_to
-            .max(first.copied().unwrap_or(0));
-        if self.from <= start || mirror.is_copying && is_protected(&mirror.copied) {
-            return None;
-        }
-        Some(protection::check(topic, "that").err()?.problem)
+            .get(index)
+            .and_then(|one| first_offsets.get(&one.partition_id));
+        let skipped_to = mirror.partitions.get(index).map(|one| &one.skipped_to);
+        first.max(skipped_to) >= Some(&self.from)
+            || mirror.is_copying && mirror.has_protected_source()
     }
 }
 
@@ -278,7 +275,8 @@ impl Mutation for NoteGap {
     const FEATURE: &'static str = MIRRORING;
 
     fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
-        let refusal = self.refusal(state, self.mirror.find(state)?);
+        let spares_protected = self.spares_protected(state, self.mirror.find(state)?);
+        let refusal = protection::check(&state.topics[&self.mirror.name], "that").err();
         let Self {
             mirror: name,
             index,
@@ -291,12 +289,12 @@ impl Mutation for NoteGap {
             let (follows, may_skip) = (mirror.follows(), mirror.is_copying || follows_trims);
             match mirror.partitions.get(index as usize).filter(|partition| follows && partition.skipped_to < to) {
                 None => {}
-                Some(_) if may_skip && refusal.is_none() && to <= MAX_OFFSET => mirror.skip(index, from..to),
+                Some(_) if may_skip && (refusal.is_none() || spares_protected) && to <= MAX_OFFSET => mirror.skip(index, from..to),
                 Some(_) => mirror.halt(Halt {
                     reason: format!(
                         "partition {index}: the source deleted offsets {from} to {} before they were copied; `imprint mirror resume --skip` deletes the older records here and goes on{}",
                         to - 1,
-                        refusal.map_or(String::new(), |refusal| format!(", but {refusal}"))
+                        refusal.map_or(String::new(), |refusal| format!(", but {}", refusal.problem))
                     ),
                     is_final: false,
                 }),

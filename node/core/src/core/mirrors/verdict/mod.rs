@@ -52,6 +52,7 @@ const RULES: &[Rule] = &[
     topics::offsets_ahead,
     topics::stopped,
     settings::pending,
+    settings::unprotected,
     topics::suspect,
     topics::refused_trim,
     topics::behind,

@@ -1,7 +1,10 @@
 //! The source's changes of settings that wait to be accepted. A switch ends that wait, and the topic keeps the settings it has.
 
 use super::{Case, Effect, Finding, Flag, Here, Step, Subject};
-use crate::controller::settings::Settings;
+use crate::controller::{
+    protection::is_protected,
+    settings::{PROTECTED, Settings},
+};
 
 pub(super) fn pending(case: &Case<'_>, _: &Here) -> Vec<Finding> {
     let waiting = case
@@ -30,8 +33,35 @@ pub(super) fn pending(case: &Case<'_>, _: &Here) -> Vec<Finding> {
     findings.collect()
 }
 
+/// The protection was cleared here, as for `mirror accept`, and not set again.
+pub(super) fn unprotected(case: &Case<'_>, _: &Here) -> Vec<Finding> {
+    let cleared = case.records().filter(|(name, mirror)| {
+        mirror.has_protected_source() && !is_protected(&case.state.topics[*name].settings)
+    });
+    let finding = |(name, _): (&str, _)| {
+        let text = format!("topic {name:?} is protected at the source, but not here");
+        Finding::new(
+            "unprotected",
+            (Subject::Setting, name),
+            Effect::LeavesBehind,
+            text,
+        )
+        .way_on(format!(
+            "run `imprint topic alter {name} --set protected=true`"
+        ))
+    };
+    cleared.map(finding).collect()
+}
+
 /// Works before and after a switch. Settings are checked values, so they need no quotes.
 fn alter_command(topic: &str, pending: &Settings) -> String {
+    let mut others = pending.clone();
+    if others.remove(PROTECTED.name).is_some() && !others.is_empty() {
+        return format!(
+            "imprint topic alter {topic} --unset protected && {}",
+            alter_command(topic, &others)
+        );
+    }
     let flags = pending.iter().map(|(key, value)| match value.as_str() {
         "" => format!(" --unset {key}"),
         value => format!(" --set {key}={value}"),

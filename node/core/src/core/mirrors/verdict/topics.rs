@@ -132,10 +132,7 @@ pub(super) fn refused_trim(case: &Case<'_>, _: &Here) -> Vec<Finding> {
             Effect::Exposes,
             text,
         );
-        Some(finding.when(
-            !protection::is_protected(&mirror.copied),
-            Finding::in_health,
-        ))
+        Some(finding.when(!mirror.has_protected_source(), Finding::in_health))
     });
     refusing.collect()
 }

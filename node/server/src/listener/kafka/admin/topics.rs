@@ -2,7 +2,7 @@
 
 use crate::{
     controller::is_internal,
-    failure::{Failure, Reason},
+    failure::{Failure, Reason, Subreason},
     listener::kafka::{Call, errors},
     request::context::CallContext,
 };
@@ -30,7 +30,15 @@ pub(crate) async fn delete_records(
         for partition in &topic.partitions {
             let (start, code) = match trim(call, &topic.name, partition, &context).await {
                 Ok(trimmed) => (trimmed.start_offset.cast_signed(), 0),
-                Err(failure) => (-1, errors::code(&failure)),
+                Err(failure) => {
+                    // The response has no room for the message.
+                    if failure.subreason() == Some(Subreason::TopicProtected)
+                        && call.server().may_warn()
+                    {
+                        tracing::warn!(peer = %call.connection.peer, "DeleteRecords failed: {}", failure.message);
+                    }
+                    (-1, errors::code(&failure))
+                }
             };
             let result = DeleteRecordsPartitionResult::default()
                 .with_partition_index(partition.partition_index);

@@ -119,10 +119,26 @@ impl Admin {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn list_topics(&self) -> Result<Vec<v1::Topic>, ClientError> {
+        self.list(&v1::ListTopicsRequest::default()).await
+    }
+
+    /// As [`Admin::list_topics`], with each topic's `bytes` where the server can tell.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
+    pub async fn list_topics_with_sizes(&self) -> Result<Vec<v1::Topic>, ClientError> {
+        let request = v1::ListTopicsRequest {
+            include_sizes: true,
+            ..Default::default()
+        };
+        self.list(&request).await
+    }
+
+    async fn list(&self, first: &v1::ListTopicsRequest) -> Result<Vec<v1::Topic>, ClientError> {
         all_pages(|page_token| async move {
             let request = v1::ListTopicsRequest {
                 page_token,
-                ..v1::ListTopicsRequest::default()
+                ..first.clone()
             };
             let reply = self.client.ask_with(request, self.policy()).await?;
             Ok((reply.topics, reply.next_page_token))
@@ -156,6 +172,24 @@ impl Admin {
         unset: Vec<String>,
     ) -> Result<v1::UpdateTopicResponse, ClientError> {
         let request = v1::UpdateTopicRequest {
+            name: name.to_owned(),
+            set,
+            unset,
+        };
+        self.client.ask_with(request, self.policy()).await
+    }
+
+    /// What [`Admin::update_topic_with_warnings`] would return. Changes nothing.
+    ///
+    /// # Errors
+    /// Those of [`Admin::update_topic`], or the code `Unimplemented` from a server that is too old.
+    pub async fn preview_topic_update(
+        &self,
+        name: &str,
+        set: HashMap<String, String>,
+        unset: Vec<String>,
+    ) -> Result<v1::UpdateTopicResponse, ClientError> {
+        let request = v1::PreviewTopicUpdateRequest {
             name: name.to_owned(),
             set,
             unset,

@@ -12,6 +12,19 @@ pub const READ_BUFFER_BYTES: usize = 64 << 10;
 /// Ciphertext that rustls gathers for one vectored write.
 pub const WRITE_BUFFER_BYTES: usize = 256 << 10;
 
+/// The texts of [`describe`] for a trusted certificate that is not in force.
+#[doc(hidden)]
+pub const EXPIRED: &str = "its certificate has expired";
+#[doc(hidden)]
+pub const NOT_VALID_YET: &str = "its certificate is not valid yet; check the clocks";
+#[doc(hidden)]
+pub const REVOKED: &str = "its certificate was revoked";
+#[doc(hidden)]
+pub const OURS_OUT_OF_DATE: &str =
+    "the other side rejects our certificate as expired or not valid yet";
+#[doc(hidden)]
+pub const OURS_REVOKED: &str = "the other side rejects our certificate as revoked";
+
 /// Why certificates or a key cannot be used. Never contains key material.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -117,13 +130,9 @@ pub fn describe(error: &Error) -> String {
             Certificate::UnknownIssuer | Certificate::BadSignature => {
                 "its certificate is not signed by a trusted CA; use one that the cluster's CA signed, or trust its issuer"
             }
-            Certificate::Expired | Certificate::ExpiredContext { .. } => {
-                "its certificate has expired"
-            }
-            Certificate::Revoked => "its certificate was revoked",
-            Certificate::NotValidYet | Certificate::NotValidYetContext { .. } => {
-                "its certificate is not valid yet; check the clocks"
-            }
+            Certificate::Expired | Certificate::ExpiredContext { .. } => EXPIRED,
+            Certificate::Revoked => REVOKED,
+            Certificate::NotValidYet | Certificate::NotValidYetContext { .. } => NOT_VALID_YET,
             Certificate::UnsupportedSignatureAlgorithmContext { .. }
             | Certificate::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
                 "its certificate or its CA uses an unsupported key or hash, such as P-521 or SHA-1; use ECDSA P-256 or P-384, \
@@ -147,12 +156,8 @@ pub fn describe(error: &Error) -> String {
             },
             other => return other.to_string(),
         },
-        Error::AlertReceived(Alert::CertificateExpired) => {
-            "the other side rejects our certificate as expired or not valid yet"
-        }
-        Error::AlertReceived(Alert::CertificateRevoked) => {
-            "the other side rejects our certificate as revoked"
-        }
+        Error::AlertReceived(Alert::CertificateExpired) => OURS_OUT_OF_DATE,
+        Error::AlertReceived(Alert::CertificateRevoked) => OURS_REVOKED,
         Error::AlertReceived(Alert::UnknownCA) => {
             "the other side does not trust the CA of our certificate"
         }

@@ -116,7 +116,7 @@ test("a topic is created and messages are produced only after a confirmation, an
   assert.doesNotMatch(await cluster.run("topic list"), /made/);
   await press(page, "Confirm");
   await page.locator("dialog a").click();
-  await isAudited(/CreateTopic \{ name: "made", partitions: 3.*user="?admin.*OK/);
+  await isAudited(/CreateTopic \{ name: "made", partitions: 3.*"transactions": "true".*user="?admin.*OK/);
 
   await press(page, "Produce message");
   await fill(page, { key: "k", value: `private ${MARKUP}`, headers: "a=b=c" });

@@ -377,7 +377,13 @@ async fn fill_all(cluster: &Cluster, leave_bytes: u64) -> Vec<Filler> {
     })
     .await;
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
-    assert!(refused.message().contains("bytes are free"), "{refused}");
+    for part in [
+        "bytes are free",
+        "MiB more to be 10% above storage.disk_soft_floor",
+        "`imprint topic list`",
+    ] {
+        assert!(refused.message().contains(part), "{refused}");
+    }
     fillers
 }
 

@@ -27,6 +27,7 @@ mod membership;
 #[cfg(target_os = "linux")]
 mod memory;
 mod mirror;
+mod mistakes;
 mod mixed_versions;
 mod monitoring;
 #[cfg(target_os = "linux")]

@@ -1,7 +1,7 @@
 //! How a command fails: the error line, its hint, and the exit status.
 
 use imprint_client::{
-    ClientError, Code, ConnectError, ConsumeError, GroupError, Outcome, ProduceError,
+    ClientError, Code, ConnectError, ConsumeError, GroupError, Outcome, ProduceError, tls,
 };
 use imprint_node_state::failure::Reason;
 use imprint_node_state::support::escape;
@@ -316,10 +316,32 @@ fn call_hints(error: &ClientError) -> Vec<String> {
     // Without a reason, the response may not be from Imprint at all.
     let reason = error.reason().unwrap_or(imprint_client::CONNECTION_LOST);
     let range = error.offsets().map(|(start, end)| from_hint(start, end));
-    reason_hint(reason, error.server())
+    certificate_hint(error)
+        .or_else(|| reason_hint(reason, error.server()))
         .into_iter()
         .chain(range)
         .collect()
+}
+
+/// For a certificate that is trusted but not in force, where the usual hint about the CA would mislead.
+fn certificate_hint(error: &ClientError) -> Option<String> {
+    const NODE: &str = "renew the node's certificate, as with `imprint tls issue DIR --node ID`; the node reloads it without a restart";
+    const OURS: &str =
+        "renew the certificate of --tls-cert, as with `imprint tls issue DIR --client NAME`";
+    const CLOCKS: &str =
+        "compare this machine's clock with those of the node and of the certificate's issuer";
+    let hints: [(&str, &[&str]); 5] = [
+        (tls::EXPIRED, &[NODE, CLOCKS]),
+        (tls::NOT_VALID_YET, &[CLOCKS]),
+        (tls::REVOKED, &[NODE]),
+        (tls::OURS_OUT_OF_DATE, &[OURS, CLOCKS]),
+        (tls::OURS_REVOKED, &[OURS]),
+    ];
+    (error.reason() == Some(imprint_client::TLS_FAILED)).then_some(())?;
+    let (_, steps) = hints
+        .iter()
+        .find(|(cause, _)| error.message().contains(cause))?;
+    Some(steps.join(". If it is new, "))
 }
 
 pub fn reason_hint(reason: &str, server: &str) -> Option<String> {
@@ -348,7 +370,7 @@ pub fn reason_hint(reason: &str, server: &str) -> Option<String> {
             "`imprint group describe` lists the members; a stopped static member keeps its assignment until its session expires"
         }
         "NO_LEADER" => {
-            "a majority of the partition's replicas must be up and undamaged; `imprint cluster health` lists the problems"
+            "a majority of the partition's replicas, or of the controller's, must be up and undamaged; `imprint cluster health` lists the problems"
         }
         "QUOTA_EXCEEDED" => "an administrator changes quotas with `imprint user quota`",
         "OUTCOME_UNKNOWN" => "the write may or may not have taken effect",

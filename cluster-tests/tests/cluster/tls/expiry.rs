@@ -40,6 +40,11 @@ async fn health_warns_before_a_certificate_expires_and_names_it_afterwards() {
     logged(&cluster, 2, &[EXPIRED]).await;
     says(&cluster, "cluster health", 4, EXPIRED).await;
     says(&cluster, "member can-stop 3", 4, EXPIRED).await;
+    let refusal = String::from_utf8(cluster.imprint_at(2, &["topic", "list"]).stderr).unwrap();
+    assert!(
+        refusal.contains("hint: renew the node's certificate"),
+        "{refusal}"
+    );
     let (mut probe, mut page) = (
         TcpStream::connect(&cluster.node(2).http).unwrap(),
         String::new(),

@@ -115,7 +115,12 @@ async fn nodes_refuse_clients(cluster: &Cluster) {
         (String::new(), "the other side requires TLS", PLAINTEXT),
     ] {
         let line = format!("topic list --server {} {flags}", cluster.node(1).client);
-        run(cluster.dir(), &line, 4, message);
+        let output = run(cluster.dir(), &line, 4, message);
+        let hint = match log {
+            EXPIRED => "hint: renew the certificate of --tls-cert",
+            _ => "hint: a secured cluster needs --tls-ca",
+        };
+        assert!(output.contains(hint), "{output}");
         logged(cluster, 1, &["refused a client", log]).await;
     }
 }

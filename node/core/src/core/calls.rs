@@ -1,10 +1,10 @@
 //! The calls of the gRPC API, one row each. [`Core::call`] serves them for every listener.
 //!
-//! A row is `method(Request) -> Response { handler, needs RIGHTS, audit LINES, writes BYTES, waits DURATION, lasts DURATION }`, where `r` is
-//! the request and the last four parts are optional:
+//! A row is `method(Request) -> Response { handler, needs RIGHTS, audit LINES, repeats KEY, writes BYTES, waits DURATION, lasts DURATION }`,
+//! where `r` is the request and the last five parts are optional:
 //!
 //! * `handler` is a path from [`Core`] to an `async fn(Request, &CallContext) -> Result<Response, Failure>`.
-//! * `needs`, `audit` and `writes` are the request's [`Rule`], which is applied before the handler runs.
+//! * `needs`, `audit`, `repeats` and `writes` are the request's [`Rule`], which is applied before the handler runs.
 //! * `waits` is added to the default deadline.
 //! * `lasts` is how long the call may take if its client asks for that, whatever the node's limits. It must stop with its client.
 //!
@@ -61,10 +61,14 @@ macro_rules! with_calls {
                 list_topics(ListTopicsRequest) -> ListTopicsResponse { visible_topics, needs ANY_USER }
                 update_topic(UpdateTopicRequest) -> UpdateTopicResponse
                     { admin.update_topic, needs [(AlterConfigs, Topic(&r.name))], audit whole(r) }
+                preview_topic_update(PreviewTopicUpdateRequest) -> UpdateTopicResponse
+                    { admin.preview_topic_update, needs [(AlterConfigs, Topic(&r.name))] }
                 delete_topic(DeleteTopicRequest) -> DeleteTopicResponse
                     { admin.delete_topic, needs [(Delete, WholeTopic(&r.name))], audit whole(r) }
+                // Kafka Streams trims each partition of its repartition topics twice a minute.
                 trim_partition(TrimPartitionRequest) -> TrimPartitionResponse
-                    { admin.trim_partition, needs [(Delete, Topic(&r.topic))], audit whole(r) }
+                    { admin.trim_partition, needs [(Delete, Topic(&r.topic))], audit whole(r),
+                      repeats (r.topic.ends_with("-repartition") && !r.dry_run).then_some(r.topic.as_str()) }
                 trim_topic(TrimTopicRequest) -> TrimTopicResponse { admin.trim_topic, needs [(Delete, Topic(&r.topic))], audit whole(r) }
                 compact_topic(CompactTopicRequest) -> CompactTopicResponse
                     { admin.compact_topic, needs [(Alter, Topic(&r.topic))],
@@ -178,8 +182,9 @@ macro_rules! with_calls {
 
             BackupService {
                 pause_compaction(PauseCompactionRequest) -> PauseCompactionResponse { backups().pause_compaction, needs BACKUP }
+                // A link asks its source at every `mirror.interval`.
                 get_checkpoint(GetCheckpointRequest) -> Checkpoint
-                    { backups().get_checkpoint, needs to_export(r.skip_denied), audit whole(r) }
+                    { backups().get_checkpoint, needs to_export(r.skip_denied), audit whole(r), repeats Some("GetCheckpoint") }
                 export_offsets(ExportOffsetsRequest) -> ExportOffsetsResponse
                     { backups().export_offsets, needs to_export(r.skip_denied) }
                 begin_restore(BeginRestoreRequest) -> BeginRestoreResponse
@@ -228,8 +233,10 @@ macro_rules! with_calls {
                     { schemas.list, needs r.subject.as_deref().and_then(named).map(|name| (Read, Subject(name))) }
                 get_schema(GetSchemaRequest) -> GetSchemaResponse { schemas.get, needs ANY_USER }
                 find_schema(FindSchemaRequest) -> SchemaEntry { schemas.find, needs [(Read, Subject(&r.subject))] }
+                // A serializer registers its schema whenever it starts.
                 register_schema(RegisterSchemaRequest) -> RegisterSchemaResponse
-                    { schemas.register, needs [(Write, Subject(&r.subject))], audit [format!("RegisterSchema {{ subject: {:?} }}", r.subject)] }
+                    { schemas.register, needs [(Write, Subject(&r.subject))], audit [format!("RegisterSchema {{ subject: {:?} }}", r.subject)],
+                      repeats Some(r.encode_to_vec()) }
                 check_schema(CheckSchemaRequest) -> CheckSchemaResponse { schemas.check, needs [(Read, Subject(&r.subject))] }
                 delete_schema(DeleteSchemaRequest) -> DeleteSchemaResponse { schemas.delete, needs to_delete_schema(r), audit whole(r) }
                 configure_schemas(ConfigureSchemasRequest) -> ConfigureSchemasResponse
@@ -316,7 +323,7 @@ macro_rules! implement {
         $service:ident {$(
             $method:ident($request:ident) -> $response:ident {
                 $($handler:ident $(($($argument:tt)*))?).+, needs $needs:expr
-                $(, audit $actions:expr)? $(, writes $bytes:expr)? $(, waits $wait:expr)? $(, lasts $longest:expr)?
+                $(, audit $actions:expr)? $(, repeats $key:expr)? $(, writes $bytes:expr)? $(, waits $wait:expr)? $(, lasts $longest:expr)?
             }
         )*}
         $(+ streams $streams:tt + readers $readers:tt)?
@@ -331,6 +338,11 @@ macro_rules! implement {
             $(fn actions(&self) -> Vec<String> {
                 let $r = self;
                 Vec::from_iter($actions)
+            })?
+
+            $(fn repeat_key(&self) -> Option<Vec<u8>> {
+                let $r = self;
+                $key.map(Vec::from)
             })?
 
             $(fn written_bytes(&self) -> u64 {

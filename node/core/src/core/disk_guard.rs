@@ -7,7 +7,6 @@ pub(super) use filling::Allowance;
 use super::{CoreParts, local::LocalNode, routing::lookup::Found};
 use crate::{
     backend::Replica,
-    config::format_size,
     disk_space::{RoomBoard, Verdict, judge, shortage::Shortage},
     failure::{Failure, Reason},
 };
@@ -19,6 +18,9 @@ use tokio::time::Instant;
 
 /// Somebody has to make room first: asking more often helps nobody.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+const REMEDY: &str =
+    "enlarge the disk, or trim or delete topics: `imprint topic list` shows their sizes";
 
 /// Refuses writes to replicas that are low on disk space.
 pub(crate) struct DiskGuard {
@@ -121,14 +123,8 @@ impl DiskGuard {
         let worst = short.max_by_key(|(_, room)| (room.level, u64::MAX - room.free_bytes));
         let (node, room) = worst.unwrap_or((own, self.room.own()));
         let (free, floor) = (room.free_bytes, room.soft_bytes);
-        let cause = match self.room.shortage(own, node) {
-            Some(shortage) => shortage.cause().to_owned(),
-            None => format!(
-                "{free} bytes are free, writes need {floor} (storage.disk_soft_floor, {})",
-                format_size(floor),
-            ),
-        };
-        let message = format!("the disk of node {node} is {}: {cause}", room.level.name());
+        let (level, cause) = (room.level.name(), self.room.shortfall_text(own, node));
+        let message = format!("the disk of node {node} is {level}: {cause}; {REMEDY}");
         let mut failure = Failure::new(reason, message)
             .with_fact("node", node)
             .with_fact("free-bytes", free)
@@ -147,7 +143,7 @@ impl DiskGuard {
         let own = self.node.node_id();
         let space = self.room.space_text(own, own);
         Err(format!(
-            "the disk is full, {space}: the controller's log is waiting for space"
+            "the disk is full, {space}: the controller's log is waiting for space; enlarge the disk, or delete other files on it"
         ))
     }
 
@@ -155,13 +151,13 @@ impl DiskGuard {
     pub(super) fn disk_trouble(&self) -> Option<String> {
         let own = self.node.node_id();
         let state = self.node.controller();
-        let trouble: Vec<String> = state
+        let mut trouble: Vec<String> = state
             .nodes
             .keys()
             .filter_map(|node| {
                 let room = self.room.of(own, *node);
                 if room.level != SpaceLevel::Enough {
-                    let (level, space) = (room.level.name(), self.room.space_text(own, *node));
+                    let (level, space) = (room.level.name(), self.room.shortfall_text(own, *node));
                     Some(format!("the disk of node {node} is {level}, {space}"))
                 } else {
                     room.slow
@@ -169,6 +165,7 @@ impl DiskGuard {
                 }
             })
             .collect();
+        trouble.extend((!self.short_nodes().is_empty()).then(|| REMEDY.to_owned()));
         (!trouble.is_empty()).then(|| trouble.join("; "))
     }
 

@@ -151,6 +151,10 @@ impl Health {
             partitions: own_topics()
                 .map(|topic| topic.partitions.len() as u64)
                 .sum(),
+            internal_partitions: state
+                .partitions()
+                .filter(|(topic, _)| topic.is_internal())
+                .count() as u64,
             partitions_without_leader: without_leader,
             ready: not_ready.is_none(),
             node_ready,
@@ -346,13 +350,13 @@ impl Health {
             .map(ToString::to_string)
             .collect();
         let absent = || format!("no heartbeat from node {}", dead.join(", "));
-        (!dead.is_empty()).then(|| self.with_cause(absent()))
+        (!dead.is_empty()).then(|| self.with_cause(absent(), ""))
     }
 
-    /// Adds what formation knows about absent nodes.
-    fn with_cause(&self, absent: String) -> String {
+    /// Adds what formation knows about absent nodes, or else `otherwise`.
+    fn with_cause(&self, absent: String, otherwise: &str) -> String {
         match self.node.cluster.waiting_for() {
-            cause if cause.is_empty() => absent,
+            cause if cause.is_empty() => absent + otherwise,
             cause => format!("{absent}; {cause}"),
         }
     }
@@ -381,7 +385,12 @@ impl Health {
         if alive <= nodes.len() / 2 {
             let all = nodes.len();
             let absent = format!("no majority: {alive} of {all} nodes are reachable");
-            return Err(self.with_cause(absent));
+            let down = nodes.iter().filter(|node| !self.node.reaches(**node));
+            let down = Vec::from_iter(down.map(ToString::to_string)).join(", ");
+            let remedy = format!(
+                ", so the quorum is lost: start or reconnect node {down}; only if they are gone for good, see `imprint cluster recover`"
+            );
+            return Err(self.with_cause(absent, &remedy));
         }
         match controller.leader() {
             None => return Err("the controller has no leader".into()),

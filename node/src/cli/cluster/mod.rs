@@ -79,10 +79,14 @@ fn described(status: &v1::GetStatusResponse) -> String {
         true => "yes".to_owned(),
         false => format!("no: {}", status.not_ready_reason),
     };
+    let internal = match status.internal_partitions {
+        0 => String::new(),
+        count => format!("internal partitions  {count}\n"),
+    };
     let mut text = format!(
         "cluster              {cluster}\nanswered by          node {}\nready                {ready}\n\
          controller           {leader}\ntopics               {}\npartitions           {}\n\
-         without leader here  {}\n\n",
+         {internal}without leader here  {}\n\n",
         status.answered_by, status.topics, status.partitions, status.partitions_without_leader,
     );
     text += &table! {
@@ -146,6 +150,7 @@ pub(super) fn status_value(status: &v1::GetStatusResponse) -> Value {
         "controller_leader": (status.controller_leader != 0).then_some(status.controller_leader),
         "topics": status.topics,
         "partitions": status.partitions,
+        "internal_partitions": status.internal_partitions,
         "partitions_without_leader": status.partitions_without_leader,
         "nodes": nodes,
         "problems": status.problems,

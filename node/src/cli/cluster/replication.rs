@@ -26,7 +26,7 @@ pub(super) async fn show_status(context: &Context) -> Result<(), CliError> {
     let mut document = status_value(&status);
     document["replication"] = replication.as_ref().map_or(Value::Null, value);
     output::document(context.format, &document, || match &replication {
-        Ok(replication) => format!("{}\n{}", described(&status), text(replication)),
+        Ok(replication) => format!("{}\n{}", described(&status), text(&status, replication)),
         Err(why) => format!(
             "{}\nreplication          unknown: {why}\n",
             described(&status)
@@ -54,7 +54,14 @@ pub(in crate::cli) fn value(status: &v1::ReplicationStatus) -> Value {
     })
 }
 
-fn text(status: &v1::ReplicationStatus) -> String {
+fn text(cluster: &v1::GetStatusResponse, status: &v1::ReplicationStatus) -> String {
+    let all = cluster.partitions + cluster.internal_partitions;
+    let leaderless = match status.leaderless_partitions {
+        0 => "0".to_owned(),
+        // An older server does not count the internal partitions.
+        count if count > all => format!("{count} including internal partitions"),
+        count => format!("{count} of {all}"),
+    };
     let nodes = table! {
         for node in &status.nodes,
         "NODE" => node.node_id,
@@ -66,8 +73,7 @@ fn text(status: &v1::ReplicationStatus) -> String {
     let warnings = status.warnings.iter();
     let warnings = warnings.map(|text| format!("warning: {}\n", escape::line(text)));
     format!(
-        "leaderless           {}\nunder-replicated     {}\nmoving               {}\nleader balance       {}\n\n{nodes}{}",
-        status.leaderless_partitions,
+        "leaderless           {leaderless}\nunder-replicated     {}\nmoving               {}\nleader balance       {}\n\n{nodes}{}",
         status.under_replicated_partitions,
         status.moves,
         if status.leader_balance { "on" } else { "off" },

@@ -9,7 +9,10 @@ use crate::cli::history;
 use crate::cli::output::{self, or_dash, table};
 use crate::cli::time::format_micros;
 use imprint_client::v1;
-use imprint_node_state::controller::settings::{COMPRESS_HISTORY, TIERED};
+use imprint_node_state::controller::is_internal;
+use imprint_node_state::controller::settings::{
+    COMPRESS_HISTORY, SEGMENT_BYTES, TIERED, TRANSACTIONS,
+};
 use imprint_node_state::retention::format;
 use imprint_raft::journal::history::MIN_SAVING_PERCENT;
 use serde_json::{Value, json};
@@ -132,12 +135,28 @@ fn described(
     );
     let settings = options::in_force(topic).render();
     [
-        head + &saving.line(topic),
+        head + &saving.line(topic) + &transactions_line(topic),
         settings,
         partition_table(partitions) + &tier_section(topic, partitions),
         replica_table(partitions, lagging),
     ]
     .join("\n")
+}
+
+/// A line, if the topic refuses transactional producers.
+fn transactions_line(topic: &v1::Topic) -> String {
+    let (name, settings) = (&topic.name, &topic.settings);
+    // Every topic stores its segment size, so without it the settings are hidden from this user.
+    let is_unknown = !settings.contains_key(SEGMENT_BYTES.name);
+    let is_on = settings
+        .get(TRANSACTIONS.name)
+        .is_some_and(|value| value == "true");
+    match is_on || is_unknown || is_internal(name) {
+        true => String::new(),
+        false => format!(
+            "transactions refused until `imprint topic alter {name} --set transactions=true`\n"
+        ),
+    }
 }
 
 /// A figure of a partition, if its leader described it.

@@ -1,5 +1,6 @@
 //! `imprint topic`.
 
+mod apply;
 mod compact;
 pub(super) mod describe;
 mod give_up;
@@ -10,11 +11,12 @@ mod trim;
 use super::confirm::{can_ask, confirm};
 use super::context::Context;
 use super::exit::{CliError, several};
-use super::output::{self, table};
+use super::output::{self, or_dash, table};
 use super::units;
 use clap::{ArgGroup, Args, Subcommand};
-use imprint_client::{ClientError, Code, NewTopic, v1};
-use imprint_node_state::controller::redundancy;
+use imprint_client::{Admin, ClientError, Code, NewTopic, v1};
+use imprint_node_state::controller::{redundancy, settings::TRANSACTIONS};
+use imprint_node_state::{failure::Reason, retention::format};
 use imprint_proto::limits::MAX_PARTITIONS_PER_TOPIC;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -24,7 +26,7 @@ use std::collections::BTreeMap;
 pub enum TopicCommand {
     /// Create topics; they are usable when the command returns
     Create(CreateArgs),
-    /// List topics
+    /// List topics, with the size on disk of one replica
     List,
     /// Describe a topic: settings, partitions, leaders, replicas and offsets
     Describe {
@@ -32,17 +34,9 @@ pub enum TopicCommand {
         name: String,
     },
     /// Change settings of a topic; `imprint topic options` lists them
-    #[command(group(ArgGroup::new("change").args(["set", "unset"]).required(true).multiple(true)))]
-    Alter {
-        /// Name
-        name: String,
-        /// Change a setting; may be repeated
-        #[arg(long, value_name = "KEY=VALUE", value_parser = units::key_value)]
-        set: Vec<(String, String)>,
-        /// Reset a setting to its default; may be repeated
-        #[arg(long, value_name = "KEY")]
-        unset: Vec<String>,
-    },
+    Alter(AlterArgs),
+    /// Create, grow and configure the topics of a file; fails for what it leaves undone, such as a change that could delete records
+    Apply(apply::ApplyArgs),
     /// Add partitions to a topic; keys then map to other partitions
     AddPartitions(partitions::AddPartitionsArgs),
     #[command(flatten)]
@@ -76,12 +70,29 @@ pub struct CreateArgs {
     /// Replication factor; 0 means 3, or the number of nodes if fewer
     #[arg(long, short = 'r', default_value_t = 0, value_name = "N")]
     replication: u32,
-    /// Topic setting, such as retention.ms=7d; may be repeated
+    /// Topic setting, such as retention.ms=7d; may be repeated. `transactions` is true unless it is given
     #[arg(long, value_name = "KEY=VALUE", value_parser = units::key_value)]
     set: Vec<(String, String)>,
     /// Succeed if a topic already exists, leaving it unchanged
     #[arg(long)]
     if_not_exists: bool,
+}
+
+/// `imprint topic alter`.
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("change").args(["set", "unset"]).required(true).multiple(true)))]
+pub struct AlterArgs {
+    /// Name
+    name: String,
+    /// Change a setting; may be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = units::key_value)]
+    set: Vec<(String, String)>,
+    /// Reset a setting to its default; may be repeated
+    #[arg(long, value_name = "KEY")]
+    unset: Vec<String>,
+    /// Show the settings and what they would delete, and change nothing
+    #[arg(long)]
+    dry_run: bool,
 }
 
 /// `imprint topic delete`.
@@ -104,7 +115,8 @@ pub async fn run(context: &Context, command: TopicCommand) -> Result<(), CliErro
         TopicCommand::Create(args) => create(context, &args).await,
         TopicCommand::List => list(context).await,
         TopicCommand::Describe { name } => describe::run(context, &name).await,
-        TopicCommand::Alter { name, set, unset } => alter(context, &name, set, unset).await,
+        TopicCommand::Alter(args) => alter(context, args).await,
+        TopicCommand::Apply(args) => apply::run(context, args).await,
         TopicCommand::AddPartitions(args) => partitions::run(context, args).await,
         TopicCommand::Replicas(command) => super::moves::run_topic(context, command).await,
         TopicCommand::Trim(args) => trim::run(context, args).await,
@@ -163,7 +175,7 @@ async fn create_one(
         replication: args.replication,
         settings: args.set.iter().cloned().collect(),
     };
-    match context.admin().create_topic_with_warnings(new).await {
+    match create_with_transactions(&context.admin(), new).await {
         Err(error) if args.if_not_exists && error.code() == Code::AlreadyExists => {
             Ok((context.admin().get_topic(name).await?, false))
         }
@@ -175,6 +187,30 @@ async fn create_one(
     }
 }
 
+/// Adds `transactions=true`, unless the user has chosen or the cluster is too old for it.
+async fn create_with_transactions(
+    admin: &Admin,
+    new: NewTopic,
+) -> Result<v1::CreateTopicResponse, ClientError> {
+    if !new.settings.contains_key(TRANSACTIONS.name) {
+        let mut with = new.clone();
+        with.settings
+            .insert(TRANSACTIONS.name.to_owned(), true.to_string());
+        match admin.create_topic_with_warnings(with).await {
+            Err(error) if may_lack_transactions(&error) => {}
+            created => return created,
+        }
+    }
+    admin.create_topic_with_warnings(new).await
+}
+
+/// The cluster's logical version is too low for some setting, or the server does not know this one.
+fn may_lack_transactions(error: &ClientError) -> bool {
+    let field = format!("settings.{}", TRANSACTIONS.name);
+    error.reason() == Some(Reason::FeatureInactive.name())
+        || error.violations().iter().any(|one| one.field == field)
+}
+
 pub(super) fn warn(warnings: &[String]) {
     for warning in warnings {
         output::say(&format!("warning: {warning}"));
@@ -182,34 +218,58 @@ pub(super) fn warn(warnings: &[String]) {
 }
 
 async fn list(context: &Context) -> Result<(), CliError> {
-    let topics = context.admin().list_topics().await?;
-    let value: Value = topics.iter().map(topic_value).collect();
+    let topics = context.admin().list_topics_with_sizes().await?;
+    let with_size = |topic: &v1::Topic| {
+        let mut value = topic_value(topic);
+        value["bytes"] = topic.bytes.into();
+        value
+    };
+    let value: Value = topics.iter().map(with_size).collect();
     output::document(context.format, &value, || {
         table! {
             for topic in &topics,
             "NAME" => topic.name,
             "PARTITIONS" => topic.partitions.len(),
             "REPLICATION" => topic.replication,
+            "SIZE" => or_dash(topic.bytes.map(format::size)),
         }
     })
 }
 
-async fn alter(
-    context: &Context,
-    name: &str,
-    set: Vec<(String, String)>,
-    unset: Vec<String>,
-) -> Result<(), CliError> {
-    let set = set.into_iter().collect();
-    let reply = context
-        .admin()
-        .update_topic_with_warnings(name, set, unset)
-        .await?;
+async fn alter(context: &Context, args: AlterArgs) -> Result<(), CliError> {
+    let (admin, set) = (context.admin(), args.set.into_iter().collect());
+    let reply = match args.dry_run {
+        true => {
+            admin
+                .preview_topic_update(&args.name, set, args.unset)
+                .await
+        }
+        false => {
+            admin
+                .update_topic_with_warnings(&args.name, set, args.unset)
+                .await
+        }
+    };
+    let reply = reply.map_err(|error| match error.code() {
+        Code::Unimplemented if args.dry_run => CliError::Unusable(format!(
+            "{} is too old for --dry-run; nothing was changed",
+            error.server()
+        )),
+        _ => error.into(),
+    })?;
     warn(&reply.warnings);
     let topic = reply.topic.unwrap_or_default();
-    output::document(context.format, &topic_value(&topic), || {
+    let mut value = topic_value(&topic);
+    value["dry_run"] = args.dry_run.into();
+    value["deletes"] = reply.deletes.into();
+    output::document(context.format, &value, || {
+        let verb = if args.dry_run {
+            "would change"
+        } else {
+            "changed"
+        };
         format!(
-            "changed topic {}\n{}",
+            "{verb} topic {}\n{}",
             topic.name,
             options::in_force(&topic).render()
         )

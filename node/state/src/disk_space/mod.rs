@@ -333,6 +333,20 @@ impl RoomBoard {
         }
     }
 
+    /// As [`RoomBoard::space_text`] for a disk that is short, with what it takes to end that.
+    pub fn shortfall_text(&self, own_id: NodeId, node: NodeId) -> String {
+        let (space, room) = (self.space_text(own_id, node), self.of(own_id, node));
+        if self.shortage(own_id, node).is_some() {
+            return space;
+        }
+        let missing = left_above(room.soft_bytes).saturating_sub(room.free_bytes);
+        format!(
+            "{space}, and it needs {} MiB more to be 10% above storage.disk_soft_floor ({} bytes)",
+            missing.div_ceil(MIB),
+            room.soft_bytes
+        )
+    }
+
     /// What another node said last.
     pub fn peer(&self, node: NodeId) -> Option<NodeRoom> {
         self.peers.lock().get(&node).copied()

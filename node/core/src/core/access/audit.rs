@@ -1,4 +1,6 @@
 //! The audit log: lines of the node's log with the target `audit`, for administrative actions and for refusals.
+//!
+//! Every action of a user is logged. Without authentication anyone can act, so failed and routine actions are not repeated.
 
 use super::{Access, Rule};
 use crate::{
@@ -13,8 +15,14 @@ use crate::{
 };
 use imprint_proto::ids::NodeId;
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::{
+    collections::BTreeSet,
+    hash::{Hash, Hasher},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::Instant;
+use xxhash_rust::xxh3::Xxh3;
 
 /// Anyone can cause refusals, and must not fill the disk with them.
 const REFUSAL_LINES: Rate = Rate {
@@ -22,6 +30,12 @@ const REFUSAL_LINES: Rate = Rate {
     burst: 500,
 };
 const MAX_DETAIL_CHARS: usize = 1000;
+/// A client's repeats of an action are left out for at most this long.
+const REPEAT_WINDOW: Duration = Duration::from_secs(60);
+/// The most actions that are remembered, and so logged, in one window.
+const MAX_REPEATABLE: usize = 1000;
+const OK: &str = "OK";
+const OUTCOME_UNKNOWN: &str = "OUTCOME_UNKNOWN";
 
 pub(super) struct AuditLog {
     node: NodeId,
@@ -29,6 +43,39 @@ pub(super) struct AuditLog {
     /// Separate, so that failed logins cannot crowd out the refusals of users.
     unauthenticated: Mutex<Lines>,
     denied: Mutex<Lines>,
+    repeats: Arc<Mutex<Repeats>>,
+}
+
+/// Separate, so that failures cannot crowd out changes.
+#[derive(Default)]
+struct Repeats {
+    failed: Window,
+    routine: Window,
+}
+
+#[derive(Default)]
+struct Window {
+    ends: Option<Instant>,
+    /// The hashes of the actions that were logged.
+    logged: BTreeSet<u64>,
+    suppressed: u64,
+}
+
+impl Window {
+    /// If the action may be logged, how many were suppressed before it.
+    fn take(&mut self, action: impl Hash, now: Instant) -> Option<u64> {
+        if self.ends.is_none_or(|ends| ends <= now) {
+            self.ends = Some(now + REPEAT_WINDOW);
+            self.logged.clear();
+        }
+        let mut hash = Xxh3::new();
+        action.hash(&mut hash);
+        if self.logged.len() >= MAX_REPEATABLE || !self.logged.insert(hash.finish()) {
+            self.suppressed += 1;
+            return None;
+        }
+        Some(std::mem::take(&mut self.suppressed))
+    }
 }
 
 #[derive(Default)]
@@ -56,18 +103,8 @@ impl AuditLog {
             metrics: Arc::clone(&parts.metrics),
             unauthenticated: Mutex::default(),
             denied: Mutex::default(),
+            repeats: Arc::default(),
         }
-    }
-
-    pub fn begin(&self, principal: &Principal, details: Vec<String>) -> Action {
-        Action((!details.is_empty()).then(|| {
-            Box::new(Pending {
-                node: self.node,
-                principal: principal.clone(),
-                details,
-                outcome: "OUTCOME_UNKNOWN",
-            })
-        }))
     }
 
     /// Counts and logs a refusal, and returns it.
@@ -98,24 +135,38 @@ impl AuditLog {
 }
 
 impl Access {
-    /// Begins the line for a request that `Core::call` would not log: a write, or any request without authentication. The line is
-    /// `detail` if the request has none of its own. A caller who lacks the rights is refused first, since those lines are limited.
+    pub(super) fn begin_audit(
+        &self,
+        principal: &Principal,
+        request: &dyn Rule,
+        details: Vec<String>,
+    ) -> Action {
+        Action((!details.is_empty()).then(|| {
+            let repeats = (!self.required).then(|| Arc::clone(&self.audit.repeats));
+            Box::new(Pending {
+                node: self.audit.node,
+                principal: principal.clone(),
+                details,
+                outcome: OUTCOME_UNKNOWN,
+                repeat_key: repeats.as_ref().and_then(|_| request.repeat_key()),
+                repeats,
+            })
+        }))
+    }
+
+    /// Begins the line `detail` for a request that `Core::call` does not log, such as a write. A caller who lacks the rights is
+    /// refused first, since those lines are limited.
     pub fn audit_always(
         &self,
         request: &dyn Rule,
         detail: Option<String>,
         context: &CallContext,
     ) -> Result<Action, Failure> {
-        let mut details = request.actions();
-        let is_logged = self.required && !details.is_empty();
-        let Some(principal) = context.principal().filter(|_| !is_logged) else {
+        let (Some(principal), Some(detail)) = (context.principal(), detail) else {
             return Ok(Action::default());
         };
         self.check(context, &request.needs(principal))?;
-        if details.is_empty() {
-            details.extend(detail);
-        }
-        Ok(self.audit.begin(principal, details))
+        Ok(self.begin_audit(principal, request, vec![detail]))
     }
 }
 
@@ -129,20 +180,44 @@ struct Pending {
     principal: Principal,
     details: Vec<String>,
     outcome: &'static str,
+    /// `None` where authentication is required.
+    repeats: Option<Arc<Mutex<Repeats>>>,
+    repeat_key: Option<Vec<u8>>,
 }
 
 impl Action {
     pub fn ended(self, failure: Option<&Failure>) {
         if let Some(mut pending) = self.0 {
-            pending.outcome = failure.map_or("OK", Failure::reason_name);
+            pending.outcome = failure.map_or(OK, Failure::reason_name);
+        }
+    }
+}
+
+impl Pending {
+    /// If it is to be logged, how many actions were suppressed before it.
+    fn due(&self) -> Option<u64> {
+        let Some(repeats) = &self.repeats else {
+            return Some(0);
+        };
+        let (mut repeats, now) = (repeats.lock(), Instant::now());
+        let client = (self.principal.address().map(|from| from.ip()), self.outcome);
+        match (&self.repeat_key, self.outcome) {
+            (None, OK | OUTCOME_UNKNOWN) => Some(0),
+            (None, _) => repeats.failed.take((client, &self.details), now),
+            (Some(key), OK | OUTCOME_UNKNOWN) => repeats.routine.take((client, key), now),
+            (Some(key), _) => repeats.failed.take((client, key), now),
         }
     }
 }
 
 impl Drop for Pending {
     fn drop(&mut self) {
+        let Some(mut suppressed) = self.due() else {
+            return;
+        };
         for detail in &self.details {
-            write(self.node, &self.principal, self.outcome, detail, 0);
+            let suppressed = std::mem::take(&mut suppressed);
+            write(self.node, &self.principal, self.outcome, detail, suppressed);
         }
     }
 }
@@ -161,4 +236,19 @@ fn write(node: NodeId, principal: &Principal, outcome: &str, detail: &str, suppr
         MAX_DETAIL_CHARS,
         detail
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_window_logs_each_action_once_and_counts_the_others() {
+        let (mut window, now) = (Window::default(), Instant::now());
+        let due = ["a", "a", "a", "b"].map(|action| window.take(action, now));
+        assert_eq!(due, [Some(0), None, None, Some(2)]);
+        let logged = (0..MAX_REPEATABLE).filter_map(|action| window.take(action, now));
+        assert_eq!(logged.count(), MAX_REPEATABLE - 2);
+        assert_eq!(window.take("a", now + REPEAT_WINDOW), Some(2));
+    }
 }

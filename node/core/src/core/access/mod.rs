@@ -93,11 +93,10 @@ impl Access {
             return Ok(Action::default());
         };
         self.check(context, &request.needs(principal))?;
-        if !self.required {
-            return Ok(Action::default());
+        if self.required {
+            self.take_write_quota(context, request.written_bytes())?;
         }
-        self.take_write_quota(context, request.written_bytes())?;
-        Ok(self.audit.begin(principal, request.actions()))
+        Ok(self.begin_audit(principal, request, request.actions()))
     }
 
     /// Refuses a caller whose login has ended or who lacks one of the rights, and logs that.

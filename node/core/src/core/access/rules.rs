@@ -27,6 +27,11 @@ pub trait Rule: Sync {
         Vec::new()
     }
 
+    /// For an action that applications make routinely: what two requests share if the second only repeats the first.
+    fn repeat_key(&self) -> Option<Vec<u8>> {
+        None
+    }
+
     /// The bytes that count against the write quota.
     fn written_bytes(&self) -> u64 {
         0

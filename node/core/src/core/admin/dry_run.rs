@@ -1,13 +1,15 @@
 //! Validates a change to a topic by applying it to a copy of the controller's state.
 
+use super::Admin;
 use crate::{
     access::{Resource, Right},
-    controller::{ControllerState, Verdict, settings::Settings},
+    controller::{Command, ControllerState, TopicRecord, Verdict, settings::Settings},
     core::{Core, control::refusal},
     failure::Failure,
     request::context::CallContext,
 };
 use imprint_proto::v1;
+use std::sync::Arc;
 
 impl Core {
     /// Whether [`Core::update_topic`] would succeed, and the settings after it.
@@ -19,10 +21,41 @@ impl Core {
     ) -> Result<Settings, Failure> {
         self.authorize(context, Right::AlterConfigs, Resource::Topic(&request.name))?;
         let command = self.admin.update_command(request, context).await?;
-        let answer = ControllerState::clone(&self.controller()).apply(command);
-        match answer.verdict {
-            Verdict::Done => Ok(answer.topic.map(|topic| topic.settings).unwrap_or_default()),
-            _ => Err(refusal(answer)),
-        }
+        Ok(self.admin.try_update(command)?.1.settings)
+    }
+}
+
+impl Admin {
+    /// Answers as [`Admin::update_topic`] would.
+    pub async fn preview_topic_update(
+        &self,
+        request: v1::PreviewTopicUpdateRequest,
+        context: &CallContext,
+    ) -> Result<v1::UpdateTopicResponse, Failure> {
+        let v1::PreviewTopicUpdateRequest { name, set, unset } = request;
+        let request = v1::UpdateTopicRequest { name, set, unset };
+        let command = self.update_command(request, context).await?;
+        self.node.check_formed()?;
+        Box::pin(self.router.catch_up_with_controller(context)).await?;
+        let (before, after) = self.try_update(command)?;
+        let deletions = Box::pin(self.deletions(&before, &after.settings, context)).await;
+        Ok(self.update_response(&after, deletions, context))
+    }
+
+    /// The topic before and after the command.
+    pub(super) fn try_update(
+        &self,
+        command: Command,
+    ) -> Result<(Arc<TopicRecord>, TopicRecord), Failure> {
+        let state = self.node.controller();
+        let answer = ControllerState::clone(&state).apply(command);
+        let (Verdict::Done, Some(after)) = (answer.verdict, answer.topic.clone()) else {
+            return Err(refusal(answer));
+        };
+        let before = state.topics.get(&after.name).cloned();
+        Ok((
+            before.ok_or_else(|| Failure::topic_not_found(&after.name))?,
+            after,
+        ))
     }
 }

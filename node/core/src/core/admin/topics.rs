@@ -1,6 +1,6 @@
 //! Topics: create, get, list, update, delete.
 
-use super::Admin;
+use super::{Admin, deletions::Deletion};
 use crate::{
     access::{Resource, Right},
     config::keys,
@@ -204,11 +204,18 @@ impl Admin {
         let rest =
             rest.filter(|(name, _)| access.may(context, Right::Describe, Resource::Topic(name)));
         let mut rest = rest.filter(|(_, topic)| request.include_internal || !topic.is_internal());
-        let topics: Vec<v1::Topic> = rest.by_ref().take(size).map(|(_, t)| to_wire(t)).collect();
-        let next_page_token = match (rest.next(), topics.last()) {
+        let page = Vec::from_iter(rest.by_ref().take(size).map(|(_, topic)| topic));
+        let next_page_token = match (rest.next(), page.last()) {
             (Some(_), Some(last)) => last.name.clone(),
             _ => String::new(),
         };
+        let mut topics = Vec::from_iter(page.iter().map(|topic| to_wire(topic)));
+        if request.include_sizes {
+            let sizes = Box::pin(self.sizes(&page, context)).await;
+            for (topic, bytes) in topics.iter_mut().zip(sizes) {
+                topic.bytes = bytes;
+            }
+        }
         Ok(v1::ListTopicsResponse {
             topics,
             next_page_token,
@@ -222,12 +229,30 @@ impl Admin {
         context: &CallContext,
     ) -> Result<v1::UpdateTopicResponse, Failure> {
         let command = self.update_command(request, context).await?;
+        // Counted first, since retention may act at once.
+        let deletions = Box::pin(self.deletions_by(&command, context)).await;
         let topic = self.control.change_topic(&command, context).await?;
+        for warning in deletions.iter().filter_map(|one| one.warning(&topic.name)) {
+            tracing::info!("{warning}");
+        }
         self.wait_updated(&topic, context).await;
-        Ok(v1::UpdateTopicResponse {
-            topic: Some(to_wire(&topic)),
-            warnings: self.node.retention_warnings(&topic, context),
-        })
+        Ok(self.update_response(&topic, deletions, context))
+    }
+
+    pub(super) fn update_response(
+        &self,
+        topic: &TopicRecord,
+        deletions: Vec<Deletion>,
+        context: &CallContext,
+    ) -> v1::UpdateTopicResponse {
+        let deleting = deletions.iter().filter_map(|one| one.warning(&topic.name));
+        v1::UpdateTopicResponse {
+            topic: Some(to_wire(topic)),
+            warnings: deleting
+                .chain(self.node.retention_warnings(topic, context))
+                .collect(),
+            deletes: deletions.into_iter().map(|one| one.what).collect(),
+        }
     }
 
     /// So that what this node answers next has the new settings; others follow by themselves.
@@ -299,6 +324,7 @@ pub(super) fn to_wire(topic: &TopicRecord) -> v1::Topic {
     v1::Topic {
         name: topic.name.clone(),
         topic_id: topic.topic_id,
+        bytes: None,
         replication: topic.replication,
         settings: topic.settings.clone().into_iter().collect(),
         partitions: partitions

@@ -110,7 +110,16 @@ impl Transactions {
             return Ok(found);
         }
         Box::pin(self.router.catch_up_with_controller(context)).await?;
-        Ok(find(&self.node.controller()))
+        let found = find(&self.node.controller());
+        // Kafka's clients show only an error code.
+        for failure in found.iter().filter_map(|one| one.as_ref().err()) {
+            if failure.subreason() == Some(Subreason::TransactionsDisabled)
+                && let Some(unwritten) = self.refusals.lock().due(&failure.message)
+            {
+                tracing::warn!(unwritten, "refused a producer: {}", failure.message);
+            }
+        }
+        Ok(found)
     }
 
     pub fn add_action(

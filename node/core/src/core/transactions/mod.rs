@@ -42,7 +42,8 @@ use bytes::Bytes;
 use calls::{TransactionCall, TransactionRequest};
 use futures_util::future::BoxFuture;
 use imprint_proto::{envelope, ids::GroupId};
-use imprint_raft::seams::Clock;
+use imprint_raft::{rpc::Notices, seams::Clock};
+use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 
 pub struct Transactions {
@@ -56,6 +57,8 @@ pub struct Transactions {
     /// The settings of these names in `transactions`.
     max_timeout: Duration,
     max_state_bytes: u64,
+    /// Limits the log lines about topics that accept no transactions.
+    refusals: Mutex<Notices>,
 }
 
 /// A partition of `@transactions` that this node leads.
@@ -73,6 +76,7 @@ impl Transactions {
             clock: Arc::clone(&base.parts.clock),
             max_timeout: base.node.settings.get(keys::TRANSACTIONS_MAX_TIMEOUT),
             max_state_bytes: base.node.settings.get(keys::TRANSACTIONS_MAX_STATE_BYTES),
+            refusals: Mutex::new(Notices::new(1)),
         })
     }
 

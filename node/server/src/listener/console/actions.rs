@@ -1,12 +1,14 @@
-//! The requests that change something. Each is an ordinary call of its user, and is audited even without authentication.
+//! The requests that change something. Each is an ordinary call of its user, and is audited.
 
 use super::{decimal, forbidden, within};
 use crate::{
     access::{Resource, Right},
     config::keys,
+    controller::settings::TRANSACTIONS,
     core::{Core, calls::Unary},
     failure::Failure,
     request::context::CallContext,
+    version,
 };
 use imprint_proto::v1::{self, position::At};
 use serde::Deserialize;
@@ -60,9 +62,13 @@ pub(super) struct NewTopic {
 
 pub(super) async fn create_topic(
     core: &Core,
-    new: NewTopic,
+    mut new: NewTopic,
     context: &CallContext,
 ) -> Result<Value, Failure> {
+    if core.control.is_or_becomes_active(version::TRANSACTIONS) {
+        let transactions = new.settings.entry(TRANSACTIONS.name.to_owned());
+        transactions.or_insert_with(|| true.to_string());
+    }
     let request = v1::CreateTopicRequest {
         name: new.name,
         partitions: new.partitions,

@@ -1,14 +1,7 @@
 //! The actions that change a topic's settings, delete a topic or a group, or change rights.
 
 use super::{Named, actions::act, invalid};
-use crate::{
-    controller::settings::{Settings, TopicSettings},
-    core::Core,
-    failure::Failure,
-    request::context::CallContext,
-    retention::{Retention, format::size},
-    support::btree,
-};
+use crate::{core::Core, failure::Failure, request::context::CallContext};
 use imprint_proto::v1::{self, AclResource, AclRight, BindingOperation, BindingResource};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -34,95 +27,22 @@ pub(super) async fn update_topic(
         unset,
         dry_run,
     } = change;
-    let request = v1::UpdateTopicRequest {
-        name: name.clone(),
-        set,
-        unset,
+    let response = match dry_run {
+        true => {
+            core.call(v1::PreviewTopicUpdateRequest { name, set, unset }, context)
+                .await?
+        }
+        false => {
+            act(
+                core,
+                v1::UpdateTopicRequest { name, set, unset },
+                None,
+                context,
+            )
+            .await?
+        }
     };
-    if !dry_run {
-        return act(core, request, None, context)
-            .await
-            .map(|_| json!({ "deletes": [] }));
-    }
-    let after = core.check_update_topic(request, context).await?;
-    let before = core
-        .controller()
-        .topics
-        .get(&name)
-        .map(|topic| topic.settings.clone())
-        .unwrap_or_default();
-    Ok(json!({ "deletes": deletions(core, &name, &before, &after, context).await }))
-}
-
-async fn deletions(
-    core: &Core,
-    topic: &str,
-    before: &Settings,
-    after: &Settings,
-    context: &CallContext,
-) -> Vec<String> {
-    let (old, new, mut all) = (Retention::of(before), Retention::of(after), Vec::new());
-    let stricter =
-        |old: Option<u64>, new: Option<u64>| new.filter(|new| old.is_none_or(|old| *new < old));
-    if let Some(age_us) = stricter(old.age_us, new.age_us) {
-        let count = older_than(
-            core,
-            topic,
-            core.parts.clock.now_micros().saturating_sub(age_us),
-            context,
-        )
-        .await;
-        let now = count.map_or(String::new(), |count| {
-            format!(", which is now up to {count} of them")
-        });
-        let age = crate::support::units::format_duration(std::time::Duration::from_micros(age_us));
-        all.push(format!("the messages that are older than {age}{now}"));
-    }
-    if let Some(bytes) = stricter(old.bytes, new.bytes) {
-        all.push(format!(
-            "the oldest messages of each partition that holds more than {}",
-            size(bytes)
-        ));
-    }
-    if TopicSettings::of(after).compaction && !TopicSettings::of(before).compaction {
-        all.push("each message whose key has a newer message".to_owned());
-    }
-    all
-}
-
-async fn older_than(
-    core: &Core,
-    topic: &str,
-    timestamp_us: u64,
-    context: &CallContext,
-) -> Result<u64, Failure> {
-    let logs = core
-        .call(
-            v1::GetOffsetsRequest {
-                topic: topic.to_owned(),
-                ..Default::default()
-            },
-            context,
-        )
-        .await?;
-    let starts = btree::map(
-        logs.partitions
-            .iter()
-            .map(|log| (log.partition, log.start_offset)),
-    );
-    let request = v1::OffsetForTimeRequest {
-        topic: topic.to_owned(),
-        partitions: starts.keys().copied().collect(),
-        timestamp_us,
-    };
-    let found = core.call(request, context).await?.offsets;
-    Ok(found
-        .iter()
-        .map(|one| {
-            one.offset
-                .saturating_sub(starts.get(&one.partition).copied().unwrap_or(0))
-        })
-        .sum())
+    Ok(json!({ "deletes": response.deletes }))
 }
 
 pub(super) async fn delete_topic(

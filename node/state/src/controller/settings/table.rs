@@ -155,7 +155,7 @@ topic_settings! {
     TRANSACTIONS, transactions: bool {
         kind: Kind::Boolean,
         default: "false",
-        meaning: "Whether producers may write transactions, which older native clients cannot read. Topics created through Kafka start with true.",
+        meaning: "Whether producers may write transactions, which older native clients cannot read. Topics created by the command line, the console or through Kafka start with true.",
         feature: Some(version::TRANSACTIONS),
         kafka_initial: Some("true"),
     }

@@ -69,7 +69,7 @@ fn user_partition(state: &ControllerState, topic: &str, index: i32) -> Result<Fo
 }
 
 /// Begins an action that has no native call. The caller has checked its rights, and `line` is logged when it ends.
-fn audit(call: &Call, line: String) -> Result<Action, Failure> {
+pub(super) fn audit(call: &Call, line: String) -> Result<Action, Failure> {
     struct Line(String);
 
     impl Rule for Line {

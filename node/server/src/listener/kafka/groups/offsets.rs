@@ -10,7 +10,7 @@ use crate::{
     controller::ControllerState,
     core::coordinator::OffsetResults,
     failure::{Failure, Reason},
-    listener::kafka::Call,
+    listener::kafka::{Call, admin::audit},
     request::context::CallContext,
     support::btree,
 };
@@ -338,8 +338,11 @@ pub(crate) async fn delete_offsets(
             group: group.to_owned(),
             topics: deleted,
         };
+        let action = audit(call, format!("{delete:?}"))?;
         let delete = ClassicCommand::DeleteOffsets(delete);
-        coordinator.propose_each(group, delete, &context).await
+        let results = coordinator.propose_each(group, delete, &context).await;
+        action.ended(results.as_ref().err());
+        results
     };
     let results = match results.await {
         Ok(results) => results,

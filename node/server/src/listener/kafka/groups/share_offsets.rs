@@ -10,6 +10,7 @@ use crate::{
     failure::{Failure, Reason},
     listener::kafka::{
         Call,
+        admin::audit,
         errors::{message, outcome},
         partitions::Epochs,
         topic_ids,
@@ -191,6 +192,15 @@ async fn try_alter(
             .with_topic_id(id_of(call, topic.as_ref().ok()))
     });
     let topics = topics.collect();
+    let named = Vec::from_iter(
+        offsets
+            .values()
+            .map(|(found, offset)| (&found.topic.name, found.index, offset)),
+    );
+    let action = audit(
+        call,
+        format!("AlterShareGroupOffsets {{ group: {group:?}, offsets: {named:?} }}"),
+    )?;
     let (queues, mut set, mut unset) = (&call.core.queues, Vec::new(), Vec::new());
     for (found, offset) in offsets.into_values() {
         match offset == i64::from(NONE) {
@@ -199,11 +209,15 @@ async fn try_alter(
             false => set.push((found, offset.try_into().unwrap_or(0))),
         }
     }
-    if !set.is_empty() {
-        queues.set_queue_offsets(group, &set, &context).await?;
-    }
-    queues.unset_queue_offsets(group, &unset, &context).await?;
-    Ok(topics)
+    let result = async {
+        if !set.is_empty() {
+            queues.set_queue_offsets(group, &set, &context).await?;
+        }
+        queues.unset_queue_offsets(group, &unset, &context).await
+    };
+    let result = result.await;
+    action.ended(result.as_ref().err());
+    result.map(|_| topics)
 }
 
 fn partition_of(topic: Arc<TopicRecord>, index: i32) -> Result<Found, Failure> {
@@ -241,12 +255,20 @@ async fn try_delete(
         let deleted = async {
             let topic = readable(call, name)?;
             let names = std::slice::from_ref(&topic.name);
-            if call
+            let action = audit(
+                call,
+                format!(
+                    "DeleteShareGroupOffsets {{ group: {group:?}, topic: {:?} }}",
+                    topic.name
+                ),
+            )?;
+            let existed = call
                 .core
                 .queues
                 .delete_queues(group, Some(names), &context)
-                .await?
-            {
+                .await;
+            action.ended(existed.as_ref().err());
+            if existed? {
                 return Ok(topic);
             }
             let message = format!("the share group has no offsets in topic {:?}", topic.name);

@@ -1,0 +1,268 @@
+//! What a change of a topic's settings deletes, and how much of that is stored now.
+//!
+//! Each limit that becomes stricter costs a query or two for each partition, whatever its size. So the amounts are upper bounds:
+//! offsets stand for messages, and bytes are not rounded to segments.
+
+use super::{Admin, history::may_have_history};
+use crate::{
+    access::{Resource, Right},
+    controller::{
+        Command, ControllerState, TopicRecord,
+        protection::can_delete,
+        settings::{COMPACTION, RETENTION_BYTES, RETENTION_MS, Row, Settings, TopicSettings},
+    },
+    core::routing::{
+        lookup::{Found, all_partitions},
+        query::ask_each,
+    },
+    failure::Failure,
+    forward::calls::Op,
+    request::context::CallContext,
+    retention::{Retention, format::size},
+    support::units::format_duration,
+};
+use imprint_proto::{
+    ids::NodeId,
+    v1::{self, position::At},
+};
+use std::{sync::Arc, time::Duration};
+use tokio::time::timeout_at;
+
+/// The change does not wait longer for its amounts: it may be what frees a full disk.
+const COUNTED_WITHIN: Duration = Duration::from_secs(3);
+/// Nor for this node to learn the topic's latest settings.
+const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(1);
+/// A shorter retention probably lacks its unit, so it is warned of even on an empty topic.
+const SUSPECT_BELOW: Duration = Duration::from_secs(60);
+
+/// Messages that the new settings delete and the old ones kept.
+pub(super) struct Deletion {
+    /// Completes "this deletes".
+    pub what: String,
+    is_worth_warning: bool,
+}
+
+impl Deletion {
+    pub fn warning(&self, topic: &str) -> Option<String> {
+        self.is_worth_warning
+            .then(|| format!("in topic {topic}, this deletes {}", self.what))
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Limit {
+    Age(Duration),
+    Bytes(u64),
+    /// Compaction begins.
+    Compaction,
+    EarlierCompaction,
+}
+
+/// Bytes for [`Limit::Bytes`], else messages.
+#[derive(Clone, Copy, Default)]
+struct Amount {
+    deleted: u64,
+    stored: u64,
+}
+
+impl Limit {
+    /// The limits that the change makes stricter. Each is judged with the others off.
+    fn stricter(state: &ControllerState, topic: &TopicRecord, after: &Settings) -> Vec<Self> {
+        let deletes_without = |others: [&Row; 2]| {
+            let mut alone = after.clone();
+            alone.retain(|name, _| others.iter().all(|row| row.name != name));
+            state.deleting_change(topic, &alone).is_some()
+        };
+        let Retention { bytes, age_us } = Retention::of(after);
+        let compaction = match TopicSettings::of(&topic.settings).is_compacted() {
+            true => Self::EarlierCompaction,
+            false => Self::Compaction,
+        };
+        let limits = [
+            (
+                age_us.map(Duration::from_micros).map(Self::Age),
+                [&RETENTION_BYTES, &COMPACTION],
+            ),
+            (bytes.map(Self::Bytes), [&RETENTION_MS, &COMPACTION]),
+            (Some(compaction), [&RETENTION_MS, &RETENTION_BYTES]),
+        ];
+        let limits = limits.into_iter();
+        limits
+            .filter_map(|(limit, others)| limit.filter(|_| deletes_without(others)))
+            .collect()
+    }
+
+    fn messages(self) -> String {
+        match self {
+            Self::Age(age) => format!("the messages that are older than {}", format_duration(age)),
+            Self::Bytes(bytes) => format!(
+                "the oldest segments of each partition that holds more than {}",
+                size(bytes)
+            ),
+            Self::Compaction => "each message whose key has a newer message".to_owned(),
+            Self::EarlierCompaction => "replaced messages or tombstones sooner".to_owned(),
+        }
+    }
+
+    fn amount(self, Amount { deleted, stored }: Amount) -> String {
+        match self {
+            Self::Age(_) => format!(", which is now up to {deleted} of them ({stored} are stored)"),
+            Self::Bytes(_) => format!(", which is now up to {} of {}", size(deleted), size(stored)),
+            Self::Compaction | Self::EarlierCompaction => {
+                format!(
+                    "; only compaction can tell how many of the {stored} stored messages that is"
+                )
+            }
+        }
+    }
+
+    /// `amounts` has an entry for each partition, which is `None` if it could not be counted.
+    fn deletion(self, amounts: &[Option<Amount>]) -> Deletion {
+        let (mut sum, mut unknown) = (Amount::default(), amounts.len());
+        for amount in amounts.iter().flatten() {
+            sum.deleted += amount.deleted;
+            sum.stored += amount.stored;
+            unknown -= 1;
+        }
+        let amount = match unknown {
+            0 => self.amount(sum),
+            _ if unknown == amounts.len() => {
+                "; the amount is unknown, since no partition answered in time".to_owned()
+            }
+            _ => format!(
+                "{}, plus an unknown amount in {unknown} partition(s) that did not answer in time",
+                self.amount(sum)
+            ),
+        };
+        let is_suspect = matches!(self, Self::Age(age) if age < SUSPECT_BELOW);
+        Deletion {
+            what: self.messages() + &amount,
+            is_worth_warning: sum.deleted > 0 || unknown > 0 || is_suspect,
+        }
+    }
+}
+
+impl Admin {
+    /// What a change that is about to be proposed would delete. Only the controller decides whether it is made.
+    pub(super) async fn deletions_by(
+        &self,
+        command: &Command,
+        context: &CallContext,
+    ) -> Vec<Deletion> {
+        let Command::UpdateTopic(update) = command else {
+            return Vec::new();
+        };
+        if !update
+            .set
+            .keys()
+            .chain(&update.unset)
+            .any(|name| can_delete(name))
+        {
+            return Vec::new();
+        }
+        let brief = context.within(CAUGHT_UP_WITHIN.min(context.left() / 8));
+        _ = timeout_at(brief.deadline, self.router.catch_up_with_controller(&brief)).await;
+        match self.try_update(command.clone()) {
+            Ok((before, after)) => self.deletions(&before, &after.settings, context).await,
+            Err(_) => Vec::new(),
+        }
+    }
+
+    /// What `topic` loses with the settings `after`.
+    pub(super) async fn deletions(
+        &self,
+        topic: &Arc<TopicRecord>,
+        after: &Settings,
+        context: &CallContext,
+    ) -> Vec<Deletion> {
+        let limits = Limit::stricter(&self.node.controller(), topic, after);
+        if !self
+            .node
+            .access
+            .may(context, Right::Describe, Resource::Topic(&topic.name))
+        {
+            let hidden = |limit: Limit| Deletion {
+                what: limit.messages() + "; the amount needs the describe right on the topic",
+                is_worth_warning: true,
+            };
+            return limits.into_iter().map(hidden).collect();
+        }
+        let context = &context.within(COUNTED_WITHIN.min(context.left() / 3));
+        let (partitions, mut deletions) = (all_partitions(topic), Vec::new());
+        for limit in limits {
+            let counts = partitions
+                .iter()
+                .map(|found| self.count_in_time(found, limit, context));
+            deletions.push(limit.deletion(&ask_each(counts).await));
+        }
+        deletions
+    }
+
+    async fn count_in_time(
+        &self,
+        found: &Found,
+        limit: Limit,
+        context: &CallContext,
+    ) -> Option<Amount> {
+        // Waiting for such a partition's leader would use up the time of the others.
+        if !self
+            .node
+            .reaches_majority_of(&self.node.controller(), found.partition())
+        {
+            return None;
+        }
+        timeout_at(context.deadline, self.count(found, limit, context))
+            .await
+            .ok()?
+            .ok()
+    }
+
+    async fn count(
+        &self,
+        found: &Found,
+        limit: Limit,
+        context: &CallContext,
+    ) -> Result<Amount, Failure> {
+        if let Limit::Age(age) = limit {
+            let cutoff_us = self
+                .clock
+                .now_micros()
+                .saturating_sub(age.as_micros() as u64);
+            let position = v1::Position {
+                at: Some(At::TimestampUs(cutoff_us)),
+            };
+            let place = self
+                .router
+                .place_of(found, position, false, context)
+                .await?;
+            return Ok(Amount {
+                deleted: place.offset.saturating_sub(place.start),
+                stored: place.commit.saturating_sub(place.start),
+            });
+        }
+        let nodes = found.nodes();
+        let log = self
+            .router
+            .describe_at_leader(found.group(), &nodes, context, Op::Describe)
+            .await?;
+        let Limit::Bytes(kept) = limit else {
+            let stored = log.commit.saturating_sub(log.start);
+            return Ok(Amount {
+                deleted: stored,
+                stored,
+            });
+        };
+        let mut stored = log.bytes;
+        // The limit also counts what is only in the bucket, and what compression has saved.
+        if may_have_history(found)
+            && let Some(history) = self.history_at(found, NodeId(log.leader), context).await?
+        {
+            stored += history.remote_bytes.saturating_sub(history.evictable_bytes);
+            stored += history.plain_bytes.saturating_sub(history.bytes);
+        }
+        Ok(Amount {
+            deleted: stored.saturating_sub(kept),
+            stored,
+        })
+    }
+}

@@ -1,5 +1,6 @@
 //! Everyday commands against real nodes.
 
+mod apply;
 mod exec;
 mod habits;
 mod json_input;

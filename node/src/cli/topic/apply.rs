@@ -1,0 +1,297 @@
+//! `imprint topic apply`: makes topics match a file, as far as that deletes no record and moves no replica.
+
+use crate::cli::context::Context;
+use crate::cli::exit::{CliError, ExitStatus, file_error, several};
+use crate::cli::output;
+use clap::Args;
+use imprint_client::{Code, NewTopic, v1};
+use imprint_node_state::controller::configs::{self, Definition};
+use imprint_node_state::controller::redundancy;
+use imprint_node_state::controller::settings::{
+    self, CLEANUP_POLICY, COMPACTION, PROTECTED, ROWS, Refusal, Settings,
+};
+use imprint_node_state::support::btree;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+const MAX_FILE_BYTES: u64 = 16 << 20;
+
+#[derive(Debug, Args)]
+pub struct ApplyArgs {
+    /// JSON such as `[{"name": "a", "partitions": 6, "replicas": 3, "config": {"retention.ms": "7d"}}]`, or - for stdin
+    file: PathBuf,
+    /// Show the result without changing anything
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// An item of the file, with the fields of Strimzi's topics.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Written {
+    name: String,
+    partitions: Option<u32>,
+    replicas: Option<u32>,
+    config: Option<BTreeMap<String, Value>>,
+}
+
+/// A checked item. What it does not name stays as it is.
+struct Wanted {
+    name: String,
+    partitions: Option<u32>,
+    replication: Option<u32>,
+    settings: Settings,
+}
+
+impl TryFrom<Written> for Wanted {
+    type Error = Refusal;
+
+    fn try_from(written: Written) -> Result<Self, Refusal> {
+        settings::check_name(&written.name)?;
+        written
+            .partitions
+            .map_or(Ok(()), settings::check_partitions)?;
+        let config = written.config.into_iter().flatten().map(|(name, value)| {
+            let is_only_kafkas = |config: &&Definition| config.row.is_none();
+            let kafkas = Definition::find(configs::TOPIC, &name).filter(is_only_kafkas);
+            let text = value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned);
+            (kafkas.map_or(name, Definition::key), text)
+        });
+        Ok(Self {
+            name: written.name,
+            partitions: written.partitions,
+            replication: written.replicas.filter(|replicas| *replicas > 0),
+            settings: settings::canonical("config", &config.collect())?,
+        })
+    }
+}
+
+enum Step {
+    Create,
+    Set(Settings),
+    Grow(u32),
+}
+
+#[derive(Default)]
+struct Plan {
+    steps: Vec<Step>,
+    /// The differences that remain, each with what to do about it.
+    withheld: Vec<String>,
+}
+
+pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
+    let all = read(&args.file)?;
+    let existing = context.admin().list_topics().await?;
+    let existing = btree::map(existing.iter().map(|topic| (&topic.name, topic)));
+    let (mut values, mut text, mut failures) = (Vec::new(), String::new(), Vec::new());
+    for wanted in &all {
+        let (name, mut changes) = (&wanted.name, Vec::new());
+        let found = existing.get(name).copied();
+        let result = apply(context, wanted, found, args.dry_run, &mut changes).await;
+        let error = result.as_ref().err().map(ToString::to_string);
+        let lead = if args.dry_run { "dry run: " } else { "" };
+        for change in &changes {
+            text.push_str(&format!("{lead}topic {name}: {change}\n"));
+        }
+        if changes.is_empty() && error.is_none() {
+            text.push_str(&format!("topic {name}: up to date\n"));
+        }
+        values.push(
+            json!({ "name": name, "changes": changes, "error": error, "dry_run": args.dry_run }),
+        );
+        if let Err(error) = result {
+            let is_down = error.status() == ExitStatus::Unavailable;
+            failures.push((format!("topic {name}"), error));
+            // Each further topic would wait as long.
+            if is_down {
+                break;
+            }
+        }
+    }
+    output::document(context.format, &Value::Array(values), || text)?;
+    several(all.len(), failures, context.no_color)
+}
+
+/// Checks the whole file, so that a mistake in it changes nothing.
+fn read(path: &Path) -> Result<Vec<Wanted>, CliError> {
+    let invalid = |problem: String| CliError::Usage(format!("{}: {problem}", path.display()));
+    let source: Box<dyn Read> = match path.as_os_str() == "-" {
+        true => Box::new(io::stdin()),
+        false => Box::new(File::open(path).map_err(|error| file_error(path, error))?),
+    };
+    let mut bytes = Vec::new();
+    let read = source.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes);
+    if read.map_err(|error| CliError::file(path, error))? as u64 > MAX_FILE_BYTES {
+        return Err(invalid(format!("it has over {MAX_FILE_BYTES} bytes")));
+    }
+    let written: Vec<Written> =
+        serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))?;
+    let mut names = BTreeSet::new();
+    let checked = written.into_iter().map(|topic| {
+        let name = topic.name.clone();
+        if !names.insert(name.clone()) {
+            return Err(invalid(format!("topic {name:?} is listed twice")));
+        }
+        Wanted::try_from(topic).map_err(|Refusal { field, problem }| {
+            invalid(format!("topic {name:?}: {field}: {problem}"))
+        })
+    });
+    checked.collect()
+}
+
+/// Adds each step that it has taken to `changes`.
+async fn apply(
+    context: &Context,
+    wanted: &Wanted,
+    found: Option<&v1::Topic>,
+    dry_run: bool,
+    changes: &mut Vec<String>,
+) -> Result<(), CliError> {
+    let Plan {
+        steps,
+        mut withheld,
+    } = plan(wanted, found);
+    for step in steps {
+        if let Step::Set(set) = &step
+            && let Some(objection) = objection(context, &wanted.name, set).await?
+        {
+            withheld.push(objection);
+            continue;
+        }
+        let change = describe(&step);
+        if !dry_run {
+            take(context, wanted, step).await?;
+        }
+        changes.push(change);
+    }
+    match withheld.is_empty() {
+        true => Ok(()),
+        false => Err(CliError::Unusable(format!(
+            "not applied: {}",
+            withheld.join("; ")
+        ))),
+    }
+}
+
+fn plan(wanted: &Wanted, found: Option<&v1::Topic>) -> Plan {
+    let mut plan = Plan::default();
+    let Some(topic) = found else {
+        plan.steps.push(Step::Create);
+        return plan;
+    };
+    let (name, partitions, replication) = (&wanted.name, topic.partitions.len(), topic.replication);
+    match wanted.partitions {
+        Some(total) if total as usize > partitions => plan.steps.push(Step::Grow(total)),
+        Some(total) if (total as usize) < partitions => plan.withheld.push(format!(
+            "{name} has {partitions} partitions, and none can be removed to leave {total}: list {partitions}"
+        )),
+        _ => {}
+    }
+    // `topics.raise_two_replicas` gives three to a topic that asks for two.
+    let differs = |asked: &u32| *asked != replication && (*asked, replication) != (2, 3);
+    plan.withheld.extend(wanted.replication.filter(differs).map(|asked| {
+        format!(
+            "{name} has {replication} replica(s), and a change to {asked} copies or drops whole replicas: list {replication}, \
+             or run `imprint topic set-replication {name} {asked}`"
+        )
+    }));
+    let sets = changed_settings(wanted, topic).map(Step::Set);
+    plan.steps.extend(sets);
+    plan
+}
+
+/// `protected` goes by itself. The others apply together or not at all, since one may be safe only with another.
+fn changed_settings(wanted: &Wanted, topic: &v1::Topic) -> impl Iterator<Item = Settings> {
+    let differs = |name: &str| {
+        let default = ROWS
+            .iter()
+            .find(|row| row.name == name)
+            .map(|row| row.default);
+        let in_force = topic.settings.get(name).map(String::as_str).or(default);
+        wanted
+            .settings
+            .get(name)
+            .is_some_and(|value| in_force != Some(value.as_str()))
+    };
+    let mut set = wanted.settings.clone();
+    // A new policy turns `compaction` on unless the same change names it.
+    set.retain(|name, _| {
+        differs(name) || (name == COMPACTION.name && differs(CLEANUP_POLICY.name))
+    });
+    let protection = Settings::from_iter(set.remove_entry(PROTECTED.name));
+    [protection, set].into_iter().filter(|set| !set.is_empty())
+}
+
+/// Asks the cluster, just before the change, whether it could delete records.
+async fn objection(
+    context: &Context,
+    name: &str,
+    set: &Settings,
+) -> Result<Option<String>, CliError> {
+    let (admin, given) = (context.admin(), set.clone().into_iter().collect());
+    let deletes = match admin.preview_topic_update(name, given, Vec::new()).await {
+        Err(error) if error.code() == Code::Unimplemented => {
+            let server = error.server();
+            return Ok(Some(format!(
+                "{server} is too old to tell whether the settings of {name} could delete records: upgrade it first"
+            )));
+        }
+        preview => preview?.deletes,
+    };
+    let flags = set
+        .iter()
+        .map(|(name, value)| format!("--set {name}={value}"));
+    Ok((!deletes.is_empty()).then(|| {
+        format!(
+            "the settings of {name} could delete {}: list the former values, or run `imprint topic alter {name} {}`",
+            deletes.join(", and "),
+            output::joined(flags, " ")
+        )
+    }))
+}
+
+fn describe(step: &Step) -> String {
+    match step {
+        Step::Create => "created".to_owned(),
+        Step::Grow(total) => format!("grew to {total} partitions"),
+        Step::Set(set) => {
+            let shown = |(name, value): (&String, &String)| {
+                format!("{name}={}", settings::show(name, value))
+            };
+            format!("set {}", output::joined(set.iter().map(shown), " "))
+        }
+    }
+}
+
+async fn take(context: &Context, wanted: &Wanted, step: Step) -> Result<(), CliError> {
+    let (admin, name) = (context.admin(), &wanted.name);
+    let warnings = match step {
+        Step::Create => {
+            let new = NewTopic {
+                name: name.clone(),
+                partitions: wanted.partitions.unwrap_or(1),
+                replication: wanted.replication.unwrap_or(0),
+                settings: wanted.settings.clone().into_iter().collect(),
+            };
+            let created = super::create_with_transactions(&admin, new).await?;
+            let replication = created.topic.unwrap_or_default().replication;
+            let mut warnings = created.warnings;
+            warnings.extend(redundancy::warning(name, replication));
+            warnings
+        }
+        Step::Set(set) => {
+            let changed =
+                admin.update_topic_with_warnings(name, set.into_iter().collect(), Vec::new());
+            changed.await?.warnings
+        }
+        Step::Grow(total) => admin.add_partitions(name, total, false).await?.warnings,
+    };
+    super::warn(&warnings);
+    Ok(())
+}

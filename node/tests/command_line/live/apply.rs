@@ -1,0 +1,127 @@
+//! `imprint topic apply`.
+
+use super::*;
+
+fn orders(partitions: u32, config: Value) -> String {
+    json!([{ "name": "orders", "partitions": partitions, "config": config }]).to_string()
+}
+
+fn state(live: &Live) -> (usize, Value) {
+    let topic = &live.json("topic list")[0];
+    let partitions = topic["partitions"].as_array().unwrap().len();
+    (partitions, topic["settings"].clone())
+}
+
+#[test]
+fn a_file_creates_grows_and_changes_topics_and_never_deletes() {
+    let live = Live::start(1);
+    let apply = |file: &str| live.pipe("topic apply -", file);
+    let first = orders(
+        2,
+        json!({ "retention.ms": 604_800_000, "min.insync.replicas": 1 }),
+    );
+    assert_eq!(
+        live.pipe("topic apply - --dry-run", &first),
+        "dry run: topic orders: created\n"
+    );
+    assert_eq!(apply(&first), "topic orders: created\n");
+    assert_eq!(apply(&first), "topic orders: up to date\n");
+    let (_, settings) = state(&live);
+    assert_eq!(settings["kafka.min.insync.replicas"], "1");
+    assert_eq!(settings["transactions"], "true");
+
+    assert_eq!(
+        apply(&orders(
+            3,
+            json!({ "retention_ms": "30d", "segment_ms": "1h" })
+        )),
+        "topic orders: grew to 3 partitions\ntopic orders: set retention_ms=30d segment_ms=1h\n"
+    );
+    let kept = state(&live);
+    assert_eq!((kept.0, &kept.1["retention_ms"]), (3, &json!("2592000000")));
+    for (file, says) in [
+        (
+            orders(3, json!({ "retention.ms": 30, "segment.ms": 5000 })),
+            "list the former values, or run \
+             `imprint topic alter orders --set retention_ms=30 --set segment_ms=5000`",
+        ),
+        (
+            orders(3, json!({ "cleanup.policy": "compact" })),
+            "could delete each message whose key has a newer message",
+        ),
+        (orders(2, json!({})), "orders has 3 partitions"),
+        (
+            json!([{ "name": "orders", "replicas": 3 }]).to_string(),
+            "set-replication orders 3",
+        ),
+    ] {
+        assert_reports(&live.run("topic apply -", &file), 1, says);
+        assert_eq!(state(&live), kept);
+    }
+    assert_eq!(apply("[]"), "");
+    assert_eq!(state(&live), kept);
+    let dormant = json!({ "cleanup.policy": "compact", "compaction": false });
+    apply(&orders(3, dormant));
+    assert_eq!(state(&live).1["compaction"], "false");
+
+    let both = json!([{ "name": "orders", "partitions": 1 }, { "name": "payments" }]);
+    assert_reports(
+        &live.run("topic apply -", &both.to_string()),
+        1,
+        "1 of 2 failed",
+    );
+    live.ok("topic describe payments");
+}
+
+#[test]
+fn a_file_clears_the_protection_only_by_naming_it() {
+    let live = Live::start(1);
+    live.ok("topic create orders");
+    let risky = orders(1, json!({ "protected": true, "retention.ms": "1d" }));
+    assert_reports(
+        &live.run("topic apply -", &risky),
+        1,
+        "could delete records",
+    );
+    live.pipe("topic apply -", &orders(1, json!({ "segment.ms": "1h" })));
+    assert_eq!(state(&live).1["protected"], "true");
+    live.pipe(
+        "topic apply -",
+        &orders(1, json!({ "protected": false, "segment.ms": "2h" })),
+    );
+    let (_, settings) = state(&live);
+    assert_eq!(
+        (&settings["protected"], &settings["segment_ms"]),
+        (&Value::Null, &json!("7200000"))
+    );
+}
+
+#[test]
+fn a_mistake_in_a_file_changes_nothing() {
+    let live = Live::start(1);
+    for (second, says) in [
+        (json!({ "name": "a" }), "topic \"a\" is listed twice"),
+        (json!({ "name": "b c" }), "is not a topic name"),
+        (
+            json!({ "name": "b", "partition": 2 }),
+            "unknown field `partition`",
+        ),
+        (json!({ "name": "b", "partitions": 0 }), "0 is out of range"),
+        (
+            json!({ "name": "b", "config": { "retention.ms": "1y" } }),
+            "config.retention.ms: \"1y\"",
+        ),
+        (
+            json!({ "name": "b", "config": { "\u{1b}[2J": 1 } }),
+            "unknown setting",
+        ),
+    ] {
+        let output = live.run(
+            "topic apply -",
+            &json!([{ "name": "a" }, second]).to_string(),
+        );
+        assert_reports(&output, 2, says);
+        assert!(!stderr(&output).contains('\u{1b}'));
+    }
+    assert_eq!(live.json("topic list"), json!([]));
+}

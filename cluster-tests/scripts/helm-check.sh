@@ -27,14 +27,17 @@ monitoring: {labels: {release: prometheus}}
 END
 blocks "$ROOT/docs/kubernetes.md" secure >"$work/secure.yml"
 blocks "$ROOT/docs/kubernetes.md" operate >"$work/operate.yml"
-ALL=(-f "$work/secure.yml" -f "$work/operate.yml" -f "$work/all.yml")
+blocks "$ROOT/docs/kubernetes.md" topics >"$work/topics.yml"
+blocks "$ROOT/docs/kubernetes.md" gateway >"$work/gateway.yml"
+ALL=(-f "$work/secure.yml" -f "$work/operate.yml" -f "$work/topics.yml" -f "$work/all.yml")
 
 render() { helm template log "$CHART" --kube-version 1.28.0 --set image.repository=imprint "$@"; }
 all() { render "${ALL[@]}" "$@"; }
 lint() { helm lint --strict --kube-version 1.28.0 "$CHART" --set image.repository=imprint "$@"; }
 pod_template() { all --set "replicas=$1" -s templates/nodes.yaml | sed -n '/^  template:/,$p' | grep .; }
 same_pods() { pod_template 3 >"$work/three" && pod_template 5 | diff "$work/three" -; }
-has_no_affinity() { render "$@" >"$work/shared" && ! grep podAntiAffinity "$work/shared"; }
+lacks() { "${@:2}" >"$work/got" && ! grep -F -- "$1" "$work/got"; }
+gateway() { all -f "$work/gateway.yml" "$@"; }
 packaged() { helm package "$CHART" -d "$work" && CHART=$work/imprint-$(version).tgz all; }
 
 check "the defaults pass the lint" lint
@@ -52,11 +55,19 @@ check "probes follow YAML's off" prints 'path: /readyz, port: http, scheme: HTTP
 check "each node has a worker to itself" prints '"requiredDuringSchedulingIgnoredDuringExecution":[{"labelSelector"' render
 check "a given affinity is kept beside that" prints '"topologyKey":"rack"},{"labelSelector"' \
   render --set 'affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey=rack'
-check "nodes may share workers on request" has_no_affinity --set spread.hosts=DoNotSchedule
+check "nodes may share workers on request" lacks podAntiAffinity render --set spread.hosts=DoNotSchedule
 check "jobs log in as the first administrator" prints 'value: "root"' all -s templates/users.yaml
 check "the registry answers at the Service's names" prints '"IMPRINT_CONSOLE_HOSTS", value: "log-imprint,log-imprint.default,' all
 check "each load balancer has its annotation" prints '"name":"lb-3"' all
 check "the certificate has each outside name" prints kafka-3.example.com all -s templates/certificates.yaml
+check "a certificate takes an IPv6 address as one" prints 'ipAddresses: ["fd00::1"]' all --set 'external.type=NodePort,external.host=[fd00::1]'
+check "a gateway's Services stay inside" lacks externalTrafficPolicy gateway
+check "its nodes share a port" prints 'EXTERNAL_PORT_STEP, value: "0"' gateway
+check "their certificate has its names" prints kafka-3.example.com gateway -s templates/certificates.yaml
+check "without topics there is no job for them" lacks imprint-topics render
+check "a topic's large number stays whole" prints '{\"retention.ms\":31536000000}' \
+  render --set-json 'topics=[{"name": "a", "config": {"retention.ms": 31536000000}}]'
+check "the topics' job logs in with TLS" prints IMPRINT_CLIENT_CA all -s templates/topics.yaml
 check "the packaged chart has the alerts" prints 'alert: ImprintClusterDown' packaged
 
 check "the image is required" fails_with image.repository render --set image.repository=
@@ -64,6 +75,11 @@ check "a misspelt value is refused" fails_with replica render --set replica=5
 check "the seeds are the chart's" fails_with 'must not set seeds' render --set settings.seeds=a:1
 check "an open cluster is not exposed" fails_with external.insecure render --set external.type=NodePort
 check "load balancers need a name each" fails_with '{id}' all --set external.host=kafka.example.com
+check "so do nodes behind a gateway" fails_with '{id}' gateway --set external.host=kafka.example.com
+check "two protocols do not share a port" fails_with 'are both 443' gateway --set external.grpcPort=443
+check "a topic is listed once" fails_with 'lists "a" twice' render --set 'topics[0].name=a,topics[1].name=a'
+check "a topic's name is checked" fails_with 'a b' render --set 'topics[0].name=a b'
+check "a topic's fields are checked" fails_with partition render --set 'topics[0].name=a,topics[0].partition=2'
 check "users need an administrator" fails_with auth.adminSecret render --set 'auth.users[0].secret=billing'
 check "a backup has one destination" fails_with 'either backup.url or backup.claim' all --set backup.claim=backups
 check "a scraper needs a user" fails_with monitoring.userSecret all --set monitoring.userSecret=

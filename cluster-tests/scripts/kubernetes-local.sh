@@ -6,15 +6,19 @@
 #
 # Both run under isolated.sh, so they have no route out and leave nothing behind. The command finds helm and
 # kubectl on its PATH, resolves the cluster's names and reaches its pods. WORKER_IP is the worker's address, and ZONE its zone.
+# With IPV6=1 the worker, the pods and the Services have only IPv6 addresses. WORKER is WORKER_IP as it is written before a port.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-export PATH=$CACHE/k8s/bin:$PATH WORKER_IP=10.74.0.1 ZONE=zone-a
-PODS=10.74.1.0/24
-SERVICES=10.74.2.0/24
+if [[ ${IPV6-} ]]; then
+  WORKER_IP=fd74::1 WORKER='[fd74::1]' NETWORK=fd74::/32 PODS=fd74:0:1::/64 SERVICES=fd74:0:2::/112
+else
+  WORKER_IP=10.74.0.1 WORKER=10.74.0.1 NETWORK=10.74.0.0/16 PODS=10.74.1.0/24 SERVICES=10.74.2.0/24
+fi
+export PATH=$CACHE/k8s/bin:$PATH WORKER_IP WORKER ZONE=zone-a
 PAUSE=localhost/pause:local
-VOLUMES=9
+VOLUMES=13
 
 main() {
   (($# >= 2)) || die "usage: kubernetes-local.sh IMAGE[,IMAGE...] COMMAND..."
@@ -68,7 +72,7 @@ prepare() {
   # Containers' mounts propagate within this namespace, which is already cut off from the machine's.
   mount --make-rshared /
   ip link add worker type bridge
-  ip address add "$WORKER_IP/24" dev worker
+  ip address add "$WORKER_IP" dev worker ${IPV6:+nodad}
   ip link set worker up
   ip route add "$SERVICES" dev worker
 }
@@ -98,7 +102,7 @@ start_control_plane() {
     --service-account-{,signing-}key-file="$state/accounts.key" --service-account-issuer https://kubernetes.default.svc \
     --kubelet-preferred-address-types InternalIP --feature-gates PodTopologyLabelsAdmission=true
   await kube-apiserver test -s "$state/apiserver.crt"
-  quietly kubectl config set-cluster local --server "https://$WORKER_IP:6443" --certificate-authority "$state/apiserver.crt"
+  quietly kubectl config set-cluster local --server "https://$WORKER:6443" --certificate-authority "$state/apiserver.crt"
   quietly kubectl config set-credentials admin --token "$token"
   quietly kubectl config set-context local --cluster local --user admin
   quietly kubectl config use-context local
@@ -111,7 +115,7 @@ start_worker() {
   mkdir /run/cni
   cat >/run/cni/pods.conflist <<END
 {"cniVersion": "1.0.0", "name": "pods", "plugins": [
-  {"type": "ptp", "ipam": {"type": "host-local", "subnet": "$PODS", "routes": [{"dst": "10.74.0.0/16"}]}}]}
+  {"type": "ptp", "ipam": {"type": "host-local", "subnet": "$PODS", "routes": [{"dst": "$NETWORK"}]}}]}
 END
   cat >"$state/containerd.toml" <<END
 version = 2
@@ -128,7 +132,7 @@ apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
 authentication: {anonymous: {enabled: true}, webhook: {enabled: false}}
 authorization: {mode: AlwaysAllow}
-clusterDNS: [$WORKER_IP]
+clusterDNS: ["$WORKER_IP"]
 clusterDomain: cluster.local
 resolvConf: ""
 volumePluginDir: /run/flex

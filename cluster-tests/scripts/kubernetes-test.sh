@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
 # Runs the Helm chart on the cluster of kubernetes-local.sh, with the commands of docs/kubernetes.md.
 #
-# usage: kubernetes-test.sh IMPRINT     the image imprint:dev must be there; IMPRINT is the machine's own binary for the client side
+# usage: kubernetes-test.sh IMPRINT [PART...]
+#
+# The image imprint:dev must be there. IMPRINT is the machine's own binary for the client side. The parts are plaintext, secure and ipv6.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "${BASH_SOURCE[0]}")/checks.sh"
@@ -14,11 +16,14 @@ GRPC_PORT=30460
 WAIT_SECONDS=300
 
 main() {
+  local part
   cd "$ROOT"
   work=$(mktemp -d)
   trap finish EXIT
-  plaintext
-  secure
+  # For the gateway, and to bootstrap: librdkafka 2.0 looks for an IPv6 address in a certificate with its brackets.
+  { cat /etc/hosts && echo "$WORKER_IP" kafka-{1,2,3}.example.com; } >"$work/hosts"
+  mount --bind "$work/hosts" /etc/hosts
+  for part; do "$part"; done
 }
 
 # The test's cluster has one worker.
@@ -35,7 +40,10 @@ plaintext() {
   check "the next upgrade repairs it" upgrade --set settings.log_format=json
   check "all pods are updated" kubectl rollout status statefulset imprint --timeout "${WAIT_SECONDS}s"
   check "the chart is uninstalled" uninstall
-  check "it is installed again" helm install imprint "$CHART" --set "image.repository=$REPOSITORY,image.tag=$TAG" --wait
+  export_released "$work/released" "${RELEASES[0]}"
+  check "the last release's chart is installed" helm install imprint "$work/released/$CHART" --set "image.repository=$REPOSITORY,image.tag=$TAG" --wait
+  check "it is upgraded to this one, with topics" upgrade --wait -f <(blocks docs/kubernetes.md topics)
+  check "they exist" has_topic orders 6
   check "the message is still there" prints hello kubectl exec imprint-3 -- imprint consume greetings --exit-at-end
   check "the chart is uninstalled" uninstall
 }
@@ -47,11 +55,13 @@ secure() {
   check "an anonymous client is refused" fails_with UNAUTHENTICATED imprint topic list
   IMPRINT_PASSWORD=$(password imprint-admin)
   export IMPRINT_USER=admin IMPRINT_PASSWORD
-  check "a topic is created through the node ports" imprint topic create orders -p 10
+  check "the chart's topic is seen through the node ports" has_topic orders 6
   check "a Kafka client produces through them" kafka -P -t orders -l <(seq 1000)
   check "Kafka's metadata has the outside addresses" prints "broker 2 at $WORKER_IP:$((KAFKA_PORT + 2))" kafka -L
   check "the user has no other right" fails_with PERMISSION_DENIED as billing topic delete orders --yes
   check "the monitoring user scrapes a node" prints 'imprint_ready 1' scrape
+  topics
+  lost_majority
 
   "$IMPRINT" audit run audit --ledger "$work/ledger" --duration 1h --pause 100ms >"$work/audit" 2>&1 &
   audit=$!
@@ -92,6 +102,81 @@ secure() {
   check "the backup job makes a backup that verifies" back_up
   check "a node serves a renewed certificate" renew
 }
+
+ipv6() {
+  use_namespace secure
+  check "the secrets are created" make_secrets
+  check "the chart is installed with only IPv6" install_secure --set schemaRegistry=true
+  check "the pods have no other address" only_ipv6
+  IMPRINT_PASSWORD=$(password imprint-admin)
+  export IMPRINT_USER=admin IMPRINT_PASSWORD
+  check "the chart's topic is seen through the node ports" has_topic orders 6
+  check "a Kafka client produces through them" kafka -P -t orders -l <(seq 1000)
+  KAFKA=imprint.secure.svc.cluster.local:9092 check "one reads through the Service" has_orders
+  check "the monitoring user scrapes a node" prints 'imprint_ready 1' scrape
+  check "the registry answers" prints '[]' get admin "$IMPRINT_PASSWORD" 8081/subjects
+
+  check "the nodes move behind a gateway" upgrade --wait -f <(blocks docs/kubernetes.md gateway) --set external.grpcPort=0
+  check "the gateway starts" start_gateway
+  KAFKA=kafka-1.example.com:443
+  check "Kafka's metadata has its names and one port" prints 'broker 2 at kafka-2.example.com:443' kafka -L
+  check "a Kafka client reads everything through it" has_orders
+}
+
+only_ipv6() { pods '.status.podIPs[*].ip' | grep -vF .; }
+
+# The manual's lines for node 1, repeated for the others.
+start_gateway() {
+  local id
+  {
+    blocks docs/kubernetes.md haproxy
+    for id in 2 3; do blocks docs/kubernetes.md haproxy | sed -En "s/(node|kafka-|imprint-)1/\1$id/gp"; done
+  } | sed s/NAMESPACE/secure/ >"$work/haproxy.cfg"
+  haproxy -D -n 100 -f "$work/haproxy.cfg"
+}
+
+# has_topic NAME PARTITIONS [REPLICATION]
+has_topic() { kubectl exec imprint-3 -- imprint topic list | grep -E "^$1 +$2 +${3:-3}\b"; }
+
+with_topics() { upgrade --set-json "topics=$1"; }
+
+has_setting() { imprint topic list -o json | grep -F "\"$1\": \"$2\""; }
+
+topics() {
+  # shellcheck disable=SC2016 # Kubernetes must not expand it either
+  local variable='$(IMPRINT_USER)'
+  check "an upgrade grows and changes a topic" \
+    with_topics '[{"name": "orders", "partitions": 10, "config": {"retention.ms": 2592000000}}, {"name": "events"}]'
+  check "it has the partitions" has_topic orders 10
+  check "it has the setting" has_setting retention_ms 2592000000
+  check "it is still protected" has_setting protected true
+  check "a shorter retention fails the upgrade" fails_with imprint-topics \
+    with_topics '[{"name": "orders", "partitions": 2, "config": {"retention.ms": 30}}, {"name": "events", "config": {"retention.ms": 30}}, {"name": "later"}]'
+  check "the job names the way on" prints 'imprint topic alter events --set retention_ms=30' kubectl logs job/imprint-topics
+  check "the retention stays" has_setting retention_ms 2592000000
+  check "the other topic is created" has_topic later 1
+  check "a bad value fails the upgrade" fails_with imprint-topics with_topics '[{"name": "later", "config": {"segment.ms": "'"$variable"'"}}]'
+  check "it stays text" prints "$variable" kubectl logs job/imprint-topics
+  check "the list drops a topic" with_topics '[{"name": "orders", "partitions": 10, "replicas": 3}]'
+  check "that topic stays" has_topic later 1
+  check "a Kafka client reads everything" has_orders
+}
+
+# The rest of the test runs on the recovered cluster.
+lost_majority() {
+  check "node 3 has every message" imprint cluster wait-ready
+  check "two volumes are lost" lose_volumes
+  check "node 3 says that it has the data" until_true "$WAIT_SECONDS" says_data_is_on_3
+  check "the manual stops the nodes and inspects the volume" prints orders manual inspect
+  NAMESPACE=secure check "the manual recovers the cluster" manual recover
+  check "three members hold replicas" members 3
+  check "the topic has three replicas again" has_topic orders 10
+  check "a user reads everything" has_orders
+}
+
+lose_volumes() { kubectl delete pvc data-imprint-{1,2} --wait=false && kubectl delete pod imprint-{1,2} --grace-period 1; }
+
+says_data_is_on_3() { kubectl logs imprint-3 | grep -F 'data is on node 3'; }
 
 # The worker takes no pod meanwhile, so node 1 stays down.
 one_node_down() {
@@ -161,7 +246,7 @@ issue() {
     kubectl create secret generic "$1" --from-file="$directory"/{tls.crt,tls.key,ca.crt} --dry-run=client -o yaml | kubectl apply -f -
 }
 
-issue_for_clients() { issue imprint-tls ",DNS:imprint.secure.svc.cluster.local,IP:$WORKER_IP"; }
+issue_for_clients() { issue imprint-tls ",DNS:imprint.secure.svc.cluster.local,IP:$WORKER_IP$(printf ',DNS:kafka-%d.example.com' 1 2 3)"; }
 
 make_secrets() {
   local user
@@ -176,8 +261,9 @@ install_secure() {
 {apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: backups}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}
 END
   export IMPRINT_CLIENT_CA=$work/imprint-tls/ca.crt
-  export IMPRINT_SERVER=$WORKER_IP:$((GRPC_PORT + 1)),$WORKER_IP:$((GRPC_PORT + 2)),$WORKER_IP:$((GRPC_PORT + 3))
-  helm install imprint "$CHART" --wait -f <(blocks docs/kubernetes.md secure) -f - <<END
+  export IMPRINT_SERVER=$WORKER:$((GRPC_PORT + 1)),$WORKER:$((GRPC_PORT + 2)),$WORKER:$((GRPC_PORT + 3))
+  KAFKA=kafka-1.example.com:$((KAFKA_PORT + 1))
+  helm install imprint "$CHART" --wait -f <(blocks docs/kubernetes.md secure) -f <(blocks docs/kubernetes.md topics) "$@" -f - <<END
 image: {repository: $REPOSITORY, tag: $TAG}
 resources: {requests: {cpu: 50m, memory: 256Mi}}
 tls: {peerSecret: imprint-peer-tls}
@@ -192,13 +278,16 @@ password() { kubectl get secret "$1" -o 'jsonpath={.data.password}' | base64 -d;
 as() { IMPRINT_USER=$1 IMPRINT_PASSWORD=$(password "$1") imprint "${@:2}"; }
 
 kafka() {
-  timeout "$WAIT_SECONDS" kcat -b "$WORKER_IP:$((KAFKA_PORT + 1))" -X security.protocol=SASL_SSL -X sasl.mechanism=SCRAM-SHA-256 \
+  timeout "$WAIT_SECONDS" kcat -b "$KAFKA" -X security.protocol=SASL_SSL -X sasl.mechanism=SCRAM-SHA-256 \
     -X "ssl.ca.location=$IMPRINT_CLIENT_CA" -X sasl.username=billing -X "sasl.password=$(password billing)" "$@"
 }
 
 has_orders() { kafka -C -t orders -e -q | sort -n | cmp - <(seq 1000); }
 
-scrape() { curl -fsS --cacert "$IMPRINT_CLIENT_CA" -u "prometheus:$(password prometheus)" https://imprint.secure.svc.cluster.local:7462/metrics; }
+# get USER PASSWORD PORT/PATH
+get() { curl -fsS --cacert "$IMPRINT_CLIENT_CA" -u "$1:$2" "https://imprint.secure.svc.cluster.local:$3"; }
+
+scrape() { get prometheus "$(password prometheus)" 7462/metrics; }
 
 acknowledged() { grep -c '"appended"' "$work/ledger" || true; }
 
@@ -245,12 +334,26 @@ finish() {
   summarize
 }
 
-IMPRINT=$(realpath "${1:?usage: kubernetes-test.sh IMPRINT}")
+# on_new_cluster PART...
+on_new_cluster() { (($# == 0)) || "$ROOT/cluster-tests/scripts/kubernetes-local.sh" "$IMAGE,$REPOSITORY:next" "$0" "$IMPRINT" "$@"; }
+
+IMPRINT=$(realpath "${1:?usage: kubernetes-test.sh IMPRINT [PART...]}")
+shift
 if [[ ${ISOLATED-} ]]; then
-  main
+  main "$@"
 else
-  { have kcat && have curl && have pgrep; } || install_packages kcat curl procps
+  (($#)) || set -- plaintext secure ipv6
+  on_ipv4=() on_ipv6=()
+  for part; do
+    case $part in
+      plaintext | secure) on_ipv4+=("$part") ;;
+      ipv6) on_ipv6=(ipv6) ;;
+      *) die "there is no part $part" ;;
+    esac
+  done
+  { have kcat && have curl && have pgrep && have haproxy; } || install_packages kcat curl procps haproxy
   docker tag "$IMAGE" "$REPOSITORY:next"
   trap 'docker rmi "$REPOSITORY:next" >/dev/null' EXIT
-  "$ROOT/cluster-tests/scripts/kubernetes-local.sh" "$IMAGE,$REPOSITORY:next" "$0" "$IMPRINT"
+  on_new_cluster "${on_ipv4[@]}"
+  IPV6=1 on_new_cluster "${on_ipv6[@]}"
 fi

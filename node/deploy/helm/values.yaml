@@ -79,16 +79,21 @@ auth:
   #     grants: ["read --topic orders.* --group billing"]
   users: []
 
+# Topics to create, grow and configure. Nothing here deletes a record, and what an item does not name stays as it is.
+# `config` takes the topic settings of docs/topic-settings.md and Kafka's topic configs.
+#   - {name: orders, partitions: 6, replicas: 3, config: {retention.ms: 7d, protected: true}}
+topics: []
+
 # Serves the schema registry on port 8081 of the Service.
 schemaRegistry: false
 
 # A Service for each node, for clients outside Kubernetes.
 external:
-  # LoadBalancer or NodePort. Default: none.
+  # LoadBalancer, NodePort, or ClusterIP behind a gateway of yours. Default: none.
   type: ""
   # The host that a node advertises, with {id} for its id. With NodePort the default is its worker's IP address.
   host: ""
-  # With NodePort, node N has this port plus N. 0 leaves the protocol out.
+  # The ports that nodes advertise and their Services have. With NodePort, node N has this port plus N. 0 leaves the protocol out.
   kafkaPort: 9094
   grpcPort: 0
   # Of each Service, also with {id}.

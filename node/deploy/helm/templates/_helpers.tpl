@@ -171,7 +171,7 @@ spec:
       {{- end }}
 {{- end -}}
 
-{{/* A job that Helm runs and waits for. Takes the map of imprint.job, with its `hooks`. */}}
+{{/* A job that Helm runs and waits for. Takes the map of imprint.job, with its `hooks` and perhaps a `weight`. */}}
 {{- define "imprint.hook" -}}
 apiVersion: batch/v1
 kind: Job
@@ -179,6 +179,9 @@ metadata:
   {{- include "imprint.metadata" (list .root (print "-" .name)) | nindent 2 }}
   annotations:
     helm.sh/hook: {{ .hooks }}
+    {{- with .weight }}
+    helm.sh/hook-weight: {{ quote . }}
+    {{- end }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 2

@@ -26,8 +26,8 @@ spec:
   {{- $addresses := list }}
   dnsNames:
     {{- range $names }}
-    {{- if regexMatch "^[0-9.]+$" . }}
-    {{- $addresses = append $addresses . }}
+    {{- if regexMatch "^[0-9.]+$|:" . }}
+    {{- $addresses = append $addresses (trimAll "[]" .) }}
     {{- else }}
     - {{ quote . }}
     {{- end }}

@@ -144,6 +144,8 @@ spec:
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             - name: WORKER_IP
               valueFrom: {fieldRef: {fieldPath: status.hostIP}}
+            - name: POD_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - name: IMPRINT_SEEDS
               valueFrom: {configMapKeyRef: {name: {{ $name }}, key: seeds}}
             - {name: SERVICE, value: {{ include "imprint.service" . }}}

@@ -39,8 +39,11 @@ spec:
 {{- if not (or .kafkaPort .grpcPort) }}
 {{- fail "external.type needs external.kafkaPort or external.grpcPort" }}
 {{- end }}
-{{- if and (eq .type "LoadBalancer") (not (contains "{id}" .host)) }}
-{{- fail (printf "external.host is %q, but a load balancer for each node needs a name with {id}, such as kafka-{id}.example.com" .host) }}
+{{- if eq (int .kafkaPort) (int .grpcPort) }}
+{{- fail (printf "external.kafkaPort and external.grpcPort are both %d, but each protocol needs its own port" (int .kafkaPort)) }}
+{{- end }}
+{{- if and (ne .type "NodePort") (not (contains "{id}" .host)) }}
+{{- fail (printf "external.host is %q, but with %s each node needs a name with {id}, such as kafka-{id}.example.com" .host .type) }}
 {{- end }}
 {{- range $id := untilStep 1 (add1 $.Values.replicas | int) 1 }}
 ---

@@ -70,7 +70,7 @@ pub fn said(error: CheckError) -> CliError {
             path: path.display().to_string(),
         },
         CheckError::Io { path, source } => file_error(&path, source),
-        other => CliError::Usage(other.to_string()),
+        other => CliError::Usage(with_causes(&other)),
     }
 }
 

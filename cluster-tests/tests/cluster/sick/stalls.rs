@@ -205,7 +205,7 @@ async fn measure(fault: &str, partitions: u32) -> [Duration; 3] {
         .map(|pipeline| pipeline.record.lock().longest)
 }
 
-/// Prints the table of `docs/performance.md`. `CLUSTER_TESTS_FAULT` selects the faults whose names contain it.
+/// Prints the delays that clients see. `CLUSTER_TESTS_FAULT` selects the faults whose names contain it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long; needs Java, kcat, strace and root"]
 async fn long_bench_sick_node() {

@@ -1,4 +1,4 @@
-//! The figures of links in `docs/performance.md`. They are printed, not asserted.
+//! The figures of links. They are printed, not asserted.
 
 use std::time::{Duration, Instant};
 

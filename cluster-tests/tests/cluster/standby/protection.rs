@@ -51,6 +51,13 @@ async fn a_protected_mirror_refuses_trims_skips_and_shorter_retention() {
     let refusal = "protected=true (imprint.protected in Kafka), which refuses its source's trims";
     wait_says(&standby, "cluster health", refusal).await;
     assert_eq!(topics.map(|topic| read(&standby, topic)), ["ab"; 3]);
+    let preview = "topic alter followed --unset protected --dry-run";
+    says(
+        &standby,
+        preview,
+        0,
+        "the messages that its source has trimmed",
+    );
 
     for topic in topics {
         ok(&standby, &format!("topic alter {topic} --unset protected"));
@@ -100,7 +107,20 @@ async fn mirrors_and_backups_keep_the_protection_and_retention_goes_on() {
         &standby,
         &["mirror accept cleared --yes", "topic delete cleared --yes"],
     );
-    ok(&standby, "mirror promote kept");
+    ok(&standby, "topic alter kept --unset protected");
+    says(
+        &standby,
+        "mirror status",
+        0,
+        "protected at the source, but not here",
+    );
+    all_ok(
+        &standby,
+        &[
+            "topic alter kept --set protected=true",
+            "mirror promote kept",
+        ],
+    );
     says(&standby, "topic trim kept --before 1 --yes", 1, REFUSAL);
 
     let backup = main.dir().join("backup").display().to_string();

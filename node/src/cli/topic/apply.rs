@@ -6,12 +6,13 @@ use crate::cli::output;
 use clap::Args;
 use imprint_client::{Code, NewTopic, v1};
 use imprint_node_state::controller::configs::{self, Definition};
+use imprint_node_state::controller::protection::is_protected;
 use imprint_node_state::controller::redundancy;
 use imprint_node_state::controller::settings::{
     self, CLEANUP_POLICY, COMPACTION, PROTECTED, ROWS, Refusal, Settings,
 };
 use imprint_node_state::support::btree;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -24,7 +25,7 @@ const MAX_FILE_BYTES: u64 = 16 << 20;
 pub struct ApplyArgs {
     /// JSON such as `[{"name": "a", "partitions": 6, "replicas": 3, "config": {"retention.ms": "7d"}}]`, or - for stdin
     file: PathBuf,
-    /// Show the result without changing anything
+    /// Show the result without changing anything; does not check that new topics can be created
     #[arg(long)]
     dry_run: bool,
 }
@@ -36,7 +37,34 @@ struct Written {
     name: String,
     partitions: Option<u32>,
     replicas: Option<u32>,
-    config: Option<BTreeMap<String, Value>>,
+    config: Option<Config>,
+}
+
+/// Refuses a repeated name, of which a map would keep the last value.
+#[derive(Default)]
+struct Config(BTreeMap<String, Value>);
+
+impl<'de> Deserialize<'de> for Config {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self::default())
+    }
+}
+
+impl<'de> de::Visitor<'de> for Config {
+    type Value = Self;
+
+    fn expecting(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str("a map of settings")
+    }
+
+    fn visit_map<A: de::MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some((name, value)) = map.next_entry::<String, Value>()? {
+            if self.0.insert(name.clone(), value).is_some() {
+                return Err(de::Error::custom(format!("{name:?} is set twice")));
+            }
+        }
+        Ok(self)
+    }
 }
 
 /// A checked item. What it does not name stays as it is.
@@ -55,14 +83,19 @@ impl TryFrom<Written> for Wanted {
         written
             .partitions
             .map_or(Ok(()), settings::check_partitions)?;
-        let config = written.config.into_iter().flatten().map(|(name, value)| {
-            let is_only_kafkas = |config: &&Definition| config.row.is_none();
-            let kafkas = Definition::find(configs::TOPIC, &name).filter(is_only_kafkas);
-            let text = value
-                .as_str()
-                .map_or_else(|| value.to_string(), str::to_owned);
-            (kafkas.map_or(name, Definition::key), text)
-        });
+        let config = written
+            .config
+            .unwrap_or_default()
+            .0
+            .into_iter()
+            .map(|(name, value)| {
+                let is_only_kafkas = |config: &&Definition| config.row.is_none();
+                let kafkas = Definition::find(configs::TOPIC, &name).filter(is_only_kafkas);
+                let text = value
+                    .as_str()
+                    .map_or_else(|| value.to_string(), str::to_owned);
+                (kafkas.map_or(name, Definition::key), text)
+            });
         Ok(Self {
             name: written.name,
             partitions: written.partitions,
@@ -159,14 +192,15 @@ async fn apply(
     } = plan(wanted, found);
     for step in steps {
         if let Step::Set(set) = &step
-            && let Some(objection) = objection(context, &wanted.name, set).await?
+            && let Some(objection) = objection(context, wanted, set).await?
         {
             withheld.push(objection);
             continue;
         }
         let change = describe(&step);
-        if !dry_run {
-            take(context, wanted, step).await?;
+        match step {
+            Step::Create | Step::Set(_) if dry_run => {}
+            step => take(context, wanted, step, dry_run).await?,
         }
         changes.push(change);
     }
@@ -206,7 +240,8 @@ fn plan(wanted: &Wanted, found: Option<&v1::Topic>) -> Plan {
     plan
 }
 
-/// `protected` goes by itself. The others apply together or not at all, since one may be safe only with another.
+/// `protected` goes by itself, and last, so that it outlasts a failure. The others apply together or not at all, since one may
+/// be safe only with another.
 fn changed_settings(wanted: &Wanted, topic: &v1::Topic) -> impl Iterator<Item = Settings> {
     let differs = |name: &str| {
         let default = ROWS
@@ -225,15 +260,16 @@ fn changed_settings(wanted: &Wanted, topic: &v1::Topic) -> impl Iterator<Item = 
         differs(name) || (name == COMPACTION.name && differs(CLEANUP_POLICY.name))
     });
     let protection = Settings::from_iter(set.remove_entry(PROTECTED.name));
-    [protection, set].into_iter().filter(|set| !set.is_empty())
+    [set, protection].into_iter().filter(|set| !set.is_empty())
 }
 
 /// Asks the cluster, just before the change, whether it could delete records.
 async fn objection(
     context: &Context,
-    name: &str,
+    wanted: &Wanted,
     set: &Settings,
 ) -> Result<Option<String>, CliError> {
+    let name = &wanted.name;
     let (admin, given) = (context.admin(), set.clone().into_iter().collect());
     let deletes = match admin.preview_topic_update(name, given, Vec::new()).await {
         Err(error) if error.code() == Code::Unimplemented => {
@@ -247,9 +283,13 @@ async fn objection(
     let flags = set
         .iter()
         .map(|(name, value)| format!("--set {name}={value}"));
+    let unprotect = match is_protected(&wanted.settings) {
+        true => format!("imprint topic alter {name} --unset protected && "),
+        false => String::new(),
+    };
     Ok((!deletes.is_empty()).then(|| {
         format!(
-            "the settings of {name} could delete {}: list the former values, or run `imprint topic alter {name} {}`",
+            "the settings of {name} could delete {}: list the former values, or run `{unprotect}imprint topic alter {name} {}`",
             deletes.join(", and "),
             output::joined(flags, " ")
         )
@@ -269,7 +309,12 @@ fn describe(step: &Step) -> String {
     }
 }
 
-async fn take(context: &Context, wanted: &Wanted, step: Step) -> Result<(), CliError> {
+async fn take(
+    context: &Context,
+    wanted: &Wanted,
+    step: Step,
+    dry_run: bool,
+) -> Result<(), CliError> {
     let (admin, name) = (context.admin(), &wanted.name);
     let warnings = match step {
         Step::Create => {
@@ -290,7 +335,7 @@ async fn take(context: &Context, wanted: &Wanted, step: Step) -> Result<(), CliE
                 admin.update_topic_with_warnings(name, set.into_iter().collect(), Vec::new());
             changed.await?.warnings
         }
-        Step::Grow(total) => admin.add_partitions(name, total, false).await?.warnings,
+        Step::Grow(total) => admin.add_partitions(name, total, dry_run).await?.warnings,
     };
     super::warn(&warnings);
     Ok(())

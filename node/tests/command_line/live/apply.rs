@@ -81,8 +81,10 @@ fn a_file_clears_the_protection_only_by_naming_it() {
     assert_reports(
         &live.run("topic apply -", &risky),
         1,
-        "could delete records",
+        "--unset protected && imprint topic alter orders --set retention_ms=86400000",
     );
+    let both = orders(1, json!({ "protected": false, "retention.ms": "1d" }));
+    assert_reports(&live.run("topic apply -", &both), 1, "protected=true");
     live.pipe("topic apply -", &orders(1, json!({ "segment.ms": "1h" })));
     assert_eq!(state(&live).1["protected"], "true");
     live.pipe(
@@ -123,5 +125,7 @@ fn a_mistake_in_a_file_changes_nothing() {
         assert_reports(&output, 2, says);
         assert!(!stderr(&output).contains('\u{1b}'));
     }
+    let twice = r#"[{"name": "a", "config": {"retention.ms": "7d", "retention.ms": "1s"}}]"#;
+    assert_reports(&live.run("topic apply -", twice), 2, "is set twice");
     assert_eq!(live.json("topic list"), json!([]));
 }

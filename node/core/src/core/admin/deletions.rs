@@ -8,7 +8,7 @@ use crate::{
     access::{Resource, Right},
     controller::{
         Command, ControllerState, TopicRecord,
-        protection::can_delete,
+        protection::{can_delete, is_protected},
         settings::{COMPACTION, RETENTION_BYTES, RETENTION_MS, Row, Settings, TopicSettings},
     },
     core::routing::{
@@ -56,6 +56,8 @@ enum Limit {
     /// Compaction begins.
     Compaction,
     EarlierCompaction,
+    /// A mirror's protection ends, which has held back its source's trims.
+    Trims,
 }
 
 /// Bytes for [`Limit::Bytes`], else messages.
@@ -86,9 +88,17 @@ impl Limit {
             (bytes.map(Self::Bytes), [&RETENTION_MS, &COMPACTION]),
             (Some(compaction), [&RETENTION_MS, &RETENTION_BYTES]),
         ];
+        let mirrors = &state.sections.mirrors;
+        let link = mirrors
+            .unpromoted(topic)
+            .and_then(|mirror| mirrors.links.get(&mirror.link));
+        let trims = link.is_some_and(|link| link.spec.follows_trims(&topic.name))
+            && is_protected(&topic.settings)
+            && !is_protected(after);
         let limits = limits.into_iter();
         limits
             .filter_map(|(limit, others)| limit.filter(|_| deletes_without(others)))
+            .chain(trims.then_some(Self::Trims))
             .collect()
     }
 
@@ -101,6 +111,7 @@ impl Limit {
             ),
             Self::Compaction => "each message whose key has a newer message".to_owned(),
             Self::EarlierCompaction => "replaced messages or tombstones sooner".to_owned(),
+            Self::Trims => "the messages that its source has trimmed".to_owned(),
         }
     }
 
@@ -108,6 +119,7 @@ impl Limit {
         match self {
             Self::Age(_) => format!(", which is now up to {deleted} of them ({stored} are stored)"),
             Self::Bytes(_) => format!(", which is now up to {} of {}", size(deleted), size(stored)),
+            Self::Trims => format!(", if any ({stored} are stored)"),
             Self::Compaction | Self::EarlierCompaction => {
                 format!(
                     "; only compaction can tell how many of the {stored} stored messages that is"

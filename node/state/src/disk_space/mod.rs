@@ -334,6 +334,7 @@ impl RoomBoard {
     }
 
     /// As [`RoomBoard::space_text`] for a disk that is short, with what it takes to end that.
+    #[doc(hidden)]
     pub fn shortfall_text(&self, own_id: NodeId, node: NodeId) -> String {
         let (space, room) = (self.space_text(own_id, node), self.of(own_id, node));
         if self.shortage(own_id, node).is_some() {

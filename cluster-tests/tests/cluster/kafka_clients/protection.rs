@@ -18,12 +18,9 @@ async fn refusal(cluster: &Cluster, class: &str, arguments: &str) -> String {
 #[ignore = "needs Java"]
 async fn long_kafkas_tools_delete_nothing_of_a_protected_topic() {
     let cluster = &cluster_with("other").await;
-    output(
-        cluster,
-        TOPICS,
-        "--create --topic t --config imprint.protected=true",
-    )
-    .await;
+    output(cluster, TOPICS, "--create --topic t").await;
+    let protect = "--alter --topic t --add-config imprint.protected=true";
+    output(cluster, CONFIGS, protect).await;
     let (input, offsets) = (
         cluster.dir().join("input"),
         cluster.dir().join("offsets.json"),

@@ -225,6 +225,30 @@ fn an_older_copy_that_replaces_a_closed_file_is_not_served() {
 }
 
 #[test]
+fn a_stale_record_whose_last_batch_became_a_control_entry_is_not_used() {
+    // One sealed segment of three blocks, the last with `count` messages.
+    let sealed = |disk: &SimDisk, new_leader: Vec<NewEntry>, count: u32| {
+        let journal = filled(disk, 224 * KIB, 128 * KIB).journal;
+        append_ok(&journal, new_leader);
+        add(&journal, batch(4, count, (80 << 10) / count as usize));
+        add(&journal, batch(6, 1, 32 << 10));
+        let index = index_of(journal.segments().remove(0).path);
+        (journal, index)
+    };
+    let (deposed, disk) = (SimDisk::new(), SimDisk::new());
+    let (_, stale) = sealed(&deposed, vec![], 2);
+    let (journal, index) = sealed(&disk, vec![blank(2, 5)], 1);
+    let (stale, own) = (deposed.contents(&stale), disk.contents(&index));
+    let (stale, own) = (stale.unwrap(), own.unwrap());
+    assert_eq!(stale.len(), own.len());
+
+    put(&disk, &index, &stale);
+    let step = journal.step_by_record_time(0..6, None, MIB).unwrap();
+    assert_eq!(step.skipped_to, 5);
+    assert_eq!(disk.contents(&index).unwrap(), own);
+}
+
+#[test]
 fn aq_a_start_still_finds_a_short_or_damaged_end() {
     let harms: [fn(&mut Vec<u8>); 3] = [
         |bytes| bytes.truncate(bytes.len() - 1),

@@ -22,14 +22,14 @@ pub(super) const RECORD_BYTES: usize = CHECKED_HEADER_LEN + 16 * 8 + 1;
 /// Records read at a time: about a page.
 const WINDOW_RECORDS: usize = 32;
 
-/// The term of the batch with this Raft index in the segment `name`.
+/// The term of the entry with this Raft index in the segment `name`. It can be a control entry, where a stale record had a batch.
 pub(in crate::journal) fn term_in(
     controls: &BTreeMap<u64, Control>,
     name: SegmentName,
     index: u64,
 ) -> u64 {
-    let before = controls.range(..index).next_back();
-    before.map_or(name.term, |(_, control)| control.term.max(name.term))
+    let newest = controls.range(..=index).next_back();
+    newest.map_or(name.term, |(_, control)| control.term.max(name.term))
 }
 
 /// Whether `segment` has the batch with the header hash `header` at byte `pos`.
@@ -57,7 +57,7 @@ pub(in crate::journal) struct IndexFile<'a> {
     pub cluster: ClusterMark,
     pub group: u64,
     pub segment: &'a Segment,
-    /// The term of the batch with a Raft index.
+    /// The term of the entry with a Raft index.
     pub term_of: Box<dyn Fn(u64) -> u64 + 'a>,
 }
 

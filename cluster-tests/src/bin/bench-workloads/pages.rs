@@ -63,9 +63,9 @@ const ALONE: &[Row] = &[
 const HEADLINES: &[[&str; 3]] = &[
     ["one 1 KiB record at a time: p50, ms", "single", "p50 ms"],
     [
-        "300 records/s over 12 partitions, to a consumer: p99, ms",
+        "300 records/s over 12 partitions, to a consumer: p50, ms",
         "light-12",
-        "p99 ms",
+        "p50 ms",
     ],
     ["the same: server cores", "light-12", "server cores"],
     [

@@ -149,6 +149,12 @@ pub enum Bug {
     ClaimIgnoresGeneration,
     /// In an ordered queue, later messages pass a held one that the log no longer has.
     UnknownKeyBlocksNothing,
+    /// A reopened state machine publishes the states that it replays.
+    #[doc(hidden)]
+    StateGoesBack,
+    /// A node deletes by its own view of the settings, without asking the controller's leader.
+    #[doc(hidden)]
+    UnconfirmedRetention,
 }
 
 #[cfg(debug_assertions)]

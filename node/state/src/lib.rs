@@ -13,6 +13,7 @@ pub mod compaction;
 pub mod consumer_groups;
 pub mod disk_space;
 pub mod queues;
+mod replay;
 pub mod replicated;
 pub mod retention;
 pub mod schema_codecs;

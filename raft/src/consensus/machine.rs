@@ -58,6 +58,11 @@ pub trait Machine: Send + Sync + 'static {
 
     /// Replaces the state with a snapshot, or returns why the snapshot is invalid.
     fn restore(&mut self, snapshot: Bytes) -> Result<(), String>;
+
+    /// Says that the state is now as of the entry at `pos`. Follows each restored snapshot, each batch, and a leader's first entry.
+    /// A reopened replica replays its log, and this tells it when its observers may see the state again.
+    #[doc(hidden)]
+    fn reached(&mut self, _pos: LogPos) {}
 }
 
 /// The state machine of a data partition, which has no state besides its log.
@@ -137,6 +142,14 @@ struct MachineState {
     last_timestamp_us: u64,
     since_snapshot: LogGrowth,
     roll_applied_since_last_batch: bool,
+}
+
+impl MachineState {
+    fn restore(&mut self, snap: &DecodedSnapshot) -> Result<(), String> {
+        self.machine.restore(snap.machine_state.clone())?;
+        self.machine.reached(log_pos(&snap.last));
+        Ok(())
+    }
 }
 
 /// The bytes and entries applied since the last snapshot.
@@ -255,12 +268,7 @@ impl GroupMachine {
             if purged.is_some_and(|purged| log_pos(&snap.last) < purged) {
                 continue;
             }
-            let restored = self
-                .0
-                .state
-                .lock()
-                .machine
-                .restore(snap.machine_state.clone());
+            let restored = self.0.state.lock().restore(&snap);
             if let Err(reason) = restored {
                 tracing::error!(path = %path.display(), reason, "the state in a snapshot was refused");
                 why.get_or_insert(ResumeError::Unusable { path, reason });
@@ -389,6 +397,7 @@ impl GroupMachine {
         let applied = match &entry.payload {
             EntryPayload::Normal(AppRecord::Stamped(batch)) => {
                 let reply = state.machine.apply(batch);
+                state.machine.reached(log_pos(&id));
                 state.next_offset = batch.next_offset();
                 state.last_timestamp_us = batch.base_timestamp();
                 state.since_snapshot.bytes += batch.len();
@@ -413,6 +422,10 @@ impl GroupMachine {
             // Only trimmed entries arrive as `Damaged`; the log reader waits for the repair of all others.
             EntryPayload::Normal(AppRecord::Damaged) => {
                 self.raise_high_watermark(self.0.journal.start_offset());
+                Applied::None
+            }
+            EntryPayload::Blank => {
+                state.machine.reached(log_pos(&id));
                 Applied::None
             }
             _ => Applied::None,
@@ -582,8 +595,7 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
             if state.applied >= Some(snap.last) {
                 return Ok(());
             }
-            let restored = state.machine.restore(snap.machine_state.clone());
-            restored.map_err(io::Error::other)?;
+            state.restore(&snap).map_err(io::Error::other)?;
         }
         // The manifest comes first: once the snapshot file exists, a start skips the entries that it covers.
         let manifest = std::mem::take(&mut snap.manifest);

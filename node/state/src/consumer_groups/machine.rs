@@ -242,7 +242,7 @@ impl StateMachine for GroupsState {
 pub struct GroupsMachine(ShardMachine<GroupsState>);
 
 impl GroupsMachine {
-    /// A machine in its first state, which shows in the same shard once something was applied.
+    /// A machine in its first state, which shows in the same shard once its replay has caught up.
     pub fn anew(&self) -> Self {
         Self(self.0.anew())
     }
@@ -260,6 +260,10 @@ impl GroupsMachine {
     /// Replaces the state.
     pub fn restore_state(&mut self, snapshot: Bytes) -> Result<(), String> {
         self.0.restore(snapshot)
+    }
+
+    fn note_reached(&mut self, pos: imprint_raft::journal::LogPos) {
+        self.0.reached(pos);
     }
 }
 

@@ -10,9 +10,10 @@ use super::{
     records::StateRecord,
     state::ControllerState,
 };
+use crate::replay::ReplayGate;
 use bytes::Bytes;
 use imprint_proto::{batch::StampedBatch, envelope};
-use imprint_raft::consensus::Machine;
+use imprint_raft::{consensus::Machine, journal::LogPos};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -21,6 +22,7 @@ use tokio::sync::watch;
 pub struct ControllerMachine {
     state: ControllerState,
     visible: watch::Sender<Arc<ControllerState>>,
+    gate: ReplayGate,
 }
 
 impl ControllerMachine {
@@ -28,14 +30,20 @@ impl ControllerMachine {
     pub fn new() -> (Self, watch::Receiver<Arc<ControllerState>>) {
         let state = ControllerState::default();
         let (visible, watch) = watch::channel(Arc::new(state.clone()));
-        (Self { state, visible }, watch)
+        let machine = Self {
+            state,
+            visible,
+            gate: ReplayGate::default(),
+        };
+        (machine, watch)
     }
 
-    /// An empty state with the same view, which shows the old one until something was applied.
+    /// An empty state with the same view, which shows the old one until the replay has caught up with it.
     pub fn anew(&self) -> Self {
         Self {
             state: ControllerState::default(),
             visible: self.visible.clone(),
+            gate: self.gate.fresh(),
         }
     }
 
@@ -70,13 +78,15 @@ impl ControllerMachine {
     }
 
     fn publish(&self) {
-        let mut state = self.state.clone();
-        // A replica that is rebuilt replays its log, which must not bring revoked credentials back.
-        let shown = Arc::clone(&self.visible.borrow().sections.users);
-        if shown.revision > state.sections.users.revision {
-            state.sections.users = shown;
+        if self.gate.is_open() {
+            self.visible.send_replace(Arc::new(self.state.clone()));
         }
-        self.visible.send_replace(Arc::new(state));
+    }
+
+    fn note_reached(&mut self, pos: LogPos) {
+        if self.gate.reach(pos) {
+            self.publish();
+        }
     }
 
     /// The whole state as versioned bytes.
@@ -94,7 +104,7 @@ impl ControllerMachine {
     }
 }
 
-/// Implements [`Machine`] by the public methods that the type has.
+/// Implements [`Machine`] by the methods that the type has.
 macro_rules! impl_machine {
     ($machine:ty) => {
         impl Machine for $machine {
@@ -112,6 +122,10 @@ macro_rules! impl_machine {
 
             fn restore(&mut self, snapshot: Bytes) -> Result<(), String> {
                 self.restore_state(snapshot)
+            }
+
+            fn reached(&mut self, pos: imprint_raft::journal::LogPos) {
+                self.note_reached(pos);
             }
         }
     };

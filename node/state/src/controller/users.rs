@@ -203,6 +203,7 @@ pub(super) fn within(count: usize, limit: usize, what: &str) -> Result<(), Failu
 mod tests {
     use super::*;
     use crate::{access::users::UserRecord, controller::ControllerMachine};
+    use imprint_raft::{consensus::Machine, journal::LogPos};
 
     #[test]
     fn a_rebuilt_replica_never_shows_a_deleted_user_again() {
@@ -217,7 +218,10 @@ mod tests {
         assert!(view.borrow().sections.users.user("a").is_ok());
         DeleteUser { name: "a".into() }.apply(&mut state).unwrap();
         machine.restore_state(snapshot(&state)).unwrap();
-        machine.anew().restore_state(old).unwrap();
+        machine.reached(LogPos { term: 1, index: 2 });
+        let mut rebuilt = machine.anew();
+        rebuilt.restore_state(old).unwrap();
+        rebuilt.reached(LogPos { term: 1, index: 1 });
         assert!(view.borrow().sections.users.user("a").is_err());
     }
 }

@@ -1,9 +1,10 @@
 //! A state machine's partitions on this node, and the Raft state machine that applies commands to them.
 
 use super::{Proposals, StateMachine};
+use crate::replay::ReplayGate;
 use bytes::Bytes;
 use imprint_proto::{batch::StampedBatch, ids::GroupId};
-use imprint_raft::consensus::Machine;
+use imprint_raft::{consensus::Machine, journal::LogPos};
 use parking_lot::{Mutex, RwLock};
 use std::{
     any::{Any, TypeId},
@@ -21,6 +22,8 @@ pub struct Shard<S: StateMachine> {
     local: S::Local,
     /// Counts the changes that requests may wait for.
     changes: watch::Sender<u64>,
+    /// Its machines get their gates from this one.
+    gate: ReplayGate,
     pub proposals: Proposals<S::Answer>,
 }
 
@@ -30,6 +33,7 @@ impl<S: StateMachine> Default for Shard<S> {
             state: RwLock::default(),
             local: S::Local::default(),
             changes: watch::Sender::default(),
+            gate: ReplayGate::default(),
             proposals: Proposals::default(),
         }
     }
@@ -118,15 +122,17 @@ fn downcast<S: StateMachine>(shard: &Arc<dyn AnyShard>) -> Option<Arc<Shard<S>>>
 #[derive(Debug)]
 pub struct ShardMachine<S: StateMachine> {
     shard: Arc<Shard<S>>,
-    /// False until the first command or snapshot. Until then the shard shows what an earlier machine left.
-    started: bool,
+    gate: ReplayGate,
+    /// This machine's state, while the shard shows what an earlier machine left.
+    unpublished: Option<S>,
 }
 
 impl<S: StateMachine> ShardMachine<S> {
     pub fn new(shard: Arc<Shard<S>>) -> Self {
         Self {
+            gate: shard.gate.fresh(),
+            unpublished: Some(S::default()),
             shard,
-            started: false,
         }
     }
 
@@ -134,19 +140,17 @@ impl<S: StateMachine> ShardMachine<S> {
     pub fn anew(&self) -> Self {
         Self::new(Arc::clone(&self.shard))
     }
-}
 
-impl<S: StateMachine> Machine for ShardMachine<S> {
-    fn fresh(&self) -> Box<dyn Machine> {
-        Box::new(self.anew())
+    fn publish_if_open(&mut self) {
+        if let Some(state) = self.unpublished.take_if(|_| self.gate.is_open()) {
+            *self.shard.state.write() = state;
+            self.shard.notify();
+        }
     }
 
-    fn apply(&mut self, batch: &StampedBatch) -> Bytes {
+    /// Returns the answers, and whether the shard's watchers must be notified.
+    fn apply_to(state: &mut S, batch: &StampedBatch) -> (Vec<S::Answer>, bool) {
         let (mut answers, mut notifies) = (Vec::new(), false);
-        let mut state = self.shard.state.write();
-        if !std::mem::replace(&mut self.started, true) {
-            *state = S::default();
-        }
         for frame in batch.frames() {
             let command = Bytes::copy_from_slice(frame.payload);
             answers.push(match state.apply_command(command, batch.base_timestamp()) {
@@ -161,7 +165,21 @@ impl<S: StateMachine> Machine for ShardMachine<S> {
                 }
             });
         }
-        drop(state);
+        (answers, notifies)
+    }
+}
+
+impl<S: StateMachine> Machine for ShardMachine<S> {
+    fn fresh(&self) -> Box<dyn Machine> {
+        Box::new(self.anew())
+    }
+
+    fn apply(&mut self, batch: &StampedBatch) -> Bytes {
+        self.publish_if_open();
+        if let Some(state) = &mut self.unpublished {
+            return S::encode_answers(Self::apply_to(state, batch).0);
+        }
+        let (answers, notifies) = Self::apply_to(&mut self.shard.state.write(), batch);
         if notifies {
             self.shard.notify();
         }
@@ -169,18 +187,22 @@ impl<S: StateMachine> Machine for ShardMachine<S> {
     }
 
     fn snapshot(&self) -> Bytes {
-        match self.started {
-            true => self.shard.read(S::snapshot),
-            false => S::default().snapshot(),
+        match &self.unpublished {
+            Some(state) => state.snapshot(),
+            None => self.shard.read(S::snapshot),
         }
     }
 
     fn restore(&mut self, snapshot: Bytes) -> Result<(), String> {
         let state = S::restore(snapshot)
             .map_err(|error| format!("the snapshot of {} can't be read: {error}", S::TOPIC))?;
-        *self.shard.state.write() = state;
-        self.started = true;
-        self.shard.notify();
+        self.unpublished = Some(state);
+        self.publish_if_open();
         Ok(())
+    }
+
+    fn reached(&mut self, pos: LogPos) {
+        self.gate.reach(pos);
+        self.publish_if_open();
     }
 }

@@ -350,6 +350,30 @@ async fn sessions_expire_in_a_partition_that_a_recovery_restarted() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_replica_that_replays_its_log_shows_no_earlier_state() {
+    let cluster = cluster(1).await;
+    let core = cluster.core(1);
+    let a = join(&core, "a").await;
+    assert_eq!(committed(&core, commit("a", a.generation, 0, 0)).await, "");
+    let log = log_of_g(&cluster);
+    let follower = log.leader().expect("a leader") % 3 + 1;
+    let shards = Arc::clone(&cluster.core(follower).parts.shards);
+    let shard = shards.of(imprint_proto::ids::GroupId(log.id));
+    let members = || shard.read(|state| state.groups()["g"].member_count());
+    let shown = || shard.read(crate::replicated::StateMachine::snapshot);
+    let (before, batches) = (shown(), log.state.lock().batches.len());
+    for replayed in 1..batches {
+        log.begin_replay(follower, replayed);
+        assert_eq!(shown(), before, "after {replayed} of {batches} batches");
+    }
+    assert!(batches > 1);
+    join(&core, "b").await;
+    assert_eq!(members(), 1);
+    log.heal();
+    assert_eq!(members(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_heartbeat_that_waits_outlives_its_coordinator() {
     let cluster = cluster(2).await;
     let core = cluster.core(1);

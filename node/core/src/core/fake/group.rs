@@ -7,7 +7,7 @@ use imprint_proto::{
     batch::{AdmittedBatch, StampedBatch},
     ids::{NodeId, ReplicaId},
 };
-use imprint_raft::consensus::Machine;
+use imprint_raft::{consensus::Machine, journal::LogPos};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -59,10 +59,14 @@ struct FakeMachine {
 impl FakeMachine {
     /// Gives the answer to the last one.
     fn follow(&mut self, batches: &[StampedBatch]) -> Bytes {
-        let new = &batches[self.applied..];
-        self.applied = batches.len();
-        let answers = new.iter().map(|batch| self.machine.apply(batch));
-        answers.last().unwrap_or_default()
+        let mut answer = Bytes::new();
+        for batch in &batches[self.applied..] {
+            answer = self.machine.apply(batch);
+            self.applied += 1;
+            let index = self.applied as u64;
+            self.machine.reached(LogPos { term: 1, index });
+        }
+        answer
     }
 }
 
@@ -98,12 +102,13 @@ impl FakeGroup {
         self.state.lock().end()
     }
 
-    /// Has a node's state machine start again, as when its replica is reopened, and lag after the first batch.
-    pub fn begin_replay(&self, node: u64) {
+    /// Has a node's state machine start again, as when its replica is reopened, and lag after `batches`.
+    pub fn begin_replay(&self, node: u64, batches: usize) {
         let state = &mut *self.state.lock();
         let replayed = state.machines.get_mut(&node).expect("a machine");
         (replayed.machine, replayed.applied) = (replayed.machine.fresh(), 0);
-        replayed.follow(&state.batches[..1]);
+        replayed.follow(&state.batches[..batches]);
+        state.commits[&node].send_replace(state.batches[batches - 1].next_offset());
         state.lagging.insert(node);
     }
 

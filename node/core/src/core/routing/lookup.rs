@@ -153,7 +153,7 @@ impl Router {
         let mut controller = self.node.controller.clone();
         let gone = controller.wait_for(|state| {
             let now = state.topics.get(name);
-            // A replica of the controller that is reopened replays states from before the topic's creation.
+            // This node may not have heard of the topic's creation yet.
             now.is_none_or(|topic| topic.topic_id != id) && state.topic_was_deleted(id)
         });
         if gone.await.is_err() {

@@ -387,8 +387,8 @@ async fn a_waiting_poll_outlasts_a_replay_of_the_controller() {
     let context = context();
     let replay = async {
         tokio::time::sleep(Duration::from_millis(10)).await;
-        cluster.group(0).begin_replay(2);
-        assert!(core.controller().topics.is_empty());
+        cluster.group(0).begin_replay(2, 1);
+        assert!(core.controller().topics.contains_key("t"));
         tokio::time::sleep(Duration::from_millis(10)).await;
         cluster.group(0).heal();
         core.send(send(batch(1)), &context).await.expect("sent");

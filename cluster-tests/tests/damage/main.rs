@@ -16,6 +16,7 @@ mod retention;
 mod returned;
 mod running;
 mod small_files;
+mod stale_settings;
 mod torn_tails;
 
 use imprint_client::v1;

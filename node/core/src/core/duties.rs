@@ -1,5 +1,10 @@
 //! The current failures of this node's background duties, for requests, health and metrics. They are in memory.
 
+mod deletion_log;
+mod unconfirmed;
+
+pub(crate) use deletion_log::Deletion;
+
 use imprint_proto::ids::GroupId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -57,6 +62,8 @@ pub(crate) struct Board {
     failures: Mutex<BTreeMap<(GroupId, Work), String>>,
     /// Why promoted mirrors keep more than their limits on a low disk, as of the last look.
     pub excess: Mutex<Vec<String>>,
+    pub unconfirmed: unconfirmed::Unconfirmed,
+    pub deleted: deletion_log::DeletionLog,
 }
 
 impl Board {

@@ -19,7 +19,7 @@ use bytes::Bytes;
 pub use group::FakeGroup;
 use group::FakeReplica;
 use imprint_proto::ids::{GroupId, NodeId};
-use imprint_raft::consensus::Machine;
+use imprint_raft::consensus::{Machine, NoMachine};
 use imprint_raft::seams::{SystemClock, SystemEntropy};
 use imprint_raft::version_mark::Mark;
 use parking_lot::Mutex;
@@ -63,17 +63,19 @@ impl Replicas for FakeNode {
     }
 
     async fn open(&self, replica: OpenReplica) -> Result<(), ReplicaError> {
+        self.open_with(replica, Box::new(NoMachine)).await
+    }
+
+    async fn open_with(
+        &self,
+        replica: OpenReplica,
+        machine: Box<dyn Machine>,
+    ) -> Result<(), ReplicaError> {
         let cluster = self.cluster.upgrade().expect("cluster");
         let leader = replica.members.values().next().expect("member").0;
         let group = cluster.group_or(replica.group.0, leader.0);
         group.state.lock().roll.get_or_insert(replica.roll);
-        let machine = match replica.state {
-            LogState::Messages => None,
-            LogState::Groups => {
-                Some(Box::new(self.shards.machine(replica.group)) as Box<dyn Machine>)
-            }
-        };
-        self.host(group, machine);
+        self.host(group, machine.keeps_state().then_some(machine));
         Ok(())
     }
 

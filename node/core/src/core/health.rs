@@ -224,6 +224,8 @@ impl Health {
                 self.node.node_id()
             ));
         }
+        let (unconfirmed, own) = (&self.node.duties.unconfirmed, self.node.node_id());
+        problems.extend(unconfirmed.problem(own.0, |group| self.node.label(group)));
         problems.extend(self.node.duties.excess.lock().iter().cloned());
         problems.extend(self.tiering_problem());
         problems.extend(self.compaction_problem());

@@ -96,6 +96,7 @@ use imprint_raft::seams::{Clock, Entropy};
 pub use local::LocalNode;
 use produce::Produce;
 use routing::Router;
+pub(crate) use routing::catch_up::Confirmed;
 use std::sync::{Arc, atomic::AtomicBool};
 use tokio::sync::watch;
 
@@ -138,7 +139,7 @@ pub struct Core {
     pub compaction: Arc<Board>,
     #[doc(hidden)]
     pub node: Arc<LocalNode>,
-    router: Arc<Router>,
+    pub(crate) router: Arc<Router>,
     #[doc(hidden)]
     pub control: Arc<Control>,
     produce: Arc<Produce>,

@@ -4,14 +4,16 @@
 //!
 //! * a disk that holds one of its replicas is why some partition's writes are refused;
 //! * the records exceed the topic's own limits, and deleting them frees a file on that disk;
+//! * the controller has confirmed those limits;
 //! * every group and queue of the topic has read them, as all coordinators have just confirmed.
 //!
 //! Health says what keeps the rest.
 
+use super::retention::settings_of;
 use crate::{
     backend::{Replica, SegmentSummary},
     config::keys,
-    core::{Core, Found, all_partitions, readers::Positions},
+    core::{Confirmed, Core, Found, all_partitions, readers::Positions},
     metrics::TrimCause,
     request::context::CallContext,
     retention::{Retention, format, mirrored::SourceRules},
@@ -126,6 +128,11 @@ fn looks<'a>(
 
 async fn delete_read(core: &Core, all: &[Excess]) -> Vec<Kept> {
     let (context, until) = (CallContext::node(TIMEOUT), Instant::now() + PROOF_LASTS);
+    let groups = Vec::from_iter(all.iter().map(|it| it.found.group()));
+    // Health names a failure.
+    let Ok(confirmed) = core.router.confirm_deletion(&groups).await else {
+        return Vec::new();
+    };
     let wanted = Vec::from_iter(all.iter().map(|it| (it.found.clone(), it.end())));
     let mut positions = match Box::pin(core.readers.positions(&wanted, &context)).await {
         Ok(_) if Bug::FullDiskDropsUnread.is_planted() => BTreeMap::new(),
@@ -141,8 +148,10 @@ async fn delete_read(core: &Core, all: &[Excess]) -> Vec<Kept> {
     let blocking = core.disks.blocking_nodes();
     let mut deletions = Vec::new();
     for excess in all.iter().filter(|it| it.is_on(&blocking)) {
-        let readers = positions.remove(&excess.found.group().0);
-        deletions.push(excess.delete_read(core, readers.unwrap_or_default(), until));
+        let readers = positions
+            .remove(&excess.found.group().0)
+            .unwrap_or_default();
+        deletions.push(excess.delete_read(core, &confirmed, readers, until));
     }
     Vec::from_iter(together(deletions).await.into_iter().flatten())
 }
@@ -202,11 +211,12 @@ impl Excess {
     async fn delete_read(
         &self,
         core: &Core,
+        confirmed: &Confirmed,
         mut readers: Positions,
         until: Instant,
     ) -> Option<Kept> {
         let (topic, log) = (&self.found.topic, self.replica.offsets());
-        let state = core.controller();
+        let state = confirmed.state();
         let is_unchanged = state.topics.get(&topic.name).is_some_and(|current| {
             current.topic_id == topic.topic_id && current.settings == topic.settings
         });
@@ -234,6 +244,7 @@ impl Excess {
                 from = log.start,
                 upto,
                 bytes,
+                allowed_by = settings_of(Retention::of(&topic.settings)),
                 "disk space is low: deleted records beyond the topic's retention limits that its groups and queues have read"
             );
         }

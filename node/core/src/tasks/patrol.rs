@@ -4,7 +4,10 @@ use crate::{
     backend::{ProposeError, ReadError, Replica},
     compaction::PassError,
     controller::{ControllerState, TopicRecord, settings::Settings},
-    core::{Core, duties::Work},
+    core::{
+        Confirmed, Core, Found,
+        duties::{Deletion, Work},
+    },
     tiering::may_have_objects,
 };
 use async_trait::async_trait;
@@ -14,6 +17,7 @@ use imprint_raft::consensus::history::{StepError, TierError};
 use imprint_raft::timers;
 use std::{
     collections::{BTreeMap, VecDeque},
+    ops::Range,
     sync::Arc,
     time::Duration,
 };
@@ -63,6 +67,7 @@ pub(super) type Visits<'a> = BTreeMap<GroupId, Visit<'a>>;
 pub(super) struct Visit<'a> {
     pub core: &'a Core,
     pub topic: Arc<TopicRecord>,
+    pub index: u32,
     pub group: GroupId,
     pub replica: Arc<dyn Replica>,
 }
@@ -73,6 +78,21 @@ impl Visit<'_> {
         let state = self.core.controller();
         let topic = state.topics.get(&self.topic.name);
         topic.is_some_and(|now| now.topic_id == self.topic.topic_id && test(now))
+    }
+
+    /// `None` unless the controller confirms the settings that this visit began with.
+    pub async fn confirm_settings(&self) -> Option<Confirmed> {
+        let confirmed = self.core.router.confirm_deletion(&[self.group]).await.ok();
+        confirmed.filter(|_| self.topic_is_now(|now| now.settings == self.topic.settings))
+    }
+
+    pub fn log_deletion(&self, kind: Deletion, offsets: Range<u64>, allowed_by: String) {
+        let found = Found {
+            topic: Arc::clone(&self.topic),
+            index: self.index,
+        };
+        let log = &self.core.node.duties.deleted;
+        log.note(kind, &found, offsets, allowed_by);
     }
 }
 
@@ -129,13 +149,15 @@ impl<D: Duty> Memory<D> {
 fn visits<'a, D: Duty>(core: &'a Core, state: &ControllerState) -> Visits<'a> {
     let (mut visits, topics) = (BTreeMap::new(), state.topics.values());
     for topic in topics.filter(|topic| D::covers(&topic.settings)) {
-        for group in topic.partitions.iter().map(|p| GroupId(p.partition_id)) {
+        for (index, partition) in (0..).zip(&topic.partitions) {
+            let group = GroupId(partition.partition_id);
             if let Some(replica) = core.parts.replicas.get(group)
                 && (D::VISITS_FOLLOWERS || replica.is_leader())
             {
                 let visit = Visit {
                     core,
                     topic: Arc::clone(topic),
+                    index,
                     group,
                     replica,
                 };

@@ -5,8 +5,8 @@
 //! Raft group, was allocated and is in no topic. Ids are never reused, so that stays true.
 //!
 //! Creation is not: an old state may assign a replica that this node has since removed, and it would return without its
-//! votes and entries. So a replica is created only after this node has caught up with the controller once, and never
-//! from a state older than one seen before.
+//! votes and entries. So a replica is created only after this node has caught up with the controller once. From then on
+//! its state never goes back.
 //!
 //! [`plan`] is a pure function; its actions are retried until they succeed.
 
@@ -128,16 +128,11 @@ pub async fn run(core: Arc<Core>, segment_bytes: u64) {
     let mut states = core.parts.controller.clone();
     let mut stopping = core.stopping();
     let (mut backoff, mut removals) = (RETRY, Removals::new(&core));
-    // The revision of the moves from which states are current. No replica was removed before their logical version.
+    // No replica was removed before the logical version of moves.
     let noted = core.parts.versions.own().noted;
-    let mut current_from = feature(MEMBERSHIP)
-        .is_some_and(|moves| noted < moves.since)
-        .then_some(0);
+    let mut may_create = feature(MEMBERSHIP).is_some_and(|moves| noted < moves.since);
     loop {
         let state = Arc::clone(&states.borrow_and_update());
-        let revision = state.sections.moves.revision;
-        current_from = current_from.map(|from: u64| from.max(revision));
-        let may_create = current_from == Some(revision);
         let retry = match apply(&core, &state, &mut removals, segment_bytes, may_create).await {
             Pass::Done => {
                 backoff = RETRY;
@@ -146,12 +141,12 @@ pub async fn run(core: Arc<Core>, segment_bytes: u64) {
             Pass::Failed => backoff.advance(),
             Pass::NeedsCurrentState => {
                 let context = CallContext::node(CATCH_UP_TIMEOUT);
-                match core.membership.current_state(&context).await {
-                    Ok(current) => {
-                        current_from = Some(current.sections.moves.revision);
-                        Duration::ZERO
-                    }
-                    Err(_) => CATCH_UP_AGAIN_AFTER,
+                may_create = Box::pin(core.catch_up_with_controller(&context))
+                    .await
+                    .is_ok();
+                match may_create {
+                    true => Duration::ZERO,
+                    false => CATCH_UP_AGAIN_AFTER,
                 }
             }
         };

@@ -1,11 +1,14 @@
 //! The retention loop: applies [`crate::retention`] to every partition that this node leads.
+//!
+//! A pass first decides for all partitions by this node's own settings. If it has something to trim, it has the controller confirm
+//! them.
 
 use super::excess;
 use crate::{
     backend::{ProposeError, Replica},
     config::keys,
-    controller::{ControllerState, TopicRecord},
-    core::Core,
+    controller::ControllerState,
+    core::{Confirmed, Core, Found, all_partitions, duties::Deletion},
     disk_space::Verdict,
     metrics::TrimCause,
     retention::{Decision, Retention, Tail, expiry, mirrored::SourceRules},
@@ -30,6 +33,9 @@ const BEGUN_EVERY: Duration = Duration::from_secs(1);
 /// A pass spends at most about this long on counting Kafka's bytes. The next one goes on with it.
 const COUNT_FOR: Duration = Duration::from_secs(1);
 
+/// The trims of a pass share one confirmation for this long.
+const CONFIRMATION_LASTS: Duration = Duration::from_secs(1);
+
 /// Looks at every partition that this node leads, again and again, until the node stops taking
 /// calls; at those of a topic also right after its settings changed, at those that grow more often.
 pub async fn run(core: Arc<Core>, every: Duration) {
@@ -37,7 +43,9 @@ pub async fn run(core: Arc<Core>, every: Duration) {
         biased;
         () = lead(&core, every) => {}
         () = follow_counts(&core, every) => {}
+        () = core.router.retry_confirmations() => {}
     }
+    core.node.duties.deleted.flush_all();
 }
 
 /// Gets Kafka's bytes of the partitions that other nodes lead, so that this one need not count them when it takes over.
@@ -74,31 +82,38 @@ async fn lead(core: &Core, every: Duration) {
     let mut seen = Arc::clone(&states.borrow_and_update());
     let mut next = Instant::now();
     let mut excess = excess::Rounds::default();
+    let mut unconfirmed = core.node.duties.unconfirmed.watch();
     loop {
-        let changed = tokio::select! {
+        let is_timed = tokio::select! {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => return,
-            () = tokio::time::sleep_until(next.min(timers::next_run(Instant::now(), BEGUN_EVERY))) => false,
+            () = tokio::time::sleep_until(next.min(timers::next_run(Instant::now(), BEGUN_EVERY))) => true,
             changed = states.changed() => match changed {
-                Ok(()) => true,
+                Ok(()) => false,
                 Err(_) => return,
             },
+            Ok(()) = unconfirmed.changed() => {
+                if unconfirmed.borrow_and_update().is_none() {
+                    next = Instant::now();
+                }
+                false
+            }
         };
+        core.node.duties.deleted.flush_due();
         // Also where no topic asks for the time, so that a jump doesn't pass unseen.
         core.retention.now(core.parts.clock.as_ref());
         let state = Arc::clone(&states.borrow_and_update());
-        let changed_topics = changed.then(|| changed_topics(&seen, &state));
+        let changed_topics = changed_topics(&seen, &state);
         seen = state;
-        match changed_topics {
-            Some(topics) => {
-                let has_changed = |visit: &Visit<'_>| topics.contains(&visit.topic.topic_id);
-                pass(core, &seen, has_changed).await;
-            }
-            None if Instant::now() < next => pass(core, &seen, |visit| visit.has_new_tail()).await,
-            None => {
-                pass(core, &seen, |_| true).await;
-                next = Instant::now() + every;
-            }
+        if is_timed && next <= Instant::now() {
+            pass(core, &seen, |_| true).await;
+            next = Instant::now() + every;
+        } else {
+            let is_wanted = |visit: &Visit<'_>| {
+                changed_topics.contains(&visit.found.topic.topic_id)
+                    || is_timed && visit.has_new_tail()
+            };
+            pass(core, &seen, is_wanted).await;
         }
         Box::pin(excess.run_if_due(core)).await;
     }
@@ -115,111 +130,208 @@ fn changed_topics(before: &ControllerState, after: &ControllerState) -> BTreeSet
 
 async fn pass(core: &Core, state: &ControllerState, wanted: impl Fn(&Visit<'_>) -> bool) {
     let count_until = Instant::now() + COUNT_FOR;
-    let led: Vec<_> = state
-        .indexed_partitions()
-        // What the cluster keeps for itself goes with its snapshots.
-        .filter(|(topic, ..)| !topic.is_internal())
-        .filter_map(|(topic, index, partition)| {
-            let group = GroupId(partition.partition_id);
-            let replica = core.parts.replicas.get(group)?;
-            let visit = Visit {
-                core,
-                topic,
-                index,
-                group,
-                replica,
-            };
-            let is_due = visit.replica.is_leader() && wanted(&visit);
-            is_due.then(|| visit.run(count_until))
-        })
-        .collect();
-    stream::iter(led)
-        .buffer_unordered(PARTITIONS_AT_A_TIME)
-        .collect::<()>()
-        .await;
+    // What the cluster keeps for itself goes with its snapshots.
+    let topics = state.topics.values().filter(|topic| !topic.is_internal());
+    let looks = Vec::from_iter(topics.flat_map(all_partitions).filter_map(|found| {
+        let replica = core.node.led_replica(found.group())?;
+        let visit = Visit {
+            core,
+            tail: None,
+            found,
+            replica,
+        };
+        wanted(&visit).then(|| visit.look(count_until))
+    }));
+    let looks = stream::iter(looks).buffer_unordered(PARTITIONS_AT_A_TIME);
+    let due = Vec::from_iter(looks.collect::<Vec<_>>().await.into_iter().flatten());
+    if due.is_empty() {
+        return;
+    }
+    let groups = Vec::from_iter(due.iter().map(|due| due.visit.found.group()));
+    let confirmed = core.router.confirm_deletion(&groups).await.ok();
+    let trims = Vec::from_iter(due.into_iter().map(|due| due.carry_out(confirmed.clone())));
+    let trims = stream::iter(trims).buffer_unordered(PARTITIONS_AT_A_TIME);
+    trims.collect::<()>().await;
+}
+
+/// The topic settings of these limits, for the log.
+pub(super) fn settings_of(retention: Retention) -> String {
+    let age = retention
+        .age_us
+        .map(|us| format!("retention_ms={}", us / 1000));
+    let size = retention
+        .bytes
+        .map(|bytes| format!("retention_bytes={bytes}"));
+    Vec::from_iter(age.into_iter().chain(size)).join(" ")
+}
+
+/// All that a decision takes from the controller's state. It is one state, or a promotion between two would lift both `rules`
+/// and `mirror_floor`.
+#[derive(Clone, Copy)]
+struct Limits {
+    retention: Retention,
+    rules: SourceRules,
+    /// A mirror keeps the offsets from here on.
+    mirror_floor: u64,
+}
+
+impl Limits {
+    fn allow_all_of(&self, earlier: &Self) -> bool {
+        (self.retention, self.rules) == (earlier.retention, earlier.rules)
+            && self.mirror_floor >= earlier.mirror_floor
+    }
 }
 
 /// One look at one partition.
 struct Visit<'a> {
     core: &'a Core,
-    topic: &'a TopicRecord,
-    index: u32,
-    group: GroupId,
+    found: Found,
     replica: Arc<dyn Replica>,
+    /// The tail that was checked. With `None`, the partition is looked at again soon.
+    tail: Option<Tail>,
 }
 
-impl Visit<'_> {
+/// A trim that this node's own settings call for.
+struct Due<'a> {
+    visit: Visit<'a>,
+    limits: Limits,
+    upto: u64,
+    decision: Decision,
+}
+
+impl Due<'_> {
+    async fn carry_out(mut self, mut confirmed: Option<Confirmed>) {
+        let (core, group) = (self.visit.core, self.visit.found.group());
+        if confirmed
+            .as_ref()
+            .is_some_and(|it| it.age() > CONFIRMATION_LASTS)
+        {
+            confirmed = core.router.confirm_deletion(&[group]).await.ok();
+        }
+        // Otherwise a full pass follows the next catch-up.
+        if let Some(confirmed) = confirmed
+            && let Err(error) = self.trim(&confirmed).await
+        {
+            self.visit.report("retention could not trim", &error);
+        }
+        self.visit.finish().await;
+    }
+
+    async fn trim(&mut self, confirmed: &Confirmed) -> Result<(), ProposeError> {
+        let current = self.visit.limits(&confirmed.state());
+        if !current.is_some_and(|current| current.allow_all_of(&self.limits)) {
+            self.visit.tail = None;
+            return Ok(());
+        }
+        let Visit { core, replica, .. } = &self.visit;
+        let offsets = replica.offsets().start..self.upto;
+        if offsets.is_empty() || !replica.is_leader() {
+            return Ok(());
+        }
+        let trimmed = replica.trim(self.upto, Instant::now() + PROPOSAL_TIMEOUT);
+        trimmed.await?;
+        let (segments, bytes) = (self.decision.segments, self.decision.next.bytes);
+        core.metrics()
+            .trimmed(TrimCause::Retention, segments, bytes);
+        let (log, allowed_by) = (
+            &core.node.duties.deleted,
+            settings_of(self.limits.retention),
+        );
+        log.note(Deletion::Retention, &self.visit.found, offsets, allowed_by);
+        Ok(())
+    }
+}
+
+impl<'a> Visit<'a> {
     fn has_new_tail(&self) -> bool {
-        let looked_at = self.core.retention.active.lock().get(&self.group).copied();
+        let looked_at = self
+            .core
+            .retention
+            .active
+            .lock()
+            .get(&self.found.group())
+            .copied();
         looked_at != Some(Tail::of(self.replica.as_ref()))
     }
 
-    async fn run(self, count_until: Instant) {
-        let mut is_counted = true;
-        let mut tail = Tail::of(self.replica.as_ref());
+    /// `None` if the topic is deleted, or nothing of it may be deleted for now.
+    fn limits(&self, state: &ControllerState) -> Option<Limits> {
+        self.found.current(state)?;
+        let (topic, index) = (state.topics.get(&self.found.topic.name)?, self.found.index);
+        let is_held = state.sections.restore.is_filling(topic)
+            || state.awaits_cleanup_policy(topic)
+            || self.core.node.settings.get(keys::STORAGE_PAUSE_CLEANUP);
+        (!is_held).then(|| Limits {
+            retention: Retention::of(&topic.settings),
+            rules: SourceRules::of(state, (topic, index), self.replica.as_ref()),
+            mirror_floor: state.sections.mirrors.trim_limit(topic, index),
+        })
+    }
+
+    /// Finishes the visit, unless it has something to trim.
+    async fn look(mut self, count_until: Instant) -> Option<Due<'a>> {
+        self.tail = Some(Tail::of(self.replica.as_ref()));
         if let Err(error) = self.keep_roll().await {
             self.report("could not change the segment roll settings", &error);
         }
-        let state = self.core.controller();
-        if !state.sections.restore.is_filling(self.topic)
-            && !state.awaits_cleanup_policy(self.topic)
-            && !self.core.node.settings.get(keys::STORAGE_PAUSE_CLEANUP)
+        let limits = self.limits(&self.core.controller());
+        if let Some(limits) = limits.filter(|limits| !limits.retention.is_off())
+            && let Some(decision) = self.decide(limits, count_until).await
+            && let Some(upto) = decision.trim_upto
         {
-            let (retention, replica) = (Retention::of(&self.topic.settings), self.replica.as_ref());
-            if !retention.is_off() {
-                let rules = SourceRules::of(&state, (self.topic, self.index), replica);
-                let count = self.core.retention.count(
-                    self.group,
-                    replica,
-                    (retention, rules),
-                    &self.core.node.turns,
-                    count_until,
-                );
-                is_counted = count.await;
-                self.apply(&state, retention, rules).await;
+            return Some(Due {
+                visit: self,
+                limits,
+                upto,
+                decision,
+            });
+        }
+        self.finish().await;
+        None
+    }
+
+    async fn decide(&mut self, limits: Limits, count_until: Instant) -> Option<Decision> {
+        let (core, group, replica) = (self.core, self.found.group(), self.replica.as_ref());
+        let (state, both) = (&core.retention, (limits.retention, limits.rules));
+        let count = state.count(group, replica, both, &core.node.turns, count_until);
+        if !count.await {
+            self.tail = None;
+        }
+        let now = state.now(core.parts.clock.as_ref());
+        match state.look_as_source(group, replica, both, now).await {
+            Ok(mut decision) => {
+                let end = self.end_if_blocked(limits.retention);
+                decision.trim_upto = decision.trim_upto.max(end);
+                decision.spare_from(limits.mirror_floor, replica);
+                Some(decision)
             }
-            let trimmed = Tail::of(self.replica.as_ref());
-            if trimmed.emptied_at.is_some() && state.versions.is_on(SEGMENT_EXPIRY) {
-                tail = trimmed;
-                // All messages are trimmed, so each replica then deletes its last segment.
-                let roll =
-                    expiry::close_active_segment(self.replica.as_ref(), &self.topic.settings);
-                if let Err(error) = roll.await {
-                    self.report("could not close the last segment", &error);
-                }
+            Err(error) => {
+                let (topic, group) = (&self.found.topic.name, group.0);
+                tracing::warn!(topic, group, %error, "retention can't inspect a partition");
+                None
+            }
+        }
+    }
+
+    /// Closes a last segment whose messages are all trimmed, so that each replica deletes it, and notes the tail as checked.
+    async fn finish(mut self) {
+        let (state, replica) = (self.core.controller(), self.replica.as_ref());
+        let trimmed = Tail::of(replica);
+        if trimmed.emptied_at.is_some()
+            && state.versions.is_on(SEGMENT_EXPIRY)
+            && self.limits(&state).is_some()
+        {
+            self.tail = self.tail.and(Some(trimmed));
+            let roll = expiry::close_active_segment(replica, &self.found.topic.settings);
+            if let Err(error) = roll.await {
+                self.report("could not close the last segment", &error);
             }
         }
         let mut checked = self.core.retention.active.lock();
-        match is_counted {
-            true => checked.insert(self.group, tail),
-            false => checked.remove(&self.group),
+        match self.tail {
+            Some(tail) => checked.insert(self.found.group(), tail),
+            None => checked.remove(&self.found.group()),
         };
-    }
-
-    /// `rules` and the mirror's limit come from one state, or a promotion between them would lift both.
-    async fn apply(&self, controller: &ControllerState, retention: Retention, rules: SourceRules) {
-        let (state, replica) = (&self.core.retention, self.replica.as_ref());
-        let now = state.now(self.core.parts.clock.as_ref());
-        match state
-            .look_as_source(self.group, replica, (retention, rules), now)
-            .await
-        {
-            Ok(mut decision) => {
-                decision.trim_upto = decision.trim_upto.max(self.end_if_blocked(retention));
-                let limit = controller
-                    .sections
-                    .mirrors
-                    .trim_limit(self.topic, self.index);
-                decision.spare_from(limit, replica);
-                if let Err(error) = self.trim(&decision).await {
-                    self.report("retention could not trim", &error);
-                }
-            }
-            Err(error) => {
-                let (topic, group) = (&self.topic.name, self.group.0);
-                tracing::warn!(topic, group, %error, "retention can't inspect a partition");
-            }
-        }
     }
 
     /// A size limit deletes the active segment only after the next one begins, which never happens while writes are refused.
@@ -235,33 +347,19 @@ impl Visit<'_> {
     /// Has the log's segments end as the topic says, if they don't.
     async fn keep_roll(&self) -> Result<(), ProposeError> {
         let current = self.replica.roll_settings();
-        let wanted = expiry::roll_settings(&self.topic.settings, current);
+        let wanted = expiry::roll_settings(&self.found.topic.settings, current);
         if wanted == current {
             return Ok(());
         }
         let deadline = Instant::now() + PROPOSAL_TIMEOUT;
         self.replica.change_roll(wanted, deadline).await?;
         tracing::info!(
-            topic = self.topic.name,
-            group = self.group.0,
+            topic = self.found.topic.name,
+            group = self.found.group().0,
             segment_bytes = wanted.segment_bytes,
             segment_span_us = wanted.segment_span_us,
             "segment roll settings changed"
         );
-        Ok(())
-    }
-
-    async fn trim(&self, decision: &Decision) -> Result<(), ProposeError> {
-        let Some(upto) = decision.trim_upto.filter(|_| self.replica.is_leader()) else {
-            return Ok(());
-        };
-        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
-        self.replica.trim(upto, deadline).await?;
-        let (segments, bytes) = (decision.segments, decision.next.bytes);
-        let metrics = self.core.metrics();
-        metrics.trimmed(TrimCause::Retention, segments, bytes);
-        let (topic, group) = (&self.topic.name, self.group.0);
-        tracing::info!(topic, group, upto, segments, bytes, "retention trimmed");
         Ok(())
     }
 
@@ -270,7 +368,7 @@ impl Visit<'_> {
         if matches!(error, ProposeError::NotLeader { .. }) {
             return;
         }
-        let (topic, group) = (&self.topic.name, self.group.0);
+        let (topic, group) = (&self.found.topic.name, self.found.group().0);
         tracing::warn!(topic, group, %error, "{what}; retrying at the next check");
     }
 }

@@ -506,6 +506,7 @@ impl Queue {
                         topic = self.topic,
                         partition = self.partition,
                         ?offsets,
+                        delivery_limit = rules.delivery_limit,
                         "messages reached the delivery limit and are dropped: the queue has no dead-letter topic"
                     );
                 }

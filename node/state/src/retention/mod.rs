@@ -5,8 +5,9 @@
 //! settings, segments, time ─▶ decide ─▶ trim proposed ─▶ committed: every replica trims alike
 //! ```
 //!
-//! Only the leader reads the settings; what all replicas do follows from the entries that it has
-//! committed. A leader that is one no more proposes in vain, and two looks that decide the same change
+//! Only the leader reads the settings, which the controller confirms before each trim; what all replicas
+//! do follows from the entries that it has committed.
+//! A leader that is one no more proposes in vain, and two looks that decide the same change
 //! nothing more, so nothing here needs to be exact about who leads or when.
 //!
 //! It must not know how segments are stored: it sees a [`Replica`].

@@ -128,9 +128,11 @@ impl Admin {
             .stable_offset(log.commit)
             .filter(|stable| *stable < target_offset);
         let paused = why_paused(&self.node.controller(), &found.topic, &self.compaction);
+        let paused = paused.map(str::to_owned);
+        let paused = paused.or_else(|| duties.unconfirmed.why(found.group()));
         let waiting_for = match (paused, open) {
             _ if clean_offset >= target_offset || status.pass.is_some() => String::new(),
-            (Some(why), _) => why.to_owned(),
+            (Some(why), _) => why,
             _ if manifest.has_uploads() => crate::compaction::IN_BUCKET.to_owned(),
             (_, Some(offset)) => format!("a transaction is open from offset {offset}"),
             _ if backlog.cleanable.end < manifest.end().min(target_offset) => {

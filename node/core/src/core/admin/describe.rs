@@ -198,6 +198,7 @@ impl Admin {
             },
             |decision| decision.next,
         );
+        let unconfirmed = self.node.duties.unconfirmed.why(group);
         ReplicaDetails {
             // What can't be read is told by what is served and by the scrub, not here.
             oldest_us: oldest_us.unwrap_or_default(),
@@ -205,7 +206,7 @@ impl Admin {
             next_bytes: next.bytes,
             next_due_us: next.due_us,
             next_bytes_missing: next.bytes_missing,
-            next_why_not: next.why_not,
+            next_why_not: unconfirmed.unwrap_or(next.why_not),
         }
     }
 }

@@ -43,7 +43,6 @@ pub(crate) struct Admin {
     hashings: hashing::Hashings,
     object_checks: objects::ObjectChecks,
     purged: objects::PurgedPartitions,
-    catch_ups: trim::CatchUps,
 }
 
 impl Admin {
@@ -66,7 +65,6 @@ impl Admin {
             hashings: Polled::new(hashing::MAX_HASHINGS, base.node.stopping()),
             object_checks: Polled::new(objects::MAX_OBJECT_CHECKS, base.node.stopping()),
             purged: Default::default(),
-            catch_ups: Default::default(),
         })
     }
 }

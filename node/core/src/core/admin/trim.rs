@@ -21,42 +21,10 @@ use crate::{
     version::TOPIC_PROTECTION,
 };
 use imprint_proto::v1;
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 /// Markers follow a moment after their commit is acknowledged, so a trim waits this long for them.
 const MARKER_WAIT: Duration = Duration::from_secs(1);
-/// Not a caller's deadline, since other trims share the result.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Lets the trims of many partitions share a round trip to the controller's leader.
-#[derive(Default)]
-pub(super) struct CatchUps {
-    begun: AtomicU64,
-    /// The number of the last one that has ended, and its failure.
-    last: tokio::sync::Mutex<(u64, Option<Failure>)>,
-}
-
-impl CatchUps {
-    /// The result of a catch-up that begins after this call.
-    async fn share(
-        &self,
-        catch_up: impl Future<Output = Result<(), Failure>>,
-    ) -> Result<(), Failure> {
-        let earlier = self.begun.load(Ordering::SeqCst);
-        let mut last = self.last.lock().await;
-        if last.0 <= earlier {
-            let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
-            *last = (number, catch_up.await.err());
-        }
-        last.1.clone().map_or(Ok(()), Err)
-    }
-}
 
 impl Admin {
     /// Advances one partition's start offset.
@@ -141,10 +109,7 @@ impl Admin {
         if !self.control.is_or_becomes_active(TOPIC_PROTECTION) {
             return Ok(());
         }
-        let context = CallContext::node(CATCH_UP_TIMEOUT);
-        let catch_up = self.router.catch_up_with_controller(&context);
-        self.catch_ups.share(catch_up).await?;
-        let (state, name) = (self.node.controller(), &found.topic.name);
+        let (state, name) = (self.router.confirm().await?.state(), &found.topic.name);
         let topic = state.topics.get(name);
         let topic = topic.ok_or_else(|| Failure::topic_not_found(name))?;
         protection::check(topic, "a trim").map_err(protection::failure)

@@ -10,7 +10,7 @@ use crate::{
         Protocol, TICK, TopicFacts, consumer::MigrationPolicy,
     },
     controller::ControllerState,
-    retention::is_expired,
+    retention::{Now, format, is_expired},
     version::{CAPACITY, KAFKA_PARITY, SESSION_HANDOVER},
 };
 use bytes::Bytes;
@@ -186,10 +186,43 @@ impl Tick<'_> {
 
     /// Forgets consumer groups that have had neither a member nor a commit for long. A queue would run its old jobs again.
     async fn forget(&self, after: Duration) {
+        let (service, log) = (self.service, self.coordinator.log.id);
         let after_us = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
-        let now = self.service.retention.now(self.service.clock.as_ref());
-        let mirrors = Arc::clone(&self.service.node.controller().sections.mirrors);
-        let dead = self.coordinator.shard.read(|state| {
+        let now = service.retention.now(service.clock.as_ref());
+        if self
+            .expired(&service.node.controller(), after_us, now)
+            .is_empty()
+        {
+            return;
+        }
+        // A link may have come to keep a group.
+        let Ok(confirmed) = service.router.confirm_deletion(&[log]).await else {
+            return;
+        };
+        let mut commands = Vec::new();
+        for (delete, has_offsets) in self.expired(&confirmed.state(), after_us, now) {
+            if has_offsets {
+                let allowed_by = format!("groups.forget_after={}", format::duration(after_us));
+                tracing::info!(
+                    group = delete.group,
+                    allowed_by,
+                    "deleting an expired consumer group"
+                );
+            }
+            commands.push(Command::Delete(delete));
+        }
+        self.propose(commands).await;
+    }
+
+    /// The deletion of each expired consumer group, and whether it has offsets.
+    fn expired(
+        &self,
+        controller: &ControllerState,
+        after_us: u64,
+        now: Now,
+    ) -> Vec<(DeleteGroup, bool)> {
+        let mirrors = &controller.sections.mirrors;
+        self.coordinator.shard.read(|state| {
             let groups = state.groups().iter();
             let dead = groups.filter(|(_, group)| {
                 let after_us = match group.is_empty() {
@@ -209,17 +242,14 @@ impl Tick<'_> {
                         })
             });
             let delete = dead.map(|(name, group)| {
-                if !group.is_empty() {
-                    tracing::info!(group = name, "deleting an expired consumer group");
-                }
-                Command::Delete(DeleteGroup {
+                let delete = DeleteGroup {
                     group: name.clone(),
                     idle_since_us: Some(group.active_us),
-                })
+                };
+                (delete, !group.is_empty())
             });
             delete.collect()
-        });
-        self.propose(dead).await;
+        })
     }
 }
 

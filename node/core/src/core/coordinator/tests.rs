@@ -1,13 +1,13 @@
 //! The calls about groups against a cluster in memory, under a clock that only moves when everybody waits.
 
 use super::super::{
-    CONTROLLER, Core,
+    Core,
     fake::{FakeCluster, context},
-    tests::{batch, create, recreate, send},
+    tests::{batch, commit_unchecked, create, recreate, send},
 };
 use crate::{
     consumer_groups::{GROUPS_TOPIC, classic::Identity, partition_of},
-    controller::{Command, MoveVersion, batch_for, members::RecoverFrom, mutation::Mutation},
+    controller::{Command, MoveVersion, members::RecoverFrom, mutation::Mutation},
     core::coordinator::driver,
     failure::{Failure, Reason},
     request::context::CallContext,
@@ -41,13 +41,6 @@ async fn activate(cluster: &FakeCluster, version: u32, feature: &str) {
         features: vec![feature.to_owned()],
     });
     commit_unchecked(cluster, step.encode()).await;
-}
-
-async fn commit_unchecked(cluster: &FakeCluster, command: bytes::Bytes) {
-    let batch = batch_for(command, 1).expect("a batch");
-    let controller = cluster.core(1).node.replica(CONTROLLER).expect("open");
-    let committed = controller.propose(batch, None, context().deadline).await;
-    committed.expect("committed");
 }
 
 async fn join(core: &Core, member: &str) -> v1::GroupAssignment {
@@ -371,6 +364,29 @@ async fn a_replica_that_replays_its_log_shows_no_earlier_state() {
     assert_eq!(members(), 1);
     log.heal();
     assert_eq!(members(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_group_expires_only_while_the_controller_answers() {
+    let cluster = cluster(1).await;
+    let core = cluster.core(1);
+    // It is stamped in 1970.
+    assert_eq!(committed(&core, commit("", 0, 0, 0)).await, "");
+    let log = imprint_proto::ids::GroupId(log_of_g(&cluster).id);
+    let groups = || core.parts.shards.of(log).read(|state| state.groups().len());
+    for (controller, left) in [(None, 1), (Some(1), 0)] {
+        cluster.group(0).set_leader(controller);
+        for node in (1..=3).filter(|_| controller.is_some()) {
+            cluster
+                .core(node)
+                .router
+                .confirm()
+                .await
+                .expect("confirmed");
+        }
+        tokio::time::sleep(Duration::from_secs(200)).await;
+        assert_eq!(groups(), left);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -38,6 +38,8 @@ pub struct GroupState {
     pub time_us: u64,
     /// Every trim that was proposed.
     pub trims: Vec<u64>,
+    /// How often a replica was asked to confirm that it leads.
+    pub read_indexes: u64,
     /// Nodes whose commit point and state stand still.
     pub lagging: BTreeSet<u64>,
     /// Nodes that can't read what they stored.
@@ -322,6 +324,7 @@ impl Replica for FakeReplica {
     }
 
     async fn linearize(&self, _deadline: Instant) -> Result<(), LinearizeError> {
+        self.group.state.lock().read_indexes += 1;
         if self.is_leader() {
             let lags = self.group.state.lock().lagging.contains(&self.node);
             return match lags {

@@ -17,12 +17,12 @@ use crate::{
         LinkSpec, MirrorRecord,
         topics::{MirrorName, NoteGap},
     },
-    controller::protection::is_protected,
-    core::disk_guard::Allowance,
+    controller::{ControllerState, protection::is_protected},
     core::routing::{
         leader::{confirm_leader, propose_failure, read_failure, transaction_failure},
         lookup::Found,
     },
+    core::{disk_guard::Allowance, duties::Deletion},
     failure::{Failure, Reason},
     permits::{Permit, Wanted},
 };
@@ -35,7 +35,7 @@ use imprint_proto::{
     pacing::Backoff,
 };
 use imprint_raft::planted::Bug;
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 
 const RETRY: Backoff = Backoff::from_millis(50, 2_000);
@@ -176,7 +176,7 @@ impl Copier<'_> {
             let Some((link, mirror)) = &records else {
                 break;
             };
-            self.trim(link, mirror).await?;
+            self.trim().await?;
             sizes.add(&pending.batches);
             if sizes.are_small() && mirror.is_from_kafka() {
                 sizes = BatchSizes::default();
@@ -206,31 +206,36 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Deletes the records before a skipped gap, or before the source's log start offset if the link follows its trims and the topic
-    /// is not protected.
-    async fn trim(&self, link: &LinkSpec, mirror: &MirrorRecord) -> Result<(), Failure> {
-        let (known, log) = (
-            &mirror.partitions[self.found.index as usize],
-            self.replica.offsets(),
-        );
+    /// The offsets to delete, and what allows it: those before a skipped gap, or before the source's log start offset if the link
+    /// follows its trims and the topic is not protected.
+    fn due_trim(&self, state: &ControllerState) -> Option<(Range<u64>, &'static str)> {
+        let mirror = self.name.find(state).ok().filter(|it| may_fetch(it))?;
+        let link = &state.sections.mirrors.links.get(&mirror.link)?.spec;
+        let known = &mirror.partitions[self.found.index as usize];
+        let log = self.replica.offsets();
         let follows = known.floor > log.start
             && (link.follows_trims(&self.name.name) || Bug::MirrorFollowsEveryTrim.is_planted());
-        let is_refused = follows && {
-            let state = self.mirrors.node.controller();
-            let topic = state.topics.get(&self.name.name);
-            topic.is_some_and(|topic| is_protected(&topic.settings))
-        };
+        let is_refused = follows && is_protected(&state.topics.get(&self.name.name)?.settings);
         self.slot.status.lock().refuses_trim = is_refused;
-        let upto = log.commit.min(if follows && !is_refused {
-            known.floor
-        } else {
-            known.skipped_to
-        });
-        if upto > log.start {
-            self.replica
-                .trim(upto, node_context().deadline)
-                .await
-                .map_err(propose_failure)?;
+        let (upto, allowed_by) = match follows && !is_refused {
+            true => (known.floor, "--follow-trims"),
+            false => (known.skipped_to, "a skipped gap"),
+        };
+        let offsets = log.start..upto.min(log.commit);
+        (!offsets.is_empty()).then_some((offsets, allowed_by))
+    }
+
+    /// Copying goes on while a trim waits for the controller.
+    async fn trim(&self) -> Result<(), Failure> {
+        let (node, router) = (&self.mirrors.node, &self.mirrors.router);
+        if self.due_trim(&node.controller()).is_some()
+            && let Ok(confirmed) = router.confirm_deletion(&[self.found.group()]).await
+            && let Some((offsets, allowed_by)) = self.due_trim(&confirmed.state())
+        {
+            let trimmed = self.replica.trim(offsets.end, node_context().deadline);
+            trimmed.await.map_err(propose_failure)?;
+            let log = &node.duties.deleted;
+            log.note(Deletion::MirrorTrim, self.found, offsets, allowed_by.into());
         }
         Ok(())
     }

@@ -205,6 +205,13 @@ impl Queues {
         if command.rules.backoff_ms.is_empty() {
             command.rules.backoff_ms = own.backoff_ms;
         }
+        let confirmed = self.confirm_giving_up(coordinator, &mut command);
+        timeout_at(context.deadline, confirmed)
+            .await
+            .map_err(|_| {
+                let message = "the deadline passed before the queue's configs were confirmed";
+                Failure::new(Reason::DeadlineExceeded, message)
+            })??;
         let encoded = envelope::encode_checked(&command);
         let outcomes = coordinator
             .propose_batched(encoded, context.deadline)

@@ -56,7 +56,8 @@ impl Queues {
         while let Some(queue) =
             shard.read(|state| state.queue(group, id).filter(has_letters).cloned())
         {
-            let ranges = match Box::pin(self.send_dead_letters(group, id, &queue)).await {
+            let sent = Box::pin(self.send_dead_letters(coordinator, group, id, &queue));
+            let ranges = match sent.await {
                 Ok(ranges) => ranges,
                 Err(_) if Bug::ArchiveBeforeDeadLetter.is_planted() => {
                     vec![(queue.start, queue.end())]
@@ -91,22 +92,31 @@ impl Queues {
     /// Commits one batch, and returns the offsets that need no further dead letter.
     async fn send_dead_letters(
         &self,
+        coordinator: &Coordinator,
         group: &str,
         id: u64,
         queue: &Queue,
     ) -> Result<Vec<(u64, u64)>, Failure> {
         let context = &CallContext::node(ATTEMPT);
-        if self.node.share_configs(group).dead_letter_topic.is_none() {
-            // The node that took the rejection may know newer configs than this one.
-            self.router.catch_up_with_controller(context).await?;
+        let mut state = self.node.controller();
+        let mut configs = ShareConfigs::of(&state, &self.node.settings, group);
+        if configs.dead_letter_topic.is_none() {
+            let log = [coordinator.log.id];
+            state = self.router.confirm_deletion(&log).await?.state();
+            configs = ShareConfigs::of(&state, &self.node.settings, group);
         }
-        let state = self.node.controller();
-        let configs = ShareConfigs::of(&state, &self.node.settings, group);
         let Some(topic) = configs.dead_letter_topic.clone() else {
             let ranges = queue.ranges().filter(|(_, span)| span.is_dead_letter());
-            return Ok(ranges
-                .map(|(offsets, _)| (offsets.start, offsets.end))
-                .collect());
+            let ranges = Vec::from_iter(ranges.map(|(offsets, _)| (offsets.start, offsets.end)));
+            tracing::warn!(
+                ?group,
+                topic = queue.topic,
+                partition = queue.partition,
+                from = ranges.first().map(|range| range.0),
+                upto = ranges.last().map(|range| range.1),
+                "rejected and exhausted messages are dropped: the queue has no dead-letter topic"
+            );
+            return Ok(ranges);
         };
         let target = self
             .router

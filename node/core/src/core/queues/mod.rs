@@ -21,6 +21,7 @@ mod directors;
 mod dispatcher;
 pub(super) mod driver;
 mod exchange;
+mod giving_up;
 mod mirrored;
 mod native;
 mod order;

@@ -3,17 +3,12 @@
 use super::Router;
 use crate::{
     controller::{ControllerState, PartitionRecord, TopicRecord, is_internal},
-    core::CONTROLLER,
     failure::{Failure, Reason},
-    forward::calls::Op,
     request::context::CallContext,
     support::btree,
 };
 use imprint_proto::ids::{GroupId, NodeId};
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::sync::Arc;
 
 /// A partition that exists, with its topic.
 #[derive(Debug, Clone)]
@@ -111,9 +106,6 @@ pub fn partition_in(
     })
 }
 
-/// The timeout for catching up with the controller.
-const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
-
 impl Router {
     /// Applies `look` to the controller's state. After a failure, catches up and tries once more, since this node may lag.
     pub(crate) async fn look_up<T>(
@@ -171,40 +163,6 @@ impl Router {
             .is_err()
         {
             std::future::pending::<()>().await;
-        }
-    }
-
-    /// Waits until this node has applied what the controller's leader had committed when asked.
-    pub(crate) async fn catch_up_with_controller(
-        &self,
-        context: &CallContext,
-    ) -> Result<(), Failure> {
-        let _one_at_a_time = self.refreshing.lock().await;
-        let context = context.within(REFRESH_TIMEOUT);
-        let nodes = self.node.cluster.controller_nodes();
-        let state = self
-            .describe_at_leader(CONTROLLER, &nodes, &context, Op::ReadIndex)
-            .await?;
-        let local = self.node.open_replica(CONTROLLER)?;
-        let mut commit = local.watch_commit();
-        let caught_up = commit.wait_for(|commit| *commit >= state.commit);
-        let has_caught_up = tokio::select! {
-            biased;
-            seen = tokio::time::timeout_at(context.deadline, caught_up) => matches!(seen, Ok(Ok(_))),
-            () = self.node.until_left_out() => false,
-        };
-        match has_caught_up {
-            true => {
-                self.knows_topics.store(true, Ordering::Release);
-                Ok(())
-            }
-            false => Err(Failure::new(
-                Reason::NotReady,
-                format!(
-                    "node {} has not caught up with the controller yet",
-                    self.node.node_id()
-                ),
-            )),
         }
     }
 

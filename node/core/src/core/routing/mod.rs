@@ -1,6 +1,8 @@
 //! Routing: from a topic and partition to a Raft group (`lookup`), and from there to its leader on any node (`leader`).
-//! `query` asks a replica for its state; `position` resolves a client's position to an offset.
+//! `query` asks a replica for its state; `position` resolves a client's position to an offset; `catch_up` makes this node's view of
+//! the controller current.
 
+pub(super) mod catch_up;
 pub(super) mod leader;
 pub(super) mod lookup;
 pub(super) mod position;
@@ -36,8 +38,7 @@ pub(crate) struct Router {
     forwards: Mutex<HashMap<NodeId, Arc<Semaphore>>>,
     /// Bounds the long polls that wait on another node.
     remote_waits: Semaphore,
-    /// Allows one metadata refresh at a time.
-    refreshing: tokio::sync::Mutex<()>,
+    catch_ups: catch_up::CatchUps,
     /// Whether this node has caught up with the controller since it started.
     pub(super) knows_topics: AtomicBool,
 }
@@ -57,7 +58,7 @@ impl Router {
             hints: Mutex::default(),
             forwards: Mutex::default(),
             remote_waits: Semaphore::new(REMOTE_WAITS),
-            refreshing: tokio::sync::Mutex::default(),
+            catch_ups: catch_up::CatchUps::default(),
             knows_topics: AtomicBool::new(false),
         })
     }

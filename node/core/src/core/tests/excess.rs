@@ -4,7 +4,6 @@ use super::*;
 use crate::{
     consumer_groups::{GROUPS_TOPIC, partition_of},
     controller::{
-        Command, MoveVersion, batch_for,
         configs::{ChangeConfigs, SHARE_TOPICS},
         mirrors::{
             LinkSpec,
@@ -13,10 +12,8 @@ use crate::{
         },
         mutation::Mutation,
     },
-    core::CONTROLLER,
     disk_space::NodeRoom,
     tasks::retention,
-    version::{FEATURES, FIRST, LATEST},
 };
 use imprint_proto::ids::NodeId;
 use imprint_raft::disk::SpaceLevel;
@@ -36,15 +33,7 @@ impl Promoted {
 
     async fn on(cluster: Arc<FakeCluster>, source_id: &str, settings: &[(&str, String)]) -> Self {
         let this = Self(cluster);
-        for to in FIRST + 1..=LATEST {
-            let features = FEATURES.iter().filter(|it| it.since == to && it.always);
-            let step = MoveVersion {
-                from: to - 1,
-                to,
-                features: features.map(|it| it.name.to_owned()).collect(),
-            };
-            this.apply(Command::ActivateVersion(step).encode()).await;
-        }
+        activate_latest_version(&this.0).await;
         let link = CreateLink {
             name: "l".into(),
             spec: LinkSpec {
@@ -99,10 +88,7 @@ impl Promoted {
     }
 
     async fn apply(&self, command: Bytes) {
-        let controller = self.0.core(1).node.replica(CONTROLLER).expect("open");
-        let batch = batch_for(command, 1).expect("a batch");
-        let committed = controller.propose(batch, None, context().deadline).await;
-        committed.expect("committed");
+        commit_unchecked(&self.0, command).await;
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 
@@ -270,4 +256,29 @@ async fn a_segment_that_is_larger_than_the_limit_is_named() {
     let topic = Promoted::new(IMPRINT_ID, &limit).await;
     topic.set_low(&[1, 2, 3]);
     topic.expect(18, "goes only as a whole").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_goes_by_a_limit_that_was_lifted_unseen() {
+    let topic = Promoted::over_its_size().await;
+    let leader = topic.0.group(1).leader().expect("a leader");
+    let other = leader % 3 + 1;
+    topic.0.group(0).set_leader(Some(other));
+    topic.0.group(0).state.lock().lagging.insert(leader);
+    let request = v1::UpdateTopicRequest {
+        name: "t".into(),
+        unset: vec!["retention_bytes".into()],
+        ..Default::default()
+    };
+    let updated = topic.0.core(other).update_topic(request, &context()).await;
+    updated.expect("updated");
+    topic.set_low(&[1, 2, 3]);
+    topic.expect(0, "").await;
+    let problems = topic.0.core(leader).health.problems().concat();
+    assert!(
+        problems.contains("cannot confirm its settings"),
+        "{problems}"
+    );
+    topic.0.group(0).heal();
+    topic.expect(0, "").await;
 }

@@ -12,8 +12,11 @@ mod trims;
 use super::fake::{FakeCluster, context};
 use crate::{
     backend::ProposeError,
+    controller::{Command, MoveVersion, batch_for},
+    core::CONTROLLER,
     failure::{Failure, Reason},
     request::CallContext,
+    version::{FEATURES, FIRST, LATEST},
 };
 use bytes::Bytes;
 use imprint_proto::{
@@ -83,6 +86,26 @@ pub(super) async fn create(
     let answer = cluster.core(at).create_topic(request, &context()).await;
     let topic = answer.expect("created").topic.expect("topic");
     assert_eq!(topic.partitions.len() as u32, partitions);
+}
+
+/// Commits a command of the controller, without its proposer's checks.
+pub(super) async fn commit_unchecked(cluster: &FakeCluster, command: Bytes) {
+    let batch = batch_for(command, 1).expect("a batch");
+    let controller = cluster.core(1).node.replica(CONTROLLER).expect("open");
+    let committed = controller.propose(batch, None, context().deadline).await;
+    committed.expect("committed");
+}
+
+pub(super) async fn activate_latest_version(cluster: &FakeCluster) {
+    for to in FIRST + 1..=LATEST {
+        let features = FEATURES.iter().filter(|it| it.since == to && it.always);
+        let step = MoveVersion {
+            from: to - 1,
+            to,
+            features: features.map(|it| it.name.to_owned()).collect(),
+        };
+        commit_unchecked(cluster, Command::ActivateVersion(step).encode()).await;
+    }
 }
 
 /// Deletes the topic `t`, and creates it again with one partition.

@@ -21,13 +21,17 @@ async fn with_five_segments() -> Arc<FakeCluster> {
 }
 
 async fn set(cluster: &FakeCluster, settings: &[(&str, String)]) {
+    set_at(cluster, 2, settings).await;
+}
+
+async fn set_at(cluster: &FakeCluster, node: u64, settings: &[(&str, String)]) {
     let set = settings.iter().map(|(k, v)| (k.to_string(), v.clone()));
     let request = v1::UpdateTopicRequest {
         name: "t".into(),
         set: set.collect(),
         unset: Vec::new(),
     };
-    let updated = cluster.core(2).update_topic(request, &context()).await;
+    let updated = cluster.core(node).update_topic(request, &context()).await;
     updated.expect("updated");
     // Well before the next regular look.
     tokio::time::sleep(Duration::from_millis(10)).await;
@@ -175,4 +179,139 @@ async fn what_a_late_check_notes_of_a_deleted_partition_is_dropped() {
     core.retention.active.lock().extend(noted);
     tokio::time::sleep(EVERY).await;
     assert!(core.retention.active.lock().is_empty());
+}
+
+fn unconfirmed_in_health(cluster: &FakeCluster, node: u64) -> Vec<String> {
+    let mut problems = cluster.core(node).health.problems();
+    problems.retain(|problem| problem.contains("cannot confirm"));
+    problems
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_has_missed_a_change_deletes_nothing_and_says_why() {
+    let cluster = with_five_segments().await;
+    let size = segment_bytes(&cluster);
+    set(&cluster, &[("retention_bytes", (5 * size).to_string())]).await;
+    cluster.group(0).set_leader(Some(2));
+    cluster.group(0).state.lock().lagging.insert(1);
+    set(&cluster, &[("retention_bytes", (7 * size).to_string())]).await;
+    tokio::time::sleep(2 * EVERY).await;
+    assert_eq!(
+        unconfirmed_in_health(&cluster, 1),
+        [""; 0],
+        "nothing is due"
+    );
+    for _ in 5..8 {
+        let sent = cluster.core(1).send(send(batch(2)), &context()).await;
+        sent.expect("writes go on");
+    }
+    tokio::time::sleep(2 * EVERY).await;
+    assert!(trims(&cluster).is_empty());
+    let why = "node 1 has not caught up with the controller yet";
+    assert_eq!(
+        unconfirmed_in_health(&cluster, 1),
+        [format!(
+            "node 1 cannot confirm its settings, so it deletes nothing from 1 partition(s), such as t/0: {why}"
+        )]
+    );
+    let request = v1::DescribePartitionsRequest {
+        topic: "t".into(),
+        ..Default::default()
+    };
+    let described = cluster
+        .core(3)
+        .describe_partitions(request, &context())
+        .await;
+    let next = described
+        .expect("described")
+        .partitions
+        .remove(0)
+        .next_deletion;
+    assert_eq!(
+        next.expect("from the leader").why_not,
+        format!("the leader cannot confirm the topic's settings: {why}")
+    );
+    cluster.group(0).heal();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(trims(&cluster), [2], "by the current limit");
+    assert_eq!(unconfirmed_in_health(&cluster, 1), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_trim_that_waited_follows_the_next_catch_up() {
+    let cluster = with_five_segments().await;
+    let size = segment_bytes(&cluster);
+    set(&cluster, &[("retention_bytes", (5 * size).to_string())]).await;
+    cluster.group(0).set_leader(None);
+    let sent = cluster.core(1).send(send(batch(2)), &context()).await;
+    sent.expect("sent");
+    tokio::time::sleep(EVERY / 3).await;
+    assert!(trims(&cluster).is_empty());
+    cluster.group(0).set_leader(Some(2));
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(trims(&cluster), [2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replay_of_the_controller_brings_no_earlier_limit_back() {
+    let cluster = with_topic().await;
+    set(&cluster, &[("retention_bytes", "1".into())]).await;
+    let with_low_limit = cluster.group(0).state.lock().batches.len();
+    set(&cluster, &[("retention_bytes", "1GiB".into())]).await;
+    for _ in 0..5 {
+        let sent = cluster.core(1).send(send(batch(2)), &context()).await;
+        sent.expect("sent");
+    }
+    tokio::spawn(retention::run(cluster.core(1), EVERY));
+    let before = cluster.core(1).controller();
+    cluster.group(0).begin_replay(1, with_low_limit);
+    tokio::time::sleep(2 * EVERY).await;
+    assert!(Arc::ptr_eq(&before, &cluster.core(1).controller()));
+    assert!(trims(&cluster).is_empty());
+    cluster.group(0).heal();
+    set(&cluster, &[("retention_bytes", "1".into())]).await;
+    assert_eq!(trims(&cluster), [8]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pass_asks_the_controller_once_and_only_if_it_trims() {
+    const PARTITIONS: u32 = 30;
+    let cluster = FakeCluster::start(1).await;
+    create(&cluster, 1, "t", PARTITIONS, 1).await;
+    set_at(&cluster, 1, &[("retention_bytes", "1".into())]).await;
+    for partition in (0..PARTITIONS).chain(0..PARTITIONS) {
+        let request = v1::SendRequest {
+            partition,
+            ..send(batch(2))
+        };
+        let sent = cluster.core(1).send(request, &context()).await;
+        sent.expect("sent");
+    }
+    cluster.group(0).state.lock().read_indexes = 0;
+    tokio::spawn(retention::run(cluster.core(1), EVERY));
+    tokio::time::sleep(10 * EVERY).await;
+    assert_eq!(cluster.group(0).state.lock().read_indexes, 1);
+    for id in 1..=PARTITIONS {
+        assert_eq!(cluster.group(id.into()).state.lock().trims, [2]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_callers_share_a_catch_up_that_began_after_their_call() {
+    let cluster = with_topic().await;
+    let (controller, core) = (cluster.group(0), cluster.core(2));
+    controller.state.lock().lagging.insert(2);
+    create(&cluster, 1, "later", 1, 1).await;
+    controller.state.lock().read_indexes = 0;
+    let confirmations = futures_util::future::join_all((0..20).map(|_| core.router.confirm()));
+    let heal = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        controller.heal();
+    };
+    for confirmed in tokio::join!(confirmations, heal).0 {
+        let state = confirmed.expect("confirmed").state();
+        assert!(state.topics.contains_key("later"));
+    }
+    // The first was in flight when the others were called.
+    assert_eq!(controller.state.lock().read_indexes, 2);
 }

@@ -20,7 +20,7 @@ use crate::{
     failure::Failure,
     replicated::StateMachine as _,
     request::context::CallContext,
-    retention::is_expired,
+    retention::{format, is_expired},
     support::fan_out::join_all,
     transactions::{AbortOpen, Action, Complete, Expire, Transaction, TransactionsState},
 };
@@ -142,14 +142,26 @@ impl Driver<'_> {
         let now = self.core.retention.now(self.transactions.clock.as_ref());
         let after = self.core.node.settings.get(keys::TRANSACTIONS_FORGET_AFTER);
         let after_us = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
-        self.coordinator.shard.read(|state| {
+        let idle: Vec<_> = self.coordinator.shard.read(|state| {
             let idle = state.record().ids.iter().filter(|(_, last)| {
                 !last.is_unfinished() && is_expired(last.updated_us, after_us, now)
             });
             idle.take(EXPIRE_AT_ONCE)
                 .map(|(id, last)| (id.clone(), Job::Expire(last.updated_us)))
                 .collect()
-        })
+        });
+        if let (Some((first, _)), Some((last, _))) = (idle.first(), idle.last()) {
+            let allowed_by = format!("transactions.forget_after={}", format::duration(after_us));
+            let count = idle.len();
+            tracing::info!(
+                count,
+                ?first,
+                ?last,
+                allowed_by,
+                "deleting expired transactional ids"
+            );
+        }
+        idle
     }
 
     /// A job that fails is found again.

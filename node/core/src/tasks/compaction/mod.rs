@@ -139,11 +139,9 @@ impl Visit<'_> {
         let history = self.replica.history().ok_or(StepError::NotWanted)?;
         let topic = TopicSettings::of(&self.topic.settings);
         let pass = Pass {
-            core: self.core,
-            group: self.group,
+            visit: self,
             history,
             term: history.leader_term().ok_or(StepError::NotLeader)?,
-            is_wanted: &|| self.may_compact(),
             requested: self.requested(),
             compresses: topic.compress_history,
         };

@@ -1,36 +1,41 @@
 //! One compaction pass over one partition: runs the stages of [`crate::compaction`] off the runtime, and replicates each file.
 
 use crate::{
-    backend::{History, IsWanted},
+    backend::History,
     compaction::{
         Backlog, DuePass, Fates, Inputs, Job, KeyMap, PassError, Progress, Rewrite, Scan, Survey,
         bytes_of,
     },
     config::keys,
     controller::settings::TopicSettings,
-    core::Core,
+    core::duties::Deletion,
+    tasks::patrol::Visit,
 };
 use futures_util::future::join;
-use imprint_proto::{ids::GroupId, pacing::transfer_time};
+use imprint_proto::pacing::transfer_time;
 use imprint_raft::{
     consensus::history::{FileWriter, Scratch, StepError},
     disk::{SpaceLevel, offloaded},
     journal::history::{Catalog, MAX_STEP_ROWS, Row, Step},
     planted::Bug,
 };
+use parking_lot::Mutex;
 use std::{
     ops::Range,
     sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
 };
 use tokio::time::Instant;
 
+/// While the replicas copy a step's file, the settings are confirmed this often. The step ends if the last confirmation gets too old.
+const CONFIRM_EVERY: Duration = Duration::from_secs(1);
+const CONFIRMATION_LASTS: Duration = Duration::from_secs(5);
+
 pub(super) struct Pass<'a> {
-    pub core: &'a Core,
-    pub group: GroupId,
+    pub visit: &'a Visit<'a>,
     pub history: &'a dyn History,
     /// The term in which this replica leads. No step takes effect in another.
     pub term: u64,
-    pub is_wanted: IsWanted<'a>,
     /// The offset below which an operator wants the log compacted.
     pub requested: u64,
     /// Whether the topic has the setting `compress_history`.
@@ -47,7 +52,7 @@ impl Pass<'_> {
     /// Compacts as much of the backlog as the key map covers, or only removes expired tombstones if nothing else is due.
     /// Neighbouring files are merged up to `segment_bytes`.
     pub async fn run(&self, topic: &TopicSettings, segment_bytes: u64) -> Result<(), PassError> {
-        let (core, manifest) = (self.core, self.history.catalog());
+        let (core, manifest) = (self.visit.core, self.history.catalog());
         let now = core.retention.now(core.parts.clock.as_ref());
         let mut backlog = Backlog::of(&manifest, topic, now);
         let scope = match backlog.due_pass(self.requested) {
@@ -59,6 +64,9 @@ impl Pass<'_> {
                 offsets
             }
         };
+        // Without a confirmation, the pass would read and write in vain.
+        let confirmed = self.visit.confirm_settings().await;
+        confirmed.ok_or(StepError::NotWanted)?;
         let files_below = |end: u64| {
             let later =
                 &manifest.rows[manifest.rows.partition_point(|row| row.to <= scope.start)..];
@@ -68,7 +76,7 @@ impl Pass<'_> {
             bytes_of(&manifest, &backlog.rows) + bytes_of(&manifest, files_below(scope.end));
         let progress = Progress { done: 0, total };
         core.compaction
-            .update(self.group, |status| status.pass = Some(progress));
+            .update(self.visit.group, |status| status.pass = Some(progress));
 
         let mut salt = [0; 16];
         core.parts.entropy.fill(&mut salt);
@@ -107,9 +115,7 @@ impl Pass<'_> {
                 first_tombstone: fates.first_tombstone().or(unread),
                 ..Step::clean_to(fates.map_end)
             };
-            self.history
-                .run_step(self.term, step, None, self.is_wanted)
-                .await?;
+            self.run_step(step, None).await?;
         }
         core.compaction.passes.fetch_add(1, Relaxed);
         Ok(())
@@ -190,7 +196,7 @@ impl Pass<'_> {
             false => FileWriter::plain,
         };
         let output = offloaded(io, move || create(scratch, from)).await??;
-        let rewrite = Rewrite::new(Arc::clone(fates), output, self.group.0, from);
+        let rewrite = Rewrite::new(Arc::clone(fates), output, self.visit.group.0, from);
         let rewrite = self.read(rows, rewrite).await?;
         Ok(Some(offloaded(io, move || rewrite.finish()).await??))
     }
@@ -198,15 +204,44 @@ impl Pass<'_> {
     async fn replace(&self, rows: &[Row], output: Row, scratch: Scratch) -> Result<(), PassError> {
         let records: u64 = rows.iter().map(|row| row.records).sum();
         let removed = records.saturating_sub(output.records);
-        let step = Step::compact(rows, output);
-        self.history
-            .run_step(self.term, step, Some(scratch), self.is_wanted)
+        let offsets = output.offsets();
+        self.run_step(Step::compact(rows, output), Some(scratch))
             .await?;
-        self.core
+        if removed > 0 {
+            let topic = TopicSettings::of(&self.visit.topic.settings);
+            let allowed_by = format!(
+                "cleanup_policy=compact min_compaction_lag_ms={} delete_retention_ms={}",
+                topic.min_compaction_lag_ms, topic.delete_retention_ms
+            );
+            self.visit
+                .log_deletion(Deletion::Compaction, offsets, allowed_by);
+        }
+        self.visit
+            .core
             .compaction
             .removed_records
             .fetch_add(removed, Relaxed);
         Ok(())
+    }
+
+    /// Replicates a step, for as long as the controller confirms the settings that the pass began with.
+    async fn run_step(&self, step: Step, built: Option<Scratch>) -> Result<(), StepError> {
+        let confirmed = self.visit.confirm_settings().await;
+        let confirmed = Mutex::new(confirmed.ok_or(StepError::NotWanted)?);
+        let is_wanted = || confirmed.lock().age() < CONFIRMATION_LASTS && self.visit.may_compact();
+        let renew = async {
+            loop {
+                tokio::time::sleep(CONFIRM_EVERY).await;
+                if let Some(renewed) = self.visit.confirm_settings().await {
+                    *confirmed.lock() = renewed;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            result = self.history.run_step(self.term, step, built, &is_wanted) => result.map(drop),
+            never = renew => never,
+        }
     }
 
     /// Gives the batches of `rows` to `job`, within the node's rate limit. The next slice is read while the job takes one.
@@ -216,6 +251,7 @@ impl Pass<'_> {
         let (mut next, mut inputs) = read_on(Inputs::new(Arc::clone(&journal), rows)).await?;
         let mut has_enough = false;
         let rate = self
+            .visit
             .core
             .node
             .settings
@@ -224,7 +260,7 @@ impl Pass<'_> {
             if self.history.leader_term() != Some(self.term) {
                 return Err(StepError::NotLeader.into());
             }
-            if !(self.is_wanted)() {
+            if !self.visit.may_compact() {
                 return Err(StepError::NotWanted.into());
             }
             let (started, bytes, ends_file) = (Instant::now(), slice.bytes, slice.ends_file);
@@ -234,9 +270,9 @@ impl Pass<'_> {
             ((flow, job), (next, inputs)) = (fed?, read?);
             has_enough |= flow?.is_break();
             next = next.filter(|_| !has_enough || J::NEEDS_WHOLE_FILES && !ends_file);
-            let board = &self.core.compaction;
+            let board = &self.visit.core.compaction;
             board.read_bytes.fetch_add(bytes, Relaxed);
-            board.update(self.group, |status| {
+            board.update(self.visit.group, |status| {
                 if let Some(progress) = &mut status.pass {
                     progress.done = progress.total.min(progress.done + bytes);
                 }

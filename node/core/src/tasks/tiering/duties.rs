@@ -5,7 +5,10 @@ use crate::{
     backend::History,
     config::keys,
     controller::settings::TopicSettings,
-    core::{Core, duties::Work},
+    core::{
+        Core,
+        duties::{Deletion, Work},
+    },
     tasks::{
         adoption::{Adoption, Roll},
         patrol::{Duty, DutyError, VISIT_EVERY, Visit, Visits},
@@ -132,7 +135,7 @@ impl Duty for Evict {
             .local_retention_ms
             .own()
             .map(|ms| ms.saturating_mul(1000));
-        let keep = LocalRetention {
+        let mut keep = LocalRetention {
             before_us: age_us.map(|age_us| now.us.saturating_sub(age_us)),
             bytes: topic.local_retention_bytes.own(),
             // Stay a soft floor above the soft floor, at which writes are refused.
@@ -148,7 +151,34 @@ impl Duty for Evict {
             needs_proof.fetch_or(!is_protected, Relaxed);
             is_protected
         };
-        let evicted = history.evict_protected(keep, &is_protected).await;
+        // The first call stops at the first file that is due, and drops nothing.
+        let is_due = AtomicBool::new(false);
+        let note_due = |prepare| {
+            is_due.store(is_protected(prepare), Relaxed);
+            false
+        };
+        let mut evicted = history.evict_protected(keep.clone(), &note_due).await;
+        if is_due.into_inner() {
+            let mut causes = Vec::new();
+            causes.extend(age_us.map(|us| format!("local_retention_ms={}", us / 1000)));
+            causes.extend(
+                keep.bytes
+                    .map(|bytes| format!("local_retention_bytes={bytes}")),
+            );
+            // A low disk needs no setting.
+            if !causes.is_empty() && visit.confirm_settings().await.is_none() {
+                (keep.before_us, keep.bytes, causes) = (None, None, Vec::new());
+            }
+            if keep.shortfall_bytes > 0 || disk.level != SpaceLevel::Enough {
+                causes.push("low disk space".to_owned());
+            }
+            let from = visit.replica.local_start();
+            evicted = history.evict_protected(keep, &is_protected).await;
+            let offsets = from..visit.replica.local_start();
+            if !offsets.is_empty() && !causes.is_empty() {
+                visit.log_deletion(Deletion::Eviction, offsets, causes.join(" "));
+            }
+        }
         if needs_proof.into_inner() {
             let manifest = history.manifest();
             let uploads = manifest.rows.iter().filter_map(|file| file.object.as_ref());

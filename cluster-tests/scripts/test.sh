@@ -1,13 +1,22 @@
 #!/usr/bin/env bash
 # Runs every test that needs only Rust and a C compiler; the others are counted as skipped. Each test has a process and a deadline.
 #
-# usage: test.sh [quick]      quick leaves out clusters of processes and the simulator, and does not optimise
+# usage: test.sh [quick] [NAME...]
+# quick          leaves out clusters of processes and the simulator, and does not optimise
+# NAME           runs only the tests whose name contains one of these
 # TEST_THREADS   tests at a time (default: 6, which suits two cores, since many tests mostly wait)
 # TEST_SECONDS   after which a test is killed and fails (default: 600)
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-(($# == 0)) || [[ $* == quick ]] || die "usage: $0 [quick]"
+flags=(--locked --workspace)
+if [[ ${1-} == quick ]]; then
+  flags+=(--exclude imprint-cluster-tests)
+  shift
+else
+  flags+=("${OPTIMISED[@]}")
+fi
+[[ " $*" != *' -'* ]] || die "usage: $0 [quick] [NAME...]"
 cd "$ROOT"
 use_pinned_toolchain
 
@@ -23,11 +32,11 @@ build() {
     sed -n 's|.*"manifest_path":"\([^"]*\)/Cargo.toml".*"profile":{[^}]*"test":true.*"executable":"\([^"]*\)".*|\1'$'\t''\2|p'
 }
 
-# enqueue DIRECTORY EXECUTABLE: adds its tests to the queues, as lines of a number, a label, the arguments and the test's name.
+# enqueue DIRECTORY EXECUTABLE [NAME...]: adds its tests to the queues, as lines of a number, a label, the arguments and the test's name.
 enqueue() {
   local target=${2##*/} all ignored name kind queue
   target=${target%-*}
-  all=$("$2" --list --format terse) ignored=$("$2" --list --format terse --ignored)
+  all=$("$2" --list --format terse "${@:3}") ignored=$("$2" --list --format terse --ignored)
   while read -r name kind; do
     [[ $kind == test ]] || continue
     if [[ $'\n'$ignored == *$'\n'"$name "* ]]; then
@@ -104,8 +113,6 @@ finish() {
   rm -rf "$scratch"
 }
 
-flags=(--locked --workspace)
-if (($#)); then flags+=(--exclude imprint-cluster-tests); else flags+=("${OPTIMISED[@]}"); fi
 # macOS refuses a soft limit of "unlimited".
 ulimit -Sn "$(ulimit -Hn)" 2>/dev/null || ulimit -Sn 10240
 executables=$(build | sort)
@@ -115,8 +122,9 @@ scratch=$(mktemp -d)
 trap finish EXIT
 touch "$scratch"/{alone,clusters,others,passed,failed}
 # The documentation tests count as one.
-total=1 skipped=0 SECONDS=0
-while IFS=$'\t' read -r directory executable; do enqueue "$directory" "$executable"; done <<<"$executables"
+total=$(($# == 0)) skipped=0 SECONDS=0
+while IFS=$'\t' read -r directory executable; do enqueue "$directory" "$executable" "$@"; done <<<"$executables"
+((total > 0)) || die "no test matches $* ($skipped more need root, a tool or .ci/run long)"
 
 spawn work alone
 wait
@@ -124,7 +132,7 @@ for ((thread = 0; thread < THREADS; thread++)); do
   if ((thread < CLUSTERS)); then spawn work clusters others; else spawn work others; fi
 done
 wait
-spawn run "$scratch/doc" "documentation tests" cargo test "${flags[@]}" --doc
+(($# > 0)) || spawn run "$scratch/doc" "documentation tests" cargo test "${flags[@]}" --doc
 wait
 
 passed=$(($(wc -l <"$scratch/passed")))

@@ -18,7 +18,7 @@ use futures_util::{StreamExt, stream};
 use imprint_proto::{batch::HEADER_LEN, ids::GroupId};
 use imprint_raft::timers;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
-use tokio::time::Instant;
+use tokio::{sync::Mutex, time::Instant};
 
 /// Partitions that are looked at together: each may read from a disk and wait for a commit.
 const PARTITIONS_AT_A_TIME: usize = 8;
@@ -144,12 +144,8 @@ async fn pass(core: &Core, state: &ControllerState, wanted: impl Fn(&Visit<'_>) 
     }));
     let looks = stream::iter(looks).buffer_unordered(PARTITIONS_AT_A_TIME);
     let due = Vec::from_iter(looks.collect::<Vec<_>>().await.into_iter().flatten());
-    if due.is_empty() {
-        return;
-    }
-    let groups = Vec::from_iter(due.iter().map(|due| due.visit.found.group()));
-    let confirmed = core.router.confirm_deletion(&groups).await.ok();
-    let trims = Vec::from_iter(due.into_iter().map(|due| due.carry_out(confirmed.clone())));
+    let confirmed = &Mutex::new(None);
+    let trims = Vec::from_iter(due.into_iter().map(|due| due.carry_out(confirmed)));
     let trims = stream::iter(trims).buffer_unordered(PARTITIONS_AT_A_TIME);
     trims.collect::<()>().await;
 }
@@ -200,14 +196,16 @@ struct Due<'a> {
 }
 
 impl Due<'_> {
-    async fn carry_out(mut self, mut confirmed: Option<Confirmed>) {
+    async fn carry_out(mut self, shared: &Mutex<Option<Confirmed>>) {
         let (core, group) = (self.visit.core, self.visit.found.group());
-        if confirmed
-            .as_ref()
-            .is_some_and(|it| it.age() > CONFIRMATION_LASTS)
-        {
-            confirmed = core.router.confirm_deletion(&[group]).await.ok();
-        }
+        let confirmed = {
+            let mut last = shared.lock().await;
+            // After a failure, this fails at once, and lists the partition as waiting.
+            if last.as_ref().is_none_or(|it| it.age() > CONFIRMATION_LASTS) {
+                *last = core.router.confirm_deletion(&[group]).await.ok();
+            }
+            last.clone()
+        };
         // Otherwise a full pass follows the next catch-up.
         if let Some(confirmed) = confirmed
             && let Err(error) = self.trim(&confirmed).await

@@ -17,6 +17,8 @@ const PARTITIONS: u32 = 8;
 /// The coordinator's in-memory state.
 #[derive(Debug, Default)]
 pub struct Local {
+    /// The last leader epoch in which this node, as the coordinator, has applied all that was committed before.
+    pub caught_up_in_epoch: std::sync::atomic::AtomicU64,
     /// A time of the locks' clock, and when it was.
     anchor: Mutex<Option<(u64, Instant)>>,
     /// By group and partition id: why dead letters could not be written at the last attempt.

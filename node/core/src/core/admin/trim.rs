@@ -106,7 +106,7 @@ impl Admin {
 
     /// Asks the controller's leader, since this node may not have heard yet that the topic is protected.
     async fn check_unprotected(&self, found: &Found) -> Result<(), Failure> {
-        if !self.control.is_or_becomes_active(TOPIC_PROTECTION) {
+        if !self.control.may_be_active(TOPIC_PROTECTION) {
             return Ok(());
         }
         let (state, name) = (self.router.confirm().await?.state(), &found.topic.name);

@@ -111,6 +111,12 @@ impl Control {
         self.node.controller().versions.is_on(name) || self.is_on_its_way(name, None)
     }
 
+    /// As [`Control::is_or_becomes_active`], also on a node whose state is outdated: each persists a version before it is activated.
+    pub fn may_be_active(&self, name: &str) -> bool {
+        let noted = self.versions.own().noted;
+        self.is_or_becomes_active(name) || feature(name).is_some_and(|it| it.since <= noted)
+    }
+
     /// Whether nothing holds a feature up that won't pass by itself. `lost` is a node that nothing will wait for.
     pub(super) fn is_on_its_way(&self, name: &str, lost: Option<NodeId>) -> bool {
         let state = self.node.controller();

@@ -198,20 +198,15 @@ impl Queues {
         mut command: QueueCommand,
         context: &CallContext,
     ) -> Result<CoordinatorReply, Failure> {
-        command.now_us = self.now_us(coordinator);
         // The proposer may not have heard of these settings yet.
         let own = self.rules(&command.group);
         command.rules.has_dead_letters |= own.has_dead_letters;
         if command.rules.backoff_ms.is_empty() {
             command.rules.backoff_ms = own.backoff_ms;
         }
-        let confirmed = self.confirm_giving_up(coordinator, &mut command);
-        timeout_at(context.deadline, confirmed)
-            .await
-            .map_err(|_| {
-                let message = "the deadline passed before the queue's configs were confirmed";
-                Failure::new(Reason::DeadlineExceeded, message)
-            })??;
+        // This also sets the command's time.
+        self.confirm_giving_up(coordinator, &mut command, context.deadline)
+            .await?;
         let encoded = envelope::encode_checked(&command);
         let outcomes = coordinator
             .propose_batched(encoded, context.deadline)

@@ -98,13 +98,9 @@ impl Queues {
         queue: &Queue,
     ) -> Result<Vec<(u64, u64)>, Failure> {
         let context = &CallContext::node(ATTEMPT);
-        let mut state = self.node.controller();
-        let mut configs = ShareConfigs::of(&state, &self.node.settings, group);
-        if configs.dead_letter_topic.is_none() {
-            let log = [coordinator.log.id];
-            state = self.router.confirm_deletion(&log).await?.state();
-            configs = ShareConfigs::of(&state, &self.node.settings, group);
-        }
+        let log = [coordinator.log.id];
+        let state = self.router.confirm_deletion(&log).await?.state();
+        let configs = ShareConfigs::of(&state, &self.node.settings, group);
         let Some(topic) = configs.dead_letter_topic.clone() else {
             let ranges = queue.ranges().filter(|(_, span)| span.is_dead_letter());
             let ranges = Vec::from_iter(ranges.map(|(offsets, _)| (offsets.start, offsets.end)));

@@ -4,93 +4,142 @@
 
 use super::{Coordinator, Queues};
 use crate::{
-    core::configs::ShareConfigs,
-    failure::{Failure, Reason},
-    queues::{AckKind, AckRun, Phase, Queue, QueueChange, QueueCommand, QueuesState, Span},
+    core::{configs::ShareConfigs, routing::leader::confirm_leader},
+    failure::Failure,
+    queues::{
+        AckKind, AckRun, Acknowledge, Phase, Queue, QueueChange, QueueCommand, QueueEdit,
+        QueueRules, QueuesState, Span,
+    },
 };
+use std::sync::atomic::Ordering::Relaxed;
+use tokio::time::{Instant, timeout_at};
 
-/// What a command may give up, the worse last.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum GivesUp {
-    /// A rejected message, without a dead letter.
-    Rejected,
-    /// A message at the delivery limit.
-    Exhausted,
-}
+/// No worker has this id.
+const NOBODY: u64 = 0;
 
 impl Queues {
-    /// Gives `command` the current configs if it may give a message up. Without a confirmation, a rejected message waits like a
-    /// dead letter, and a command that would end a message's last delivery fails.
+    /// Gives `command` the current configs if it may give a message up. Without a confirmation, that message waits, and the rest
+    /// of the command takes effect.
     pub(super) async fn confirm_giving_up(
         &self,
         coordinator: &Coordinator,
         command: &mut QueueCommand,
+        deadline: Instant,
     ) -> Result<(), Failure> {
-        let Some(what) = coordinator.shard.read(|state| gives_up(state, command)) else {
-            return Ok(());
-        };
-        match self.router.confirm_deletion(&[coordinator.log.id]).await {
-            Ok(confirmed) => {
-                let (state, node) = (confirmed.state(), &self.node.settings);
-                let configs = ShareConfigs::of(&state, node, &command.group);
-                command.rules.delivery_limit = configs.delivery_limit;
-                command.rules.has_dead_letters |= configs.dead_letter_topic.is_some();
-            }
-            Err(_) if what == GivesUp::Rejected => command.rules.has_dead_letters = true,
-            Err(failure) => {
-                let message = format!(
-                    "a message has reached the delivery limit, which the coordinator cannot confirm: {}",
-                    failure.message
-                );
-                return Err(Failure::new(Reason::NotReady, message));
-            }
+        let (shard, replica) = (&coordinator.shard, coordinator.log.replica.as_ref());
+        // A new leader may not have applied the last claims yet.
+        let epoch = replica.epoch();
+        if shard.caught_up_in_epoch.load(Relaxed) != epoch {
+            confirm_leader(replica, deadline).await?;
+            shard.caught_up_in_epoch.store(epoch, Relaxed);
         }
         command.now_us = self.now_us(coordinator);
+        if !shard.read(|state| gives_up(state, command)) {
+            return Ok(());
+        }
+        let log = [coordinator.log.id];
+        let confirmed = timeout_at(deadline, self.router.confirm_deletion(&log)).await;
+        command.now_us = self.now_us(coordinator);
+        if let Ok(Ok(confirmed)) = confirmed {
+            let (state, node) = (confirmed.state(), &self.node.settings);
+            let configs = ShareConfigs::of(&state, node, &command.group);
+            command.rules.delivery_limit = configs.delivery_limit;
+            command.rules.has_dead_letters |= configs.dead_letter_topic.is_some();
+        } else {
+            shard.read(|state| give_nothing_up(state, command));
+        }
         Ok(())
     }
 }
 
-fn gives_up(state: &QueuesState, command: &QueueCommand) -> Option<GivesUp> {
-    let queues = &state.record().groups.get(&command.group)?.queues;
-    let each = command.edits.iter().flat_map(|edit| {
-        let ids = edit.partition_id.map_or(0..=u64::MAX, |id| id..=id);
-        let edited = queues.range(ids);
-        edited.filter_map(move |(_, queue)| gives_up_in(queue, &edit.change, command))
-    });
-    each.max()
+/// The queues that an edit applies to.
+fn edited<'a>(
+    state: &'a QueuesState,
+    group: &str,
+    edit: &QueueEdit,
+) -> impl Iterator<Item = (u64, &'a Queue)> + use<'a> {
+    let ids = edit.partition_id.map_or(0..=u64::MAX, |id| id..=id);
+    let group = state.record().groups.get(group);
+    let queues = group.map(|group| group.queues.range(ids));
+    queues.into_iter().flatten().map(|(id, queue)| (*id, queue))
 }
 
-fn gives_up_in(queue: &Queue, change: &QueueChange, command: &QueueCommand) -> Option<GivesUp> {
-    let (rules, spans) = (&command.rules, || queue.spans.iter());
-    let is_last =
-        |span: &Span| span.phase == Phase::Held && span.deliveries >= rules.delivery_limit;
-    let exhausts = match change {
-        QueueChange::Acknowledge(acks) => {
-            let of_run = |run: &AckRun| match run.kind {
-                AckKind::Release if queue.count(run.from..run.to, is_last) > 0 => {
-                    Some(GivesUp::Exhausted)
+fn is_last_delivery(span: &Span, rules: &QueueRules) -> bool {
+    span.phase == Phase::Held && span.deliveries >= rules.delivery_limit
+}
+
+fn run_exhausts(queue: &Queue, holder: u64, run: &AckRun, rules: &QueueRules) -> bool {
+    run.kind == AckKind::Release
+        && queue.count(run.from..run.to, |span| is_last_delivery(span, rules)) > 0
+        && queue.first_not_held(run.from..run.to, holder).is_none()
+}
+
+fn leave_exhausts(queue: &Queue, holder: u64, rules: &QueueRules) -> bool {
+    queue.spans.iter().any(|span| match span.phase {
+        // A claim of this worker may be in flight, and begin the last delivery.
+        Phase::Available => span.deliveries.saturating_add(1) >= rules.delivery_limit,
+        _ => span.holder == holder && is_last_delivery(span, rules),
+    })
+}
+
+/// Whether the command may exhaust a message, or reject one without a dead letter.
+fn gives_up(state: &QueuesState, command: &QueueCommand) -> bool {
+    let rules = &command.rules;
+    command.edits.iter().any(|edit| {
+        edited(state, &command.group, edit).any(|(_, queue)| match &edit.change {
+            QueueChange::Acknowledge(acks) => acks.runs.iter().any(|run| {
+                run.kind == AckKind::Reject && !rules.has_dead_letters
+                    || run_exhausts(queue, acks.holder, run, rules)
+            }),
+            QueueChange::Release(all) => leave_exhausts(queue, all.holder, rules),
+            QueueChange::Expire(_) => {
+                let mut expired = queue
+                    .spans
+                    .iter()
+                    .filter(|it| it.has_expired(command.now_us));
+                expired.any(|span| is_last_delivery(span, rules))
+            }
+            _ => false,
+        })
+    })
+}
+
+/// Changes the command so that rejected messages wait like dead letters, and last deliveries stay locked. An expiry ends those later.
+fn give_nothing_up(state: &QueuesState, command: &mut QueueCommand) {
+    let (rules, mut renewals) = (&command.rules, Vec::new());
+    for edit in &mut command.edits {
+        for (id, queue) in edited(state, &command.group, edit) {
+            match &mut edit.change {
+                QueueChange::Acknowledge(Acknowledge { holder, runs, .. }) => {
+                    runs.retain(|run| !run_exhausts(queue, *holder, run, rules));
                 }
-                AckKind::Reject if !rules.has_dead_letters => Some(GivesUp::Rejected),
-                _ => None,
-            };
-            return acks.runs.iter().filter_map(of_run).max();
+                QueueChange::Release(all) if leave_exhausts(queue, all.holder, rules) => {
+                    all.holder = NOBODY;
+                }
+                QueueChange::Expire(_) => {
+                    let last = queue.ranges().filter(|(_, it)| is_last_delivery(it, rules));
+                    renewals.extend(last.map(|(offsets, span)| {
+                        let run = AckRun {
+                            from: offsets.start,
+                            to: offsets.end,
+                            kind: AckKind::Renew,
+                        };
+                        let renewal = Acknowledge {
+                            holder: span.holder,
+                            runs: vec![run],
+                            pause_ms: None,
+                        };
+                        QueueEdit::of(id, QueueChange::Acknowledge(renewal))
+                    }));
+                }
+                _ => {}
+            }
         }
-        QueueChange::Expire(_) => {
-            spans().any(|span| is_last(span) && span.has_expired(command.now_us))
-        }
-        // A claim of this holder may be in flight, and begin a last delivery.
-        QueueChange::Release(all) => {
-            let is_next_last = |span: &Span| {
-                span.phase == Phase::Available
-                    && span.deliveries.saturating_add(1) >= rules.delivery_limit
-            };
-            rules.delivery_limit <= 1
-                || spans()
-                    .any(|span| is_last(span) && span.holder == all.holder || is_next_last(span))
-        }
-        _ => false,
-    };
-    exhausts.then_some(GivesUp::Exhausted)
+    }
+    command.rules.has_dead_letters = true;
+    // Only the coordinator itself proposes an expiry, and it reads no outcomes.
+    command.rules.renews |= !renewals.is_empty();
+    command.edits.splice(..0, renewals);
 }
 
 #[cfg(test)]
@@ -106,7 +155,7 @@ mod tests {
             fake::FakeCluster,
             tests::{activate_latest_version, commit_unchecked, with_topic},
         },
-        queues::{Acknowledge, Claim, ClaimRun, ExpireLocks, ReleaseHeld},
+        queues::{Claim, ClaimRun, ExpireLocks, ReleaseHeld},
         request::context::CallContext,
     };
     use std::{sync::Arc, time::Duration};
@@ -114,7 +163,7 @@ mod tests {
     const HOLDER: u64 = 7;
     const PARTITION_ID: u64 = 1;
 
-    /// The queue `q` with a delivery limit of 2, whose only message is in its second delivery.
+    /// The queue `q` with a delivery limit of 2, whose offset 0 is in its second delivery, and offset 1 in its first.
     struct LastDelivery {
         cluster: Arc<FakeCluster>,
         core: Arc<Core>,
@@ -153,22 +202,24 @@ mod tests {
             };
             this.configure(DELIVERY_LIMIT.name, "2").await;
             let found = all_partitions(&this.core.controller().topics["t"]).remove(0);
-            let claim = QueueChange::Claim(Claim {
-                holder: HOLDER,
-                runs: vec![ClaimRun {
-                    from: 0,
-                    to: 1,
-                    has_messages: true,
-                }],
-                epoch: 0,
-                generation: 0,
-                after: Vec::new(),
-            });
+            let claim = |to| {
+                QueueChange::Claim(Claim {
+                    holder: HOLDER,
+                    runs: vec![ClaimRun {
+                        from: 0,
+                        to,
+                        has_messages: true,
+                    }],
+                    epoch: 0,
+                    generation: 0,
+                    after: Vec::new(),
+                })
+            };
             let put = this.core.queues.put_change("q", &found, 0, false);
-            for change in [put, claim.clone(), acknowledge(AckKind::Release), claim] {
+            for change in [put, claim(1), acknowledge(AckKind::Release), claim(2)] {
                 this.change(change).await.expect("committed");
             }
-            assert_eq!(this.phase(), Some(Phase::Held));
+            assert_eq!(this.phases(), [Phase::Held; 2]);
             this
         }
 
@@ -194,32 +245,37 @@ mod tests {
                 .await
         }
 
-        /// `None` once the message is done.
-        fn phase(&self) -> Option<Phase> {
-            let first =
-                |state: &QueuesState| state.queue("q", PARTITION_ID)?.spans.first().copied();
-            self.coordinator.shard.read(first).map(|span| span.phase)
+        /// Of the messages from the first unfinished one.
+        fn phases(&self) -> Vec<Phase> {
+            self.coordinator.shard.read(|state| {
+                let spans = &state.queue("q", PARTITION_ID).expect("open").spans;
+                Vec::from_iter(spans.iter().map(|span| span.phase))
+            })
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_delivery_limit_that_was_raised_unseen_exhausts_nothing() {
-        for change in [
-            acknowledge(AckKind::Release),
-            QueueChange::Release(ReleaseHeld { holder: HOLDER }),
-            QueueChange::Expire(ExpireLocks {}),
+        let expire = QueueChange::Expire(ExpireLocks {});
+        let past_the_lock = || tokio::time::sleep(Duration::from_secs(3600));
+        for (change, other) in [
+            (acknowledge(AckKind::Release), Phase::Held),
+            (
+                QueueChange::Release(ReleaseHeld { holder: HOLDER }),
+                Phase::Held,
+            ),
+            (expire.clone(), Phase::Available),
         ] {
             let queue = LastDelivery::new().await;
             queue.configure_unseen(DELIVERY_LIMIT.name, "5").await;
-            // Past the lock.
-            tokio::time::sleep(Duration::from_secs(3600)).await;
-            let refused = queue.change(change.clone()).await;
-            assert_eq!(refused.expect_err("it waits").reason, Reason::NotReady);
-            assert_eq!(queue.phase(), Some(Phase::Held));
+            past_the_lock().await;
+            queue.change(change).await.expect("committed");
+            assert_eq!(queue.phases(), [Phase::Held, other]);
             queue.cluster.group(0).heal();
             queue.core.router.confirm().await.expect("confirmed");
-            queue.change(change).await.expect("committed");
-            assert_eq!(queue.phase(), Some(Phase::Available));
+            past_the_lock().await;
+            queue.change(expire.clone()).await.expect("committed");
+            assert_eq!(queue.phases(), [Phase::Available; 2]);
         }
     }
 
@@ -230,7 +286,7 @@ mod tests {
             .change(acknowledge(AckKind::Release))
             .await
             .expect("committed");
-        assert_eq!(queue.phase(), None);
+        assert_eq!(queue.phases(), [Phase::Held]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -246,6 +302,6 @@ mod tests {
             .queues
             .write_dead_letters(&queue.coordinator, "q", PARTITION_ID);
         written.await.expect_err("it waits");
-        assert_eq!(queue.phase(), Some(Phase::Rejected));
+        assert_eq!(queue.phases(), [Phase::Rejected, Phase::Held]);
     }
 }

@@ -69,7 +69,8 @@ impl Router {
         context: &CallContext,
     ) -> Result<(), Failure> {
         let earlier = self.catch_ups.begun.load(Ordering::SeqCst);
-        let mut last = self.catch_ups.last.lock().await;
+        let last = timeout_at(context.deadline, self.catch_ups.last.lock()).await;
+        let mut last = last.map_err(|_| self.not_caught_up())?;
         if last.0 > earlier {
             return last.1.clone().map_or(Ok(()), Err);
         }
@@ -98,13 +99,17 @@ impl Router {
             () = self.node.until_left_out() => false,
         };
         if !has_caught_up {
-            let node = self.node.node_id();
-            let message = format!("node {node} has not caught up with the controller yet");
-            return Err(Failure::new(Reason::NotReady, message));
+            return Err(self.not_caught_up());
         }
         self.knows_topics.store(true, Ordering::Release);
         self.node.duties.unconfirmed.clear();
         Ok(())
+    }
+
+    fn not_caught_up(&self) -> Failure {
+        let node = self.node.node_id();
+        let message = format!("node {node} has not caught up with the controller yet");
+        Failure::new(Reason::NotReady, message)
     }
 
     /// The only source of a [`Confirmed`].

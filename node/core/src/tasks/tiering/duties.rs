@@ -142,7 +142,7 @@ impl Duty for Evict {
             shortfall_bytes: disk
                 .spare_bytes()
                 .map_or(0, |spare| disk.soft_bytes.saturating_sub(spare)),
-            prefix: place.prefix,
+            prefix: place.prefix.clone(),
         };
         let needs_proof = AtomicBool::new(false);
         let is_protected = |prepare| {
@@ -168,6 +168,10 @@ impl Duty for Evict {
             // A low disk needs no setting.
             if !causes.is_empty() && visit.confirm_settings().await.is_none() {
                 (keep.before_us, keep.bytes, causes) = (None, None, Vec::new());
+            }
+            // The catch-up may have brought a pause.
+            if writable_place(core).as_ref() != Ok(&place) {
+                return Ok(VISIT_EVERY);
             }
             if keep.shortfall_bytes > 0 || disk.level != SpaceLevel::Enough {
                 causes.push("low disk space".to_owned());

@@ -155,6 +155,9 @@ pub enum Bug {
     /// A node deletes by its own view of the settings, without asking the controller's leader.
     #[doc(hidden)]
     UnconfirmedRetention,
+    /// A search by server time and a truncation trust batch headers without verifying their checksums.
+    #[doc(hidden)]
+    UncheckedHeader,
 }
 
 #[cfg(debug_assertions)]

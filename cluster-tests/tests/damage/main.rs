@@ -10,6 +10,7 @@ mod derived;
 mod empty_payloads;
 mod far_behind;
 mod give_up;
+mod headers;
 mod lost_producers;
 mod repair;
 mod retention;

@@ -1,6 +1,8 @@
-//! Finds a batch by index, offset or time, from the segment's index and a short scan of headers.
+//! Finds a batch by index or offset, from the segment's index and a short scan of headers.
 //!
-//! The scan checks that offsets are contiguous. Checksums are verified when a batch is read.
+//! A header has no checksum of its own, so a scan only finds a place. Each step is confirmed by the next header, which must be at
+//! that byte and have that offset. Any other field of a [`LocatedBatch`] counts only once its batch is verified, by a read or by
+//! [`Journal::verify_located`].
 
 use std::io;
 use std::sync::Arc;
@@ -13,6 +15,7 @@ use super::integrity::damage::{BadRange, DamageKind};
 use super::segment::{Seek, Segment};
 use super::{Journal, StoredEntry};
 use crate::disk::ReadAheadBuffer;
+use crate::planted::Bug;
 
 /// The batch at which a scan of headers begins.
 #[derive(Clone, Copy)]
@@ -89,91 +92,12 @@ impl Journal {
         self.inner.lock().metadata.end_of_epoch(epoch)
     }
 
-    /// The size of the batch that holds `offset`, from its header on disk. `None` on any error, which a normal read will
-    /// report. Blocks.
+    /// The size of the batch that holds `offset`, from its header on disk. It is not verified, and only tells how much
+    /// memory a read needs. `None` on any error, which a normal read will report. Blocks.
     pub fn stored_batch_length(&self, offset: u64) -> Option<u64> {
         let segment = self.inner.lock().metadata.segment_by_offset(offset)?;
         let located = self.locate_offset(&segment, offset).ok()?;
         Some(located.header.batch_length)
-    }
-
-    /// The offset of the first batch with a timestamp at or after `stamp_us`, or the log end offset. May block to read
-    /// segments.
-    pub fn offset_for_time(&self, stamp_us: u64) -> Result<u64, ReadError> {
-        let (start, mut candidates, cuts) = {
-            let inner = self.inner.lock();
-            let shape = &inner.metadata;
-            if let Some(found) = inner.tail_cache.offset_for_time(stamp_us) {
-                let found = found.unwrap_or(shape.next_offset());
-                // The tail cache may still hold trimmed batches.
-                return Ok(found.max(shape.start_offset()));
-            }
-            let start = shape.start_offset();
-            (start, start..shape.next_offset(), shape.truncation_count)
-        };
-        // Bisects for the last segment that begins before the time. Retention mostly asks for a time before the first one.
-        let (mut before, mut probe) = (None, start);
-        while !candidates.is_empty() {
-            let (segment, end) = {
-                let shape = &self.inner.lock().metadata;
-                let segment = shape.segment_by_offset(probe);
-                let end = segment.as_ref().map_or(0, |it| shape.end_offset_of(it));
-                (segment, end.max(probe + 1))
-            };
-            // Without a segment, the offset was trimmed meanwhile.
-            let first = segment.as_ref().map(|segment| {
-                self.mark_damage_on_error(segment, cuts, self.first_timestamp(segment))
-            });
-            match (first.transpose()?, segment) {
-                (Some(first), Some(segment)) if first >= stamp_us => {
-                    candidates.end = segment.name.base_offset;
-                }
-                (_, segment) => (before, candidates.start) = (segment, end),
-            }
-            probe = candidates.start.midpoint(candidates.end);
-        }
-        let Some(segment) = &before else {
-            return Ok(start.max(self.start_offset()));
-        };
-        let found = self.offset_for_timestamp_in(segment, stamp_us);
-        Ok(self.mark_damage_on_error(segment, cuts, found)?.max(start))
-    }
-
-    fn first_timestamp(&self, segment: &Arc<Segment>) -> Result<u64, ReadError> {
-        if let Some(stamp) = segment.with(|body| body.first_timestamp_us) {
-            return Ok(stamp);
-        }
-        let file = self.open_for_read(segment)?;
-        let header = header_at(
-            segment,
-            &mut ReadAheadBuffer::new(file.as_ref()),
-            0,
-            segment.name.base_offset,
-            0,
-        )?
-        .header;
-        segment.with(|body| body.first_timestamp_us = Some(header.base_timestamp));
-        Ok(header.base_timestamp)
-    }
-
-    fn offset_for_timestamp_in(
-        &self,
-        segment: &Arc<Segment>,
-        stamp_us: u64,
-    ) -> Result<u64, ReadError> {
-        let end = self.inner.lock().end_offset_on_disk(segment);
-        let spot = self.scan_start(segment, Seek::Timestamp(stamp_us))?;
-        let file = self.open_for_read(segment)?;
-        let mut window = ReadAheadBuffer::new(file.as_ref());
-        let (mut pos, mut offset) = (spot.pos, spot.offset);
-        while offset < end {
-            let batch = header_at(segment, &mut window, pos, offset, HEADER_READ_AHEAD_BYTES)?;
-            if batch.header.base_timestamp >= stamp_us {
-                return Ok(offset);
-            }
-            (pos, offset) = (batch.end(), batch.next_offset);
-        }
-        Ok(end)
     }
 
     /// The record of the last block that ends before `at`.
@@ -186,7 +110,11 @@ impl Journal {
         self.search_index(segment, query, || None)
     }
 
-    fn scan_start(&self, segment: &Arc<Segment>, at: Seek) -> Result<ScanStart, ReadError> {
+    pub(super) fn scan_start(
+        &self,
+        segment: &Arc<Segment>,
+        at: Seek,
+    ) -> Result<ScanStart, ReadError> {
         let query = |index: &mut IndexReader<'_>| {
             Ok(ScanStart::after(&self.search_blocks(segment, index, at)?))
         };
@@ -260,31 +188,43 @@ impl Journal {
         self.scan_headers_until(segment, spot, &mut |batch| batch.next_offset > offset)
     }
 
-    /// The byte position after the batch that ends at `offset`, and that batch's timestamp.
+    /// The byte position after the batch that ends at `offset`, and that batch's timestamp. Verifies that batch.
     pub(super) fn end_of_batch(
         &self,
         segment: &Arc<Segment>,
         offset: u64,
     ) -> Result<(u64, u64), ReadError> {
         let last = self.locate_offset(segment, offset.saturating_sub(1))?;
-        let corrupt = |found| corruption_error(segment, last.pos, last.header.base_offset, found);
-        // No checksum was compared. A corrupt span must not move a truncation into the batches that are to be kept, so the
-        // next header or else the checksums have to confirm it.
+        let file = self.open_for_read(segment)?;
+        self.verify_located(segment, &mut ReadAheadBuffer::new(file.as_ref()), &last)?;
         if last.next_offset != offset {
             let found = format!("a batch ends at offset {}, not {offset}", last.next_offset);
-            return Err(corrupt(found));
-        }
-        if last.header.message_count == 1 && last.end() < segment.len() {
-            let file = self.open_for_read(segment)?;
-            let mut window = ReadAheadBuffer::new(file.as_ref());
-            if header_at(segment, &mut window, last.end(), offset, 0).is_err() {
-                let len = usize::try_from(last.header.batch_length).map_err(io::Error::other)?;
-                let bytes = file.read_to_vec(len, last.pos)?;
-                StampedBatch::verify(bytes.into(), self.group)
-                    .map_err(|error| corrupt(error.to_string()))?;
-            }
+            let (pos, base_offset) = (last.pos, last.header.base_offset);
+            return Err(corruption_error(segment, pos, base_offset, found));
         }
         Ok((last.end(), last.header.base_timestamp))
+    }
+
+    /// Verifies the batch that a scan has found, which proves its header. Returns that batch, unless a planted bug skips this.
+    pub(super) fn verify_located(
+        &self,
+        segment: &Segment,
+        window: &mut ReadAheadBuffer<'_>,
+        located: &LocatedBatch,
+    ) -> Result<Option<StampedBatch>, ReadError> {
+        if Bug::UncheckedHeader.is_planted() {
+            return Ok(None);
+        }
+        let (pos, header) = (located.pos, located.header);
+        let corrupt = |found| corruption_error(segment, pos, header.base_offset, found);
+        let len = header.batch_length.min(segment.len().saturating_sub(pos));
+        let bytes = window.share(pos, usize::try_from(len).map_err(io::Error::other)?, 0)?;
+        let batch = StampedBatch::verify(bytes, self.group).map_err(|e| corrupt(e.to_string()))?;
+        // The scan may have read the header before a repair, or through a transient fault.
+        if (*batch.header(), batch.next_offset()) != (header, located.next_offset) {
+            return Err(corrupt("two reads of a header differ".to_owned()));
+        }
+        Ok(Some(batch))
     }
 
     /// As [`Journal::end_of_batch`], and corrupt headers of earlier batches don't make it fail.

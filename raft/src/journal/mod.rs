@@ -42,6 +42,7 @@ pub(crate) mod repair;
 mod roll;
 pub(crate) mod scan;
 pub(crate) mod segment;
+mod server_time;
 mod sizes;
 mod snapshot;
 mod tail_cache;

@@ -98,7 +98,7 @@ pub struct Segment {
 pub struct SegmentState {
     /// Total size of the batches, including those still queued for writing.
     pub len: u64,
-    /// Timestamp of the first batch, if known.
+    /// Timestamp of the first batch, if known from a verified batch or the index.
     pub first_timestamp_us: Option<u64>,
 
     /// `None` until the index is built, or compared with the segment.

@@ -312,7 +312,7 @@ fn the_index_of_an_earlier_release_serves_until_a_check_replaces_it() {
         let step = journal.step_by_record_time(0..90, Some(1), MIB).unwrap();
         assert_eq!(step.skipped_to, digest.end_offset);
     });
-    assert!(read < 100 * KIB, "{read} bytes");
+    assert!(read < 150 * KIB, "{read} bytes");
     storage.journal.check_segment(0, &mut |_| true).unwrap();
     assert_eq!(disk.contents(&path).unwrap(), current);
 }

@@ -326,6 +326,21 @@ impl BatchStart {
         }
     }
 
+    /// As [`BatchStart::split`], but fails unless the valid batches reach byte `end`.
+    pub fn split_up_to(
+        mut self,
+        end: u64,
+        bytes: Vec<u8>,
+        group: u64,
+        row: &Row,
+    ) -> io::Result<Vec<StampedBatch>> {
+        let batches = self.split(bytes, group, row)?;
+        match self.pos == end {
+            true => Ok(batches),
+            false => Err(self.fault("no valid batch begins here")),
+        }
+    }
+
     /// Checks the header at the front of `bytes`, which were read from here. Verifies no checksum.
     pub fn prefix(&self, bytes: &[u8]) -> io::Result<BatchPrefix> {
         let prefix = BatchPrefix::decode_checked(bytes).map_err(|error| self.fault(error))?;

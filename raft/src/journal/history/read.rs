@@ -20,11 +20,14 @@ use super::index::FileIndex;
 use super::recent::{Bookmark, Recent};
 use super::{Catalog, FileHash, RemoteBytes, RemoteFiles, Row};
 use crate::disk::{OpenMode, is_damage, offloaded, os_error};
+use crate::journal::read::verify_batch;
 use crate::journal::segment::INDEX_STEP;
+use crate::journal::server_time::TimeMatch;
 use crate::journal::time_index::{Block, TimeSearch, UNKNOWN};
 use crate::journal::{
     AbortedRange, BadRange, DamageKind, Journal, ReadError, SegmentInfo, StampedRead, TimeStep,
 };
+use crate::planted::Bug;
 
 /// The other replicas' copies of history files.
 #[async_trait]
@@ -166,30 +169,33 @@ impl<'a> LogReader<'a> {
 
     /// The offset of the first record with a server time at or after `stamp_us`, or the log end offset.
     pub async fn offset_for_time(&self, stamp_us: u64) -> Result<u64, ReadError> {
-        let mut offset = self.batch_for_time(stamp_us).await?;
+        let mut found = self.batch_for_time(stamp_us).await?;
         // Compaction may have removed the first records of that batch, or all.
         loop {
-            let read = match self.read(offset, u64::MAX, 1).await {
-                Ok(read) => read,
-                // A removed offset would look like a replaced log to a consumer.
-                Err(error) if self.journal.manifest().row_at(offset).is_some() => {
-                    return Err(error);
-                }
-                // The reader will meet the error itself.
-                Err(_) => break,
+            let offset = found.offset;
+            let batch = match found.batch {
+                Some(batch) => Some(batch),
+                None => match self.read(offset, u64::MAX, 1).await {
+                    Ok(read) => read.batches.into_iter().next(),
+                    // A removed offset would look like a replaced log to a consumer.
+                    Err(error) if self.journal.manifest().row_at(offset).is_some() => {
+                        return Err(error);
+                    }
+                    // The reader will meet the error itself.
+                    Err(_) => None,
+                },
             };
-            let Some(batch) = read.batches.first() else {
-                break;
+            let Some(batch) = batch else {
+                return Ok(offset);
             };
-            offset = offset.max(batch.first_record_offset());
-            if offset < batch.next_offset() {
-                break;
+            found = TimeMatch::at(offset.max(batch.first_record_offset()));
+            if found.offset < batch.next_offset() {
+                return Ok(found.offset);
             }
         }
-        Ok(offset)
     }
 
-    async fn batch_for_time(&self, stamp_us: u64) -> Result<u64, ReadError> {
+    async fn batch_for_time(&self, stamp_us: u64) -> Result<TimeMatch, ReadError> {
         loop {
             let manifest = self.journal.catalog();
             let rows = &manifest.rows;
@@ -198,11 +204,12 @@ impl<'a> LogReader<'a> {
                 Some(row) => {
                     let file = self.file(&manifest, row);
                     let found = file.batch_for_time(stamp_us).await;
-                    found.map(|offset| offset.max(manifest.log_start))
+                    found.map(|found| found.not_below(manifest.log_start))
                 }
                 None => {
-                    let found = self.blocking(move |journal| journal.offset_for_time(stamp_us));
-                    found.await.map(|offset| offset.max(manifest.end()))
+                    let search = move |journal: &Journal| journal.search_by_server_time(stamp_us);
+                    let found = self.blocking(search).await;
+                    found.map(|found| found.not_below(manifest.end()))
                 }
             };
             if self.journal.manifest().last == manifest.last {
@@ -283,7 +290,7 @@ impl<'a> LogReader<'a> {
     }
 }
 
-/// A batch in a history file. Only its header has been checked.
+/// A batch in a history file. Its header only tells which bytes to read and verify.
 type FoundBatch = (BatchStart, BatchPrefix);
 
 /// The files of one row of one manifest.
@@ -341,53 +348,63 @@ impl<'a> RowFile<'a> {
         }
         let index = self.index().await?;
         let block = index.last_block(&self.row, |block| block.offset <= offset);
-        let found = self.find(block, move |batch| batch.next_offset() > offset);
+        let block = block.ok_or_else(|| invalid("the index has no blocks"))?;
+        let found = self.find(&block, move |batch| batch.next_offset() > offset);
         Ok((found.await?, !index.aborted.is_empty()))
     }
 
-    /// The base offset of the first batch with a server time at or after `stamp_us`, which the row's last batch has.
-    async fn batch_for_time(&self, stamp_us: u64) -> Result<u64, ReadError> {
+    /// The first batch with a server time at or after `stamp_us`, which the row's last batch has.
+    async fn batch_for_time(&self, stamp_us: u64) -> Result<TimeMatch, ReadError> {
         if self.row.first_stamp_us >= stamp_us {
-            return Ok(self.row.from);
+            return Ok(TimeMatch::at(self.row.from));
         }
         let index = self.index().await?;
         let block = index.last_block(&self.row, |block| block.stamp_us < stamp_us);
-        let end = block.as_ref().map_or(0, |block| block.offsets.end);
+        let block = block.ok_or_else(|| invalid("the index has no blocks"))?;
+        let end = block.offsets.end;
         let is_late = move |batch: &BatchPrefix| batch.header().base_timestamp >= stamp_us;
-        if let Some(block) = block.as_ref().filter(|_| self.is_compressed()) {
-            // A large batch is alone in its block, whose server time is too early.
-            let batches = self
-                .load_block(block, INDEX_STEP)
-                .await?
-                .unwrap_or_default();
-            let found = batches.iter().find(|batch| is_late(batch.prefix()));
-            return Ok(found.map_or(end, StampedBatch::base_offset));
+        if Bug::UncheckedHeader.is_planted() && !self.is_compressed() {
+            let found = self.find(&block, move |b| is_late(b) || b.next_offset() >= end);
+            let (start, batch) = found.await?;
+            let offset = if is_late(&batch) { start.offset } else { end };
+            return Ok(TimeMatch::at(offset));
         }
-        let found = self.find(block, move |b| is_late(b) || b.next_offset() >= end);
-        let (start, batch) = found.await?;
-        Ok(if is_late(&batch) { start.offset } else { end })
+        // A batch that is too large to be loaded is alone in its block, whose server time is too early.
+        let batches = self.load_block(&block, INDEX_STEP).await?;
+        let mut batches = batches.unwrap_or_default().into_iter();
+        let batch = batches.find(|batch| is_late(batch.prefix()));
+        let offset = batch.as_ref().map_or(end, StampedBatch::base_offset);
+        Ok(TimeMatch { offset, batch })
     }
 
     /// The first batch of `block` that `is_wanted`. There must be one.
     async fn find(
         &self,
-        block: Option<Block>,
+        block: &Block,
         is_wanted: impl Fn(&BatchPrefix) -> bool + Copy + Send + 'static,
     ) -> Result<FoundBatch, ReadError> {
-        let block = block.ok_or_else(|| invalid("the index has no blocks"))?;
-        let first = BatchStart::from(&block);
-        let end = first.pos + INDEX_STEP + PREFIX_LEN as u64;
+        let (first, group) = (BatchStart::from(block), self.log.journal.group);
+        let block_end = (block.bytes.end, block.offsets.end);
         let walk = move |row: &Row, headers: Vec<u8>| {
-            let mut next = first;
+            let (mut next, headers) = (first, Bytes::from(headers));
+            let index_of = |at: BatchStart| headers.len().min((at.pos - first.pos) as usize);
             loop {
-                let rest = headers.get((next.pos - first.pos) as usize..);
-                let (start, batch) = (next, next.prefix(rest.unwrap_or_default())?);
+                let (start, batch) = (next, next.prefix(&headers[index_of(next)..])?);
                 next.advance(&batch, row)?;
-                if is_wanted(&batch) {
-                    return Ok((start, batch));
+                if !is_wanted(&batch) {
+                    continue;
                 }
+                // The length and span choose the bytes to read, perhaps from another copy. The index confirms them for the
+                // block's last batch, and any other batch is whole here.
+                if (next.pos, next.offset) != block_end && !Bug::UncheckedHeader.is_planted() {
+                    let bytes = headers.slice(index_of(start)..index_of(next));
+                    verify_batch(bytes, group, start.offset, start.stamp_us)
+                        .map_err(|error| start.fault(error))?;
+                }
+                return Ok((start, batch));
             }
         };
+        let end = first.pos + INDEX_STEP + PREFIX_LEN as u64;
         self.load_segment(first.pos..end.min(block.bytes.end), walk)
             .await
     }
@@ -497,7 +514,9 @@ impl<'a> RowFile<'a> {
     ) -> Result<Result<Vec<StampedBatch>, u64>, ReadError> {
         let (first, bytes) = (BatchStart::from(block), block.bytes.clone());
         if !self.is_compressed() {
-            return self.load_batches(first, bytes).await.map(Ok);
+            let (group, end) = (self.log.journal.group, bytes.end);
+            let whole = move |row: &Row, bytes| first.split_up_to(end, bytes, group, row);
+            return self.load_segment(bytes, whole).await.map(Ok);
         }
         let selection = Selection {
             offset: block.offsets.start,

@@ -98,6 +98,8 @@ pub struct Segment {
 pub struct SegmentState {
     /// Total size of the batches, including those still queued for writing.
     pub len: u64,
+    /// Whether `len` is only the length of the file that recovery found; see [`super::Journal::verify_sizes`].
+    pub has_unverified_len: bool,
     /// Timestamp of the first batch, if known from a verified batch or the index.
     pub first_timestamp_us: Option<u64>,
 

@@ -1,10 +1,12 @@
 //! Lists and sizes of a journal's segments. A log may have tens of thousands, so periodic work asks for a few and a total.
 
+use std::io;
 use std::sync::Arc;
 
 use super::log_metadata::LogMetadata;
 use super::segment::Segment;
-use super::{Journal, SegmentInfo};
+use super::{CheckError, Journal, SegmentInfo};
+use crate::disk::offloaded;
 
 /// The number of some segments, and the size of their batches.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -97,5 +99,53 @@ impl Journal {
     /// Total size of the batches in all segments.
     pub fn total_bytes(&self) -> u64 {
         self.inner.lock().metadata.total_bytes()
+    }
+
+    /// Makes sure that no size is too high, before a size limit deletes anything. Recovery takes the sizes of sealed segments from
+    /// their files' lengths, so this reads the digest of each, once.
+    ///
+    /// # Errors
+    /// A segment differs from its digest or has none, and could not be checked.
+    #[doc(hidden)]
+    pub async fn verify_sizes(self: &Arc<Self>) -> io::Result<()> {
+        let unverified: Vec<Arc<Segment>> = {
+            let segments = &self.inner.lock().metadata.segments;
+            let is_due =
+                |it: &&Arc<Segment>| it.with(|body| body.sealed && body.has_unverified_len);
+            segments.iter().filter(is_due).cloned().collect()
+        };
+        // A job for each segment lets the replica close between them.
+        for segment in unverified {
+            let journal = Arc::clone(self);
+            match offloaded(self.io(), move || journal.verify_size(&segment)).await? {
+                // The segment was trimmed, truncated or repaired meanwhile.
+                Ok(()) | Err(CheckError::NoSegment(_) | CheckError::NotSealed(_)) => {}
+                Err(CheckError::Io(error)) => return Err(error),
+                Err(stopped @ CheckError::Stopped) => return Err(io::Error::other(stopped)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares a sealed segment's length with its digest. Unless they agree, checks the whole segment, which marks any damage.
+    fn verify_size(&self, segment: &Segment) -> Result<(), CheckError> {
+        let (base_offset, changes) = (segment.name.base_offset, *segment.sidecar_lock.lock());
+        let digest = self.stored_digest(segment, self.sealed_end_offset(segment));
+        let mut proven = digest.map(|digest| digest.bytes);
+        if proven != Some(segment.len()) {
+            let is_wanted = &mut |_| self.has_segment(base_offset);
+            let damage = self.check_segment(base_offset, is_wanted)?.damage;
+            let at_end = damage.last().filter(|range| range.to_byte.is_none());
+            proven = proven.or(at_end.map(|range| range.from_byte));
+        }
+        let current = segment.sidecar_lock.lock();
+        if *current == changes {
+            if let Some(len) = proven.filter(|len| *len < segment.len()) {
+                segment.with(|body| body.len = len);
+                self.inner.lock().metadata.closed_bytes = None;
+            }
+            segment.with(|body| body.has_unverified_len = false);
+        }
+        Ok(())
     }
 }

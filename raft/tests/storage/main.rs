@@ -6,6 +6,7 @@ mod journal_basics;
 mod journal_crash;
 mod journal_damage;
 mod journal_faults;
+mod journal_headers;
 mod journal_index;
 mod journal_mend;
 mod journal_mend_random;

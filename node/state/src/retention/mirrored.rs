@@ -14,7 +14,7 @@
 pub use super::kafka_bytes::{KafkaCount, KafkaCountQuery, KafkaCountRecord, KafkaCounts};
 
 use super::kafka_bytes::CountedLog;
-use super::{Decision, NextDeletion, Now, Retention, RetentionState, is_expired};
+use super::{Decision, NextDeletion, Now, Retention, RetentionState, is_expired, verify_sizes};
 use crate::{
     backend::{ReadError, Replica, SegmentSummary},
     controller::{
@@ -215,6 +215,9 @@ impl RetentionState {
         (retention, rules): (Retention, SourceRules),
         now: Now,
     ) -> Result<u64, ReadError> {
+        if retention.bytes.is_some() {
+            verify_sizes(replica).await?;
+        }
         let log = rules.log(group, replica);
         let size_of = |segment| self.size_of(group, replica, rules, &segment);
         let decision = self.look_with(group, replica, (retention, size_of), now);

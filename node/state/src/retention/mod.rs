@@ -96,7 +96,7 @@ impl RetentionState {
         retention: Retention,
         now: Now,
     ) -> Result<Decision, ReadError> {
-        let mut max = SEGMENTS_AT_FIRST;
+        let (mut max, mut are_sizes_verified) = (SEGMENTS_AT_FIRST, false);
         loop {
             let offsets = stable_offsets(replica);
             let (oldest, rest_bytes) = replica.oldest_segments(offsets.start, max);
@@ -111,6 +111,12 @@ impl RetentionState {
                 sealed: false,
                 last_stamp_us: None,
             }));
+            let after_oldest: u64 = facts.iter().skip(1).map(|one| one.bytes).sum();
+            if !are_sizes_verified && retention.bytes.is_some_and(|limit| after_oldest >= limit) {
+                verify_sizes(replica).await?;
+                are_sizes_verified = true;
+                continue;
+            }
             let decision = self
                 .judge(group, replica, (offsets, facts), retention, now)
                 .await?;
@@ -202,6 +208,15 @@ impl RetentionState {
         }
         Ok(stamp)
     }
+}
+
+/// Corrects the sizes that are too high, since a file that has grown would make a size limit delete older segments.
+async fn verify_sizes(replica: &dyn Replica) -> Result<(), ReadError> {
+    let Some(journal) = replica.history().map(|history| history.local_journal()) else {
+        return Ok(());
+    };
+    let verified = journal.verify_sizes().await;
+    verified.map_err(|error| ReadError::Io(error.to_string()))
 }
 
 /// With the last stable offset as the commit point, since open transactions are kept.

@@ -344,7 +344,7 @@ impl Recovery<'_> {
     }
 
     /// The index and offset that the batch after this segment must have; `None` if the segment is empty or has an invalid
-    /// header.
+    /// batch.
     fn position_after_segment(
         &self,
         name: SegmentName,
@@ -355,7 +355,7 @@ impl Recovery<'_> {
             return Ok(None);
         };
         let start = SegmentIndex::new(name);
-        let walked = walk_log(file.as_ref(), self.group, start, kept, ScanDepth::Headers)?;
+        let walked = walk_log(file.as_ref(), self.group, start, kept, ScanDepth::Full)?;
         let last = walked.last.filter(|_| walked.invalid_reason.is_none());
         let next =
             last.map(|last| batch_index_at(&kept.controls, last.index + 1, walked.next_offset));

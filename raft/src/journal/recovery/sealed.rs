@@ -95,7 +95,9 @@ impl Recovery<'_> {
                 }
                 len => len?,
             };
-            segment.with(|body| (body.len, body.sealed) = (len, true));
+            segment.with(|body| {
+                (body.len, body.has_unverified_len, body.sealed) = (len, true, true);
+            });
         }
         Ok(())
     }

@@ -31,6 +31,7 @@ mod journal_unknown;
 mod journal_wal;
 mod journal_wide;
 mod journal_write_costs;
+mod journal_zeros;
 mod meta_damage;
 mod offline;
 mod offline_repair;

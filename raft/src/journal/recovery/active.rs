@@ -4,11 +4,12 @@ use std::io;
 use std::sync::Arc;
 
 use super::Recovery;
-use crate::disk::{DiskFile, OpenMode, ReadAheadBuffer, is_media_error};
+use crate::disk::{DiskFile, OpenMode, is_media_error};
 use crate::journal::index::{IndexFile, SegmentIndex, term_in};
 use crate::journal::integrity::damage::{BadRange, DamageKind, Sidecar};
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::recovery::verdict::{TailVerdict, judge_tail};
+use crate::journal::scan::reader::end_of_data;
 use crate::journal::scan::valid_prefix::{ScanDepth, ValidPrefix, walk_log};
 use crate::journal::segment::Segment;
 use crate::statelog::CleanStop;
@@ -186,8 +187,7 @@ impl Recovery<'_> {
         file: &dyn DiskFile,
         walked: &ValidPrefix,
     ) -> io::Result<()> {
-        let end = ReadAheadBuffer::new(file).nonzero_end(walked.end_byte, walked.file_len)?;
-        let end = end.unwrap_or(walked.end_byte);
+        let end = end_of_data(file, walked.end_byte)?.unwrap_or(walked.end_byte);
         tracing::warn!(
             path = %segment.path().display(), from = walked.end_byte, to = end, bad = ?walked.invalid_reason,
             "truncating a torn tail; its bytes are kept in quarantine"

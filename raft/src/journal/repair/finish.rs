@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::{Mend, OutputSegment, RangeEnd};
-use crate::disk::{ReadAheadBuffer, ignore_media_error};
+use crate::disk::ignore_media_error;
 use crate::journal::integrity::check::sealed_digest;
 use crate::journal::integrity::damage::{DamageKind, Sidecar};
 use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
+use crate::journal::scan::reader::end_of_data;
 use crate::journal::scan::survey::{ScanTarget, scan_segment};
 use crate::journal::segment::Segment;
 use crate::journal::{Journal, SegmentDigest};
@@ -223,7 +224,7 @@ impl Mend {
             RangeEnd::TruncationPoint => QuarantineReason::InterruptedTruncation,
             _ => QuarantineReason::TornTail,
         };
-        if let Some(end) = nonzero_end(source.as_ref(), tail, file_len)? {
+        if let Some(end) = ignore_media_error(end_of_data(source.as_ref(), tail))?.flatten() {
             quarantine.copy_range(reason, &path, source.as_ref(), tail..end)?;
         }
         Ok(())
@@ -334,15 +335,6 @@ impl Drop for Mend {
             drop(self.plan.disk.remove_file(path));
         }
     }
-}
-
-/// The end of the last nonzero byte at or after `from`; `None` if there is none or the file is unreadable.
-pub(super) fn nonzero_end(
-    file: &dyn crate::disk::DiskFile,
-    from: u64,
-    file_len: u64,
-) -> io::Result<Option<u64>> {
-    Ok(ignore_media_error(ReadAheadBuffer::new(file).nonzero_end(from, file_len))?.flatten())
 }
 
 impl Journal {

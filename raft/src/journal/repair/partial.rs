@@ -8,9 +8,8 @@
 
 use std::io;
 
-use super::finish::nonzero_end;
 use super::{Mend, MendError, OutputSegment, RangeEnd};
-use crate::disk::{is_media_error, read_in_chunks};
+use crate::disk::{ReadAheadBuffer, ignore_media_error, is_media_error, read_in_chunks};
 
 impl Mend {
     /// Installs an incomplete repair of a closed journal's active segment, keeping the rest of the old file. Returns false, and
@@ -38,9 +37,12 @@ impl Mend {
         let Some(source) = &self.old_file else {
             return Ok(());
         };
-        let Some(end) = nonzero_end(source.as_ref(), out.len, source.len()?)? else {
+        // A batch may end in zeros, so those after any other byte are copied too.
+        let end = source.len()?;
+        let is_zero = ReadAheadBuffer::new(source.as_ref()).is_zero(out.len, end);
+        if ignore_media_error(is_zero)? != Some(false) {
             return Ok(());
-        };
+        }
         let copied = read_in_chunks(source.as_ref(), out.len..end, |bytes, at| {
             out.file.write_all_at(&[bytes], at)
         });

@@ -121,6 +121,16 @@ pub struct SegmentReader<'a> {
     read_ahead: usize,
 }
 
+/// Where the data from byte `from` on ends; `None` if there are only zeros. A valid batch counts in full, though it may end in zeros.
+pub(crate) fn end_of_data(file: &dyn DiskFile, from: u64) -> io::Result<Option<u64>> {
+    let (mut reader, mut end) = (SegmentReader::new(file, None, None)?, None);
+    reader.pos = from;
+    while let Some(Piece::Batch { .. } | Piece::Damage(_)) = reader.next_piece()? {
+        end = Some(reader.pos);
+    }
+    Ok(end)
+}
+
 /// Bytes read at a time while seeking to an offset.
 const SEEK_READ_AHEAD_BYTES: usize = 4 << 10;
 

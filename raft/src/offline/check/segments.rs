@@ -10,6 +10,7 @@ use crate::journal::integrity::damage::{BadRange, DamageKind, Sidecar};
 use crate::journal::position_resolver::batch_index_at;
 use crate::journal::recovery::active::TailSegment;
 use crate::journal::recovery::verdict::TailVerdict;
+use crate::journal::scan::reader::end_of_data;
 use crate::journal::scan::survey::{ScanTarget, scan_segment};
 use crate::journal::scan::valid_prefix::ValidPrefix;
 use crate::journal::segment::{Segment, SegmentName};
@@ -165,8 +166,7 @@ impl Checker<'_> {
             }
         } else if judged.verdict == TailVerdict::Torn {
             let file = self.disk.open(&path, OpenMode::Read)?;
-            let to_byte =
-                ReadAheadBuffer::new(&*file).nonzero_end(walked.end_byte, walked.file_len)?;
+            let to_byte = end_of_data(&*file, walked.end_byte)?;
             let torn = walked.bad_range(&judged.segment, walked.next_offset);
             let found = format!(
                 "torn: {} bytes after offset {} go to quarantine: {}",

@@ -32,7 +32,7 @@ impl LogMetadata {
         let Some(active) = self.segments.back() else {
             return true;
         };
-        let (len, first_stamp) = active.with(|body| (body.len, body.first_timestamp_us));
+        let (len, first_stamp) = active.with(|body| (body.len, body.first_timestamp_us()));
         let too_long =
             len > 0 && len.saturating_add(batch.len()) > self.roll_settings.segment_bytes;
         let age = batch

@@ -100,8 +100,7 @@ pub struct SegmentState {
     pub len: u64,
     /// Whether `len` is only the length of the file that recovery found; see [`super::Journal::verify_sizes`].
     pub has_unverified_len: bool,
-    /// Timestamp of the first batch, if known from a verified batch or the index.
-    pub first_timestamp_us: Option<u64>,
+    pub first_stamp: Option<FirstStamp>,
 
     /// `None` until the index is built, or compared with the segment.
     pub index: Option<IndexState>,
@@ -111,6 +110,15 @@ pub struct SegmentState {
     pub file: Option<Arc<dyn DiskFile>>,
     /// Whether the segment is closed to writes.
     pub sealed: bool,
+}
+
+/// The server time of a segment's first batch, in microseconds.
+#[derive(Debug, Clone, Copy)]
+pub enum FirstStamp {
+    /// From its header alone. It may guide a search, and decides nothing.
+    Claimed(u64),
+    /// From the verified batch, the index or the digest.
+    Proven(u64),
 }
 
 /// Identifies a segment's last batch in few bytes.
@@ -222,10 +230,18 @@ impl SegmentState {
         index.map_or(0, |index| index.memory_bytes())
     }
 
+    /// The server time of the first batch, if it is proven.
+    pub fn first_timestamp_us(&self) -> Option<u64> {
+        match self.first_stamp? {
+            FirstStamp::Proven(stamp_us) => Some(stamp_us),
+            FirstStamp::Claimed(_) => None,
+        }
+    }
+
     /// Adds a batch at the end.
     pub fn push(&mut self, batch: &StampedBatch) {
         if self.len == 0 {
-            self.first_timestamp_us = Some(batch.base_timestamp());
+            self.first_stamp = Some(FirstStamp::Proven(batch.base_timestamp()));
         }
         self.len += batch.len();
     }

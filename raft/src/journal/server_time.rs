@@ -2,7 +2,7 @@
 //!
 //! Server times never decrease. So an offset is the answer if the batch before it is older than the time, and the batch at it is not.
 //! Each of these two facts comes from a verified batch, a record of the index, or the tail cache. All other headers only guide the
-//! search, and are neither verified nor remembered.
+//! search, and are not verified.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use imprint_proto::batch::StampedBatch;
 
 use super::config::ReadError;
 use super::lookup::{HEADER_READ_AHEAD_BYTES, LocatedBatch, header_at};
-use super::segment::{Seek, Segment};
+use super::segment::{FirstStamp, Seek, Segment};
 use super::{DamageKind, Journal};
 use crate::disk::ReadAheadBuffer;
 
@@ -130,13 +130,20 @@ impl Journal {
 
     /// The server time of the segment's first batch. It may come from a header that is not verified.
     fn claimed_first_stamp(&self, segment: &Arc<Segment>) -> Result<u64, ReadError> {
-        if let Some(stamp) = segment.with(|body| body.first_timestamp_us) {
-            return Ok(stamp);
+        let known = segment.with(|body| body.first_stamp);
+        if let Some(FirstStamp::Claimed(stamp_us) | FirstStamp::Proven(stamp_us)) = known {
+            return Ok(stamp_us);
         }
         let file = self.open_for_read(segment)?;
         let mut window = ReadAheadBuffer::new(file.as_ref());
         let first = header_at(segment, &mut window, 0, segment.name.base_offset, 0)?;
-        Ok(first.header.base_timestamp)
+        let stamp_us = first.header.base_timestamp;
+        segment.with(|body| {
+            *body
+                .first_stamp
+                .get_or_insert(FirstStamp::Claimed(stamp_us))
+        });
+        Ok(stamp_us)
     }
 
     /// The segment's first batch that is not older than `stamp_us`, or else the end of `open`. Proves nothing below `open`.
@@ -152,7 +159,7 @@ impl Journal {
         if let Some(range) = marks.find(|range| range.kind == DamageKind::Foreign) {
             return Err(ReadError::Corrupt(range));
         }
-        if segment.with(|body| body.first_timestamp_us) >= Some(stamp_us) {
+        if segment.with(|body| body.first_timestamp_us()) >= Some(stamp_us) {
             return Ok(TimeMatch::at(base_offset));
         }
         let spot = self.scan_start(segment, Seek::Timestamp(stamp_us))?;

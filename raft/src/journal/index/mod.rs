@@ -27,7 +27,7 @@ pub(crate) use record::{IndexRecord, SegmentIndex};
 use super::config::ReadError;
 use super::integrity::damage::{BadRange, DamageKind, Sidecar};
 use super::scan::valid_prefix::{ScanDepth, ValidPrefix, walk_segment};
-use super::segment::{LastBatch, Segment};
+use super::segment::{FirstStamp, LastBatch, Segment};
 use super::{Journal, JournalState};
 use crate::disk::{read_if_file, replace_file};
 
@@ -240,7 +240,7 @@ impl Journal {
             segment.with(|body| {
                 body.index = Some(state.clone());
                 if last.end_pos > 0 {
-                    body.first_timestamp_us = Some(last.first_timestamp_us);
+                    body.first_stamp = Some(FirstStamp::Proven(last.first_timestamp_us));
                 }
                 body.last_batch = LastBatch::of(&last).filter(|_| last.end_pos == body.len);
             });

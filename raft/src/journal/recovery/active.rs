@@ -11,7 +11,7 @@ use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::recovery::verdict::{TailVerdict, judge_tail};
 use crate::journal::scan::reader::end_of_data;
 use crate::journal::scan::valid_prefix::{ScanDepth, ValidPrefix, walk_log};
-use crate::journal::segment::Segment;
+use crate::journal::segment::{FirstStamp, Segment};
 use crate::statelog::CleanStop;
 
 /// After a clean shutdown, this much after the recorded end shows that nothing was appended since.
@@ -174,7 +174,8 @@ impl Recovery<'_> {
             (extent.claimed_end, extent.zeroed_end) = (walked.end_byte, zeroed_end);
         }
         segment.with(|body| {
-            (body.len, body.first_timestamp_us) = (walked.end_byte, walked.first_timestamp_us);
+            body.len = walked.end_byte;
+            body.first_stamp = walked.first_timestamp_us.map(FirstStamp::Proven);
             (body.index, body.file) = (Some(walked.index.into()), Some(file));
         });
         self.clear_stale_damage(&segment)

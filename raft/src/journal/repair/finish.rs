@@ -12,7 +12,7 @@ use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::scan::reader::end_of_data;
 use crate::journal::scan::survey::{ScanTarget, scan_segment};
-use crate::journal::segment::Segment;
+use crate::journal::segment::{FirstStamp, Segment};
 use crate::journal::{Journal, SegmentDigest};
 
 /// The result of a repair.
@@ -311,7 +311,7 @@ impl Mend {
             segment.with(|body| {
                 (body.file, body.index) = (None, None);
                 (body.len, body.sealed) = (one.output.len, true);
-                body.first_timestamp_us = Some(one.digest.first_stamp_us);
+                body.first_stamp = Some(FirstStamp::Proven(one.digest.first_stamp_us));
             });
             segment
         };

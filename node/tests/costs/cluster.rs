@@ -1,7 +1,8 @@
 //! Three whole nodes on one thread, under paused time, with the smallest caches.
 
 use crate::meter::{Meter, Metered, MeteredBucket};
-use async_trait::async_trait;
+pub use crate::simulated::until;
+use crate::simulated::{Outside, with_paused_time};
 use imprint_node::{
     config::{HostPort, NodeConfig, Settings},
     dev::DevCluster,
@@ -12,91 +13,17 @@ use imprint_node_core::core::calls::Unary;
 use imprint_node_state::request::context::CallContext;
 use imprint_proto::{ids::NodeId, v1};
 use imprint_raft::{
-    consensus::seed_this_thread,
     disk::{Disk, InlineOffload, Io, SimDisk, WarmFiles},
     meta::MemMeta,
-    seams::{BoxStream, Clock, Entropy, Listener, Net},
 };
-use kafka_protocol::{
-    messages::{RequestHeader, ResponseHeader},
-    protocol::{Decodable, Encodable, HeaderVersion, Request},
-};
+use kafka_protocol::protocol::Request;
 use parking_lot::Mutex;
-use rand::{RngCore, SeedableRng, rngs::StdRng};
-use std::{collections::BTreeMap, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    sync::mpsc,
-    time::{Instant, sleep},
-};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 pub const NODES: [u64; 3] = [1, 2, 3];
-const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Runs `test` on a thread of its own, since unoptimised futures need a large stack.
 pub fn simulate<T: Send>(test: impl AsyncFnOnce(Cluster) -> T + Send) -> T {
-    let run = || {
-        seed_this_thread(Some(1));
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.enable_time().start_paused(true).build().unwrap();
-        runtime.block_on(async { test(Cluster::new().await).await })
-    };
-    let thread = std::thread::Builder::new().stack_size(64 << 20);
-    std::thread::scope(|scope| thread.spawn_scoped(scope, run).unwrap().join().unwrap())
-}
-
-/// The clock, the random numbers and the network.
-#[derive(Debug)]
-pub struct Outside {
-    began: Instant,
-    rng: Mutex<StdRng>,
-    listeners: Mutex<BTreeMap<String, mpsc::UnboundedSender<BoxStream>>>,
-}
-
-impl Clock for Outside {
-    fn now_micros(&self) -> u64 {
-        1_700_000_000_000_000 + self.began.elapsed().as_micros() as u64
-    }
-}
-
-impl Entropy for Outside {
-    fn fill(&self, bytes: &mut [u8]) {
-        self.rng.lock().fill_bytes(bytes);
-    }
-}
-
-#[async_trait]
-impl Net for Outside {
-    async fn dial(&self, addr: &str) -> io::Result<BoxStream> {
-        let (near, far) = tokio::io::duplex(1 << 20);
-        match self.listeners.lock().get(addr) {
-            Some(listener) if listener.send(Box::new(far)).is_ok() => Ok(Box::new(near)),
-            _ => Err(io::ErrorKind::ConnectionRefused.into()),
-        }
-    }
-
-    async fn listen(&self, addr: &str) -> io::Result<Box<dyn Listener>> {
-        let (sender, receiver) = mpsc::unbounded_channel();
-        self.listeners.lock().insert(addr.to_owned(), sender);
-        Ok(Box::new(Backlog(receiver, addr.parse().unwrap())))
-    }
-}
-
-#[derive(Debug)]
-struct Backlog(mpsc::UnboundedReceiver<BoxStream>, SocketAddr);
-
-#[async_trait]
-impl Listener for Backlog {
-    async fn accept(&mut self) -> io::Result<(BoxStream, SocketAddr)> {
-        match self.0.recv().await {
-            Some(stream) => Ok((stream, self.1)),
-            None => std::future::pending().await,
-        }
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.1)
-    }
+    with_paused_time(async || test(Cluster::new().await).await)
 }
 
 pub struct Cluster {
@@ -136,11 +63,7 @@ impl Cluster {
             (node, disk)
         };
         let mut cluster = Self {
-            outside: Arc::new(Outside {
-                began: Instant::now(),
-                rng: Mutex::new(StdRng::seed_from_u64(1)),
-                listeners: Mutex::default(),
-            }),
+            outside: Outside::new(),
             bucket: Arc::new(MeteredBucket {
                 objects: Mutex::default(),
                 meter: Arc::clone(&meter),
@@ -209,19 +132,7 @@ impl Cluster {
 
     /// Asks node 1.
     pub async fn kafka<R: Request>(&self, version: i16, request: &R) -> R::Response {
-        let header = RequestHeader::default().with_request_api_key(R::KEY);
-        let (header, mut frame) = (header.with_request_api_version(version), Vec::new());
-        let header_version = R::header_version(version);
-        header.encode(&mut frame, header_version).unwrap();
-        request.encode(&mut frame, version).unwrap();
-        let mut socket = self.outside.dial("127.0.0.1:41").await.unwrap();
-        socket.write_u32(frame.len() as u32).await.unwrap();
-        socket.write_all(&frame).await.unwrap();
-        let mut frame = vec![0; socket.read_u32().await.unwrap() as usize];
-        socket.read_exact(&mut frame).await.unwrap();
-        let mut frame = bytes::Bytes::from(frame);
-        ResponseHeader::decode(&mut frame, R::Response::header_version(version)).unwrap();
-        R::Response::decode(&mut frame, version).unwrap()
+        self.outside.kafka(version, request).await
     }
 
     pub async fn describe(&self, topic: &str) -> Vec<v1::PartitionDescription> {
@@ -230,19 +141,5 @@ impl Cluster {
             ..Default::default()
         };
         self.call(request).await.partitions
-    }
-}
-
-pub async fn until<T, E: std::fmt::Debug>(
-    what: &str,
-    attempt: impl AsyncFn() -> Result<T, E>,
-) -> T {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match attempt().await {
-            Ok(value) => return value,
-            Err(error) => assert!(Instant::now() < deadline, "{what}: {error:?}"),
-        }
-        sleep(Duration::from_millis(50)).await;
     }
 }

@@ -7,6 +7,8 @@ mod cases;
 mod cluster;
 mod logs;
 mod meter;
+#[path = "../simulated/mod.rs"]
+mod simulated;
 
 use cluster::{NODES, simulate};
 use logs::{Log, Shape, TOPICS};

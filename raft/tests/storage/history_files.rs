@@ -347,3 +347,28 @@ fn a_replay_in_small_reads_reads_little_more_than_it_returns() {
     let once = |row: &Row| row.segment.bytes * 11 / 10 + row.index.bytes + (65 << 10);
     assert!(read <= rows.map(once).sum(), "{read} bytes");
 }
+
+#[test]
+fn a_search_by_time_loads_no_large_batch_that_the_index_proves_older() {
+    const LARGE: usize = 140_000;
+    let disk = SimDisk::new();
+    let cfg = JournalConfig {
+        segment_bytes: 500_000,
+        ..small()
+    };
+    let journal = open_sim(&disk, cfg).journal;
+    append_ok(&journal, vec![blank(1, 0)]);
+    // The first batch is alone in its block, and the next two share one.
+    for len in [LARGE, 100, LARGE, 100, LARGE, LARGE] {
+        write(&journal, batch(2, 1, len)).unwrap();
+    }
+    let peers = adopt(&disk, &journal, Vec::new());
+    let log = LogReader::new(&journal, &peers);
+    let batches = all_batches(log, 0, u64::MAX);
+    let after = |batch: &StampedBatch| now(log.offset_for_time(batch.base_timestamp() + 1));
+    for batch in &batches {
+        assert_eq!(after(batch).unwrap(), batch.next_offset());
+    }
+    let read = bytes_read(&journal, || drop(after(&batches[0])));
+    assert!(read < LARGE as u64, "{read} bytes");
+}

@@ -369,12 +369,27 @@ impl<'a> RowFile<'a> {
             let offset = if is_late(&batch) { start.offset } else { end };
             return Ok(TimeMatch::at(offset));
         }
-        // A batch that is too large to be loaded is alone in its block, whose server time is too early.
+        // A large batch that is alone in its block is not loaded: the index proves that its server time is too early.
+        if !self.is_compressed() && self.is_one_large_batch(&block).await? {
+            return Ok(TimeMatch::at(end));
+        }
         let batches = self.load_block(&block, INDEX_STEP).await?;
         let mut batches = batches.unwrap_or_default().into_iter();
         let batch = batches.find(|batch| is_late(batch.prefix()));
         let offset = batch.as_ref().map_or(end, StampedBatch::base_offset);
         Ok(TimeMatch { offset, batch })
+    }
+
+    /// Whether a plain file's `block` is long, and its first header ends at both the byte and the offset that the index names.
+    async fn is_one_large_batch(&self, block: &Block) -> Result<bool, ReadError> {
+        let (first, len) = (BatchStart::from(block), block.bytes.end - block.bytes.start);
+        if len < MAX_SHARED_BYTES {
+            return Ok(false);
+        }
+        let prefix = move |_: &Row, header: Vec<u8>| first.prefix(&header);
+        let header = first.pos..first.pos + PREFIX_LEN as u64;
+        let batch = self.load_segment(header, prefix).await?;
+        Ok((batch.header().batch_length, batch.next_offset()) == (len, block.offsets.end))
     }
 
     /// The first batch of `block` that `is_wanted`. There must be one.

@@ -64,6 +64,19 @@ fn damaged_indexes_change_no_answer() {
     }
 }
 
+#[test]
+fn records_expire_while_settings_change_and_the_controller_is_repaired() {
+    let history = repeatable_history(&["--seed", "1", "--expiry"]);
+    assert_counted(
+        &history,
+        &[
+            " deletions by retention",
+            " repairs of the controller",
+            " state machines past a snapshot",
+        ],
+    );
+}
+
 /// The first figure of each name in the audit is not zero.
 fn assert_counted(history: &str, counters: &[&str]) {
     let audit = String::from_iter(history.lines().filter(|line| line.contains(" audit: ")));

@@ -1,8 +1,9 @@
 //! What can be done to the cluster, and how each fault is undone.
 
 pub mod indexes;
+mod state_machines;
 
-use crate::check::Model;
+use crate::check::{HeaderHarm, Model};
 use crate::history::note;
 use crate::world::bucket::Trouble;
 use crate::world::drive::{CAPACITY_BYTES, Pauses, Stall};
@@ -41,6 +42,9 @@ pub enum Fault {
     },
     BitFlip,
     DamageIndexes,
+    /// In a partition with several replicas that is not compacted.
+    DamageHeader(HeaderHarm),
+    DamageStateMachines,
     Bucket(Trouble),
     DiskStall(Stall),
     /// The connections that the node dials to its peers are dropped.
@@ -81,7 +85,7 @@ pub enum Target {
     Node(Host),
     /// The leader of a random partition, at the moment of the fault.
     Leader,
-    /// The leader of the longest partition of a topic that is not in the plan.
+    /// The leader of the longest partition of a topic, which need not be in the plan.
     LeaderOf(&'static str),
     Controller,
     All,
@@ -226,6 +230,17 @@ impl Fault {
             }
             Self::DamageIndexes => {
                 model.index_copies.damage(world, host, rng);
+                later(|_| {})
+            }
+            Self::DamageHeader(harm) => {
+                let partitions = model.partitions_with(|log| log.is_dense() && log.quorum > 1);
+                model
+                    .log(&rng.pick(&partitions))
+                    .damage_header(host, harm, rng);
+                later(|_| {})
+            }
+            Self::DamageStateMachines => {
+                state_machines::damage(world, host, rng);
                 later(|_| {})
             }
             Self::DiskStall(stall) => {

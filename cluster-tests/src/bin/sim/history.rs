@@ -1,4 +1,4 @@
-//! The output of one seed: events on stdout, the first violation on stderr.
+//! The output of one seed: events on stdout, and on stderr the first violation, or else its counts.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -42,6 +42,14 @@ pub(crate) use {note, require, violated};
 pub fn write_event(event: fmt::Arguments<'_>) {
     // A closed pipe does not change the verdict.
     let _ = writeln!(io::stdout(), "{:>6} ms  {event}", now());
+}
+
+/// Ends the history of a seed that has passed with how often things happened in it. The runner adds these up.
+pub fn report_counts(counts: &[(&str, usize)]) {
+    for (what, count) in counts {
+        note!("audit: {count} {what}");
+        eprintln!("{count} {what}");
+    }
 }
 
 pub fn fail(invariant: Invariant, what: fmt::Arguments<'_>) -> ! {

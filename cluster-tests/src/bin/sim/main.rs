@@ -26,6 +26,8 @@ use clap::{ArgGroup, Args, Parser};
 use imprint_raft::planted::Bug;
 use tracing_subscriber::filter::Targets;
 
+use crate::plan::expiry::ExpiryPlan;
+
 /// Deterministic cluster simulator. Exits with 1 if an invariant is violated.
 #[derive(Parser)]
 #[command(name = "sim", group(ArgGroup::new("what").required(true).multiple(true)))]
@@ -207,6 +209,9 @@ struct Variant {
     /// Register, read and delete schemas, in place of the usual workload
     #[arg(long, conflicts_with_all = ["break_sync", "flip_bit", "transactions", "kafka", "consumer_protocol", "compaction", "lean", "queues", "lasting", "clones", "mirror"])]
     schemas: bool,
+    /// Let records expire while settings change, nodes are cut off or repaired and headers are damaged, in a run of its own
+    #[arg(long, conflicts_with_all = ["break_sync", "flip_bit", "damage_indexes", "transactions", "kafka", "consumer_protocol", "compaction", "past", "lean", "queues", "lasting", "clones", "mirror", "schemas", "scenario"])]
+    expiry: bool,
     /// Run a short scenario that forces one rare situation, in place of the usual workload and faults
     #[arg(long, value_name = "NAME", value_parser = forced::SCENARIOS.map(|(name, _)| name), conflicts_with_all = ["break_sync", "flip_bit", "transactions", "kafka", "consumer_protocol", "compaction", "past", "lean", "queues", "lasting", "clones", "mirror", "schemas"])]
     scenario: Option<String>,
@@ -237,6 +242,7 @@ impl Variant {
         arguments.extend(self.mirror.then(|| "--mirror".to_owned()));
         arguments.extend(self.changes.then(|| "--changes".to_owned()));
         arguments.extend(self.schemas.then(|| "--schemas".to_owned()));
+        arguments.extend(self.expiry.then(|| "--expiry".to_owned()));
         arguments.extend(
             self.scenario
                 .iter()
@@ -276,6 +282,7 @@ fn main() -> ExitCode {
                 ..
             } => forced::run(name, seed),
             Variant { cuts: true, .. } => scenario::cuts::run(seed),
+            Variant { expiry: true, .. } => scenario::expiry::run(seed, ExpiryPlan::draw),
             Variant { clones: true, .. } => clones::run(seed),
             Variant { changes: true, .. } => mirror::run_changes(seed),
             Variant { mirror: true, .. } => mirror::run(seed),

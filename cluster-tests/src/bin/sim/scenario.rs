@@ -1,6 +1,7 @@
 //! The phases of a run: set-up, perhaps a past, workload under faults, liveness, audit.
 
 pub mod cuts;
+pub mod expiry;
 mod past;
 
 use std::rc::Rc;
@@ -12,6 +13,7 @@ use crate::check::Invariant::{
     self, Atomicity, Bounds, ClosedReplicas, ConsumerGroups, Convergence, HistorySettles, Liveness,
     QueueProgress, RecordedOffsets,
 };
+use crate::check::published::Published;
 use crate::check::replicas::Observer;
 use crate::check::{Log, Model, audit, lives, manifests, objects};
 use crate::faults::{Fault, Target, Undo};
@@ -41,6 +43,7 @@ struct Scenario {
     world: World,
     shared: Rc<Shared>,
     observer: Observer,
+    published: Published,
     /// Whether the main clients use a compacted topic.
     compacts: bool,
     rng: Rng,
@@ -133,19 +136,9 @@ pub(crate) fn run_plan(plan: &Plan, rng: Rng, tier_rng: &Rng, past: Option<Rng>,
         plan.max_awake_leaders,
         plan.tiering
     );
-    let mut scenario = Scenario {
-        world: World::new(
-            plan.nodes,
-            plan.spares,
-            &plan.node_settings(),
-            &rng,
-            tier_rng,
-        ),
-        shared: Rc::default(),
-        observer: Observer::default(),
-        compacts,
-        rng,
-    };
+    let settings = plan.node_settings();
+    let world = World::new(plan.nodes, plan.spares, &settings, &rng, tier_rng);
+    let mut scenario = Scenario::new(world, plan, rng);
     scenario.set_up(plan);
     for machine in &scenario.world.machines {
         machine.drive.disk.ignore_syncs(break_sync);
@@ -182,10 +175,7 @@ pub(crate) fn run_plan(plan: &Plan, rng: Rng, tier_rng: &Rng, past: Option<Rng>,
         scenario.wait(ConsumerGroups, now() + PATIENCE, audit::unmet_delivery);
     }
     if plan.has_role(Role::is_transactor) {
-        let audit = scenario
-            .world
-            .spawn_client(transactions::audit(scenario.actor()));
-        scenario.join(Atomicity, now() + PATIENCE, &[audit], "a transaction hangs");
+        scenario.audit_transactions();
     }
     if plan.queue.is_some() {
         let audit = scenario.world.spawn_client(queue::audit(scenario.actor()));
@@ -210,6 +200,17 @@ pub(crate) fn run_plan(plan: &Plan, rng: Rng, tier_rng: &Rng, past: Option<Rng>,
 }
 
 impl Scenario {
+    fn new(world: World, plan: &Plan, rng: Rng) -> Self {
+        Self {
+            world,
+            shared: Rc::default(),
+            observer: Observer::default(),
+            published: Published::default(),
+            compacts: plan.compacts(),
+            rng,
+        }
+    }
+
     fn actor(&self) -> Actor {
         self.actor_for(self.compacts)
     }
@@ -223,11 +224,10 @@ impl Scenario {
         let until = now() + OBSERVE_EVERY;
         while now() < until {
             self.world.step();
-            self.shared
-                .model
-                .borrow_mut()
-                .queue
-                .follow_coordinator(&self.world);
+            let model = &mut self.shared.model.borrow_mut();
+            model.queue.follow_coordinator(&self.world);
+            model.follow_deletions(&self.world);
+            self.published.observe(&self.world, model);
         }
         self.shared
             .model
@@ -450,6 +450,11 @@ impl Scenario {
         }
         let searches = tiering::search_everywhere(self.actor_for(false));
         self.read_to_the_end(searches, PATIENCE);
+    }
+
+    fn audit_transactions(&mut self) {
+        let audit = self.world.spawn_client(transactions::audit(self.actor()));
+        self.join(Atomicity, now() + PATIENCE, &[audit], "a transaction hangs");
     }
 
     fn wait_for_history(&mut self) {

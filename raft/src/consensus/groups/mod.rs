@@ -90,6 +90,8 @@ pub struct Groups {
     pub(super) reopen_retries: ReopenRetries,
     /// See [`Groups::set_first_offset`].
     first_offsets: RwLock<BTreeMap<u64, u64>>,
+    /// See [`Groups::set_snapshot_after_entries`].
+    snapshot_after_entries: RwLock<Option<u64>>,
     /// Incremented whenever a replica opens, to wake [`Groups::wait_open`].
     open_counter: watch::Sender<u64>,
     /// Limits how many repair requests from other nodes are served at once.
@@ -153,6 +155,7 @@ impl Groups {
             open_errors: RwLock::new(BTreeMap::new()),
             reopen_retries: ReopenRetries::default(),
             first_offsets: RwLock::default(),
+            snapshot_after_entries: RwLock::default(),
             open_counter: watch::Sender::new(0),
             repair_permits: Semaphore::new(MAX_CONCURRENT_REPAIR_READS),
             history: Arc::new(NodeHistory::new(Arc::clone(&repair_stats))),

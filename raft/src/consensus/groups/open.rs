@@ -118,6 +118,12 @@ impl Groups {
         self.first_offsets.write().insert(group, offset);
     }
 
+    /// Replaces the configured number for the replicas that open from now on, so that a short simulation takes snapshots.
+    #[doc(hidden)]
+    pub fn set_snapshot_after_entries(&self, entries: u64) {
+        *self.snapshot_after_entries.write() = Some(entries);
+    }
+
     /// Opens a replica; an open one is returned as it is.
     ///
     /// # Errors
@@ -399,9 +405,10 @@ impl Groups {
         commit: watch::Sender<u64>,
     ) -> Result<GroupMachine, OpenGroupError> {
         let group = journal.group();
+        let entries = *self.snapshot_after_entries.read();
         let every = SnapshotThreshold {
             bytes: self.config.snapshot_after_bytes,
-            entries: self.config.snapshot_after_entries,
+            entries: entries.unwrap_or(self.config.snapshot_after_entries),
         };
         let opened = GroupMachine::open(journal, machine, every, commit).await;
         opened.map_err(|error| match error {

@@ -70,10 +70,12 @@ pub fn unmet_leaders(world: &World, model: &Model) -> Option<String> {
 
 /// All replicas are open and hold the same log, fully committed, and the same state.
 pub fn unmet_convergence(world: &World, model: &Model) -> Option<String> {
+    let nodes = world.started();
+    let state_machines = Vec::from_iter(nodes.flat_map(|(_, node)| node.state_machines()));
     let logs = replicas(world, model)
         .into_iter()
         .find_map(|(id, replicas)| {
-            let unmet = unmet_equality(&replicas)?;
+            let unmet = unmet_equality(&replicas, &state_machines)?;
             Some(format!("Raft group {id}: {unmet}"))
         });
     let states: Vec<_> = world
@@ -84,16 +86,16 @@ pub fn unmet_convergence(world: &World, model: &Model) -> Option<String> {
     logs.or_else(|| differ.then(|| "the controller's state differs between nodes".into()))
 }
 
-fn unmet_equality(replicas: &[(Host, Arc<Group>)]) -> Option<String> {
+fn unmet_equality(replicas: &[(Host, Arc<Group>)], state_machines: &[u64]) -> Option<String> {
     let all_open = |(_, replica): &&(Host, Arc<Group>)| replica.members().len() == replicas.len();
     let Some((first_host, first)) = replicas.first().filter(all_open) else {
         return Some("a replica is not open".into());
     };
     let log = |replica: &Group| {
-        (
-            replica.journal().last(),
-            replica.journal().log_start()..replica.commit_offset(),
-        )
+        // Each replica of a state machine purges its log by its own snapshots.
+        let start =
+            (!state_machines.contains(&replica.id())).then(|| replica.journal().log_start());
+        (replica.journal().last(), start, replica.commit_offset())
     };
     let producers = |replica: &Group| {
         replica

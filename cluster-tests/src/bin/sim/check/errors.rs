@@ -30,6 +30,7 @@ impl Errors {
             | Fault::ManifestStall { .. }
             | Fault::BitFlip
             | Fault::DamageIndexes
+            | Fault::DamageHeader(_)
             | Fault::Bucket(_) => {}
             _ => self.delays_until = self.delays_until.max(Some(until)),
         }

@@ -36,6 +36,15 @@ impl fmt::Display for Partition {
     }
 }
 
+/// Which bit of a batch's header flips.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HeaderHarm {
+    /// One that makes a segment's first batch look much older.
+    OlderSegment,
+    Timestamp,
+    AnyField,
+}
+
 pub struct Log {
     pub partition: Partition,
     /// During a move, the old and the new replicas.
@@ -46,7 +55,9 @@ pub struct Log {
     pub batches: Vec<StampedBatch>,
     /// The end of what clients have had acknowledged or have read.
     pub seen: u64,
-    /// The highest offset that a trim has asked for, and the highest start that one was answered with.
+    /// The offsets that trims have asked for.
+    pub trims_asked: BTreeSet<u64>,
+    /// The highest of those, and the highest start that one was answered with. What retention was right to delete counts as both.
     pub trim_requested: u64,
     pub trim_acknowledged: u64,
     /// Offsets that a member of the consumer group has received.
@@ -80,6 +91,7 @@ impl Log {
             voters,
             is_tiered: false,
             batches: Vec::new(),
+            trims_asked: BTreeSet::new(),
             trim_requested: 0,
             trim_acknowledged: 0,
             delivered: BTreeSet::new(),
@@ -192,8 +204,24 @@ impl Log {
 
     /// Whether a committed offset has a record that no trim or compaction can have removed yet.
     pub fn must_keep(&self, offset: u64) -> bool {
+        offset >= self.trim_requested && !self.is_removable(offset)
+    }
+
+    /// Whether compaction can have removed the record at a committed offset.
+    pub(super) fn is_removable(&self, offset: u64) -> bool {
         let is_removable = |records: &Records| records.is_removable(offset);
-        offset >= self.trim_requested && !self.records.as_ref().is_some_and(is_removable)
+        self.records.as_ref().is_some_and(is_removable)
+    }
+
+    /// The size of the committed batches from the one that holds `from`, up to `to`.
+    pub(super) fn bytes_between(&self, from: u64, to: u64) -> u64 {
+        let position = |offset| {
+            self.positions
+                .range(..=offset)
+                .next_back()
+                .map_or(0, |it| *it.1)
+        };
+        position(to).saturating_sub(position(from)) as u64
     }
 
     /// Adds the next batch, if a majority has synced it.
@@ -362,17 +390,50 @@ impl Log {
             return;
         }
         let batch = rng.pick(&self.batches);
-        // A copy in the write-ahead log would hide from the audit whether the segment was repaired.
-        let Some(stored) = self
-            .intact_on_disk(host, &batch)
-            .filter(|stored| !stored.in_wal)
-        else {
+        if let Some(stored) = self.only_in_segment(host, &batch) {
+            let (byte, bit) = (rng.index(stored.bytes.len()), rng.index(8));
+            self.flip(host, batch.base_offset(), &stored, byte * 8 + bit);
+        }
+    }
+
+    /// The only node whose headers are damaged.
+    pub fn damaged_host(&self) -> Option<Host> {
+        self.flips.first().map(|(host, _)| *host)
+    }
+
+    /// Flips one bit in the header of a batch that is not trimmed: on `host`, unless another node was hit before.
+    pub fn damage_header(&mut self, host: Host, harm: HeaderHarm, rng: &Rng) {
+        const TIMESTAMP_AT: usize = 16;
+        const FIELD_BYTES: usize = 52;
+        let host = self.damaged_host().unwrap_or(host);
+        // Every check of retention reads the first one, and would find the damage at once.
+        let kept = self.batches.iter();
+        let kept = kept.filter(|batch| batch.base_offset() > self.trim_requested);
+        let stored = kept.filter_map(|batch| Some((batch, self.only_in_segment(host, batch)?)));
+        let fits = |stored: &StoredBatch| stored.position == 0 || harm != HeaderHarm::OlderSegment;
+        let mut stored = Vec::from_iter(stored.filter(|(_, stored)| fits(stored)));
+        if stored.is_empty() {
             return;
+        }
+        let (batch, stored) = stored.swap_remove(rng.index(stored.len()));
+        // Each is worth over a minute.
+        let set_bits = (26..64).filter(|bit| (batch.base_timestamp() >> bit) & 1 == 1);
+        let bit = match harm {
+            HeaderHarm::OlderSegment => TIMESTAMP_AT * 8 + rng.pick(&Vec::from_iter(set_bits)),
+            HeaderHarm::Timestamp => TIMESTAMP_AT * 8 + rng.index(64),
+            HeaderHarm::AnyField => rng.index(FIELD_BYTES * 8),
         };
-        let (at, bit) = (
-            stored.position + rng.index(stored.bytes.len()),
-            rng.index(8),
-        );
+        self.flip(host, batch.base_offset(), &stored, bit);
+    }
+
+    /// A copy in the write-ahead log would hide from the audit whether the segment was repaired.
+    fn only_in_segment(&self, host: Host, batch: &StampedBatch) -> Option<StoredBatch> {
+        self.intact_on_disk(host, batch).filter(|it| !it.in_wal)
+    }
+
+    /// `bit` counts from the start of the batch at `offset`.
+    fn flip(&mut self, host: Host, offset: u64, stored: &StoredBatch, bit: usize) {
+        let (at, bit) = (stored.position + bit / 8, bit % 8);
         let flip = |bytes: &mut Vec<u8>| {
             bytes
                 .get_mut(at)
@@ -380,7 +441,6 @@ impl Log {
                 .for_each(|byte| *byte ^= 1 << bit)
         };
         if self.voters[&host].rewrite(&stored.file, flip).is_ok() {
-            let offset = batch.base_offset();
             note!(
                 "flip a bit on {host}: offset {offset}, byte {at} of {}",
                 stored.file.display()

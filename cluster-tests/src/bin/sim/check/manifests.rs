@@ -16,6 +16,7 @@ use sha2::{Digest, Sha256};
 use super::Invariant::{
     Integrity, Manifests, OneValuePerOffset, OnlyObsoleteRemoved, RaftSafety, ReplicatedHistory,
 };
+use super::records::Removal;
 use super::{Log, Model, Partition};
 use crate::history::{note, require, violated};
 use crate::world::drive::group_dir;
@@ -37,6 +38,8 @@ pub struct History {
     synced: BTreeMap<Host, BTreeSet<String>>,
     /// The nodes on which a fault may have destroyed a copy.
     damaged: BTreeSet<Host>,
+    /// What has yet to be compared with the topic's settings, each with the Prepare entry of its step.
+    pub(super) removals: Vec<(Option<LogPos>, Removal)>,
     adoptions: usize,
     passes: usize,
 }
@@ -166,7 +169,11 @@ impl History {
             let bytes = self.files.get(&name);
             has_all &= bytes.is_some();
             if let Some(bytes) = bytes.filter(|_| self.compared.insert(name)) {
-                self.compare(row, self.expanded(row, bytes), log);
+                let removals = self
+                    .compare(row, self.expanded(row, bytes), log)
+                    .into_iter();
+                self.removals
+                    .extend(removals.map(|it| (row.generation, it)));
                 has_new = true;
             }
         }
@@ -190,7 +197,9 @@ impl History {
         plain.into()
     }
 
-    fn compare(&self, row: &Row, file: Bytes, log: &mut Log) {
+    /// Returns the records that the file is the first to lack.
+    fn compare(&self, row: &Row, file: Bytes, log: &mut Log) -> Vec<Removal> {
+        let mut removals = Vec::new();
         let (partition, start) = (log.partition.clone(), self.newest.log_start);
         let witness = &format!("the history file of {:?}", row.offsets());
         let (mut covered, mut next) = (row.from, row.from.max(start));
@@ -215,7 +224,7 @@ impl History {
             let records = log.records_mut();
             for record in records.pieces(&batch).iter().flat_map(records_of) {
                 records.require_same(&record, witness);
-                records.removed(next..record.offset, self.quiet_at, witness);
+                removals.extend(records.removed(next..record.offset, self.quiet_at, witness));
                 next = next.max(record.offset + 1);
             }
         }
@@ -225,9 +234,10 @@ impl History {
             "{partition}: {witness} ends at {covered}"
         );
         if log.is_compacted() {
-            log.records_mut()
-                .removed(next..row.to, self.quiet_at, witness);
+            let records = log.records_mut();
+            removals.extend(records.removed(next..row.to, self.quiet_at, witness));
         }
+        removals
     }
 
     /// The rows whose only copies are on the replicas.

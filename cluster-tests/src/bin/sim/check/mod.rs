@@ -6,6 +6,7 @@ pub mod content;
 pub mod custody;
 mod disks;
 mod errors;
+pub mod expiry;
 pub mod groups;
 pub mod lives;
 mod log;
@@ -14,10 +15,12 @@ mod messages;
 pub mod objects;
 mod placement;
 mod producers;
+pub mod published;
 pub mod queue;
 pub mod quorums;
 pub mod records;
 pub mod replicas;
+pub mod settings;
 pub mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +28,7 @@ use std::fmt;
 
 use crate::world::Host;
 
-pub use log::{Log, Partition};
+pub use log::{HeaderHarm, Log, Partition};
 pub use messages::MessageId;
 
 /// `docs/simulator.md` states each in full.
@@ -79,6 +82,9 @@ pub enum Invariant {
     MirrorPromise,
     RecordedOffsets,
     ClosedReplicas,
+    OnlyExpiredDeleted,
+    ExpiredGo,
+    StateAdvances,
 }
 
 impl fmt::Display for Invariant {
@@ -132,6 +138,9 @@ impl fmt::Display for Invariant {
             Self::MirrorPromise => "I39 (a move loses nothing)",
             Self::RecordedOffsets => "I44 (synced offsets are recorded)",
             Self::ClosedReplicas => "I45 (nothing writes for a closed replica)",
+            Self::OnlyExpiredDeleted => "I48 (only what has expired is deleted)",
+            Self::ExpiredGo => "I49 (expired records go)",
+            Self::StateAdvances => "I50 (no published state goes back)",
         })
     }
 }
@@ -147,6 +156,7 @@ pub struct Model {
     pub group: groups::KafkaGroup,
     pub queue: queue::Queue,
     pub errors: errors::Errors,
+    pub expiry: expiry::Expiry,
     pub quorums: quorums::Quorums,
     pub index_copies: crate::faults::indexes::Copies,
     /// The machines that an operator has seen as members, and those whose removal was requested.

@@ -57,6 +57,14 @@ pub struct Records {
     latest: BTreeMap<Bytes, u64>,
 }
 
+/// A record that a history file is the first to lack.
+#[derive(Debug, Clone, Copy)]
+pub struct Removal {
+    pub offset: u64,
+    /// Otherwise it is its key's last tombstone.
+    pub is_obsolete: bool,
+}
+
 /// What a committed reader knows after it has read the offsets in `read`.
 pub struct Table {
     pub read: Range<u64>,
@@ -311,12 +319,21 @@ impl Records {
     }
 
     /// A committed history file lacks these offsets. The step that wrote it began after `since`.
-    pub fn removed(&mut self, offsets: Range<u64>, since: Millis, witness: &str) {
+    pub fn removed(&mut self, offsets: Range<u64>, since: Millis, witness: &str) -> Vec<Removal> {
         self.require_removable(offsets.clone(), witness);
+        let mut removals = Vec::new();
         for offset in offsets {
+            let is_obsolete = self.is_obsolete(offset, self.entry(offset));
             let entry = &mut self.entries[offset as usize];
-            entry.removed_at.get_or_insert(since);
+            if entry.removed_at.is_none() {
+                entry.removed_at = Some(since);
+                removals.push(Removal {
+                    offset,
+                    is_obsolete,
+                });
+            }
         }
+        removals
     }
 
     /// No reader can be misled, wherever it begins: aborted records go before their marker, and a key's values go the retention

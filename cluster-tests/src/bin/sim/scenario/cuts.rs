@@ -5,12 +5,9 @@
 
 pub(crate) mod forced;
 
-use std::rc::Rc;
-
 use super::{Scenario, Task};
 use crate::check::Invariant::QuorumServes;
 use crate::check::quorums::Need;
-use crate::check::replicas::Observer;
 use crate::faults::{Cut, Fault};
 use crate::history::{note, require};
 use crate::plan::{FOR_EVER, IDLE, Plan};
@@ -121,13 +118,11 @@ impl Run {
         note!("{} nodes", plan.nodes);
         let mut run = Self {
             rng: rng.fork(),
-            scenario: Scenario {
-                world: World::new(plan.nodes, 0, &plan.node_settings(), &rng, &rng.fork()),
-                shared: Rc::default(),
-                observer: Observer::default(),
-                compacts: false,
+            scenario: Scenario::new(
+                World::new(plan.nodes, 0, &plan.node_settings(), &rng, &rng.fork()),
+                plan,
                 rng,
-            },
+            ),
             probers: Vec::new(),
             clients: Vec::new(),
         };

@@ -10,10 +10,12 @@ use crate::check::Invariant::{DenseOffsets, Liveness};
 use crate::check::{Log, Partition};
 use crate::history::{note, require, violated};
 use crate::plan::{LocalRetention, Topic};
-use crate::world::Host;
+use crate::world::{Host, Millis};
 
-/// Nothing expires in a run, unless a node trusts a wrong clock.
+/// Nothing expires by this in a run, unless a node trusts a wrong clock.
 const SETTINGS: [(&str, &str); 2] = [("segment_bytes", "64KiB"), ("retention_ms", "7d")];
+/// That `retention_ms`.
+pub const RETENTION: Millis = 7 * 86_400_000;
 
 /// Without writes, everything is compacted within seconds.
 const COMPACTED: [(&str, &str); 3] = [
@@ -107,6 +109,7 @@ pub async fn trim(actor: &Actor) {
         let keep = keep * actor.scale() as u64;
         let before = actor.log(&partition).seen.saturating_sub(keep);
         raise(&mut actor.log(&partition).trim_requested, before);
+        actor.log(&partition).trims_asked.insert(before);
         note!("{actor} {partition} trim before {before}");
         let trim = TrimTopic {
             topic: partition.topic.clone(),
@@ -130,6 +133,24 @@ pub async fn trim(actor: &Actor) {
             );
             raise(&mut log.trim_acknowledged, start);
         }
+    }
+}
+
+/// Goes on while the other clients are idle.
+pub async fn prefer_damaged_leader(actor: &Actor) {
+    let admin = actor.client.admin();
+    while !actor.is_over() {
+        for partition in actor.partitions() {
+            let Some(host) = actor.log(&partition).damaged_host() else {
+                continue;
+            };
+            let transfer =
+                admin.transfer_leader(&partition.topic, partition.index, Some(host.0), false);
+            if let Err(error) = transfer.await {
+                note!("{actor} does not make {host} lead {partition}: {error}");
+            }
+        }
+        sleep(600).await;
     }
 }
 

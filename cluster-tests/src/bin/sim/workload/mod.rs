@@ -11,6 +11,7 @@ pub mod probes;
 pub mod queue;
 mod readers;
 pub mod schemas;
+pub mod settings;
 pub mod tables;
 pub mod tiering;
 pub mod transactions;
@@ -43,6 +44,8 @@ pub enum Role {
     Producer,
     /// Unary sends without a producer id, some at an expected offset.
     Sender,
+    /// Sends to each partition at its own pace, so that one without a leader does not hold up the others.
+    SteadyWriter,
     /// Sends committed batches of idempotent producers again, like a long-delayed retry.
     Duplicator,
     /// Polls random replicas, linearizably or not.
@@ -61,6 +64,8 @@ pub enum Role {
     /// Commits offsets, valid or not, and watches the committed offsets.
     Committer,
     Trimmer,
+    /// Has the node with damaged headers lead their partition.
+    LeaderMover,
     /// Everything about transactions.
     Transactor,
     /// Sends transactional batches to a partition that it has not added.
@@ -109,6 +114,7 @@ impl Role {
         match self {
             Self::Producer => writers::produce(&actor).await,
             Self::Sender => writers::send(&actor).await,
+            Self::SteadyWriter => writers::send_steadily(&actor).await,
             Self::Duplicator => writers::duplicate(&actor).await,
             Self::Reader => readers::poll(&actor).await,
             Self::Consumer => readers::consume(&actor).await,
@@ -120,6 +126,7 @@ impl Role {
             Self::Committer => consumer_groups::commit(&actor).await,
             Self::Operator(operator) => operator.run(&actor).await,
             Self::Trimmer => admin::trim(&actor).await,
+            Self::LeaderMover => admin::prefer_damaged_leader(&actor).await,
             Self::Transactor => Box::pin(transactions::run(&actor)).await,
             Self::StraySender => Box::pin(transactions::send_strays(&actor)).await,
             Self::KafkaProducer => Box::pin(kafka::producer::produce(&actor)).await,

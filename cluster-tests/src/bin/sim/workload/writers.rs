@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use futures_util::StreamExt;
+use futures_util::{StreamExt, future::join_all};
 use imprint_client::{
     BatchBuilder, BatchLimits, Delivery, Message, NewMessage, Outcome, ProduceError, Producer,
     ProducerBatch, ProducerOptions, SendOptions, records_of,
@@ -120,6 +120,20 @@ pub async fn send(actor: &Actor) {
             .then(|| actor.log(&partition).end().saturating_sub(behind));
         send_one(actor, &partition, expected).await;
     }
+}
+
+/// A compacted partition gets several small messages at a time, so that keys repeat.
+pub async fn send_steadily(actor: &Actor) {
+    let write = |partition: Partition| async move {
+        while actor.next_turn(40..260).await {
+            let lens = match actor.is_compacted() {
+                true => vec![300; 4],
+                false => vec![actor.message_len()],
+            };
+            send_batch(actor, &partition, &lens, |body| actor.content(body), None).await;
+        }
+    };
+    join_all(actor.partitions().into_iter().map(write)).await;
 }
 
 /// Some batches have more messages than a queue may have in flight.

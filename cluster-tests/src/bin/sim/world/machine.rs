@@ -67,6 +67,16 @@ pub struct Internals {
     pub groups: Arc<Groups>,
 }
 
+impl Internals {
+    /// The Raft groups of the controller and of internal topics.
+    pub fn state_machines(&self) -> Vec<u64> {
+        let state = self.core.controller();
+        let internal = state.partitions().filter(|(topic, _)| topic.is_internal());
+        let ids = internal.map(|(_, partition)| partition.partition_id);
+        ids.chain([0]).collect()
+    }
+}
+
 struct Running {
     internals: Option<Internals>,
     started: oneshot::Receiver<Internals>,
@@ -86,6 +96,8 @@ pub struct Machine {
     pub clock: Arc<SimClock>,
     /// For its next start.
     pub config: NodeConfig,
+    /// For its next start too. A run never reaches the default.
+    pub snapshot_after_entries: Option<u64>,
     settings: Settings,
     interface: Interface,
     bucket: Arc<Access>,
@@ -143,6 +155,7 @@ async fn serve(
     settings: Settings,
     seams: Seams,
     bucket: Arc<Access>,
+    snapshot_after_entries: Option<u64>,
     started: oneshot::Sender<Internals>,
     sigterm: Arc<Notify>,
 ) {
@@ -152,6 +165,10 @@ async fn serve(
         Err(error) => return failed(&error),
     };
     let (core, groups) = (Arc::clone(node.core()), Arc::clone(node.raft_groups()));
+    // No task of the node has run yet, so no replica is open.
+    if let Some(entries) = snapshot_after_entries {
+        groups.set_snapshot_after_entries(entries);
+    }
     // The receiver lives as long as this process.
     let _ = started.send(Internals { core, groups });
     tokio::select! {
@@ -182,6 +199,7 @@ impl Machine {
             drive,
             clock: Arc::default(),
             config: config(interface.host, seeds),
+            snapshot_after_entries: None,
             settings: settings(interface.host, planned),
             interface,
             bucket: Arc::new(bucket),
@@ -209,10 +227,15 @@ impl Machine {
         self.running.as_ref().map_or(0, tasks)
     }
 
+    /// Runs code of the node that needs its runtime.
+    pub fn in_process<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _runtime = self.running.as_ref().map(|it| it.process.runtime.enter());
+        work()
+    }
+
     /// The Raft groups whose replica the node reports as out of service.
     pub fn down_groups(&self) -> Vec<u64> {
-        let _clock = self.running.as_ref().map(|it| it.process.runtime.enter());
-        let down = self.internals().map(|node| node.groups.down_groups());
+        let down = self.in_process(|| self.internals().map(|node| node.groups.down_groups()));
         down.iter().flatten().map(|down| down.group).collect()
     }
 
@@ -333,6 +356,7 @@ impl Machine {
             self.settings.clone(),
             seams,
             Arc::clone(&self.bucket),
+            self.snapshot_after_entries,
             tell_started,
             Arc::clone(&sigterm),
         );

@@ -134,12 +134,15 @@ forced_bugs! {
     a_snapshot_without_producers_is_caught: "snapshot-without-producers" by "I10" in "trimmed-while-down",
     a_lost_dead_letter_is_caught: "archive-before-dead-letter" by "I25" in "isolated-queue",
     a_claim_on_a_wrong_prediction_is_caught: "claim-trusts-prediction" by "I46" in "late-acceptances",
+    a_deletion_by_an_old_setting_is_caught: "unconfirmed-retention" by "I48" in "cut-off-retention",
 }
 
 forced_bugs! {
     #[ignore = "slow: the stage planted-bugs runs it"]
     an_unsynced_vote_is_caught: "vote-not-synced" by "I12" in "slow-election",
     an_unverified_read_is_caught: "skip-checksum" by "I14" in "flipped-bits",
+    a_deletion_by_a_damaged_header_is_caught: "unchecked-header" by "I48" in "aged-headers",
+    a_replayed_state_that_is_published_is_caught: "state-goes-back" by "I50" in "repaired-controller",
     a_sweep_of_a_pending_object_is_caught: "sweep-pending-object" by "I20" in "slow-uploads",
     a_falling_committed_offset_is_caught: "commit-goes-back" by "I13" in "racing-commits",
     an_unproven_duplicate_is_caught: "old-sequence-is-duplicate" by "I1" in "restarted-sequences",

@@ -54,7 +54,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 71] = [
+const BUGS: [(&str, Bug); 74] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -150,6 +150,9 @@ const BUGS: [(&str, Bug); 71] = [
     ),
     ("schema-id-reused", Bug::SchemaIdReused),
     ("schema-checks-race", Bug::SchemaChecksRace),
+    ("state-goes-back", Bug::StateGoesBack),
+    ("unconfirmed-retention", Bug::UnconfirmedRetention),
+    ("unchecked-header", Bug::UncheckedHeader),
 ];
 
 /// What a history depends on besides the seed.

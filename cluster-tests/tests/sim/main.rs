@@ -66,7 +66,7 @@ fn damaged_indexes_change_no_answer() {
 
 #[test]
 fn records_expire_while_settings_change_and_the_controller_is_repaired() {
-    let history = repeatable_history(&["--seed", "1", "--expiry"]);
+    let history = repeatable_history(&["--seed", "8", "--expiry"]);
     assert_counted(
         &history,
         &[

@@ -141,6 +141,7 @@ forced_bugs! {
     #[ignore = "slow: the stage planted-bugs runs it"]
     an_unsynced_vote_is_caught: "vote-not-synced" by "I12" in "slow-election",
     an_unverified_read_is_caught: "skip-checksum" by "I14" in "flipped-bits",
+    a_compaction_by_an_old_setting_is_caught: "unconfirmed-retention" by "I48" in "cut-off-compaction",
     a_deletion_by_a_damaged_header_is_caught: "unchecked-header" by "I48" in "aged-headers",
     a_replayed_state_that_is_published_is_caught: "state-goes-back" by "I50" in "repaired-controller",
     a_sweep_of_a_pending_object_is_caught: "sweep-pending-object" by "I20" in "slow-uploads",

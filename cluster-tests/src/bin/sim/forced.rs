@@ -13,7 +13,7 @@ use crate::{clones, mirror};
 type Scenario = (&'static str, fn(u64));
 
 #[rustfmt::skip]
-pub(crate) const SCENARIOS: [Scenario; 36] = [
+pub(crate) const SCENARIOS: [Scenario; 37] = [
     ("slow-election", |seed| run_plan(seed, plans::slow_election())),
     ("flipped-bits", |seed| run_plan(seed, plans::flipped_bits())),
     ("trimmed-while-down", |seed| run_plan(seed, plans::trimmed_while_down())),
@@ -39,6 +39,7 @@ pub(crate) const SCENARIOS: [Scenario; 36] = [
     ("lost-candidate", cuts::lost_candidate),
     ("repaired-controller", |seed| scenario::expiry::run(seed, expiry::repaired_controller)),
     ("cut-off-retention", |seed| scenario::expiry::run(seed, expiry::cut_off_retention)),
+    ("cut-off-compaction", |seed| scenario::expiry::run(seed, expiry::cut_off_compaction)),
     ("aged-headers", |seed| scenario::expiry::run(seed, expiry::aged_headers)),
     ("wrong-bucket", clones::read_from_wrong_bucket),
     ("missed-tombstone", |seed| mirror::run_script(seed, scripts::missed_tombstone)),

@@ -50,18 +50,12 @@ impl ExpiryPlan {
     pub fn draw(rng: &Rng) -> Self {
         let mut it = Self::calm();
         (it.snapshot_after_entries, it.scrubs) = (rng.pick(&[6, 12, 24]), rng.one_in(4));
-        let (plan, mut topics) = (&mut it.plan, vec![THREE, ONE]);
         // With five, a partition can keep its majority on the side without the controller.
-        plan.nodes = if rng.one_in(8) { 5 } else { 3 };
+        it.plan.nodes = if rng.one_in(8) { 5 } else { 3 };
+        let mut topics = vec![THREE, ONE];
         if rng.one_in(3) {
             topics.push(COMPACTED);
-            plan.topics.push(Topic {
-                name: COMPACTED.into(),
-                replication: rng.pick(&[1, 1, 3]),
-                delete_retention: Some(TOMBSTONES),
-                ..plan.topics[0].clone()
-            });
-            plan.side_roles.push(Role::SteadyWriter);
+            it.add_compacted(rng.pick(&[1, 1, 3]));
         }
         // Each of the last two adds the eight Raft groups of an internal topic.
         let optional = [
@@ -72,7 +66,7 @@ impl ExpiryPlan {
             (Role::Transactor, 16),
         ];
         let drawn = optional.into_iter().filter(|(_, odds)| rng.one_in(*odds));
-        plan.roles.extend(drawn.map(|(role, _)| role));
+        it.plan.roles.extend(drawn.map(|(role, _)| role));
         for _ in 0..2 {
             it.add_episode(&topics, rng);
         }
@@ -89,6 +83,16 @@ impl ExpiryPlan {
             it.plan.add(rng.pick(&faults), rng);
         }
         it
+    }
+
+    fn add_compacted(&mut self, replication: u32) {
+        self.plan.topics.push(Topic {
+            name: COMPACTED.into(),
+            replication,
+            delete_retention: Some(TOMBSTONES),
+            ..self.plan.topics[0].clone()
+        });
+        self.plan.side_roles.push(Role::SteadyWriter);
     }
 
     /// Meanwhile the other topics change at random, and some of that is refused.
@@ -237,6 +241,19 @@ fn high(topic: &str, rng: &Rng) -> Limits {
 pub(crate) fn cut_off_retention(rng: &Rng) -> ExpiryPlan {
     let mut plan = ExpiryPlan::calm();
     plan.cut_off(ONE, rng);
+    plan
+}
+
+pub(crate) fn cut_off_compaction(rng: &Rng) -> ExpiryPlan {
+    let mut plan = ExpiryPlan::calm();
+    plan.add_compacted(1);
+    let compacting = Limits {
+        tombstones: Some(TOMBSTONES),
+        ..Limits::NONE
+    };
+    let at = plan.lower(COMPACTED, compacting, rng);
+    plan.hit(COMPACTED, Fault::Partition(Cut::Isolate), at, CUT);
+    plan.raise(at + 40, COMPACTED, rng);
     plan
 }
 

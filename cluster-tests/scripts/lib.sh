@@ -10,7 +10,7 @@ OPTIMISED=(--config "$ROOT/cluster-tests/sim.toml")
 CACHE=${BUILD_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/imprint}
 IMAGE=imprint:dev
 # The releases that programs and data must stay compatible with, newest first.
-RELEASES=(6d8901d7 b65e3bdc 9e011427 a122153 48542ef)
+RELEASES=(78a590eb 6d8901d7 b65e3bdc 9e011427 a122153 48542ef)
 
 say() { printf '%s\n' "$*" >&2; }
 die() { say "error: $*"; exit 1; }

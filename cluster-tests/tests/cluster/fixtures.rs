@@ -1,11 +1,12 @@
 //! Data directories of earlier versions stay readable, and life goes on in them.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::fixture::{
     self, Contents, Expected, TOPIC, clients, delays, kafka_parity, mirrored, moved, ordered,
-    returned, standby,
+    returned, standby, transactions,
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
@@ -97,10 +98,20 @@ async fn the_returned_replicas_of_release_0_1_6_are_whole_and_record_their_synce
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_state_of_version_7_is_read_back() {
-    let dir = path_of("node-v7");
+    check_version_7(&path_of("node-v7")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_state_and_the_indexes_of_release_0_1_7_are_read_back() {
+    let dir = path_of("node-v7-0.1.7");
     if std::env::var_os("WRITE_NODE_FIXTURE").is_some() {
         write_version_7(&dir).await;
     }
+    let cluster = check_version_7(&dir).await;
+    check_indexed(&cluster, &dir.join("data")).await;
+}
+
+async fn check_version_7(dir: &Path) -> Cluster {
     assert!(has_appended_history(&dir.join("data")));
     let cluster = start_one_node(Some(&dir.join("data"))).await;
     cluster.wait_serves("counted", 1).await;
@@ -113,22 +124,34 @@ async fn the_state_of_version_7_is_read_back() {
     super::mirror::says(&cluster, "topic delete counted --yes", 1, "protected=true");
     ordered::check_configs(&cluster).await;
     ordered::finish(&cluster).await;
+    cluster
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_5_is_restored_with_its_key_order() {
-    let dir = path_of("backup-v5");
-    let store = dir.to_str().unwrap();
+    restore_format_5(&path_of("backup-v5")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_release_0_1_7_is_restored_with_its_key_order_and_protection() {
+    let dir = path_of("backup-v5-0.1.7");
     if std::env::var_os("WRITE_NODE_FIXTURE").is_some() {
         std::fs::create_dir(&dir).expect("a released fixture never changes");
         let cluster = start_one_node(None).await;
         ordered::write(&cluster).await;
-        cluster.imprint_ok(&["backup", store]);
+        run(&cluster, "topic alter ordered --set protected=true");
+        cluster.imprint_ok(&["backup", dir.to_str().unwrap()]);
     }
+    let cluster = restore_format_5(&dir).await;
+    super::mirror::says(&cluster, "topic delete ordered --yes", 1, "protected=true");
+}
+
+async fn restore_format_5(dir: &Path) -> Cluster {
     let cluster = start_one_node(None).await;
-    cluster.imprint_ok(&["restore", store]);
+    cluster.imprint_ok(&["restore", dir.to_str().unwrap()]);
     ordered::check_configs(&cluster).await;
     ordered::finish(&cluster).await;
+    cluster
 }
 
 fn path_of(name: &str) -> PathBuf {
@@ -213,9 +236,72 @@ async fn write_version_7(dir: &Path) {
     );
     eventually!("a segment is history", has_appended_history(&data)).await;
     write_drilled_group(&cluster, &input).await;
+    write_indexed(&cluster).await;
     ordered::write(&cluster).await;
     assert_eq!(cluster.stop(1), Some(0));
     fixture::copy_data_dir(&data, &dir.join("data"));
+}
+
+fn indexed_lines(numbers: Range<u32>) -> String {
+    String::from_iter(numbers.map(|number| format!("{number:3000}\n")))
+}
+
+/// Two closed segments of several index blocks each, with an aborted transaction at offsets 30 and 31.
+async fn write_indexed(cluster: &Cluster) {
+    run(
+        cluster,
+        "topic create indexed -r 1 --set segment_bytes=128KiB",
+    );
+    let produce = |numbers| {
+        let input = cluster.dir().join("indexed");
+        std::fs::write(&input, indexed_lines(numbers)).unwrap();
+        let line = format!("produce indexed --batch 4 --file {}", input.display());
+        run(cluster, &line);
+    };
+    produce(0..30);
+    let mut producer = transactions::start(cluster, "indexed").await;
+    transactions::store(&mut producer, "indexed", "aborted").await;
+    producer.abort().await.unwrap();
+    producer.close().await.unwrap();
+    assert_eq!(run(cluster, "consume indexed -e"), indexed_lines(0..30));
+    produce(30..90);
+}
+
+/// Searches by offset and by time, and the aborted transaction, are answered without rebuilding the indexes in `fixture`.
+async fn check_indexed(cluster: &Cluster, fixture: &Path) {
+    assert!(run(cluster, "consume indexed -e") == indexed_lines(0..90));
+    let client = cluster.client();
+    for (offset, number) in [(5, 5), (29, 29), (30, 30), (65, 63), (91, 89)] {
+        let line = format!("consume indexed --from {offset} -n 1");
+        assert!(run(cluster, &line) == indexed_lines(number..number + 1));
+    }
+    let mut consumer = client
+        .consumer("indexed", Default::default())
+        .await
+        .unwrap();
+    let mut stamps = Vec::new();
+    while stamps.len() < 90 {
+        let fetched = consumer.next().await.unwrap().unwrap();
+        stamps.extend(fetched.records().map(|it| (it.timestamp_us, it.offset)));
+    }
+    stamps.dedup_by_key(|(time, _)| *time);
+    for (time, offset) in stamps {
+        let found = client.offsets_for_time("indexed", &[0], time).await;
+        assert_eq!(found.unwrap()[0].offset, offset);
+    }
+
+    let topic = client.admin().get_topic("indexed").await.unwrap();
+    let replica = format!("groups/{:020}", topic.partitions[0].partition_id);
+    let mut indexes = files_below(&fixture.join(replica));
+    indexes.retain(|path| path.extension().is_some_and(|it| it == "idx"));
+    assert!(indexes.len() >= 2, "{indexes:?}");
+    for path in indexes {
+        let now = cluster
+            .node(1)
+            .data_dir
+            .join(path.strip_prefix(fixture).unwrap());
+        assert_eq!(std::fs::read(now).unwrap(), std::fs::read(path).unwrap());
+    }
 }
 
 /// A link that has noted its source's position of a group, which has then read on here. The source is gone afterwards.

@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use imprint_client::Client;
 use imprint_cluster_tests::apache_kafka::ApacheKafka;
 use imprint_cluster_tests::cluster::{Cluster, binary};
 use imprint_cluster_tests::fixture::{
-    self, Contents, clients, dead_letters, delays, kafka_group, kafka_records, mirrored, producers,
-    queues, returned, schemas, standby, tiered, transactions, users,
+    self, Contents, clients, dead_letters, delays, kafka_group, kafka_records, mirrored, ordered,
+    producers, queues, returned, schemas, standby, tiered, transactions, users,
 };
 use imprint_cluster_tests::hold::{hold_audit, served, verify_equal};
 use imprint_cluster_tests::load::{Load, Pace};
@@ -25,8 +26,9 @@ use crate::kafka_clients::sizes::{assert_stored, cluster_with_limit, produce_sim
 use crate::mirror::{QUICK, ok, says, wait_says, wait_state};
 use crate::mixed_versions::{TOPIC, refused_envelopes, restart_with, upgrade_to_version_6};
 
-/// The variables that name the binaries of the last release, and of the releases of logical versions 5 to 2.
+/// The variables that name the binaries of the last release, and of the releases of logical versions 6 to 2.
 pub const LAST: &str = "CLUSTER_TESTS_RELEASED_BIN";
+pub const VERSION_6: &str = "CLUSTER_TESTS_VERSION_6_BIN";
 pub const VERSION_5: &str = "CLUSTER_TESTS_VERSION_5_BIN";
 pub const VERSION_4: &str = "CLUSTER_TESTS_VERSION_4_BIN";
 pub const VERSION_3: &str = "CLUSTER_TESTS_VERSION_3_BIN";
@@ -80,15 +82,65 @@ async fn a_rolling_upgrade_from_version_5_is_rolled_back_and_calls_are_forwarded
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn a_rolling_upgrade_from_the_last_release_is_rolled_back_and_calls_are_forwarded_both_ways()
-{
-    upgrade_with_features(binary_in(LAST), 6, Contents::Version6).await;
+async fn a_rolling_upgrade_from_version_6_is_rolled_back_and_calls_are_forwarded_both_ways() {
+    upgrade_with_features(binary_in(VERSION_6), 6, Contents::Version6).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn waiting_jobs_a_standby_and_returned_replicas_survive_an_upgrade_from_the_last_release() {
-    let (_pair, released) = (Cluster::lock_pair(), binary_in(LAST));
+async fn a_rolling_upgrade_from_the_last_release_is_rolled_back_and_calls_are_forwarded_both_ways()
+{
+    upgrade_with_features(binary_in(LAST), 7, Contents::Version6).await;
+}
+
+/// Both releases apply the controller's log, so they must agree on each change of a protected topic.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
+async fn key_order_and_protection_survive_an_upgrade_from_the_last_release() {
+    let (released, mut cluster) = (binary_in(LAST), Cluster::prepare().await);
+    (1..=3).for_each(|id| cluster.use_binary(id, released.clone()));
+    cluster.enable_kafka();
+    cluster.start_all().await;
+    cluster.wait_version(7).await;
+    clients::write(&cluster).await;
+    ordered::write(&cluster).await;
+    ok(
+        &cluster,
+        "topic create kept open --set retention_bytes=1GiB",
+    );
+    ok(&cluster, "topic alter kept --set protected=true");
+    // Only the release accepts this.
+    ok(&cluster, "topic alter kept --set segment_ms=1h");
+    let after_restart = async |cluster: &Cluster, pass, id: u64| {
+        ordered::check(cluster).await;
+        says(cluster, "topic delete kept --yes", 1, "protected=true");
+        if matches!(pass, Pass::Rollback) {
+            return;
+        }
+        let span = format!("segment_ms={}", 1000 - id);
+        for (topic, status) in [("kept", 1), ("open", 0)] {
+            let output = cluster.imprint_at(id, &["topic", "alter", topic, "--set", &span]);
+            assert_eq!(output.status.code(), Some(status), "{output:?}");
+        }
+        for node in &cluster.nodes {
+            let client = Client::connect(&[&node.client], Default::default()).unwrap();
+            let topics = client.admin().list_topics().await.unwrap();
+            let span_of = |name| {
+                let topic = topics.iter().find(|topic| topic.name == name).unwrap();
+                topic.settings["segment_ms"].parse::<u64>().unwrap()
+            };
+            assert_eq!(["kept", "open"].map(span_of), [3_600_000, 1000 - id]);
+        }
+    };
+    upgrade_under_load(&mut cluster, released, 3, after_restart).await;
+    ordered::check_configs(&cluster).await;
+    ordered::finish(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
+async fn waiting_jobs_a_standby_and_returned_replicas_survive_an_upgrade_from_version_6() {
+    let (_pair, released) = (Cluster::lock_pair(), binary_in(VERSION_6));
     let mut cluster = Cluster::prepare().await;
     (1..=3).for_each(|id| cluster.use_binary(id, released.clone()));
     cluster.set(&[mirrored::SOURCES, ("IMPRINT_CLUSTER_MAX_VERSION", "6")]);
@@ -189,8 +241,14 @@ async fn mirroring_compression_and_schemas_go_on_during_an_upgrade_from_version_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
+async fn mirroring_compression_and_schemas_go_on_during_an_upgrade_from_version_6() {
+    upgrade_while_mirroring(binary_in(VERSION_6), 6).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
 async fn mirroring_compression_and_schemas_go_on_during_an_upgrade_from_the_last_release() {
-    upgrade_while_mirroring(binary_in(LAST), 6).await;
+    upgrade_while_mirroring(binary_in(LAST), 7).await;
 }
 
 async fn upgrade_while_mirroring(released: PathBuf, version: u32) {
@@ -288,6 +346,12 @@ async fn the_objects_of_version_4_are_read_and_expire() {
 #[ignore = "needs the released binary"]
 async fn the_objects_of_version_5_are_read_and_expire() {
     read_and_expire_objects(&binary_in(VERSION_5)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
+async fn the_objects_of_version_6_are_read_and_expire() {
+    read_and_expire_objects(&binary_in(VERSION_6)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,22 +1,33 @@
-//! The last release and today's binary take turns with one directory, whose index files each finds in the other's format.
+//! A release and today's binary take turns with one directory, where each finds the other's index files.
 
 use std::fs;
+use std::path::Path;
 
 use imprint_cluster_tests::cluster::{Cluster, binary};
 use imprint_cluster_tests::fixture::transactions::store;
 use imprint_cluster_tests::tamper::files_below;
 
-use super::{LAST, binary_in};
+use super::{LAST, VERSION_6, binary_in};
 use crate::mirror::ok;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn a_rollback_with_writes_and_a_second_upgrade_serve_the_same_records() {
+async fn a_rollback_to_version_6_with_writes_and_a_second_upgrade_serve_the_same_records() {
+    take_turns(&binary_in(VERSION_6), "6").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
+async fn a_rollback_to_the_last_release_with_writes_and_a_second_upgrade_serve_the_same_records() {
+    take_turns(&binary_in(LAST), "7").await;
+}
+
+async fn take_turns(released: &Path, version: &str) {
     let mut cluster = Cluster::prepare_growing(1, 0).await;
-    cluster.set(&[("IMPRINT_CLUSTER_MAX_VERSION", "6")]);
+    cluster.set(&[("IMPRINT_CLUSTER_MAX_VERSION", version)]);
     let (input, mut expected) = (cluster.dir().join("input"), String::new());
     for turn in 0..6 {
-        let program = [binary_in(LAST), binary()][turn % 2].clone();
+        let program = [released.to_owned(), binary()][turn % 2].clone();
         cluster.use_binary(1, program.clone());
         cluster.start_all().await;
         if turn == 0 {
@@ -49,7 +60,7 @@ async fn a_rollback_with_writes_and_a_second_upgrade_serve_the_same_records() {
             continue;
         }
         assert_eq!(cluster.stop(1), Some(0));
-        let mut check = std::process::Command::new(binary_in(LAST));
+        let mut check = std::process::Command::new(released);
         let checked = check.args(["log", "check"]).arg(&dir).output().unwrap();
         assert!(checked.status.success(), "{checked:?}");
     }

@@ -4,7 +4,7 @@ use imprint_client::TopicPartition;
 
 use super::*;
 use crate::mirror::mirrors;
-use crate::released::{LAST, binary_in};
+use crate::released::{VERSION_6, binary_in};
 
 /// A standby that follows all of `main`, as its user `link`.
 async fn standby_of(main: &Cluster, topics: &[&str]) -> Cluster {
@@ -289,7 +289,7 @@ async fn a_dry_run_lists_a_followed_fence_and_a_topic_that_the_source_has_delete
 async fn the_released_source_refuses_all_and_the_standby_says_what_that_exposes() {
     let _pair = Cluster::lock_pair();
     let mut main = Cluster::prepare_growing(1, 0).await;
-    main.use_binary(1, binary_in(LAST));
+    main.use_binary(1, binary_in(VERSION_6));
     main.bypass_links();
     main.use_tls(TlsUse::NodesAndClients);
     main.set(&[REQUIRED]);

@@ -7,7 +7,7 @@ use imprint_cluster_tests::fixture::queues::Member;
 use imprint_cluster_tests::tamper::files_below;
 
 use super::*;
-use crate::released::{LAST, binary_in};
+use crate::released::{VERSION_6, binary_in};
 
 const UNCONFIGURED: &str = "1 partition(s) keep the key order of a backup or a link";
 
@@ -148,7 +148,7 @@ async fn version_6_refuses_only_the_ordered_queue_until_it_is_upgraded() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
 async fn the_released_binary_refuses_only_the_ordered_queue() {
-    let (_pair, released) = (Cluster::lock_pair(), binary_in(LAST));
+    let (_pair, released) = (Cluster::lock_pair(), binary_in(VERSION_6));
     let mut old = Cluster::prepare_growing(1, 0).await;
     old.use_binary(1, released.clone());
     old.set(&[QUICK]);

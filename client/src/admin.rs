@@ -92,9 +92,19 @@ impl Admin {
     /// # Errors
     /// `TOPIC_NOT_FOUND`, or one of the [common errors](ClientError#common-errors).
     pub async fn get_topic(&self, name: &str) -> Result<v1::Topic, ClientError> {
+        self.get_topic_since(name, 0).await
+    }
+
+    /// As [`Admin::get_topic`], from a server that knows of the topic with this id, or has caught up with the controller.
+    pub(crate) async fn get_topic_since(
+        &self,
+        name: &str,
+        min_topic_id: u64,
+    ) -> Result<v1::Topic, ClientError> {
         let request = v1::GetTopicRequest {
             name: name.to_owned(),
             detect_key_hash: false,
+            min_topic_id,
         };
         let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(reply.topic.unwrap_or_default())
@@ -109,6 +119,7 @@ impl Admin {
         let request = v1::GetTopicRequest {
             name: topic.to_owned(),
             detect_key_hash: true,
+            min_topic_id: 0,
         };
         let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(Some(reply.key_hash).filter(|hash| !hash.is_empty()))

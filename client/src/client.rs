@@ -273,6 +273,22 @@ impl Client {
         position: Position,
         options: PollOptions,
     ) -> Result<v1::PollResponse, ClientError> {
+        self.poll_as(BatchForm::Plain, (topic, 0), partition, position, options)
+            .await
+    }
+
+    /// As [`Client::poll`], but never reads an earlier or later topic of the same name. Servers up to 0.1.7 do not check that.
+    ///
+    /// # Errors
+    /// As [`Client::poll`], with `TOPIC_NOT_FOUND` also if the topic has another id: it was created again, or restored.
+    pub async fn poll_topic(
+        &self,
+        topic: &v1::Topic,
+        partition: u32,
+        position: Position,
+        options: PollOptions,
+    ) -> Result<v1::PollResponse, ClientError> {
+        let topic = (topic.name.as_str(), topic.topic_id);
         self.poll_as(BatchForm::Plain, topic, partition, position, options)
             .await
     }
@@ -289,20 +305,20 @@ impl Client {
         position: Position,
         options: PollOptions,
     ) -> Result<v1::PollResponse, ClientError> {
-        self.poll_as(BatchForm::Stored, topic, partition, position, options)
+        self.poll_as(BatchForm::Stored, (topic, 0), partition, position, options)
             .await
     }
 
     pub(crate) async fn poll_as(
         &self,
         form: BatchForm,
-        topic: &str,
+        (topic, topic_id): (&str, u64),
         partition: u32,
         position: Position,
         options: PollOptions,
     ) -> Result<v1::PollResponse, ClientError> {
         let key = partition_key(topic, partition);
-        let (request, want) = self.poll_request(form, &key, position, options);
+        let (request, want) = self.poll_request(form, (&key, topic_id), position, options);
         let plan = Plan {
             want,
             repeat: Repeat::Harmless,
@@ -322,7 +338,7 @@ impl Client {
     pub(crate) fn poll_request(
         &self,
         form: BatchForm,
-        key: &PartitionKey,
+        (key, topic_id): (&PartitionKey, u64),
         position: Position,
         options: PollOptions,
     ) -> (v1::PollRequest, Want) {
@@ -340,6 +356,7 @@ impl Client {
             packed: form == BatchForm::Stored,
             gaps: false,
             backup: self.is_backup,
+            topic_id,
         };
         let want = match options.at_node {
             Some(node) => Want::Node(node),

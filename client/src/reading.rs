@@ -112,7 +112,7 @@ impl Client {
     pub(crate) async fn subscribe(
         &self,
         form: BatchForm,
-        partition: &TopicPartition,
+        (partition, topic_id): (&TopicPartition, u64),
         position: Position,
         options: PollOptions,
         idle: Duration,
@@ -126,6 +126,7 @@ impl Client {
             isolation: self.isolation.into(),
             packed: form == BatchForm::Stored,
             gaps: false,
+            topic_id,
             idle_ms: u32::try_from(idle.as_millis()).unwrap_or(u32::MAX).max(1),
         };
         let plan = Plan {

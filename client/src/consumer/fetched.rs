@@ -31,6 +31,7 @@ pub struct Fetched {
     pub epochs: Vec<v1::EpochRange>,
     /// Offsets skipped just before these records, because they were trimmed.
     pub skipped: u64,
+    pub(super) metadata_may_be_stale: bool,
     pub(super) requested_range: Range<u64>,
     /// The last stable offset for a committed read, else the high watermark.
     pub(super) visible_end: u64,
@@ -121,6 +122,12 @@ impl Fetched {
         self.requested_range.end = self.requested_range.end.min(end);
         self.next_offset = self.next_offset.min(end);
         self.batches.retain(|batch| batch.base_offset() < end);
+    }
+
+    /// Whether the server that was asked is out of touch with the controller. The topic may then have been deleted, or created
+    /// again, without its knowledge, and these are the former topic's records. Always false from a server up to 0.1.7.
+    pub fn metadata_may_be_stale(&self) -> bool {
+        self.metadata_may_be_stale
     }
 
     /// Whether everything that the replica could serve at this isolation level has been read.

@@ -119,6 +119,7 @@ struct OpenSubscription {
 pub(super) struct PartitionFetcher {
     client: Client,
     partition: TopicPartition,
+    pub topic_id: u64,
     shared: Arc<SharedReadState>,
     subscription: Option<OpenSubscription>,
     /// Consecutive subscriptions that ended without delivering a batch. Determines the back-off.
@@ -135,11 +136,13 @@ impl PartitionFetcher {
     pub fn new(
         client: Client,
         partition: TopicPartition,
+        topic_id: u64,
         shared: Arc<SharedReadState>,
     ) -> PartitionFetcher {
         PartitionFetcher {
             client,
             partition,
+            topic_id,
             shared,
             subscription: None,
             empty_subscriptions: 0,
@@ -253,7 +256,8 @@ impl PartitionFetcher {
             ..self.shared.poll_options()
         };
         let (client, partition) = (&self.client, &self.partition);
-        let (request, want) = client.poll_request(self.form, partition, position, options);
+        let (request, want) =
+            client.poll_request(self.form, (partition, self.topic_id), position, options);
         let (reply, server) = self.shared.streams.poll(request, &want).await?;
         client.learn_reader(partition, choice.node, &server, &reply);
         Some(reply)
@@ -357,7 +361,13 @@ impl PartitionFetcher {
             let idle = options.max_wait.min(KEEPALIVE_INTERVAL);
             let subscribed = self
                 .client
-                .subscribe(self.form, &self.partition, position, options, idle)
+                .subscribe(
+                    self.form,
+                    (&self.partition, self.topic_id),
+                    position,
+                    options,
+                    idle,
+                )
                 .await;
             match subscribed {
                 Ok(subscription) => {
@@ -378,9 +388,13 @@ impl PartitionFetcher {
             }
         }
         let TopicPartition { topic, partition } = &self.partition;
-        let polled = self
-            .client
-            .poll_as(self.form, topic, *partition, position, options);
+        let polled = self.client.poll_as(
+            self.form,
+            (topic, self.topic_id),
+            *partition,
+            position,
+            options,
+        );
         polled.await.map(Some)
     }
 }

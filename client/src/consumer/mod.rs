@@ -129,12 +129,21 @@ enum ReadState {
     Ended,
 }
 
+/// The ids that tell a topic and its partitions from others of the same name.
+#[derive(Debug)]
+pub(crate) struct TopicIds {
+    pub topic: u64,
+    /// By index.
+    pub partitions: BTreeMap<u32, u64>,
+}
+
 /// Reads partitions of one topic. Dropping it ends its tasks.
 ///
 /// It is a [`Stream`] too, of the same replies as [`Consumer::next`].
 #[derive(Debug)]
 pub struct Consumer {
     topic: Arc<str>,
+    topic_id: u64,
     readers: Readers,
     partitions: BTreeMap<u32, PartitionState>,
     /// Resumed partitions whose held reply must be returned first.
@@ -153,20 +162,21 @@ impl Client {
         topic: &str,
         options: ConsumerOptions,
     ) -> Result<Consumer, ConsumeError> {
-        let ids = self.partition_ids(topic).await?;
+        let ids = self.topic_ids(topic, 0).await?;
         let chosen = match options.partitions.is_empty() {
-            true => ids.keys().copied().collect(),
+            true => ids.partitions.keys().copied().collect(),
             false => options.partitions.clone(),
         };
         let mut consumer = Consumer {
             topic: Arc::from(topic),
+            topic_id: ids.topic,
             readers: Readers::new(self.clone(), options.reading.clone()),
             partitions: BTreeMap::new(),
             resumed: VecDeque::new(),
             on_trimmed: options.on_trimmed,
         };
         for partition in chosen {
-            let partition_id = ids.get(&partition).copied();
+            let partition_id = ids.partitions.get(&partition).copied();
             let part = PartitionState {
                 partition_id: partition_id
                     .ok_or_else(|| consumer.unknown_partition_error(partition))?,
@@ -184,16 +194,20 @@ impl Client {
         Ok(consumer)
     }
 
-    /// Maps each partition index of a topic to its cluster-wide partition id.
-    pub(crate) async fn partition_ids(
+    /// A server that knows the name with an id below `min_topic_id` catches up first.
+    pub(crate) async fn topic_ids(
         &self,
         topic: &str,
-    ) -> Result<BTreeMap<u32, u64>, ClientError> {
-        let topic = self.admin().get_topic(topic).await?;
+        min_topic_id: u64,
+    ) -> Result<TopicIds, ClientError> {
+        let topic = self.admin().get_topic_since(topic, min_topic_id).await?;
         let partitions = topic.partitions.iter();
-        Ok(partitions
-            .map(|partition| (partition.index, partition.partition_id))
-            .collect())
+        Ok(TopicIds {
+            topic: topic.topic_id,
+            partitions: partitions
+                .map(|partition| (partition.index, partition.partition_id))
+                .collect(),
+        })
     }
 
     /// The offset after the last message acknowledged before this call, per partition. With
@@ -359,6 +373,7 @@ impl Consumer {
         };
         self.readers.start(Assignment {
             partition: named,
+            topic_id: self.topic_id,
             partition_id: part.partition_id,
             position: part.next_position,
             end_offset: part.end_offset,

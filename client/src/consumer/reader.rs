@@ -29,6 +29,8 @@ const SLOW_CONSUMER_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub(crate) struct Assignment {
     pub partition: TopicPartition,
+    /// Changes when the topic is re-created under the same name.
+    pub topic_id: u64,
     /// The cluster-wide id that each batch's header must carry.
     pub partition_id: u64,
     pub position: Position,
@@ -80,7 +82,7 @@ impl Reader {
     ) -> Reader {
         let partition = assignment.partition.clone();
         Reader {
-            source: PartitionFetcher::new(client.clone(), partition, shared),
+            source: PartitionFetcher::new(client.clone(), partition, assignment.topic_id, shared),
             client,
             assignment,
             reader_id: start,
@@ -169,7 +171,12 @@ impl Reader {
     }
 
     async fn fetch_reply(&mut self) -> Result<Fetched, ConsumeError> {
-        let fetched = match self.source.next(self.assignment.position).await {
+        let mut reply = self.source.next(self.assignment.position).await;
+        let is_missing = matches!(&reply, Err(error) if error.code() == Code::NotFound);
+        if is_missing && Box::pin(self.follow_restored_topic()).await {
+            reply = Box::pin(self.source.next(self.assignment.position)).await;
+        }
+        let fetched = match reply {
             Ok(reply) => self.verify_reply(reply).await,
             Err(error) => self.handle_fetch_error(error).await,
         };
@@ -177,6 +184,25 @@ impl Reader {
             self.source.close();
         }
         fetched
+    }
+
+    /// A restore gives a topic another id, but keeps those of its partitions. True if reading goes on with such an id.
+    async fn follow_restored_topic(&mut self) -> bool {
+        let Assignment {
+            partition,
+            topic_id,
+            partition_id,
+            ..
+        } = &mut self.assignment;
+        let Ok(ids) = self.client.topic_ids(&partition.topic, *topic_id).await else {
+            return false;
+        };
+        let is_same = ids.partitions.get(&partition.partition) == Some(&*partition_id);
+        let is_restored = is_same && ids.topic != *topic_id;
+        if is_restored {
+            (*topic_id, self.source.topic_id) = (ids.topic, ids.topic);
+        }
+        is_restored
     }
 
     async fn verify_reply(&mut self, reply: v1::PollResponse) -> Result<Fetched, ConsumeError> {
@@ -227,6 +253,7 @@ impl Reader {
             next_offset,
             served_by: served_by.node_id,
             staleness: Duration::from_millis(reply.staleness_ms),
+            metadata_may_be_stale: reply.metadata_may_be_stale,
             epochs: reply.epochs,
             skipped: 0,
             requested_range: from..self.assignment.end_offset.unwrap_or(u64::MAX),
@@ -265,8 +292,11 @@ impl Reader {
             };
         }
         let id = Some(&self.assignment.partition_id);
-        match self.client.partition_ids(topic).await {
-            Ok(ids) if ids.get(partition) != id => ConsumeError::Replaced {
+        // A server that has not heard of the topic's deletion must catch up first.
+        let is_gone = matches!(&error, ConsumeError::Call(error) if error.code() == Code::NotFound);
+        let min_topic_id = self.assignment.topic_id.saturating_add(is_gone.into());
+        match self.client.topic_ids(topic, min_topic_id).await {
+            Ok(ids) if ids.partitions.get(partition) != id => ConsumeError::Replaced {
                 topic: topic.to_string(),
             },
             _ => error,
@@ -309,6 +339,7 @@ impl Reader {
             next_offset,
             served_by: 0,
             staleness: Duration::ZERO,
+            metadata_may_be_stale: false,
             epochs: Vec::new(),
             skipped: next_offset.min(until) - from,
             requested_range: next_offset..until,

@@ -109,12 +109,13 @@ impl Readers {
 /// An assignment without an end offset.
 pub(crate) fn unbounded_assignment(
     partition: TopicPartition,
-    partition_id: u64,
+    (topic_id, partition_id): (u64, u64),
     position: Position,
     on_trimmed: OnTrimmed,
 ) -> Assignment {
     Assignment {
         partition,
+        topic_id,
         partition_id,
         position,
         end_offset: None,

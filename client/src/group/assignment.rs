@@ -11,11 +11,16 @@ use super::owned_partition::OwnedPartition;
 use super::session::MemberState;
 use super::starts::Start;
 use crate::client::Position;
-use crate::consumer::ConsumeError;
+use crate::consumer::{ConsumeError, TopicIds};
+use crate::error::{ClientError, Outcome};
 use crate::partition::TopicPartition;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep_until};
+use tonic::Code;
+
+/// The controller's, which no batch of a topic has.
+const NO_PARTITION_ID: u64 = 0;
 
 impl GroupConsumer {
     /// Waits until the consumer has applied the current assignment and its session is known to be alive.
@@ -184,8 +189,8 @@ impl GroupConsumer {
         let unread = new.iter().filter(|one| !committed.contains_key(*one));
         let unread = unread.cloned().collect();
         let starts = self.start_resolver.resolve_all(&self.group, unread).await?;
-        let ids = self.partition_ids_of(&new).await?;
-        for (partition, id) in new.iter().zip(ids) {
+        let ids = self.ids_of(&new, share).await?;
+        for (partition, ids) in new.iter().zip(ids) {
             let found = committed.get(partition).copied();
             if let Some((next, note)) = found {
                 self.commits.start_tracking(partition, next, note, true);
@@ -202,8 +207,7 @@ impl GroupConsumer {
             }
             let next = found.map(|(next, _)| next).or(start);
             let note = found.map_or(CommitMetadata::default(), |(_, note)| note);
-            let topic_id = share.partitions.get(partition).copied();
-            let held = OwnedPartition::new((topic_id.unwrap_or(0), id), position, next, note);
+            let held = OwnedPartition::new(ids, position, next, note);
             self.owned.insert(partition.clone(), held);
             self.start_reading(partition);
         }
@@ -212,37 +216,31 @@ impl GroupConsumer {
         Ok(())
     }
 
-    /// Looks up the current partition ids, which change when a topic is re-created.
-    async fn partition_ids_of(
+    /// The id of each partition's topic as it was assigned, and the partition's id in that topic.
+    async fn ids_of(
         &self,
         partitions: &[TopicPartition],
-    ) -> Result<Vec<u64>, GroupError> {
-        let mut topics: BTreeMap<Arc<str>, BTreeMap<u32, u64>> = BTreeMap::new();
+        share: &MemberState,
+    ) -> Result<Vec<(u64, u64)>, GroupError> {
+        let mut topics: BTreeMap<Arc<str>, TopicIds> = BTreeMap::new();
         let mut ids = Vec::with_capacity(partitions.len());
         for partition in partitions {
             let topic = &partition.topic;
-            let knows = |ids: &BTreeMap<u32, u64>| ids.contains_key(&partition.partition);
+            let assigned = share.partitions.get(partition).copied().unwrap_or(0);
+            let knows = |ids: &TopicIds| ids.partitions.contains_key(&partition.partition);
             if !topics.get(topic).is_some_and(knows) {
-                let mut found = self.client.partition_ids(topic).await?;
+                let mut found = self.client.topic_ids(topic, assigned).await?;
                 if !knows(&found) {
                     // The server may lag behind the coordinator. Asking for the added partition makes it catch up.
                     let _ = self
                         .client
                         .offsets(topic, &[partition.partition], None)
                         .await;
-                    found = self.client.partition_ids(topic).await?;
+                    found = self.client.topic_ids(topic, assigned).await?;
                 }
                 topics.insert(Arc::clone(topic), found);
             }
-            let of_topic = topics.get(topic);
-            let id = of_topic.and_then(|ids| ids.get(&partition.partition));
-            ids.push(*id.ok_or_else(|| GroupError::Read {
-                partition: partition.clone(),
-                error: ConsumeError::UnknownPartition {
-                    topic: topic.to_string(),
-                    partition: partition.partition,
-                },
-            })?);
+            ids.push((assigned, partition_id(&topics[topic], partition, assigned)?));
         }
         Ok(ids)
     }
@@ -252,5 +250,54 @@ impl GroupConsumer {
         let held = self.owned.keys().cloned().collect();
         self.owned_partitions_sender
             .send_modify(|wishes| wishes.partitions = held);
+    }
+}
+
+/// The id of a partition of the topic with the id `assigned`, by a lookup that `found` these ids.
+fn partition_id(
+    found: &TopicIds,
+    partition: &TopicPartition,
+    assigned: u64,
+) -> Result<u64, GroupError> {
+    let topic = &partition.topic;
+    if found.topic < assigned {
+        let message = format!("the server has not heard that topic {topic} was re-created");
+        let error = ClientError::local(
+            Code::Unavailable,
+            "NOT_READY",
+            message,
+            Outcome::Refused,
+            "",
+        );
+        return Err(error.into());
+    }
+    if found.topic > assigned && assigned != 0 {
+        // The reader then reports a replaced topic, until the coordinator assigns the new one.
+        return Ok(NO_PARTITION_ID);
+    }
+    let id = found.partitions.get(&partition.partition).copied();
+    id.ok_or_else(|| GroupError::Read {
+        partition: partition.clone(),
+        error: ConsumeError::UnknownPartition {
+            topic: topic.to_string(),
+            partition: partition.partition,
+        },
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_never_takes_the_partition_of_another_topic_of_that_name() {
+        let found = TopicIds {
+            topic: 5,
+            partitions: [(0, 9)].into(),
+        };
+        let id = |assigned| partition_id(&found, &TopicPartition::new("t", 0), assigned);
+        assert_eq!((id(5).ok(), id(0).ok()), (Some(9), Some(9)));
+        assert_eq!(id(4).ok(), Some(NO_PARTITION_ID));
+        assert!(id(6).is_err_and(|error| error.is_transient()));
     }
 }

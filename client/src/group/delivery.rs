@@ -252,10 +252,10 @@ impl GroupConsumer {
         let from = held
             .next_offset
             .map_or(held.start_position, Position::Offset);
-        let (id, on_trimmed) = (held.partition_id, self.options.on_trimmed);
+        let (ids, on_trimmed) = ((held.topic_id, held.partition_id), self.options.on_trimmed);
         self.readers.start(unbounded_assignment(
             partition.clone(),
-            id,
+            ids,
             from,
             on_trimmed,
         ));

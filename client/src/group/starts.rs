@@ -50,7 +50,7 @@ impl StartResolver {
         let mut counts = BTreeMap::new();
         if configured != Position::First {
             for topic in topics {
-                let count = client.partition_ids(topic).await?.len();
+                let count = client.topic_ids(topic, 0).await?.partitions.len();
                 counts.insert((*topic).to_owned(), count.try_into().unwrap_or(u32::MAX));
             }
         }

@@ -44,6 +44,7 @@ mod queue_order;
 mod queue_state;
 mod reading;
 mod recovered;
+mod recreated;
 mod refusals;
 mod released;
 mod restored;

@@ -21,7 +21,7 @@ use super::output::{self, say};
 use super::time::{StartAt, now_micros};
 use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream::SelectAll};
 use imprint_client::{ConsumeError, ConsumerOptions, Fetched, ReadOptions};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::ops::ControlFlow;
@@ -95,6 +95,7 @@ async fn copy(
     let mut left = args.count.unwrap_or(u64::MAX);
     let mut progressed = Instant::now();
     let (mut withheld_since, mut warned) = (None::<Instant>, false);
+    let mut doubted = BTreeSet::new();
     while let Some((topic, fetched)) = next(&mut consumers, out, patience, progressed).await? {
         if fetched.has_advanced() {
             progressed = Instant::now();
@@ -107,6 +108,12 @@ async fn copy(
             {
                 say("warning: slowed down by the user's read quota");
             }
+        }
+        if fetched.metadata_may_be_stale() && doubted.insert(topic) {
+            say(&format!(
+                "warning: the server is out of touch with the controller, so its metadata may be stale: topic {topic} may have been \
+                 deleted or created again"
+            ));
         }
         if fetched.skipped > 0 {
             say(&skipped_line(topic, &fetched));

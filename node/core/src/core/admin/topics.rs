@@ -170,7 +170,11 @@ impl Admin {
         request: v1::GetTopicRequest,
         context: &CallContext,
     ) -> Result<v1::GetTopicResponse, Failure> {
-        let topic = self.router.find_topic(&request.name, context).await?;
+        let mut topic = self.router.find_topic(&request.name, context).await?;
+        if topic.topic_id < request.min_topic_id {
+            Box::pin(self.router.catch_up_with_controller(context)).await?;
+            topic = self.router.find_topic(&request.name, context).await?;
+        }
         Ok(v1::GetTopicResponse {
             topic: Some(to_wire(&topic)),
             ..Default::default()

@@ -215,6 +215,8 @@ impl Fetch {
     ) -> Result<v1::PollResponse, Failure> {
         let mut request = v1::PollRequest {
             at_node: Some(node.0),
+            // `poll_there` checks the answer, so that a stale node is passed over at once.
+            topic_id: 0,
             ..request.clone()
         };
         if request.max_wait_ms == 0 {

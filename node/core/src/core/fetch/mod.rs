@@ -7,6 +7,7 @@ pub(super) mod guarded;
 mod isolation;
 mod key_hash;
 pub(crate) mod locate;
+mod metadata;
 pub(super) mod multi;
 mod offsets;
 pub(super) mod poll;
@@ -32,6 +33,7 @@ pub(crate) struct Fetch {
     pub(super) lent_budget: Arc<Budget>,
     pub(super) times: time_index::TimeIndexes,
     streams: StreamLimit,
+    freshness: metadata::Freshness,
 }
 
 impl Fetch {
@@ -42,6 +44,7 @@ impl Fetch {
             read_budget: Budget::shared(parts.limits.read_bytes),
             lent_budget: Budget::new(parts.limits.read_bytes / 4),
             times: Default::default(),
+            freshness: Default::default(),
             streams: StreamLimit::new(node, parts.limits.read_streams),
         })
     }

@@ -337,6 +337,7 @@ fn poll_request(
 ) -> v1::PollRequest {
     v1::PollRequest {
         topic: found.topic.name.clone(),
+        topic_id: found.topic.topic_id,
         partition: found.index,
         isolation: isolation.into(),
         position: Some(at_offset(offset)),

@@ -101,7 +101,10 @@ impl Fetch {
     ) -> Result<Polled, Failure> {
         let polled = self.poll_as(Form::of(&request), request, context).await?;
         Ok(Polled {
-            head: polled.head,
+            head: v1::PollResponse {
+                metadata_may_be_stale: self.freshness.may_be_stale(&self.node),
+                ..polled.head
+            },
             batches: pieces_of(&polled.batches),
             held: polled.held,
         })
@@ -115,10 +118,8 @@ impl Fetch {
         context: &CallContext,
     ) -> Result<PolledBatches, Failure> {
         self.node.check_formed()?;
-        let found = self
-            .router
-            .find(&request.topic, request.partition, context)
-            .await?;
+        let topic = (request.topic.as_str(), request.topic_id);
+        let found = self.find(topic, request.partition, context).await?;
         let (found, request) = (&found, &request);
         let poll_at = |node: NodeId| async move {
             if node == self.node.node_id() {
@@ -226,6 +227,7 @@ impl Fetch {
             epochs: epochs(&read),
             served_by: Some(self.node.node_ref(self.node.node_id(), &context.listener)),
             staleness_ms: staleness.map_or(u64::MAX, |ms| u64::try_from(ms).unwrap_or(u64::MAX)),
+            metadata_may_be_stale: false,
         };
         Ok(PolledBatches {
             head,

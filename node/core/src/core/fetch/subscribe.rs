@@ -54,10 +54,8 @@ impl Fetch {
         self.node
             .access
             .check(&context, &to_poll(&request.topic, false))?;
-        let found = self
-            .router
-            .find(&request.topic, request.partition, &context)
-            .await?;
+        let topic = (request.topic.as_str(), request.topic_id);
+        let found = self.find(topic, request.partition, &context).await?;
         let mut poll = v1::PollRequest {
             topic: request.topic,
             partition: request.partition,
@@ -71,6 +69,7 @@ impl Fetch {
             packed: request.packed,
             gaps: request.gaps,
             backup: false,
+            topic_id: found.topic.topic_id,
         };
         loop {
             let slot = answers.slot().await?;

@@ -119,6 +119,7 @@ impl<'a> Walk<'a> {
     async fn read_mirror(&mut self, at: u64) -> Result<(), Failure> {
         let request = v1::PollRequest {
             topic: self.found.topic.name.clone(),
+            topic_id: self.found.topic.topic_id,
             partition: self.found.index,
             position: Some(v1::Position {
                 at: Some(At::Offset(at)),

@@ -274,6 +274,7 @@ impl Queues {
         }
         let poll = v1::PollRequest {
             topic,
+            topic_id: found.topic.topic_id,
             partition,
             position: Some(v1::Position {
                 at: Some(At::Offset(offset)),

@@ -46,6 +46,7 @@ async fn get_topic(
         v1::GetTopicRequest {
             name: name.to_owned(),
             detect_key_hash,
+            min_topic_id: 0,
         },
         context,
     )

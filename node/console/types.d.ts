@@ -34,7 +34,7 @@ export interface Posts {
     undecoded: number;
     undecoded_why: string;
   };
-  "create-topic": object;
+  "create-topic": { warnings: string[] };
   produce: { partition: number; offset: string };
   "reset-group": Reset[];
   /** What the new settings delete, if it is a dry run. */

@@ -15,7 +15,9 @@ use kafka_protocol::messages::{
     TopicName, TransactionalId, add_partitions_to_txn_request::AddPartitionsToTxnTopic,
 };
 use kafka_protocol::records::Compression;
-use serde_json::Value;
+use serde_json::{Value, json};
+
+use crate::fixtures::start_one_node;
 
 /// Runs a command at node 1, and returns its exit status, stdout and stderr.
 fn try_run(cluster: &Cluster, line: &str) -> (Option<i32>, String, String) {
@@ -176,6 +178,84 @@ async fn a_change_that_deletes_messages_says_how_many() {
         said.contains("plus an unknown amount in 1 partition(s)")
     })
     .await;
+}
+
+/// `topic apply` of one topic with one setting.
+fn apply(cluster: &Cluster, topic: &str, (key, value): (&str, &str)) -> String {
+    let (path, config) = (cluster.dir().join("topics.json"), json!({ key: value }));
+    let file = json!([{ "name": topic, "config": config }]);
+    std::fs::write(&path, file.to_string()).unwrap();
+    format!("topic apply {}", path.display())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closing_segments_sooner_counts_as_deleting_under_a_size_limit_or_compaction() {
+    let cluster = start_one_node(None).await;
+    let input = cluster.dir().join("input");
+    std::fs::write(&input, format!("k={:1000}\n", 0).repeat(300)).unwrap();
+    for (topic, limit, warning) in [
+        ("sized", "retention_bytes=100KiB", "more than 100 KiB"),
+        ("table", "cleanup_policy=compact", "of the 300 stored"),
+    ] {
+        let create = format!("topic create {topic} --set {limit} --set protected=true");
+        run(&cluster, &create);
+        let produce = format!("produce {topic} -K = --file {}", input.display());
+        run(&cluster, &produce);
+        let settings = || json(&cluster, &format!("topic describe {topic}"))["settings"].clone();
+        let before = settings();
+        for (key, value) in [("segment.ms", "100"), ("segment.bytes", "65536")] {
+            let alter = format!("topic alter {topic} --set {key}={value}");
+            let dry_run = format!("{alter} --dry-run");
+            for line in [alter, dry_run, apply(&cluster, topic, (key, value))] {
+                let (status, _, stderr) = try_run(&cluster, &line);
+                assert_eq!(status, Some(1), "{line}: {stderr}");
+                assert_has(&stderr, "which refuses this change of segment_");
+            }
+        }
+        assert_eq!(settings(), before);
+        run(
+            &cluster,
+            &format!("topic alter {topic} --set segment_bytes=1GiB"),
+        );
+
+        run(&cluster, &format!("topic alter {topic} --unset protected"));
+        let (status, _, stderr) = try_run(&cluster, &apply(&cluster, topic, ("segment.ms", "100")));
+        assert_eq!(status, Some(1), "{stderr}");
+        assert_has(&stderr, "could delete");
+        let alter = format!("topic alter {topic} --set segment_ms=100");
+        assert_has(&run(&cluster, &alter).1, warning);
+        assert_eq!(settings()["segment_ms"], "100");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retention_that_lacks_its_unit_is_warned_of_at_creation() {
+    const WARNING: &str = "this deletes the messages that are older than 7ms";
+    let cluster = start_one_node(None).await;
+    let apply = apply(&cluster, "applied", ("retention.ms", "7"));
+    let dry_run = format!("{apply} --dry-run");
+    for line in ["topic create t --set retention.ms=7", &dry_run, &apply] {
+        assert_has(&run(&cluster, line).1, WARNING);
+    }
+    for line in [
+        "topic create week --set retention.ms=7d",
+        "topic create table --set retention.ms=7 --set cleanup.policy=compact",
+    ] {
+        assert!(!run(&cluster, line).1.contains("deletes"), "{line}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn creating_an_existing_topic_names_the_settings_that_it_did_not_get() {
+    let cluster = start_one_node(None).await;
+    let create = "topic create t --if-not-exists --set retention.ms=7d --set tiered=false";
+    for _ in 0..2 {
+        assert!(!run(&cluster, create).1.contains("did not get"));
+    }
+    assert_has(
+        &run(&cluster, &format!("{create} --set protected=true")).1,
+        "warning: topic t already exists, so it did not get protected=true;",
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,6 +5,7 @@ import { Action } from "../action.js";
 import { post } from "../api.js";
 import { h } from "../dom.js";
 import { Form, pairs } from "../form.js";
+import { sentence } from "../format.js";
 import { facts, link, notice } from "../widgets.js";
 
 const DEFAULT_REPLICATION = "3, or one per node";
@@ -40,9 +41,11 @@ export function createTopicAction({ session, cluster, signal }) {
       ]);
       async function apply() {
         const numbers = { partitions: Number(partitions), replication: Number(replication) };
-        await post("create-topic", { name, ...numbers, settings: Object.fromEntries(settings) }, signal);
+        const request = { name, ...numbers, settings: Object.fromEntries(settings) };
+        const { warnings } = await post("create-topic", request, signal);
         await cluster.load();
-        return notice("good", "Created the topic ", link("topics", name), ".");
+        const created = notice("good", "Created the topic ", link("topics", name), ".");
+        return [created, ...warnings.map((text) => notice("warning", sentence(text)))];
       }
       return {
         summary: [h("p", {}, "Create this topic? Its partitions cannot be reduced later."), h("div.card", {}, all)],

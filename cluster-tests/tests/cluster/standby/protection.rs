@@ -135,3 +135,54 @@ async fn mirrors_and_backups_keep_the_protection_and_retention_goes_on() {
     );
     assert_eq!(read(&standby, "restored"), "a");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn shorter_segments_at_the_source_wait_where_they_would_delete() {
+    let _pair = Cluster::lock_pair();
+    let (main, standby) = (one_node(&[]).await, one_node(&[QUICK]).await);
+    let topics = ["freed", "kept", "plain", "promoted"];
+    let limited = "topic create freed kept promoted --set retention_bytes=1GiB";
+    all_ok(&main, &[limited, "topic create plain"]);
+    ok(&standby, &create(&main, "--topics *"));
+    wait_state(&standby, &topics, "mirroring").await;
+    ok(&standby, "topic alter kept --set protected=true");
+    for topic in topics {
+        let change = "--set segment_ms=100 --set max_batch_bytes=4096";
+        ok(&main, &format!("topic alter {topic} {change}"));
+    }
+    let all = |key: &str| {
+        topics.map(|topic| {
+            json_of(&standby, &format!("topic describe {topic}"))["settings"][key].clone()
+        })
+    };
+    eventually!(
+        "the harmless change is copied",
+        all("max_batch_bytes") == ["4096"; 4]
+    )
+    .await;
+    assert_eq!(all("segment_ms"), ["none", "none", "100", "none"]);
+    let waits = "mirror \"freed\" has changed segment_ms to \"100\", which could delete records";
+    wait_says(&standby, "cluster health", waits).await;
+    says(&standby, "mirror accept kept --yes", 1, REFUSAL);
+    says(
+        &standby,
+        "mirror promote promoted",
+        0,
+        "--set segment_ms=100",
+    );
+
+    all_ok(
+        &standby,
+        &[
+            "topic alter kept --unset protected",
+            "mirror accept kept --yes",
+            "topic alter freed --unset retention_bytes",
+        ],
+    );
+    eventually!(
+        "they follow",
+        all("segment_ms") == ["100", "100", "100", "none"]
+    )
+    .await;
+    assert!(!ok(&standby, "mirror status").contains("segment_ms"));
+}

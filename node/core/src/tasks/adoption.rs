@@ -4,13 +4,10 @@
 use super::patrol::{DutyError, Visit};
 use crate::{
     backend::{IsWanted, ReadError, Replica},
-    controller::settings::TopicSettings,
+    controller::settings::{IDLE_SEGMENT_SPAN_US, TopicSettings},
     retention::expiry,
 };
 use imprint_raft::consensus::history::StepError;
-
-/// The age at which the active segment is closed if the topic sets no limit; Kafka's default of `segment.ms`.
-const DEFAULT_SEGMENT_SPAN_US: u64 = 7 * 24 * 3600 * 1_000_000;
 
 /// When the active segment is closed.
 #[derive(Debug, Clone, Copy)]
@@ -50,7 +47,7 @@ impl Adoption {
                 let span_us =
                     expiry::roll_settings(settings, replica.roll_settings()).segment_span_us;
                 let max_us = max_ms.map_or(u64::MAX, |ms| ms.saturating_mul(1000));
-                let age_us = span_us.unwrap_or(DEFAULT_SEGMENT_SPAN_US).min(max_us);
+                let age_us = span_us.unwrap_or(IDLE_SEGMENT_SPAN_US).min(max_us);
                 let now = core.retention.now(core.parts.clock.as_ref());
                 let stamp = self.first_stamp(replica, base).await?;
                 stamp.is_some_and(|stamp_us| stamp_us.saturating_add(age_us) <= now.us)

@@ -6,10 +6,11 @@ use crate::cli::output;
 use clap::Args;
 use imprint_client::{Code, NewTopic, v1};
 use imprint_node_state::controller::configs::{self, Definition};
+use imprint_node_state::controller::deleting::suspect_retention;
 use imprint_node_state::controller::protection::is_protected;
 use imprint_node_state::controller::redundancy;
 use imprint_node_state::controller::settings::{
-    self, CLEANUP_POLICY, COMPACTION, PROTECTED, ROWS, Refusal, Settings,
+    self, CLEANUP_POLICY, COMPACTION, PROTECTED, Refusal, Settings,
 };
 use imprint_node_state::support::btree;
 use serde::{Deserialize, Deserializer, de};
@@ -199,7 +200,10 @@ async fn apply(
         }
         let change = describe(&step);
         match step {
-            Step::Create | Step::Set(_) if dry_run => {}
+            Step::Create if dry_run => {
+                super::warn(suspect_retention(&wanted.name, &wanted.settings).as_slice());
+            }
+            Step::Set(_) if dry_run => {}
             step => take(context, wanted, step, dry_run).await?,
         }
         changes.push(change);
@@ -244,15 +248,8 @@ fn plan(wanted: &Wanted, found: Option<&v1::Topic>) -> Plan {
 /// be safe only with another.
 fn changed_settings(wanted: &Wanted, topic: &v1::Topic) -> impl Iterator<Item = Settings> {
     let differs = |name: &str| {
-        let default = ROWS
-            .iter()
-            .find(|row| row.name == name)
-            .map(|row| row.default);
-        let in_force = topic.settings.get(name).map(String::as_str).or(default);
-        wanted
-            .settings
-            .get(name)
-            .is_some_and(|value| in_force != Some(value.as_str()))
+        let value = wanted.settings.get(name);
+        value.is_some_and(|value| super::setting_of(topic, name) != Some(value.as_str()))
     };
     let mut set = wanted.settings.clone();
     // A new policy turns `compaction` on unless the same change names it.

@@ -15,7 +15,8 @@ use super::output::{self, or_dash, table};
 use super::units;
 use clap::{ArgGroup, Args, Subcommand};
 use imprint_client::{Admin, ClientError, Code, NewTopic, v1};
-use imprint_node_state::controller::{redundancy, settings::TRANSACTIONS};
+use imprint_node_state::controller::redundancy;
+use imprint_node_state::controller::settings::{self, ROWS, TRANSACTIONS};
 use imprint_node_state::{failure::Reason, retention::format};
 use imprint_proto::limits::MAX_PARTITIONS_PER_TOPIC;
 use serde_json::{Value, json};
@@ -73,7 +74,7 @@ pub struct CreateArgs {
     /// Topic setting, such as retention.ms=7d; may be repeated. `transactions` is true unless it is given
     #[arg(long, value_name = "KEY=VALUE", value_parser = units::key_value)]
     set: Vec<(String, String)>,
-    /// Succeed if a topic already exists, leaving it unchanged
+    /// Succeed if a topic already exists, leaving it unchanged; warns of settings that it lacks
     #[arg(long)]
     if_not_exists: bool,
 }
@@ -177,7 +178,9 @@ async fn create_one(
     };
     match create_with_transactions(&context.admin(), new).await {
         Err(error) if args.if_not_exists && error.code() == Code::AlreadyExists => {
-            Ok((context.admin().get_topic(name).await?, false))
+            let topic = context.admin().get_topic(name).await?;
+            warn(ignored_settings(&topic, &args.set).as_slice());
+            Ok((topic, false))
         }
         created => {
             let v1::CreateTopicResponse { topic, warnings } = created?;
@@ -185,6 +188,34 @@ async fn create_one(
             Ok((topic.unwrap_or_default(), true))
         }
     }
+}
+
+/// A warning that names the given settings which an existing topic lacks.
+fn ignored_settings(topic: &v1::Topic, given: &[(String, String)]) -> Option<String> {
+    let given = given.iter().cloned().collect();
+    // A later release may accept a setting that this one does not know.
+    let mut ignored = settings::canonical("set", &given).unwrap_or(given);
+    ignored.retain(|name, value| setting_of(topic, name) != Some(value.as_str()));
+    let shown = ignored
+        .iter()
+        .map(|(name, value)| format!("{name}={}", settings::show(name, value)));
+    (!ignored.is_empty()).then(|| {
+        format!(
+            "topic {} already exists, so it did not get {}; see `imprint topic alter`",
+            topic.name,
+            output::joined(shown, " ")
+        )
+    })
+}
+
+/// The canonical value of a topic's setting, or its default.
+fn setting_of<'a>(topic: &'a v1::Topic, name: &str) -> Option<&'a str> {
+    let default = || Some(ROWS.iter().find(|row| row.name == name)?.default);
+    topic
+        .settings
+        .get(name)
+        .map(String::as_str)
+        .or_else(default)
 }
 
 /// Adds `transactions=true`, unless the user has chosen or the cluster is too old for it.

@@ -18,6 +18,7 @@ pub mod assignment;
 pub mod command;
 pub mod configs;
 pub mod custody;
+pub mod deleting;
 pub mod deletion;
 pub mod epochs;
 pub mod former_replication;

@@ -1,86 +1,17 @@
 //! Protected topics, which refuse whatever would delete their records, except their own retention and compaction.
 //!
-//! Deletions and changes of settings are refused when they are applied. A partition's leader refuses trims.
+//! Deletions and most [deleting changes](super::deleting) are refused when they are applied. A partition's leader refuses trims,
+//! and the node that proposes a change refuses the remaining ones.
 
 use super::{
-    ControllerState, TopicRecord,
-    settings::{
-        CLEANUP_POLICY, COMPACTION, Change, DELETE_RETENTION_MS, MAX_COMPACTION_LAG_MS,
-        MIN_CLEANABLE_DIRTY_RATIO, MIN_COMPACTION_LAG_MS, PROTECTED, RETENTION_BYTES,
-        RETENTION_IN_KAFKA_BYTES, RETENTION_MS, Refusal, SEGMENT_BYTES, Settings, TopicSettings,
-    },
+    ControllerState, TopicRecord, UpdateTopic,
+    deleting::{self, Rule},
+    settings::{Change, PROTECTED, Refusal, Settings},
 };
-use crate::failure::{Failure, Subreason};
-
-/// The first setting by which a topic may keep fewer records after a change than before it.
-///
-/// Only limits in force count, so a limit that the cleanup policy ignores counts once the policy changes.
-pub fn deleting_change(before: &Settings, after: &Settings) -> Option<&'static str> {
-    let (old, new) = (TopicSettings::of(before), TopicSettings::of(after));
-    let is_lower =
-        |new: Option<u64>, old: Option<u64>| new.is_some() && (old.is_none() || new < old);
-    let (deletes, compacts) = (new.cleanup_policy.deletes(), new.is_compacted());
-    let is_limited = new.retention_ms.or(new.retention_bytes).is_some();
-    let rules = [
-        (
-            &CLEANUP_POLICY,
-            deletes && is_limited && !old.cleanup_policy.deletes(),
-        ),
-        (&CLEANUP_POLICY, compacts && !old.cleanup_policy.compacts()),
-        (&COMPACTION, compacts && !old.compaction),
-        (
-            &RETENTION_MS,
-            deletes && is_lower(new.retention_ms, old.retention_ms),
-        ),
-        (
-            &RETENTION_BYTES,
-            deletes && is_lower(new.retention_bytes, old.retention_bytes),
-        ),
-        (
-            &RETENTION_IN_KAFKA_BYTES,
-            deletes
-                && new.retention_bytes.is_some()
-                && old.retention_in_kafka_bytes
-                && !new.retention_in_kafka_bytes,
-        ),
-        (
-            &DELETE_RETENTION_MS,
-            compacts && new.delete_retention_ms < old.delete_retention_ms,
-        ),
-        (
-            &MIN_COMPACTION_LAG_MS,
-            compacts && new.min_compaction_lag_ms < old.min_compaction_lag_ms,
-        ),
-        (
-            &MAX_COMPACTION_LAG_MS,
-            compacts && is_lower(new.max_compaction_lag_ms, old.max_compaction_lag_ms),
-        ),
-        (
-            &MIN_CLEANABLE_DIRTY_RATIO,
-            compacts && new.min_cleanable_dirty_ratio < old.min_cleanable_dirty_ratio,
-        ),
-    ];
-    let mut rules = rules.into_iter();
-    rules.find_map(|(row, deletes)| deletes.then_some(row.name))
-}
-
-/// Whether a change of the setting with this canonical name can ever delete records.
-pub fn can_delete(name: &str) -> bool {
-    let rows = [
-        &CLEANUP_POLICY,
-        &COMPACTION,
-        &DELETE_RETENTION_MS,
-        &MAX_COMPACTION_LAG_MS,
-        &MIN_CLEANABLE_DIRTY_RATIO,
-        &MIN_COMPACTION_LAG_MS,
-        &PROTECTED,
-        &RETENTION_BYTES,
-        &RETENTION_IN_KAFKA_BYTES,
-        &RETENTION_MS,
-        &SEGMENT_BYTES,
-    ];
-    rows.iter().any(|row| row.name == name)
-}
+use crate::{
+    failure::{Failure, Subreason},
+    version::TOPIC_PROTECTION,
+};
 
 pub fn is_protected(settings: &Settings) -> bool {
     PROTECTED.of(settings) == "true"
@@ -105,33 +36,45 @@ pub fn failure(refusal: Refusal) -> Failure {
     Subreason::TopicProtected.failure(refusal.problem)
 }
 
-/// The size limit of a promoted mirror is one segment higher, and may count Kafka's bytes without that setting.
-fn lowers_promoted_limit(before: &Settings, after: &Settings) -> Option<&'static str> {
-    let (old, new) = (TopicSettings::of(before), TopicSettings::of(after));
-    new.retention_bytes
-        .filter(|_| new.cleanup_policy.deletes())?;
-    let counting = RETENTION_IN_KAFKA_BYTES.name;
-    if !before.contains_key(counting)
-        && after.contains_key(counting)
-        && !new.retention_in_kafka_bytes
-    {
-        return Some(counting);
-    }
-    (new.segment_bytes < old.segment_bytes).then_some(SEGMENT_BYTES.name)
+/// Refuses the settings `after` if the topic is protected and they could delete records.
+pub fn check_settings(
+    state: &ControllerState,
+    topic: &TopicRecord,
+    after: &Settings,
+) -> Result<(), Refusal> {
+    check_rule(topic, state.deleting_rules(topic, after).first().copied())
 }
 
-impl ControllerState {
-    /// As [`deleting_change`], and with the wider limits of a promoted mirror.
-    #[doc(hidden)]
-    pub fn deleting_change(&self, topic: &TopicRecord, after: &Settings) -> Option<&'static str> {
-        let mirror = self.sections.mirrors.of(topic);
-        let promoted = mirror.filter(|mirror| mirror.is_promoted());
-        let lowered = promoted.and_then(|_| lowers_promoted_limit(&topic.settings, after));
-        deleting_change(&topic.settings, after).or(lowered)
-    }
+fn check_rule(topic: &TopicRecord, broken: Option<&Rule>) -> Result<(), Refusal> {
+    broken.map_or(Ok(()), |rule| {
+        let name = rule.row.name;
+        check(
+            topic,
+            &format!("this change of {name}, since it could delete records"),
+        )
+    })
 }
 
-/// Checks a change that would leave the topic with the settings `after`.
+/// Whether the controller's replicas could apply this to a protected topic although [`check_settings`] refuses it.
+pub fn needs_check(update: &UpdateTopic) -> bool {
+    let mut names = update.set.keys().chain(&update.unset);
+    names.any(|name| deleting::is_checked_by_proposer(name))
+}
+
+/// The same change with a precondition: the controller refuses it if the topic is protected by then, since it refuses a change
+/// that clears the protection and names other settings. `None` if it is protected already, or the change cannot carry that.
+pub fn unless_protected(state: &ControllerState, update: &UpdateTopic) -> Option<UpdateTopic> {
+    let topic = state.topics.get(&update.name)?;
+    let mut names = update.set.keys().chain(&update.unset);
+    let can_carry = state.versions.is_on(TOPIC_PROTECTION) && !names.any(|it| it == PROTECTED.name);
+    (can_carry && !is_protected(&topic.settings)).then(|| {
+        let mut update = update.clone();
+        update.unset.push(PROTECTED.name.to_owned());
+        update
+    })
+}
+
+/// What the controller's replicas check of a change that would leave the topic with the settings `after`.
 pub(super) fn check_change(
     state: &ControllerState,
     topic: &TopicRecord,
@@ -145,19 +88,15 @@ pub(super) fn check_change(
             "a change that clears it and names other settings too",
         );
     }
-    state.deleting_change(topic, after).map_or(Ok(()), |name| {
-        check(
-            topic,
-            &format!("this change of {name}, since it could delete records"),
-        )
-    })
+    let mut rules = state.deleting_rules(topic, after).into_iter();
+    check_rule(topic, rules.find(|rule| rule.is_applied))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::controller::{
-        Command, UpdateTopic, Verdict,
+        Command, MoveVersion, Verdict,
         deletion::DeleteTopicById,
         mutation::Mutation,
         tests::{create, node},
@@ -259,6 +198,89 @@ mod tests {
             assert!(answer.reason.contains(&says), "{change}: {answer:?}");
             assert_eq!(state, before);
         }
+    }
+
+    #[test]
+    fn closing_segments_sooner_deletes_under_a_size_limit_or_compaction() {
+        let (size, tiered) = ("retention_bytes=1GiB", "retention_bytes=1GiB tiered=true");
+        let compacted = "cleanup_policy=compact compaction=true";
+        let hourly = "retention_bytes=1GiB segment_ms=1h";
+        let monthly = "cleanup_policy=compact compaction=true segment_ms=30d";
+        let both = "retention_bytes=1GiB retention_ms=10d segment_ms=none";
+        for (settings, change, refused) in [
+            (size, "segment_ms=30d", Some("segment_ms")),
+            (size, "segment_bytes=64KiB", Some("segment_bytes")),
+            (size, "compress_history=true", Some("compress_history")),
+            (size, "tiered=true", Some("tiered")),
+            (size, "segment_bytes=16GiB local_retention_ms=1h", None),
+            (size, "retention_bytes segment_ms=1s", None),
+            (tiered, "local_retention_ms=1h", Some("local_retention_ms")),
+            (
+                tiered,
+                "local_retention_ms=8d local_retention_bytes=0",
+                None,
+            ),
+            (hourly, "segment_ms=59m", Some("segment_ms")),
+            (hourly, "segment_ms=none", None),
+            (hourly, "compress_history=true", None),
+            (both, "segment_ms=23h", Some("segment_ms")),
+            (both, "segment_ms=1d", None),
+            (compacted, "segment_ms=6d", Some("segment_ms")),
+            (compacted, "segment_ms=7d", None),
+            (compacted, "segment_bytes=64KiB", Some("segment_bytes")),
+            (monthly, "segment_ms=none", Some("segment_ms")),
+            ("retention_ms=7d", "segment_ms=1s segment_bytes=64KiB", None),
+        ] {
+            let changed = |settings: &Settings, words| {
+                let Command::UpdateTopic(update) = update(words) else {
+                    unreachable!()
+                };
+                let change = Change::check(&update.set, &update.unset).expect(words);
+                (change.apply(settings), update)
+            };
+            let state = protected("segment_bytes=1GiB");
+            let mut topic = TopicRecord::clone(&state.topics["t"]);
+            topic.settings = changed(&topic.settings, settings).0;
+            let (after, update) = changed(&topic.settings, change);
+            let problem = check_settings(&state, &topic, &after).map_err(|it| it.problem);
+            match refused {
+                Some(name) => {
+                    assert!(problem.unwrap_err().contains(&format!("change of {name},")));
+                    assert!(needs_check(&update), "{change}");
+                }
+                None => assert_eq!(problem, Ok(()), "{settings}: {change}"),
+            }
+            // A log of an earlier release may hold the change, and must replay to the same state.
+            let replayed = check_change(&state, &topic, &Change::default(), &after);
+            assert_eq!(replayed, Ok(()), "{settings}: {change}");
+        }
+    }
+
+    #[test]
+    fn a_protection_that_overtakes_a_conditional_change_refuses_it() {
+        let mut state = protected("retention_bytes=1GiB");
+        let activation = MoveVersion {
+            from: state.versions.active(),
+            to: state.versions.active() + 1,
+            features: vec![TOPIC_PROTECTION.to_owned()],
+        };
+        state.apply(Command::ActivateVersion(activation));
+        state.apply(update("protected"));
+        let Command::UpdateTopic(change) = update("segment_ms=100") else {
+            unreachable!()
+        };
+        let conditional = unless_protected(&state, &change).expect("it is not protected");
+        let conditional = Command::UpdateTopic(conditional);
+
+        let (mut plain, mut in_time) = (state.clone(), state.clone());
+        plain.apply(Command::UpdateTopic(change));
+        assert_eq!(in_time.apply(conditional.clone()).verdict, Verdict::Done);
+        assert_eq!(in_time, plain);
+
+        state.apply(update("protected=true"));
+        let before = state.clone();
+        assert!(state.apply(conditional).protection_failure().is_some());
+        assert_eq!(state, before);
     }
 
     #[test]

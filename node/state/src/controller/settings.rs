@@ -33,6 +33,13 @@ pub const MAX_PARTITIONS_PER_TOPIC: u32 = imprint_proto::limits::MAX_PARTITIONS_
 /// The limit before the feature `wide-topics`. Older replicas of the controller refuse more.
 pub const MAX_NARROW_PARTITIONS: u32 = 1000;
 
+/// The age at which a compacted, compressed or tiered topic closes its active segment if it has no [`segment_span_us`]. It is
+/// Kafka's default of `segment.ms`.
+pub const IDLE_SEGMENT_SPAN_US: u64 = 7 * 24 * 3600 * 1_000_000;
+/// Without `segment_ms`, a segment spans this fraction of the retention time: so long expired bytes may stay on disk.
+const SEGMENTS_PER_RETENTION: u64 = 10;
+const MIN_SEGMENT_SPAN_US: u64 = 1_000_000;
+
 /// What a setting's number counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
@@ -364,6 +371,19 @@ pub fn roll(settings: &Settings) -> Option<RollSettings> {
         segment_bytes: topic.segment_bytes?,
         segment_span_us: topic.segment_ms.map(|ms| ms.saturating_mul(1000)),
     })
+}
+
+/// How much newer than a segment's first batch a batch must be to begin the next segment.
+pub(crate) fn segment_span_us(settings: &Settings) -> Option<u64> {
+    let topic = TopicSettings::of(settings);
+    let age_ms = topic
+        .retention_ms
+        .filter(|_| topic.cleanup_policy.deletes());
+    let derived = age_ms
+        .map(|ms| (ms.saturating_mul(1000) / SEGMENTS_PER_RETENTION).max(MIN_SEGMENT_SPAN_US));
+    roll(settings)
+        .and_then(|set| set.segment_span_us)
+        .or(derived)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Expiry within a segment: `retention_ms` applies to each batch, however slowly the partition grows.
 
-use super::{Decision, Log, NextDeletion, Now, Retention, format, is_expired};
+use super::{Decision, Log, NextDeletion, Now, format, is_expired};
 use crate::{
     backend::{ProposeError, ReadError, Replica, RollSettings},
     controller::settings::{self, Settings},
@@ -11,9 +11,6 @@ use tokio::time::Instant;
 /// Messages expire in steps of this fraction of the retention time. Each step is a trim entry that stays in the state log, and
 /// in memory, as long as the messages around it; this bounds their number.
 const STEPS_PER_RETENTION: u64 = 1000;
-/// Without `segment_ms`, a segment spans this fraction of the retention time: so long expired bytes may stay on disk.
-const SEGMENTS_PER_RETENTION: u64 = 10;
-const MIN_SEGMENT_SPAN_US: u64 = 1_000_000;
 const ROLL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Appends a roll entry, which closes the active segment on every replica. If the topic's roll settings can't be restored after
@@ -34,12 +31,9 @@ pub async fn close_active_segment(
 
 /// The roll settings that a topic calls for. Topics of the first release have no segment size and keep the `current` one.
 pub fn roll_settings(topic: &Settings, current: RollSettings) -> RollSettings {
-    let set = settings::roll(topic);
-    let age_us = Retention::of(topic).age_us;
-    let derived = age_us.map(|age_us| (age_us / SEGMENTS_PER_RETENTION).max(MIN_SEGMENT_SPAN_US));
     RollSettings {
-        segment_bytes: set.unwrap_or(current).segment_bytes,
-        segment_span_us: set.and_then(|set| set.segment_span_us).or(derived),
+        segment_bytes: settings::roll(topic).unwrap_or(current).segment_bytes,
+        segment_span_us: settings::segment_span_us(topic),
     }
 }
 

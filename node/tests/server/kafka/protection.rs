@@ -154,6 +154,48 @@ async fn kafkas_calls_clear_the_protection_only_if_they_name_it_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_protocol_shortens_the_segments_of_a_protected_topic_with_a_size_limit() {
+    let (limit, span) = (("retention.bytes", "102400"), ("segment.ms", "100"));
+    let (broker, mut wire) =
+        with_record(&[(PROTECTED, Some("true")), (limit.0, Some(limit.1))]).await;
+    assert_refused(alter(&mut wire, T, &[(span.0, Some(span.1))]).await);
+    assert_refused(replace(&mut wire, &[limit, span]).await);
+    let change = |dry_run| json!({ "name": "t", "set": { span.0: span.1 }, "unset": [], "dry_run": dry_run });
+    for dry_run in [true, false] {
+        let (status, body) = post(&broker, "update-topic", change(dry_run)).await;
+        assert!(
+            status >= 400 && body.to_string().contains("segment_ms"),
+            "{body}"
+        );
+    }
+
+    assert_eq!(alter(&mut wire, T, &[(PROTECTED, None)]).await.0, 0);
+    let (_, body) = post(&broker, "update-topic", change(true)).await;
+    assert!(
+        body["deletes"].to_string().contains("oldest segments"),
+        "{body}"
+    );
+    assert_eq!(replace(&mut wire, &[limit, span]).await.0, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn alter_configs_cannot_reset_what_a_protected_topic_keeps_by_omitting_it() {
+    let (policy, other) = (("cleanup.policy", "compact"), ("flush.ms", "1"));
+    let (broker, mut wire) = with_record(&[]).await;
+    let configs = [(PROTECTED, Some("true")), (policy.0, Some(policy.1))];
+    assert_eq!(alter(&mut wire, T, &configs).await.0, 0);
+    let refusal = replace(&mut wire, &[other]).await;
+    assert!(refusal.1.contains("omits cleanup.policy,"), "{refusal:?}");
+    assert_refused(refusal);
+    assert_eq!(replace(&mut wire, &[policy, other]).await.0, 0);
+    let topic = broker.client.admin().get_topic("t").await.unwrap();
+    assert_eq!(topic.settings["cleanup_policy"], "compact");
+
+    assert_eq!(alter(&mut wire, T, &[(PROTECTED, None)]).await.0, 0);
+    assert_eq!(replace(&mut wire, &[other]).await.0, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_protection_needs_logical_version_7() {
     let broker = Broker::start_with(1, &[("cluster.max_version", "6")]).await;
     broker.create_topic("t", 1).await;

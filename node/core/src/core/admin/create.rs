@@ -6,6 +6,7 @@ use crate::{
     controller::{
         Answer, Command, ControllerState, DEFAULT_REPLICATION, TopicRecord, Verdict,
         assignment::{self, Assignments, CreateAssignedTopic},
+        deleting::suspect_retention,
         redundancy,
         settings::{MAX_NARROW_PARTITIONS, MAX_PARTITIONS_PER_TOPIC},
     },
@@ -134,6 +135,9 @@ impl Admin {
         };
         if !dry_run && let Some(warning) = redundancy::warning(&topic.name, topic.replication) {
             tracing::warn!("{warning}");
+        }
+        if !dry_run && let Some(warning) = suspect_retention(&topic.name, &topic.settings) {
+            tracing::info!("{warning}");
         }
         Ok(Arc::new(topic))
     }

@@ -7,9 +7,10 @@ use super::{Admin, history::may_have_history};
 use crate::{
     access::{Resource, Right},
     controller::{
-        Command, ControllerState, TopicRecord,
-        protection::{can_delete, is_protected},
-        settings::{COMPACTION, RETENTION_BYTES, RETENTION_MS, Row, Settings, TopicSettings},
+        ControllerState, TopicRecord, UpdateTopic,
+        deleting::{Cause, can_delete, is_suspect},
+        protection::is_protected,
+        settings::{PROTECTED, Settings, TopicSettings},
     },
     core::routing::{
         lookup::{Found, all_partitions},
@@ -32,8 +33,6 @@ use tokio::time::timeout_at;
 const COUNTED_WITHIN: Duration = Duration::from_secs(3);
 /// Nor for this node to learn the topic's latest settings.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(1);
-/// A shorter retention probably lacks its unit, so it is warned of even on an empty topic.
-const SUSPECT_BELOW: Duration = Duration::from_secs(60);
 
 /// Messages that the new settings delete and the old ones kept.
 pub(super) struct Deletion {
@@ -68,25 +67,18 @@ struct Amount {
 }
 
 impl Limit {
-    /// The limits that the change makes stricter. Each is judged with the others off.
+    /// The limits that the change makes stricter.
     fn stricter(state: &ControllerState, topic: &TopicRecord, after: &Settings) -> Vec<Self> {
-        let deletes_without = |others: [&Row; 2]| {
-            let mut alone = after.clone();
-            alone.retain(|name, _| others.iter().all(|row| row.name != name));
-            state.deleting_change(topic, &alone).is_some()
-        };
+        let rules = state.deleting_rules(topic, after);
         let Retention { bytes, age_us } = Retention::of(after);
         let compaction = match TopicSettings::of(&topic.settings).is_compacted() {
             true => Self::EarlierCompaction,
             false => Self::Compaction,
         };
         let limits = [
-            (
-                age_us.map(Duration::from_micros).map(Self::Age),
-                [&RETENTION_BYTES, &COMPACTION],
-            ),
-            (bytes.map(Self::Bytes), [&RETENTION_MS, &COMPACTION]),
-            (Some(compaction), [&RETENTION_MS, &RETENTION_BYTES]),
+            (Cause::Age, age_us.map(Duration::from_micros).map(Self::Age)),
+            (Cause::Size, bytes.map(Self::Bytes)),
+            (Cause::Compaction, Some(compaction)),
         ];
         let mirrors = &state.sections.mirrors;
         let link = mirrors
@@ -97,7 +89,8 @@ impl Limit {
             && !is_protected(after);
         let limits = limits.into_iter();
         limits
-            .filter_map(|(limit, others)| limit.filter(|_| deletes_without(others)))
+            .filter(|(cause, _)| rules.iter().any(|rule| rule.cause == *cause))
+            .filter_map(|(_, limit)| limit)
             .chain(trims.then_some(Self::Trims))
             .collect()
     }
@@ -146,7 +139,7 @@ impl Limit {
                 self.amount(sum)
             ),
         };
-        let is_suspect = matches!(self, Self::Age(age) if age < SUSPECT_BELOW);
+        let is_suspect = matches!(self, Self::Age(age) if is_suspect(age));
         Deletion {
             what: self.messages() + &amount,
             is_worth_warning: sum.deleted > 0 || unknown > 0 || is_suspect,
@@ -155,26 +148,19 @@ impl Limit {
 }
 
 impl Admin {
-    /// What a change that is about to be proposed would delete. Only the controller decides whether it is made.
+    /// What a change that is about to be proposed would delete. That does not decide whether it is made.
     pub(super) async fn deletions_by(
         &self,
-        command: &Command,
+        update: &UpdateTopic,
         context: &CallContext,
     ) -> Vec<Deletion> {
-        let Command::UpdateTopic(update) = command else {
-            return Vec::new();
-        };
-        if !update
-            .set
-            .keys()
-            .chain(&update.unset)
-            .any(|name| can_delete(name))
-        {
+        let mut names = update.set.keys().chain(&update.unset);
+        if !names.any(|name| can_delete(name) || name == PROTECTED.name) {
             return Vec::new();
         }
         let brief = context.within(CAUGHT_UP_WITHIN.min(context.left() / 8));
         _ = timeout_at(brief.deadline, self.router.catch_up_with_controller(&brief)).await;
-        match self.try_update(command.clone()) {
+        match self.try_update(update.clone()) {
             Ok((before, after)) => self.deletions(&before, &after.settings, context).await,
             Err(_) => Vec::new(),
         }

@@ -3,7 +3,9 @@
 use super::Admin;
 use crate::{
     access::{Resource, Right},
-    controller::{Command, ControllerState, TopicRecord, Verdict, settings::Settings},
+    controller::{
+        Command, ControllerState, TopicRecord, UpdateTopic, Verdict, protection, settings::Settings,
+    },
     core::{Core, control::refusal},
     failure::Failure,
     request::context::CallContext,
@@ -20,8 +22,8 @@ impl Core {
         context: &CallContext,
     ) -> Result<Settings, Failure> {
         self.authorize(context, Right::AlterConfigs, Resource::Topic(&request.name))?;
-        let command = self.admin.update_command(request, context).await?;
-        Ok(self.admin.try_update(command)?.1.settings)
+        let update = self.admin.update_command(request, context).await?;
+        Ok(self.admin.try_update(update)?.1.settings)
     }
 }
 
@@ -34,28 +36,28 @@ impl Admin {
     ) -> Result<v1::UpdateTopicResponse, Failure> {
         let v1::PreviewTopicUpdateRequest { name, set, unset } = request;
         let request = v1::UpdateTopicRequest { name, set, unset };
-        let command = self.update_command(request, context).await?;
+        let update = self.update_command(request, context).await?;
         self.node.check_formed()?;
         Box::pin(self.router.catch_up_with_controller(context)).await?;
-        let (before, after) = self.try_update(command)?;
+        let (before, after) = self.try_update(update)?;
         let deletions = Box::pin(self.deletions(&before, &after.settings, context)).await;
         Ok(self.update_response(&after, deletions, context))
     }
 
-    /// The topic before and after the command.
+    /// The topic before and after the change, unless that is refused.
     pub(super) fn try_update(
         &self,
-        command: Command,
+        update: UpdateTopic,
     ) -> Result<(Arc<TopicRecord>, TopicRecord), Failure> {
         let state = self.node.controller();
-        let answer = ControllerState::clone(&state).apply(command);
+        let answer = ControllerState::clone(&state).apply(Command::UpdateTopic(update));
         let (Verdict::Done, Some(after)) = (answer.verdict, answer.topic.clone()) else {
             return Err(refusal(answer));
         };
         let before = state.topics.get(&after.name).cloned();
-        Ok((
-            before.ok_or_else(|| Failure::topic_not_found(&after.name))?,
-            after,
-        ))
+        let before = before.ok_or_else(|| Failure::topic_not_found(&after.name))?;
+        protection::check_settings(&state, &before, &after.settings)
+            .map_err(protection::failure)?;
+        Ok((before, after))
     }
 }

@@ -5,14 +5,15 @@ use crate::{
     access::{Resource, Right},
     config::keys,
     controller::{
-        Command, ControllerState, CreateTopic, TopicRecord, UpdateTopic, Verdict, settings,
+        Command, ControllerState, CreateTopic, TopicRecord, UpdateTopic, Verdict, deleting,
+        protection, settings,
     },
     core::{
         control::refusal,
         health::capacity::replica_memory_warning,
         routing::lookup::{all_partitions, check_not_internal},
     },
-    failure::Failure,
+    failure::{Failure, Subreason},
     request::context::CallContext,
     tiering::NO_BUCKET,
 };
@@ -41,7 +42,9 @@ impl Admin {
             .commit_topic(request, Vec::new(), false, context)
             .await?;
         self.router.wait_usable(&topic, context).await?;
-        let mut warnings = self.node.retention_warnings(&topic, context);
+        let mut warnings =
+            Vec::from_iter(deleting::suspect_retention(&topic.name, &topic.settings));
+        warnings.extend(self.node.retention_warnings(&topic, context));
         warnings.extend(replica_memory_warning(&self.node, &topic, context));
         Ok(v1::CreateTopicResponse {
             topic: Some(to_wire(&topic)),
@@ -105,7 +108,7 @@ impl Admin {
         &self,
         request: v1::UpdateTopicRequest,
         context: &CallContext,
-    ) -> Result<Command, Failure> {
+    ) -> Result<UpdateTopic, Failure> {
         self.node.check_not_stopping()?;
         check_not_internal(&request.name)?;
         let set = request.set.into_iter().collect();
@@ -115,11 +118,11 @@ impl Admin {
         self.need_bucket("set", &change.set, context).await?;
         self.need_features(&change.set, &change.unset, context)
             .await?;
-        Ok(Command::UpdateTopic(UpdateTopic {
+        Ok(UpdateTopic {
             name: request.name,
             set: change.set,
             unset: change.unset,
-        }))
+        })
     }
 
     /// Fails unless every replica of the controller knows these settings.
@@ -232,15 +235,40 @@ impl Admin {
         request: v1::UpdateTopicRequest,
         context: &CallContext,
     ) -> Result<v1::UpdateTopicResponse, Failure> {
-        let command = self.update_command(request, context).await?;
+        let update = self.update_command(request, context).await?;
         // Counted first, since retention may act at once.
-        let deletions = Box::pin(self.deletions_by(&command, context)).await;
-        let topic = self.control.change_topic(&command, context).await?;
+        let deletions = Box::pin(self.deletions_by(&update, context)).await;
+        let topic = Box::pin(self.commit_update(update, context)).await?;
         for warning in deletions.iter().filter_map(|one| one.warning(&topic.name)) {
             tracing::info!("{warning}");
         }
         self.wait_updated(&topic, context).await;
         Ok(self.update_response(&topic, deletions, context))
+    }
+
+    /// Enforces the part of a topic's protection that the controller's replicas do not.
+    ///
+    /// A change of an unprotected topic carries a precondition, so no protection can overtake it. Any other is checked against
+    /// settings that were confirmed during this call. While a topic is protected, no concurrent change can add a limit to them.
+    async fn commit_update(
+        &self,
+        update: UpdateTopic,
+        context: &CallContext,
+    ) -> Result<Arc<TopicRecord>, Failure> {
+        if protection::needs_check(&update) {
+            let conditional = protection::unless_protected(&self.node.controller(), &update);
+            if let Some(command) = conditional.map(Command::UpdateTopic) {
+                match self.control.change_topic(&command, context).await {
+                    Err(failure) if failure.subreason() == Some(Subreason::TopicProtected) => {}
+                    result => return result,
+                }
+            }
+            self.node.check_formed()?;
+            self.router.catch_up_with_controller(context).await?;
+            self.try_update(update.clone())?;
+        }
+        let command = Command::UpdateTopic(update);
+        self.control.change_topic(&command, context).await
     }
 
     pub(super) fn update_response(

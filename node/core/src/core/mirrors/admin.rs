@@ -131,7 +131,7 @@ impl Mirrors {
             let synced =
                 tokio::time::timeout(context.left() / 2, self.sync(&name, &survey, at_us)).await;
             let state = self.node.controller();
-            for problem in synced.unwrap_or_default() {
+            for problem in synced.unwrap_or_default().problems {
                 let is_about = |topic: &&mut v1::PlannedMirror| {
                     !state.topics.contains_key(&topic.name)
                         && problem.contains(&format!("{:?}", topic.name))
@@ -238,8 +238,15 @@ impl Mirrors {
     ) -> Result<v1::AcceptMirrorSettingsResponse, Failure> {
         let state = self.fresh_state(context).await?;
         let mut mirrors = select(&state, request.mirrors.as_ref())?;
-        mirrors.retain(|one| !state.pending_settings(&one.name).is_empty());
+        let report = self.gather_reports(context).await;
+        mirrors.retain(|one| !report.waiting_settings(&state, &one.name).is_empty());
         let topics = names(&mirrors);
+        let syncs = mirrors
+            .iter()
+            .map(|one| state.accept_withheld(one, &report.withheld(&state, &one.name)));
+        for sync in syncs.collect::<Result<Vec<_>, _>>()?.into_iter().flatten() {
+            self.control.mutate(sync, context).await?;
+        }
         self.control
             .mutate(AcceptSettings { mirrors }, context)
             .await

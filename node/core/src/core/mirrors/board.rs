@@ -1,7 +1,10 @@
 //! The state of this node's copiers and link tasks, for status, health and metrics.
 
 use super::{transactions::describe, verdict::Seen};
-use crate::core::LocalNode;
+use crate::{
+    controller::{ControllerState, settings::Settings},
+    core::LocalNode,
+};
 use bytes::Bytes;
 use imprint_mirror::Fetched;
 use imprint_proto::{envelope, ids::GroupId};
@@ -85,7 +88,7 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub struct LinkNotes: version 2, compat 0 {
+    pub struct LinkNotes: version 3, compat 0 {
         problems: Vec<String>,
         skipped: BTreeMap<String, String>,
         /// By partition id, the source's high watermarks in the last survey.
@@ -96,6 +99,9 @@ envelope! {
         /// The `imprint.v1.SwitchVerdict` of the last look at the source; empty before the first.
         #[since(2)]
         seen: Bytes = Bytes::new(),
+        /// By topic id, the source's changes of settings that the link's task withholds. An empty value is the default.
+        #[since(3)]
+        withheld: BTreeMap<u64, BTreeMap<String, String>> = BTreeMap::new(),
     }
 }
 
@@ -114,6 +120,29 @@ fn millis_since(at: Instant) -> u64 {
 }
 
 impl MirrorReport {
+    /// A mirror's withheld settings, except those that were accepted or overridden since the last survey.
+    pub(super) fn withheld(&self, state: &ControllerState, topic: &str) -> Settings {
+        let withheld = || {
+            let topic = state.topics.get(topic)?;
+            let mirror = state.sections.mirrors.unpromoted(topic)?;
+            let notes = self.links.get(&mirror.link)?;
+            let mut withheld = notes.withheld.get(&topic.topic_id)?.clone();
+            withheld.retain(|key, value| {
+                let copied = mirror.copied.get(key);
+                topic.settings.get(key) == copied && copied.map_or("", String::as_str) != value
+            });
+            Some(withheld)
+        };
+        withheld().unwrap_or_default()
+    }
+
+    /// All the source's changes of a mirror's settings that wait for `mirror accept`.
+    pub(super) fn waiting_settings(&self, state: &ControllerState, topic: &str) -> Settings {
+        let mut waiting = state.pending_settings(topic);
+        waiting.extend(self.withheld(state, topic));
+        waiting
+    }
+
     /// A partition's progress. The link's survey may know of records that its leader can't fetch.
     pub(super) fn progress(&self, link: &str, partition_id: u64) -> Option<Progress> {
         let progress = self.partitions.get(&partition_id)?;

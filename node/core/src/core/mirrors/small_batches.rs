@@ -2,7 +2,7 @@
 
 use super::{Mirrors, node_context};
 use crate::controller::{
-    Command, UpdateTopic, mirrors::topics::MirrorName, settings::COMPRESS_HISTORY,
+    Command, UpdateTopic, mirrors::topics::MirrorName, protection, settings::COMPRESS_HISTORY,
 };
 use imprint_proto::batch::StampedBatch;
 
@@ -29,14 +29,20 @@ impl BatchSizes {
 }
 
 impl Mirrors {
-    /// Turns the setting on, unless the topic has it either way. After a failure, later batches lead here again.
+    /// Turns the setting on, unless the topic has it either way or its protection refuses that. After a failure, later batches lead
+    /// here again.
     pub(super) async fn compress_history(&self, mirror: &MirrorName) {
         let state = self.node.controller();
-        if mirror.find(&state).is_ok()
-            && !state.topics[&mirror.name]
-                .settings
-                .contains_key(COMPRESS_HISTORY.name)
-        {
+        let Some(topic) = mirror
+            .find(&state)
+            .ok()
+            .map(|_| &state.topics[&mirror.name])
+        else {
+            return;
+        };
+        let mut after = topic.settings.clone();
+        let before = after.insert(COMPRESS_HISTORY.name.to_owned(), true.to_string());
+        if before.is_none() && protection::check_settings(&state, topic, &after).is_ok() {
             let command = Command::UpdateTopic(UpdateTopic {
                 name: mirror.name.clone(),
                 set: [(COMPRESS_HISTORY.name.to_owned(), true.to_string())].into(),

@@ -119,7 +119,7 @@ impl Mirrors {
                 suspect: mirror.is_suspect,
                 source_topic_id: mirror.source_id.clone(),
                 skipped_records: mirror.skipped_offsets,
-                pending_settings: state.pending_settings(topic).into_iter().collect(),
+                pending_settings: report.waiting_settings(state, topic).into_iter().collect(),
                 ..Default::default()
             };
             match mirror.is_promoted() {

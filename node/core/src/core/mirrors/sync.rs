@@ -37,6 +37,14 @@ pub(super) type SkippedTopics = BTreeMap<String, String>;
 /// By partition, from the source's log start offset to its high watermark.
 pub(super) type OffsetRanges = Vec<Range<u64>>;
 
+#[derive(Default)]
+pub(super) struct Synced {
+    /// Why topics could not be created or updated.
+    pub problems: Vec<String>,
+    /// By topic id, the changes of settings that were left out because they could delete records.
+    pub withheld: BTreeMap<u64, Settings>,
+}
+
 /// A survey that has the offset ranges of some mirrors.
 pub(super) struct Surveyed {
     pub survey: Survey,
@@ -316,12 +324,13 @@ impl Mirrors {
         }
     }
 
-    /// Returns why topics could not be created or updated. `at_us` is from before the survey.
-    pub(super) async fn sync(&self, link: &str, survey: &Survey, at_us: u64) -> Vec<String> {
-        let mut problems = Vec::new();
+    /// `at_us` is from before the survey.
+    pub(super) async fn sync(&self, link: &str, survey: &Survey, at_us: u64) -> Synced {
+        let mut synced = Synced::default();
         for (name, topic) in &survey.topics {
-            if let Err(failure) = self.sync_topic(link, survey, (name, topic), at_us).await {
-                problems.push(format!(
+            let sync = self.sync_topic(link, survey, (name, topic), at_us, &mut synced.withheld);
+            if let Err(failure) = sync.await {
+                synced.problems.push(format!(
                     "topic {name:?} can't follow the source: {}",
                     failure.message
                 ));
@@ -330,7 +339,7 @@ impl Mirrors {
                 }
             }
         }
-        problems
+        synced
     }
 
     async fn sync_topic(
@@ -339,6 +348,7 @@ impl Mirrors {
         survey: &Survey,
         (name, topic): (&String, &SourceTopic),
         at_us: u64,
+        withheld: &mut BTreeMap<u64, Settings>,
     ) -> Result<(), Failure> {
         let state = self.node.controller();
         let (spec, mirror) = (
@@ -357,13 +367,22 @@ impl Mirrors {
             .configs
             .as_ref()
             .ok_or_else(|| refused("the source has not told its configs"))?;
-        let translated = self.translate(configs);
+        let mut translated = self.translate(configs);
         let (known, settings_digest) = (
             mirror.map_or(0, |mirror| mirror.partitions.len()),
             digest_of(&translated.settings),
         );
+        let mut is_current = false;
+        if let Some(mirror) = mirror {
+            let name = MirrorName::of((name, mirror));
+            let changes = state.withhold_settings(&name, &mut translated.settings);
+            is_current = mirror.settings_digest == settings_digest && !changes.is_due;
+            if !changes.withheld.is_empty() {
+                withheld.insert(mirror.topic_id, changes.withheld);
+            }
+        }
         let new = topic.logs.len().saturating_sub(known) as u64;
-        if new == 0 && mirror.is_some_and(|mirror| mirror.settings_digest == settings_digest) {
+        if new == 0 && is_current {
             return Ok(());
         }
         let log = |(index, log): (usize, &Option<Range<u64>>)| match log {

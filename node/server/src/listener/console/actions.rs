@@ -75,8 +75,8 @@ pub(super) async fn create_topic(
         replication: new.replication,
         settings: new.settings.into_iter().collect(),
     };
-    act(core, request, None, context).await?;
-    Ok(json!({}))
+    let created = act(core, request, None, context).await?;
+    Ok(json!({ "warnings": created.warnings }))
 }
 
 #[derive(Deserialize)]

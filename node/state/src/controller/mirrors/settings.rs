@@ -1,16 +1,18 @@
 //! Follows the source's settings. A change that could delete records waits until the operator accepts it.
+//!
+//! The controller keeps most such changes *pending*. The link's task *withholds* the others: it proposes the former value.
 
-use super::{refused, topics::MirrorName};
+use super::{
+    refused,
+    topics::{MirrorName, SyncMirror},
+};
 use crate::{
     controller::{
         Command, ControllerState, TopicRecord, UpdateTopic, Verdict,
+        deleting::{can_delete, waits_in_mirror},
         mutation::Mutation,
-        protection::{deleting_change, is_protected},
-        settings::{
-            CLEANUP_POLICY, COMPACTION, DELETE_RETENTION_MS, MAX_COMPACTION_LAG_MS,
-            MIN_COMPACTION_LAG_MS, PROTECTED, RETENTION_BYTES, RETENTION_MS, Settings,
-            TopicSettings,
-        },
+        protection::{self, is_protected},
+        settings::{CLEANUP_POLICY, COMPACTION, PROTECTED, Settings, TopicSettings},
     },
     failure::Failure,
     version::MIRRORING,
@@ -19,34 +21,35 @@ use bytes::Bytes;
 use imprint_proto::envelope;
 use imprint_raft::planted::Bug;
 
-fn may_delete(name: &str, before: &Settings, after: &Settings) -> bool {
-    let limits = [
-        RETENTION_MS,
-        RETENTION_BYTES,
-        DELETE_RETENTION_MS,
-        MIN_COMPACTION_LAG_MS,
-        MAX_COMPACTION_LAG_MS,
-    ];
-    match limits.iter().find(|row| row.name == name) {
-        Some(row) => {
-            let limit = |settings| row.of(settings).parse().unwrap_or(u64::MAX);
-            limit(after) < limit(before)
-        }
-        None if name == PROTECTED.name => is_protected(before),
-        None => name == CLEANUP_POLICY.name || name == COMPACTION.name,
+/// Whether the source's change of one setting stays pending. One that the topic's protection refuses must not hold up the others.
+fn stays_pending(state: &ControllerState, topic: &str, name: &str, wanted: &Settings) -> bool {
+    let copied = &state.sections.mirrors.topics[topic].copied;
+    if name == PROTECTED.name {
+        return is_protected(copied);
     }
+    let topic = &state.topics[topic];
+    let mut after = topic.settings.clone();
+    put(&mut after, name, wanted.get(name));
+    let is_refused = || {
+        let rules = state.deleting_rules(topic, &after);
+        is_protected(&topic.settings) && rules.iter().any(|rule| rule.is_applied)
+    };
+    waits_in_mirror(name, copied, wanted) || is_refused()
 }
 
-/// Whether the topic's protection refuses the change of one setting, which must not hold up the others.
-fn is_refused(name: &str, own: &Settings, wanted: &Settings) -> bool {
-    let mut after = own.clone();
-    after.remove(name);
-    after.extend(
-        wanted
-            .get(name)
-            .map(|value| (name.to_owned(), value.clone())),
-    );
-    is_protected(own) && deleting_change(own, &after).is_some()
+fn put(settings: &mut Settings, name: &str, value: Option<&String>) {
+    match value {
+        Some(value) => settings.insert(name.to_owned(), value.clone()),
+        None => settings.remove(name),
+    };
+}
+
+/// An empty value stands for the default.
+fn with_changes(mut settings: Settings, changes: &Settings) -> Settings {
+    for (name, value) in changes {
+        put(&mut settings, name, Some(value).filter(|it| !it.is_empty()));
+    }
+    settings
 }
 
 pub(super) fn follow_settings(
@@ -73,8 +76,8 @@ pub(super) fn follow_settings(
     let changes = changed
         .filter(|key| own.get(*key) == copied.get(*key))
         .map(|key| (key.clone(), wanted.get(key).cloned().unwrap_or_default()));
-    let (mut pending, mut harmless): (Settings, Settings) = changes
-        .partition(|(key, _)| may_delete(key, copied, wanted) || is_refused(key, own, wanted));
+    let (mut pending, mut harmless): (Settings, Settings) =
+        changes.partition(|(key, _)| stays_pending(state, &name.name, key, wanted));
     if apply(state, name, &harmless).is_err() {
         pending.append(&mut harmless);
     }
@@ -112,17 +115,75 @@ fn apply(
     let note = |mirror: &mut super::MirrorRecord| {
         for key in changes.keys() {
             mirror.pending.remove(key);
-            match topic.settings.get(key) {
-                Some(value) => mirror.copied.insert(key.clone(), value.clone()),
-                None => mirror.copied.remove(key),
-            };
+            put(&mut mirror.copied, key, topic.settings.get(key));
         }
         Ok(())
     };
     name.change(state, note).map(drop)
 }
 
+/// The result of [`ControllerState::withhold_settings`].
+#[derive(Default)]
+pub struct Withholding {
+    /// An empty value stands for the default.
+    pub withheld: Settings,
+    /// Whether a change applies now, such as one that was withheld while the mirror had a limit.
+    pub is_due: bool,
+}
+
 impl ControllerState {
+    /// Takes the changes out of a source's settings that could delete records and that the controller would not keep pending.
+    #[doc(hidden)]
+    pub fn withhold_settings(&self, name: &MirrorName, wanted: &mut Settings) -> Withholding {
+        let differs = |mirror: &&super::MirrorRecord| {
+            let mut keys = mirror.copied.keys().chain(wanted.keys());
+            keys.any(|key| can_delete(key) && mirror.copied.get(key) != wanted.get(key))
+        };
+        let Some(mirror) = name.find(self).ok().filter(differs) else {
+            return Withholding::default();
+        };
+        let (mut followed, mut withheld) = (self.clone(), Settings::new());
+        if follow_settings(&mut followed, name, wanted).is_err() {
+            return Withholding::default();
+        }
+        let topic = &self.topics[&name.name];
+        let after = &followed.topics[&name.name].settings;
+        for rule in self.deleting_rules(topic, after) {
+            let key = rule.row.name;
+            let value = || wanted.get(key).cloned().unwrap_or_default();
+            withheld.entry(key.to_owned()).or_insert_with(value);
+            put(wanted, key, mirror.copied.get(key));
+        }
+        let is_due = withheld.is_empty() && *after != topic.settings;
+        Withholding { withheld, is_due }
+    }
+
+    /// The command that applies withheld changes to a mirror, unless its protection refuses them or the pending ones.
+    #[doc(hidden)]
+    pub fn accept_withheld(
+        &self,
+        name: &MirrorName,
+        withheld: &Settings,
+    ) -> Result<Option<SyncMirror>, Failure> {
+        let (mirror, topic) = (name.find(self)?, &self.topics[&name.name]);
+        let after = with_changes(topic.settings.clone(), &self.pending_settings(&name.name));
+        protection::check_settings(self, topic, &with_changes(after, withheld))
+            .map_err(protection::failure)?;
+        let wanted = with_changes(mirror.copied.clone(), &mirror.pending);
+        Ok((!withheld.is_empty()).then(|| SyncMirror {
+            link: mirror.link.clone(),
+            name: name.name.clone(),
+            source_id: mirror.source_id.clone(),
+            // Without partitions, it cannot create a mirror that was deleted meanwhile.
+            starts: Vec::new(),
+            epoch: 0,
+            settings: with_changes(wanted, withheld),
+            settings_digest: mirror.settings_digest,
+            tombstone_ms: None,
+            at_us: 0,
+        }))
+    }
+
     /// The source's changes that wait to be accepted, except for settings that were overridden here.
     #[doc(hidden)]
     pub fn pending_settings(&self, topic: &str) -> Settings {

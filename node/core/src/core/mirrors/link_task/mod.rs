@@ -200,7 +200,9 @@ impl LinkTask {
                 .map(|right| format!("its user lacks {right}")),
         );
         problems.extend(self.follow_topics(&state, link, &survey, &earlier).await?);
-        problems.extend(mirrors.sync(&self.link, &survey, at_us).await);
+        let synced = mirrors.sync(&self.link, &survey, at_us).await;
+        problems.extend(synced.problems);
+        self.notes.withheld = synced.withheld;
         let groups = reading.iter().flatten().find_map(Reading::groups);
         Box::pin(mirrors.observe(&self.link, (&survey, &skipped), groups)).await;
         (self.notes.problems, self.notes.skipped) = (problems, skipped);

@@ -7,11 +7,8 @@ use crate::controller::{
 };
 
 pub(super) fn pending(case: &Case<'_>, _: &Here) -> Vec<Finding> {
-    let waiting = case
-        .records()
-        .filter(|(_, mirror)| !mirror.pending.is_empty());
-    let findings = waiting.filter_map(|(name, _)| {
-        let pending = case.state.pending_settings(name);
+    let findings = case.records().filter_map(|(name, _)| {
+        let pending = case.report.waiting_settings(case.state, name);
         let changes = Vec::from_iter(pending.iter().map(|(key, value)| match value.as_str() {
             "" => format!("{key} to the default"),
             value => format!("{key} to {value:?}"),

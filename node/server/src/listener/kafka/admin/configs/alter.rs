@@ -4,8 +4,11 @@ use super::{Edits, Target, broker, find_topic, group, logger};
 use crate::{
     access::{Resource, Right},
     controller::{
+        TopicRecord,
         configs::{self, ChangeConfigs, Changes, Definition},
+        deleting::can_delete,
         mutation::Mutation,
+        protection,
         settings::{Change, PROTECTED, Settings},
     },
     core::configs::GroupConfigs,
@@ -273,7 +276,7 @@ impl<'a> Alter<'a> {
         )?;
         let mut change = translation.change(current, &edits)?;
         // As in Kafka, an invalid config comes before an unknown topic.
-        topic.as_ref().map_err(Failure::clone)?;
+        let topic = topic.as_ref().map_err(Failure::clone)?;
         let after = change
             .clone()
             .write_out_roll(core.parts.segment_bytes)
@@ -282,6 +285,10 @@ impl<'a> Alter<'a> {
         let is_needless = self.refreshed.is_ok() && after == *current;
         if is_needless || change.set.is_empty() && change.unset.is_empty() {
             return Ok(());
+        }
+        if matches!(asked, Asked::Replace(_)) {
+            self.refreshed.clone()?;
+            check_omissions(topic, &edits, &after)?;
         }
         // AlterConfigs also resets what it omits. If that changes nothing, the request names the protection alone.
         let clear = Change {
@@ -307,6 +314,25 @@ impl<'a> Alter<'a> {
             false => core.call(update, &self.context).await.map(drop),
         }
     }
+}
+
+/// Refuses to reset, by omission, a config that decides what a protected topic keeps. The protection would refuse to set it again.
+fn check_omissions(topic: &TopicRecord, edits: &Edits, after: &Settings) -> Result<(), Failure> {
+    let is_omitted = |config: &&Definition| edits.get(config.name).is_some_and(Option::is_none);
+    let is_lost = |config: &&Definition| {
+        let row = config.row.filter(|row| can_delete(row.name));
+        row.is_some_and(|row| row.of(&topic.settings) != row.of(after))
+    };
+    let lost = configs::TOPIC.iter().filter(is_omitted).filter(is_lost);
+    let lost = Vec::from_iter(lost.map(|config| config.name));
+    if lost.is_empty() {
+        return Ok(());
+    }
+    let what = format!(
+        "an AlterConfigs that omits {}, since it resets what it omits",
+        lost.join(", ")
+    );
+    protection::check(topic, &what).map_err(protection::failure)
 }
 
 /// The changes of a broker or a group. None of their configs is a list.

@@ -41,6 +41,10 @@ const RULES: &[Rule] = &[
     proposed(&SEGMENT_BYTES, Compaction, |it| it.lowers(|topic| topic.segment_bytes)),
     proposed(&SEGMENT_MS, Size, |it| it.shortens_segments(&SEGMENT_MS)),
     proposed(&SEGMENT_MS, Compaction, |it| it.shortens_segments(&SEGMENT_MS)),
+    // Without `segment_ms`, the span follows from these.
+    proposed(&RETENTION_MS, Size, |it| it.shortens_segments(&RETENTION_MS)),
+    proposed(&RETENTION_MS, Compaction, |it| it.shortens_segments(&RETENTION_MS)),
+    proposed(&CLEANUP_POLICY, Compaction, |it| it.shortens_segments(&CLEANUP_POLICY)),
     proposed(&COMPRESS_HISTORY, Size, |it| it.shortens_segments(&COMPRESS_HISTORY)),
     proposed(&TIERED, Size, |it| it.shortens_segments(&TIERED) || it.closes_idle_sooner(&TIERED)),
     proposed(&LOCAL_RETENTION_MS, Size, |it| it.closes_idle_sooner(&LOCAL_RETENTION_MS)),

@@ -207,6 +207,8 @@ mod tests {
         let hourly = "retention_bytes=1GiB segment_ms=1h";
         let monthly = "cleanup_policy=compact compaction=true segment_ms=30d";
         let both = "retention_bytes=1GiB retention_ms=10d segment_ms=none";
+        let yearly =
+            "cleanup_policy=compact,delete compaction=true retention_ms=365d segment_ms=none";
         for (settings, change, refused) in [
             (size, "segment_ms=30d", Some("segment_ms")),
             (size, "segment_bytes=64KiB", Some("segment_bytes")),
@@ -225,6 +227,9 @@ mod tests {
             (hourly, "compress_history=true", None),
             (both, "segment_ms=23h", Some("segment_ms")),
             (both, "segment_ms=1d", None),
+            (both, "retention_ms=20d", None),
+            (yearly, "retention_ms", Some("retention_ms")),
+            (yearly, "cleanup_policy=compact", Some("cleanup_policy")),
             (compacted, "segment_ms=6d", Some("segment_ms")),
             (compacted, "segment_ms=7d", None),
             (compacted, "segment_bytes=64KiB", Some("segment_bytes")),

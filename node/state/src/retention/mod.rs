@@ -150,17 +150,32 @@ impl RetentionState {
         retention: Retention,
         now: Now,
     ) -> Result<Decision, ReadError> {
+        let mut unread = Ok(());
         if let Some(age_us) = retention.age_us {
-            let may_go = |s: &&mut SegmentFacts| s.sealed && s.end_offset <= offsets.commit;
-            let kept = facts.iter_mut().filter(|s| s.end_offset > offsets.start);
-            for segment in kept.take_while(may_go) {
-                let has_expired = |stamp| decide::is_expired(stamp, age_us, now);
-                segment.last_stamp_us = self
-                    .last_stamp(group, replica, segment, has_expired)
-                    .await?;
-                // Later ones are younger.
-                if !segment.last_stamp_us.is_some_and(has_expired) {
+            let has_expired = |stamp| decide::is_expired(stamp, age_us, now);
+            let first = facts.partition_point(|s| s.end_offset <= offsets.start);
+            let mut unknown_from = first;
+            for at in first..facts.len() {
+                if !facts[at].sealed || facts[at].end_offset > offsets.commit {
                     break;
+                }
+                match self
+                    .last_stamp(group, replica, &facts[at], has_expired)
+                    .await
+                {
+                    // Earlier ones are older, also those that cannot be read.
+                    Ok(Some(stamp)) if has_expired(stamp) => {
+                        for segment in &mut facts[unknown_from..=at] {
+                            segment.last_stamp_us = Some(stamp);
+                        }
+                        unknown_from = at + 1;
+                    }
+                    // Later ones are younger.
+                    Ok(stamp) => {
+                        facts[at].last_stamp_us = stamp;
+                        break;
+                    }
+                    Err(error) => unread = unread.and(Err(error)),
                 }
             }
         }
@@ -173,9 +188,9 @@ impl RetentionState {
         let mut decision = decide(log, retention, now);
         if let Some(age_us) = retention.age_us {
             let refined = expiry::refine(&mut decision, replica, log, age_us, now).await;
-            // Damage in a segment that stays must not keep older ones.
+            // Damage must not keep the segments that are proven to go.
             if decision.trim_upto.is_none() {
-                refined?;
+                unread.and(refined)?;
             }
         }
         Ok(decision)

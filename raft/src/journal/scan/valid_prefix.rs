@@ -168,7 +168,7 @@ pub fn walk_log(
 /// Walks the batches that begin below `offset`: finds the byte and the index at which to truncate.
 ///
 /// A corrupt span could put that byte among the batches that are to be kept. So headers are enough only if the last one ends
-/// at `offset`, and the batch at `offset` or nothing follows it. Otherwise the checksums decide.
+/// at `offset`, and the batch at `offset` follows it. Otherwise the checksums decide.
 pub fn walk_below(
     file: &dyn DiskFile,
     group: u64,
@@ -194,7 +194,7 @@ pub fn walk_below(
         )
     };
     let walked = walk(ScanDepth::Headers)?;
-    if walked.next_offset == offset && (reached.get() || walked.invalid_reason.is_none()) {
+    if walked.next_offset == offset && reached.get() {
         return Ok(walked);
     }
     walk(ScanDepth::Full)

@@ -44,6 +44,8 @@ pub struct GroupState {
     pub lagging: BTreeSet<u64>,
     /// Nodes that can't read what they stored.
     pub damaged: BTreeSet<u64>,
+    /// Offsets whose server time can't be read.
+    pub damaged_stamps: BTreeSet<u64>,
     /// Nodes whose reads never return.
     pub hanging: BTreeSet<u64>,
     /// The next proposal is answered with this.
@@ -416,6 +418,9 @@ impl Replica for FakeReplica {
 
     async fn stamp_at(&self, offset: u64) -> Result<Option<u64>, ReadError> {
         let state = self.group.state.lock();
+        if state.damaged_stamps.contains(&offset) {
+            return Err(ReadError::Corrupt("a checksum does not match".into()));
+        }
         let holds = |batch: &&StampedBatch| batch.next_offset() > offset;
         let found = state.kept().find(holds);
         Ok(found.map(StampedBatch::base_timestamp))

@@ -43,11 +43,14 @@ impl Mirrors {
         let mut after = topic.settings.clone();
         let before = after.insert(COMPRESS_HISTORY.name.to_owned(), true.to_string());
         if before.is_none() && protection::check_settings(&state, topic, &after).is_ok() {
-            let command = Command::UpdateTopic(UpdateTopic {
+            let update = UpdateTopic {
                 name: mirror.name.clone(),
                 set: [(COMPRESS_HISTORY.name.to_owned(), true.to_string())].into(),
                 unset: Vec::new(),
-            });
+            };
+            // This node may not have heard yet that the topic is protected.
+            let update = protection::unless_protected(&state, &update).unwrap_or(update);
+            let command = Command::UpdateTopic(update);
             _ = self.control.change_topic(&command, &node_context()).await;
         }
     }

@@ -137,6 +137,8 @@ fn give_nothing_up(state: &QueuesState, command: &mut QueueCommand) {
         }
     }
     command.rules.has_dead_letters = true;
+    // A command in flight can make a renewal fail. One delivery too many is better than a lost message.
+    command.rules.delivery_limit = u16::MAX;
     // Only the coordinator itself proposes an expiry, and it reads no outcomes.
     command.rules.renews |= !renewals.is_empty();
     command.edits.splice(..0, renewals);

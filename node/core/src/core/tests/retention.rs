@@ -315,3 +315,19 @@ async fn concurrent_callers_share_a_catch_up_that_began_after_their_call() {
     // The first was in flight when the others were called.
     assert_eq!(controller.state.lock().read_indexes, 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_batch_stops_neither_the_size_limit_nor_the_expiry_of_later_segments() {
+    let cluster = with_five_segments().await;
+    cluster.group(1).state.lock().damaged_stamps = [0, 1, 2, 3].into();
+    let size = (4 * segment_bytes(&cluster)).to_string();
+    // Everything is stamped in 1970, but the clock has not been watched yet.
+    set(
+        &cluster,
+        &[("retention_ms", "1d".into()), ("retention_bytes", size)],
+    )
+    .await;
+    assert_eq!(trims(&cluster), [2]);
+    tokio::time::sleep(3 * EVERY).await;
+    assert_eq!(trims(&cluster), [2, 10]);
+}

@@ -20,6 +20,7 @@ use crate::{
 use bytes::Bytes;
 use imprint_proto::envelope;
 use imprint_raft::planted::Bug;
+use std::sync::Arc;
 
 /// Whether the source's change of one setting stays pending. One that the topic's protection refuses must not hold up the others.
 fn stays_pending(state: &ControllerState, topic: &str, name: &str, wanted: &Settings) -> bool {
@@ -142,11 +143,11 @@ impl ControllerState {
         let Some(mirror) = name.find(self).ok().filter(differs) else {
             return Withholding::default();
         };
-        let (mut followed, mut withheld) = (self.clone(), Settings::new());
+        let topic = &self.topics[&name.name];
+        let (mut followed, mut withheld) = (self.with_only(topic, mirror), Settings::new());
         if follow_settings(&mut followed, name, wanted).is_err() {
             return Withholding::default();
         }
-        let topic = &self.topics[&name.name];
         let after = &followed.topics[&name.name].settings;
         for rule in self.deleting_rules(topic, after) {
             let key = rule.row.name;
@@ -156,6 +157,21 @@ impl ControllerState {
         }
         let is_due = withheld.is_empty() && *after != topic.settings;
         Withholding { withheld, is_due }
+    }
+
+    /// A copy for trying a change of one mirror's settings. A survey does that for each mirror, so it has no other topic.
+    fn with_only(&self, topic: &Arc<TopicRecord>, mirror: &super::MirrorRecord) -> Self {
+        let mut state = Self {
+            topics: [(topic.name.clone(), Arc::clone(topic))].into(),
+            versions: self.versions.clone(),
+            sections: self.sections.clone(),
+            ..Self::default()
+        };
+        state.sections.mirrors = Arc::new(super::MirrorsRecord {
+            topics: [(topic.name.clone(), mirror.clone())].into(),
+            ..Default::default()
+        });
+        state
     }
 
     /// The command that applies withheld changes to a mirror, unless its protection refuses them or the pending ones.

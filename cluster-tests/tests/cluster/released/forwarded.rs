@@ -12,8 +12,8 @@ use imprint_corpus::eventually;
 
 use crate::mirror::{ok, wait_state};
 
-/// All that 0.1.4 knows but `join`, which only a new volume sends.
-const OPERATIONS: &str = "send poll control describe read_index digest trim group place contents offset_for_epoch \
+/// All that 0.1.4 knows but `join`, which only a new volume sends. Nodes from 0.1.7 on send each other `hash` for `digest`.
+const OPERATIONS: &str = "send poll control describe read_index digest|hash trim group place contents offset_for_epoch \
     offset_for_time report transfer_leader activity describe_node move_progress transaction verify_transaction abort_producer \
     restore_batches pause_compaction compact history give_up_history probe_bucket purge_objects verify_objects queue";
 /// What 0.1.5 added, apart from [`BETWEEN_LEADERS`].
@@ -279,7 +279,7 @@ page.contains(r#""reporting":["1","2","3"]"#)
     }
 
     #[track_caller]
-    fn assert_forwarded(&self, node: u64, operations: &str, before: Vec<Option<String>>) {
+    fn assert_forwarded(&self, node: u64, operations: &str, before: Vec<String>) {
         let counts = operations
             .split(' ')
             .zip(self.counts(node, operations))
@@ -289,13 +289,14 @@ page.contains(r#""reporting":["1","2","3"]"#)
         assert_eq!(Vec::from_iter(unused), [""; 0], "not forwarded");
     }
 
-    /// The node's line of the metric for each operation.
-    fn counts(&self, node: u64, operations: &str) -> Vec<Option<String>> {
+    /// The node's lines of the metric for each operation, whose alternatives `|` separates.
+    fn counts(&self, node: u64, operations: &str) -> Vec<String> {
         let page = self.cluster.metrics(node);
-        Vec::from_iter(operations.split(' ').map(|operation| {
+        let line = |operation| {
             let series = format!("imprint_forwarded_calls_total{{operation=\"{operation}\"}}");
-            let line = page.lines().find(|line| line.starts_with(&series));
-            line.map(str::to_owned)
-        }))
+            page.lines().find(|line| line.starts_with(&series))
+        };
+        let alternatives = operations.split(' ').map(|operation| operation.split('|'));
+        Vec::from_iter(alternatives.map(|names| names.filter_map(line).collect()))
     }
 }

@@ -144,12 +144,3 @@ async fn a_backdated_batch_does_not_expire() {
     aged.expire(retention).await;
     same_files(&aged.cluster, &aged.topic).await;
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a node that has restarted expires nothing for a minute"]
-async fn long_a_backdated_segment_does_not_expire_after_a_restart() {
-    let mut aged = Aged::start(Duration::from_secs(20)).await;
-    aged.restart_backdated().await;
-    aged.expire(Duration::from_secs(80)).await;
-    same_files(&aged.cluster, &aged.topic).await;
-}

@@ -30,8 +30,12 @@ async fn sweep(depth: Depth, enough: usize) -> usize {
 
     let (mut findings, mut cases, mut failed) = (0, 0, 0);
     let rounds = partitions.iter().map(|(.., harms)| harms.len()).max();
+    let rounds = rounds.unwrap_or(0);
     // Partitions are independent, so one start serves a case of each.
-    for round in 0..rounds.unwrap_or(0) {
+    for round in 0..rounds {
+        if round % 50 == 0 {
+            println!("round {round} of {rounds}");
+        }
         let due = partitions.iter();
         let due = due.filter_map(|(ask, intact, harms)| Some((ask, intact, harms.get(round)?)));
         let mut damaged: Files = files.clone();

@@ -229,6 +229,23 @@ async fn closing_segments_sooner_counts_as_deleting_under_a_size_limit_or_compac
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_compaction_on_request_counts_as_closing_segments_sooner() {
+    let cluster = start_one_node(None).await;
+    let create = "topic create t --set cleanup_policy=compact --set protected=true";
+    run(&cluster, &format!("{create} --set retention_bytes=100KiB"));
+    assert_eq!(run(&cluster, "topic compact t").1, "");
+    run(&cluster, "topic alter t --unset protected");
+    let sized = "--set cleanup_policy=compact,delete";
+    run(&cluster, &format!("topic alter t {sized}"));
+    let warning = run(&cluster, "topic compact t").1;
+    assert_has(&warning, "retention_bytes of 100 KiB can delete them");
+    run(&cluster, "topic alter t --set protected=true");
+    let (status, _, stderr) = try_run(&cluster, "topic compact t");
+    assert_eq!(status, Some(1), "{stderr}");
+    assert_has(&stderr, "which refuses a compaction on request");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_retention_that_lacks_its_unit_is_warned_of_at_creation() {
     const WARNING: &str = "this deletes the messages that are older than 7ms";
     let cluster = start_one_node(None).await;

@@ -32,8 +32,8 @@ async fn sweep(depth: Depth, enough: usize) -> usize {
     let rounds = partitions.iter().map(|(.., harms)| harms.len()).max();
     let rounds = rounds.unwrap_or(0);
     // Partitions are independent, so one start serves a case of each.
-    for round in 0..rounds {
-        if round % 50 == 0 {
+    for round in 0_usize..rounds {
+        if round.is_multiple_of(50) {
             println!("round {round} of {rounds}");
         }
         let due = partitions.iter();

@@ -7,7 +7,7 @@ use crate::cli::output::{self, table};
 use crate::cli::progress::Progress;
 use clap::Args;
 use imprint_client::v1::CompactedPartition;
-use imprint_node_state::retention::format::size;
+use imprint_node_state::retention::{Retention, format::size};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -30,6 +30,15 @@ pub(super) async fn run(context: &Context, args: CompactArgs) -> Result<(), CliE
     let mut partitions = admin
         .compact_topic(&args.name, &args.partitions.numbers())
         .await?;
+    if let Ok(topic) = admin.get_topic(&args.name).await
+        && let Some(limit) = Retention::of(&topic.settings.into_iter().collect()).bytes
+    {
+        super::warn(&[format!(
+            "this closes the active segments of topic {}, so its retention_bytes of {} can delete them sooner",
+            args.name,
+            size(limit)
+        )]);
+    }
     let bytes_before: Vec<u64> = partitions.iter().map(|one| one.bytes).collect();
     let mut progress = Progress::default();
     while args.wait && partitions.iter().any(is_running) {

@@ -93,7 +93,9 @@ pub(super) async fn refine(
 
 fn why_not(oldest_us: u64, age_us: u64, now: Now) -> String {
     match oldest_us.saturating_add(age_us).checked_sub(now.us) {
-        _ if now == Now::UNKNOWN => "the clocks of a majority don't agree".to_owned(),
+        _ if now == Now::UNKNOWN => {
+            "a majority of the nodes is unreachable, or their clocks don't agree".to_owned()
+        }
         Some(left_us) => format!(
             "the oldest message expires in {}",
             format::duration(left_us)

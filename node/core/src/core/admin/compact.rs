@@ -7,7 +7,7 @@ use super::Admin;
 use crate::{
     backend::Replica,
     compaction::{Backlog, why_paused},
-    controller::settings::TopicSettings,
+    controller::{protection, settings::TopicSettings},
     core::duties::Work,
     core::forwarded,
     core::routing::{
@@ -17,6 +17,7 @@ use crate::{
     },
     failure::Failure,
     request::context::CallContext,
+    retention::Retention,
     version::COMPACTION,
 };
 use imprint_proto::v1;
@@ -47,6 +48,12 @@ impl Admin {
                 request.topic
             );
             return Err(Failure::invalid("topic", problem));
+        }
+        if let Some(Found { topic, .. }) = wanted.first()
+            && Retention::of(&topic.settings).bytes.is_some()
+        {
+            let what = "a compaction on request, since retention_bytes could delete the segment that it closes";
+            protection::check(topic, what).map_err(protection::failure)?;
         }
         let each = wanted.iter().map(|found| async {
             let target = request.target_offsets.get(&found.index).copied();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use imprint_proto::batch::{AdmittedBatch, StampedBatch};
 use imprint_proto::ids::Offset;
 
-use super::index::SegmentIndex;
+use super::index::{Indexer, SegmentIndex};
 use super::log_metadata::LogMetadata;
 use super::producers::ProducerTable;
 use super::segment::{Segment, SegmentName};
@@ -301,7 +301,7 @@ impl Journal {
                 term: pos.term,
             };
             let segment = Arc::new(Segment::new(&self.dir, name));
-            segment.with(|body| body.index = Some(SegmentIndex::new(name).into()));
+            segment.with(|body| Indexer::continue_from(body, SegmentIndex::new(name)));
             let seal = shape.segments.back().cloned();
             shape.segments.push_back(Arc::clone(&segment));
             inner.write_queue.push(Work::Roll {

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::Journal;
+use super::index::Indexer;
 use super::segment::Segment;
 use crate::disk::{Cooling, DiskFile, OpenMode};
 
@@ -37,7 +38,7 @@ impl Journal {
     fn forget_if_replaced(&self, segment: &Segment, file: &dyn DiskFile) {
         let (last, len) = segment.with(|body| (body.last_batch, body.len));
         if !last.is_some_and(|last| last.is_in(file, len)) {
-            segment.with(|body| (body.index, body.last_batch) = (None, None));
+            segment.with(Indexer::forget);
             self.read_ends.forget(segment);
         }
     }

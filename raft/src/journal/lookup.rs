@@ -107,7 +107,7 @@ impl Journal {
         at: Seek,
     ) -> Result<IndexRecord, ReadError> {
         let query = |index: &mut IndexReader<'_>| self.search_blocks(segment, index, at);
-        self.search_index(segment, query, || None)
+        self.indexer().search(segment, query, || None)
     }
 
     pub(super) fn scan_start(
@@ -118,7 +118,7 @@ impl Journal {
         let query = |index: &mut IndexReader<'_>| {
             Ok(ScanStart::after(&self.search_blocks(segment, index, at)?))
         };
-        self.search_index(segment, query, || self.seek_in_earlier_index(segment, at))
+        self.indexer().search(segment, query, || self.indexer().seek_in_earlier_index(segment, at))
     }
 
     fn search_blocks(

@@ -18,8 +18,7 @@
 //! corruption later, `repair` replaces it with another replica's bytes, `producers` deduplicates batches,
 //! `index` finds them, and `history` holds a compacted partition's offsets below the first segment.
 //!
-//! `inner` is locked briefly, and never during a callback or I/O. A segment's own locks are taken inside it. The journal must
-//! not know openraft, gRPC, or what messages mean apart from their times.
+//! `locks` has the order of all locks. The journal must not know openraft, gRPC, or what messages mean apart from their times.
 
 mod append;
 mod config;
@@ -28,6 +27,7 @@ mod files;
 pub mod history;
 pub(crate) mod index;
 pub(crate) mod integrity;
+mod locks;
 mod log_metadata;
 mod lookup;
 mod page_cache;
@@ -63,7 +63,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use imprint_proto::batch::{AdmittedBatch, StampedBatch};
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub use config::{AppendError, JournalConfig, OpenError, ReadError};
@@ -94,6 +93,7 @@ use crate::disk::Io;
 use crate::owner::ReplicaOwner;
 use integrity::damage::DamageMap;
 use integrity::unverified::UnverifiedSegments;
+use locks::{LEAF, Ordered, PRODUCER_FILE, STATE};
 use log_metadata::LogMetadata;
 use producers::{PersistState, ProducerTable};
 use tail_cache::TailCache;
@@ -173,15 +173,15 @@ pub struct Journal {
     group: u64,
     cfg: JournalConfig,
     owner: Arc<ReplicaOwner>,
-    inner: Mutex<JournalState>,
+    inner: Ordered<STATE, JournalState>,
     damage: DamageMap,
     unverified_segments: UnverifiedSegments,
     history_indexes: history::index::IndexCache,
     hashed_files: history::HashedFiles,
     read_ends: read_ends::ReadEnds,
-    running_hash: Mutex<Option<integrity::sealing::RunningHash>>,
+    running_hash: Ordered<LEAF, Option<integrity::sealing::RunningHash>>,
     /// Held while the producer table is saved.
-    producer_file: Mutex<()>,
+    producer_file: Ordered<PRODUCER_FILE, ()>,
     unsynced_bytes_freed: Notify,
     manifest_store: history::ManifestStore,
 }
@@ -333,6 +333,10 @@ impl Journal {
         let inner = self.inner.lock();
         let active = inner.metadata.segments.back();
         active.map(|segment| segment.name.base_offset)
+    }
+
+    fn indexer(&self) -> index::Indexer<'_> {
+        index::Indexer::of(self)
     }
 
     /// The Raft group id.

@@ -67,7 +67,7 @@ impl Journal {
 /// The start of the block that holds `offset`, if the records in memory tell it.
 fn start_in_unsaved_index(segment: &Segment, offset: u64) -> Option<ScanStart> {
     segment.with(|body| {
-        let index = body.index.as_ref()?.in_memory()?;
+        let index = body.index.in_memory()?;
         let blocks = index.unsaved.partition_point(|it| it.end_offset <= offset);
         match blocks.checked_sub(1) {
             Some(last) => Some(ScanStart::after(&index.unsaved[last])),

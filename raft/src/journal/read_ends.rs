@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use imprint_proto::batch::StampedBatch;
-use parking_lot::Mutex;
 
+use super::locks::{LEAF, Ordered};
 use super::lookup::ScanStart;
 use super::segment::Segment;
 
@@ -53,7 +53,7 @@ impl ReadEnd {
 
 /// The ends of a log's recent reads, the oldest first.
 #[derive(Default)]
-pub(super) struct ReadEnds(Mutex<VecDeque<ReadEnd>>);
+pub(super) struct ReadEnds(Ordered<LEAF, VecDeque<ReadEnd>>);
 
 impl ReadEnds {
     /// The batch that holds the read's offset, if an earlier read began or ended there. The segment must be open.

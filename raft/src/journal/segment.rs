@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use imprint_proto::batch::{HEADER_LEN, StampedBatch};
-use parking_lot::Mutex;
 
-use super::index::{IndexRecord, IndexState};
+use super::index::{IndexRecord, IndexSlot, Indexer};
+use super::locks::{INDEX_SCAN, LEAF, Ordered, PREALLOCATION, SIDECARS};
 use super::scan::valid_prefix::hash_of_header;
 use crate::disk::{Cooling, Disk, DiskFile};
 
@@ -83,15 +83,15 @@ pub struct BatchLocation {
 pub struct Segment {
     pub name: SegmentName,
     pub(super) path: Arc<Path>,
-    state: Mutex<SegmentState>,
+    state: Ordered<LEAF, SegmentState>,
     /// Keeps the preallocation job from writing zeros over appended batches.
-    pub(super) preallocation: Mutex<Preallocation>,
+    pub(super) preallocation: Ordered<PREALLOCATION, Preallocation>,
     lru_position: AtomicU64,
     /// Held while the segment's sidecar files are written or removed. The value counts changes to the segment file other than
-    /// appends. Taken after `index_scan`, and before any other lock.
-    pub(super) sidecar_lock: Mutex<u32>,
+    /// appends.
+    pub(super) sidecar_lock: Ordered<SIDECARS, u32>,
     /// Held while the index is loaded or rebuilt, so that concurrent searches scan once.
-    pub(super) index_scan: Mutex<()>,
+    pub(super) index_scan: Ordered<INDEX_SCAN, ()>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -102,8 +102,7 @@ pub struct SegmentState {
     pub has_unverified_len: bool,
     pub first_stamp: Option<FirstStamp>,
 
-    /// `None` until the index is built, or compared with the segment.
-    pub index: Option<IndexState>,
+    pub index: IndexSlot,
     /// A sealed segment's last batch, once the file was compared with its digest. A file that is opened again must still have it.
     pub last_batch: Option<LastBatch>,
     /// Open while the segment is active or in the LRU of open files.
@@ -175,11 +174,11 @@ impl Segment {
         Self {
             path: dir.join(name.file_name()).into(),
             name,
-            state: Mutex::new(SegmentState::default()),
-            preallocation: Mutex::new(Preallocation::default()),
+            state: Ordered::new(SegmentState::default()),
+            preallocation: Ordered::new(Preallocation::default()),
             lru_position: AtomicU64::new(0),
-            sidecar_lock: Mutex::default(),
-            index_scan: Mutex::default(),
+            sidecar_lock: Ordered::default(),
+            index_scan: Ordered::default(),
         }
     }
 
@@ -208,7 +207,7 @@ impl Cooling for Segment {
         self.with(|body| {
             if body.sealed {
                 body.file = None;
-                body.index.take_if(|index| index.in_memory().is_some());
+                Indexer::cool_down(body);
             }
         });
     }
@@ -226,7 +225,7 @@ pub enum Seek {
 
 impl SegmentState {
     pub fn index_bytes(&self) -> u64 {
-        let index = self.index.as_ref().and_then(IndexState::in_memory);
+        let index = self.index.in_memory();
         index.map_or(0, |index| index.memory_bytes())
     }
 

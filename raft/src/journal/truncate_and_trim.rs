@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use imprint_proto::ids::Offset;
 
+use super::index::Indexer;
 use super::segment::Segment;
 use super::writer::Work;
 use super::{Journal, LogPos, VoteRecord};
@@ -90,7 +91,7 @@ impl Journal {
             self.owner.begin_close();
             let plan = Work::Plan(Box::new(|journal| {
                 journal.owner.wal().checkpoint_group(journal.group)?;
-                journal.save_active_index(true);
+                journal.indexer().save_active(true);
                 Ok(journal.plan_close())
             }));
             let work = vec![Self::relink_work(), plan];
@@ -169,7 +170,10 @@ impl Journal {
         }
         if let Some(segment) = &kept {
             // A search that met the index's truncated records would rebuild it. One that loads it stops before them.
-            segment.with(|body| (body.len, body.index, body.last_batch) = (len, None, None));
+            segment.with(|body| {
+ body.len = len;
+ Indexer::forget(body);
+ });
         }
         let from_index = keep.map_or(0, |pos| pos.index + 1);
         let cut = PendingCut {
@@ -218,7 +222,7 @@ impl Journal {
         (extent.claimed_end, extent.zeroed_end, extent.stopped) = (len, len, false);
         drop(extent);
         file.sync_all()?;
-        self.truncate_index(segment)
+        self.indexer().truncate(segment)
     }
 
     /// Makes the deletion of these segments durable. With history, their copies in the write-ahead log go too, since

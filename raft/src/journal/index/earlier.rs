@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use imprint_proto::envelope;
 
+use super::Indexer;
 use crate::disk::{OpenMode, ReadAheadBuffer, read_if_file};
-use crate::journal::Journal;
 use crate::journal::integrity::damage::Sidecar;
 use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::lookup::{ScanStart, header_at};
@@ -34,7 +34,7 @@ fn start_of(block: &Block) -> ScanStart {
     }
 }
 
-impl Journal {
+impl Indexer<'_> {
     /// The batch from which to scan for `at`.
     pub(in crate::journal) fn seek_in_earlier_index(
         &self,
@@ -50,11 +50,11 @@ impl Journal {
         };
         let block = blocks.get(behind.saturating_sub(1))?;
         let ScanStart { offset, pos } = start_of(block);
-        let file = self.open_for_read(segment).ok()?;
+        let file = self.journal.open_for_read(segment).ok()?;
         if segment.with(|body| body.last_batch.is_none()) {
             // An older copy of the segment has the same first batches.
             let start = blocks.last().map(start_of)?;
-            let last = self.locate_offset_from(segment, start, digest.end_offset - 1);
+            let last = self.journal.locate_offset_from(segment, start, digest.end_offset - 1);
             let last = last.ok().filter(|last| {
                 (last.end(), last.header.base_timestamp) == (digest.bytes, digest.last_stamp_us)
             })?;
@@ -74,7 +74,7 @@ impl Journal {
         let digest = self.digest_if_intact(segment)?;
         let path = Sidecar::Index.path(&segment.path);
         let len = envelope::encode_checked(&TimeSummary::default()).len();
-        let file = self.io.disk.open(&path, OpenMode::Read).ok()?;
+        let file = self.journal.io.disk.open(&path, OpenMode::Read).ok()?;
         let front = file.read_to_vec(len, 0).ok()?;
         let summary: TimeSummary = envelope::decode_checked(front.into()).ok()?;
         if summary.xxh3 != digest.xxh3 || summary.max_time_ms == UNKNOWN {
@@ -91,16 +91,16 @@ impl Journal {
 
     fn digest_if_intact(&self, segment: &Segment) -> Option<SealedDigest> {
         let (len, sealed) = segment.with(|body| (body.len, body.sealed));
-        if !sealed || !self.damage.of_segment(segment.name.base_offset).is_empty() {
+        if !sealed || !self.journal.damage.of_segment(segment.name.base_offset).is_empty() {
             return None;
         }
-        let digest = self.stored_digest(segment, self.sealed_end_offset(segment))?;
+        let digest = self.journal.stored_digest(segment, self.journal.sealed_end_offset(segment))?;
         (digest.bytes == len).then_some(digest)
     }
 
     fn earlier_blocks(&self, segment: &Segment, digest: &SealedDigest) -> Option<Vec<Block>> {
         let path = Sidecar::Index.path(&segment.path);
-        let bytes = read_if_file(self.io.disk.as_ref(), &path).ok()??;
+        let bytes = read_if_file(self.journal.io.disk.as_ref(), &path).ok()??;
         let (summary, rest): (TimeSummary, _) = envelope::decode_checked_prefix(bytes).ok()?;
         let index: TimeBlocks = envelope::decode_checked(rest).ok()?;
         let blocks = Block::all(&index.blocks, digest.end_offset, digest.bytes);

@@ -336,7 +336,7 @@ impl Journal {
         let intact = found.filter(|_| damage.is_empty());
         if intact.is_some() && self.damage.of_segment(base_offset).is_empty() {
             index.end_block();
-            self.replace_index(segment, sealed.change_count, &index);
+            self.indexer().replace(segment, sealed.change_count, &index);
         }
         Ok(Checked {
             base_offset,

@@ -14,12 +14,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use imprint_proto::envelope;
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::disk::{self, Cooling, Disk, is_media_error};
 use crate::journal::Journal;
 use crate::journal::config::ReadError;
+use crate::journal::locks::{DAMAGE_FILE, LEAF, Ordered};
 use crate::journal::scan::survey;
 use crate::journal::segment::{Segment, SegmentName};
 
@@ -211,23 +211,23 @@ impl Sidecar {
 /// A journal's damaged ranges, by the base offset of their segment.
 #[derive(Debug)]
 pub(crate) struct DamageMap {
-    ranges_by_segment: Mutex<BTreeMap<u64, Vec<BadRange>>>,
+    ranges_by_segment: Ordered<LEAF, BTreeMap<u64, Vec<BadRange>>>,
     /// Whether `ranges_by_segment` is non-empty. Lets reads of a healthy log skip the lock.
     has_damage: AtomicBool,
     change_counter: watch::Sender<u64>,
     /// Serializes writes of `.damaged` files.
-    file_write_lock: Mutex<()>,
+    file_write_lock: Ordered<DAMAGE_FILE, ()>,
     pub(super) failed_checks: super::failed::FailedChecks,
 }
 
 impl Default for DamageMap {
     fn default() -> Self {
         Self {
-            ranges_by_segment: Mutex::default(),
+            ranges_by_segment: Ordered::default(),
             has_damage: AtomicBool::new(false),
             change_counter: watch::Sender::new(0),
-            file_write_lock: Mutex::default(),
-            failed_checks: Mutex::default(),
+            file_write_lock: Ordered::default(),
+            failed_checks: Ordered::default(),
         }
     }
 }

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use parking_lot::Mutex;
-
 use crate::disk::is_no_space;
 use crate::journal::Journal;
+use crate::journal::locks::{LEAF, Ordered};
 
 /// The last error, by the checked file or directory.
-pub(in crate::journal) type FailedChecks = Mutex<BTreeMap<PathBuf, String>>;
+pub(in crate::journal) type FailedChecks = Ordered<LEAF, BTreeMap<PathBuf, String>>;
 
 impl Journal {
     /// The files and directories whose last check could not run, each with the error.

@@ -48,7 +48,7 @@ impl Journal {
     pub(in crate::journal) fn spawn_digest_job(self: &Arc<Self>, segment: &Arc<Segment>) {
         let (journal, base) = (Arc::clone(self), segment.name.base_offset);
         let hash = self.running_hash.lock().take();
-        let computed = hash.zip(self.seal_index(segment)).and_then(|(hash, last)| {
+        let computed = hash.zip(self.indexer().seal(segment)).and_then(|(hash, last)| {
             let is_whole = (hash.segment, hash.bytes) == (segment.name, last.end_pos);
             is_whole.then(|| SealedDigest {
                 group: self.group,

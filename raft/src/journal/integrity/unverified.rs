@@ -7,15 +7,14 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use parking_lot::Mutex;
-
 use crate::journal::integrity::digest::SealedDigest;
+use crate::journal::locks::{LEAF, Ordered};
 use crate::journal::segment::Segment;
 use crate::journal::{Journal, SegmentDigest};
 
-/// The sealed segments without a digest, by base offset, each with its computed digest once checked. Take this lock last.
+/// The sealed segments without a digest, by base offset, each with its computed digest once checked.
 #[derive(Debug, Default)]
-pub(in crate::journal) struct UnverifiedSegments(Mutex<BTreeMap<u64, Option<ComputedDigest>>>);
+pub(in crate::journal) struct UnverifiedSegments(Ordered<LEAF, BTreeMap<u64, Option<ComputedDigest>>>);
 
 /// A computed digest, and the segment's change count (`Segment::sidecar_lock`) at the time.
 #[derive(Debug, Clone, Copy)]
@@ -26,7 +25,7 @@ struct ComputedDigest {
 
 impl UnverifiedSegments {
     pub fn new(bases: impl IntoIterator<Item = u64>) -> Self {
-        Self(Mutex::new(
+        Self(Ordered::new(
             bases.into_iter().map(|base| (base, None)).collect(),
         ))
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::Recovery;
 use crate::disk::{DiskFile, OpenMode, is_media_error};
-use crate::journal::index::{IndexFile, SegmentIndex, term_in};
+use crate::journal::index::{IndexFile, Indexer, SegmentIndex, term_in};
 use crate::journal::integrity::damage::{BadRange, DamageKind, Sidecar};
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::recovery::verdict::{TailVerdict, judge_tail};
@@ -176,7 +176,8 @@ impl Recovery<'_> {
         segment.with(|body| {
             body.len = walked.end_byte;
             body.first_stamp = walked.first_timestamp_us.map(FirstStamp::Proven);
-            (body.index, body.file) = (Some(walked.index.into()), Some(file));
+            body.file = Some(file);
+            Indexer::continue_from(body, walked.index);
         });
         self.clear_stale_damage(&segment)
     }

@@ -80,13 +80,13 @@ use std::sync::Arc;
 pub use rescue::{Rescue, RescueError, StartCut};
 
 use imprint_proto::ids::Offset;
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::config::{JournalConfig, OpenError};
 use super::history::{ManifestCopies, ManifestStore};
 use super::integrity::damage::DamageMap;
 use super::integrity::unverified::UnverifiedSegments;
+use super::locks::Ordered;
 use super::log_metadata::LogMetadata;
 use super::pointers::LogPointers;
 use super::position_resolver::PositionResolver;
@@ -245,7 +245,7 @@ impl Journal {
             failure_reason: None,
             unverified_range: unread,
         };
-        let inner = Mutex::new(inner);
+        let inner = Ordered::new(inner);
         let journal = Arc::new(Self {
             io,
             dir: dir.into(),
@@ -258,8 +258,8 @@ impl Journal {
             history_indexes: Default::default(),
             hashed_files: Default::default(),
             read_ends: Default::default(),
-            running_hash: Mutex::default(),
-            producer_file: Mutex::default(),
+            running_hash: Ordered::default(),
+            producer_file: Ordered::default(),
             unsynced_bytes_freed: Notify::new(),
             manifest_store,
         });
@@ -270,7 +270,7 @@ impl Journal {
             }
         });
         journal.finish_trim()?;
-        journal.save_active_index(false);
+        journal.indexer().save_active(false);
         journal.restore_producers(kept.producers, names_producer, spare)?;
         Ok(journal)
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::{Mend, OutputSegment, RangeEnd};
 use crate::disk::ignore_media_error;
+use crate::journal::index::Indexer;
 use crate::journal::integrity::check::sealed_digest;
 use crate::journal::integrity::damage::{DamageKind, Sidecar};
 use crate::journal::integrity::digest::SealedDigest;
@@ -309,7 +310,8 @@ impl Mend {
                 None => Arc::new(Segment::new(&self.plan.dir, one.output.name)),
             };
             segment.with(|body| {
-                (body.file, body.index) = (None, None);
+                body.file = None;
+                Indexer::forget(body);
                 (body.len, body.sealed) = (one.output.len, true);
                 body.first_stamp = Some(FirstStamp::Proven(one.digest.first_stamp_us));
             });

@@ -22,9 +22,9 @@ use std::sync::Arc;
 
 use imprint_proto::batch::StampedBatch;
 use imprint_proto::ids::Offset;
-use parking_lot::MutexGuard;
 
 use super::scan::valid_prefix::hash_of_header;
+use super::locks::{Guard, STATE};
 use super::segment::Segment;
 use super::{AppendError, Done, Journal, JournalState, LogPos, journal_failed_error};
 use crate::disk::gate::{self, Admission};
@@ -260,7 +260,7 @@ impl Journal {
     /// Starts the writer job unless it is running. The caller must hold no other lock, because the job may run inline.
     pub(super) fn start_writer(
         self: &Arc<Self>,
-        mut inner: MutexGuard<'_, JournalState>,
+        mut inner: Guard<'_, STATE, JournalState>,
         admission: Admission,
     ) {
         if inner.write_queue.writer.is_none() {
@@ -483,7 +483,8 @@ impl Journal {
             let now_us = self.io.clock.steady_micros();
             self.io.pacer.count_bytes(run.end - run.pos, now_us);
         }
-        self.index_synced(&run.segment, run.pos, &run.batches);
+        self.hash_synced(&run.segment, run.pos, &run.batches);
+        self.indexer().add_synced(&run.segment, run.pos, &run.batches);
         self.complete_synced(run.completions, run.batches.last());
     }
 

@@ -35,13 +35,13 @@ const COUNTED_WITHIN: Duration = Duration::from_secs(3);
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(1);
 
 /// Messages that the new settings delete and the old ones kept.
-pub(super) struct Deletion {
+pub(super) struct DeletingChange {
     /// Completes "this deletes".
     pub what: String,
     is_worth_warning: bool,
 }
 
-impl Deletion {
+impl DeletingChange {
     pub fn warning(&self, topic: &str) -> Option<String> {
         self.is_worth_warning
             .then(|| format!("in topic {topic}, this deletes {}", self.what))
@@ -122,7 +122,7 @@ impl Limit {
     }
 
     /// `amounts` has an entry for each partition, which is `None` if it could not be counted.
-    fn deletion(self, amounts: &[Option<Amount>]) -> Deletion {
+    fn deletion(self, amounts: &[Option<Amount>]) -> DeletingChange {
         let (mut sum, mut unknown) = (Amount::default(), amounts.len());
         for amount in amounts.iter().flatten() {
             sum.deleted += amount.deleted;
@@ -140,7 +140,7 @@ impl Limit {
             ),
         };
         let is_suspect = matches!(self, Self::Age(age) if is_suspect(age));
-        Deletion {
+        DeletingChange {
             what: self.messages() + &amount,
             is_worth_warning: sum.deleted > 0 || unknown > 0 || is_suspect,
         }
@@ -153,7 +153,7 @@ impl Admin {
         &self,
         update: &UpdateTopic,
         context: &CallContext,
-    ) -> Vec<Deletion> {
+    ) -> Vec<DeletingChange> {
         let mut names = update.set.keys().chain(&update.unset);
         if !names.any(|name| can_delete(name) || name == PROTECTED.name) {
             return Vec::new();
@@ -172,14 +172,14 @@ impl Admin {
         topic: &Arc<TopicRecord>,
         after: &Settings,
         context: &CallContext,
-    ) -> Vec<Deletion> {
+    ) -> Vec<DeletingChange> {
         let limits = Limit::stricter(&self.node.controller(), topic, after);
         if !self
             .node
             .access
             .may(context, Right::Describe, Resource::Topic(&topic.name))
         {
-            let hidden = |limit: Limit| Deletion {
+            let hidden = |limit: Limit| DeletingChange {
                 what: limit.messages() + "; the amount needs the describe right on the topic",
                 is_worth_warning: true,
             };

@@ -1,6 +1,6 @@
 //! Topics: create, get, list, update, delete.
 
-use super::{Admin, deletions::Deletion};
+use super::{Admin, deletions::DeletingChange};
 use crate::{
     access::{Resource, Right},
     config::keys,
@@ -263,8 +263,7 @@ impl Admin {
                     result => return result,
                 }
             }
-            self.node.check_formed()?;
-            self.router.catch_up_with_controller(context).await?;
+            self.router.current_state(context).await?;
             self.try_update(update.clone())?;
         }
         let command = Command::UpdateTopic(update);
@@ -274,7 +273,7 @@ impl Admin {
     pub(super) fn update_response(
         &self,
         topic: &TopicRecord,
-        deletions: Vec<Deletion>,
+        deletions: Vec<DeletingChange>,
         context: &CallContext,
     ) -> v1::UpdateTopicResponse {
         let deleting = deletions.iter().filter_map(|one| one.warning(&topic.name));

@@ -18,7 +18,7 @@ pub(crate) struct Unconfirmed(watch::Sender<Option<Waiting>>);
 
 impl Unconfirmed {
     /// Watchers are notified only when the wait begins.
-    pub fn note(&self, groups: &[GroupId], failure: &Failure) {
+    pub fn note(&self, groups: impl IntoIterator<Item = GroupId>, failure: &Failure) {
         self.0.send_if_modified(|waiting| {
             let begins = waiting.is_none();
             if begins {

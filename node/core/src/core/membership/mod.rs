@@ -113,9 +113,7 @@ impl Membership {
         &self,
         context: &CallContext,
     ) -> Result<Arc<ControllerState>, Failure> {
-        self.node.check_formed()?;
-        Box::pin(self.router.catch_up_with_controller(context)).await?;
-        Ok(self.node.controller())
+        self.router.current_state(context).await
     }
 
     async fn state_to_change(

@@ -229,7 +229,7 @@ impl Copier<'_> {
     async fn trim(&self) -> Result<(), Failure> {
         let (node, router) = (&self.mirrors.node, &self.mirrors.router);
         if self.due_trim(&node.controller()).is_some()
-            && let Ok(confirmed) = router.confirm_deletion(&[self.found.group()]).await
+            && let Ok(confirmed) = router.confirm_deletion([self.found.group()]).await
             && let Some((offsets, allowed_by)) = self.due_trim(&confirmed.state())
         {
             let trimmed = self.replica.trim(offsets.end, node_context().deadline);

@@ -99,7 +99,7 @@ impl Queues {
     ) -> Result<Vec<(u64, u64)>, Failure> {
         let context = &CallContext::node(ATTEMPT);
         let log = [coordinator.log.id];
-        let state = self.router.confirm_deletion(&log).await?.state();
+        let state = self.router.confirm_deletion(log).await?.state();
         let configs = ShareConfigs::of(&state, &self.node.settings, group);
         let Some(topic) = configs.dead_letter_topic.clone() else {
             let ranges = queue.ranges().filter(|(_, span)| span.is_dead_letter());

@@ -38,7 +38,7 @@ impl Queues {
             return Ok(());
         }
         let log = [coordinator.log.id];
-        let confirmed = timeout_at(deadline, self.router.confirm_deletion(&log)).await;
+        let confirmed = timeout_at(deadline, self.router.confirm_deletion(log)).await;
         command.now_us = self.now_us(coordinator);
         if let Ok(Ok(confirmed)) = confirmed {
             let (state, node) = (confirmed.state(), &self.node.settings);

@@ -112,13 +112,21 @@ impl Router {
         Failure::new(Reason::NotReady, message)
     }
 
+    /// The controller's state after a catch-up, within the caller's deadline.
+    pub(crate) async fn current_state(
+        &self,
+        context: &CallContext,
+    ) -> Result<Arc<ControllerState>, Failure> {
+        self.node.check_formed()?;
+        Box::pin(self.catch_up_with_controller(context)).await?;
+        Ok(self.node.controller())
+    }
+
     /// The only source of a [`Confirmed`].
     pub(crate) async fn confirm(&self) -> Result<Confirmed, Failure> {
         if !Bug::UnconfirmedRetention.is_planted() {
-            self.node.check_formed()?;
             // Long enough to wait for a catch-up in flight, and then to make a full attempt.
-            let context = CallContext::node(3 * TIMEOUT);
-            Box::pin(self.catch_up_with_controller(&context)).await?;
+            self.current_state(&CallContext::node(3 * TIMEOUT)).await?;
         }
         Ok(Confirmed {
             states: self.node.controller.clone(),
@@ -128,7 +136,10 @@ impl Router {
 
     /// As [`Router::confirm`], for what a node deletes on its own. A failure shows in health as one of these Raft groups, and then
     /// all calls fail at once until a catch-up has succeeded.
-    pub(crate) async fn confirm_deletion(&self, groups: &[GroupId]) -> Result<Confirmed, Failure> {
+    pub(crate) async fn confirm_deletion(
+        &self,
+        groups: impl IntoIterator<Item = GroupId>,
+    ) -> Result<Confirmed, Failure> {
         let unconfirmed = &self.node.duties.unconfirmed;
         let result = match unconfirmed.failure() {
             Some(failure) => Err(failure),

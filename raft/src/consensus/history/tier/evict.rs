@@ -2,6 +2,9 @@
 //!
 //! Just before an eviction, the bucket must show this node both objects with the right length. So nothing is evicted during an
 //! outage, or on a node that has the wrong bucket or credentials.
+//!
+//! The oldest voter also reads them whole and compares their hashes. So one copy stays if an object has changed since its upload,
+//! at the price of one download. It is not the leader's task, since every replica might then evict while it follows.
 
 use super::TierError;
 use super::store::Object;
@@ -83,10 +86,15 @@ impl History<'_> {
 
     /// False if an object of `row` is missing or altered.
     async fn is_in_bucket(&self, row: &Row) -> Result<bool, TierError> {
-        let store = self.tier_store();
+        let (store, own) = (self.tier_store(), self.journal.owner().replica_id());
+        let is_oldest = self.raft.voters().all(|(replica, _)| replica >= own);
         for object in Object::of_row(self.group, row) {
             if self.has_fault(row) {
                 break;
+            }
+            if is_oldest {
+                self.verify_object(&object).await?;
+                continue;
             }
             let len = object.file.bytes;
             let error = store.get(&object, len.saturating_sub(1)..len).await.err();

@@ -149,7 +149,10 @@ async fn evicted_rows_are_read_from_a_peer_and_then_from_the_bucket() {
     let tiered = Tiered::uploaded().await;
     assert_eq!(tiered.upload().await, Ok(0));
     assert_eq!(run_merge(&tiered.leader()).await, Err(StepError::NotWanted));
-    let (id, group) = follower(&tiered.replicas);
+    // The first replica is the oldest, and would download the objects whole.
+    let mut followers = tiered.replicas.iter().filter(|(_, it)| !it.is_leader());
+    let (id, group) = followers.next_back().expect("a follower");
+    let (id, group) = (*id, Arc::clone(group));
     let manifest = group.journal().manifest();
     assert_eq!(tiered.bucket.names(), manifest.named_objects(GROUP));
 
@@ -179,6 +182,28 @@ async fn evicted_rows_are_read_from_a_peer_and_then_from_the_bucket() {
         .offset_for_time(manifest.rows[1].last_stamp_us)
         .await;
     assert_eq!(by_time.expect("the bucket is up"), 15);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_object_that_changed_after_its_upload_keeps_a_copy_and_is_replaced() {
+    let tiered = Tiered::uploaded().await;
+    let name = tiered.first_object();
+    let altered = with_flipped_bit(&tiered.bucket.objects.lock()[&name]);
+    tiered.bucket.objects.lock().insert(name.clone(), altered);
+    for group in tiered.replicas.values().rev() {
+        group.evict(keep_nothing()).await.expect("the bucket is up");
+    }
+    assert!(!files(&tiered.replicas[&1]).is_empty());
+    eventually!("it is uploaded again", {
+        _ = tiered.upload().await;
+        tiered.first_object() != name
+    })
+    .await;
+    until_equal(&tiered.replicas).await;
+    for group in tiered.replicas.values() {
+        evict_all(group).await;
+    }
+    assert_eq!(read_all(&tiered.leader()).await, Ok(()));
 }
 
 #[tokio::test(start_paused = true)]

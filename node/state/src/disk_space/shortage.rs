@@ -47,23 +47,48 @@ impl Shortage {
         dir: &Path,
         before: Option<Self>,
     ) -> io::Result<Option<Self>> {
+        Self::of_free_inodes(disk, dir, disk.free_inodes(dir)?, before)
+    }
+
+    fn of_free_inodes(
+        disk: &dyn Disk,
+        dir: &Path,
+        free: Option<u64>,
+        before: Option<Self>,
+    ) -> io::Result<Option<Self>> {
         let needed = match before {
             Some(Self::Inodes) => 2 * MIN_FREE_INODES,
             _ => MIN_FREE_INODES,
         };
-        let is_short = disk.free_inodes(dir)?.is_some_and(|free| free < needed);
+        let is_short = match free {
+            // Some file systems always report that none is free. A new file shows whether it is true.
+            Some(0) => Self::try_files(disk, dir, 1, 0)?.is_some(),
+            free => free.is_some_and(|free| free < needed),
+        };
         Ok(is_short.then_some(Self::Inodes))
     }
 
     /// Tries to create a few files, one of them with `bytes`, and removes them. Blocks.
     pub fn probe(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Result<Option<Self>> {
-        let written = probe_paths(dir).enumerate().try_for_each(|(at, path)| {
-            let file = disk.open(&path, OpenMode::Truncate)?;
-            match at {
-                0 => file.allocate(bytes),
-                _ => Ok(()),
-            }
-        });
+        Self::try_files(disk, dir, PROBE_FILES, bytes)
+    }
+
+    fn try_files(
+        disk: &dyn Disk,
+        dir: &Path,
+        files: usize,
+        bytes: u64,
+    ) -> io::Result<Option<Self>> {
+        let written = probe_paths(dir)
+            .take(files)
+            .enumerate()
+            .try_for_each(|(at, path)| {
+                let file = disk.open(&path, OpenMode::Truncate)?;
+                match at {
+                    0 if bytes > 0 => file.allocate(bytes),
+                    _ => Ok(()),
+                }
+            });
         remove_probe(disk, dir)?;
         match written {
             Ok(()) => Ok(None),
@@ -88,6 +113,21 @@ mod tests {
     use super::*;
     use imprint_raft::disk::{SimDisk, sim::Call};
     use io::ErrorKind::{QuotaExceeded, StorageFull};
+
+    #[test]
+    fn a_new_file_decides_whether_no_inode_is_free() {
+        let (disk, dir) = (SimDisk::new(), Path::new("/data"));
+        disk.create_dir_all(dir).unwrap();
+        let of = |free| Shortage::of_free_inodes(&disk, dir, free, None).unwrap();
+        assert_eq!(
+            [Some(0), Some(1), Some(16), None].map(of),
+            [None, Some(Shortage::Inodes), None, None]
+        );
+        disk.set_fault(Some(Box::new(|call, _| {
+            (call == Call::Create).then(|| StorageFull.into())
+        })));
+        assert_eq!(of(Some(0)), Some(Shortage::Inodes));
+    }
 
     #[test]
     fn a_probe_names_what_fails_and_leaves_no_file() {

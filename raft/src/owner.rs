@@ -14,8 +14,8 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
@@ -36,6 +36,7 @@ pub(crate) struct ReplicaOwner {
     /// On a full disk, writes fail instead of waiting for space.
     fails_on_full_disk: AtomicBool,
     release: Mutex<Option<Box<dyn FnOnce() + Send>>>,
+    is_only_replica: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
 impl ReplicaOwner {
@@ -50,6 +51,7 @@ impl ReplicaOwner {
             state_log,
             fails_on_full_disk: AtomicBool::new(false),
             release: Mutex::default(),
+            is_only_replica: OnceLock::new(),
         })
     }
 
@@ -75,6 +77,16 @@ impl ReplicaOwner {
 
     pub fn group(&self) -> u64 {
         self.group
+    }
+
+    /// Sets what answers [`ReplicaOwner::is_only_replica`].
+    pub fn ask_if_only_replica(&self, ask: impl Fn() -> bool + Send + Sync + 'static) {
+        self.is_only_replica.get_or_init(|| Box::new(ask));
+    }
+
+    /// Whether the Raft group is known to have no other replica.
+    pub fn is_only_replica(&self) -> bool {
+        self.is_only_replica.get().is_some_and(|ask| ask())
     }
 
     /// The replica's disk and blocking pool.

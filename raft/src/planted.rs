@@ -158,6 +158,9 @@ pub enum Bug {
     /// A search by server time and a truncation trust batch headers without verifying their checksums.
     #[doc(hidden)]
     UncheckedHeader,
+    /// A partial repair of the active segment drops the zeros in which its last batch ends.
+    #[doc(hidden)]
+    RepairDropsTrailingZeros,
 }
 
 #[cfg(debug_assertions)]

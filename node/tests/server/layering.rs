@@ -1,5 +1,5 @@
 //! No product crate has a dependency cycle between its top-level modules, and no Kafka handler bypasses the rights checks.
-//! Only the listed files add methods to `Core` and to raft's `Group`.
+//! Only the listed files add methods to `Core`, and to raft's `Group`, `Groups` and `Journal`.
 //!
 //! Dependencies are read from the paths in the source. Comments, tests and hidden re-exports of former paths don't count.
 
@@ -242,4 +242,82 @@ fn only_the_listed_files_extend_the_raft_group() {
         "consensus/steps.rs",
     ];
     assert_extended_only_in("../raft/src", "Group", &allowed);
+}
+
+#[test]
+fn only_the_listed_files_extend_the_registry_of_replicas() {
+    let allowed = [
+        "consensus/catchup.rs",
+        "consensus/groups/close.rs",
+        "consensus/groups/mod.rs",
+        "consensus/groups/open.rs",
+        "consensus/history/rpc.rs",
+        "consensus/history/tier/mod.rs",
+        "consensus/history/tier/sweep.rs",
+        "consensus/integrity/compare.rs",
+        "consensus/integrity/missing_files.rs",
+        "consensus/integrity/reopen.rs",
+        "consensus/integrity/scrub.rs",
+        "consensus/integrity/suspect.rs",
+        "consensus/leadership/campaigns.rs",
+        "consensus/leadership/crowd.rs",
+        "consensus/leadership/cut_links.rs",
+        "consensus/leadership/failover.rs",
+        "consensus/leadership/heartbeat.rs",
+        "consensus/leadership/node_heartbeat.rs",
+        "consensus/leadership/sick.rs",
+        "consensus/learner_throttle.rs",
+        "consensus/membership/assignments.rs",
+        "consensus/membership/bootstrap.rs",
+        "consensus/membership/volume_replacement.rs",
+        "consensus/outbound.rs",
+        "consensus/quiesce.rs",
+        "consensus/repair/divergence.rs",
+        "consensus/repair/free_space.rs",
+        "consensus/repair/mod.rs",
+        "consensus/repair/offline_replica.rs",
+    ];
+    assert_extended_only_in("../raft/src", "Groups", &allowed);
+}
+
+#[test]
+fn only_the_listed_files_extend_the_journal() {
+    let allowed = [
+        "journal/append.rs",
+        "journal/files.rs",
+        "journal/history/file.rs",
+        "journal/history/index.rs",
+        "journal/history/store.rs",
+        "journal/integrity/check.rs",
+        "journal/integrity/damage.rs",
+        "journal/integrity/failed.rs",
+        "journal/integrity/hash.rs",
+        "journal/integrity/sealing.rs",
+        "journal/integrity/unverified.rs",
+        "journal/lookup.rs",
+        "journal/mod.rs",
+        "journal/page_cache.rs",
+        "journal/producers/persist.rs",
+        "journal/producers/transactions.rs",
+        "journal/read.rs",
+        "journal/recovery/mod.rs",
+        "journal/repair/finish.rs",
+        "journal/repair/online.rs",
+        "journal/repair/rewrite.rs",
+        "journal/roll.rs",
+        "journal/server_time.rs",
+        "journal/sizes.rs",
+        "journal/snapshot.rs",
+        "journal/tail_cache.rs",
+        "journal/time_index.rs",
+        "journal/transactions.rs",
+        "journal/truncate_and_trim.rs",
+        "journal/unlinked_files.rs",
+        "journal/writer/mod.rs",
+        "journal/writer/policy.rs",
+        "journal/writer/preallocate.rs",
+        "journal/writer/wait.rs",
+        "journal/writer/wal_writes.rs",
+    ];
+    assert_extended_only_in("../raft/src", "Journal", &allowed);
 }

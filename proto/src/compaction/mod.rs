@@ -14,6 +14,8 @@ mod filler;
 mod records;
 mod rewrite;
 
+#[doc(hidden)]
+pub use crate::batch::packed::empty_batch_like;
 pub use crate::batch::packed::empty_batches;
 pub use filler::{filler, filler_length, is_filler};
 pub use records::{Record, for_each_digest, for_each_record};

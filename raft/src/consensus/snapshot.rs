@@ -359,7 +359,7 @@ pub(crate) struct FoundSnapshots {
 }
 
 pub(crate) const NEWEST_FILE_NAME: &str = "snapshot";
-const PREVIOUS_FILE_NAME: &str = "snapshot.before";
+pub(crate) const PREVIOUS_FILE_NAME: &str = "snapshot.before";
 
 /// A replica's newest and previous snapshot files. The methods share one lock, which is held during I/O, so any may block.
 #[derive(Debug)]

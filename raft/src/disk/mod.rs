@@ -15,6 +15,7 @@ mod cluster_mark;
 mod failure;
 pub(crate) mod gate;
 mod gated;
+mod hanging;
 mod offload;
 mod pacer;
 mod read_ahead;
@@ -34,6 +35,9 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 pub use cluster_mark::ClusterMark;
+#[doc(hidden)]
+pub use hanging::unless_hanging;
+pub(crate) use hanging::visit_each;
 pub(crate) use offload::offloaded_on;
 pub use offload::{InlineOffload, Offload, RealOffload, offloaded};
 pub(crate) use pacer::{FULL_BATCH_BYTES, SyncPacer, Ticket};

@@ -51,6 +51,8 @@ pub struct DiskWatch {
     in_flight: Mutex<InFlightOps>,
     /// The same for reads that may wait for the device.
     reads_in_flight: Mutex<InFlightOps>,
+    /// The same for calls that look at names and lengths. One that hangs does not make the disk slow.
+    lookups_in_flight: Mutex<InFlightOps>,
     syncs: AtomicU64,
     failures: AtomicU64,
     written_bytes: AtomicU64,
@@ -64,8 +66,10 @@ pub struct DiskWatch {
 struct InFlightOps {
     next_sequence: u64,
     /// Bounded by the number of threads that do disk I/O at once.
-    by_sequence: BTreeMap<u64, (u64, &'static str, Arc<Path>)>,
+    by_sequence: BTreeMap<u64, InFlightOp>,
 }
+
+type InFlightOp = (u64, &'static str, Arc<Path>);
 
 impl DiskWatch {
     fn new(clock: Arc<dyn Clock>) -> Self {
@@ -73,6 +77,7 @@ impl DiskWatch {
             clock,
             in_flight: Mutex::default(),
             reads_in_flight: Mutex::default(),
+            lookups_in_flight: Mutex::default(),
             syncs: AtomicU64::new(0),
             failures: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
@@ -93,14 +98,32 @@ impl DiskWatch {
         both.into_iter().flatten().max_by_key(|op| op.pending)
     }
 
+    /// The calls of any kind that have been in flight for at least `least`.
+    pub(crate) fn pending_for(&self, least: Duration) -> Vec<PendingChange> {
+        let mut found = Vec::new();
+        for ops in [
+            &self.in_flight,
+            &self.reads_in_flight,
+            &self.lookups_in_flight,
+        ] {
+            let ops = ops.lock();
+            let all = ops.by_sequence.values().map(|op| self.describe(op));
+            found.extend(all.take_while(|op| op.pending >= least));
+        }
+        found
+    }
+
     fn oldest_of(&self, ops: &Mutex<InFlightOps>) -> Option<PendingChange> {
-        let (begun, what, path) = ops.lock().by_sequence.values().next().cloned()?;
-        let micros = self.clock.steady_micros().saturating_sub(begun);
-        Some(PendingChange {
+        Some(self.describe(ops.lock().by_sequence.values().next()?))
+    }
+
+    fn describe(&self, (begun, what, path): &InFlightOp) -> PendingChange {
+        let micros = self.clock.steady_micros().saturating_sub(*begun);
+        PendingChange {
             path: path.to_path_buf(),
             what,
             pending: Duration::from_micros(micros),
-        })
+        }
     }
 
     pub fn counts(&self) -> DiskCounts {
@@ -136,11 +159,24 @@ impl DiskWatch {
         move || drop(watch.in_flight.lock().by_sequence.remove(&id))
     }
 
-    fn track_read<T>(&self, path: &Arc<Path>, read: impl FnOnce() -> T) -> T {
-        let id = self.begin(&self.reads_in_flight, path, "read");
-        let result = read();
-        self.reads_in_flight.lock().by_sequence.remove(&id);
+    fn track<T>(
+        &self,
+        ops: &Mutex<InFlightOps>,
+        (what, path): (&'static str, &Arc<Path>),
+        act: impl FnOnce() -> T,
+    ) -> T {
+        let id = self.begin(ops, path, what);
+        let result = act();
+        ops.lock().by_sequence.remove(&id);
         result
+    }
+
+    fn track_read<T>(&self, path: &Arc<Path>, read: impl FnOnce() -> T) -> T {
+        self.track(&self.reads_in_flight, ("read", path), read)
+    }
+
+    fn track_lookup<T>(&self, path: impl Into<Arc<Path>>, look: impl FnOnce() -> T) -> T {
+        self.track(&self.lookups_in_flight, ("lookup", &path.into()), look)
     }
 
     /// Runs a modifying operation, tracking it while in flight and counting a failure.
@@ -150,9 +186,7 @@ impl DiskWatch {
         what: &'static str,
         act: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
-        let id = self.begin(&self.in_flight, path, what);
-        let result = act();
-        self.in_flight.lock().by_sequence.remove(&id);
+        let result = self.track(&self.in_flight, (what, path), act);
         if result.is_err() {
             self.failures.fetch_add(1, Ordering::Relaxed);
         }
@@ -267,7 +301,7 @@ impl Disk for WatchedDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let open = || self.inner.open(path, mode);
         let inner = match mode {
-            OpenMode::Read | OpenMode::Write => open()?,
+            OpenMode::Read | OpenMode::Write => self.watch.track_lookup(path, open)?,
             OpenMode::CreateNew | OpenMode::Truncate => {
                 self.track_mutation(path, "create", open)?
             }
@@ -292,7 +326,7 @@ impl Disk for WatchedDisk {
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        self.inner.list(path)
+        self.watch.track_lookup(path, || self.inner.list(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -317,19 +351,19 @@ impl Disk for WatchedDisk {
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        self.inner.exists(path)
+        self.watch.track_lookup(path, || self.inner.exists(path))
     }
 
     fn is_file(&self, path: &Path) -> io::Result<bool> {
-        self.inner.is_file(path)
+        self.watch.track_lookup(path, || self.inner.is_file(path))
     }
 
     fn file_id(&self, path: &Path) -> io::Result<Option<FileId>> {
-        self.inner.file_id(path)
+        self.watch.track_lookup(path, || self.inner.file_id(path))
     }
 
     fn file_len(&self, path: &Path) -> io::Result<u64> {
-        self.inner.file_len(path)
+        self.watch.track_lookup(path, || self.inner.file_len(path))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>> {
@@ -441,11 +475,13 @@ impl DiskFile for WatchedFile {
     }
 
     fn id(&self) -> io::Result<FileId> {
-        self.inner.id()
+        self.watch
+            .track_lookup(Arc::clone(&self.path), || self.inner.id())
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.inner.len()
+        self.watch
+            .track_lookup(Arc::clone(&self.path), || self.inner.len())
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
@@ -453,7 +489,8 @@ impl DiskFile for WatchedFile {
     }
 
     fn drop_cached(&self) -> io::Result<()> {
-        self.inner.drop_cached()
+        self.watch
+            .track_lookup(Arc::clone(&self.path), || self.inner.drop_cached())
     }
 }
 

@@ -118,7 +118,9 @@ impl Journal {
         let query = |index: &mut IndexReader<'_>| {
             Ok(ScanStart::after(&self.search_blocks(segment, index, at)?))
         };
-        self.indexer().search(segment, query, || self.indexer().seek_in_earlier_index(segment, at))
+        self.indexer().search(segment, query, || {
+            self.indexer().seek_in_earlier_index(segment, at)
+        })
     }
 
     fn search_blocks(

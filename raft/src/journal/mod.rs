@@ -15,7 +15,7 @@
 //! that finds the disk full waits instead; see `writer`.
 //!
 //! `pointers` and `log_metadata` are the log in memory. `scan` reads segments, `recovery` judges them at start-up, `integrity` detects
-//! corruption later, `repair` replaces it with another replica's bytes, `producers` deduplicates batches,
+//! corruption later, `repair` replaces it with another replica's bytes, `gap` stands in for those that no replica has, `producers` deduplicates batches,
 //! `index` finds them, and `history` holds a compacted partition's offsets below the first segment.
 //!
 //! `locks` has the order of all locks. The journal must not know openraft, gRPC, or what messages mean apart from their times.
@@ -23,6 +23,7 @@
 mod append;
 mod config;
 mod files;
+pub(crate) mod gap;
 #[doc(hidden)]
 pub mod history;
 pub(crate) mod index;
@@ -313,6 +314,11 @@ impl Journal {
         self.inner.lock().unverified_range.take()
     }
 
+    /// Hands back what [`Journal::take_unverified_range`] gave out, as far as it could not be read.
+    pub(crate) fn keep_unverified_range(&self, offsets: Range<u64>) {
+        self.inner.lock().unverified_range = Some(offsets);
+    }
+
     /// The first of `places` that conflicts with a committed entry here: same index, different term. `places` must be
     /// ascending.
     pub(crate) fn first_committed_conflict(
@@ -351,6 +357,11 @@ impl Journal {
     /// The disk, clock and job runner that the journal uses. Once the journal is closed, they refuse jobs and changes.
     pub fn io(&self) -> &Io {
         &self.io
+    }
+
+    /// Whether one of this replica's disk calls hangs.
+    pub(crate) fn hangs(&self) -> bool {
+        self.io.hanging_call_in(&self.dir).is_some()
     }
 
     /// The directory that holds the segments.

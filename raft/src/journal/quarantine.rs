@@ -23,7 +23,7 @@ pub(crate) enum QuarantineReason {
     TruncatedByLeader,
     /// Segments dropped for a snapshot, because all peers have trimmed the missing range.
     BelowLogStart,
-    /// Data that an operator gave up, because no replica has an intact copy.
+    /// Data that was given up, because no replica has an intact copy.
     AbandonedByOperator,
 }
 
@@ -88,6 +88,7 @@ impl<'a> Quarantine<'a> {
         let path = self.next_path(reason, segment, range.start)?;
         let aside = self.disk.open(&path, OpenMode::CreateNew)?;
         let mut window = ReadAheadBuffer::new(file);
+        window.skips_unreadable = true;
         let mut at = range.start;
         while at < range.end {
             let len = usize::try_from((range.end - at).min(COPY_CHUNK_BYTES as u64))

@@ -236,8 +236,14 @@ impl Journal {
             target_ms,
             max_bytes,
         };
-        let earlier = || self.indexer().step_in_earlier_index(&segment, &search).map(Some);
-        let found = self.indexer().search(&segment, |index| search.skip_records(index), earlier);
+        let earlier = || {
+            self.indexer()
+                .step_in_earlier_index(&segment, &search)
+                .map(Some)
+        };
+        let found = self
+            .indexer()
+            .search(&segment, |index| search.skip_records(index), earlier);
         let (mut step, block) = self.mark_damage_on_error(&segment, cuts, found).ok()??;
         if let Some(block) = block {
             let read = self.read_stamped(step.skipped_to, block.offsets.end, block.len());

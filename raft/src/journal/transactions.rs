@@ -194,7 +194,9 @@ impl Journal {
         };
         let marks = self.damage.of_segment(segment.name.base_offset);
         if marks.iter().all(|range| range.kind != DamageKind::Foreign) {
-            let indexed = self.indexer().search(&segment, |index| search.through(index), || None);
+            let indexed = self
+                .indexer()
+                .search(&segment, |index| search.through(index), || None);
             let indexed = self.mark_damage_on_error(&segment, cuts, indexed)?;
             search.markers = indexed.markers;
             search.found.extend(indexed.found);

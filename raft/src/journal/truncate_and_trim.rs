@@ -171,9 +171,9 @@ impl Journal {
         if let Some(segment) = &kept {
             // A search that met the index's truncated records would rebuild it. One that loads it stops before them.
             segment.with(|body| {
- body.len = len;
- Indexer::forget(body);
- });
+                body.len = len;
+                Indexer::forget(body);
+            });
         }
         let from_index = keep.map_or(0, |pos| pos.index + 1);
         let cut = PendingCut {

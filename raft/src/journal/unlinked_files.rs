@@ -27,8 +27,13 @@ impl Journal {
     /// Rewrites the active segment from its open file if that was removed, moved or replaced. Runs in order with the appends.
     /// On a full disk it logs an error and changes nothing. A closed journal does nothing.
     pub async fn name_again(self: &Arc<Self>) -> io::Result<()> {
-        self.enqueue(vec![Self::relink_work()]);
+        self.queue_relink();
         self.drain().await
+    }
+
+    /// As [`Journal::name_again`], without waiting.
+    pub(crate) fn queue_relink(self: &Arc<Self>) {
+        self.enqueue(vec![Self::relink_work()]);
     }
 
     /// The writer's work item for [`Journal::name_again`].

@@ -12,12 +12,15 @@ mod expanded;
 pub mod fields;
 pub mod kind;
 pub mod repair;
+mod replica;
 
 pub mod small;
 pub mod statelog;
 
 pub use fields::{Field, Fields};
 pub use kind::{FileKind, recognise};
+#[doc(hidden)]
+pub use replica::replay;
 
 /// Reads one segment file with the journal's scanner.
 pub mod segment {

@@ -11,7 +11,8 @@ use imprint_raft::disk::{Disk, InlineOffload, RealDisk};
 use imprint_raft::journal::{DamageKind, Journal, JournalConfig, OpenError, Rescue, StateLog};
 
 const TABLE: &str = include_str!("../../src/journal/recovery/mod.rs");
-const TESTS: [&str; 5] = [
+const TESTS: [&str; 6] = [
+    include_str!("journal_zeros.rs"),
     include_str!("journal_index.rs"),
     include_str!("journal_recovery.rs"),
     include_str!("journal_producers.rs"),
@@ -484,4 +485,25 @@ fn damage_on_a_real_disk_is_found_marked_and_mended() {
             .count(),
         1
     );
+}
+
+#[test]
+fn at_a_digest_from_before_a_truncation_makes_no_intact_segment_count_as_damaged() {
+    // The same batches once ended their segments elsewhere.
+    let earlier = SimDisk::new();
+    now(filled(&earlier, small()).journal.close()).unwrap();
+    let disk = SimDisk::new();
+    let storage = filled(&disk, several());
+    let (entries, segments) = (read_all(&storage.journal), storage.journal.segments());
+    now(storage.journal.close()).unwrap();
+    let digests = earlier.files().into_iter();
+    let digests = digests.filter(|path| path.extension().is_some_and(|end| end == "digest"));
+    for path in digests.filter(|path| disk.contents(path).is_err()) {
+        put(&disk, &path, &earlier.contents(&path).unwrap());
+    }
+    disk.remove_file(&beside(&segments[1].path, ".digest"))
+        .unwrap();
+    let journal = reopen(&disk, storage).unwrap().journal;
+    assert_eq!((journal.damage(), quarantined(&disk)), (vec![], 0));
+    assert_eq!(read_all(&journal), entries);
 }

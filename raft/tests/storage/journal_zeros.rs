@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use crate::journal_support::*;
 use imprint_raft::disk::sim::{Loss, SimDisk};
-use imprint_raft::journal::{NewEntry, Rescue, StateLog, StoredEntry};
+use imprint_raft::disk::{Disk, OpenMode};
+use imprint_raft::journal::{NewEntry, OpenError, Rescue, StateLog, StoredEntry};
 
 /// Each batch of [`filled`] has one message.
 const BATCHES: u64 = 8;
@@ -97,4 +98,23 @@ fn the_quarantine_has_the_whole_batch_after_a_torn_one() {
     let mut files = disk.files();
     files.retain(|file| file.starts_with(data().join("quarantine")));
     assert!(disk.contents(&files[0]).unwrap() == tail);
+}
+
+#[test]
+fn as_a_last_batch_that_lacks_only_its_zeros_gets_them_back() {
+    for (missing, is_restored) in [(1, true), (7, true), (60, false)] {
+        let disk = SimDisk::new();
+        let (path, entries) = filled(&disk);
+        let end = BATCHES * positions(disk.contents(&path).unwrap())[1];
+        let file = disk.open(&path, OpenMode::Write).unwrap();
+        file.set_len(end - missing).unwrap();
+        match open_in(sim_io(&disk), &data(), one_segment()) {
+            Ok(storage) => assert!(is_restored && read_all(&storage.journal) == entries),
+            Err(OpenError::Corrupt(range)) => {
+                let lost = range.from_offset..range.to_offset;
+                assert_eq!((is_restored, lost), (false, BATCHES - 1..BATCHES));
+            }
+            Err(other) => panic!("{other}"),
+        }
+    }
 }

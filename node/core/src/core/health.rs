@@ -243,6 +243,9 @@ impl Health {
                     self.named(group)
                 ));
             }
+            if let Some(hang) = self.node.replicas.hanging_call(group) {
+                problems.push(format!("{} {hang}", self.named(group)));
+            }
             if let Some(base) = replica.disputed().first() {
                 problems.push(format!(
                     "{} differs from the other replicas from offset {base} on, and no majority agrees: run imprint verify",

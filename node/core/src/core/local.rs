@@ -266,6 +266,19 @@ impl LocalNode {
         Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()))
     }
 
+    pub(crate) fn hangs(&self, group: GroupId) -> bool {
+        self.replicas.hanging_call(group).is_some()
+    }
+
+    /// One replica's turn in a loop over all. `None` if one of its disk calls hangs.
+    pub(crate) async fn unless_hanging<T>(
+        &self,
+        group: GroupId,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        imprint_raft::disk::unless_hanging(|| self.hangs(group), work).await
+    }
+
     /// A Raft group's name in messages.
     pub(super) fn label(&self, group: GroupId) -> String {
         if group == CONTROLLER {

@@ -130,7 +130,7 @@ async fn delete_read(core: &Core, all: &[Excess]) -> Vec<Kept> {
     let (context, until) = (CallContext::node(TIMEOUT), Instant::now() + PROOF_LASTS);
     let groups = Vec::from_iter(all.iter().map(|it| it.found.group()));
     // Health names a failure.
-    let Ok(confirmed) = core.router.confirm_deletion(&groups).await else {
+    let Ok(confirmed) = core.router.confirm_deletion(groups).await else {
         return Vec::new();
     };
     let wanted = Vec::from_iter(all.iter().map(|it| (it.found.clone(), it.end())));
@@ -168,7 +168,10 @@ impl Excess {
         let look = core
             .retention
             .excess_end(group, replica.as_ref(), (retention, rules), now);
-        let end = look.await.map_err(|error| Kept {
+        let Some(end) = core.node.unless_hanging(group, look).await else {
+            return Ok(None);
+        };
+        let end = end.map_err(|error| Kept {
             topic: found.topic.name.clone(),
             bytes: 0,
             why: format!("partition {} can't be read: {error}", found.index),

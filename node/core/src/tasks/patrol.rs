@@ -18,6 +18,7 @@ use imprint_raft::timers;
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Range,
+    pin::Pin,
     sync::Arc,
     time::Duration,
 };
@@ -82,7 +83,7 @@ impl Visit<'_> {
 
     /// `None` unless the controller confirms the settings that this visit began with.
     pub async fn confirm_settings(&self) -> Option<Confirmed> {
-        let confirmed = self.core.router.confirm_deletion(&[self.group]).await.ok();
+        let confirmed = self.core.router.confirm_deletion([self.group]).await.ok();
         confirmed.filter(|_| self.topic_is_now(|now| now.settings == self.topic.settings))
     }
 
@@ -196,6 +197,8 @@ pub(super) async fn patrol<D: Duty>(core: &Core) {
     let mut memories: BTreeMap<GroupId, Option<Memory<D>>> = BTreeMap::new();
     let (mut queued, mut running) = (VecDeque::new(), FuturesUnordered::new());
     let (mut queued_exclusive, mut exclusive) = (VecDeque::new(), FuturesUnordered::new());
+    // The visits that wait for a hanging disk call, and so take no turn from the others.
+    let mut hanging = FuturesUnordered::new();
     let mut next = Instant::now();
     loop {
         let finished: Option<(Visit<'_>, Memory<D>)> = tokio::select! {
@@ -216,8 +219,9 @@ pub(super) async fn patrol<D: Duty>(core: &Core) {
                 }
                 None
             }
-            Some(finished) = running.next() => Some(finished),
-            Some(finished) = exclusive.next() => Some(finished),
+            Some(turn) = running.next() => Result::map_err(turn, |rest| hanging.push(rest)).ok(),
+            Some(turn) = exclusive.next() => Result::map_err(turn, |rest| hanging.push(rest)).ok(),
+            Some(finished) = hanging.next() => Some(finished),
         };
         if let Some((visit, memory)) = finished {
             match memory.due {
@@ -229,14 +233,27 @@ pub(super) async fn patrol<D: Duty>(core: &Core) {
         while running.len() < PARTITIONS_AT_A_TIME
             && let Some((visit, memory)) = queued.pop_front()
         {
-            running.push(carry_out(visit, memory));
+            running.push(take_turn(visit, memory));
         }
         if exclusive.is_empty()
             && let Some((visit, memory)) = queued_exclusive.pop_front()
         {
-            exclusive.push(carry_out(visit, memory));
+            exclusive.push(take_turn(visit, memory));
         }
     }
+}
+
+type Finished<'a, D> = (Visit<'a>, Memory<D>);
+
+/// Carries out a visit. The error is the rest of one whose replica hangs.
+async fn take_turn<D: Duty>(
+    visit: Visit<'_>,
+    memory: Memory<D>,
+) -> Result<Finished<'_, D>, Pin<Box<impl Future<Output = Finished<'_, D>>>>> {
+    let (core, group) = (visit.core, visit.group);
+    let mut rest = Box::pin(carry_out(visit, memory));
+    let finished = core.node.unless_hanging(group, &mut rest).await;
+    finished.ok_or(rest)
 }
 
 /// Leaves `due` empty if the next visit should follow at once.

@@ -10,6 +10,7 @@
 //!
 //! [`plan`] is a pure function; its actions are retried until they succeed.
 
+mod opens;
 mod removals;
 
 use crate::{
@@ -20,16 +21,14 @@ use crate::{
     support::btree,
     version::{MEMBERSHIP, REPLICATION_COMPRESSION, feature},
 };
-use futures_util::{StreamExt, stream};
 use imprint_proto::ids::{GroupId, NodeId, ReplicaId};
 use imprint_proto::pacing::Backoff;
 use imprint_raft::consensus::{Machine, NoMachine};
+use opens::Opens;
 use removals::Removals;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// Replicas that are opened at a time: each reads the tail of its log.
-const OPENS_AT_A_TIME: usize = 8;
 /// The pause after a pass that failed.
 const RETRY: Backoff = Backoff::from_millis(1_000, 60_000);
 /// A replica that was closed for a repair and then did not open is missed after this long.
@@ -128,12 +127,21 @@ pub async fn run(core: Arc<Core>, segment_bytes: u64) {
     let mut states = core.parts.controller.clone();
     let mut stopping = core.stopping();
     let (mut backoff, mut removals) = (RETRY, Removals::new(&core));
+    let mut opens = Opens::default();
     // No replica was removed before the logical version of moves.
     let noted = core.parts.versions.own().noted;
     let mut may_create = feature(MEMBERSHIP).is_some_and(|moves| noted < moves.since);
     loop {
         let state = Arc::clone(&states.borrow_and_update());
-        let retry = match apply(&core, &state, &mut removals, segment_bytes, may_create).await {
+        let retry = match apply(
+            &core,
+            &state,
+            (&mut opens, &mut removals),
+            segment_bytes,
+            may_create,
+        )
+        .await
+        {
             Pass::Done => {
                 backoff = RETRY;
                 LOOK_AGAIN_AFTER
@@ -155,6 +163,7 @@ pub async fn run(core: Arc<Core>, segment_bytes: u64) {
             _ = stopping.wait_for(|stopping| *stopping) => return,
             changed = states.changed() => if changed.is_err() { return },
             () = removals.late_success() => {}
+            () = opens.late_end() => {}
             () = tokio::time::sleep(retry) => {}
         }
     }
@@ -172,9 +181,9 @@ async fn wait_replayed(core: &Core) {
 }
 
 async fn apply(
-    core: &Core,
-    state: &ControllerState,
-    removals: &mut Removals,
+    core: &Arc<Core>,
+    state: &Arc<ControllerState>,
+    (opens, removals): (&mut Opens, &mut Removals),
     segment_bytes: u64,
     may_create: bool,
 ) -> Pass {
@@ -194,7 +203,7 @@ async fn apply(
     let partitions = btree::map(
         state
             .partitions()
-            .map(|(topic, partition)| (partition.partition_id, (&**topic, partition))),
+            .map(|(topic, partition)| (partition.partition_id, (topic, partition))),
     );
     // Groups whose stored replica is not the one in this state, which is older or could not remove it.
     let (mut occupied, mut moved_away) = (BTreeSet::new(), Vec::new());
@@ -233,20 +242,22 @@ async fn apply(
     let is_deferred = plan.open.len() < wanted;
     let clean = removals.remove(plan.remove).await.is_empty() && occupied.is_empty();
     core.forget_remote(state.deleted_groups());
-    let opens: Vec<_> = plan
-        .open
-        .into_iter()
-        .map(|replica| open(core, state, partitions[&replica.group.0], replica))
-        .collect();
-    let opened: Vec<bool> = stream::iter(opens)
-        .buffer_unordered(OPENS_AT_A_TIME)
-        .collect()
-        .await;
+    let open = |replica: OpenReplica| {
+        let (topic, partition) = partitions[&replica.group.0];
+        let (core, state, topic, partition) = (
+            Arc::clone(core),
+            Arc::clone(state),
+            Arc::clone(topic),
+            partition.clone(),
+        );
+        async move { open(&core, &state, (&topic, &partition), replica).await }
+    };
+    let opened = opens.open_all(&core.node, plan.open, open).await;
     if is_deferred {
         return Pass::NeedsCurrentState;
     }
     core.health.note_opened();
-    match clean && opened.into_iter().all(|opened| opened) {
+    match clean && opened {
         true => Pass::Done,
         false => Pass::Failed,
     }

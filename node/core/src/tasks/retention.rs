@@ -69,9 +69,9 @@ async fn follow_counts(core: &Core, every: Duration) {
             let rules = SourceRules::of(&state, (topic, index), replica.as_ref());
             let retention = (Retention::of(&topic.settings), rules);
             let ask = |query| core.admin.ask_kafka_counts(leader, query);
-            core.retention
-                .follow_counts(group, replica.as_ref(), retention, ask)
-                .await;
+            let counts = &core.retention;
+            let follow = counts.follow_counts(group, replica.as_ref(), retention, ask);
+            core.node.unless_hanging(group, follow).await;
         }
     }
 }
@@ -140,10 +140,18 @@ async fn pass(core: &Core, state: &ControllerState, wanted: impl Fn(&Visit<'_>) 
             found,
             replica,
         };
-        wanted(&visit).then(|| visit.look(count_until))
+        let group = visit.found.group();
+        wanted(&visit).then(|| core.node.unless_hanging(group, visit.look(count_until)))
     }));
     let looks = stream::iter(looks).buffer_unordered(PARTITIONS_AT_A_TIME);
-    let due = Vec::from_iter(looks.collect::<Vec<_>>().await.into_iter().flatten());
+    let due = Vec::from_iter(
+        looks
+            .collect::<Vec<_>>()
+            .await
+            .into_iter()
+            .flatten()
+            .flatten(),
+    );
     let confirmed = &Mutex::new(None);
     let trims = Vec::from_iter(due.into_iter().map(|due| due.carry_out(confirmed)));
     let trims = stream::iter(trims).buffer_unordered(PARTITIONS_AT_A_TIME);
@@ -202,7 +210,7 @@ impl Due<'_> {
             let mut last = shared.lock().await;
             // After a failure, this fails at once, and lists the partition as waiting.
             if last.as_ref().is_none_or(|it| it.age() > CONFIRMATION_LASTS) {
-                *last = core.router.confirm_deletion(&[group]).await.ok();
+                *last = core.router.confirm_deletion([group]).await.ok();
             }
             last.clone()
         };

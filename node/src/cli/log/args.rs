@@ -107,9 +107,10 @@ Damage to synced data is best left to a running node, which fetches the data fro
 another replica's data directory instead. A segment is accepted only if it is entirely valid, its indexes and terms match the state \
 logs of both directories, and it contains everything that is still intact here. A history file must have the hash in its name.
 
-If no replica has the data, --give-up truncates the Raft group's log at its first damaged offset. --dry-run shows the offsets that \
-would be lost; repeat them in --lose-offsets and confirm twice (without a terminal: --yes --yes). Start all other replicas first, so \
-that any surviving data is fetched. A replica that is only stopped also loses these messages once a replica without them is leader.
+If no replica has the data, --give-up replaces the damaged batches by a gap, which readers pass. All other messages keep their \
+offsets. The log of the controller or of an internal topic is truncated at the damage instead. --dry-run shows exactly what would be \
+lost; repeat the offsets in --lose-offsets and confirm twice (without a terminal: --yes --yes). Start all other replicas first, so \
+that any surviving data is fetched, and give up on one replica only.
 
   imprint log repair DIR --dry-run
   imprint log repair DIR --from /mnt/copy-of-node-2
@@ -124,12 +125,12 @@ pub struct RepairArgs {
     /// Copy of another replica's data directory to repair from
     #[arg(long, value_name = "OTHER_DIR", conflicts_with = "give_up")]
     pub from: Option<PathBuf>,
-    /// Truncate this Raft group's log at its first damaged offset, losing data
+    /// Give up this Raft group's damaged batches, losing their messages
     #[arg(long, value_name = "GROUP")]
     pub give_up: Option<u64>,
-    /// The offsets that --give-up loses, A to B-1
-    #[arg(long, value_name = "A..B", requires = "give_up", value_parser = units::offsets)]
-    pub lose_offsets: Option<Range<u64>>,
+    /// The offsets that --give-up loses, A to B-1; several ranges are separated by commas
+    #[arg(long, value_name = "A..B", requires = "give_up", value_delimiter = ',', value_parser = units::offsets)]
+    pub lose_offsets: Vec<Range<u64>>,
     /// Skip a confirmation; --give-up needs this twice
     #[arg(long, short = 'y', action = clap::ArgAction::Count)]
     pub yes: u8,

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use imprint_raft::causes::with_causes;
 use imprint_raft::disk::{DirLock, RealDisk};
 use imprint_raft::identity::IdentityError;
+use imprint_raft::journal::group_dir;
 use imprint_raft::meta;
 use imprint_raft::offline::check::{
     self, CheckError, Item, Options, Place, Range, Report, Verdict,
@@ -49,18 +50,31 @@ impl Directory {
 
     /// Looks at everything.
     pub fn check(&self, quick: bool) -> Result<Report, CliError> {
-        let progress = progress::counter("{binary_bytes} checked, {binary_bytes_per_sec}");
-        let options = Options {
-            quick,
-            formation: &|bytes: Bytes| match formation(bytes) {
-                Ok(fields) => Ok(inline(&fields)),
-                Err(error) => Err(error.to_string()),
-            },
-            meta: &|dir| (!quick).then(|| opens(dir)).flatten(),
-            progress: &|bytes| progress.inc(bytes),
-        };
-        check::check(&RealDisk, &self.place, &options).map_err(said)
+        check_place(&self.place, quick)
     }
+}
+
+/// Reads all of one Raft group's files. The caller holds the lock of the data directory.
+pub(in crate::cli) fn check_group(data: &Path, group: u64) -> Result<Report, CliError> {
+    let place = Place {
+        data: data.to_owned(),
+        group: Some((group, group_dir(data, group))),
+    };
+    check_place(&place, false)
+}
+
+fn check_place(place: &Place, quick: bool) -> Result<Report, CliError> {
+    let progress = progress::counter("{binary_bytes} checked, {binary_bytes_per_sec}");
+    let options = Options {
+        quick,
+        formation: &|bytes: Bytes| match formation(bytes) {
+            Ok(fields) => Ok(inline(&fields)),
+            Err(error) => Err(error.to_string()),
+        },
+        meta: &|dir| (!quick).then(|| opens(dir)).flatten(),
+        progress: &|bytes| progress.inc(bytes),
+    };
+    check::check(&RealDisk, place, &options).map_err(said)
 }
 
 /// An error of a directory in words of the command line.

@@ -6,11 +6,13 @@
 mod args;
 mod check;
 mod directory;
+mod give_up;
 mod inspect;
 mod repair;
 mod show;
 
 pub use args::LogArgs;
+pub(super) use directory::check_group;
 
 use super::args::GlobalArgs;
 use super::exit::CliError;

@@ -1,17 +1,14 @@
 //! `imprint log repair`.
 
 use super::super::args::{Format, GlobalArgs};
-use super::super::confirm::confirm_twice;
 use super::super::exit::CliError;
-use super::super::output::{self, say, table};
+use super::super::output::{self, table};
 use super::args::RepairArgs;
 use super::directory::{self, Directory, relative, report_value};
 use imprint_raft::causes::with_causes;
 use imprint_raft::disk::{InlineOffload, Io, RealDisk};
 use imprint_raft::offline::check::{Place, Report, Verdict};
-use imprint_raft::offline::repair::{
-    self, GiveUpError, Loss, RepairError, Source, SourceError, Step,
-};
+use imprint_raft::offline::repair::{self, RepairError, Source, SourceError, Step};
 use imprint_raft::seams::SystemClock;
 use serde_json::{Value, json};
 use std::error::Error;
@@ -40,7 +37,7 @@ pub fn run(global: &GlobalArgs, args: &RepairArgs) -> Result<(), CliError> {
     };
     let report = dir.check(false)?;
     if let Some(group) = args.give_up {
-        return give_up(global, args, &dir, &report, group);
+        return super::give_up::run(global, args, &dir, &report, group);
     }
     if args.dry_run {
         let steps = repair::plan(&report, source.as_ref());
@@ -86,7 +83,7 @@ fn no_source(error: SourceError) -> CliError {
     }
 }
 
-fn io() -> Io {
+pub(super) fn io() -> Io {
     Io::new(
         Arc::new(RealDisk),
         Arc::new(InlineOffload),
@@ -94,7 +91,7 @@ fn io() -> Io {
     )
 }
 
-fn failed(error: impl Error) -> CliError {
+pub(super) fn failed(error: impl Error) -> CliError {
     CliError::Io(io::Error::other(with_causes(&error)))
 }
 
@@ -159,94 +156,8 @@ fn table(place: &Place, done: &[Done], report: &Report) -> String {
     if is_damaged {
         text.push_str(
             "A running node repairs itself from the other replicas. --from DIR repairs from a copy of another node's directory; \
-             --give-up GROUP discards data that no replica has.\n",
+             --give-up GROUP gives up the batches that no replica has.\n",
         );
     }
-    text
-}
-
-/// The last resort. Asks twice.
-fn give_up(
-    global: &GlobalArgs,
-    args: &RepairArgs,
-    dir: &Directory,
-    report: &Report,
-    group: u64,
-) -> Result<(), CliError> {
-    let loss = repair::loss(&RealDisk, &dir.place, report, group).map_err(refused)?;
-    let said = args.lose_offsets.clone().unwrap_or(0..0);
-    let value = loss_value(&loss);
-    output::document(global.output, &value, || loss_text(&loss))?;
-    if args.dry_run {
-        return Ok(());
-    }
-    if said != (loss.from_offset..loss.to_offset) {
-        return Err(refused(GiveUpError::OtherOffsets {
-            group,
-            from: loss.from_offset,
-            to: loss.to_offset,
-        }));
-    }
-    let count = loss.to_offset - loss.from_offset;
-    confirm_twice(
-        &format!("Discard {count} messages of Raft group {group}, including acknowledged ones?"),
-        "A replica that still has them is truncated too, once one without them is leader. Have you started all other replicas and \
-         found that none has these messages?",
-        args.yes,
-    )?;
-    repair::give_up(&io(), &dir.place, &loss, said).map_err(refused)?;
-    say("log truncated; the removed bytes are in quarantine/");
-    let after = dir.check(false)?;
-    directory::verdict(&dir.place, &after)
-}
-
-fn refused(error: GiveUpError) -> CliError {
-    match error {
-        GiveUpError::OtherOffsets { .. }
-        | GiveUpError::NotDamaged(_)
-        | GiveUpError::AtFront { .. } => CliError::Usage(error.to_string()),
-        GiveUpError::Unknown(_) => CliError::NoSuchFile {
-            path: error.to_string(),
-        },
-        other => failed(other),
-    }
-}
-
-fn loss_value(loss: &Loss) -> Value {
-    json!({
-        "group": loss.group,
-        "lost_from_offset": loss.from_offset,
-        "lost_to_offset": loss.to_offset,
-        "lost_from_index": loss.from_index,
-        "cut_segment": loss.cut.map(|(name, _)| name.file_name()),
-        "cut_at_byte": loss.cut.map(|(_, pos)| pos),
-        "segments_given_up": loss.segments.iter().map(|name| name.file_name()).collect::<Vec<_>>(),
-    })
-}
-
-fn loss_text(loss: &Loss) -> String {
-    let mut text = format!(
-        "Raft group {}: offsets {}..{} would be lost, Raft entries from index {}\n",
-        loss.group, loss.from_offset, loss.to_offset, loss.from_index
-    );
-    if let Some((name, pos)) = loss.cut {
-        text.push_str(&format!(
-            "  {} is truncated at byte {pos}\n",
-            name.file_name()
-        ));
-    }
-    for name in &loss.segments {
-        text.push_str(&format!("  {} goes\n", name.file_name()));
-    }
-    text.push_str(match loss.group {
-        0 => {
-            "This is the controller's log. Topics and producers created in the lost range disappear, but their data would \
-             reappear in topics created later. Copy out the remaining messages and start a new cluster.\n"
-        }
-        _ => {
-            "Consumer groups keep their committed offsets, so those beyond the new end would skip new messages: reset them \
-             with `imprint group seek`.\n"
-        }
-    });
     text
 }

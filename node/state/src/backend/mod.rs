@@ -515,6 +515,11 @@ pub trait Replicas: Send + Sync {
     }
     /// Tells a local replica the nodes of its partition's replicas, by replica id.
     fn reassign(&self, _group: GroupId, _nodes: BTreeMap<u64, NodeId>) {}
+    /// For operators, if one of the replica's disk calls hangs. The replica need not be open.
+    #[doc(hidden)]
+    fn hanging_call(&self, _group: GroupId) -> Option<String> {
+        None
+    }
     /// Closes a replica, if it is open, and removes what it stored.
     async fn remove(&self, group: GroupId) -> Result<(), ReplicaError>;
 }

@@ -1,8 +1,15 @@
 //! Batches that take offsets and have no records.
 
-use super::{Encoding, PackedRecord, Wrapper};
-use crate::batch::{BatchHeader, MAX_SPAN, StampedBatch};
+use super::{Encoding, PACKED_HEADER_KEY, PackedRecord};
+use crate::batch::assemble::{Assembler, FrameSink, header_len};
+use crate::batch::{
+    BatchHeader, HEADER_LEN, MAX_SPAN, PACKED_MESSAGE_ID, PREFIX_LEN, StampedBatch,
+};
+use crate::envelope;
 use std::ops::Range;
+
+/// Where an envelope has the size of its body.
+const ENVELOPE_SIZE: Range<usize> = 2..6;
 
 /// Batches without records that span `offsets`: one for each [`MAX_SPAN`], and none if the range is empty.
 pub fn empty_batches(
@@ -10,30 +17,63 @@ pub fn empty_batches(
     offsets: Range<u64>,
     timestamp_us: u64,
 ) -> impl Iterator<Item = StampedBatch> {
-    let like = BatchHeader {
-        partition_id,
-        base_timestamp: timestamp_us,
-        ..BatchHeader::default()
-    };
     let end = offsets.end;
     offsets.step_by(MAX_SPAN as usize).map(move |base_offset| {
-        let span = (end - base_offset).min(MAX_SPAN.into()) as u32;
-        let record = PackedRecord {
-            encoding: Encoding::Empty as u8,
-            codec: 0,
-            records: 0,
-            skip: span,
-            plain_length: 0,
-            max_timestamp_ms: -1,
-            log_append_time: false,
-            plain_checksum: None,
-        };
-        let wrapper = Wrapper {
-            record,
-            producer: None,
+        let like = BatchHeader {
             partition_id,
-            origin_timestamp: 0,
+            base_offset,
+            base_timestamp: timestamp_us,
+            ..BatchHeader::default()
         };
-        wrapper.assemble(span, &[]).finish_at(&like, base_offset)
+        empty_batch_like(&like, (end - base_offset).min(MAX_SPAN.into()) as u32)
     })
+}
+
+/// A batch without records, with the partition, base offset and timestamps of `like`. It has that header's length too, unless an
+/// empty batch needs more. The padding ends the envelope of the packed header, where every reader skips it.
+#[doc(hidden)]
+pub fn empty_batch_like(like: &BatchHeader, span: u32) -> StampedBatch {
+    assert!((1..=MAX_SPAN).contains(&span));
+    let mut record = Vec::from(envelope::encode(&PackedRecord {
+        encoding: Encoding::Empty as u8,
+        codec: 0,
+        records: 0,
+        skip: span,
+        plain_length: 0,
+        max_timestamp_ms: -1,
+        log_append_time: false,
+        plain_checksum: None,
+    }));
+    let least = PREFIX_LEN + header_len(PACKED_HEADER_KEY.as_bytes(), &record);
+    let length = least.max(like.batch_length as usize);
+    record.resize(record.len() + length - least, 0);
+    let body = (record.len() - ENVELOPE_SIZE.end) as u32;
+    record[ENVELOPE_SIZE].copy_from_slice(&body.to_le_bytes());
+    let mut out = Assembler::with_capacity(1, length - HEADER_LEN);
+    out.begin_frame_with(PACKED_MESSAGE_ID, span - 1, 0, &[]);
+    out.add_header(PACKED_HEADER_KEY.as_bytes(), &record);
+    out.end_frame();
+    out.finish_at(like, like.base_offset)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_padded_batch_has_the_length_and_no_records() {
+        for (wanted, length) in [(0, 362), (361, 362), (363, 363), (1 << 20, 1 << 20)] {
+            let like = BatchHeader {
+                partition_id: 3,
+                base_offset: 7,
+                batch_length: wanted,
+                ..BatchHeader::default()
+            };
+            let bytes = empty_batch_like(&like, 5).to_contiguous();
+            let batch = StampedBatch::verify(bytes, 3).unwrap();
+            let packed = batch.packed().unwrap().unwrap();
+            assert_eq!((batch.len(), batch.next_offset()), (length, 12));
+            assert_eq!((packed.encoding(), packed.skip()), (Encoding::Empty, 5));
+        }
+    }
 }

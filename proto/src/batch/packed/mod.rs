@@ -22,7 +22,7 @@ mod inflate;
 pub(crate) mod runs;
 
 pub use codec::Codec;
-pub use empty::empty_batches;
+pub use empty::{empty_batch_like, empty_batches};
 pub(crate) use inflate::{InflateError, Inflater};
 
 use super::assemble::{Assembler, FrameSink, header_len};

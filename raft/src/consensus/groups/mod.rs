@@ -226,7 +226,7 @@ impl Groups {
         self.offline_replicas.read().values().cloned().collect()
     }
 
-    /// The replicas that are out of service: awaiting repair, recovering from a volume replacement, unable to open, or slow to close.
+    /// The replicas that are out of service: awaiting repair, recovering from a volume replacement, unable or slow to open, or slow to close.
     pub fn down_groups(&self) -> Vec<DownGroup> {
         let damaged = self.all_offline();
         let damaged = damaged.iter().map(|down| down.describe());
@@ -263,10 +263,38 @@ impl Groups {
             });
         closing
             .chain(damaged)
+            .chain(self.hanging_opens())
             .chain(renewing)
             .chain(brought_on)
             .chain(refused)
             .collect()
+    }
+
+    /// For operators, if one of the replica's disk calls hangs. The replica need not be open.
+    #[doc(hidden)]
+    pub fn hanging_call(&self, group: u64) -> Option<String> {
+        let mut calls = self.io.hanging_calls().into_iter();
+        let own = calls.find(|call| call.path.starts_with(self.group_dir(group)));
+        own.map(|call| call.hang())
+    }
+
+    /// The replicas whose open waits for a hanging call.
+    fn hanging_opens(&self) -> Vec<DownGroup> {
+        if self.io.hanging_calls().is_empty() {
+            return Vec::new();
+        }
+        let mut unopened = self.slots.groups();
+        unopened.retain(|group| self.get(*group).is_none());
+        for slow in self.slots.slow_closes() {
+            unopened.remove(&slow.group);
+        }
+        Vec::from_iter(unopened.into_iter().filter_map(|group| {
+            Some(DownGroup {
+                group,
+                ranges: Vec::new(),
+                state: format!("it {}", self.hanging_call(group)?),
+            })
+        }))
     }
 
     pub(crate) fn group_dir(&self, group: u64) -> PathBuf {

@@ -164,6 +164,8 @@ impl Groups {
         let spec = self.defer_open_until_terms_known(spec)?;
         let id = spec.group_id;
         let owner = ReplicaOwner::new(&self.io, Arc::clone(&self.state_log), id, spec.replica_id);
+        let assignments = Arc::clone(&self.assignments);
+        owner.ask_if_only_replica(move || assignments.is_only_replica(id));
         slot.hand_over(&owner).await;
         let started = self.start_boxed(&owner, spec).await;
         match &started {

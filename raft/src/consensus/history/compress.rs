@@ -7,7 +7,7 @@ use imprint_proto::pacing::transfer_time;
 use tokio::time::Instant;
 
 use super::{Directory, FileWriter, History, Scratch, StepError};
-use crate::disk::is_no_space;
+use crate::disk::{is_no_space, unless_hanging};
 use crate::journal::history::{FileHash, LogReader, Row, RowReader, Sample, Step};
 
 /// A file of at most this length takes one block of the file system either way.
@@ -52,11 +52,20 @@ impl History<'_> {
         bytes_per_second: u64,
         is_wanted: impl Fn() -> bool + Send + Sync,
     ) -> Result<u64, StepError> {
-        let permit = self.state.node.compression_permits.acquire().await;
+        let mut permit = Some(self.state.node.compression_permits.acquire().await);
         let is_current = || self.journal.manifest().row_at(row.to - 1) == Some(row);
         let is_wanted = || is_wanted() && is_current();
         let build = self.build_compressed(term, (log, row), bytes_per_second, &is_wanted);
-        let built = match build.await {
+        let mut build = std::pin::pin!(build);
+        let built = match unless_hanging(|| self.journal.hangs(), &mut build).await {
+            Some(built) => built,
+            None => {
+                // The other partitions need not wait for this one's disk call.
+                permit = None;
+                build.await
+            }
+        };
+        let built = match built {
             Err(StepError::Files(_)) if !is_current() => return Err(StepError::Void),
             built => built?,
         };

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::check_unless_stuck;
 use crate::consensus::group::Group;
 use crate::consensus::groups::Groups;
 use crate::consensus::repair::RepairSources;
@@ -50,8 +51,7 @@ impl Groups {
     /// Runs one round: hashes the segments without a digest, and compares them and the disputed ones with the other replicas.
     pub(crate) async fn verify_segments(&self) {
         for group in self.iter_open() {
-            // A replica that closes meanwhile is passed over, even if its read hangs.
-            let _ = group.owner().run(self.verify_segments_of(&group)).await;
+            check_unless_stuck(group.journal(), self.verify_segments_of(&group)).await;
         }
     }
 

@@ -18,8 +18,8 @@ use bytes::Bytes;
 use crate::consensus::groups::Groups;
 use crate::datadir::FORMATION;
 use crate::disk::gate::Work;
-use crate::disk::{Io, moved_away, offloaded, read_if_file};
-use crate::journal::Journal;
+use crate::disk::{Io, moved_away, offloaded, read_if_file, visit_each};
+use crate::journal::{Journal, SegmentInfo};
 use crate::{identity, version_mark};
 
 /// How often to check that the data directory and the files in active use still exist.
@@ -37,25 +37,35 @@ struct Patrol {
 }
 
 impl Patrol {
-    /// Checks the next `count` segments, or all that are left, and returns where to continue. Blocks.
-    fn advance(self, journals: &[Arc<Journal>], mut count: usize) -> Self {
-        for journal in journals.iter().filter(|it| it.group() >= self.group) {
-            let Ok(_admission) = journal.owner().admit(Work::Background) else {
-                continue;
-            };
+    /// Takes the next `count` segments, or all that are left.
+    fn advance(
+        &mut self,
+        journals: Vec<Arc<Journal>>,
+        mut count: usize,
+    ) -> Vec<(Arc<Journal>, Vec<SegmentInfo>)> {
+        let (from, mut due) = (std::mem::take(self), Vec::new());
+        for journal in journals.into_iter().filter(|it| it.group() >= from.group) {
             let group = journal.group();
-            let from = if group == self.group { self.offset } else { 0 };
-            let segments = journal.segments_after(from, count);
-            if !matches!(journal.mark_vanished_among(&segments), Ok(0)) {
-                check_all_segments(journal);
-            }
+            let offset = if group == from.group { from.offset } else { 0 };
+            let segments = journal.segments_after(offset, count);
+            let offset = segments.last().map_or(0, |last| last.end_offset);
             count -= segments.len();
-            if let (0, Some(last)) = (count, segments.last()) {
-                let offset = last.end_offset;
-                return Self { group, offset };
+            due.push((journal, segments));
+            if count == 0 {
+                *self = Self { group, offset };
+                break;
             }
         }
-        Self::default()
+        due
+    }
+}
+
+/// Runs `check` unless the replica is closing, or one of its calls hangs. Blocks.
+fn check_files(journal: &Journal, check: impl FnOnce()) {
+    if let Ok(_admission) = journal.owner().admit(Work::Background)
+        && !journal.hangs()
+    {
+        check();
     }
 }
 
@@ -117,7 +127,7 @@ impl Groups {
                 self.check_active_files().await;
             }
             if look.is_multiple_of(every * SEALED_CHECK_EVERY_ROUNDS) {
-                patrol = self.check_sealed_files(patrol).await;
+                self.check_sealed_files(&mut patrol).await;
             }
         }
     }
@@ -136,41 +146,35 @@ impl Groups {
         self.all().iter().map(|g| Arc::clone(g.journal())).collect()
     }
 
-    async fn check_sealed_files(&self, patrol: Patrol) -> Patrol {
+    async fn check_sealed_files(&self, patrol: &mut Patrol) {
         self.all().iter().for_each(|group| group.history().rescan());
         // The rate is the same where the pauses are longer.
         let count = SEGMENTS_PER_CHECK * self.pause_factor() as usize;
-        let journals = self.journals();
-        let advanced = offloaded(self.io(), move || patrol.advance(&journals, count));
-        advanced.await.unwrap_or(patrol)
+        let due = patrol.advance(self.journals(), count);
+        let check = |(journal, segments): (Arc<Journal>, Vec<SegmentInfo>)| {
+            check_files(&journal, || {
+                if !matches!(journal.mark_vanished_among(&segments), Ok(0)) {
+                    check_all_segments(&journal);
+                }
+            });
+        };
+        visit_each(self.io(), due, check).await;
     }
 
     async fn check_active_files(&self) {
-        let (state, journals) = (Arc::clone(&self.state_log), self.journals());
-        let looked = offloaded(self.io(), move || {
-            state.keep_names();
-            let mut nameless = Vec::new();
-            for journal in journals {
-                let Ok(_admission) = journal.owner().admit(Work::Background) else {
-                    continue;
-                };
+        let state = Arc::clone(&self.state_log);
+        // The job fails only if the runtime is shutting down.
+        let _ = offloaded(self.io(), move || state.keep_names()).await;
+        let check = |journal: Arc<Journal>| {
+            check_files(&journal, || {
                 let lost = journal.writes_without_name();
                 journal.note_check(journal.dir(), lost.as_ref().err());
                 if matches!(lost, Ok(true)) {
+                    journal.queue_relink();
                     check_all_segments(&journal);
-                    nameless.push(journal);
                 }
-            }
-            nameless
-        });
-        for journal in looked.await.unwrap_or_default() {
-            // This queues after writes that may be waiting for disk space. The timeout keeps it from delaying the other
-            // checks.
-            let named = tokio::time::timeout(FILE_CHECK_INTERVAL, journal.name_again());
-            if let Ok(Err(error)) = named.await {
-                // A failed write has ended the process.
-                tracing::debug!(group = journal.group(), %error, "could not restore the active segment's file");
-            }
-        }
+            });
+        };
+        visit_each(self.io(), self.journals(), check).await;
     }
 }

@@ -6,3 +6,12 @@ mod missing_files;
 pub(super) mod reopen;
 pub(super) mod scrub;
 pub(crate) mod suspect;
+
+use crate::disk::unless_hanging;
+use crate::journal::Journal;
+
+/// One replica's turn in a loop of checks. `None` if the replica closes, or one of its disk calls hangs.
+async fn check_unless_stuck<T>(journal: &Journal, check: impl Future<Output = T>) -> Option<T> {
+    let checked = unless_hanging(|| journal.hangs(), journal.owner().run(check));
+    checked.await?.ok()
+}

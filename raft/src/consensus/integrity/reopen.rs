@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use crate::consensus::group::Group;
 use crate::consensus::groups::{GroupSpec, Groups, OpenGroupError, SlotGuard};
+use crate::disk::unless_hanging;
 use crate::journal::Journal;
 
 /// The delay before a failed open is retried.
@@ -35,13 +36,23 @@ impl ReopenRetries {
 }
 
 impl Groups {
-    /// Opens a replica, and schedules a retry if that fails. For replicas whose original caller will not try again.
-    pub(crate) async fn open_with_retry(
-        &self,
-        spec: GroupSpec,
-    ) -> Result<Arc<Group>, OpenGroupError> {
-        let mut slot = self.lock_to_open(spec.group_id).await?;
-        self.open_locked_with_retry(&mut slot, spec).await
+    /// Opens a replica whose original caller will not try again, and schedules a retry if that fails. An open that hangs goes on
+    /// in a task of its own.
+    pub(crate) async fn open_with_retry(self: &Arc<Self>, spec: GroupSpec) {
+        let (group, groups) = (spec.group_id, Arc::clone(self));
+        let mut open = Box::pin(async move {
+            let opened = match groups.lock_to_open(group).await {
+                Ok(mut slot) => groups.open_locked_with_retry(&mut slot, spec).await,
+                Err(slow) => Err(slow),
+            };
+            if let Err(error) = opened {
+                tracing::warn!(group, %error, "could not reopen a replica");
+            }
+        });
+        let hangs = || self.hanging_call(group).is_some();
+        if unless_hanging(hangs, &mut open).await.is_none() {
+            tokio::spawn(open);
+        }
     }
 
     pub(in crate::consensus) async fn open_locked_with_retry(
@@ -67,12 +78,9 @@ impl Groups {
     }
 
     /// Retries the failed opens that are due. Called periodically.
-    pub(crate) async fn retry_failed_opens(&self) {
+    pub(crate) async fn retry_failed_opens(self: &Arc<Self>) {
         for spec in self.reopen_retries.take_due() {
-            let group = spec.group_id;
-            if let Err(error) = self.open_with_retry(spec).await {
-                tracing::warn!(group, %error, "could not reopen a replica");
-            }
+            self.open_with_retry(spec).await;
         }
     }
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use super::check_unless_stuck;
 use crate::consensus::group::Group;
 use crate::consensus::groups::Groups;
 use crate::consensus::history::Directory;
@@ -165,8 +166,12 @@ impl Groups {
                             ScrubTarget::Row(row) => self.scrub_row(&group, row, rate).await,
                         }
                     };
-                    // A replica that closes meanwhile is passed over, even if its read hangs.
-                    let _ = group.owner().run(scrub).await;
+                    if check_unless_stuck(group.journal(), scrub).await.is_none()
+                        && group.journal().hangs()
+                    {
+                        // Its other segments wait for the next round.
+                        cursor.offset = u64::MAX;
+                    }
                     self.save_cursor(&progress, cursor).await;
                 }
                 None if self.round_is_over(&cursor, &config) => {
@@ -197,8 +202,12 @@ impl Groups {
                 let read = offloaded(group.journal().io(), move || {
                     journal.read_for_repair(at, TAIL_READ_BYTES)
                 });
-                // On an error, the journal has marked the damage, the offset was trimmed or truncated, or the replica has closed.
-                let Ok(Ok(Ok(batches))) = group.owner().run(read).await else {
+                let Some(read) = check_unless_stuck(group.journal(), read).await else {
+                    group.journal().keep_unverified_range(at..unread.end);
+                    break;
+                };
+                // On an error, the journal has marked the damage, or the offset was trimmed or truncated.
+                let Ok(Ok(batches)) = read else {
                     break;
                 };
                 let Some(last) = batches.last() else { break };

@@ -41,6 +41,10 @@ impl ReplicaAssignments {
         self.0.write().remove(&group);
     }
 
+    pub(crate) fn is_only_replica(&self, group: u64) -> bool {
+        self.own_replica_id(group).is_some() && self.other_nodes(group).is_empty()
+    }
+
     pub(crate) fn own_replica_id(&self, group: u64) -> Option<u64> {
         Some(self.0.read().get(&group)?.own_replica_id)
     }

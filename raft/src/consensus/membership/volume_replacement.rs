@@ -390,9 +390,7 @@ impl Groups {
                 .lock()
                 .remove(&group);
             let Some(waiting) = waiting else { continue };
-            if let Err(error) = self.open_with_retry(waiting.spec).await {
-                tracing::error!(group, %error, "a replica on a new volume did not open");
-            }
+            self.open_with_retry(waiting.spec).await;
         }
     }
 

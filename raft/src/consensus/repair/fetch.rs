@@ -7,6 +7,8 @@
 //! A replica does not serve a segment without a digest. If no replica has one, the copy that a majority shares is used;
 //! otherwise three replicas with different damage and no digests could not repair each other.
 
+use std::sync::Arc;
+
 use imprint_proto::ids::NodeId;
 
 use super::format_error_chain;
@@ -15,7 +17,8 @@ use super::wire::RepairReply;
 use crate::causes::with_causes;
 use crate::disk::Io;
 use crate::disk::offloaded;
-use crate::journal::{Mend, RepairBatch, Wanted};
+use crate::journal::{DamageKind, Journal, Mend, RepairBatch, Wanted};
+use crate::owner::ReplicaOwner;
 
 /// The result of an attempt to fetch a damaged range.
 #[derive(Debug)]
@@ -56,11 +59,19 @@ pub(crate) enum LeaderVerdict {
 /// # Errors
 /// A blocking job did not run, or the repair could not be restarted after a majority contradicted the local batches.
 pub(crate) async fn fetch_damaged_range(
-    io: &Io,
+    owner: &Arc<ReplicaOwner>,
     mut mend: Mend,
     sources: &RepairSources,
     ask: RepairReadMode,
 ) -> Result<(Mend, FetchOutcome), String> {
+    let io = owner.io();
+    if owner.is_only_replica() {
+        let owner = Arc::clone(owner);
+        let passed = offloaded(io, move || mend.pass_trimmed(&owner).map(|()| mend)).await;
+        mend = passed
+            .map_err(format_error_chain)?
+            .map_err(format_error_chain)?;
+    }
     while let Some(wanted) = mend.wanted() {
         let mut word_heard = LeaderVerdict::Undecided;
         let mut heard = Vec::new();
@@ -122,6 +133,42 @@ pub(crate) async fn fetch_damaged_range(
         }
     }
     Ok((mend, FetchOutcome::Complete))
+}
+
+/// See [`Mend::keep_fetched`].
+pub(super) async fn keep_fetched(io: &Io, mend: Mend) -> Result<bool, String> {
+    let kept = offloaded(io, move || mend.keep_fetched()).await;
+    kept.map_err(format_error_chain)?
+        .map_err(format_error_chain)
+}
+
+/// Checks a segment that is marked as foreign again, if every other replica answers and none has the bytes that its digest
+/// describes. Returns whether it is intact now.
+pub(super) async fn drop_unconfirmed_digest(
+    journal: &Arc<Journal>,
+    base: u64,
+    sources: &RepairSources,
+) -> bool {
+    let mut marks = journal.damage().into_iter();
+    if !marks.any(|range| (range.segment_base, range.kind) == (base, DamageKind::Foreign)) {
+        return false;
+    }
+    let own = Arc::clone(journal);
+    let digest = offloaded(journal.io(), move || own.known_digest(base)).await;
+    for node in &sources.nodes {
+        // Without a digest, the mark comes from a comparison with the others.
+        let (Ok(Some(digest)), Ok(reply)) = (&digest, sources.digests(*node, base..base + 1).await)
+        else {
+            return false;
+        };
+        let mut theirs = reply.segments.iter().chain(&reply.unproved);
+        if theirs.any(|other| other.xxh3 == digest.xxh3) {
+            return false;
+        }
+    }
+    let own = Arc::clone(journal);
+    let checked = offloaded(journal.io(), move || own.check_without_other_copy(base)).await;
+    checked.is_ok_and(|checked| checked.is_ok_and(|checked| checked.damage.is_empty()))
 }
 
 /// The longest run of batches from `offset` that is identical on a majority of replicas, unverified segments included.

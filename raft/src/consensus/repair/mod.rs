@@ -8,6 +8,8 @@
 //! | the same, but the leader has trimmed it, or its start | down | reset to the leader's start offset |
 //! | its end, and a leader has other entries there | closes | truncated where they diverge: see [`divergence`] |
 //! | both copies of the manifest | is down | takes the leader's, then opened |
+//! | a trimmed range of an only replica | as in the first two rows | replaced by a gap |
+//! | nothing but a digest, which no replica confirms | as in the first row | the digest is rebuilt |
 //! | a range that no replica has | down, or open with a damaged range; raises an alarm | an operator decides, offline |
 //! | nothing, but Raft has stopped on an error | reports it | reopened, with back-off |
 //! | nothing, but the disk is full of data that the leader has trimmed | takes no data | trimmed here too: see [`free_space`] |
@@ -52,13 +54,13 @@ use crate::disk::gate::Closed;
 use crate::disk::{Io, offloaded};
 use crate::journal::{Mend, MendError};
 use crate::timers;
-use fetch::{FetchOutcome, fetch_damaged_range};
+use fetch::{FetchOutcome, drop_unconfirmed_digest, fetch_damaged_range, keep_fetched};
 use sources::RepairReadMode;
 
 const REPAIR_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The most concurrent repairs on a node. Each holds about 1 MiB of batches and writes a segment.
 const MAX_CONCURRENT_REPAIRS: usize = 2;
-/// So many more may wait for a slow close or reopening of their replica.
+/// So many more may wait for a hanging call, or a slow close or reopening of their replica.
 const MAX_STALLED_REPAIRS: usize = 4;
 /// The wait after a failed repair.
 const RETRY: Backoff = Backoff::from_millis(1_000, 30_000);
@@ -111,9 +113,11 @@ impl Groups {
             }
             retries.retain(|(group, id), _| self.assignments.own_replica_id(*group) == Some(*id));
             self.update_leader_eligibility(&mut holed);
-            // A repair that waits for its replica to close must not keep others from starting.
+            // A repair that waits for its replica to close, or for a hanging call, must not keep others from starting.
             let slow = self.slots.slow_closes();
-            let is_active = |(group, _): &&ReplicaKey| slow.iter().all(|it| it.group != *group);
+            let is_active = |(group, _): &&ReplicaKey| {
+                slow.iter().all(|it| it.group != *group) && self.hanging_call(*group).is_none()
+            };
             for work in self.pending_repair_tasks() {
                 let key = work.replica();
                 let due = retries
@@ -235,7 +239,11 @@ impl Groups {
             Ok(Attempt::Done) | Err(Closed) => true,
             Ok(Attempt::Failed) => false,
             Ok(Attempt::NeedsReopen) => match self.close_for_repair(group).await {
-                Ok(()) => true,
+                // The replica is closed now, so its repair does not wait for the next round.
+                Ok(()) => match self.offline_replica(group.id) {
+                    Some(down) => self.repair_offline(&down).await,
+                    None => true,
+                },
                 Err(reason) => {
                     tracing::warn!(group = group.id, %reason, "a replica was not reopened for its repair");
                     false
@@ -285,6 +293,8 @@ impl Groups {
                     );
                 }
                 Err(SegmentRepairError::Active) => return Attempt::NeedsReopen,
+                // The other replicas may be able to serve more soon.
+                Err(SegmentRepairError::Partial) => {}
                 Err(reason) => {
                     self.repair_stats.record_failed_repair();
                     tracing::warn!(group = group.id(), segment = base, %reason, "a damaged segment could not be repaired yet");
@@ -305,6 +315,9 @@ impl Groups {
         base: u64,
         sources: &RepairSources,
     ) -> Result<u64, SegmentRepairError> {
+        if drop_unconfirmed_digest(group.journal(), base, sources).await {
+            return Ok(0);
+        }
         match self.repair_segment_from(group, base, sources).await {
             Err(SegmentRepairError::DigestMismatch(_)) => {}
             mended => return mended,
@@ -348,9 +361,14 @@ impl Groups {
             Err(MendError::Active(_)) => return Err(SegmentRepairError::Active),
             begun => begun.map_err(format_error_chain)?,
         };
-        match fetch_damaged_range(io, mend, sources, RepairReadMode::VerifiedOnly).await? {
+        match fetch_damaged_range(group.owner(), mend, sources, RepairReadMode::VerifiedOnly)
+            .await?
+        {
             (mend, FetchOutcome::Complete) => self.install_repaired_segment(io, mend).await,
-            (_, FetchOutcome::Unavailable(stuck)) => Err(stuck.to_string().into()),
+            (mend, FetchOutcome::Unavailable(stuck)) => match keep_fetched(io, mend).await? {
+                true => Err(SegmentRepairError::Partial),
+                false => Err(stuck.to_string().into()),
+            },
         }
     }
 
@@ -392,6 +410,8 @@ enum SegmentRepairError {
     DigestMismatch(u64),
     #[error("the active segment is repaired only while its replica is closed")]
     Active,
+    #[error("only a part of the segment could be fetched")]
+    Partial,
     #[error("{0}")]
     Other(String),
 }
@@ -400,7 +420,7 @@ impl SegmentRepairError {
     fn mismatched_hash(&self) -> Option<u64> {
         match self {
             Self::DigestMismatch(hash) => Some(*hash),
-            Self::Active | Self::Other(_) => None,
+            Self::Active | Self::Partial | Self::Other(_) => None,
         }
     }
 }

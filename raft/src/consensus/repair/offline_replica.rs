@@ -10,7 +10,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::fetch::{FetchOutcome, LeaderVerdict, UnavailableRange, fetch_damaged_range};
+use super::fetch::{
+    FetchOutcome, LeaderVerdict, UnavailableRange, fetch_damaged_range, keep_fetched,
+};
 use super::format_error_chain;
 use super::sources::{RepairReadMode, RepairSources};
 use crate::consensus::groups::{GroupSpec, Groups};
@@ -234,7 +236,9 @@ impl Groups {
         let (io, patient) = (down.owner.io(), down.damaged_log.clone());
         let mends = offloaded(io, move || patient.begin_repairs()).await;
         for mend in mends.map_err(format_error_chain)?? {
-            match fetch_damaged_range(io, mend, sources, RepairReadMode::ConfirmLeader).await? {
+            match fetch_damaged_range(&down.owner, mend, sources, RepairReadMode::ConfirmLeader)
+                .await?
+            {
                 (mend, FetchOutcome::Complete) => {
                     self.install_repaired_segment(io, mend)
                         .await
@@ -242,11 +246,7 @@ impl Groups {
                     mended += 1;
                 }
                 (mend, FetchOutcome::Unavailable(stuck)) => {
-                    let kept = offloaded(io, move || mend.keep_fetched()).await;
-                    if kept
-                        .map_err(format_error_chain)?
-                        .map_err(format_error_chain)?
-                    {
+                    if keep_fetched(io, mend).await? {
                         // Keep the partial repair and start over. This replica can now serve the others more, which may
                         // unblock their repairs and then its own. A log may also be truncated only where everything before is
                         // intact.

@@ -54,7 +54,9 @@ impl Indexer<'_> {
         if segment.with(|body| body.last_batch.is_none()) {
             // An older copy of the segment has the same first batches.
             let start = blocks.last().map(start_of)?;
-            let last = self.journal.locate_offset_from(segment, start, digest.end_offset - 1);
+            let last = self
+                .journal
+                .locate_offset_from(segment, start, digest.end_offset - 1);
             let last = last.ok().filter(|last| {
                 (last.end(), last.header.base_timestamp) == (digest.bytes, digest.last_stamp_us)
             })?;
@@ -91,10 +93,18 @@ impl Indexer<'_> {
 
     fn digest_if_intact(&self, segment: &Segment) -> Option<SealedDigest> {
         let (len, sealed) = segment.with(|body| (body.len, body.sealed));
-        if !sealed || !self.journal.damage.of_segment(segment.name.base_offset).is_empty() {
+        if !sealed
+            || !self
+                .journal
+                .damage
+                .of_segment(segment.name.base_offset)
+                .is_empty()
+        {
             return None;
         }
-        let digest = self.journal.stored_digest(segment, self.journal.sealed_end_offset(segment))?;
+        let digest = self
+            .journal
+            .stored_digest(segment, self.journal.sealed_end_offset(segment))?;
         (digest.bytes == len).then_some(digest)
     }
 

@@ -131,6 +131,14 @@ impl IndexFile<'_> {
         }
     }
 
+    /// The stored records up to the first invalid one, whatever the segment holds now.
+    pub fn valid_records(&self) -> Vec<IndexRecord> {
+        let len = self.disk.file_len(&self.path()).unwrap_or(0);
+        let count = usize::try_from(len).unwrap_or(0) / RECORD_BYTES;
+        let mut reader = IndexReader::new(self, count, None);
+        Vec::from_iter((0..count).map_while(|number| reader.get(number).ok()))
+    }
+
     fn open(&self) -> Result<Arc<dyn DiskFile>, NoAnswer> {
         const ENFILE: i32 = 23;
         const EMFILE: i32 = 24;

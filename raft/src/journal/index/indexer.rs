@@ -95,7 +95,13 @@ impl<'j> Indexer<'j> {
     }
 
     fn index_file<'a>(&'a self, segment: &'a Segment) -> IndexFile<'a> {
-        let term_of = |index| term_in(&self.journal.inner.lock().metadata.controls, segment.name, index);
+        let term_of = |index| {
+            term_in(
+                &self.journal.inner.lock().metadata.controls,
+                segment.name,
+                index,
+            )
+        };
         IndexFile {
             disk: self.journal.io.disk.as_ref(),
             cluster: self.journal.io.cluster(),
@@ -155,7 +161,11 @@ impl<'j> Indexer<'j> {
         }
         let rebuilt = self.scan_into_index(segment, |_| Ok(SegmentIndex::new(segment.name)))?;
         // If the segment was at fault, its damage is marked now. The old index is then the better one: it goes on after the damage.
-        let is_damaged = !self.journal.damage.of_segment(segment.name.base_offset).is_empty();
+        let is_damaged = !self
+            .journal
+            .damage
+            .of_segment(segment.name.base_offset)
+            .is_empty();
         if let Some(answer) = ask(current().filter(|_| is_damaged))? {
             return Ok(answer);
         }
@@ -212,7 +222,8 @@ impl<'j> Indexer<'j> {
             }
         }
         if sealed && marks().is_empty() {
-            self.journal.compare_headers_with_digest(segment, end, &walked)?;
+            self.journal
+                .compare_headers_with_digest(segment, end, &walked)?;
         }
         let mut index = walked.index;
         if sealed {
@@ -252,7 +263,12 @@ impl<'j> Indexer<'j> {
         let last = index.last;
         let state = IndexState::from(index);
         let changes = segment.sidecar_lock.lock();
-        if counts == (self.journal.inner.lock().metadata.truncation_count, *changes) {
+        if counts
+            == (
+                self.journal.inner.lock().metadata.truncation_count,
+                *changes,
+            )
+        {
             segment.with(|body| {
                 body.index.0 = Some(state.clone());
                 if last.end_pos > 0 {
@@ -316,7 +332,12 @@ impl<'j> Indexer<'j> {
     }
 
     /// Adds batches that were just synced at byte `pos` to the segment's index. Called by the writer.
-    pub(in crate::journal) fn add_synced(&self, segment: &Arc<Segment>, pos: u64, batches: &[StampedBatch]) {
+    pub(in crate::journal) fn add_synced(
+        &self,
+        segment: &Arc<Segment>,
+        pos: u64,
+        batches: &[StampedBatch],
+    ) {
         let known = segment.with(|body| Some(body.index.in_memory()?.continuation()));
         let (Some(mut more), Some(first)) = (known, batches.first()) else {
             return;
@@ -330,7 +351,11 @@ impl<'j> Indexer<'j> {
             }
         }
         // A control entry ends a group commit, so these batches have consecutive indexes.
-        let first_index = self.journal.inner.lock().next_batch_index(more.last.next_index);
+        let first_index = self
+            .journal
+            .inner
+            .lock()
+            .next_batch_index(more.last.next_index);
         for (index, batch) in (first_index..).zip(batches) {
             more.push(index, batch);
         }
@@ -369,7 +394,9 @@ impl<'j> Indexer<'j> {
             let mut changes = segment.sidecar_lock.lock();
             *changes += 1;
             let end = self.journal.inner.lock().metadata.end_offset_of(segment);
-            let stored = file.load(self.journal.open_for_read(segment)?.as_ref(), end).ok();
+            let stored = file
+                .load(self.journal.open_for_read(segment)?.as_ref(), end)
+                .ok();
             let kept = stored.filter(|stored| file.truncate(stored.saved).is_ok());
             if kept.is_none() {
                 Sidecar::Index.remove(file.disk, &segment.path)?;
@@ -386,7 +413,12 @@ impl<'j> Indexer<'j> {
 
     /// Replaces the file with the `index` from a full check of a sealed segment, if they differ. `changes` is the segment's change
     /// count before the check.
-    pub(in crate::journal) fn replace(&self, segment: &Segment, changes: u32, index: &SegmentIndex) {
+    pub(in crate::journal) fn replace(
+        &self,
+        segment: &Segment,
+        changes: u32,
+        index: &SegmentIndex,
+    ) {
         let current = segment.sidecar_lock.lock();
         let is_current = *current == changes && self.journal.has_segment(segment.name.base_offset);
         if !is_current || !self.can_save_indexes() {

@@ -20,4 +20,3 @@ pub(crate) use earlier::TimeSummary;
 pub(super) use file::{IndexFile, IndexReader, NoAnswer, has_header, term_in};
 pub(crate) use indexer::{IndexSlot, Indexer};
 pub(crate) use record::{IndexRecord, SegmentIndex};
-

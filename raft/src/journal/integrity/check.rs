@@ -11,7 +11,7 @@ use crate::disk::{OpenMode, is_media_error};
 use crate::journal::config::ReadError;
 use crate::journal::index::SegmentIndex;
 use crate::journal::integrity::damage::{BadRange, DamageKind, Sidecar, lost_segment_range};
-use crate::journal::integrity::digest::SealedDigest;
+use crate::journal::integrity::digest::{SealedDigest, fits_in_time};
 use crate::journal::scan::survey::{Pace, Piece, ScanTarget, SegmentScan, scan_segment_throttled};
 use crate::journal::scan::valid_prefix::ValidPrefix;
 use crate::journal::segment::Segment;
@@ -64,6 +64,8 @@ struct SealedSegment {
     end_offset: u64,
     /// The segment's change count (`Segment::sidecar_lock`).
     change_count: u32,
+    /// Whether another replica may have the bytes that its digest describes.
+    may_have_other_copy: bool,
 }
 
 /// Whether a check bypasses the page cache (`Device`) or may read from it.
@@ -78,6 +80,15 @@ impl Journal {
     pub fn check_segment(&self, base_offset: u64, pace: Pace<'_>) -> Result<Checked, CheckError> {
         let sealed = self.sealed_segment(base_offset)?;
         self.check_sealed_segment(CheckSource::Device, &sealed, pace)
+    }
+
+    /// As [`Journal::check_segment`], once it is known that no other replica has the bytes that the segment's digest describes.
+    pub(crate) fn check_without_other_copy(&self, base_offset: u64) -> Result<Checked, CheckError> {
+        let sealed = SealedSegment {
+            may_have_other_copy: false,
+            ..self.sealed_segment(base_offset)?
+        };
+        self.check_sealed_segment(CheckSource::Device, &sealed, &mut |_| true)
     }
 
     /// Lists a sealed segment's valid and damaged ranges, without marking any. Blocks; reads the whole segment.
@@ -127,7 +138,9 @@ impl Journal {
         let first = walked.first_timestamp_us.unwrap_or(0);
         let last = walked.last.map_or(0, |spot| spot.timestamp_us);
         let sealed = (kept.bytes, kept.first_stamp_us, kept.last_stamp_us);
-        if (walked.end_byte, first, last) == sealed {
+        // The check of an only replica drops a digest that is wrong.
+        let is_intact = || self.recheck_segment(kept.base_offset) == Some(Vec::new());
+        if (walked.end_byte, first, last) == sealed || self.owner.is_only_replica() && is_intact() {
             return Ok(());
         }
         let what = format!(
@@ -264,6 +277,7 @@ impl Journal {
             segment,
             end_offset,
             change_count: version,
+            may_have_other_copy: !self.owner.is_only_replica(),
         })
     }
 
@@ -305,27 +319,36 @@ impl Journal {
             };
         let base_offset = segment.name.base_offset;
         let disk = self.io.disk.as_ref();
-        let known = SealedDigest::read(
+        let mut known = SealedDigest::read(
             disk,
             self.io.cluster(),
             &segment.path(),
             (self.group, base_offset, end_offset),
         )?;
         let found = sealed_digest(self.group, base_offset, end_offset, &surveyed);
-        let damage: Vec<BadRange> = match (found, known) {
+        let mut contradiction = match (found, known) {
             (Some(found), Some(known)) if found != known => {
-                vec![foreign_segment_range(
-                    segment,
-                    end_offset,
-                    describe_digest_mismatch(&found, &known),
-                )]
+                Some(describe_digest_mismatch(&found, &known))
             }
-            (None, Some(known)) if timestamps_differ_from_digest(&surveyed, &known) => {
-                let what =
-                    "old or foreign content, and damaged: its timestamps differ from the digest";
-                vec![foreign_segment_range(segment, end_offset, what.to_owned())]
-            }
-            _ => surveyed.damaged_ranges().cloned().collect(),
+            (None, Some(known)) if timestamps_differ_from_digest(&surveyed, &known) => Some(
+                "old or foreign content, and damaged: its timestamps differ from the digest"
+                    .to_owned(),
+            ),
+            _ => None,
+        };
+        let marks = self.damage.of_segment(base_offset);
+        let was_foreign = marks.iter().any(|range| range.kind == DamageKind::Foreign);
+        if (contradiction.is_some() || was_foreign && known.is_none())
+            && !sealed.may_have_other_copy
+            && let Some(stamps_us) = surveyed.stamps_us()
+            && fits_in_time(disk, &self.dir, segment.name, stamps_us)?
+        {
+            self.drop_digest(sealed)?;
+            (known, contradiction) = (None, None);
+        }
+        let damage: Vec<BadRange> = match contradiction {
+            Some(what) => vec![foreign_segment_range(segment, end_offset, what)],
+            None => surveyed.damaged_ranges().cloned().collect(),
         };
         self.record_check_result(
             sealed,
@@ -345,6 +368,23 @@ impl Journal {
             digest: intact.map(|digest| digest.as_segment_digest()),
             damage,
         })
+    }
+
+    /// Drops a digest that contradicts its segment, and the mark that it has caused.
+    fn drop_digest(&self, sealed: &SealedSegment) -> Result<(), CheckError> {
+        let (segment, path) = (&sealed.segment, sealed.segment.path());
+        let version = segment.sidecar_lock.lock();
+        if *version != sealed.change_count {
+            return Err(CheckError::NoSegment(segment.name.base_offset));
+        }
+        tracing::error!(
+            group = self.group, path = %path.display(),
+            "a digest contradicts its segment, and no other replica confirms it: it is rebuilt"
+        );
+        self.unverified_segments.add(segment.name.base_offset);
+        Sidecar::Digest.remove(self.io.disk.as_ref(), &path)?;
+        self.set_damaged_ranges(segment, Vec::new());
+        Ok(())
     }
 
     fn scan_sealed_segment(

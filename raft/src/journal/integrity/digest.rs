@@ -3,16 +3,21 @@
 //! It detects an older copy or another log's segment, whose own checksums are valid. It is written when the segment is
 //! sealed, and removed before the segment changes. An unusable digest is rebuilt once other replicas confirm the segment: see
 //! [`super::unverified`].
+//!
+//! A digest is derived, so it does not outweigh its segment alone. It is dropped if no other replica has the bytes that it
+//! describes, and the segment's server times [fit between its neighbours'](fits_in_time).
 
 use std::io;
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use imprint_proto::envelope;
 
 use crate::disk::ClusterMark;
-use crate::disk::{self, Disk};
-use crate::journal::SegmentDigest;
+use crate::disk::{self, Disk, OpenMode};
 use crate::journal::integrity::damage::Sidecar;
+use crate::journal::scan::reader::SegmentReader;
+use crate::journal::{SegmentDigest, SegmentName};
 
 imprint_proto::envelope! {
     /// The content of a digest file. `group`, `base_offset` and `cluster` reveal a file that was copied from another segment.
@@ -88,4 +93,25 @@ impl SealedDigest {
             xxh3: self.xxh3,
         }
     }
+}
+
+/// Whether batches with these server times can be the segment `name` of the log in `dir`. Another cluster's hardly ever can. Blocks.
+pub(crate) fn fits_in_time(
+    disk: &dyn Disk,
+    dir: &Path,
+    name: SegmentName,
+    stamps_us: RangeInclusive<u64>,
+) -> io::Result<bool> {
+    let names = SegmentName::list(disk, dir)?;
+    let first_stamp = |name: Option<&SegmentName>| {
+        let Some(name) = name else { return Ok(None) };
+        let read = disk
+            .open(&dir.join(name.file_name()), OpenMode::Read)
+            .and_then(|file| SegmentReader::new(&*file, Some(*name), None)?.next_batch());
+        let first = disk::ignore_media_error(read)?.and_then(Result::ok);
+        io::Result::Ok(first.map(|batch| batch.base_timestamp()))
+    };
+    let before = first_stamp(names.iter().rfind(|other| **other < name))?;
+    let after = first_stamp(names.iter().find(|other| **other > name))?;
+    Ok(before <= Some(*stamps_us.start()) && after.is_none_or(|after| after >= *stamps_us.end()))
 }

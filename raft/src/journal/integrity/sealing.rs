@@ -48,19 +48,21 @@ impl Journal {
     pub(in crate::journal) fn spawn_digest_job(self: &Arc<Self>, segment: &Arc<Segment>) {
         let (journal, base) = (Arc::clone(self), segment.name.base_offset);
         let hash = self.running_hash.lock().take();
-        let computed = hash.zip(self.indexer().seal(segment)).and_then(|(hash, last)| {
-            let is_whole = (hash.segment, hash.bytes) == (segment.name, last.end_pos);
-            is_whole.then(|| SealedDigest {
-                group: self.group,
-                base_offset: base,
-                bytes: last.end_pos,
-                end_offset: last.end_offset,
-                first_stamp_us: last.first_timestamp_us,
-                last_stamp_us: last.last_timestamp_us,
-                xxh3: hash.hasher.finish(),
-                cluster: 0,
-            })
-        });
+        let computed = hash
+            .zip(self.indexer().seal(segment))
+            .and_then(|(hash, last)| {
+                let is_whole = (hash.segment, hash.bytes) == (segment.name, last.end_pos);
+                is_whole.then(|| SealedDigest {
+                    group: self.group,
+                    base_offset: base,
+                    bytes: last.end_pos,
+                    end_offset: last.end_offset,
+                    first_stamp_us: last.first_timestamp_us,
+                    last_stamp_us: last.last_timestamp_us,
+                    xxh3: hash.hasher.finish(),
+                    cluster: 0,
+                })
+            });
         let changes = *segment.sidecar_lock.lock();
         // The digest is a step of the roll, so a close waits for it.
         let Ok(admission) = self.owner.admit(Work::Step) else {

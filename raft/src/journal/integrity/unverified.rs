@@ -14,7 +14,9 @@ use crate::journal::{Journal, SegmentDigest};
 
 /// The sealed segments without a digest, by base offset, each with its computed digest once checked.
 #[derive(Debug, Default)]
-pub(in crate::journal) struct UnverifiedSegments(Ordered<LEAF, BTreeMap<u64, Option<ComputedDigest>>>);
+pub(in crate::journal) struct UnverifiedSegments(
+    Ordered<LEAF, BTreeMap<u64, Option<ComputedDigest>>>,
+);
 
 /// A computed digest, and the segment's change count (`Segment::sidecar_lock`) at the time.
 #[derive(Debug, Clone, Copy)]

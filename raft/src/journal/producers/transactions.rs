@@ -7,10 +7,14 @@
 //! * a marker when no earlier one is remembered, which otherwise might end a later transaction. If one is remembered, its
 //!   number decides.
 
+use std::collections::BTreeSet;
+use std::path::Path;
+
 use imprint_proto::batch::{AdmittedBatch, Marker, ProducerStamp, Ticket};
 
 use super::table::{Producer, TransactionRole};
-use super::{ProducerTable, StoredBefore};
+use super::{FILE_NAME, ProducerTable, StoredBefore, record};
+use crate::disk::{ClusterMark, Disk, read_file};
 use crate::journal::{Journal, LogPos, VoidOutcome};
 
 /// Open transactions that every partition allows. Their producers are never evicted, so they must leave room in the table.
@@ -93,6 +97,31 @@ pub struct ProducerState {
     pub coordinator_term: Option<u64>,
     /// The first offset of the producer's open transaction.
     pub transaction_start: Option<u64>,
+}
+
+/// What the file `producers` says about transactions.
+#[derive(Debug, Default)]
+pub(in crate::journal) struct SavedTransactions {
+    /// The table covers at least the offsets below this one.
+    pub end_offset: u64,
+    /// The first offsets of the open transactions.
+    pub open: BTreeSet<u64>,
+    /// The offset after the last abort marker.
+    pub last_abort_end: u64,
+}
+
+impl SavedTransactions {
+    /// An unusable file covers no offsets.
+    pub fn read(disk: &dyn Disk, cluster: ClusterMark, dir: &Path, group: u64) -> Self {
+        let bytes = read_file(disk, &dir.join(FILE_NAME)).unwrap_or_default();
+        let table = record::decode(group, cluster, bytes.into()).unwrap_or_default();
+        let ends = table.iter().map(|(_, producer)| producer.last_offset() + 1);
+        Self {
+            end_offset: ends.fold(table.last_marker_end_offset, u64::max),
+            open: table.open_transactions.keys().copied().collect(),
+            last_abort_end: table.last_abort_end_offset,
+        }
+    }
 }
 
 impl Journal {

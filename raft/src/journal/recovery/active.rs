@@ -1,6 +1,7 @@
 //! Examines the segments at the end of a log, and truncates a torn tail.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::Recovery;
@@ -9,7 +10,7 @@ use crate::journal::index::{IndexFile, Indexer, SegmentIndex, term_in};
 use crate::journal::integrity::damage::{BadRange, DamageKind, Sidecar};
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::recovery::verdict::{TailVerdict, judge_tail};
-use crate::journal::scan::reader::end_of_data;
+use crate::journal::scan::reader::{cut_short_batch, end_of_data};
 use crate::journal::scan::valid_prefix::{ScanDepth, ValidPrefix, walk_log};
 use crate::journal::segment::{FirstStamp, Segment};
 use crate::statelog::CleanStop;
@@ -148,6 +149,27 @@ impl Recovery<'_> {
         }
         let walked = self.scan_after(&*file, SegmentIndex::new(name))?;
         Ok((walked, name.base_offset))
+    }
+
+    /// The bytes of a corrupt segment's last batch, if it lacks only the zeros in which it ends (row as).
+    pub(crate) fn cut_short_batch(&self, found: &TailSegment) -> io::Result<Option<Range<u64>>> {
+        if !matches!(found.verdict, TailVerdict::Corrupt { .. }) || found.read_error.is_some() {
+            return Ok(None);
+        }
+        let file = self.disk.open(&found.segment.path(), OpenMode::Read)?;
+        cut_short_batch(&*file, found.valid_prefix.end_byte)
+    }
+
+    /// Gives the last batch its zeros back. Returns whether it lacked them.
+    pub(super) fn restore_last_zeros(&self, found: &TailSegment) -> io::Result<bool> {
+        let Some(Range { end: len, .. }) = self.cut_short_batch(found)? else {
+            return Ok(false);
+        };
+        let path = found.segment.path();
+        tracing::warn!(path = %path.display(), len, "restoring the zeros at the end of the last batch");
+        let file = self.disk.open(&path, OpenMode::Write)?;
+        file.set_len(len)?;
+        file.sync_all().map(|()| true)
     }
 
     /// Acts on the verdict: truncates a torn tail, then removes the segment if it is empty, or else opens it for writing.

@@ -269,7 +269,13 @@ impl Recovery<'_> {
                 continue;
             };
             let digest = self.digest_of(*before)?;
-            if digest.is_some_and(|digest| digest.end_offset > name.base_offset) {
+            if digest.is_none_or(|digest| digest.end_offset <= name.base_offset) {
+                continue;
+            }
+            // If the segment before it ends where this one begins, the digest is the wrong one.
+            let earlier = &segments[..segments.partition_point(|other| other < name)];
+            let end = earlier.last().map(|earlier| self.valid_end(*earlier));
+            if end.transpose()?.flatten() != Some(name.base_offset) {
                 return Ok(Some(*name));
             }
         }

@@ -56,6 +56,8 @@
 //! | ap | the recorded synced offset is below `E` | good: it is raised to `E`, so that later damage can't pass for a torn tail |
 //! | aq | the active segment is damaged before the record at which its scan began | good: the first read or the scrub marks the range, and the replica is reopened, as ag |
 //! | ar | the active segment's index is missing, damaged, stale or foreign | the scan begins at an earlier record, or at the first batch |
+//! | as | as d, and the file ends inside its last batch, which verifies once zeros are added | the zeros are added first |
+//! | at | a digest has no segment, and begins inside an intact one; or it reaches into the intact segment after its own | good: the digest is wrong, and is dropped |
 //!
 //! [`verdict`] decides the rows about the active segment, for `log check` too. `history::store` has the table for the manifest.
 //!
@@ -332,8 +334,8 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Recovers the log by the table at the top of this module. An interrupted truncation must be finished first. No file
-    /// changes until all checks have passed.
+    /// Recovers the log by the table at the top of this module. An interrupted truncation must be finished first. Apart from
+    /// row as, no file changes until all checks have passed.
     fn recover(&self, initial_roll: RollSettings) -> Result<Recovered, OpenError> {
         let wrap = |error| self.io_error(error);
         let segments = self.list_segments()?;
@@ -346,6 +348,13 @@ impl<'a> Recovery<'a> {
         let mut tail = self
             .examine_tail_segments(&segments, synced)
             .map_err(wrap)?;
+        if let Some(last) = tail.first()
+            && self.restore_last_zeros(last).map_err(wrap)?
+        {
+            tail = self
+                .examine_tail_segments(&segments, synced)
+                .map_err(wrap)?;
+        }
         if let Some(error) = tail.iter_mut().find_map(|found| found.read_error.take()) {
             return Err(wrap(error));
         }

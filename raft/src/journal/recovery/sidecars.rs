@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::Recovery;
+use crate::disk::ignore_media_error;
 use crate::journal::integrity::damage::{BadRange, DamageKind, DamageMap, Sidecar};
 use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::log_metadata::LogMetadata;
@@ -28,7 +29,12 @@ impl Recovery<'_> {
             let path = self.dir.join(name.file_name());
             let ranges = match kind {
                 Sidecar::DamagedRanges => DamageMap::load(self.disk, &path, name, self.group),
-                Sidecar::Digest if !there.contains(&name) => self.missing_segment_range(name)?,
+                Sidecar::Digest if !there.contains(&name) => {
+                    match self.is_inside_segment(there.range(..name).next_back(), name)? {
+                        true => continue,
+                        false => self.missing_segment_range(name)?,
+                    }
+                }
                 _ => continue,
             };
             let behind =
@@ -49,6 +55,27 @@ impl Recovery<'_> {
         let path = self.dir.join(name.file_name());
         let digest = SealedDigest::read_any(self.disk, self.cluster, &path)?;
         Ok(digest.filter(|d| (d.group, d.base_offset) == (self.group, name.base_offset)))
+    }
+
+    /// Whether the valid batches of the segment `before` include the first offset of `name`.
+    pub(crate) fn is_inside_segment(
+        &self,
+        before: Option<&SegmentName>,
+        name: SegmentName,
+    ) -> io::Result<bool> {
+        let Some(before) = before else {
+            return Ok(false);
+        };
+        // That spares the scan for each segment that is really missing.
+        let ends_earlier = |digest: SealedDigest| digest.end_offset <= name.base_offset;
+        Ok(!self.digest_of(*before)?.is_some_and(ends_earlier)
+            && self.valid_end(*before)? > Some(name.base_offset))
+    }
+
+    /// The offset after a segment's valid prefix; `None` if it can't be read.
+    pub(super) fn valid_end(&self, name: SegmentName) -> io::Result<Option<u64>> {
+        let walked = self.scan_valid_prefix(&Segment::new(&self.dir.into(), name));
+        Ok(ignore_media_error(walked)?.map(|walked| walked.next_offset))
     }
 
     /// The missing range for a digest whose segment does not exist. Empty if the digest is unusable.

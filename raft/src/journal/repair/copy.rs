@@ -1,6 +1,6 @@
 //! Copies the valid runs of the old file, verifying each batch again.
 
-use super::{Mend, RangeEnd};
+use super::{Mend, RangeEnd, Written};
 use crate::journal::scan::reader::SegmentReader;
 use crate::journal::scan::survey::GoodRun;
 
@@ -47,7 +47,7 @@ impl Mend {
                 return Ok(());
             };
             self.write(pos, &batch)?;
-            self.old_file_position = reader.position();
+            (self.old_file_position, self.last_written) = (reader.position(), Written::Copied);
         }
         Ok(())
     }

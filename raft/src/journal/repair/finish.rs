@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::{Mend, OutputSegment, RangeEnd};
+use super::{Mend, OutputSegment, RangeEnd, Written};
 use crate::disk::ignore_media_error;
 use crate::journal::index::Indexer;
 use crate::journal::integrity::check::sealed_digest;
@@ -73,10 +73,10 @@ pub enum MendError {
 }
 
 /// A new segment file that was synced, read back and verified.
-struct VerifiedFile {
-    path: PathBuf,
+pub(super) struct VerifiedFile {
+    pub path: PathBuf,
     digest: SealedDigest,
-    output: OutputSegment,
+    pub output: OutputSegment,
     /// Whether the segment has a digest file, and matches it.
     matches_digest: bool,
 }
@@ -92,16 +92,16 @@ impl Mend {
     }
 
     pub(super) fn verify_and_install(mut self) -> Result<Mended, MendError> {
-        let keeps_rest = self.keeps_old_tail();
+        let kept_from = self.old_tail_of_active();
         let mut proved = self.verify_outputs()?;
         self.compare_with_digests(&mut proved)?;
         match self.journal.clone() {
             None => {
-                let mended = proved.first().filter(|_| keeps_rest);
-                if let Some(mended) = mended {
-                    self.copy_old_tail(&mended.output)?;
+                let mended = proved.first().zip(kept_from);
+                if let Some((mended, from)) = mended {
+                    self.copy_old_tail(&mended.output, from)?;
                 }
-                self.quarantine_replaced_bytes(mended.map(|one| one.output.len))?;
+                self.quarantine_replaced_bytes(mended.map(|(_, from)| from))?;
                 self.rename_into_place(&proved)?;
             }
             Some(journal) => self.swap_into_open_journal(&journal, &proved)?,
@@ -130,7 +130,7 @@ impl Mend {
     }
 
     /// Syncs the new files, then verifies them by reading past the page cache.
-    fn verify_outputs(&mut self) -> Result<Vec<VerifiedFile>, MendError> {
+    pub(super) fn verify_outputs(&mut self) -> Result<Vec<VerifiedFile>, MendError> {
         let outputs = std::mem::take(&mut self.outputs);
         let mut proved = Vec::with_capacity(outputs.len());
         let bases: Vec<u64> = outputs.iter().map(|out| out.name.base_offset).collect();
@@ -177,7 +177,11 @@ impl Mend {
             one.matches_digest = sealed == found;
             // A closed journal can't mark damage. `rename_into_place` deletes the digest instead, so that the segment is compared with
             // the other replicas once the journal is open.
-            let Some(journal) = self.journal.as_ref().filter(|_| !one.matches_digest) else {
+            let Some(journal) = self
+                .journal
+                .as_ref()
+                .filter(|_| !one.matches_digest && !self.has_stand_in)
+            else {
                 continue;
             };
             if self.plan.reuses_old_batches
@@ -193,8 +197,8 @@ impl Mend {
         Ok(())
     }
 
-    /// Quarantines the bytes of the old file that the new one replaces. From byte `kept_from` on, the files are identical.
-    fn quarantine_replaced_bytes(&self, kept_from: Option<u64>) -> io::Result<()> {
+    /// Quarantines the bytes of the old file that the new one replaces. Those from byte `kept_from` on are kept.
+    pub(super) fn quarantine_replaced_bytes(&self, kept_from: Option<u64>) -> io::Result<()> {
         let (Some(name), Some(source)) = (self.plan.name, &self.old_file) else {
             return Ok(());
         };
@@ -211,6 +215,7 @@ impl Mend {
         for range in &self.damaged_ranges {
             let reason = match range.kind {
                 DamageKind::Foreign => QuarantineReason::Foreign,
+                _ if self.has_stand_in => QuarantineReason::AbandonedByOperator,
                 _ => QuarantineReason::Damaged,
             };
             let to = range.to_byte.unwrap_or(file_len).min(tail);
@@ -223,6 +228,7 @@ impl Mend {
         }
         let reason = match self.validator.range_end {
             RangeEnd::TruncationPoint => QuarantineReason::InterruptedTruncation,
+            _ if self.last_written == Written::StandIn => QuarantineReason::AbandonedByOperator,
             _ => QuarantineReason::TornTail,
         };
         if let Some(end) = ignore_media_error(end_of_data(source.as_ref(), tail))?.flatten() {
@@ -262,6 +268,10 @@ impl Mend {
             if written_on || !one.matches_digest {
                 Sidecar::remove_derived(disk, &one.path)?;
             }
+            // No other replica can confirm stand-ins before it has fetched them, and a segment without a digest is not served.
+            if self.has_stand_in && !written_on {
+                one.digest.write(disk, self.plan.cluster, &one.path)?;
+            }
             // After a partial repair the damage mark stays: it records that the missing offsets had been synced.
             if self.wanted().is_none() {
                 Sidecar::DamagedRanges.remove(disk, &one.path)?;
@@ -270,12 +280,20 @@ impl Mend {
         disk.sync_dir(&self.plan.dir)
     }
 
-    /// As [`Mend::rename_into_place`], for an open journal. Locks out other changes to the segments' files, and switches the journal to
-    /// the new ones. Reads in flight finish on the old file.
+    /// As [`Mend::rename_into_place`], for an open journal. Switches the journal to the new files. Reads in flight finish on the old file.
     fn swap_into_open_journal(
         &self,
         journal: &Arc<Journal>,
         proved: &[VerifiedFile],
+    ) -> Result<(), MendError> {
+        self.with_segments_locked(journal, |known| self.swap_locked(journal, proved, known))
+    }
+
+    /// Runs `replace` on the segments under repair, unless they have changed. Nothing else changes their files meanwhile.
+    pub(super) fn with_segments_locked(
+        &self,
+        journal: &Journal,
+        replace: impl FnOnce(&[Arc<Segment>]) -> Result<(), MendError>,
     ) -> Result<(), MendError> {
         let base = self.validator.start_offset;
         let known: Vec<Arc<Segment>> = {
@@ -301,6 +319,16 @@ impl Mend {
         if !journal.segments_unchanged(base, self.validator.end_offset, &known) {
             return Err(MendError::Changed(base));
         }
+        replace(&known)
+    }
+
+    fn swap_locked(
+        &self,
+        journal: &Journal,
+        proved: &[VerifiedFile],
+        known: &[Arc<Segment>],
+    ) -> Result<(), MendError> {
+        let base = self.validator.start_offset;
         self.quarantine_replaced_bytes(None)?;
         self.rename_into_place(proved)?;
         let there = |one: &VerifiedFile| {
@@ -321,7 +349,9 @@ impl Mend {
         for one in proved.iter().filter(|one| !one.matches_digest) {
             // Discard the hash of the old file: the new one has to be checked again.
             journal.unverified_segments.forget(one.digest.base_offset);
-            journal.unverified_segments.add(one.digest.base_offset);
+            if !self.has_stand_in {
+                journal.unverified_segments.add(one.digest.base_offset);
+            }
         }
         journal.damage.set(base, Vec::new());
         // A reader of the old file may have written the mark again.
@@ -363,7 +393,7 @@ impl Journal {
     }
 
     /// Adds repaired segments to the log's list. Increments `truncation_count`, so that a failed read of an old file is retried.
-    fn insert_repaired_segments(&self, mended: Vec<Arc<Segment>>) {
+    pub(super) fn insert_repaired_segments(&self, mended: Vec<Arc<Segment>>) {
         let mut inner = self.inner.lock();
         let segments = &mut inner.metadata.segments;
         for segment in mended {

@@ -9,7 +9,8 @@
 //! 3. the damage mark is removed, unless the repair is partial.
 //!
 //! In an open journal the result must match the segment's digest; a closed one deletes a digest that does not match. Without a
-//! digest, the segment is compared with other replicas: see [`super::integrity::unverified`].
+//! digest, the segment is compared with other replicas: see [`super::integrity::unverified`]. A segment with a
+//! [stand-in](super::gap) can't match, and gets a new digest.
 //!
 //! # What does a crash leave?
 //!
@@ -23,6 +24,7 @@ mod finish;
 mod online;
 mod partial;
 mod rewrite;
+mod stand_ins;
 pub(crate) mod validator;
 
 use std::collections::VecDeque;
@@ -32,6 +34,7 @@ use std::sync::Arc;
 
 use imprint_proto::batch::{BatchError, StampedBatch};
 
+use super::gap::is_stand_in;
 use super::integrity::damage::{BadRange, DamageKind, Sidecar};
 use super::scan::survey::{GoodRun, Piece, ScanTarget, scan_segment};
 use super::segment::SegmentName;
@@ -153,6 +156,14 @@ struct OutputSegment {
     len: u64,
 }
 
+/// Where a batch of the new file came from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Written {
+    Copied,
+    Fetched,
+    StandIn,
+}
+
 /// A repair in progress: rebuilds a segment in a new file, from the old file's valid batches and those fetched from peers.
 pub struct Mend {
     plan: RepairPlan,
@@ -168,6 +179,8 @@ pub struct Mend {
     fetched_bytes: u64,
     /// The position in the old file after the last copied batch.
     old_file_position: u64,
+    last_written: Written,
+    has_stand_in: bool,
     /// Whether the last offered batch had the right position, but an earlier timestamp than the batch before it, after some
     /// were copied from the old file.
     has_timestamp_conflict: bool,
@@ -202,6 +215,8 @@ impl Mend {
             fetched_batches: 0,
             fetched_bytes: 0,
             old_file_position: 0,
+            last_written: Written::Copied,
+            has_stand_in: false,
             has_timestamp_conflict: false,
             journal,
             plan,
@@ -321,6 +336,10 @@ impl Mend {
             self.begin_output(pos)?;
         }
         self.write(pos, &batch)?;
+        self.last_written = match is_stand_in(batch.header()) {
+            true => Written::StandIn,
+            false => Written::Fetched,
+        };
         self.fetched_batches += 1;
         self.fetched_bytes += batch.len();
         self.copy_valid_ranges()?;
@@ -373,6 +392,7 @@ impl Mend {
             out.file.write_all_at(&[header, blob], out.len)?;
             out.len += batch.len();
         }
+        self.has_stand_in |= is_stand_in(batch.header());
         self.validator.advance(pos, batch);
         Ok(())
     }

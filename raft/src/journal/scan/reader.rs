@@ -131,6 +131,36 @@ pub(crate) fn end_of_data(file: &dyn DiskFile, from: u64) -> io::Result<Option<u
     Ok(end)
 }
 
+/// The bytes of the batch after byte `from` inside which `file` ends, if only zeros are missing of it.
+pub(crate) fn cut_short_batch(file: &dyn DiskFile, from: u64) -> io::Result<Option<Range<u64>>> {
+    let mut reader = SegmentReader::new(file, None, None)?;
+    (reader.pos, reader.window.skips_unreadable) = (from, true);
+    let (file_len, mut last) = (reader.file_len, None);
+    while let Some(piece) = reader.next_piece()? {
+        if let Piece::Damage(damage) = piece {
+            last = Some(damage.from_byte);
+        }
+    }
+    // Damaged batches may come just before it.
+    while let Some(pos) = last.filter(|pos| *pos < file_len) {
+        let Ok(header) = BatchHeader::decode_checked(reader.bytes_at(pos, HEADER_LEN)?) else {
+            let is_header = |bytes: &[u8]| BatchPrefix::decode_checked(bytes).is_ok();
+            last = reader.window.find(pos + 1, PREFIX_LEN, is_header)?;
+            continue;
+        };
+        let end = pos + header.batch_length;
+        if end > file_len {
+            let mut bytes = reader.bytes_at(pos, (file_len - pos) as usize)?.to_vec();
+            bytes.resize(header.batch_length as usize, 0);
+            return Ok(StampedBatch::verify_unbound(bytes.into())
+                .ok()
+                .map(|_| pos..end));
+        }
+        last = Some(end);
+    }
+    Ok(None)
+}
+
 /// Bytes read at a time while seeking to an offset.
 const SEEK_READ_AHEAD_BYTES: usize = 4 << 10;
 

@@ -23,8 +23,8 @@ use std::sync::Arc;
 use imprint_proto::batch::StampedBatch;
 use imprint_proto::ids::Offset;
 
-use super::scan::valid_prefix::hash_of_header;
 use super::locks::{Guard, STATE};
+use super::scan::valid_prefix::hash_of_header;
 use super::segment::Segment;
 use super::{AppendError, Done, Journal, JournalState, LogPos, journal_failed_error};
 use crate::disk::gate::{self, Admission};
@@ -484,7 +484,8 @@ impl Journal {
             self.io.pacer.count_bytes(run.end - run.pos, now_us);
         }
         self.hash_synced(&run.segment, run.pos, &run.batches);
-        self.indexer().add_synced(&run.segment, run.pos, &run.batches);
+        self.indexer()
+            .add_synced(&run.segment, run.pos, &run.batches);
         self.complete_synced(run.completions, run.batches.last());
     }
 

@@ -161,7 +161,16 @@ impl Checker<'_> {
     fn active(&mut self, known: &Known<'_>, judged: &TailSegment) -> io::Result<()> {
         let (path, walked) = (judged.segment.path(), &judged.valid_prefix);
         if let Some(damage) = judged.damage() {
-            for range in self.ranges(known, damage, false)? {
+            let mut ranges = self.ranges(known, damage, false)?;
+            if let Some(last_batch) = known.log.cut_short_batch(judged)? {
+                let found = format!(
+                    "its last batch lacks the zeros up to byte {}",
+                    last_batch.end
+                );
+                self.push(known.at_start("segment", &path, found));
+                ranges.pop_if(|last| last.from_byte == last_batch.start);
+            }
+            for range in ranges {
                 self.push(known.damaged(judged.segment.name, &range));
             }
         } else if judged.verdict == TailVerdict::Torn {

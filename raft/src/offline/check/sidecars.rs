@@ -9,9 +9,10 @@ use super::{Checker, Failed, Fix, Item, NewDigest, Range, Verdict};
 use crate::journal::SegmentName;
 use crate::journal::integrity::check::describe_digest_mismatch;
 use crate::journal::integrity::damage::{BadRange, DamageKind, DamageRecord, Sidecar};
-use crate::journal::integrity::digest::SealedDigest;
+use crate::journal::integrity::digest::{SealedDigest, fits_in_time};
 use crate::journal::scan::valid_prefix::ValidPrefix;
 use crate::journal::segment::Segment;
+use crate::offline::replica::is_only_replica;
 
 impl Checker<'_> {
     /// A segment's digest and damage marks. `verified` is its walk, if that was a full one and found nothing wrong.
@@ -36,6 +37,10 @@ impl Checker<'_> {
             })
         });
         let trusted = self.digest(known, &path, name, sealed, found)?;
+        let trusted = match &found {
+            Some(found) if sealed && !trusted => self.outweighs_digest(known, *name, found)?,
+            _ => trusted,
+        };
         self.marks(known, &path, name, found, trusted)
     }
 
@@ -77,6 +82,9 @@ impl Checker<'_> {
         };
         let problem = match stored {
             Ok(stored) if stored.without_cluster() == found => return Ok(true),
+            Ok(stored) if of_this(&stored) && self.outweighs_digest(known, *name, &found)? => {
+                "contradicts its intact segment, and there is no other replica".to_owned()
+            }
             Ok(stored) if of_this(&stored) => {
                 self.push(whole(
                     known,
@@ -97,6 +105,18 @@ impl Checker<'_> {
         let todo = "nothing: the next scrub or a repair rebuilds it";
         self.push(item(Verdict::Mends, problem).todo(todo).fix(fix));
         Ok(false)
+    }
+
+    /// As a running node decides; with other replicas, only it can.
+    fn outweighs_digest(
+        &self,
+        known: &Known<'_>,
+        name: SegmentName,
+        found: &SealedDigest,
+    ) -> Result<bool, Failed> {
+        let (dir, stamps_us) = (known.log.dir, found.first_stamp_us..=found.last_stamp_us);
+        Ok(is_only_replica(known.log.group_state)
+            && fits_in_time(self.disk, dir, name, stamps_us).map_err(|e| (dir.to_owned(), e))?)
     }
 
     fn marks(
@@ -171,7 +191,9 @@ impl Checker<'_> {
                         self.stranger(&path);
                         continue;
                     };
-                    if digest.end_offset <= start {
+                    let before = segments.iter().rfind(|other| *other < name);
+                    let is_stray = known.log.is_inside_segment(before, *name);
+                    if digest.end_offset <= start || is_stray.map_err(|e| (path.clone(), e))? {
                         self.unfinished(Some(known.log.group), &path);
                         continue;
                     }

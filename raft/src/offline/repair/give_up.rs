@@ -1,6 +1,6 @@
-//! The last resort: truncates a log at its first damaged offset, because no replica has the data.
+//! The last resort for a log that can't have [gaps](super::gaps): truncates it at its first damaged offset.
 //!
-//! A log can't have holes, so everything after that offset goes too. The bytes are quarantined, the truncation is recorded in
+//! Everything after that offset goes too. The bytes are quarantined, the truncation is recorded in
 //! the state log, and the journal's recovery carries it out.
 
 use std::io;
@@ -18,7 +18,7 @@ use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::scan::valid_prefix::walk_below;
 use crate::journal::{OpenError, SegmentName, group_dir, producers};
 use crate::owner::HISTORY_DIR;
-use crate::statelog::{PendingCut, Presence, Record, StateLog, StateLogError};
+use crate::statelog::{GroupState, PendingCut, Presence, Record, StateLog, StateLogError};
 
 /// What would be lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,9 +98,7 @@ pub fn loss(
         path: dir.clone(),
         source,
     };
-    let state = kept_state(disk, &place.data).map_err(wrap)?;
-    let kept = state.as_ref().and_then(|state| state.groups.get(&group));
-    let kept = kept.ok_or(GiveUpError::Unknown(group))?;
+    let kept = &state_of(disk, place, group)?;
     let damaged = report.of(Verdict::Damaged);
     let damaged = Vec::from_iter(damaged.filter(|item| item.group == Some(group)));
     let ranges = damaged.iter().filter_map(|item| item.range);
@@ -154,8 +152,26 @@ pub fn loss(
     })
 }
 
+pub(super) fn state_of(
+    disk: &dyn Disk,
+    place: &Place,
+    group: u64,
+) -> Result<GroupState, GiveUpError> {
+    let state = kept_state(disk, &place.data).map_err(|source| GiveUpError::Io {
+        path: place.data.join(STATE),
+        source,
+    })?;
+    let kept = state.and_then(|mut state| state.groups.remove(&group));
+    kept.ok_or(GiveUpError::Unknown(group))
+}
+
 /// Fails if history holds `offset`: after a truncation there, new messages would reuse its offsets.
-fn check_above_history(disk: &dyn Disk, dir: &Path, group: u64, offset: u64) -> io::Result<()> {
+pub(super) fn check_above_history(
+    disk: &dyn Disk,
+    dir: &Path,
+    group: u64,
+    offset: u64,
+) -> io::Result<()> {
     let found = ManifestCopies::new(disk, dir, group, ClusterMark::default()).read()?;
     match newest_copy(&found)
         .map(|manifest| manifest.end())
@@ -238,7 +254,11 @@ fn set_aside(disk: &dyn Disk, dir: &Path, loss: &Loss) -> io::Result<()> {
         }
         Sidecar::remove_all(disk, &path)?;
     }
-    // They may tell of what is given up, as of something that is committed.
+    forget_producers(disk, dir)
+}
+
+/// Removes the saved producer tables, which name entries by Raft indexes that no longer hold. A start rebuilds the table.
+pub(super) fn forget_producers(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     remove_if_there(disk, &dir.join(producers::FILE_NAME))?;
     strip_producer_tables(disk, dir)?;
     disk.sync_dir(dir)

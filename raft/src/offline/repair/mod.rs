@@ -6,6 +6,7 @@
 //! opens the journal as a node would.
 
 mod fill;
+mod gaps;
 mod give_up;
 
 use std::io;
@@ -14,6 +15,8 @@ use std::sync::Arc;
 
 use fill::Act;
 pub use fill::{Source, SourceError};
+#[doc(hidden)]
+pub use gaps::{Gap, Gaps, LostMarker, MarkerOutcome, NoGap};
 pub use give_up::{GiveUpError, Loss, give_up, loss};
 
 use super::check::{Fix, Place, Report, STATE, Verdict, group_id};

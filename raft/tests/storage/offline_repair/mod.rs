@@ -1,6 +1,7 @@
 //! Checks and repairs of a whole data directory, with every kind of damage.
 
 mod any_harm;
+mod gaps;
 mod predicts;
 mod producers;
 mod strangers;

@@ -94,6 +94,10 @@ impl Replicas for RaftReplicas {
         self.groups.reassign(group.0, nodes);
     }
 
+    fn hanging_call(&self, group: GroupId) -> Option<String> {
+        self.groups.hanging_call(group.0)
+    }
+
     async fn remove(&self, group: GroupId) -> Result<(), ReplicaError> {
         let dropped = self.groups.drop_group(group.0).await;
         dropped.map_err(|error| ReplicaError(with_causes(&error)))

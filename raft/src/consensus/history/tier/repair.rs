@@ -261,7 +261,10 @@ impl History<'_> {
     }
 
     /// Hashes the object, and records and returns its fault.
-    async fn verify_object(&self, object: &Object) -> Result<Option<TierError>, TierError> {
+    pub(super) async fn verify_object(
+        &self,
+        object: &Object,
+    ) -> Result<Option<TierError>, TierError> {
         let found = self
             .tier_store()
             .verify(self.journal.io(), object)

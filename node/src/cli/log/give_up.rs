@@ -1,0 +1,274 @@
+//! `imprint log repair --give-up`, the last resort. It leaves gaps where the log can have them, and otherwise truncates it.
+
+use super::super::args::GlobalArgs;
+use super::super::confirm::confirm_twice;
+use super::super::exit::CliError;
+use super::super::output::{self, say};
+use super::args::RepairArgs;
+use super::directory::{self, Directory};
+use super::repair::{failed, io};
+use imprint_node_state::controller::ControllerMachine;
+use imprint_node_state::version::{PACKED_BATCHES, feature};
+use imprint_raft::disk::RealDisk;
+use imprint_raft::offline::check::Report;
+use imprint_raft::offline::repair::{self, Gap, Gaps, GiveUpError, Loss, MarkerOutcome};
+use imprint_raft::{offline, version_mark};
+use serde_json::{Value, json};
+use std::ops::Range;
+use std::path::Path;
+
+const ALL_WERE_ASKED: &str =
+    "Have you started all other replicas and found that none has these messages?";
+
+/// Asks twice.
+pub fn run(
+    global: &GlobalArgs,
+    args: &RepairArgs,
+    dir: &Directory,
+    report: &Report,
+    group: u64,
+) -> Result<(), CliError> {
+    let (name, keeps_state) = partition_of(&dir.place.data, group);
+    let mark = version_mark::load(&RealDisk, &dir.place.data).map_err(failed)?;
+    let gaps = match feature(PACKED_BATCHES).filter(|packed| mark.active < packed.since) {
+        Some(packed) => Err(format!("that needs logical version {}", packed.since)),
+        None => Gaps::plan(&RealDisk, &dir.place, report, (group, keeps_state))
+            .map_err(refused)?
+            .map_err(|why| why.to_string()),
+    };
+    match gaps {
+        Ok(gaps) => leave_gaps(global, args, dir, &gaps, &name)?,
+        Err(why) => {
+            let loss = repair::loss(&RealDisk, &dir.place, report, group).map_err(refused)?;
+            truncate(global, args, dir, &loss, &why)?;
+        }
+    }
+    match args.dry_run {
+        true => Ok(()),
+        false => directory::verdict(&dir.place, &dir.check(false)?),
+    }
+}
+
+/// The Raft group's name for people, and whether its log is a state machine's, as far as this node's controller knows.
+fn partition_of(data: &Path, group: u64) -> (String, bool) {
+    let (mut machine, state) = ControllerMachine::new();
+    // The topics before any damage still count.
+    let _ = offline::replay(&RealDisk, data, 0, &mut machine);
+    let state = state.borrow();
+    let mut partitions = state.indexed_partitions();
+    match partitions.find(|(.., partition)| partition.partition_id == group) {
+        Some((topic, index, _)) => (
+            format!("Raft group {group} ({}/{index})", topic.name),
+            topic.is_internal(),
+        ),
+        None => (format!("Raft group {group}"), group == 0),
+    }
+}
+
+/// Fails unless the operator has named exactly the `lost` offsets.
+fn check_named(args: &RepairArgs, group: u64, lost: &[Range<u64>]) -> Result<(), CliError> {
+    if args.lose_offsets == lost {
+        return Ok(());
+    }
+    let lost = listed(lost);
+    Err(CliError::Usage(format!(
+        "giving up the damage in Raft group {group} loses offsets {lost}; confirm with --lose-offsets {lost}"
+    )))
+}
+
+fn listed(ranges: &[Range<u64>]) -> String {
+    Vec::from_iter(ranges.iter().map(|range| format!("{range:?}"))).join(",")
+}
+
+fn leave_gaps(
+    global: &GlobalArgs,
+    args: &RepairArgs,
+    dir: &Directory,
+    gaps: &Gaps,
+    name: &str,
+) -> Result<(), CliError> {
+    let lost = Vec::from_iter(gaps.gaps.iter().map(|gap| gap.offsets.clone()));
+    output::document(global.output, &gaps_value(gaps), || {
+        format!(
+            "{name}: offsets {} would be lost; all others stay\n{}",
+            listed(&lost),
+            gaps_text(gaps)
+        )
+    })?;
+    if args.dry_run {
+        return Ok(());
+    }
+    check_named(args, gaps.group, &lost)?;
+    let count: u64 = lost.iter().map(|range| range.end - range.start).sum();
+    confirm_twice(
+        &format!("Discard {count} messages of {name}, including acknowledged ones?"),
+        &format!("They can't be filled in from a copy afterwards. {ALL_WERE_ASKED}"),
+        args.yes,
+    )?;
+    gaps.leave(&io(), &dir.place).map_err(refused)?;
+    say("the damaged batches are replaced by a gap; their bytes are in quarantine/");
+    Ok(())
+}
+
+fn outcome(outcome: MarkerOutcome) -> (&'static str, &'static str) {
+    match outcome {
+        MarkerOutcome::Committed => ("committed", "it stays committed"),
+        MarkerOutcome::Aborted => ("aborted", "it stays aborted"),
+        MarkerOutcome::Unknown => (
+            "unknown",
+            "nothing tells its outcome, so it is aborted, and committed readers lose its messages here",
+        ),
+        MarkerOutcome::LeftOpen => (
+            "open",
+            "it stays open; abort it if health reports a stuck last stable offset",
+        ),
+    }
+}
+
+fn gaps_value(gaps: &Gaps) -> Value {
+    let gap_value = |gap: &Gap| {
+        let transactions = gap.markers.iter().map(|marker| {
+            json!({
+                "producer_id": marker.producer_id,
+                "first_offset": marker.first_offset,
+                "outcome": outcome(marker.outcome).0,
+            })
+        });
+        json!({
+            "segment": gap.segment.file_name(),
+            "from_offset": gap.offsets.start,
+            "to_offset": gap.offsets.end,
+            "batches": gap.batches(),
+            "batches_are_counted": gap.is_counted,
+            "transactions": Vec::from_iter(transactions),
+        })
+    };
+    let first = &gaps.gaps[0];
+    json!({
+        "group": gaps.group,
+        "lost_from_offset": first.offsets.start,
+        "lost_to_offset": first.offsets.end,
+        "lost_from_index": first.first_index,
+        "cut_segment": null,
+        "cut_at_byte": null,
+        "segments_given_up": [],
+        "gaps": Vec::from_iter(gaps.gaps.iter().map(gap_value)),
+        "later_ranges": gaps.later_ranges,
+    })
+}
+
+fn gaps_text(gaps: &Gaps) -> String {
+    let mut text = String::new();
+    for gap in &gaps.gaps {
+        let (offsets, batches, segment) = (&gap.offsets, gap.batches(), gap.segment.file_name());
+        let about = if gap.is_counted { "" } else { "about " };
+        let unneeded = if offsets.end <= gaps.needed_from {
+            ", which nobody reads any more"
+        } else {
+            ""
+        };
+        text += &format!("  {offsets:?}: {about}{batches} batch(es) in {segment}{unneeded}\n");
+        for marker in &gap.markers {
+            let (producer, first, outcome) = (
+                marker.producer_id,
+                marker.first_offset,
+                outcome(marker.outcome).1,
+            );
+            text += &format!(
+                "    the marker of producer {producer}'s transaction from offset {first} may be among them: {outcome}\n"
+            );
+        }
+        if gap.changes_closed_length {
+            text += "    the segment's length changes, so a replica that is added before it expires may end its segments elsewhere\n";
+        }
+    }
+    if gaps.has_peers {
+        text += "Give up on one replica only: the one whose dry run loses the fewest offsets, and has no \"about\". The others fetch the gap from it.\n";
+    }
+    if gaps.later_ranges > 0 {
+        text += &format!(
+            "{} later range(s) are damaged too. Start the nodes again: another replica may have those.\n",
+            gaps.later_ranges
+        );
+    }
+    text
+}
+
+fn truncate(
+    global: &GlobalArgs,
+    args: &RepairArgs,
+    dir: &Directory,
+    loss: &Loss,
+    why: &str,
+) -> Result<(), CliError> {
+    output::document(global.output, &loss_value(loss), || loss_text(loss, why))?;
+    if args.dry_run {
+        return Ok(());
+    }
+    let (group, lost) = (loss.group, loss.from_offset..loss.to_offset);
+    check_named(args, group, std::slice::from_ref(&lost))?;
+    confirm_twice(
+        &format!(
+            "Discard {} messages of Raft group {group}, including acknowledged ones?",
+            lost.end - lost.start
+        ),
+        &format!(
+            "A replica that still has them is truncated too, once one without them is leader. {ALL_WERE_ASKED}"
+        ),
+        args.yes,
+    )?;
+    repair::give_up(&io(), &dir.place, loss, lost).map_err(refused)?;
+    say("log truncated; the removed bytes are in quarantine/");
+    Ok(())
+}
+
+fn refused(error: GiveUpError) -> CliError {
+    match error {
+        GiveUpError::OtherOffsets { .. }
+        | GiveUpError::NotDamaged(_)
+        | GiveUpError::AtFront { .. } => CliError::Usage(error.to_string()),
+        GiveUpError::Unknown(_) => CliError::NoSuchFile {
+            path: error.to_string(),
+        },
+        other => failed(other),
+    }
+}
+
+fn loss_value(loss: &Loss) -> Value {
+    json!({
+        "group": loss.group,
+        "lost_from_offset": loss.from_offset,
+        "lost_to_offset": loss.to_offset,
+        "lost_from_index": loss.from_index,
+        "cut_segment": loss.cut.map(|(name, _)| name.file_name()),
+        "cut_at_byte": loss.cut.map(|(_, pos)| pos),
+        "segments_given_up": loss.segments.iter().map(|name| name.file_name()).collect::<Vec<_>>(),
+    })
+}
+
+fn loss_text(loss: &Loss, why: &str) -> String {
+    let mut text = format!(
+        "Raft group {}: offsets {}..{} would be lost, Raft entries from index {}\n  The log can't have a gap: {why}\n",
+        loss.group, loss.from_offset, loss.to_offset, loss.from_index
+    );
+    if let Some((name, pos)) = loss.cut {
+        text.push_str(&format!(
+            "  {} is truncated at byte {pos}\n",
+            name.file_name()
+        ));
+    }
+    for name in &loss.segments {
+        text.push_str(&format!("  {} goes\n", name.file_name()));
+    }
+    text.push_str(match loss.group {
+        0 => {
+            "This is the controller's log. Topics and producers created in the lost range disappear, but their data would \
+             reappear in topics created later. Copy out the remaining messages and start a new cluster.\n"
+        }
+        _ => {
+            "Consumer groups keep their committed offsets, so those beyond the new end would skip new messages: reset them \
+             with `imprint group seek`.\n"
+        }
+    });
+    text
+}

@@ -1,0 +1,67 @@
+//! What a stopped replica's snapshot and control entries say. Changes nothing.
+
+use std::io;
+use std::path::Path;
+
+use super::segment::{Piece, SegmentReader};
+use crate::consensus::Machine;
+use crate::consensus::snapshot::{
+    DecodedSnapshot, NEWEST_FILE_NAME, PREVIOUS_FILE_NAME, SnapshotOwner,
+};
+use crate::consensus::types::decode_membership;
+use crate::disk::{ClusterMark, Disk, OpenMode, read_file};
+use crate::journal::{SegmentName, group_dir};
+use crate::statelog::{ControlKind, GroupState};
+
+/// Whether the last membership has no other replica, and no learner either.
+pub(in crate::offline) fn is_only_replica(state: &GroupState) -> bool {
+    let mut controls = state.controls.values().rev();
+    let last = controls.find_map(|control| match &control.kind {
+        ControlKind::Membership(bytes) => Some(decode_membership(bytes.clone())),
+        _ => None,
+    });
+    last.is_some_and(|last| last.is_ok_and(|members| members.nodes().count() == 1))
+}
+
+/// The newest snapshot that can be read.
+pub(in crate::offline) fn snapshot(
+    disk: &dyn Disk,
+    dir: &Path,
+    group: u64,
+) -> Option<DecodedSnapshot> {
+    let cluster = ClusterMark::default();
+    let mut names = [NEWEST_FILE_NAME, PREVIOUS_FILE_NAME].into_iter();
+    names.find_map(|name| {
+        let bytes = read_file(disk, &dir.join(name)).ok()?;
+        DecodedSnapshot::from_file(bytes.into(), SnapshotOwner { group, cluster }).ok()
+    })
+}
+
+/// Gives `machine` a Raft group's snapshot and the batches after it, committed or not, up to the first that is damaged or missing.
+#[doc(hidden)]
+pub fn replay(
+    disk: &dyn Disk,
+    data: &Path,
+    group: u64,
+    machine: &mut dyn Machine,
+) -> io::Result<()> {
+    let (dir, mut next) = (group_dir(data, group), 0);
+    if let Some(snapshot) = snapshot(disk, &dir, group) {
+        let restored = machine.restore(snapshot.machine_state);
+        restored.map_err(io::Error::other)?;
+        next = snapshot.next_offset;
+    }
+    for name in SegmentName::list(disk, &dir)? {
+        let file = disk.open(&dir.join(name.file_name()), OpenMode::Read)?;
+        let mut reader = SegmentReader::new(&*file, Some(name), Some(group))?;
+        while let Some(piece) = reader.next_piece()? {
+            if let Piece::Batch { batch, .. } = piece
+                && batch.base_offset() == next
+            {
+                machine.apply(&batch);
+                next = batch.next_offset();
+            }
+        }
+    }
+    Ok(())
+}

@@ -213,11 +213,7 @@ async fn a_recovery_ends_each_open_transaction_as_it_was_decided_or_aborts_it() 
         assert_eq!(read, rest, "{group}");
     }
 
-    eventually!("health names the group", health(&cluster), |health| {
-        health.contains("\"ahead\" has committed offset 1 of lost/0, beyond its end at 0")
-    })
-    .await;
-    run(&cluster, "group seek ahead lost --to 0 --yes");
+    assert_eq!(committed(&client, "ahead").await, Some(0));
     eventually!("all is well", health(&cluster), |health| {
         health.starts_with("healthy")
     })

@@ -6,10 +6,14 @@
     reason = "these tests live in the real world"
 )]
 
+mod cuts;
 mod derived;
 mod empty_payloads;
 mod far_behind;
+mod gaps;
 mod give_up;
+#[cfg(target_os = "linux")]
+mod hangs;
 mod headers;
 mod lost_producers;
 mod repair;

@@ -3,11 +3,13 @@
 use super::confirm::confirm;
 use super::context::Context;
 use super::exit::CliError;
+use super::log;
 use super::output::{self, Table};
 use clap::Args;
 use imprint_node_server::node::recover::{Orphan, Outcome, Recovery, Remains};
 use imprint_node_state::formation::hex;
 use imprint_raft::disk::{InlineOffload, Io, RealDisk};
+use imprint_raft::offline::check::{Item, Verdict};
 use imprint_raft::seams::{SystemClock, SystemEntropy};
 use serde_json::{Value, json};
 use std::{path::PathBuf, sync::Arc};
@@ -22,6 +24,9 @@ pub struct RecoverArgs {
     /// Show what would be kept and what may be lost
     #[arg(long)]
     dry_run: bool,
+    /// Don't read the closed segments and history files, whose damage then shows only later
+    #[arg(long)]
+    quick: bool,
 }
 
 pub async fn run(context: &Context, args: RecoverArgs) -> Result<(), CliError> {
@@ -39,12 +44,13 @@ pub async fn run(context: &Context, args: RecoverArgs) -> Result<(), CliError> {
     for warning in &recovery.transactions.warnings {
         output::say(&format!("warning: {warning}"));
     }
+    let damage = damage(&recovery, &args)?;
     if args.dry_run {
-        return output::document(context.format, &value(&recovery, None), || {
-            losses(&recovery)
+        return output::document(context.format, &value(&recovery, &damage, None), || {
+            losses(&recovery, &damage)
         });
     }
-    losses(&recovery).lines().for_each(output::say);
+    losses(&recovery, &damage).lines().for_each(output::say);
     let node = recovery.identity.node_id;
     confirm(
         &format!(
@@ -53,12 +59,80 @@ pub async fn run(context: &Context, args: RecoverArgs) -> Result<(), CliError> {
         args.yes,
     )?;
     let cluster = hex(&recovery.apply(&SystemEntropy).await.map_err(failed)?);
-    output::document(context.format, &value(&recovery, Some(&cluster)), || {
-        format!(
-            "node {node} is the only member of cluster {cluster}, and every topic has one replica\n\
+    output::document(
+        context.format,
+        &value(&recovery, &damage, Some(&cluster)),
+        || {
+            format!(
+                "node {node} is the only member of cluster {cluster}, and every topic has one replica\n\
              start it, add nodes with `imprint member add`, then run `imprint cluster restore-replication`\n"
-        )
-    })
+            )
+        },
+    )
+}
+
+/// A damaged file, and the name of its partition.
+type Damage = (String, Item);
+
+/// No other replica will be left to repair it, and a partition with damage can't be copied to new ones.
+fn damage(recovery: &Recovery, args: &RecoverArgs) -> Result<Vec<Damage>, CliError> {
+    let mut found = Vec::new();
+    for kept in recovery
+        .partitions
+        .iter()
+        .filter(|kept| kept.offsets.is_some() && !args.quick)
+    {
+        let is_named = |item: &Item| {
+            kept.missing_files
+                .iter()
+                .any(|(_, name)| item.path.ends_with(name))
+        };
+        let report = log::check_group(&args.dir, kept.group().0)?;
+        let damaged = report.of(Verdict::Damaged).filter(|item| !is_named(item));
+        found.extend(
+            damaged.map(|item| (format!("{}/{}", kept.topic.name, kept.index), item.clone())),
+        );
+    }
+    Ok(found)
+}
+
+fn damaged_offsets(item: &Item) -> Option<(u64, u64)> {
+    item.range
+        .and_then(|range| range.from_offset.zip(range.to_offset))
+}
+
+fn damage_text(damage: &[Damage]) -> String {
+    let mut text = String::new();
+    for (partition, item) in damage {
+        let offsets = damaged_offsets(item).map(|(from, to)| format!(" at offsets {from}..{to}"));
+        text += &format!(
+            "{partition} is damaged{}: {}: {}\n",
+            offsets.unwrap_or_default(),
+            item.path.display(),
+            item.found
+        );
+    }
+    if !damage.is_empty() {
+        text += "A damaged partition can't get its replicas back. Before you erase another node's directory, repair this one from it with \
+                 `imprint log repair DIR --from OTHER_DIR`; without a copy, see `imprint log repair --help` on giving up.\n";
+    }
+    text
+}
+
+fn rewinds(recovery: &Recovery) -> String {
+    if recovery.rewinds.is_empty() {
+        return String::new();
+    }
+    let mut table = Table::new(&["CONSUMER GROUP", "PARTITION", "COMMITTED", "GOES BACK TO"]);
+    for (position, cut) in &recovery.rewinds {
+        table.row([
+            format!("{:?}", position.group),
+            format!("{}/{}", position.topic.name, position.partition),
+            position.next_offset.to_string(),
+            cut.to_string(),
+        ]);
+    }
+    format!("\n{}\n", table.render())
 }
 
 fn loss(partition: &Remains) -> String {
@@ -131,7 +205,7 @@ fn transactions(recovery: &Recovery) -> String {
     format!("\n{}\n", table.render())
 }
 
-fn losses(recovery: &Recovery) -> String {
+fn losses(recovery: &Recovery, damage: &[Damage]) -> String {
     let mut table = Table::new(&["PARTITION", "OFFSETS KEPT", "MAY BE LOST"]);
     for one in &recovery.partitions {
         let kept = one
@@ -142,12 +216,14 @@ fn losses(recovery: &Recovery) -> String {
     }
     table.render()
         + &missing_files(recovery)
+        + &damage_text(damage)
         + &transactions(recovery)
+        + &rewinds(recovery)
         + "Changes to topics, users and committed offsets that this node had not received are lost too.\n\
            Messages that it stored but that were never acknowledged become visible.\n"
 }
 
-fn value(recovery: &Recovery, new_cluster: Option<&str>) -> Value {
+fn value(recovery: &Recovery, damage: &[Damage], new_cluster: Option<&str>) -> Value {
     let node = recovery.identity.node_id.0;
     let removed = recovery
         .state
@@ -176,7 +252,28 @@ fn value(recovery: &Recovery, new_cluster: Option<&str>) -> Value {
             "reason": reason(orphan),
         })
     });
+    let rewinds = recovery.rewinds.iter().map(|(position, cut)| {
+        json!({
+            "group": position.group,
+            "topic": position.topic.name,
+            "partition": position.partition,
+            "committed_offset": position.next_offset,
+            "next_offset": cut,
+        })
+    });
+    let damage = damage.iter().map(|(partition, item)| {
+        let (from, to) = damaged_offsets(item).unzip();
+        json!({
+            "partition": partition,
+            "path": item.path.display().to_string(),
+            "from_offset": from,
+            "to_offset": to,
+            "found": item.found,
+        })
+    });
     json!({
+        "groups_moved_back": Vec::from_iter(rewinds),
+        "damage": Vec::from_iter(damage),
         "node_id": node,
         "transactions": Vec::from_iter(transactions),
         "old_cluster_id": recovery.identity.cluster_id.map(|id| hex(&id)),

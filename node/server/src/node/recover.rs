@@ -3,6 +3,7 @@
 //! The identity gets the new cluster id first and the formation record last. A node refuses to start while they differ,
 //! so an interrupted recovery never meets the former members, and can be repeated.
 
+mod groups;
 mod outcome;
 mod transactions;
 
@@ -12,6 +13,7 @@ pub(crate) use transactions::Settlement;
 
 use super::boot::CONTROLLER_SEGMENT_BYTES;
 use crate::{
+    consumer_groups::rewind::Rewind,
     controller::{
         Command, ControllerMachine, ControllerState, MoveVersion, TopicRecord, batch_of,
         members::RecoverFrom, mutation::Mutation,
@@ -62,7 +64,7 @@ pub struct Remains {
 }
 
 impl Remains {
-    fn group(&self) -> GroupId {
+    pub fn group(&self) -> GroupId {
         GroupId(self.topic.partitions[self.index].partition_id)
     }
 }
@@ -73,6 +75,9 @@ pub struct Recovery {
     pub state: Arc<ControllerState>,
     pub partitions: Vec<Remains>,
     pub transactions: Settlement,
+    /// The consumer groups that go back.
+    pub rewinds: Vec<Rewind>,
+    rewind_commands: BTreeMap<usize, Vec<Bytes>>,
     io: Io,
     dir: PathBuf,
     log: Arc<StateLog>,
@@ -123,6 +128,8 @@ impl Recovery {
             state: Arc::clone(&state),
             partitions: Vec::new(),
             transactions: Settlement::default(),
+            rewinds: Vec::new(),
+            rewind_commands: BTreeMap::new(),
             io,
             dir: dir.to_owned(),
             log,
@@ -140,6 +147,7 @@ impl Recovery {
             }
         }
         recovery.transactions = recovery.find_orphans().await?;
+        (recovery.rewinds, recovery.rewind_commands) = recovery.plan_rewinds().await?;
         Ok(recovery)
     }
 
@@ -213,6 +221,7 @@ impl Recovery {
             })
             .await?;
         self.settle().await?;
+        self.rewind_groups().await?;
         Survivor::abandon_renewal(&self.io, dir)?;
         // The lost part of the controller's log may have given out producer ids.
         write(restored::FILE_NAME, &[])?;

@@ -78,6 +78,8 @@ pub(super) struct Storage {
     pub meta: Arc<dyn MetaStore>,
     /// It may have been put back from a copy, with all others of its cluster.
     pub maybe_restored: bool,
+    /// An operator has marked it as restored, at this start or at one that ended soon.
+    pub was_restored: bool,
     /// It was restored, and the controller may not have paused tiering yet.
     pub holds_tiering: bool,
     /// The logical version that the directory is of.
@@ -238,6 +240,7 @@ fn open(
         state,
         meta: meta_store(io, dir, open_meta)?,
         maybe_restored,
+        was_restored: is_restored || holds_tiering,
         holds_tiering,
         mark: Mark::default(),
         floors,

@@ -49,6 +49,8 @@ mod offsets;
 mod packed;
 pub mod pending;
 mod records;
+#[doc(hidden)]
+pub mod rewind;
 mod sessions;
 mod state;
 

@@ -88,7 +88,8 @@ impl Coordinator {
             let message = format!("this node is not the coordinator of consumer group {group:?}");
             Failure::new(Reason::NotLeader, message)
         })?;
-        coordinator.take(context.deadline).await?;
+        self.take_for_request(&coordinator, context.deadline)
+            .await?;
         // The first request can come before the driver's first tick.
         if !coordinator.shard.read(GroupsState::has_kafka_parity)
             && let Some(limits) = self.changed_limits(&coordinator)

@@ -74,6 +74,7 @@ async fn lead(
             };
             tick.propose_encoded(Vec::from_iter(service.changed_limits(&tick.coordinator)))
                 .await;
+            service.rewind_after_restore(&tick.coordinator).await;
             tick.expire().await;
             tick.follow(&mut done).await;
             if done.forgot.elapsed() >= FORGET_EVERY.min(forget_after / 10) {
@@ -196,7 +197,7 @@ impl Tick<'_> {
             return;
         }
         // A link may have come to keep a group.
-        let Ok(confirmed) = service.router.confirm_deletion(&[log]).await else {
+        let Ok(confirmed) = service.router.confirm_deletion([log]).await else {
             return;
         };
         let mut commands = Vec::new();

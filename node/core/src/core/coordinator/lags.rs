@@ -98,15 +98,15 @@ async fn lags_at(service: &Coordinator, position: Position, groups: Vec<Arc<str>
     let mut context = CallContext::node(TIMEOUT);
     // A partition without a leader must not delay the figures of the others.
     context.patience = Some(Instant::now());
-    let found = service
-        .with_lag(
-            position.topic_id,
-            partition,
-            LagSource::AnyReplica,
-            &context,
-        )
-        .await;
-    let Some((messages, age_ms)) = found.lag_messages.zip(found.lag_ms) else {
+    let found = service.with_lag(
+        position.topic_id,
+        partition,
+        LagSource::AnyReplica,
+        &context,
+    );
+    // A local replica's read has no deadline of its own.
+    let found = tokio::time::timeout_at(context.deadline, found).await.ok();
+    let Some((messages, age_ms)) = found.and_then(|it| it.lag_messages.zip(it.lag_ms)) else {
         return Vec::new();
     };
     let lag = |group| Lag {

@@ -24,6 +24,7 @@ mod members;
 mod mirrored;
 mod offsets;
 mod pending;
+mod restored;
 mod seek;
 mod share;
 #[cfg(test)]
@@ -85,6 +86,7 @@ pub struct Coordinator {
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
     retention: Arc<RetentionState>,
+    restored: restored::Restored,
 }
 
 impl Coordinator {
@@ -103,6 +105,7 @@ impl Coordinator {
             clock: Arc::clone(&base.parts.clock),
             entropy: Arc::clone(&base.parts.entropy),
             retention: Arc::clone(retention),
+            restored: Default::default(),
         })
     }
 
@@ -415,7 +418,8 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<Bytes, Failure> {
         let coordinator = self.host.at::<GroupsState>(place.group(), replica);
-        coordinator.take(context.deadline).await?;
+        self.take_for_request(&coordinator, context.deadline)
+            .await?;
         match call {
             GroupCall::Join(request) => {
                 encode(self.join_here(&coordinator, request, context).await)

@@ -62,6 +62,14 @@ impl Orphan {
             Part::Offsets(_) => None,
         }
     }
+
+    fn offsets_marker(&self, number: u64) -> Bytes {
+        let marker = OffsetsMarker {
+            transaction: (self.producer_id, number),
+            committed: self.outcome == Outcome::Committed,
+        };
+        marker.encode()
+    }
 }
 
 /// What a recovery will do about transactions.
@@ -72,6 +80,20 @@ pub struct Settlement {
     pub warnings: BTreeSet<String>,
     /// The ids to delete, by partition.
     retired: BTreeMap<usize, Vec<(String, Transaction)>>,
+}
+
+impl Settlement {
+    /// The commands that will end the pending offsets in one of [`Recovery::partitions`].
+    pub(super) fn offset_markers(&self, partition: usize) -> impl Iterator<Item = Bytes> {
+        self.orphans
+            .iter()
+            .filter_map(move |orphan| match orphan.part {
+                Part::Offsets(number) if orphan.partition == partition => {
+                    Some(orphan.offsets_marker(number))
+                }
+                _ => None,
+            })
+    }
 }
 
 /// By producer id, for the producers of orphans.
@@ -162,13 +184,8 @@ impl Recovery {
                 let batch = marker.batch(group.0, now_us);
                 batch.ok_or_else(|| io::Error::other("a marker could not be built"))?
             }
-            Part::Offsets(number) => {
-                let marker = OffsetsMarker {
-                    transaction: (orphan.producer_id, number),
-                    committed,
-                };
-                batch_of(group, &[marker.encode()], now_us).map_err(io::Error::other)?
-            }
+            Part::Offsets(number) => batch_of(group, &[orphan.offsets_marker(number)], now_us)
+                .map_err(io::Error::other)?,
         };
         log.append(batch).await
     }

@@ -7,13 +7,35 @@ use std::io;
 use std::path::Path;
 
 use super::meta_number;
-use crate::disk::{Disk, remove_if_there};
+use crate::disk::{Disk, ignore_media_error, read_file, remove_if_there, replace_file};
 
 /// The marker's name in the data directory. Its content is ignored.
 pub const FILE_NAME: &str = "restored";
 /// Takes the marker's place until the controller has paused tiered storage. It is empty.
 #[doc(hidden)]
 pub const TIERING_HOLD: &str = "tiering-hold";
+
+/// Has the time of the first start after a restore, in decimal microseconds.
+pub(crate) const TIME_FILE_NAME: &str = "restored-at";
+/// How long consumer groups are compared with that time, at each start.
+const TIME_KEPT_US: u64 = 7 * 24 * 3600 * 1_000_000;
+
+/// When the node first started after a recent restore. Called before the marker is removed.
+#[doc(hidden)]
+pub fn first_start_us(disk: &dyn Disk, data: &Path, now_us: u64) -> io::Result<Option<u64>> {
+    let path = data.join(TIME_FILE_NAME);
+    if is_marked(disk, data)? {
+        return replace_file(disk, &path, &[now_us.to_string().as_bytes()]).map(|()| Some(now_us));
+    }
+    let text = ignore_media_error(read_file(disk, &path))?.unwrap_or_default();
+    let time_us = str::from_utf8(&text)
+        .ok()
+        .and_then(|text| text.parse::<u64>().ok());
+    if time_us.is_some_and(|time_us| now_us.saturating_sub(time_us) > TIME_KEPT_US) {
+        remove_if_there(disk, &path)?;
+    }
+    Ok(time_us.map(|time_us| time_us.min(now_us)))
+}
 
 /// Whether an operator has marked the directory as restored.
 pub fn is_marked(disk: &dyn Disk, data: &Path) -> io::Result<bool> {
@@ -46,6 +68,19 @@ pub fn has_lost_meta(disk: &dyn Disk, data: &Path) -> io::Result<bool> {
 mod tests {
     use super::*;
     use crate::disk::SimDisk;
+
+    #[test]
+    fn the_time_of_a_restore_outlasts_restarts_for_a_week() {
+        let (disk, data) = (SimDisk::new(), Path::new("/data"));
+        disk.create_dir_all(data).unwrap();
+        let at = |now_us| first_start_us(&disk, data, now_us).unwrap();
+        assert_eq!(at(1), None);
+        replace_file(&disk, &data.join(FILE_NAME), &[]).unwrap();
+        assert_eq!(at(2), Some(2));
+        finish(&disk, data).unwrap();
+        let starts = [3, 3 + TIME_KEPT_US, 4 + TIME_KEPT_US];
+        assert_eq!(starts.map(at), [Some(2), Some(2), None]);
+    }
 
     #[test]
     fn a_numbered_store_is_one_too() {

@@ -3,7 +3,7 @@
 //! A blocking call can't be cancelled, so its job goes on. The loop only stops waiting for it, and leaves that replica out until the
 //! call has returned.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +16,9 @@ use super::{Io, PendingChange, offloaded};
 /// A call hangs once it has been in flight for this long.
 const HANGS_AFTER: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// With more calls than this hanging, it is the whole disk that does, and further jobs would only use up the threads.
-const MAX_HANGING_CALLS: usize = 32;
+/// With more replicas than this hanging, it is the whole disk that does, and further jobs would only use up the threads.
+#[doc(hidden)]
+pub const MAX_HANGING_REPLICAS: usize = 32;
 
 impl Io {
     /// The calls that hang.
@@ -64,7 +65,11 @@ pub(crate) async fn visit_each<T: Send + 'static>(
 ) {
     let shared = Arc::new((Mutex::new(VecDeque::from(items)), visit));
     let left = || shared.0.lock().len();
-    while left() > 0 && io.hanging_calls().len() <= MAX_HANGING_CALLS {
+    let hanging_dirs = || {
+        let calls = io.hanging_calls();
+        BTreeSet::from_iter(calls.iter().map(|call| call.path.parent())).len()
+    };
+    while left() > 0 && hanging_dirs() <= MAX_HANGING_REPLICAS {
         let own = Arc::clone(&shared);
         let job = offloaded(io, move || {
             let next = || own.0.lock().pop_front();

@@ -29,12 +29,17 @@ pub(in crate::offline) fn snapshot(
     dir: &Path,
     group: u64,
 ) -> Option<DecodedSnapshot> {
-    let cluster = ClusterMark::default();
     let mut names = [NEWEST_FILE_NAME, PREVIOUS_FILE_NAME].into_iter();
-    names.find_map(|name| {
-        let bytes = read_file(disk, &dir.join(name)).ok()?;
-        DecodedSnapshot::from_file(bytes.into(), SnapshotOwner { group, cluster }).ok()
-    })
+    names.find_map(|name| snapshot_in(disk, &dir.join(name), group))
+}
+
+pub(in crate::offline) fn snapshot_in(
+    disk: &dyn Disk,
+    file: &Path,
+    group: u64,
+) -> Option<DecodedSnapshot> {
+    let (bytes, cluster) = (read_file(disk, file).ok()?, ClusterMark::default());
+    DecodedSnapshot::from_file(bytes.into(), SnapshotOwner { group, cluster }).ok()
 }
 
 /// Gives `machine` a Raft group's snapshot and the batches after it, committed or not, up to the first that is damaged or missing.

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use imprint_raft::causes::with_causes;
 use imprint_raft::disk::{DirLock, RealDisk};
 use imprint_raft::identity::IdentityError;
-use imprint_raft::journal::group_dir;
 use imprint_raft::meta;
 use imprint_raft::offline::check::{
     self, CheckError, Item, Options, Place, Range, Report, Verdict,
@@ -54,13 +53,10 @@ impl Directory {
     }
 }
 
-/// Reads all of one Raft group's files. The caller holds the lock of the data directory.
-pub(in crate::cli) fn check_group(data: &Path, group: u64) -> Result<Report, CliError> {
-    let place = Place {
-        data: data.to_owned(),
-        group: Some((group, group_dir(data, group))),
-    };
-    check_place(&place, false)
+/// Reads all files of a data directory, whose lock the caller holds.
+pub(in crate::cli) fn check_locked(data: &Path) -> Result<Report, CliError> {
+    let (data, group) = (data.to_owned(), None);
+    check_place(&Place { data, group }, false)
 }
 
 fn check_place(place: &Place, quick: bool) -> Result<Report, CliError> {

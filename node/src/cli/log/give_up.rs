@@ -32,7 +32,8 @@ pub fn run(
     let mark = version_mark::load(&RealDisk, &dir.place.data).map_err(failed)?;
     let gaps = match feature(PACKED_BATCHES).filter(|packed| mark.active < packed.since) {
         Some(packed) => Err(format!("that needs logical version {}", packed.since)),
-        None => Gaps::plan(&RealDisk, &dir.place, report, (group, keeps_state))
+        None if keeps_state.is_none() => Err("this node's copy of the controller does not know its topic; if Raft group 0 is damaged too, repair that first".to_owned()),
+        None => Gaps::plan(&RealDisk, &dir.place, report, (group, keeps_state == Some(true)))
             .map_err(refused)?
             .map_err(|why| why.to_string()),
     };
@@ -50,7 +51,7 @@ pub fn run(
 }
 
 /// The Raft group's name for people, and whether its log is a state machine's, as far as this node's controller knows.
-fn partition_of(data: &Path, group: u64) -> (String, bool) {
+fn partition_of(data: &Path, group: u64) -> (String, Option<bool>) {
     let (mut machine, state) = ControllerMachine::new();
     // The topics before any damage still count.
     let _ = offline::replay(&RealDisk, data, 0, &mut machine);
@@ -59,9 +60,9 @@ fn partition_of(data: &Path, group: u64) -> (String, bool) {
     match partitions.find(|(.., partition)| partition.partition_id == group) {
         Some((topic, index, _)) => (
             format!("Raft group {group} ({}/{index})", topic.name),
-            topic.is_internal(),
+            Some(topic.is_internal()),
         ),
-        None => (format!("Raft group {group}"), group == 0),
+        None => (format!("Raft group {group}"), (group == 0).then_some(true)),
     }
 }
 
@@ -147,7 +148,7 @@ fn gaps_value(gaps: &Gaps) -> Value {
     json!({
         "group": gaps.group,
         "lost_from_offset": first.offsets.start,
-        "lost_to_offset": first.offsets.end,
+        "lost_to_offset": gaps.gaps.last().unwrap_or(first).offsets.end,
         "lost_from_index": first.first_index,
         "cut_segment": null,
         "cut_at_byte": null,

@@ -12,7 +12,7 @@ mod repair;
 mod show;
 
 pub use args::LogArgs;
-pub(super) use directory::check_group;
+pub(super) use directory::check_locked;
 
 use super::args::GlobalArgs;
 use super::exit::CliError;

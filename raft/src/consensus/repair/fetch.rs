@@ -162,7 +162,18 @@ pub(super) async fn drop_unconfirmed_digest(
             return false;
         };
         let mut theirs = reply.segments.iter().chain(&reply.unproved);
-        if theirs.any(|other| other.xxh3 == digest.xxh3) {
+        let may_have_them = match theirs.find(|other| other.base_offset == base) {
+            // Zero: not hashed yet.
+            Some(other) => [0, digest.xxh3].contains(&other.xxh3),
+            // A segment with damage is not listed, but its other batches are served.
+            None => {
+                let read = sources
+                    .read(*node, base, RepairReadMode::IncludeUnverified)
+                    .await;
+                read.is_ok_and(|answer| !answer.batches.is_empty())
+            }
+        };
+        if may_have_them {
             return false;
         }
     }

@@ -8,9 +8,10 @@
 //!
 //! Without evidence of a commit it is aborted, which shows no reader what it must not see.
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use imprint_proto::batch::{Marker, StampedBatch};
 
@@ -65,7 +66,38 @@ impl LostMarker {
     }
 }
 
-/// Follows the transactions through the intact batches.
+/// An abort marker that a segment's index knows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct IndexedAbort {
+    producer_id: u64,
+    first_offset: u64,
+}
+
+/// The aborts among `offsets`, and whether the index reaches their end.
+pub(super) fn indexed_aborts(
+    records: &[IndexRecord],
+    offsets: &Range<u64>,
+) -> (Vec<IndexedAbort>, bool) {
+    let aborts_before = std::iter::once(0).chain(records.iter().map(|record| record.aborts));
+    let aborts = records
+        .iter()
+        .zip(aborts_before)
+        .filter(|(record, before)| {
+            record.aborts > *before && offsets.contains(&record.last_offset)
+        });
+    let aborts = aborts.map(|(record, _)| IndexedAbort {
+        producer_id: record.aborted_producer,
+        first_offset: record.aborted_from,
+    });
+    (
+        aborts.collect(),
+        records
+            .last()
+            .is_some_and(|it| it.end_offset >= offsets.end),
+    )
+}
+
+/// Follows the transactions through the intact batches, and the lost aborts that an index knows.
 #[derive(Default)]
 struct Transactions {
     open: BTreeMap<u64, LostMarker>,
@@ -73,6 +105,8 @@ struct Transactions {
     stable_offset: u64,
     /// Those whose producer's next marker ended a later one, each with that one's first offset.
     passed_over: Vec<(LostMarker, u64)>,
+    /// The producer and the first offset of each lost abort.
+    aborts: BTreeSet<(u64, u64)>,
 }
 
 impl Transactions {
@@ -82,6 +116,12 @@ impl Transactions {
         };
         let producer_id = producer.producer_id;
         let Some(marker) = batch.marker() else {
+            let mut begun = self
+                .aborts
+                .range((producer_id, 0)..=(producer_id, batch.base_offset()));
+            if let Some(&(_, first_offset)) = begun.next_back() {
+                self.pass_over(producer_id, first_offset);
+            }
             self.open.entry(producer_id).or_insert(LostMarker {
                 producer_id,
                 first_offset: batch.base_offset(),
@@ -95,21 +135,34 @@ impl Transactions {
         };
         self.last_numbers.insert(producer_id, marker.number);
         self.stable_offset = self.stable_offset.max(marker.stable_offset);
-        let open = self.open.remove(&producer_id);
-        let earlier = open.filter(|open| open.first_offset < marker.first_offset);
-        self.passed_over
-            .extend(earlier.map(|open| (open, marker.first_offset)));
+        self.pass_over(producer_id, marker.first_offset);
+        self.open.remove(&producer_id);
+    }
+
+    /// Ends the producer's open transaction if a later one has begun at `first_offset`.
+    fn pass_over(&mut self, producer_id: u64, first_offset: u64) {
+        if let Entry::Occupied(open) = self.open.entry(producer_id)
+            && open.get().first_offset < first_offset
+        {
+            self.passed_over.push((open.remove(), first_offset));
+        }
+    }
+
+    fn add_aborts(&mut self, gap: &mut Gap) {
+        for abort in &gap.aborts {
+            self.pass_over(abort.producer_id, abort.first_offset);
+            let outcome = MarkerOutcome::Aborted;
+            let aborted = self.open.remove(&abort.producer_id);
+            gap.markers
+                .extend(aborted.map(|open| LostMarker { outcome, ..open }));
+        }
     }
 }
 
 impl LogFiles<'_> {
-    /// Gives each of one segment's gaps its lost markers. `records` are that segment's index.
-    pub(super) fn find_lost_markers(
-        &self,
-        gaps: &mut [Gap],
-        records: &[IndexRecord],
-    ) -> io::Result<()> {
-        let Some(last) = gaps.iter().rfind(|gap| gap.may_have_markers) else {
+    /// Gives the first `given_up` of the log's gaps their lost markers. The later ones may yet be filled, and then have their own.
+    pub(super) fn find_lost_markers(&self, gaps: &mut [Gap], given_up: usize) -> io::Result<()> {
+        let Some(last) = gaps.iter().take(given_up).rfind(|gap| gap.may_have_markers) else {
             return Ok(());
         };
         let (last, mut names) = (last.offsets.start, SegmentName::list(self.disk, self.dir)?);
@@ -117,8 +170,16 @@ impl LogFiles<'_> {
             // Only the active segment can have a producer's batch then.
             names.drain(..names.len().saturating_sub(1));
         }
-        let mut found = Transactions::default();
+        let aborts = gaps.iter().flat_map(|gap| &gap.aborts);
+        let mut found = Transactions {
+            aborts: aborts.map(|it| (it.producer_id, it.first_offset)).collect(),
+            ..Transactions::default()
+        };
+        let mut ahead = gaps.iter_mut().peekable();
         self.visit_intact(&names, |batch| {
+            while let Some(gap) = ahead.next_if(|gap| gap.offsets.start < batch.base_offset()) {
+                found.add_aborts(gap);
+            }
             found.add(batch);
             match found.stable_offset > last && found.open.values().all(|it| it.first_offset > last)
                 || found.open.is_empty() && batch.base_offset() > last
@@ -127,6 +188,7 @@ impl LogFiles<'_> {
                 false => ControlFlow::Continue(()),
             }
         })?;
+        ahead.for_each(|gap| found.add_aborts(gap));
         let saved = SavedTransactions::read(self.disk, self.cluster, self.dir, self.group);
         let mut lost = found.passed_over;
         for mut open in found.open.into_values() {
@@ -139,10 +201,12 @@ impl LogFiles<'_> {
         }
         for (mut marker, ended_by) in lost {
             let between = marker.first_offset..ended_by;
-            let may_hold =
-                |gap: &&mut Gap| gap.may_have_markers && between.contains(&gap.offsets.start);
-            if let Some(gap) = gaps.iter_mut().rfind(may_hold) {
-                marker.outcome = outcome_in(gap, marker.producer_id, records, &saved);
+            let may_hold = |gap: &Gap| gap.may_have_markers && between.contains(&gap.offsets.start);
+            let mut places = gaps.iter().filter(|gap| may_hold(gap));
+            if places.all(|gap| has_no_other_abort(gap, &saved)) {
+                marker.outcome = MarkerOutcome::Committed;
+            }
+            if let Some(gap) = gaps.iter_mut().take(given_up).rfind(|gap| may_hold(gap)) {
                 gap.markers.push(marker);
             }
         }
@@ -151,28 +215,10 @@ impl LogFiles<'_> {
     }
 }
 
-fn outcome_in(
-    gap: &Gap,
-    producer_id: u64,
-    records: &[IndexRecord],
-    saved: &SavedTransactions,
-) -> MarkerOutcome {
-    let aborts_before = std::iter::once(0).chain(records.iter().map(|record| record.aborts));
-    let is_aborted = records.iter().zip(aborts_before).any(|(record, before)| {
-        record.aborts > before
-            && record.aborted_producer == producer_id
-            && gap.offsets.contains(&record.last_offset)
-    });
-    let is_indexed = records
-        .last()
-        .is_some_and(|it| it.end_offset >= gap.offsets.end);
-    let saved_no_abort =
-        saved.end_offset >= gap.offsets.end && saved.last_abort_end <= gap.offsets.start;
-    match (is_aborted, is_indexed || saved_no_abort) {
-        (true, _) => MarkerOutcome::Aborted,
-        (false, true) => MarkerOutcome::Committed,
-        (false, false) => MarkerOutcome::Unknown,
-    }
+/// Whether the gap surely had no abort but those that its index knows.
+fn has_no_other_abort(gap: &Gap, saved: &SavedTransactions) -> bool {
+    gap.is_indexed
+        || saved.end_offset >= gap.offsets.end && saved.last_abort_end <= gap.offsets.start
 }
 
 fn leave_open_what_does_not_fit(gap: &mut Gap) {

@@ -37,7 +37,12 @@ use count::{LostBatches, Run};
 const STAND_IN_ORIGIN_US: u64 = 271;
 
 /// Whether the batch took the place of a lost one. It then differs from what digests and the state log remember.
-pub(crate) fn is_stand_in(header: &BatchHeader) -> bool {
+pub(crate) fn is_stand_in(batch: &StampedBatch) -> bool {
+    may_be_stand_in(batch.header()) && (batch.record_count() == 0 || batch.marker().is_some())
+}
+
+/// As far as the header tells. A native client can choose the same time.
+pub(crate) fn may_be_stand_in(header: &BatchHeader) -> bool {
     (header.origin_timestamp, header.message_count) == (STAND_IN_ORIGIN_US, 1)
 }
 
@@ -59,6 +64,8 @@ pub struct Gap {
     /// `None` if the file has lost them.
     bytes: Option<u64>,
     may_have_markers: bool,
+    aborts: Vec<markers::IndexedAbort>,
+    is_indexed: bool,
     stamp_us: u64,
 }
 
@@ -94,8 +101,25 @@ struct Remains {
 }
 
 impl LogFiles<'_> {
-    /// The segment's gaps, in order. Blocks; reads the segment, and the whole log if a marker may be lost.
-    pub fn plan_gaps(&self, segment: DamagedSegment) -> io::Result<Vec<Gap>> {
+    /// The gaps of these segments, in order, of which the first `given_up` will be left. Blocks; reads the segments, and the whole log
+    /// if a marker may be lost.
+    pub fn plan_gaps(
+        &self,
+        segments: impl IntoIterator<Item = DamagedSegment>,
+        given_up: usize,
+    ) -> io::Result<Vec<Gap>> {
+        let mut gaps = Vec::new();
+        for segment in segments {
+            gaps.extend(self.gaps_of(segment)?);
+        }
+        self.find_lost_markers(&mut gaps, given_up)?;
+        for gap in &mut gaps {
+            gap.changes_closed_length &= gap.bytes.is_none_or(|bytes| bytes < gap.least_bytes());
+        }
+        Ok(gaps)
+    }
+
+    fn gaps_of(&self, segment: DamagedSegment) -> io::Result<Vec<Gap>> {
         let (name, is_closed) = (segment.name, segment.range_end != RangeEnd::EndOfLog);
         let path = self.dir.join(name.file_name());
         let of = (self.group, name.base_offset, segment.end_offset);
@@ -117,6 +141,7 @@ impl LogFiles<'_> {
             let first_stamp = digest.map(|digest| digest.first_stamp_us);
             let first_stamp = first_stamp.or(records.first().map(|it| it.first_timestamp_us));
             let last_stamp = digest.map(|digest| digest.last_stamp_us);
+            let (aborts, is_indexed) = markers::indexed_aborts(&records, &lost.offsets);
             gaps.push(Gap {
                 segment: name,
                 offsets: lost.offsets.clone(),
@@ -126,7 +151,9 @@ impl LogFiles<'_> {
                 markers: Vec::new(),
                 runs: Vec::new(),
                 bytes: lost.bytes,
-                may_have_markers: lost.may_have_length(markers::length()),
+                may_have_markers: lost.may_have_length(markers::length()) || !aborts.is_empty(),
+                aborts,
+                is_indexed,
                 stamp_us: self.stamp_of(name, &remains, hole, (first_stamp, last_stamp))?,
             });
             holes.push(lost);
@@ -140,10 +167,6 @@ impl LogFiles<'_> {
             let controls = controls.take_while(|(_, control)| control.offset <= gap.offsets.start);
             gap.first_index = name.first_index + (intact + controls.count()) as u64 + lost_before;
             lost_before += gap.batches();
-        }
-        self.find_lost_markers(&mut gaps, &records)?;
-        for gap in &mut gaps {
-            gap.changes_closed_length &= gap.bytes.is_none_or(|bytes| bytes < gap.least_bytes());
         }
         Ok(gaps)
     }

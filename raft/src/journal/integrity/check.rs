@@ -340,8 +340,8 @@ impl Journal {
         let was_foreign = marks.iter().any(|range| range.kind == DamageKind::Foreign);
         if (contradiction.is_some() || was_foreign && known.is_none())
             && !sealed.may_have_other_copy
-            && let Some(stamps_us) = surveyed.stamps_us()
-            && fits_in_time(disk, &self.dir, segment.name, stamps_us)?
+            && let Some(found) = &found
+            && fits_in_time(disk, &self.dir, segment.name, found, known.as_ref())?
         {
             self.drop_digest(sealed)?;
             (known, contradiction) = (None, None);

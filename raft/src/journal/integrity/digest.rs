@@ -8,7 +8,6 @@
 //! describes, and the segment's server times [fit between its neighbours'](fits_in_time).
 
 use std::io;
-use std::ops::RangeInclusive;
 use std::path::Path;
 
 use imprint_proto::envelope;
@@ -95,12 +94,14 @@ impl SealedDigest {
     }
 }
 
-/// Whether batches with these server times can be the segment `name` of the log in `dir`. Another cluster's hardly ever can. Blocks.
+/// Whether the batches that `found` describes can be the segment `name` of the log in `dir`. Another cluster's hardly ever can. Any older
+/// ones would fit before the log's second segment, so there they must not be older than those of the `stored` digest. Blocks.
 pub(crate) fn fits_in_time(
     disk: &dyn Disk,
     dir: &Path,
     name: SegmentName,
-    stamps_us: RangeInclusive<u64>,
+    found: &SealedDigest,
+    stored: Option<&SealedDigest>,
 ) -> io::Result<bool> {
     let names = SegmentName::list(disk, dir)?;
     let first_stamp = |name: Option<&SegmentName>| {
@@ -113,5 +114,11 @@ pub(crate) fn fits_in_time(
     };
     let before = first_stamp(names.iter().rfind(|other| **other < name))?;
     let after = first_stamp(names.iter().find(|other| **other > name))?;
-    Ok(before <= Some(*stamps_us.start()) && after.is_none_or(|after| after >= *stamps_us.end()))
+    let is_not_older = |stored: &SealedDigest| {
+        stored.first_stamp_us <= found.first_stamp_us || stored.last_stamp_us <= found.last_stamp_us
+    };
+    let follows = before.map_or(stored.is_some_and(is_not_older), |before| {
+        before <= found.first_stamp_us
+    });
+    Ok(follows && after.is_none_or(|after| after >= found.last_stamp_us))
 }

@@ -249,6 +249,11 @@ impl Mend {
             order.reverse();
         }
         for one in order {
+            if self.has_stand_in && !one.matches_digest {
+                // After a crash, the old digest would make the new file look foreign.
+                Sidecar::Digest.remove(disk, &one.path)?;
+                disk.sync_dir(&self.plan.dir)?;
+            }
             let filled = Sidecar::RepairOutput.path(&one.path);
             match disk.rename(&filled, &one.path) {
                 // A directory has the segment's name.

@@ -336,7 +336,7 @@ impl Mend {
             self.begin_output(pos)?;
         }
         self.write(pos, &batch)?;
-        self.last_written = match is_stand_in(batch.header()) {
+        self.last_written = match is_stand_in(&batch) {
             true => Written::StandIn,
             false => Written::Fetched,
         };
@@ -392,7 +392,7 @@ impl Mend {
             out.file.write_all_at(&[header, blob], out.len)?;
             out.len += batch.len();
         }
-        self.has_stand_in |= is_stand_in(batch.header());
+        self.has_stand_in |= is_stand_in(batch);
         self.validator.advance(pos, batch);
         Ok(())
     }

@@ -54,12 +54,13 @@ impl Mend {
             group: self.validator.group,
             state: &state,
         };
-        let gaps = files.plan_gaps(DamagedSegment {
+        let segment = DamagedSegment {
             name,
             end_offset: self.validator.end_offset,
             range_end: self.validator.range_end,
             reuses_old_batches: self.plan.reuses_old_batches,
-        })?;
+        };
+        let gaps = files.plan_gaps([segment], usize::MAX)?;
         let mut harmless = gaps
             .iter()
             .take_while(|gap| gap.is_counted && gap.offsets.end <= trimmed);

@@ -4,7 +4,7 @@
 //! carry offsets but no Raft indexes, so ranges are given in offsets.
 
 use std::io;
-use std::ops::{Range, RangeInclusive};
+use std::ops::Range;
 use std::path::Path;
 
 use imprint_proto::batch::StampedBatch;
@@ -66,11 +66,6 @@ impl SegmentScan {
             Piece::Bad(range) => Some(range),
             Piece::Good(_) => None,
         })
-    }
-
-    /// The server times of the first and the last valid batch.
-    pub fn stamps_us(&self) -> Option<RangeInclusive<u64>> {
-        Some(self.valid_ranges().next()?.first_stamp_us..=self.valid_ranges().last()?.last_stamp_us)
     }
 
     pub fn valid_ranges(&self) -> impl Iterator<Item = &GoodRun> {

@@ -8,7 +8,7 @@ use imprint_proto::batch::{BatchHeader, BatchPrefix, HEADER_LEN, StampedBatch, w
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::disk::{DiskFile, ReadAheadBuffer};
-use crate::journal::gap::is_stand_in;
+use crate::journal::gap::may_be_stand_in;
 use crate::journal::index::SegmentIndex;
 use crate::journal::integrity::damage::{BadRange, DamageKind};
 use crate::journal::position_resolver::batch_index_at;
@@ -155,8 +155,8 @@ pub fn walk_log(
         let header = prefix.header();
         if header.base_offset < synced && prefix.next_offset() >= synced {
             let found = hash_of_header(&header.encode());
-            foreign =
-                kept.marks.last_header.is_some_and(|hash| hash != found) && !is_stand_in(header);
+            foreign = kept.marks.last_header.is_some_and(|hash| hash != found)
+                && !may_be_stand_in(header);
         }
         batch_index_at(&kept.controls, from, header.base_offset)
     })?;

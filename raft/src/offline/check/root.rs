@@ -355,6 +355,7 @@ impl Checker<'_> {
             version_mark::FILE_NAME,
             crate::datadir::restored::FILE_NAME,
             crate::datadir::restored::TIERING_HOLD,
+            crate::datadir::restored::TIME_FILE_NAME,
             RESERVE,
         ];
         for name in names {

@@ -38,7 +38,12 @@ impl Checker<'_> {
         });
         let trusted = self.digest(known, &path, name, sealed, found)?;
         let trusted = match &found {
-            Some(found) if sealed && !trusted => self.outweighs_digest(known, *name, found)?,
+            Some(found) if sealed && !trusted => {
+                let stored = self
+                    .read_beside(&Sidecar::Digest.path(&path))?
+                    .and_then(Result::ok);
+                self.outweighs_digest(known, *name, found, stored.as_ref())?
+            }
             _ => trusted,
         };
         self.marks(known, &path, name, found, trusted)
@@ -82,7 +87,10 @@ impl Checker<'_> {
         };
         let problem = match stored {
             Ok(stored) if stored.without_cluster() == found => return Ok(true),
-            Ok(stored) if of_this(&stored) && self.outweighs_digest(known, *name, &found)? => {
+            Ok(stored)
+                if of_this(&stored)
+                    && self.outweighs_digest(known, *name, &found, Some(&stored))? =>
+            {
                 "contradicts its intact segment, and there is no other replica".to_owned()
             }
             Ok(stored) if of_this(&stored) => {
@@ -113,10 +121,12 @@ impl Checker<'_> {
         known: &Known<'_>,
         name: SegmentName,
         found: &SealedDigest,
+        stored: Option<&SealedDigest>,
     ) -> Result<bool, Failed> {
-        let (dir, stamps_us) = (known.log.dir, found.first_stamp_us..=found.last_stamp_us);
+        let dir = known.log.dir;
         Ok(is_only_replica(known.log.group_state)
-            && fits_in_time(self.disk, dir, name, stamps_us).map_err(|e| (dir.to_owned(), e))?)
+            && fits_in_time(self.disk, dir, name, found, stored)
+                .map_err(|e| (dir.to_owned(), e))?)
     }
 
     fn marks(

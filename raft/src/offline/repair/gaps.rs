@@ -11,7 +11,7 @@ use std::sync::Arc;
 pub use crate::journal::gap::{Gap, LostMarker, MarkerOutcome};
 
 use super::give_up::{GiveUpError, check_above_history, forget_producers, state_of};
-use crate::consensus::snapshot::PREVIOUS_FILE_NAME;
+use crate::consensus::snapshot::{NEWEST_FILE_NAME, PREVIOUS_FILE_NAME};
 use crate::consensus::types::log_pos;
 use crate::datadir::identity;
 use crate::disk::{ClusterMark, Disk, Io, OpenMode, remove_if_there};
@@ -91,12 +91,12 @@ impl Gaps {
         let damaged = report.of(Verdict::Damaged);
         let damaged = damaged.filter(|item| item.group == Some(group) && item.area != HISTORY_DIR);
         let segments = damaged_segments(&files, damaged).map_err(wrap)?;
-        let mut gaps = Vec::new();
-        for segment in segments.values() {
-            gaps.extend(files.plan_gaps(*segment).map_err(wrap)?);
-        }
         let has_peers = !replica::is_only_replica(&state);
-        let later = gaps.split_off(gaps.len().min(if has_peers { 1 } else { usize::MAX }));
+        let given_up = if has_peers { 1 } else { usize::MAX };
+        let mut gaps = files
+            .plan_gaps(segments.values().copied(), given_up)
+            .map_err(wrap)?;
+        let later = gaps.split_off(gaps.len().min(given_up));
         let (Some(first), Some(last)) = (gaps.first(), gaps.last()) else {
             return Ok(Err(NoGap::NoRange));
         };
@@ -148,7 +148,10 @@ impl Gaps {
                 Record::Purged { group, pos },
             ];
             log.append_blocking(records).map_err(wrap)?;
-            remove_if_there(disk, &dir.join(PREVIOUS_FILE_NAME)).map_err(wrap)?;
+            // Otherwise the previous snapshot is the one that the log now follows.
+            if replica::snapshot_in(disk, &dir.join(NEWEST_FILE_NAME), group).is_some() {
+                remove_if_there(disk, &dir.join(PREVIOUS_FILE_NAME)).map_err(wrap)?;
+            }
         }
         if self.gaps.iter().any(|gap| !gap.is_counted) {
             forget_producers(disk, &dir).map_err(wrap)?;
@@ -202,7 +205,10 @@ impl Gaps {
         gaps.iter().try_for_each(|gap| mend.leave_gap(gap))?;
         match mend.wanted() {
             None => mend.finish().map(drop),
-            Some(_) => mend.keep_fetched().map(drop),
+            Some(wanted) => mend
+                .keep_fetched()?
+                .then_some(())
+                .ok_or(MendError::NotWhole(wanted.offset)),
         }
     }
 }

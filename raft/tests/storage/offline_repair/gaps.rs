@@ -340,3 +340,81 @@ fn a_transaction_keeps_its_outcome_without_its_marker_or_else_is_aborted() {
         assert_eq!(journal.stable_offset(10), Some(10));
     }
 }
+
+#[test]
+fn transactions_keep_their_outcomes_when_several_markers_are_lost() {
+    // Producer 1 aborts, commits and aborts, and producer 2 commits last. Offsets 1, 3, 5 and 7 are the markers.
+    for lost in [
+        &[1, 3][..],
+        &[1, 5],
+        &[3, 5],
+        &[5, 7],
+        &[3, 4, 5],
+        &[1, 2, 3],
+        &[1, 3, 5, 7],
+    ] {
+        let disk = SimDisk::new();
+        let journal = open(&disk, &data()).journal;
+        append_ok(&journal, vec![blank(1, 0)]);
+        let markers = [
+            abort(1, 0, 1),
+            commit(1, 0, 2),
+            abort(1, 0, 3),
+            commit(2, 0, 1),
+        ];
+        for ((producer, sequence), marker) in
+            [(1, 0), (1, 1), (1, 2), (2, 0)].into_iter().zip(markers)
+        {
+            write(&journal, message(producer, 0, sequence)).unwrap();
+            write(&journal, marker).unwrap();
+        }
+        for round in 0..3 {
+            write(&journal, message(3, 0, round)).unwrap();
+            write(&journal, commit(3, 0, 1 + u64::from(round))).unwrap();
+        }
+        now(journal.close()).unwrap();
+        write_identity(&disk, &data());
+        let all = stored(&disk, &data());
+        for (_, path, start) in lost.iter().map(|at| &all[*at]) {
+            disk.rot(path, start + 310).unwrap();
+        }
+        give_up_all(&disk);
+        let journal = open(&disk, &data()).journal;
+        let aborted = journal.aborted(0..14).unwrap();
+        for offset in [0, 2, 4, 6].into_iter().filter(|at| !lost.contains(at)) {
+            let is_aborted = aborted
+                .iter()
+                .any(|it| (it.first_offset..it.marker_offset).contains(&(offset as u64)));
+            assert_eq!(
+                is_aborted,
+                offset % 4 == 0,
+                "{offset} without {lost:?}: {aborted:?}"
+            );
+        }
+        assert_eq!(journal.stable_offset(14), Some(14), "{lost:?}");
+    }
+}
+
+#[test]
+fn a_replica_that_had_lost_less_keeps_all_that_follows_the_gap() {
+    let disk = written();
+    let (own, theirs) = (stored(&disk, &data()), stored(&disk, &other()));
+    assert_eq!(own[0].1, own[3].1, "one segment");
+    for (_, path, start) in [&own[0], &own[1], &theirs[0]] {
+        disk.rot(path, start + 310).unwrap();
+    }
+    give_up_all(&disk);
+    let (source, journal) = (open(&disk, &data()).journal, open(&disk, &other()).journal);
+    let gap_end = own[2].0.base_offset();
+    fetch(journal.mend(0).unwrap(), |offset| {
+        served(&source, offset).filter(|_| offset < gap_end)
+    });
+    assert_eq!(read_all(&journal), read_all(&source));
+    let quarantine = other().join("quarantine");
+    let kept = disk
+        .files()
+        .into_iter()
+        .filter(|file| file.starts_with(&quarantine));
+    let kept: usize = kept.map(|file| disk.contents(&file).unwrap().len()).sum();
+    assert_eq!(kept as u64, theirs[2].2);
+}

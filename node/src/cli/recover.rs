@@ -12,7 +12,7 @@ use imprint_raft::disk::{InlineOffload, Io, RealDisk};
 use imprint_raft::offline::check::{Item, Verdict};
 use imprint_raft::seams::{SystemClock, SystemEntropy};
 use serde_json::{Value, json};
-use std::{path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 #[derive(Debug, Clone, Args)]
 pub struct RecoverArgs {
@@ -76,24 +76,27 @@ type Damage = (String, Item);
 
 /// No other replica will be left to repair it, and a partition with damage can't be copied to new ones.
 fn damage(recovery: &Recovery, args: &RecoverArgs) -> Result<Vec<Damage>, CliError> {
-    let mut found = Vec::new();
-    for kept in recovery
-        .partitions
-        .iter()
-        .filter(|kept| kept.offsets.is_some() && !args.quick)
-    {
-        let is_named = |item: &Item| {
-            kept.missing_files
-                .iter()
-                .any(|(_, name)| item.path.ends_with(name))
-        };
-        let report = log::check_group(&args.dir, kept.group().0)?;
-        let damaged = report.of(Verdict::Damaged).filter(|item| !is_named(item));
-        found.extend(
-            damaged.map(|item| (format!("{}/{}", kept.topic.name, kept.index), item.clone())),
-        );
+    if args.quick {
+        return Ok(Vec::new());
     }
-    Ok(found)
+    let kept = recovery.partitions.iter().filter(|it| it.offsets.is_some());
+    let kept = BTreeMap::from_iter(kept.map(|kept| (kept.group().0, kept)));
+    let name_of = |item: &Item| match item.group? {
+        0 => Some("the controller".to_owned()),
+        group => {
+            let kept = kept.get(&group)?;
+            let is_named = kept
+                .missing_files
+                .iter()
+                .any(|(_, name)| item.path.ends_with(name));
+            (!is_named).then(|| format!("{}/{}", kept.topic.name, kept.index))
+        }
+    };
+    let report = log::check_locked(&args.dir)?;
+    let damaged = report.of(Verdict::Damaged);
+    Ok(Vec::from_iter(
+        damaged.filter_map(|item| Some((name_of(item)?, item.clone()))),
+    ))
 }
 
 fn damaged_offsets(item: &Item) -> Option<(u64, u64)> {

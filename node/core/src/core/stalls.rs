@@ -125,7 +125,10 @@ impl Detector<'_> {
             return Some((found, new));
         };
         if held.producer.is_none() {
-            let read = replica.read(stable, commit, 1).await.ok()?;
+            let read = self
+                .node
+                .unless_hanging(found.group(), replica.read(stable, commit, 1));
+            let read = read.await?.ok()?;
             let batch = StampedBatch::verify(read.pieces.concat().into(), partition_id).ok()?;
             held.producer = batch.producer().map(|stamp| ProducerEpoch {
                 id: stamp.producer_id,

@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use imprint_proto::{ids::GroupId, pacing::Backoff};
 use imprint_raft::consensus::history::{StepError, TierError};
-use imprint_raft::timers;
+use imprint_raft::{disk::MAX_HANGING_REPLICAS, timers};
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Range,
@@ -233,25 +233,34 @@ pub(super) async fn patrol<D: Duty>(core: &Core) {
         while running.len() < PARTITIONS_AT_A_TIME
             && let Some((visit, memory)) = queued.pop_front()
         {
-            running.push(take_turn(visit, memory));
+            running.push(take_turn(
+                visit,
+                memory,
+                hanging.len() < MAX_HANGING_REPLICAS,
+            ));
         }
         if exclusive.is_empty()
             && let Some((visit, memory)) = queued_exclusive.pop_front()
         {
-            exclusive.push(take_turn(visit, memory));
+            // Such a visit takes much memory, so at most one more runs beside it.
+            exclusive.push(take_turn(visit, memory, hanging.is_empty()));
         }
     }
 }
 
 type Finished<'a, D> = (Visit<'a>, Memory<D>);
 
-/// Carries out a visit. The error is the rest of one whose replica hangs.
+/// Carries out a visit. The error is the rest of one whose replica hangs, if it `may_step_aside`.
 async fn take_turn<D: Duty>(
     visit: Visit<'_>,
     memory: Memory<D>,
+    may_step_aside: bool,
 ) -> Result<Finished<'_, D>, Pin<Box<impl Future<Output = Finished<'_, D>>>>> {
     let (core, group) = (visit.core, visit.group);
     let mut rest = Box::pin(carry_out(visit, memory));
+    if !may_step_aside {
+        return Ok(rest.await);
+    }
     let finished = core.node.unless_hanging(group, &mut rest).await;
     finished.ok_or(rest)
 }

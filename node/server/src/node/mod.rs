@@ -270,8 +270,8 @@ impl Node {
         let effective = || crate::config::effective(&config, &settings);
         core.operations.settings.get_or_init(effective);
         core.node.tiering.set_held(storage.holds_tiering);
-        if storage.was_restored {
-            core.coordinator.note_restore();
+        if let Some(started_us) = storage.restored_us {
+            core.coordinator.note_restore(started_us);
         }
         if let Some(bucket) = bucket {
             core.node.tiering.simulate(bucket);

@@ -78,8 +78,8 @@ pub(super) struct Storage {
     pub meta: Arc<dyn MetaStore>,
     /// It may have been put back from a copy, with all others of its cluster.
     pub maybe_restored: bool,
-    /// An operator has marked it as restored, at this start or at one that ended soon.
-    pub was_restored: bool,
+    /// The time of the first start after a recent restore.
+    pub restored_us: Option<u64>,
     /// It was restored, and the controller may not have paused tiering yet.
     pub holds_tiering: bool,
     /// The logical version that the directory is of.
@@ -227,6 +227,7 @@ fn open(
         pass_over_terms(&state, entropy).map_err(wrap)?;
     }
     let holds_tiering = hold_if_restored(disk, dir, is_restored).map_err(wrap)?;
+    let restored_us = restored::first_start_us(disk, dir, io.clock.now_micros()).map_err(wrap)?;
     if is_restored {
         state.forget_peer_starts().map_err(wrap)?;
         restored::finish(disk, dir).map_err(wrap)?;
@@ -240,7 +241,7 @@ fn open(
         state,
         meta: meta_store(io, dir, open_meta)?,
         maybe_restored,
-        was_restored: is_restored || holds_tiering,
+        restored_us,
         holds_tiering,
         mark: Mark::default(),
         floors,

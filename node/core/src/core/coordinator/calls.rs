@@ -58,6 +58,17 @@ calls! {
 }
 
 impl GroupCall {
+    /// The group, if the call hands its committed offsets to a consumer or takes new ones from it.
+    pub fn reader(&self) -> Option<&str> {
+        match self {
+            Self::Join(request) => Some(&request.group),
+            Self::Heartbeat(request) => Some(&request.group),
+            Self::Commit(request) => Some(&request.group),
+            Self::Fetch(request) => Some(&request.group),
+            _ => None,
+        }
+    }
+
     /// How long it may wait for something to happen.
     pub fn wait(&self) -> Duration {
         match self {

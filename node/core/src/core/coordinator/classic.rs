@@ -88,7 +88,7 @@ impl Coordinator {
             let message = format!("this node is not the coordinator of consumer group {group:?}");
             Failure::new(Reason::NotLeader, message)
         })?;
-        self.take_for_request(&coordinator, context.deadline)
+        self.take_for_request(&coordinator, Some(group), context.deadline)
             .await?;
         // The first request can come before the driver's first tick.
         if !coordinator.shard.read(GroupsState::has_kafka_parity)

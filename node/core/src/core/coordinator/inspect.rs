@@ -5,7 +5,7 @@ use crate::{
     access::{Resource, Right},
     consumer_groups::{Command, DeleteGroup, Group, Protocol, Slot},
     core::fetch::at_offset,
-    core::routing::{Router, lookup::Found, query::ask_each},
+    core::routing::{lookup::Found, query::ask_each},
     failure::{Failure, Reason},
     forward::ops::PlaceState,
     request::context::CallContext,
@@ -231,7 +231,10 @@ impl Coordinator {
         let local = self.node.replica(found.group());
         if let Some(replica) = &local
             && replica.staleness().is_some_and(|age| age < MAX_STALENESS)
-            && let Ok(place) = Router::place_in(replica.as_ref(), from).await
+            && let Ok(place) = self
+                .router
+                .place_in(found.group(), replica.as_ref(), from)
+                .await
         {
             return Ok(place);
         }
@@ -239,7 +242,11 @@ impl Coordinator {
             self.router.place_of(found, from, false, context).await,
             local,
         ) {
-            (Err(_), Some(replica)) => Router::place_in(replica.as_ref(), from).await,
+            (Err(_), Some(replica)) => {
+                self.router
+                    .place_in(found.group(), replica.as_ref(), from)
+                    .await
+            }
             (place, _) => place,
         }
     }

@@ -104,9 +104,8 @@ async fn lags_at(service: &Coordinator, position: Position, groups: Vec<Arc<str>
         LagSource::AnyReplica,
         &context,
     );
-    // A local replica's read has no deadline of its own.
-    let found = tokio::time::timeout_at(context.deadline, found).await.ok();
-    let Some((messages, age_ms)) = found.and_then(|it| it.lag_messages.zip(it.lag_ms)) else {
+    let found = found.await;
+    let Some((messages, age_ms)) = found.lag_messages.zip(found.lag_ms) else {
         return Vec::new();
     };
     let lag = |group| Lag {

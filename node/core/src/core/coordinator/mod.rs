@@ -418,7 +418,7 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<Bytes, Failure> {
         let coordinator = self.host.at::<GroupsState>(place.group(), replica);
-        self.take_for_request(&coordinator, context.deadline)
+        self.take_for_request(&coordinator, call.reader(), context.deadline)
             .await?;
         match call {
             GroupCall::Join(request) => {

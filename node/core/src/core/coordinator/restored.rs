@@ -3,7 +3,8 @@
 //! A commit from before the restore can cover only records from before it. So a group goes back to its partition's first record
 //! from after the restore, or to the end. That holds however many records have been written since, and a repeat changes nothing.
 //!
-//! Group requests wait for a partition of `@groups` to be checked once. Partitions that did not answer then are asked again later.
+//! Group requests wait for a partition of `@groups` to be checked once. A group with a partition that did not answer then gets
+//! no offsets, and commits none, until it does.
 
 use super::{Coordinator, leader::GroupCoordinator};
 use crate::{
@@ -16,81 +17,109 @@ use imprint_proto::{
     ids::GroupId,
     v1::{self, position::At},
 };
-use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
-use tokio::{sync::watch, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::OnceLock,
+    time::Duration,
+};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
 
-/// For asking all partitions, and again for the commands.
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// For each question and command.
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(super) struct Restored {
-    /// When this node started, if that was on a restored directory.
+    /// When this node first started on a restored directory.
     started_us: OnceLock<u64>,
-    /// The partitions of `@groups` that were checked, each with the time of its next check if one is needed.
-    checked: watch::Sender<BTreeMap<GroupId, Option<Instant>>>,
+    /// The partitions of `@groups` that were checked, each with the groups that could not be.
+    unchecked: watch::Sender<BTreeMap<GroupId, BTreeSet<String>>>,
 }
 
 impl Coordinator {
-    /// Declares that this node has just started on a restored directory.
+    /// Declares that this node first started on a restored directory at that time.
     #[doc(hidden)]
-    pub fn note_restore(&self) {
-        self.restored
-            .started_us
-            .get_or_init(|| self.clock.now_micros());
+    pub fn note_restore(&self, started_us: u64) {
+        self.restored.started_us.get_or_init(|| started_us);
     }
 
-    /// Makes sure that this node coordinates, and that no group's offset is from before a cut that could be found.
+    /// Makes sure that this node coordinates, and that `reader`, a group that gets or commits offsets, has none from before a cut.
     pub(super) async fn take_for_request(
         &self,
         coordinator: &GroupCoordinator,
+        reader: Option<&str>,
         deadline: Instant,
     ) -> Result<(), Failure> {
         coordinator.take(deadline).await?;
         if self.restored.started_us.get().is_none() {
             return Ok(());
         }
-        let mut checked = self.restored.checked.subscribe();
-        let checked = checked.wait_for(|checked| checked.contains_key(&coordinator.log.id));
-        let waited = tokio::time::timeout_at(deadline, checked).await;
-        let message = "the consumer groups are being compared with their restored partitions";
+        let mut unchecked = self.restored.unchecked.subscribe();
+        let checked = unchecked.wait_for(|unchecked| {
+            let groups = unchecked.get(&coordinator.log.id);
+            groups.is_some_and(|groups| reader.is_none_or(|group| !groups.contains(group)))
+        });
+        let waited = timeout_at(deadline, checked).await;
+        let message = "after a restore, a consumer group waits until all its partitions have a leader; see `imprint cluster health`";
         waited
             .map(drop)
             .map_err(|_| Failure::new(Reason::NotReady, message))
     }
 
-    /// Checks the coordinator's groups, if that is due.
+    /// Checks those of the coordinator's groups that need it.
     pub(super) async fn rewind_after_restore(&self, coordinator: &GroupCoordinator) {
-        let (log, checked) = (coordinator.log.id, &self.restored.checked);
+        let (log, unchecked) = (coordinator.log.id, &self.restored.unchecked);
         let Some(&started_us) = self.restored.started_us.get() else {
             return;
         };
-        let next = checked.borrow().get(&log).copied();
-        if next.is_some_and(|next| next.is_none_or(|next| next > Instant::now())) {
+        let groups = unchecked.borrow().get(&log).cloned();
+        if groups.as_ref().is_some_and(BTreeSet::is_empty) {
             return;
         }
-        let is_done = Box::pin(self.rewind(coordinator, started_us)).await;
-        let next = (!is_done).then(|| Instant::now() + TIMEOUT);
-        checked.send_modify(|checked| _ = checked.insert(log, next));
+        let mut old = coordinator.shard.read(rewind::positions);
+        old.retain(|it| {
+            it.committed_at_us < started_us
+                && groups
+                    .as_ref()
+                    .is_none_or(|groups| groups.contains(&it.group))
+        });
+        let left = Box::pin(self.rewind(coordinator, old, started_us)).await;
+        unchecked.send_modify(|unchecked| _ = unchecked.insert(log, left));
     }
 
-    /// Returns whether every position was checked, and moved if necessary.
-    async fn rewind(&self, coordinator: &GroupCoordinator, started_us: u64) -> bool {
-        let mut old = coordinator.shard.read(rewind::positions);
-        old.retain(|position| position.committed_at_us < started_us);
-        let context = CallContext::node(TIMEOUT);
-        if !old.is_empty() && self.router.current_state(&context).await.is_err() {
-            return false;
+    /// Returns the groups with a position that could not be checked or moved.
+    async fn rewind(
+        &self,
+        coordinator: &GroupCoordinator,
+        old: Vec<Position>,
+        started_us: u64,
+    ) -> BTreeSet<String> {
+        if old.is_empty()
+            || self
+                .router
+                .current_state(&CallContext::node(TIMEOUT))
+                .await
+                .is_err()
+        {
+            return old.into_iter().map(|position| position.group).collect();
         }
-        let asks = old
-            .iter()
-            .map(|position| self.cut_before(position, started_us, &context));
-        let cuts: Vec<_> = ask_each(asks).await;
-        let mut is_done = cuts.iter().all(Result::is_ok);
-        let rewinds = old.into_iter().zip(cuts);
-        let mut rewinds = Vec::from_iter(rewinds.filter_map(|(old, cut)| Some((old, cut.ok()??))));
+        let cuts: Vec<_> = ask_each(
+            old.iter()
+                .map(|position| self.cut_before(position, started_us)),
+        )
+        .await;
+        let (mut left, mut rewinds) = (BTreeSet::new(), Vec::<Rewind>::new());
+        for (position, cut) in old.into_iter().zip(cuts) {
+            match cut {
+                Ok(cut) => rewinds.extend(cut.map(|cut| (position, cut))),
+                Err(_) => _ = left.insert(position.group),
+            }
+        }
         let commands = coordinator.shard.read(|state| {
-            // During a later check, a group may commit.
-            rewinds.retain(|(old, _): &Rewind| {
+            // An operator may have moved the group meanwhile.
+            rewinds.retain(|(old, _)| {
                 let now = state
                     .group(&old.group)
                     .and_then(|it| it.committed(&old.topic.name, old.partition));
@@ -112,9 +141,12 @@ impl Coordinator {
             let answer = coordinator
                 .propose_encoded(command, Instant::now() + TIMEOUT)
                 .await;
-            is_done &= answer.is_ok_and(|answer| answer.offsets.iter().all(Result::is_ok));
+            if !answer.is_ok_and(|answer| answer.offsets.iter().all(Result::is_ok)) {
+                left.extend(rewinds.into_iter().map(|(old, _)| old.group));
+                break;
+            }
         }
-        is_done
+        left
     }
 
     /// Where the partition ended at the restore, if that is before `position`.
@@ -122,7 +154,6 @@ impl Coordinator {
         &self,
         position: &Position,
         started_us: u64,
-        context: &CallContext,
     ) -> Result<Option<u64>, Failure> {
         let found = partition_in(
             &self.node.controller(),
@@ -139,10 +170,14 @@ impl Coordinator {
         let at = Some(At::TimestampUs(
             position.committed_at_us.midpoint(started_us),
         ));
+        let mut context = CallContext::node(TIMEOUT);
+        // A partition without a leader must not delay the others.
+        context.patience = Some(Instant::now());
         let place = self
             .router
-            .place_of(&found, v1::Position { at }, true, context)
-            .await?;
+            .place_of(&found, v1::Position { at }, true, &context);
+        let place = self.node.unless_hanging(found.group(), place).await;
+        let place = place.ok_or_else(|| Failure::new(Reason::NotReady, "a disk call hangs"))??;
         Ok(Some(place.offset).filter(|cut| *cut < position.next_offset))
     }
 }

@@ -159,15 +159,32 @@ impl Router {
     ) -> Result<PlaceState, Failure> {
         self.node
             .check_leads(replica.as_ref(), query.partition_id)?;
+        let position = v1::Position::decode(query.position.clone()).map_err(Failure::internal)?;
         if query.confirm {
             confirm_leader(replica.as_ref(), context.deadline).await?;
+            return Self::read_place(replica.as_ref(), position).await;
         }
-        let position = v1::Position::decode(query.position.clone()).map_err(Failure::internal)?;
-        Self::place_in(replica.as_ref(), position).await
+        self.place_in(GroupId(query.partition_id), replica.as_ref(), position)
+            .await
     }
 
-    /// Resolves a position in a local replica, which may lag.
+    /// Resolves a position in a local replica, which may lag. Background loops ask again and again, so no read joins one that hangs.
     pub(crate) async fn place_in(
+        &self,
+        group: GroupId,
+        replica: &dyn Replica,
+        position: v1::Position,
+    ) -> Result<PlaceState, Failure> {
+        let place = self
+            .node
+            .unless_hanging(group, Self::read_place(replica, position));
+        place.await.unwrap_or_else(|| {
+            let message = format!("{} waits for a disk call", self.node.label(group));
+            Err(Failure::new(Reason::NotReady, message))
+        })
+    }
+
+    async fn read_place(
         replica: &dyn Replica,
         position: v1::Position,
     ) -> Result<PlaceState, Failure> {

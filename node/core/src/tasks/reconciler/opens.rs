@@ -4,7 +4,9 @@
 use crate::{backend::OpenReplica, core::LocalNode};
 use futures_util::{StreamExt, stream};
 use imprint_proto::ids::GroupId;
+use imprint_raft::disk::MAX_HANGING_REPLICAS;
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use tokio::task::{self, JoinSet};
 
 /// Each reads the tail of its log.
@@ -25,12 +27,19 @@ impl Opens {
         open: impl Fn(OpenReplica) -> F,
     ) -> bool {
         replicas.retain(|replica| self.groups.values().all(|group| *group != replica.group));
+        let hanging = &AtomicUsize::new(self.groups.len());
         let turns = Vec::from_iter(replicas.into_iter().map(|replica| {
             let (group, open) = (replica.group, open(replica));
             async move {
                 let mut open = Box::pin(open);
-                let opened = node.unless_hanging(group, &mut open).await;
-                opened.ok_or((group, open))
+                let Some(opened) = node.unless_hanging(group, &mut open).await else {
+                    let count = |hanging| (hanging < MAX_HANGING_REPLICAS).then_some(hanging + 1);
+                    return match hanging.fetch_update(Relaxed, Relaxed, count) {
+                        Ok(_) => Err((group, open)),
+                        Err(_) => Ok(open.await),
+                    };
+                };
+                Ok(opened)
             }
         }));
         let (mut turns, mut all_opened) =

@@ -27,6 +27,8 @@ use std::{
 };
 use tokio::time::Instant;
 
+/// No eviction begins later than this after the controller has confirmed its settings.
+const CONFIRMATION_LASTS: Duration = Duration::from_secs(5);
 /// An active segment is closed after the local retention without a message, but not sooner than this.
 const MIN_IDLE_TIME: Duration = Duration::from_secs(1);
 
@@ -152,7 +154,7 @@ impl Duty for Evict {
             is_protected
         };
         // The first call stops at the first file that is due, and drops nothing.
-        let is_due = AtomicBool::new(false);
+        let (is_due, mut has_more) = (AtomicBool::new(false), false);
         let note_due = |prepare| {
             is_due.store(is_protected(prepare), Relaxed);
             false
@@ -177,7 +179,11 @@ impl Duty for Evict {
                 causes.push("low disk space".to_owned());
             }
             let from = visit.replica.local_start();
-            evicted = history.evict_protected(keep, &is_protected).await;
+            // A download may come between two files. The next visit confirms the settings again.
+            let until = Instant::now() + CONFIRMATION_LASTS;
+            let may_go = |prepare| Instant::now() < until && is_protected(prepare);
+            evicted = history.evict_protected(keep, &may_go).await;
+            has_more = Instant::now() >= until;
             let offsets = from..visit.replica.local_start();
             if !offsets.is_empty() && !causes.is_empty() {
                 visit.log_deletion(Deletion::Eviction, offsets, causes.join(" "));
@@ -191,7 +197,11 @@ impl Duty for Evict {
             ownership.request_round();
         }
         evicted?;
-        Ok(VISIT_EVERY)
+        Ok(if has_more {
+            Duration::ZERO
+        } else {
+            VISIT_EVERY
+        })
     }
 }
 

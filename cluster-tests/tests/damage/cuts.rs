@@ -5,6 +5,7 @@ use std::fs;
 use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::disk;
 use imprint_cluster_tests::tamper::{copy_dir, flip_bit};
+use imprint_corpus::eventually;
 
 use super::TOPIC;
 use super::derived::run;
@@ -30,7 +31,7 @@ fn read_on(cluster: &Cluster, group: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forced_recovery_moves_groups_back_and_names_a_damaged_closed_segment() {
     let mut cluster = start().await;
-    let closed = create(&cluster, "closed", "-r 3 --set segment_bytes=32KiB").await;
+    let closed = create(&cluster, "closed", "-r 3 --set segment_bytes=64KiB").await;
     produce(&cluster, "closed", 0..2000, 100);
     for topic in ["closed", "@groups"] {
         run(&cluster, &format!("verify {topic}"));
@@ -75,6 +76,17 @@ async fn a_restore_from_copies_of_different_times_moves_groups_back() {
     for node in &cluster.nodes {
         fs::write(node.data_dir.join("restored"), "").unwrap();
     }
+    // Without node 3, nothing tells where the partition ends. The others must remember that over a restart.
+    (1..=2).for_each(|id| cluster.start_node(id));
+    let describe = ["group", "describe", "late"];
+    eventually!(
+        "the group has a coordinator",
+        cluster.imprint(&describe).status.success()
+    )
+    .await;
+    let is_held = |id| cluster.node(id).data_dir.join("tiering-hold").exists();
+    eventually!("the start has ended", !is_held(1) && !is_held(2)).await;
+    (1..=2).for_each(|id| _ = cluster.stop(id));
     cluster.start_all().await;
     produce(&cluster, TOPIC, 40..150, 10);
     for group in ["early", "late"] {

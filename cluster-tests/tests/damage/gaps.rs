@@ -128,7 +128,7 @@ async fn a_lone_node_gives_up_only_its_damaged_batches_and_every_reader_passes_t
 async fn a_lone_node_passes_trimmed_damage_and_a_wrong_digest_by_itself() {
     let mut cluster = lone_node(&[("IMPRINT_STORAGE_SCRUB_INTERVAL", "1s")]).await;
     let trimmed = create(&cluster, TOPIC, "").await;
-    let closed = create(&cluster, "closed", "--set segment_bytes=32KiB").await;
+    let closed = create(&cluster, "closed", "--set segment_bytes=64KiB").await;
     for topic in [TOPIC, "closed"] {
         produce(&cluster, topic, 0..3000, 100);
     }

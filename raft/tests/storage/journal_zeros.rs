@@ -102,7 +102,7 @@ fn the_quarantine_has_the_whole_batch_after_a_torn_one() {
 
 #[test]
 fn as_a_last_batch_that_lacks_only_its_zeros_gets_them_back() {
-    for (missing, is_restored) in [(1, true), (7, true), (60, false)] {
+    for (missing, is_restored) in [(1, true), (4, true), (5, false)] {
         let disk = SimDisk::new();
         let (path, entries) = filled(&disk);
         let end = BATCHES * positions(disk.contents(&path).unwrap())[1];

@@ -11,14 +11,17 @@ use tokio::sync::watch;
 use super::super::machine::{GroupMachine, Machine, NoMachine, ResumeError, SnapshotThreshold};
 use super::super::snapshot::{DecodedSnapshot, SnapshotOf};
 use super::super::types::{
-    Entry, GroupMembership, LogId, StoredMembership, from_journal, log_id, log_pos,
+    Entry, GroupMembership, LogId, StoredMembership, encode_membership, from_journal, log_id,
+    log_pos,
 };
 use super::cluster::batch;
 use crate::disk::sim::Loss;
 use crate::disk::{InlineOffload, Io, SimDisk};
 use crate::journal::{
-    ControlKind, Cut, Journal, JournalConfig, LogPos, NewEntry, RollSettings, StateLog,
+    ControlKind, Cut, Journal, JournalConfig, LogPos, NewEntry, RollSettings, SegmentName, StateLog,
 };
+use crate::offline::check;
+use crate::offline::repair::Gaps;
 use crate::seams::SystemClock;
 
 const GROUP: u64 = 7;
@@ -418,7 +421,9 @@ fn a_segment_whose_first_batch_is_not_committed_is_not_cut_before() {
 /// A group with a state that took two snapshots, and the state that it should have.
 fn two_generations(disk: &SimDisk) -> (Replica, Bytes) {
     let mut replica = open(disk, with_state).expect("a new log");
+    let alone = openraft::Membership::new_with_defaults(vec![[1].into()], []);
     assert!(replica.control(1, ControlKind::Blank));
+    assert!(replica.control(1, ControlKind::Membership(encode_membership(&alone))));
     for _ in 0..2 {
         assert!(replica.batches(1, 20) && replica.apply_all());
         replica.commit_all();
@@ -485,6 +490,48 @@ fn a_damaged_newest_snapshot_costs_a_longer_replay() {
         let mut replica = open(&disk, with_state).unwrap_or_else(|e| panic!("{damage}: {e}"));
         assert!(replica.apply_all());
         assert_eq!(replica_state(&replica), state, "{damage}");
+    }
+}
+
+#[test]
+fn an_only_replica_gives_up_a_batch_only_if_a_readable_snapshot_has_its_effect() {
+    // The snapshots end at offsets 20 and 40, and a segment has three batches.
+    for (offset, has_newest, is_covered) in [
+        (24, true, true),
+        (18, false, true),
+        (24, false, false),
+        (42, true, false),
+    ] {
+        let disk = SimDisk::new();
+        let (replica, state) = two_generations(&disk);
+        let (io, case) = (replica.journal.io().clone(), (offset, has_newest));
+        now(replica.journal.close()).unwrap();
+        drop(replica);
+        let names = SegmentName::list(&disk, &snapshot_path("")).unwrap();
+        let segment = names.iter().find(|name| name.base_offset == offset);
+        disk.rot(&snapshot_path(&segment.unwrap().file_name()), 310)
+            .unwrap();
+        if !has_newest {
+            disk.rot(&snapshot_path("snapshot"), 20).unwrap();
+        }
+        let place = check::Place {
+            data: "/data".into(),
+            group: Some((GROUP, snapshot_path(""))),
+        };
+        let options = check::Options {
+            quick: false,
+            formation: &|_| Ok(String::new()),
+            meta: &|_| None,
+            progress: &|_| {},
+        };
+        let report = check::check(&disk, &place, &options).unwrap();
+        let gaps = Gaps::plan(&disk, &place, &report, (GROUP, true)).unwrap();
+        assert_eq!(gaps.is_ok(), is_covered, "{case:?}: {gaps:?}");
+        let Ok(gaps) = gaps else { continue };
+        gaps.leave(&io, &place).unwrap();
+        let mut replica = open(&disk, with_state).unwrap_or_else(|e| panic!("{case:?}: {e}"));
+        assert!(replica.apply_all());
+        assert_eq!(replica_state(&replica), state, "{case:?}");
     }
 }
 

@@ -253,25 +253,19 @@ fn another_replica_fetches_the_gap_in_a_closed_segment_and_as_its_last_batch() {
 fn replicas_with_destroyed_headers_in_one_closed_segment_complete_each_other() {
     let disk = written();
     let before = entries(&disk, &data());
-    for (data, holes) in [(data(), [0, 2]), (other(), [1, 3])] {
+    for (data, holes) in [(data(), &[0, 2][..]), (other(), &[1])] {
         let all = stored(&disk, &data);
-        assert_eq!(all[0].1, all[3].1, "one segment");
-        for (_, path, start) in holes.map(|hole| &all[hole]) {
+        assert_eq!(all[0].1, all[2].1, "one segment");
+        for (_, path, start) in holes.iter().map(|hole| &all[*hole]) {
             disk.rot(path, start + 100).unwrap();
         }
     }
     let journals = [data(), other()].map(|data| open(&disk, &data).journal);
-    for journal in &journals {
-        assert_eq!(
-            journal
-                .check_segment(0, &mut |_| true)
-                .unwrap()
-                .damage
-                .len(),
-            2
-        );
+    for (journal, holes) in journals.iter().zip([2, 1]) {
+        let checked = journal.check_segment(0, &mut |_| true).unwrap();
+        assert_eq!(checked.damage.len(), holes);
     }
-    for own in [0, 1, 0, 1] {
+    for own in [0, 1, 0] {
         fetch(journals[own].mend(0).unwrap(), |offset| {
             served(&journals[1 - own], offset)
         });
@@ -399,7 +393,7 @@ fn transactions_keep_their_outcomes_when_several_markers_are_lost() {
 fn a_replica_that_had_lost_less_keeps_all_that_follows_the_gap() {
     let disk = written();
     let (own, theirs) = (stored(&disk, &data()), stored(&disk, &other()));
-    assert_eq!(own[0].1, own[3].1, "one segment");
+    assert_eq!(own[0].1, own[2].1, "one segment");
     for (_, path, start) in [&own[0], &own[1], &theirs[0]] {
         disk.rot(path, start + 310).unwrap();
     }

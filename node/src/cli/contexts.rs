@@ -7,6 +7,7 @@ use super::output::{self, Table, say};
 use clap::Subcommand;
 use imprint_node_state::support::contexts::{Profile, Store};
 use imprint_node_state::support::private_file::name;
+use imprint_node_state::support::suggest::suggest;
 use serde_json::{Value, json};
 
 #[derive(Debug, Subcommand)]
@@ -75,7 +76,8 @@ fn set(global: &GlobalArgs, store: &Store, name: &str) -> Result<(), CliError> {
     connection::check(&profile)?;
     store.put(name, profile)?;
     say(&format!(
-        "saved; select it with --context {name} or `imprint context use {name}`"
+        "saved; select it with --context {name} or `{}`",
+        suggest("context use").arg(name)
     ));
     Ok(())
 }

@@ -7,6 +7,7 @@ use super::moves::{self, LongArgs, Waiter};
 use super::output::{self, table, yes_no};
 use clap::Subcommand;
 use imprint_client::v1;
+use imprint_node_state::support::suggest::quote;
 use serde_json::json;
 
 #[derive(Debug, Subcommand)]
@@ -97,7 +98,7 @@ async fn add(context: &Context, node: u64, address: &str, long: LongArgs) -> Res
         .seeds;
     let mut text = format!(
         "node {node} may join: start it on an empty data directory with --node-id {node} --seeds {}",
-        seeds.join(",")
+        quote(&seeds.join(","))
     );
     if long.dry_run {
         text = format!("node {node} would be added at {address}");

@@ -9,6 +9,7 @@ mod process;
 mod queues;
 mod quotas;
 mod signals;
+mod suggestions;
 mod support_bundle;
 
 use super::*;
@@ -63,6 +64,24 @@ impl Live {
             .env("IMPRINT_SERVER", &self.server)
             .env("IMPRINT_TIMEOUT", "30s");
         command
+    }
+
+    /// Runs a script in a shell that finds this `imprint`, and returns its stdout.
+    fn shell(&self, script: &str) -> String {
+        let binary = std::path::Path::new(env!("CARGO_BIN_EXE_imprint"));
+        let (own, others) = (
+            binary.parent().unwrap().display(),
+            std::env::var("PATH").unwrap(),
+        );
+        let output = Command::new("bash")
+            .args(["-ec", script])
+            .env("PATH", format!("{own}:{others}"))
+            .env("IMPRINT_SERVER", &self.server)
+            .stdin(Stdio::null())
+            .output()
+            .unwrap();
+        assert_eq!(status(&output), 0, "{script}: {}", stderr(&output));
+        String::from_utf8(output.stdout).unwrap()
     }
 
     fn pipe(&self, line: &str, input: &str) -> String {

@@ -248,7 +248,7 @@ async fn failing_back_between_sites_with_logins_outlasts_kills_and_names_what_is
     answers(
         &format!("{append} --abandon-topic t-*"),
         1,
-        "acl deny 'intern' read --topic apart",
+        "acl deny intern read --topic apart",
     );
     tombstones_expire.await;
     answers(

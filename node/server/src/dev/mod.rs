@@ -13,6 +13,7 @@ use crate::{
     logging::ExitOnPanic,
     node::{Node, NodeError, RunningNode, Seams},
     serve::{EXIT_CONFIG, LAST_WAIT, StopSignals, say},
+    support::suggest::suggest,
 };
 use imprint_proto::ids::NodeId;
 use imprint_raft::{causes::with_causes, disk::RealDisk};
@@ -424,7 +425,10 @@ fn announce(cluster: &DevCluster, data: &DataDir, secured: Option<&Secured>, sta
             ));
         }
         None => say(format_args!(
-            "try: imprint topic create hello --server {servers}"
+            "try: {}",
+            suggest("topic create")
+                .arg("hello")
+                .flag("--server", &servers)
         )),
     }
 }

@@ -17,6 +17,7 @@ use imprint_client::v1;
 use imprint_node_state::{
     access::{bindings::Binding, users::Users},
     retention::Retention,
+    support::suggest::suggest,
 };
 use imprint_proto::envelope;
 use std::collections::BTreeSet;
@@ -137,7 +138,10 @@ impl Archive {
         {
             output::say(&format!(
                 "warning: topic {new_name} has no retention_ms, which would delete records at once; once they are read, run \
-                 `imprint topic alter {new_name} --set retention_ms={value}`"
+                 `{}`",
+                suggest("topic alter")
+                    .arg(new_name)
+                    .flag("--set", format!("retention_ms={value}"))
             ));
         }
         manifest.topics[0]

@@ -6,6 +6,7 @@ use crate::cli::exit::CliError;
 use crate::cli::output::{self, yes_no};
 use clap::Args;
 use imprint_client::{Admin, v1};
+use imprint_node_state::support::suggest::suggest;
 use serde_json::json;
 use std::time::Duration;
 
@@ -69,8 +70,8 @@ async fn move_to(admin: &Admin, url: &str, waits: bool) -> Result<v1::TieringSta
         if said.replace(status.move_problem.clone()).as_ref() != Some(&status.move_problem) {
             output::say(&match status.move_problem.as_str() {
                 "" => format!(
-                    "verifying every object; this goes on if you interrupt it, and `imprint cluster tiering {}` cancels it",
-                    status.url
+                    "verifying every object; this goes on if you interrupt it, and `{}` cancels it",
+                    suggest("cluster tiering").arg(&status.url)
                 ),
                 problem => format!("waiting for the copy: {problem}"),
             });

@@ -13,6 +13,7 @@ use imprint_node_state::controller::settings::{
     self, CLEANUP_POLICY, COMPACTION, PROTECTED, Refusal, Settings,
 };
 use imprint_node_state::support::btree;
+use imprint_node_state::support::suggest::suggest;
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -236,7 +237,8 @@ fn plan(wanted: &Wanted, found: Option<&v1::Topic>) -> Plan {
     plan.withheld.extend(wanted.replication.filter(differs).map(|asked| {
         format!(
             "{name} has {replication} replica(s), and a change to {asked} copies or drops whole replicas: list {replication}, \
-             or run `imprint topic set-replication {name} {asked}`"
+             or run `{}`",
+            suggest("topic set-replication").arg(name).arg(asked)
         )
     }));
     let sets = changed_settings(wanted, topic).map(Step::Set);
@@ -277,18 +279,18 @@ async fn objection(
         }
         preview => preview?.deletes,
     };
-    let flags = set
-        .iter()
-        .map(|(name, value)| format!("--set {name}={value}"));
+    let alter = suggest("topic alter").arg(name);
     let unprotect = match is_protected(&wanted.settings) {
-        true => format!("imprint topic alter {name} --unset protected && "),
+        true => format!("{} && ", alter.clone().flag("--unset", PROTECTED.name)),
         false => String::new(),
     };
+    let alter = set.iter().fold(alter, |alter, (name, value)| {
+        alter.flag("--set", format!("{name}={value}"))
+    });
     Ok((!deletes.is_empty()).then(|| {
         format!(
-            "the settings of {name} could delete {}: list the former values, or run `{unprotect}imprint topic alter {name} {}`",
-            deletes.join(", and "),
-            output::joined(flags, " ")
+            "the settings of {name} could delete {}: list the former values, or run `{unprotect}{alter}`",
+            deletes.join(", and ")
         )
     }))
 }

@@ -14,6 +14,7 @@ use imprint_node_state::controller::settings::{
     COMPRESS_HISTORY, SEGMENT_BYTES, TIERED, TRANSACTIONS,
 };
 use imprint_node_state::retention::format;
+use imprint_node_state::support::suggest::suggest;
 use imprint_raft::journal::history::MIN_SAVING_PERCENT;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -154,7 +155,10 @@ fn transactions_line(topic: &v1::Topic) -> String {
     match is_on || is_unknown || is_internal(name) {
         true => String::new(),
         false => format!(
-            "transactions refused until `imprint topic alter {name} --set transactions=true`\n"
+            "transactions refused until `{}`\n",
+            suggest("topic alter")
+                .arg(name)
+                .flag("--set", "transactions=true")
         ),
     }
 }

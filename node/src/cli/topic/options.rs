@@ -8,6 +8,7 @@ use imprint_node_state::controller::settings::{
     self, CLEANUP_POLICY, Kind, ROWS, Row, SETTINGS, TopicSettings, Unit,
 };
 use imprint_node_state::support::btree;
+use imprint_node_state::support::suggest::suggest;
 use serde_json::{Value, json};
 
 /// Prints every setting that a topic may have.
@@ -61,8 +62,10 @@ pub(super) fn in_force(topic: &v1::Topic) -> Table {
         let shown = match (value, settings::find(name)) {
             (Some(value), _) if name == CLEANUP_POLICY.name && is_held_back => {
                 format!(
-                    "{value} (nothing is compacted until `imprint topic alter {} --set compaction=true`)",
-                    topic.name
+                    "{value} (nothing is compacted until `{}`)",
+                    suggest("topic alter")
+                        .arg(&topic.name)
+                        .flag("--set", "compaction=true")
                 )
             }
             (Some(value), _) => settings::show(name, value),

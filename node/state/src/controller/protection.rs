@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     failure::{Failure, Subreason},
+    support::suggest::suggest,
     version::TOPIC_PROTECTION,
 };
 
@@ -25,8 +26,11 @@ pub fn check(topic: &TopicRecord, what: &str) -> Result<(), Refusal> {
     Err(Refusal {
         field: PROTECTED.name.to_owned(),
         problem: format!(
-            "topic {0:?} has protected=true (imprint.protected in Kafka), which refuses {what}; `imprint topic alter {0} --unset protected` ends the protection",
-            topic.name
+            "topic {:?} has protected=true (imprint.protected in Kafka), which refuses {what}; `{}` ends the protection",
+            topic.name,
+            suggest("topic alter")
+                .arg(&topic.name)
+                .flag("--unset", PROTECTED.name)
         ),
     })
 }

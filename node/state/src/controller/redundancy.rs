@@ -7,6 +7,7 @@ use super::{
     ControllerState, TopicRecord,
     configs::{MIN_INSYNC_REPLICAS, UNCLEAN_ELECTION},
 };
+use crate::support::suggest::suggest;
 
 /// Topics that one list names.
 const MAX_WARNINGS: usize = 10;
@@ -87,7 +88,8 @@ pub fn warning(topic: &str, replication: u32) -> Option<String> {
     (replication == 2).then(|| {
         format!(
             "topic {topic} has two replicas, which survive no failure: a partition needs both. \
-             For three, run `imprint topic set-replication {topic} 3`"
+             For three, run `{}`",
+            suggest("topic set-replication").arg(topic).arg(3)
         )
     })
 }

@@ -10,5 +10,6 @@ pub mod pattern;
 pub mod private_file;
 pub mod runtime;
 pub mod scalars;
+pub mod suggest;
 pub mod text_file;
 pub mod units;

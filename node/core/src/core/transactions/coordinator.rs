@@ -15,6 +15,7 @@ use crate::{
     },
     failure::{Failure, Reason, Subreason},
     request::context::CallContext,
+    support::suggest::suggest,
     transactions::{
         Action, AddParticipants, PARTITIONS, Participant, ProducerEpoch, Shard, Transaction,
         TransactionCommand, TransactionsState, not_found,
@@ -258,7 +259,10 @@ fn participant_in(state: &ControllerState, topic: &str, partition: u32) -> Resul
         return Ok(found);
     }
     let message = format!(
-        "topic {topic:?} does not accept transactions: run `imprint topic alter {topic} --set transactions=true`"
+        "topic {topic:?} does not accept transactions: run `{}`",
+        suggest("topic alter")
+            .arg(topic)
+            .flag("--set", "transactions=true")
     );
     Err(Subreason::TransactionsDisabled
         .failure(message)

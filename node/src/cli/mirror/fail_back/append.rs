@@ -18,6 +18,7 @@ use crate::cli::{
 use clap::Args;
 use imprint_client::{TransactionOptions, v1};
 use imprint_node_state::controller::{mirrors::matches, settings::TopicSettings};
+use imprint_node_state::support::suggest::suggest;
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -290,17 +291,26 @@ impl Appending<'_> {
             .iter()
             .chain(&here)
             .filter(|one| denies_reading(one, &topic.name));
-        denials.find(|denial| !is_kept(denial)).map_or(Ok(()), |denial| {
-            let user = denial.principal.strip_prefix("User:").unwrap_or(&denial.principal);
-            let other_way = match topic.backup {
-                Some(_) => "",
-                None => ", or pass --accept-exposed if that denial only fenced the old cluster",
-            };
-            Err(CliError::Unusable(format!(
-                "{} may not read topic {}, and could here; run `imprint acl deny '{user}' read --topic {target}` first{other_way}",
-                denial.principal, topic.name
-            )))
-        })
+        denials
+            .find(|denial| !is_kept(denial))
+            .map_or(Ok(()), |denial| {
+                let user = denial
+                    .principal
+                    .strip_prefix("User:")
+                    .unwrap_or(&denial.principal);
+                let deny = suggest("acl deny")
+                    .arg(user)
+                    .arg("read")
+                    .flag("--topic", target);
+                let other_way = match topic.backup {
+                    Some(_) => "",
+                    None => ", or pass --accept-exposed if that denial only fenced the old cluster",
+                };
+                Err(CliError::Unusable(format!(
+                    "{} may not read topic {}, and could here; run `{deny}` first{other_way}",
+                    denial.principal, topic.name
+                )))
+            })
     }
 
     fn update(&mut self, id: u64, change: impl FnOnce(&mut Topic)) -> Result<(), CliError> {

@@ -22,6 +22,7 @@ use clap::{Args, Subcommand};
 use directory::{Directory, Stage, is_same_cluster};
 use imprint_client::v1;
 use imprint_node_state::controller::mirrors::matches;
+use imprint_node_state::support::suggest::suggest;
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
@@ -142,7 +143,10 @@ async fn copy(context: &Context, args: CopyArgs) -> Result<(), CliError> {
     };
     switch::verify(context, &all, 0).await?;
     output::say(&format!(
-        "next: stop the applications, and run `imprint mirror promote --link {link} --delete-link`"
+        "next: stop the applications, and run `{}`",
+        suggest("mirror promote")
+            .flag("--link", link)
+            .switch("--delete-link")
     ));
     Ok(())
 }

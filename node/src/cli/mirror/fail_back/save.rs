@@ -22,6 +22,7 @@ use crate::cli::{
 };
 use clap::Args;
 use imprint_client::{Security, v1};
+use imprint_node_state::support::suggest::suggest;
 use imprint_node_state::{config::keys, support::private_file};
 use serde_json::json;
 use std::{
@@ -144,7 +145,8 @@ fn check_none_halted(mirrors: &[v1::Mirror]) -> Result<(), CliError> {
     {
         None => Ok(()),
         Some(v1::Mirror { topic, .. }) => Err(CliError::Unusable(format!(
-            "mirror {topic:?} is halted; keep its records with `imprint mirror failover {topic} --force`, and run this again"
+            "mirror {topic:?} is halted; keep its records with `{}`, and run this again",
+            suggest("mirror failover").arg(topic).switch("--force")
         ))),
     }
 }
@@ -547,9 +549,9 @@ impl Saving<'_> {
         self.directory.warn_of_unreadable();
         self.directory.plan.stage = Stage::Saved;
         self.directory.store()?;
-        let path = self.args.directory.display();
+        let append = suggest("mirror fail-back append").arg(self.args.directory.display());
         output::say(&format!(
-            "next: `imprint mirror fail-back append {path}`, which restores each topic that was saved whole unless --abandon-topic names it"
+            "next: `{append}`, which restores each topic that was saved whole unless --abandon-topic names it"
         ));
         Ok(())
     }

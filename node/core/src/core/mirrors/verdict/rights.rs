@@ -15,6 +15,7 @@ use crate::{
     },
     failure::Failure,
     request::context::CallContext,
+    support::suggest::suggest,
 };
 use imprint_proto::v1::BindingResource;
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +60,8 @@ fn deleted_topics(case: &Case<'_>) -> impl Iterator<Item = Finding> {
     gone.map(|(name, _)| {
         let text = format!("topic {name:?} is gone from the source, and a failover brings it back");
         Finding::new("deleted", (Subject::Topic, name), Effect::Exposes, text).way_on(format!(
-            "if it was meant to go, run `imprint topic delete {name}` here; if it is only hidden from the link's user, allow that and run `imprint mirror resume`"
+            "if it was meant to go, run `{}` here; if it is only hidden from the link's user, allow that and run `imprint mirror resume`",
+            suggest("topic delete").arg(name)
         ))
     })
 }

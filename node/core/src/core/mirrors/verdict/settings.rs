@@ -5,6 +5,7 @@ use crate::controller::{
     protection::is_protected,
     settings::{PROTECTED, Settings},
 };
+use crate::support::suggest::suggest;
 
 pub(super) fn pending(case: &Case<'_>, _: &Here) -> Vec<Finding> {
     let findings = case.records().filter_map(|(name, _)| {
@@ -44,24 +45,27 @@ pub(super) fn unprotected(case: &Case<'_>, _: &Here) -> Vec<Finding> {
             text,
         )
         .way_on(format!(
-            "run `imprint topic alter {name} --set protected=true`"
+            "run `{}`",
+            suggest("topic alter")
+                .arg(name)
+                .flag("--set", "protected=true")
         ))
     };
     cleared.map(finding).collect()
 }
 
-/// Works before and after a switch. Settings are checked values, so they need no quotes.
+/// Works before and after a switch.
 fn alter_command(topic: &str, pending: &Settings) -> String {
-    let mut others = pending.clone();
+    let (alter, mut others) = (suggest("topic alter").arg(topic), pending.clone());
     if others.remove(PROTECTED.name).is_some() && !others.is_empty() {
-        return format!(
-            "imprint topic alter {topic} --unset protected && {}",
-            alter_command(topic, &others)
-        );
+        let unprotect = alter.flag("--unset", PROTECTED.name);
+        return format!("{unprotect} && {}", alter_command(topic, &others));
     }
-    let flags = pending.iter().map(|(key, value)| match value.as_str() {
-        "" => format!(" --unset {key}"),
-        value => format!(" --set {key}={value}"),
-    });
-    format!("imprint topic alter {topic}{}", String::from_iter(flags))
+    let alter = pending
+        .iter()
+        .fold(alter, |alter, (key, value)| match value.as_str() {
+            "" => alter.flag("--unset", key),
+            value => alter.flag("--set", format!("{key}={value}")),
+        });
+    alter.to_string()
 }

@@ -13,6 +13,7 @@ use crate::{
     },
     failure::Failure,
     request::context::CallContext,
+    support::suggest::suggest,
 };
 use imprint_mirror::{LogEnd, LogEnds, Survey};
 use imprint_raft::planted::Bug;
@@ -94,8 +95,8 @@ pub(super) fn without_mirror(case: &Case<'_>, topic: &str) -> Option<Finding> {
             "topic {topic:?} stays behind at the source, since its mirror was deleted here"
         );
         return Some(about(DELETED_HERE, text).way_on(format!(
-            "`imprint mirror add {} {topic}` copies it again",
-            case.link
+            "`{}` copies it again",
+            suggest("mirror add").arg(case.link).arg(topic)
         )));
     }
     match why_skipped(case.state, (case.link, link), topic) {

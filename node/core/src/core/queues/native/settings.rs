@@ -21,6 +21,7 @@ use crate::{
     failure::Failure,
     request::context::CallContext,
     support::btree,
+    support::suggest::suggest,
 };
 use imprint_proto::v1::{self, Isolation, QueueOrder, queue_settings::Start};
 use std::collections::BTreeMap;
@@ -102,7 +103,8 @@ impl Queues {
         let waiting: u64 = visible.map(|one| one.waiting).sum();
         if is_shorter && waiting > 0 {
             warnings.push(format!(
-                "{waiting} message(s) still wait for their earlier pause; `imprint group retry {group}` makes them due now"
+                "{waiting} message(s) still wait for their earlier pause; `{}` makes them due now",
+                suggest("group retry").arg(group)
             ));
         }
         let state = self.node.controller();
@@ -124,7 +126,7 @@ impl Queues {
         (count > 0 && !self.wants_order(group)).then(|| {
             format!(
                 "{count} partition(s) keep the key order of a backup or a link without that setting, and any that is begun or reset here \
-                 has none; run `imprint group configure {group} --order key`, or `--order none`"
+                 has none; run `{}`, or `--order none`", suggest("group configure").arg(group).flag("--order", "key")
             )
         })
     }

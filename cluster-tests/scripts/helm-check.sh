@@ -67,6 +67,7 @@ check "their certificate has its names" prints kafka-3.example.com gateway -s te
 check "without topics there is no job for them" lacks imprint-topics render
 check "a topic's large number stays whole" prints '{\"retention.ms\":31536000000}' \
   render --set-json 'topics=[{"name": "a", "config": {"retention.ms": 31536000000}}]'
+check "the topics' job keeps its log" lacks hook-succeeded all -s templates/topics.yaml
 check "the topics' job logs in with TLS" prints IMPRINT_CLIENT_CA all -s templates/topics.yaml
 check "the packaged chart has the alerts" prints 'alert: ImprintClusterDown' packaged
 

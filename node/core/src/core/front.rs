@@ -102,7 +102,11 @@ impl Core {
         request: v1::AddPartitionsRequest,
         context: &CallContext,
     ) -> Result<v1::AddPartitionsResponse, Failure> {
+        let (topic, dry_run) = (request.topic.clone(), request.dry_run);
         let mut response = self.admin.add_partitions(request, context).await?;
+        response.key_warnings =
+            Box::pin(self.queues.moved_key_warnings(&topic, dry_run, context)).await;
+        response.warnings.extend_from_slice(&response.key_warnings);
         self.hide_settings(&mut response.topic, context);
         Ok(response)
     }

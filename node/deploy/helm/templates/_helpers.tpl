@@ -171,7 +171,8 @@ spec:
       {{- end }}
 {{- end -}}
 
-{{/* A job that Helm runs and waits for. Takes the map of imprint.job, with its `hooks` and perhaps a `weight`. */}}
+{{/* A job that Helm runs and waits for. Takes the map of imprint.job, with its `hooks` and perhaps a `weight`.
+With `keepSeconds`, its log stays readable for that long after a success too. */}}
 {{- define "imprint.hook" -}}
 apiVersion: batch/v1
 kind: Job
@@ -182,8 +183,11 @@ metadata:
     {{- with .weight }}
     helm.sh/hook-weight: {{ quote . }}
     {{- end }}
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-delete-policy: before-hook-creation{{ if not .keepSeconds }},hook-succeeded{{ end }}
 spec:
+  {{- with .keepSeconds }}
+  ttlSecondsAfterFinished: {{ . }}
+  {{- end }}
   backoffLimit: 2
   template:
     {{- include "imprint.job" . | nindent 4 }}

@@ -1,4 +1,4 @@
-//! `imprint topic apply`: makes topics match a file, as far as that deletes no record and moves no replica.
+//! `imprint topic apply`: makes topics match a file, as far as that deletes no record, moves no replica and breaks no key's order.
 
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, ExitStatus, file_error, several};
@@ -30,6 +30,9 @@ pub struct ApplyArgs {
     /// Show the result without changing anything; does not check that new topics can be created
     #[arg(long)]
     dry_run: bool,
+    /// Also add partitions where that breaks compaction or a queue's key order, since keys then map to other partitions
+    #[arg(long)]
+    move_keys: bool,
 }
 
 /// An item of the file, with the fields of Strimzi's topics.
@@ -120,15 +123,24 @@ struct Plan {
     withheld: Vec<String>,
 }
 
+/// What was done to one topic.
+#[derive(Default)]
+struct Done {
+    changes: Vec<String>,
+    warnings: Vec<String>,
+}
+
 pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
     let all = read(&args.file)?;
     let existing = context.admin().list_topics().await?;
     let existing = btree::map(existing.iter().map(|topic| (&topic.name, topic)));
     let (mut values, mut text, mut failures) = (Vec::new(), String::new(), Vec::new());
     for wanted in &all {
-        let (name, mut changes) = (&wanted.name, Vec::new());
+        let (name, mut done) = (&wanted.name, Done::default());
         let found = existing.get(name).copied();
-        let result = apply(context, wanted, found, args.dry_run, &mut changes).await;
+        let result = apply(context, wanted, found, &args, &mut done).await;
+        let Done { changes, warnings } = done;
+        super::warn(&warnings);
         let error = result.as_ref().err().map(ToString::to_string);
         let lead = if args.dry_run { "dry run: " } else { "" };
         for change in &changes {
@@ -138,7 +150,7 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
             text.push_str(&format!("topic {name}: up to date\n"));
         }
         values.push(
-            json!({ "name": name, "changes": changes, "error": error, "dry_run": args.dry_run }),
+            json!({ "name": name, "changes": changes, "warnings": warnings, "error": error, "dry_run": args.dry_run }),
         );
         if let Err(error) = result {
             let is_down = error.status() == ExitStatus::Unavailable;
@@ -180,34 +192,39 @@ fn read(path: &Path) -> Result<Vec<Wanted>, CliError> {
     checked.collect()
 }
 
-/// Adds each step that it has taken to `changes`.
+/// Adds each step that it has taken to `done`.
 async fn apply(
     context: &Context,
     wanted: &Wanted,
     found: Option<&v1::Topic>,
-    dry_run: bool,
-    changes: &mut Vec<String>,
+    args: &ApplyArgs,
+    done: &mut Done,
 ) -> Result<(), CliError> {
     let Plan {
         steps,
         mut withheld,
     } = plan(wanted, found);
     for step in steps {
-        if let Step::Set(set) = &step
-            && let Some(objection) = objection(context, wanted, set).await?
-        {
+        let objection = match &step {
+            Step::Set(set) => objection_to_settings(context, wanted, set).await?,
+            Step::Grow(total) if !args.move_keys => {
+                objection_to_growth(context, wanted, *total).await?
+            }
+            _ => None,
+        };
+        if let Some(objection) = objection {
             withheld.push(objection);
             continue;
         }
         let change = describe(&step);
-        match step {
-            Step::Create if dry_run => {
-                super::warn(suspect_retention(&wanted.name, &wanted.settings).as_slice());
+        done.warnings.extend(match step {
+            Step::Create if args.dry_run => {
+                Vec::from_iter(suspect_retention(&wanted.name, &wanted.settings))
             }
-            Step::Set(_) if dry_run => {}
-            step => take(context, wanted, step, dry_run).await?,
-        }
-        changes.push(change);
+            Step::Set(_) if args.dry_run => Vec::new(),
+            step => take(context, wanted, step, args.dry_run).await?,
+        });
+        done.changes.push(change);
     }
     match withheld.is_empty() {
         true => Ok(()),
@@ -262,8 +279,30 @@ fn changed_settings(wanted: &Wanted, topic: &v1::Topic) -> impl Iterator<Item = 
     [set, protection].into_iter().filter(|set| !set.is_empty())
 }
 
-/// Asks the cluster, just before the change, whether it could delete records.
-async fn objection(
+/// Asks the cluster, just before the change, whether something relies on the partitions of the topic's keys.
+async fn objection_to_growth(
+    context: &Context,
+    wanted: &Wanted,
+    total: u32,
+) -> Result<Option<String>, CliError> {
+    let preview = context
+        .admin()
+        .add_partitions(&wanted.name, total, true)
+        .await?;
+    Ok((!preview.key_warnings.is_empty()).then(|| {
+        format!(
+            "{}: list {} partition(s), pass --move-keys, or run `{}`",
+            preview.key_warnings.join(", and "),
+            preview.previous_total,
+            suggest("topic add-partitions")
+                .arg(&wanted.name)
+                .flag("--total", total)
+        )
+    }))
+}
+
+/// The same for whether the settings could delete records.
+async fn objection_to_settings(
     context: &Context,
     wanted: &Wanted,
     set: &Settings,
@@ -308,14 +347,15 @@ fn describe(step: &Step) -> String {
     }
 }
 
+/// Returns the step's warnings.
 async fn take(
     context: &Context,
     wanted: &Wanted,
     step: Step,
     dry_run: bool,
-) -> Result<(), CliError> {
+) -> Result<Vec<String>, CliError> {
     let (admin, name) = (context.admin(), &wanted.name);
-    let warnings = match step {
+    Ok(match step {
         Step::Create => {
             let new = NewTopic {
                 name: name.clone(),
@@ -335,7 +375,5 @@ async fn take(
             changed.await?.warnings
         }
         Step::Grow(total) => admin.add_partitions(name, total, dry_run).await?.warnings,
-    };
-    super::warn(&warnings);
-    Ok(())
+    })
 }

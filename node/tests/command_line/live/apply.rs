@@ -129,3 +129,37 @@ fn a_mistake_in_a_file_changes_nothing() {
     assert_reports(&live.run("topic apply -", twice), 2, "is set twice");
     assert_eq!(live.json("topic list"), json!([]));
 }
+
+#[test]
+fn growth_that_moves_keys_is_named_and_needs_a_flag() {
+    let live = Live::start(1);
+    live.ok("topic create table empty --set cleanup.policy=compact");
+    live.ok("topic create begun awaited plain");
+    live.ok("group configure billing --order key");
+    live.ok("group configure later --order key --topics awaited");
+    for topic in ["table", "begun", "awaited", "plain"] {
+        live.pipe(&format!("produce {topic} -K :"), "k:1\nk:2\n");
+    }
+    live.ok("consume begun --queue billing -n 1");
+    live.ok("consume plain --queue unordered -n 1");
+    let grown = |topic| json!([{ "name": topic, "partitions": 2 }]).to_string();
+    for (topic, says) in [
+        ("table", "compaction then keeps their old values"),
+        ("begun", "in queue \"billing\""),
+        ("awaited", "in queue \"later\""),
+    ] {
+        for line in ["topic apply -", "topic apply - --dry-run"] {
+            assert_reports(&live.run(line, &grown(topic)), 1, says);
+        }
+        let forced = live.pipe("topic apply - --move-keys -o json", &grown(topic));
+        let forced = &serde_json::from_str::<Value>(&forced).unwrap()[0];
+        assert_eq!(forced["changes"], json!(["grew to 2 partitions"]));
+        assert!(forced["warnings"][0].as_str().unwrap().contains(says));
+        let add = format!("topic add-partitions {topic} --total 3");
+        assert_reports(&live.run(&add, ""), 0, says);
+    }
+    for topic in ["empty", "plain"] {
+        let output = live.run("topic apply -", &grown(topic));
+        assert_eq!((status(&output), stderr(&output)), (0, String::new()));
+    }
+}

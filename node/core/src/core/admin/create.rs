@@ -56,9 +56,19 @@ impl Core {
     ) -> Result<Arc<TopicRecord>, Failure> {
         let assigned = Assigned(&request, &assignments, false);
         let action = self.node.access.admit(&assigned, context)?;
+        let dry_run = request.dry_run;
         let result = self.admin.grow(request, assignments, context).await;
         action.ended(result.as_ref().err());
-        result.map(|(topic, _)| Arc::new(topic))
+        let (topic, _) = result?;
+        if !dry_run {
+            // Kafka's response has no place for warnings, so only the log gets them.
+            Box::pin(
+                self.queues
+                    .moved_key_warnings(&topic.name, dry_run, context),
+            )
+            .await;
+        }
+        Ok(Arc::new(topic))
     }
 
     /// Waits briefly until the partitions have leaders. One without a live majority holds up nothing.

@@ -40,6 +40,7 @@ impl Admin {
             topic: Some(to_wire(&topic)),
             previous_total,
             warnings: Vec::from_iter(replica_memory_warning(&self.node, &topic, context)),
+            key_warnings: Vec::new(),
         })
     }
 

@@ -4,6 +4,7 @@ mod apply;
 mod exec;
 mod habits;
 mod json_input;
+mod links;
 mod positions;
 mod process;
 mod queues;

@@ -176,13 +176,16 @@ impl Mirrors {
             .plan_following((&request.name, &spec), request.following, context)
             .await?;
         let update = UpdateLink {
-            name: request.name,
-            add_topics: request.add_topics,
+            name: request.name.clone(),
+            add_topics: request.add_topics.clone(),
             source,
             bytes_per_second: request.bytes_per_second,
         };
         self.control.mutate(update, context).await?;
         self.set_following(following, context).await?;
+        if !request.add_topics.is_empty() {
+            Box::pin(self.copy_added(&request.name, &request.add_topics, context)).await?;
+        }
         Ok(v1::UpdateLinkResponse {})
     }
 

@@ -151,7 +151,8 @@ pub(super) fn why_skipped(
     })
 }
 
-/// A link from an Imprint with logins may have followed its rights. The switch ends that, so a later topic has to be named.
+/// A link from an Imprint with logins may have followed its rights. The switch ends that, so a later topic waits for
+/// [`Mirrors::copy_added`]. A name among the link's patterns is no consent, since it may be from before the switch.
 fn may_expose(state: &ControllerState, (name, link): (&str, &LinkRecord), topic: &str) -> bool {
     let (source, mirrors) = (&link.spec.source, &state.sections.mirrors);
     let is_named = |topic: &str| link.spec.topics.iter().any(|one| one == topic);
@@ -160,7 +161,6 @@ fn may_expose(state: &ControllerState, (name, link): (&str, &LinkRecord), topic:
     !source.file.is_empty()
         && !source.allow_open
         && !mirrors.topics.contains_key(topic)
-        && !is_named(topic)
         && state.following(link.first_producer_id).is_none()
         && mirrors
             .of_link(name)
@@ -301,6 +301,34 @@ impl Mirrors {
                 logs => return logs,
             }
         }
+    }
+
+    /// Creates the mirrors of the topics that a user has just added by their full names, where the link would not by itself.
+    pub(super) async fn copy_added(
+        &self,
+        link: &str,
+        names: &[String],
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let state = self.fresh_state(context).await?;
+        let record = state.sections.mirrors.link(link)?;
+        let waits = |topic: &str| {
+            names.iter().any(|name| name == topic)
+                && state.why_not_mirrored(link, record, topic).is_none()
+                && may_expose(&state, (link, record), topic)
+        };
+        if !names.iter().any(|name| waits(name)) {
+            return Ok(());
+        }
+        let client = self.client_of(link, &record.spec.source).await?;
+        let (at_us, context) = (self.clock.now_micros(), context.within(context.left() / 2));
+        let survey = with_deadline(&context, client.source.survey(&waits)).await?;
+        let synced = self.sync(link, &survey, at_us).await;
+        synced
+            .problems
+            .into_iter()
+            .next()
+            .map_or(Ok(()), |problem| Err(refused(problem)))
     }
 
     pub(super) fn translate(&self, configs: &Configs) -> Translated {

@@ -1,0 +1,68 @@
+//! `imprint mirror`, between two clusters of one node.
+
+use super::*;
+use imprint_corpus::eventually;
+
+/// A source with the topics `a` and `b`, and a cluster that has the source file `main`.
+struct Sites {
+    source: Live,
+    here: Live,
+    _files: TempDir,
+}
+
+impl Sites {
+    fn start() -> Sites {
+        let (source, files) = (Live::start(1), TempDir::new().unwrap());
+        source.ok("topic create a b");
+        let main = format!("imprint = '{}'", source.server);
+        std::fs::write(files.path().join("main.toml"), main).unwrap();
+        let settings = [
+            ("mirror.interval", "100ms"),
+            ("mirror.sources_dir", files.path().to_str().unwrap()),
+        ];
+        let here = Live::start_at(&dev::ports(1, true).unwrap(), &settings);
+        Sites {
+            source,
+            here,
+            _files: files,
+        }
+    }
+
+    /// Links them, and waits until the mirrors have their group offsets.
+    fn link(&self, topics: &str) {
+        self.here.ok(&format!(
+            "mirror create main --source main --topics {topics}"
+        ));
+        self.until_says("mirror status", "group offsets from");
+        eventually!(
+            blocking,
+            "all are copied",
+            !self.here.ok("mirror status").contains("copying")
+        );
+    }
+
+    fn until_says(&self, line: &str, text: &str) {
+        let said = || String::from_utf8(self.here.run(line, "").stdout).unwrap();
+        eventually!(blocking, text, said(), |found| found.contains(text));
+    }
+}
+
+#[test]
+fn after_a_switch_a_new_topic_waits_although_the_link_names_it() {
+    let sites = Sites::start();
+    sites.link("a,salaries");
+    sites.here.ok("mirror failover --link main --yes");
+    sites.source.ok("topic create salaries");
+    sites.source.pipe("produce salaries", "100\n");
+    sites.until_says(
+        "mirror status",
+        "salaries is skipped: the link has switched",
+    );
+    assert_reports(
+        &sites.here.run("topic describe salaries", ""),
+        3,
+        "TOPIC_NOT_FOUND",
+    );
+    sites.here.ok("mirror add main salaries");
+    assert_eq!(sites.here.ok("consume salaries -n 1"), "100\n");
+}

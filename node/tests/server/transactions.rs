@@ -411,3 +411,45 @@ async fn the_example_transforms_each_message_once_across_restarts() {
         invoices = all => assert_eq!(invoices, expected),
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn markers_and_aborted_messages_are_no_lag_in_time() {
+    let broker = with_topics(&["t"]).await;
+    let client = &broker.client;
+    // Waits for the end of the log, and for its last batch to be a millisecond old.
+    let lag_ms = async |end: u64| {
+        let describe = async || {
+            client
+                .groups()
+                .describe("g")
+                .await
+                .unwrap()
+                .partitions
+                .remove(0)
+        };
+        eventually!("the log has grown", describe().await.end_offset == end).await;
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        describe().await.lag_ms.unwrap()
+    };
+    let mut producer = start(client, "id").await;
+    write(&mut producer, "t", "read").await;
+    producer.commit().await.unwrap();
+    let seek = SeekGroup {
+        group: "g".into(),
+        topic: "t".into(),
+        partitions: Vec::new(),
+        to: Position::Offset(1),
+        dry_run: false,
+    };
+    client.groups().seek(seek).await.unwrap();
+    assert_eq!(lag_ms(2).await, 0);
+
+    write(&mut producer, "t", "open, then aborted").await;
+    assert!(lag_ms(3).await > 0);
+    producer.abort().await.unwrap();
+    assert_eq!(lag_ms(4).await, 0);
+
+    write(&mut producer, "t", "unread").await;
+    commit(producer).await;
+    assert!(lag_ms(6).await > 0);
+}

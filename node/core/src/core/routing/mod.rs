@@ -1,12 +1,13 @@
 //! Routing: from a topic and partition to a Raft group (`lookup`), and from there to its leader on any node (`leader`).
 //! `query` asks a replica for its state; `position` resolves a client's position to an offset; `catch_up` makes this node's view of
-//! the controller current.
+//! the controller current; `unread` finds the next message that a consumer would get.
 
 pub(super) mod catch_up;
 pub(super) mod leader;
 pub(super) mod lookup;
 pub(super) mod position;
 pub(super) mod query;
+mod unread;
 
 use super::{CoreParts, local::LocalNode};
 use crate::backend::Peers;
@@ -39,6 +40,7 @@ pub(crate) struct Router {
     /// Bounds the long polls that wait on another node.
     remote_waits: Semaphore,
     catch_ups: catch_up::CatchUps,
+    unread: unread::Unread,
     /// Whether this node has caught up with the controller since it started.
     pub(super) knows_topics: AtomicBool,
 }
@@ -59,6 +61,7 @@ impl Router {
             forwards: Mutex::default(),
             remote_waits: Semaphore::new(REMOTE_WAITS),
             catch_ups: catch_up::CatchUps::default(),
+            unread: unread::Unread::default(),
             knows_topics: AtomicBool::new(false),
         })
     }

@@ -160,12 +160,12 @@ impl Router {
         self.node
             .check_leads(replica.as_ref(), query.partition_id)?;
         let position = v1::Position::decode(query.position.clone()).map_err(Failure::internal)?;
+        let group = GroupId(query.partition_id);
         if query.confirm {
             confirm_leader(replica.as_ref(), context.deadline).await?;
-            return Self::read_place(replica.as_ref(), position).await;
+            return self.read_place(group, replica.as_ref(), position).await;
         }
-        self.place_in(GroupId(query.partition_id), replica.as_ref(), position)
-            .await
+        self.place_in(group, replica.as_ref(), position).await
     }
 
     /// Resolves a position in a local replica, which may lag. Background loops ask again and again, so no read joins one that hangs.
@@ -177,20 +177,24 @@ impl Router {
     ) -> Result<PlaceState, Failure> {
         let place = self
             .node
-            .unless_hanging(group, Self::read_place(replica, position));
+            .unless_hanging(group, self.read_place(group, replica, position));
         place.await.unwrap_or_else(|| {
             let message = format!("{} waits for a disk call", self.node.label(group));
             Err(Failure::new(Reason::NotReady, message))
         })
     }
 
+    /// The stamp is that of the next message that a consumer would get.
     async fn read_place(
+        &self,
+        group: GroupId,
         replica: &dyn Replica,
         position: v1::Position,
     ) -> Result<PlaceState, Failure> {
         let offset = position::resolve(Some(&position), replica).await?;
         let log = replica.offsets();
-        let first = offset.max(log.start);
+        let from = offset.max(log.start);
+        let first = Box::pin(self.unread.first(group, replica, from, log.commit)).await;
         let stamp_us = match first < log.commit {
             true => replica
                 .stamp_at(first)

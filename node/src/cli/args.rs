@@ -377,7 +377,7 @@ pub struct ConsumeArgs {
     #[arg(long, value_name = "NAME", requires = "group", conflicts_with_all = ["partition", "to"])]
     pub static_name: Option<String>,
     /// Run this shell command for each message, with the payload on stdin and the variables IMPRINT_TOPIC, _PARTITION,
-    /// _OFFSET, _TIME_MS, _KEY, _DELIVERIES and (of a dead letter) _DEAD_TOPIC; if it fails, the message is redelivered
+    /// _OFFSET, _TIME_MS, _KEY, _DELIVERIES and (of a dead letter) _DEAD_TOPIC and _DEAD_PARTITION; if it fails, the message is redelivered
     #[arg(
         long,
         value_name = "COMMAND",

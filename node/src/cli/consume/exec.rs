@@ -23,8 +23,8 @@ const CANNOT_RUN: RangeInclusive<i32> = 126..=127;
 const GRACE: Duration = Duration::from_secs(2);
 /// What a consumer may take beyond `--exec-timeout`, to end the command and write its output, before it counts as stuck.
 pub(super) const HANDLING_MARGIN: Duration = Duration::from_secs(60);
-/// The header in which a queue's dead letter names its topic.
-const QUEUE_DEAD_TOPIC: &str = "__dlq.errors.topic";
+/// Begins the headers of a queue's dead letter.
+const QUEUE_DEAD_LETTER_HEADERS: &str = "__dlq.errors.";
 
 /// Why a delivery failed. All but `Lost` count towards `--max-deliveries`.
 #[derive(Debug, Error)]
@@ -158,13 +158,11 @@ impl<'a> Handler<'a> {
                 message.partition, message.offset
             ));
         }
-        // Of a dead letter: where it was, and may go back to.
-        // Releases before 0.1.5 kept a header of the other family, and added their own after it.
-        let names = [&format!("{DEAD_LETTER_HEADERS}topic"), QUEUE_DEAD_TOPIC].map(str::to_owned);
-        let is_origin = |key: &[u8]| names.iter().any(|name| name.as_bytes() == key);
-        let origins = message.headers().filter(|(key, _)| is_origin(key));
-        let died_in = as_text(origins.last().map(|(_, topic)| topic));
-        let texts = [("IMPRINT_KEY", key), ("IMPRINT_DEAD_TOPIC", died_in)];
+        let texts = [
+            ("IMPRINT_KEY", key),
+            ("IMPRINT_DEAD_TOPIC", origin(message, "topic")),
+            ("IMPRINT_DEAD_PARTITION", origin(message, "partition")),
+        ];
         let texts = texts
             .iter()
             .filter_map(|(name, text)| Some((*name, (*text)?)));
@@ -191,6 +189,16 @@ impl<'a> Handler<'a> {
             (started, _) => started.map(Ok),
         }
     }
+}
+
+/// A part of the place where a dead letter was, and may go back to.
+fn origin<'a>(message: &'a Received, part: &str) -> Option<&'a str> {
+    let names =
+        [DEAD_LETTER_HEADERS, QUEUE_DEAD_LETTER_HEADERS].map(|family| format!("{family}{part}"));
+    let is_origin = |key: &[u8]| names.iter().any(|name| name.as_bytes() == key);
+    let origins = message.headers().filter(|(key, _)| is_origin(key));
+    // Releases before 0.1.5 kept a header of the other family, and added their own after it.
+    as_text(origins.last().map(|(_, value)| value))
 }
 
 /// What an environment variable can hold: it ends at the first zero byte, and programs expect text. What is missing is empty.

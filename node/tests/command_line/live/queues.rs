@@ -270,3 +270,26 @@ fn trimmed_messages_warn_or_fail_until_the_queue_is_reset() {
     live.ok("group reset q t --to end -y");
     live.ok("consume t --queue q -e --on-trimmed fail");
 }
+
+#[test]
+fn the_recipe_sends_dead_letters_back_to_their_own_partitions() {
+    let recipes = include_str!("../../../../docs/recipes.md");
+    let redrive = &recipes[recipes
+        .find("imprint consume payments-dead --queue")
+        .unwrap()..];
+    let redrive = &redrive[..redrive.find("\nimprint ").unwrap()];
+    let live = Live::start(1);
+    live.ok("topic create payments payments-dead -p 4");
+    for hash in ["murmur2", "crc32", "xxh3"] {
+        let produce = format!("produce payments -K : --partitioner {hash}");
+        live.pipe(&produce, &format!("{hash}-ada:broken\n{hash}-bob:broken\n"));
+    }
+    let places = || live.sorted(r"consume payments -e -f %k@%p\n");
+    let first = places();
+    live.ok("group configure q --dead-letter payments-dead");
+    live.shell("imprint consume payments --queue q -e --exec 'exit 65'");
+    live.ok("consume payments -g g -e --max-deliveries 1 --dead-letter payments-dead --exec false");
+    live.shell(redrive);
+    let thrice = first.iter().flat_map(|place| vec![place.clone(); 3]);
+    assert_eq!(places(), Vec::from_iter(thrice));
+}

@@ -22,6 +22,8 @@ use std::time::Duration;
 struct Live {
     cluster: DevCluster,
     server: String,
+    /// The user and password of each command.
+    login: Option<(&'static str, &'static str)>,
     runtime: tokio::runtime::Runtime,
     _dir: TempDir,
 }
@@ -43,6 +45,7 @@ impl Live {
         let cluster = runtime.block_on(start).expect("ready in time").unwrap();
         Live {
             server: cluster.servers(),
+            login: None,
             cluster,
             runtime,
             _dir: dir,
@@ -64,6 +67,11 @@ impl Live {
         command
             .env("IMPRINT_SERVER", &self.server)
             .env("IMPRINT_TIMEOUT", "30s");
+        if let Some((user, password)) = self.login {
+            command
+                .env("IMPRINT_USER", user)
+                .env("IMPRINT_PASSWORD", password);
+        }
         command
     }
 

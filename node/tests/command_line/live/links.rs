@@ -12,6 +12,10 @@ struct Sites {
 
 impl Sites {
     fn start() -> Sites {
+        Sites::start_with(&[])
+    }
+
+    fn start_with(more: &[(&str, &str)]) -> Sites {
         let (source, files) = (Live::start(1), TempDir::new().unwrap());
         source.ok("topic create a b");
         let main = format!("imprint = '{}'", source.server);
@@ -20,7 +24,10 @@ impl Sites {
             ("mirror.interval", "100ms"),
             ("mirror.sources_dir", files.path().to_str().unwrap()),
         ];
-        let here = Live::start_at(&dev::ports(1, true).unwrap(), &settings);
+        let here = Live::start_at(
+            &dev::ports(1, true).unwrap(),
+            &[&settings[..], more].concat(),
+        );
         Sites {
             source,
             here,
@@ -65,4 +72,47 @@ fn after_a_switch_a_new_topic_waits_although_the_link_names_it() {
     );
     sites.here.ok("mirror add main salaries");
     assert_eq!(sites.here.ok("consume salaries -n 1"), "100\n");
+}
+
+#[test]
+fn the_status_names_only_what_its_user_may_list() {
+    const PASSWORD: &str = "correct horse";
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, PASSWORD).unwrap();
+    let file = file.path().to_str().unwrap();
+    let mut sites = Sites::start_with(&[
+        ("auth.required", "true"),
+        ("auth.admin_password_file", file),
+    ]);
+    sites.here.login = Some(("admin", PASSWORD));
+    sites.source.ok("topic create secret-copied secret-taken");
+    sites.here.ok("topic create secret-taken");
+    sites.link("a,secret-copied,*taken");
+    // This gives the link a problem that names the topic.
+    sites.here.ok("mirror failover secret-copied --yes");
+    sites.source.pipe("produce secret-copied", "late\n");
+    sites.until_says("mirror status", "before its promotion");
+    sites
+        .here
+        .ok(&format!("user create watcher --new-password-file {file}"));
+    let mut seen_with = |grant: &str| {
+        sites.here.login = Some(("admin", PASSWORD));
+        sites
+            .here
+            .ok(&format!("acl grant watcher describe {grant}"));
+        sites.here.login = Some(("watcher", PASSWORD));
+        sites.here.ok("mirror status") + &sites.here.json("mirror status").to_string()
+    };
+    seen_with("--cluster-only");
+    let seen = seen_with("--topic a");
+    assert!(!seen.contains("secret"), "{seen}");
+    assert!(
+        seen.contains("\"topic\":\"a\"") && seen.contains("the details of a problem"),
+        "{seen}"
+    );
+    let seen = seen_with("--cluster");
+    assert!(
+        seen.contains("secret-taken is skipped") && seen.contains("before its promotion"),
+        "{seen}"
+    );
 }

@@ -31,6 +31,7 @@ mod transactions;
 mod translate;
 mod verdict;
 mod verify;
+mod visible;
 mod walk;
 
 pub(crate) use board::Board;

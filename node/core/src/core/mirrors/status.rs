@@ -5,7 +5,6 @@ use super::{
     verdict::{Ask, Case, unpromoted},
 };
 use crate::{
-    access::{Resource, Right},
     controller::{
         ControllerState,
         mirrors::{LinkRecord, MirrorRecord},
@@ -87,13 +86,8 @@ impl Mirrors {
             }
         });
         let mut links = ask_each(Vec::from_iter(described)).await;
-        // What is not followed names the source's users and rights.
-        if !self
-            .node
-            .access
-            .may(context, Right::Describe, Resource::Users)
-        {
-            links.iter_mut().for_each(|link| link.not_followed.clear());
+        for link in &mut links {
+            self.hide_from(context, link, (state, report));
         }
         Ok(v1::ListLinksResponse { links })
     }

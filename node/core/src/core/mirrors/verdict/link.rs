@@ -1,9 +1,10 @@
 //! The rules about a link as a whole.
 
 use super::{Case, Effect, Finding, Flag, Here, Step, Subject};
+use crate::core::mirrors::visible::HIDDEN_PROBLEM;
 
 /// What holds up the link's task or its standby's rounds. A step that is under way does their work itself.
-pub(super) fn problems(case: &Case<'_>, _: &Here) -> Vec<Finding> {
+pub(super) fn problems(case: &Case<'_>, here: &Here) -> Vec<Finding> {
     if case.is_under_way() {
         return Vec::new();
     }
@@ -18,7 +19,11 @@ pub(super) fn problems(case: &Case<'_>, _: &Here) -> Vec<Finding> {
     let of_standby = followings
         .flat_map(|(_, one)| &one.problems)
         .map(|text| ("following", text));
-    let finding = |(code, text)| {
+    let finding = |(code, text): (&str, &String)| {
+        let text = match here.hides_problems {
+            true => HIDDEN_PROBLEM,
+            false => text.as_str(),
+        };
         let text = format!("link {:?}: {text}", case.link);
         Finding::new(code, (Subject::Link, case.link), Effect::LeavesBehind, text).in_health()
     };

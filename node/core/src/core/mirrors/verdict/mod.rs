@@ -110,6 +110,8 @@ pub(super) struct Here {
     pub now_us: u64,
     pub old_after: Duration,
     pub requires_login: bool,
+    /// The caller may not list all that a problem of the link could name.
+    pub hides_problems: bool,
     /// The groups and queues that were moved or used here, if a rule needs them.
     pub own: Option<Result<Vec<v1::BackupGroup>, Failure>>,
     /// The groups and queues that no link's copy replaces, if a rule needs them.
@@ -339,6 +341,7 @@ impl Mirrors {
             },
             now_us: self.clock.now_micros(),
             requires_login: self.node.access.is_required(),
+            hides_problems: !self.sees_all_of(case.link, (case.state, case.report), caller),
             old_after: interval.saturating_mul(OLD_AFTER_ROUNDS),
         };
         judge(&case, &here).seen_by(|right, resource| self.node.access.may(caller, right, resource))

@@ -116,3 +116,28 @@ fn the_status_names_only_what_its_user_may_list() {
         "{seen}"
     );
 }
+
+#[test]
+fn a_topic_that_takes_a_name_from_a_link_is_warned_of() {
+    let sites = Sites::start();
+    sites.link("a,new*");
+    let (here, warning) = (&sites.here, "link \"main\" would copy a topic named");
+    assert_reports(&here.run("topic create new1", ""), 0, warning);
+    assert_reports(
+        &here.run("topic apply -", r#"[{"name": "new2"}]"#),
+        0,
+        warning,
+    );
+    assert_eq!(stderr(&here.run("topic create own", "")), "");
+    sites.source.ok("topic create new1 own");
+    sites.until_says(
+        "cluster health",
+        "warning: link \"main\" does not copy 1 topic(s)",
+    );
+    here.ok("topic delete new1 -y");
+    eventually!(
+        blocking,
+        "it is copied",
+        here.json("mirror status")[0]["mirrors"][1]["topic"] == "new1"
+    );
+}

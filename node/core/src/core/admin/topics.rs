@@ -46,6 +46,7 @@ impl Admin {
             Vec::from_iter(deleting::suspect_retention(&topic.name, &topic.settings));
         warnings.extend(self.node.retention_warnings(&topic, context));
         warnings.extend(replica_memory_warning(&self.node, &topic, context));
+        warnings.extend(self.node.taken_name_warning(&topic.name, context));
         Ok(v1::CreateTopicResponse {
             topic: Some(to_wire(&topic)),
             warnings,

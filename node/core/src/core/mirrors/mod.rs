@@ -27,6 +27,7 @@ mod standby;
 mod status;
 mod switch;
 mod sync;
+mod taken_names;
 mod transactions;
 mod translate;
 mod verdict;

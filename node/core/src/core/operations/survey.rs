@@ -169,6 +169,7 @@ impl Operations {
         let controller = self.node.replica(crate::core::CONTROLLER);
         if controller.is_some_and(|replica| replica.is_leader()) {
             report.warnings.extend(self.node.unchecked_dead_letters());
+            report.warnings.extend(self.node.taken_name_warnings());
         }
         for (group, replica) in self.node.open_replicas() {
             if !self.node.is_stopping()

@@ -87,6 +87,23 @@ impl Admin {
         self.client.ask_with(request, policy).await
     }
 
+    /// What [`Admin::create_topic_with_warnings`] would return. Creates nothing.
+    ///
+    /// # Errors
+    /// Those of [`Admin::create_topic`], or the code `Unimplemented` from a server that is too old.
+    pub async fn preview_topic(
+        &self,
+        new: NewTopic,
+    ) -> Result<v1::CreateTopicResponse, ClientError> {
+        let request = v1::PreviewTopicRequest {
+            name: new.name,
+            partitions: new.partitions,
+            replication: new.replication,
+            settings: new.settings,
+        };
+        self.client.ask_with(request, self.policy()).await
+    }
+
     /// A topic's id, settings, partitions and replicas.
     ///
     /// # Errors

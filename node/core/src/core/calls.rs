@@ -57,6 +57,8 @@ macro_rules! with_calls {
             AdminService {
                 create_topic(CreateTopicRequest) -> CreateTopicResponse
                     { admin.create_topic, needs [(Create, WholeTopic(&r.name))], audit whole(r), waits LONG }
+                preview_topic(PreviewTopicRequest) -> CreateTopicResponse
+                    { admin.preview_topic, needs [(Create, WholeTopic(&r.name))], waits LONG }
                 get_topic(GetTopicRequest) -> GetTopicResponse { visible_topic, needs [(Describe, Topic(&r.name))] }
                 list_topics(ListTopicsRequest) -> ListTopicsResponse { visible_topics, needs ANY_USER }
                 update_topic(UpdateTopicRequest) -> UpdateTopicResponse

@@ -138,6 +138,16 @@ impl Core {
         self.queues.change_configs(change, context).await
     }
 
+    /// Whether [`Core::change_configs`] would succeed.
+    #[doc(hidden)]
+    pub async fn validate_configs(
+        &self,
+        change: ChangeConfigs,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        self.queues.validate_configs(change, context).await
+    }
+
     /// A batch of one message, for a `SendRequest`.
     #[doc(hidden)]
     pub fn batch_of(&self, message: super::Draft<'_>) -> Result<bytes::Bytes, Failure> {

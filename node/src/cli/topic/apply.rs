@@ -27,7 +27,7 @@ const MAX_FILE_BYTES: u64 = 16 << 20;
 pub struct ApplyArgs {
     /// JSON such as `[{"name": "a", "partitions": 6, "replicas": 3, "config": {"retention.ms": "7d"}}]`, or - for stdin
     file: PathBuf,
-    /// Show the result without changing anything; does not check that new topics can be created
+    /// Show the result without changing anything
     #[arg(long)]
     dry_run: bool,
     /// Also add partitions where that breaks compaction or a queue's key order, since keys then map to other partitions
@@ -121,6 +121,8 @@ struct Plan {
     steps: Vec<Step>,
     /// The differences that remain, each with what to do about it.
     withheld: Vec<String>,
+    /// Differences that are no failure.
+    warnings: Vec<String>,
 }
 
 /// What was done to one topic.
@@ -203,7 +205,9 @@ async fn apply(
     let Plan {
         steps,
         mut withheld,
+        warnings,
     } = plan(wanted, found);
+    done.warnings = warnings;
     for step in steps {
         let objection = match &step {
             Step::Set(set) => objection_to_settings(context, wanted, set).await?,
@@ -217,13 +221,8 @@ async fn apply(
             continue;
         }
         let change = describe(&step);
-        done.warnings.extend(match step {
-            Step::Create if args.dry_run => {
-                Vec::from_iter(suspect_retention(&wanted.name, &wanted.settings))
-            }
-            Step::Set(_) if args.dry_run => Vec::new(),
-            step => take(context, wanted, step, args.dry_run).await?,
-        });
+        done.warnings
+            .extend(take(context, wanted, step, args.dry_run).await?);
         done.changes.push(change);
     }
     match withheld.is_empty() {
@@ -249,8 +248,11 @@ fn plan(wanted: &Wanted, found: Option<&v1::Topic>) -> Plan {
         )),
         _ => {}
     }
-    // `topics.raise_two_replicas` gives three to a topic that asks for two.
-    let differs = |asked: &u32| *asked != replication && (*asked, replication) != (2, 3);
+    let is_raised = (wanted.replication, replication) == (Some(2), 3);
+    plan.warnings.extend(is_raised.then(|| {
+        format!("{name} has 3 replicas, not the 2 that are listed, and keeps them, as with topics.raise_two_replicas")
+    }));
+    let differs = |asked: &u32| *asked != replication && !is_raised;
     plan.withheld.extend(wanted.replication.filter(differs).map(|asked| {
         format!(
             "{name} has {replication} replica(s), and a change to {asked} copies or drops whole replicas: list {replication}, \
@@ -363,16 +365,37 @@ async fn take(
                 replication: wanted.replication.unwrap_or(0),
                 settings: wanted.settings.clone().into_iter().collect(),
             };
-            let created = super::create_with_transactions(&admin, new).await?;
+            let created = match dry_run {
+                true => super::create_with_transactions(new, |new| admin.preview_topic(new)).await,
+                false => {
+                    super::create_with_transactions(new, |new| {
+                        admin.create_topic_with_warnings(new)
+                    })
+                    .await
+                }
+            };
+            let created = match created {
+                Err(error) if dry_run && error.code() == Code::Unimplemented => {
+                    let server = error.server();
+                    let unchecked =
+                        format!("{server} is too old to tell whether {name} can be created");
+                    let suspect = suspect_retention(name, &wanted.settings);
+                    return Ok(suspect.into_iter().chain([unchecked]).collect());
+                }
+                created => created?,
+            };
             let replication = created.topic.unwrap_or_default().replication;
             let mut warnings = created.warnings;
             warnings.extend(redundancy::warning(name, replication));
             warnings
         }
         Step::Set(set) => {
-            let changed =
-                admin.update_topic_with_warnings(name, set.into_iter().collect(), Vec::new());
-            changed.await?.warnings
+            let (set, unset) = (set.into_iter().collect(), Vec::new());
+            let changed = match dry_run {
+                true => admin.preview_topic_update(name, set, unset).await,
+                false => admin.update_topic_with_warnings(name, set, unset).await,
+            };
+            changed?.warnings
         }
         Step::Grow(total) => admin.add_partitions(name, total, dry_run).await?.warnings,
     })

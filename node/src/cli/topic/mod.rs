@@ -14,7 +14,7 @@ use super::exit::{CliError, several};
 use super::output::{self, or_dash, table};
 use super::units;
 use clap::{ArgGroup, Args, Subcommand};
-use imprint_client::{Admin, ClientError, Code, NewTopic, v1};
+use imprint_client::{ClientError, Code, NewTopic, v1};
 use imprint_node_state::controller::redundancy;
 use imprint_node_state::controller::settings::{self, ROWS, TRANSACTIONS};
 use imprint_node_state::{failure::Reason, retention::format};
@@ -176,7 +176,8 @@ async fn create_one(
         replication: args.replication,
         settings: args.set.iter().cloned().collect(),
     };
-    match create_with_transactions(&context.admin(), new).await {
+    let admin = context.admin();
+    match create_with_transactions(new, |new| admin.create_topic_with_warnings(new)).await {
         Err(error) if args.if_not_exists && error.code() == Code::AlreadyExists => {
             let topic = context.admin().get_topic(name).await?;
             warn(ignored_settings(&topic, &args.set).as_slice());
@@ -219,20 +220,23 @@ fn setting_of<'a>(topic: &'a v1::Topic, name: &str) -> Option<&'a str> {
 }
 
 /// Adds `transactions=true`, unless the user has chosen or the cluster is too old for it.
-async fn create_with_transactions(
-    admin: &Admin,
+async fn create_with_transactions<F>(
     new: NewTopic,
-) -> Result<v1::CreateTopicResponse, ClientError> {
+    create: impl Fn(NewTopic) -> F,
+) -> Result<v1::CreateTopicResponse, ClientError>
+where
+    F: Future<Output = Result<v1::CreateTopicResponse, ClientError>>,
+{
     if !new.settings.contains_key(TRANSACTIONS.name) {
         let mut with = new.clone();
         with.settings
             .insert(TRANSACTIONS.name.to_owned(), true.to_string());
-        match admin.create_topic_with_warnings(with).await {
+        match create(with).await {
             Err(error) if may_lack_transactions(&error) => {}
             created => return created,
         }
     }
-    admin.create_topic_with_warnings(new).await
+    create(new).await
 }
 
 /// The cluster's logical version is too low for some setting, or the server does not know this one.

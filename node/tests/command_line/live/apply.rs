@@ -163,3 +163,32 @@ fn growth_that_moves_keys_is_named_and_needs_a_flag() {
         assert_eq!((status(&output), stderr(&output)), (0, String::new()));
     }
 }
+
+#[test]
+fn a_dry_run_answers_as_the_real_run() {
+    let live = Live::start(3);
+    for (topic, exit_status, says) in [
+        (json!({ "name": "a", "replicas": 9 }), 1, "NOT_ENOUGH_NODES"),
+        (
+            json!({ "name": "a", "config": { "tiered": true } }),
+            2,
+            "is not set up",
+        ),
+        (
+            json!({ "name": "a", "replicas": 3, "config": { "retention.ms": 7 } }),
+            0,
+            "older than 7ms",
+        ),
+        (
+            json!({ "name": "a", "replicas": 2 }),
+            0,
+            "a has 3 replicas, not the 2",
+        ),
+    ] {
+        let (file, before) = (json!([topic]).to_string(), live.json("topic list"));
+        let dry = live.run("topic apply - --dry-run", &file);
+        assert_reports(&dry, exit_status, says);
+        assert_eq!(live.json("topic list")[0]["name"], before[0]["name"]);
+        assert_reports(&live.run("topic apply -", &file), exit_status, says);
+    }
+}

@@ -23,7 +23,7 @@ fn rule(service: &str, method: &str) -> Option<&'static [Need]> {
         ("Log", "Send" | "SendText" | "SendStream") => &[(Write, Topic)],
         ("Log", "Poll" | "PollText" | "PollStream" | "Subscribe") => &[(Read, Topic)],
         ("Log", "GetOffsets" | "OffsetForEpoch" | "OffsetForTime") | ("Admin", "GetTopic" | "DescribePartitions") => &[(Describe, Topic)],
-        ("Admin", "CreateTopic") => &[(Create, Topic)],
+        ("Admin", "CreateTopic" | "PreviewTopic") => &[(Create, Topic)],
         ("Admin", "UpdateTopic" | "PreviewTopicUpdate" | "DeleteTopic" | "TrimPartition" | "TrimTopic" | "CompactTopic" | "GiveUpHistory" | "Verify") | ("Operations", "AddPartitions") => &[(Admin, Topic)],
         ("Group", "Join" | "Heartbeat" | "Commit" | "Seek") | ("Queue", "Join" | "Receive" | "Acknowledge" | "Reset" | "Retry") => &[(Read, Group), (Read, Topic)],
         ("Queue", "Configure") => &[(Admin, Group), (Write, Topic)],

@@ -28,6 +28,24 @@ impl Core {
 }
 
 impl Admin {
+    /// Answers as [`Admin::create_topic`] would.
+    pub async fn preview_topic(
+        &self,
+        request: v1::PreviewTopicRequest,
+        context: &CallContext,
+    ) -> Result<v1::CreateTopicResponse, Failure> {
+        let request = v1::CreateTopicRequest {
+            name: request.name,
+            partitions: request.partitions,
+            replication: request.replication,
+            settings: request.settings,
+        };
+        let topic = self
+            .commit_topic(request, Vec::new(), true, context)
+            .await?;
+        Ok(self.create_response(&topic, context))
+    }
+
     /// Answers as [`Admin::update_topic`] would.
     pub async fn preview_topic_update(
         &self,

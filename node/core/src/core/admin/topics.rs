@@ -42,15 +42,23 @@ impl Admin {
             .commit_topic(request, Vec::new(), false, context)
             .await?;
         self.router.wait_usable(&topic, context).await?;
+        Ok(self.create_response(&topic, context))
+    }
+
+    pub(super) fn create_response(
+        &self,
+        topic: &TopicRecord,
+        context: &CallContext,
+    ) -> v1::CreateTopicResponse {
         let mut warnings =
             Vec::from_iter(deleting::suspect_retention(&topic.name, &topic.settings));
-        warnings.extend(self.node.retention_warnings(&topic, context));
-        warnings.extend(replica_memory_warning(&self.node, &topic, context));
+        warnings.extend(self.node.retention_warnings(topic, context));
+        warnings.extend(replica_memory_warning(&self.node, topic, context));
         warnings.extend(self.node.taken_name_warning(&topic.name, context));
-        Ok(v1::CreateTopicResponse {
-            topic: Some(to_wire(&topic)),
+        v1::CreateTopicResponse {
+            topic: Some(to_wire(topic)),
             warnings,
-        })
+        }
     }
 
     pub(super) async fn create_command(

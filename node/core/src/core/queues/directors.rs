@@ -10,8 +10,9 @@ use crate::{
         ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition, SHARE_DELAY, directs,
         directs_dead_letters, record_delay_start,
     },
-    core::local::LocalNode,
+    core::{access::Rule, local::LocalNode},
     failure::Failure,
+    queues::SetOrder,
     request::context::CallContext,
     version::QUEUE_SAFEGUARDS,
 };
@@ -60,14 +61,39 @@ impl Queues {
     ) -> Result<(), Failure> {
         let action = self.node.access.admit(&change, context)?;
         let result = Box::pin(async {
-            self.prepare(&mut change, context).await?;
-            let orders = self.check_order_changes(&change, context).await?;
+            let orders = self.check_change(&mut change, context).await?;
             self.control.mutate(change, context).await?;
             self.change_orders(orders, context).await
         });
         let result = result.await;
         action.ended(result.as_ref().err());
         result
+    }
+
+    /// Whether [`Queues::change_configs`] would succeed.
+    pub(in crate::core) async fn validate_configs(
+        &self,
+        mut change: ChangeConfigs,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        if let Some(caller) = context.principal() {
+            self.node.access.check(context, &change.needs(caller))?;
+        }
+        Box::pin(self.check_change(&mut change, context)).await?;
+        self.control
+            .mutate_or_preview(change, true, context)
+            .await
+            .map(drop)
+    }
+
+    /// Returns the changes of order that are to follow.
+    async fn check_change(
+        &self,
+        change: &mut ChangeConfigs,
+        context: &CallContext,
+    ) -> Result<Vec<(String, SetOrder)>, Failure> {
+        self.prepare(change, context).await?;
+        self.check_order_changes(change, context).await
     }
 
     /// Refuses a caller who could not have the dead letters of today's topics, and records who it is, and when a delay began.

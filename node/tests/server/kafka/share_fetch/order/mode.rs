@@ -56,12 +56,18 @@ async fn the_mode_changes_under_running_workers_only_while_nothing_is_begun() {
         let request = AlterConfigsRequest::default().with_resources(vec![resource]);
         let mut response = queue.broker.connect().await.call(2, &request).await;
         assert_says(response.responses.remove(0).error_message, WAY_ON);
+        let validated = set_group_configs(&queue.name, &[(ORDER, "none")]).with_validate_only(true);
+        let mut response = queue.broker.connect().await.call(1, &validated).await;
+        assert_says(response.responses.remove(0).error_message, WAY_ON);
         assert_says(queue.alter_order(Some("keys")).await, "keys");
         queue.set_order(QueueOrder::Key).await.unwrap();
         queue.assert_order(QueueOrder::Key).await;
 
         one.step(Accept, "a0", "a1").await;
         one.finish(Accept, "a1").await;
+        let response = queue.broker.connect().await.call(1, &validated).await;
+        assert_eq!(response.responses[0].error_code, 0);
+        queue.assert_order(QueueOrder::Key).await;
         queue.write("a2 a3").await;
         queue.set_order(QueueOrder::None).await.unwrap();
         queue.assert_order(QueueOrder::None).await;

@@ -252,10 +252,13 @@ impl<'a> Alter<'a> {
             && after.sections.configs == before.sections.configs
             && !command.groups.values().any(sets_order)
             && !command.directs_dead_letters();
-        if self.validate_only || is_needless {
+        if is_needless {
             return Ok(());
         }
-        core.change_configs(command, &self.context).await
+        match self.validate_only {
+            true => Box::pin(core.validate_configs(command, &self.context)).await,
+            false => core.change_configs(command, &self.context).await,
+        }
     }
 
     async fn alter_topic(&self, name: &str, asked: Asked<'_>) -> Result<(), Failure> {

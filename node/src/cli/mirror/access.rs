@@ -169,8 +169,7 @@ async fn import(context: &Context, file: &Path) -> Result<(), CliError> {
         .and_then(|open| text_file::read(open, MAX_FILE_BYTES))
         .map_err(|error| CliError::file(file, error))?;
     let invalid = |problem: String| CliError::Usage(format!("{}: {problem}", file.display()));
-    let content: AccessFile =
-        serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))?;
+    let content: AccessFile = text_file::json(&text).map_err(invalid)?;
     let bindings = content.bindings.into_iter().map(Binding::into_wire);
     let bindings: Vec<_> = bindings.collect::<Result<_, _>>().map_err(invalid)?;
     let users = content.users.into_iter().map(User::into_wire);

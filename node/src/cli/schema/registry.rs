@@ -6,6 +6,7 @@ use imprint_client::{Client, v1};
 use imprint_node_state::{
     failure::{Failure, Reason},
     schema_codecs::{Codec, OutsideRegistry},
+    support::text_file,
 };
 use std::path::PathBuf;
 
@@ -22,8 +23,11 @@ pub struct LoginArgs {
 
 impl LoginArgs {
     pub(super) fn connect(&self, url: &str) -> Result<OutsideRegistry, CliError> {
-        let read =
-            |path: &PathBuf| std::fs::read(path).map_err(|error| CliError::file(path, error));
+        let read = |path: &PathBuf| {
+            let bytes = std::fs::read(path).map_err(|error| CliError::file(path, error));
+            // What is not text gets its explanation from the parser.
+            bytes.map(|bytes| text_file::decode(&bytes).map_or(bytes, String::into_bytes))
+        };
         let [ca, credentials] = [&self.registry_ca, &self.registry_credentials_file]
             .map(|path| path.as_ref().map(read).transpose());
         OutsideRegistry::new(url, ca?.as_deref(), credentials?.as_deref())

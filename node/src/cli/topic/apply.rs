@@ -12,8 +12,8 @@ use imprint_node_state::controller::redundancy;
 use imprint_node_state::controller::settings::{
     self, CLEANUP_POLICY, COMPACTION, PROTECTED, Refusal, Settings,
 };
-use imprint_node_state::support::btree;
 use imprint_node_state::support::suggest::suggest;
+use imprint_node_state::support::{btree, text_file};
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -174,13 +174,12 @@ fn read(path: &Path) -> Result<Vec<Wanted>, CliError> {
         true => Box::new(io::stdin()),
         false => Box::new(File::open(path).map_err(|error| file_error(path, error))?),
     };
-    let mut bytes = Vec::new();
-    let read = source.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes);
-    if read.map_err(|error| CliError::file(path, error))? as u64 > MAX_FILE_BYTES {
-        return Err(invalid(format!("it has over {MAX_FILE_BYTES} bytes")));
-    }
-    let written: Vec<Written> =
-        serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))?;
+    let text =
+        text_file::read(source, MAX_FILE_BYTES).map_err(|error| match error.raw_os_error() {
+            Some(_) => CliError::file(path, error),
+            None => invalid(error.to_string()),
+        })?;
+    let written: Vec<Written> = text_file::json(&text).map_err(invalid)?;
     let mut names = BTreeSet::new();
     let checked = written.into_iter().map(|topic| {
         let name = topic.name.clone();

@@ -1,6 +1,7 @@
-//! Decodes the text files that operators write: configuration, passwords, tokens and PEM.
+//! Decodes the text files that operators write: configuration, lists of topics, passwords, tokens and PEM.
 
-use std::io;
+use serde::de::DeserializeOwned;
+use std::io::{self, BufRead};
 
 /// UTF-8, or UTF-16 with a byte order mark, which is what Windows PowerShell writes. The mark is not part of the text.
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
@@ -26,4 +27,32 @@ pub fn read(source: impl io::Read, max_bytes: u64) -> io::Result<String> {
         return Err(io::Error::other(problem));
     }
     decode(&bytes)
+}
+
+/// Parses a decoded file. The error says so if it is not JSON at all, as when it is YAML.
+pub fn json<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    serde_json::from_str(text).map_err(|error| {
+        match serde_json::from_str::<serde::de::IgnoredAny>(text) {
+            Ok(_) => error.to_string(),
+            Err(syntax) => format!("JSON is expected, without comments and not YAML: {syntax}"),
+        }
+    })
+}
+
+/// The lines that are not blank, each with its number, in the encodings of [`decode`]. Only UTF-16 is read whole.
+pub fn lines(
+    mut source: impl BufRead + Send + 'static,
+) -> io::Result<impl Iterator<Item = (u64, io::Result<String>)> + Send> {
+    let source: Box<dyn BufRead + Send> = match source.fill_buf()? {
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
+            let mut bytes = Vec::new();
+            source.read_to_end(&mut bytes)?;
+            Box::new(io::Cursor::new(decode(&bytes)?))
+        }
+        _ => Box::new(source),
+    };
+    let lines = source.split(b'\n').map(|line| decode(&line?));
+    Ok((1..)
+        .zip(lines)
+        .filter(|(_, line)| !line.as_ref().is_ok_and(|line| line.trim().is_empty())))
 }

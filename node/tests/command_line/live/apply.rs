@@ -192,3 +192,34 @@ fn a_dry_run_answers_as_the_real_run() {
         assert_reports(&live.run("topic apply -", &file), exit_status, says);
     }
 }
+
+#[test]
+fn a_file_means_the_same_in_every_encoding() {
+    let (live, file) = (Live::start(1), tempfile::NamedTempFile::new().unwrap());
+    let apply = format!("topic apply {} --dry-run", file.path().display());
+    let text = "\u{feff}\r\n[\r\n\r\n{\"name\": \"a\"}]\r\n";
+    let utf16 = |unit: fn(u16) -> [u8; 2]| Vec::from_iter(text.encode_utf16().flat_map(unit));
+    for bytes in [
+        text.into(),
+        utf16(u16::to_le_bytes),
+        utf16(u16::to_be_bytes),
+    ] {
+        std::fs::write(&file, &bytes).unwrap();
+        assert_eq!(live.ok(&apply), "dry run: topic a: created\n");
+        let lines = imprint_node_state::support::text_file::lines(std::io::Cursor::new(bytes));
+        let lines = Vec::from_iter(lines.unwrap().map(|(number, line)| (number, line.unwrap())));
+        assert_eq!(
+            lines,
+            [
+                (2, "[\r".to_owned()),
+                (4, "{\"name\": \"a\"}]\r".to_owned())
+            ]
+        );
+    }
+    for yaml in ["- name: a\n", "# topics\ntopics:\n", "[{name: a}]"] {
+        std::fs::write(&file, yaml).unwrap();
+        assert_reports(&live.run(&apply, ""), 2, "JSON is expected");
+        let import = format!("mirror access import {}", file.path().display());
+        assert_reports(&live.run(&import, ""), 2, "JSON is expected");
+    }
+}

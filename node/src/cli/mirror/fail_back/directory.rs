@@ -223,7 +223,7 @@ pub fn is_same_cluster(one: &str, other: &str) -> bool {
 /// The default if there is no such file.
 pub fn load<T: DeserializeOwned + Default>(path: &Path) -> Result<T, CliError> {
     match File::open(path).and_then(|file| text_file::read(file, MAX_JSON_BYTES)) {
-        Ok(text) => serde_json::from_str(&text)
+        Ok(text) => text_file::json(&text)
             .map_err(|error| CliError::Fault(format!("{} is damaged: {error}", path.display()))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
         Err(error) => Err(CliError::file(path, error)),

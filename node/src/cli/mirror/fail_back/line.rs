@@ -5,10 +5,11 @@ use crate::cli::{
     exit::CliError,
     json::{JsonMessage, Timestamps},
 };
+use imprint_node_state::support::text_file;
 use serde::Deserialize;
 use std::{
     fs::File,
-    io::{BufRead, BufReader},
+    io::{BufReader, ErrorKind},
 };
 
 pub struct Line {
@@ -42,15 +43,17 @@ pub fn lines<'a>(
 ) -> impl Iterator<Item = Result<Line, CliError>> + 'a {
     lag.files.iter().flat_map(|offsets| {
         let path = files.records(offsets);
-        let (file, failure) = match File::open(&path) {
-            Ok(file) => (Some(file), None),
+        let opened = File::open(&path).and_then(|file| text_file::lines(BufReader::new(file)));
+        let (texts, failure) = match opened {
+            Ok(texts) => (Some(texts), None),
             Err(error) => (None, Some(Err(CliError::file(&path, error)))),
         };
-        let texts = file
-            .into_iter()
-            .flat_map(|file| BufReader::new(file).split(b'\n'));
-        let parsed = texts.zip(1_u64..).map(move |(text, number)| {
-            let line = Line::parse(&text.map_err(|error| CliError::file(&path, error))?);
+        let parsed = texts.into_iter().flatten().map(move |(number, text)| {
+            let line = match text {
+                Ok(text) => Line::parse(text.as_bytes()),
+                Err(error) if error.kind() == ErrorKind::InvalidData => Err(error.to_string()),
+                Err(error) => return Err(CliError::file(&path, error)),
+            };
             line.map_err(|problem| {
                 CliError::Fault(format!("{}, line {number}: {problem}", path.display()))
             })

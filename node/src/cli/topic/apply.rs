@@ -1,16 +1,16 @@
 //! `imprint topic apply`: makes topics match a file, as far as that deletes no record, moves no replica and breaks no key's order.
 
+use super::config_value;
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, ExitStatus, file_error, several};
 use crate::cli::output;
 use clap::Args;
 use imprint_client::{Code, NewTopic, v1};
-use imprint_node_state::controller::configs::{self, Definition};
 use imprint_node_state::controller::deleting::suspect_retention;
 use imprint_node_state::controller::protection::is_protected;
 use imprint_node_state::controller::redundancy;
 use imprint_node_state::controller::settings::{
-    self, CLEANUP_POLICY, COMPACTION, PROTECTED, Refusal, Settings,
+    self, CLEANUP_POLICY, COMPACTION, MAX_BATCH_BYTES, PROTECTED, Refusal, Settings,
 };
 use imprint_node_state::support::suggest::suggest;
 use imprint_node_state::support::{btree, text_file};
@@ -36,7 +36,7 @@ pub struct ApplyArgs {
 }
 
 /// An item of the file, with the fields of Strimzi's topics.
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Written {
     name: String,
@@ -46,7 +46,7 @@ struct Written {
 }
 
 /// Refuses a repeated name, of which a map would keep the last value.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Config(BTreeMap<String, Value>);
 
 impl<'de> Deserialize<'de> for Config {
@@ -80,10 +80,8 @@ struct Wanted {
     settings: Settings,
 }
 
-impl TryFrom<Written> for Wanted {
-    type Error = Refusal;
-
-    fn try_from(written: Written) -> Result<Self, Refusal> {
+impl Wanted {
+    fn check(written: Written, max_batch_bytes: u64) -> Result<Self, Refusal> {
         settings::check_name(&written.name)?;
         written
             .partitions
@@ -93,14 +91,7 @@ impl TryFrom<Written> for Wanted {
             .unwrap_or_default()
             .0
             .into_iter()
-            .map(|(name, value)| {
-                let is_only_kafkas = |config: &&Definition| config.row.is_none();
-                let kafkas = Definition::find(configs::TOPIC, &name).filter(is_only_kafkas);
-                let text = value
-                    .as_str()
-                    .map_or_else(|| value.to_string(), str::to_owned);
-                (kafkas.map_or(name, Definition::key), text)
-            });
+            .map(|(name, value)| config_value::setting(name, &value, max_batch_bytes));
         Ok(Self {
             name: written.name,
             partitions: written.partitions,
@@ -133,7 +124,13 @@ struct Done {
 }
 
 pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
-    let all = read(&args.file)?;
+    let written = read(&args.file)?;
+    // A mistake is reported without a cluster too.
+    let largest = settings::find(MAX_BATCH_BYTES.name).map_or(0, |setting| setting.max);
+    check(&args.file, &written, largest)?;
+    let limits = context.admin().limits().await?;
+    let max_batch_bytes = limits.max_topic_batch_bytes.max(limits.max_batch_bytes);
+    let all = check(&args.file, &written, max_batch_bytes)?;
     let existing = context.admin().list_topics().await?;
     let existing = btree::map(existing.iter().map(|topic| (&topic.name, topic)));
     let (mut values, mut text, mut failures) = (Vec::new(), String::new(), Vec::new());
@@ -167,9 +164,12 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
     several(all.len(), failures, context.no_color)
 }
 
-/// Checks the whole file, so that a mistake in it changes nothing.
-fn read(path: &Path) -> Result<Vec<Wanted>, CliError> {
-    let invalid = |problem: String| CliError::Usage(format!("{}: {problem}", path.display()));
+fn mistake_in(path: &Path, problem: &str) -> CliError {
+    CliError::Usage(format!("{}: {problem}", path.display()))
+}
+
+fn read(path: &Path) -> Result<Vec<Written>, CliError> {
+    let invalid = |problem: String| mistake_in(path, &problem);
     let source: Box<dyn Read> = match path.as_os_str() == "-" {
         true => Box::new(io::stdin()),
         false => Box::new(File::open(path).map_err(|error| file_error(path, error))?),
@@ -179,14 +179,19 @@ fn read(path: &Path) -> Result<Vec<Wanted>, CliError> {
             Some(_) => CliError::file(path, error),
             None => invalid(error.to_string()),
         })?;
-    let written: Vec<Written> = text_file::json(&text).map_err(invalid)?;
+    text_file::json(&text).map_err(invalid)
+}
+
+/// Checks the whole file, so that a mistake in it changes nothing.
+fn check(path: &Path, written: &[Written], max_batch_bytes: u64) -> Result<Vec<Wanted>, CliError> {
+    let invalid = |problem: String| mistake_in(path, &problem);
     let mut names = BTreeSet::new();
-    let checked = written.into_iter().map(|topic| {
+    let checked = written.iter().map(|topic| {
         let name = topic.name.clone();
         if !names.insert(name.clone()) {
             return Err(invalid(format!("topic {name:?} is listed twice")));
         }
-        Wanted::try_from(topic).map_err(|Refusal { field, problem }| {
+        Wanted::check(topic.clone(), max_batch_bytes).map_err(|Refusal { field, problem }| {
             invalid(format!("topic {name:?}: {field}: {problem}"))
         })
     });

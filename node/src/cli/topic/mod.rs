@@ -2,6 +2,7 @@
 
 mod apply;
 mod compact;
+mod config_value;
 pub(super) mod describe;
 mod give_up;
 mod options;

@@ -223,3 +223,28 @@ fn a_file_means_the_same_in_every_encoding() {
         assert_reports(&live.run(&import, ""), 2, "JSON is expected");
     }
 }
+
+#[test]
+fn kafkas_and_helms_values_are_translated() {
+    let live = Live::start(1);
+    let file = r#"[{"name": "a", "config": {
+        "max.compaction.lag.ms": "9223372036854775807", "retention.bytes": 9223372036854776000,
+        "flush.ms": "9.223372036854776e+18", "retention.ms": "6.048e+08", "segment_ms": 3.6e+06,
+        "max.message.bytes": 2147483647, "min.cleanable.dirty.ratio": 1.0}}]"#;
+    assert_eq!(live.pipe("topic apply -", file), "topic a: created\n");
+    assert_eq!(live.pipe("topic apply -", file), "topic a: up to date\n");
+    let (_, settings) = state(&live);
+    for (name, value) in [
+        ("max_compaction_lag_ms", "none"),
+        ("retention_bytes", "none"),
+        ("kafka.flush.ms", "9223372036854775807"),
+        ("retention_ms", "604800000"),
+        ("segment_ms", "3600000"),
+    ] {
+        assert_eq!(settings[name], value, "{name}");
+    }
+    for value in ["1e30", "-7", "nan"] {
+        let file = orders(1, json!({ "retention.ms": value }));
+        assert_reports(&live.run("topic apply -", &file), 2, value);
+    }
+}

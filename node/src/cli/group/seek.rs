@@ -134,6 +134,8 @@ fn result_value(one: &v1::SeekResult) -> Value {
         "next_offset": (!failed).then_some(one.next_offset),
         "server_time_offset": one.server_time_offset,
         "record_time_offset": one.record_time_offset,
+        "replayed": effect(one).map(|(replayed, _)| replayed),
+        "skipped": effect(one).map(|(_, skipped)| skipped),
         "reason": failed.then_some(&one.reason),
         "error": failed.then_some(&one.error),
     })
@@ -151,7 +153,7 @@ fn table(results: &[v1::SeekResult], dry_run: bool) -> String {
         "PARTITION" => one.partition,
         "BEFORE" => or_dash(one.previous_offset),
         to => one.next_offset,
-        "MESSAGES" => or_dash(one.previous_offset.map(|before| moved(before, one.next_offset))),
+        "MESSAGES" => or_dash(effect(one).map(moved)),
     };
     if done.iter().any(|one| both_offsets(one).is_some()) {
         text.push('\n');
@@ -165,11 +167,22 @@ fn table(results: &[v1::SeekResult], dry_run: bool) -> String {
     text
 }
 
-/// `5 replayed`, `5 skipped`, `none`.
-fn moved(before: u64, after: u64) -> String {
-    match after.abs_diff(before) {
-        0 => "none".to_owned(),
-        count if after < before => format!("{count} replayed"),
-        count => format!("{count} skipped"),
+/// How many offsets are replayed, and how many are skipped.
+fn effect(one: &v1::SeekResult) -> Option<(u64, u64)> {
+    let before = one.previous_offset.filter(|_| one.reason.is_empty())?;
+    Some((
+        one.replayed
+            .unwrap_or(before.saturating_sub(one.next_offset)),
+        one.skipped
+            .unwrap_or(one.next_offset.saturating_sub(before)),
+    ))
+}
+
+fn moved(effect: (u64, u64)) -> String {
+    match effect {
+        (0, 0) => "none".to_owned(),
+        (replayed, 0) => format!("{replayed} replayed"),
+        (0, skipped) => format!("{skipped} skipped"),
+        (replayed, skipped) => format!("{replayed} replayed, {skipped} skipped"),
     }
 }

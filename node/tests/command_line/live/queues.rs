@@ -293,3 +293,19 @@ fn the_recipe_sends_dead_letters_back_to_their_own_partitions() {
     let thrice = first.iter().flat_map(|place| vec![place.clone(); 3]);
     assert_eq!(places(), Vec::from_iter(thrice));
 }
+
+#[test]
+fn a_reset_counts_the_jobs_that_were_finished_out_of_order() {
+    let live = with_messages("1\n0\n0\n0\n");
+    live.ok("group configure q --backoff 1h");
+    live.shell(r#"imprint consume t --queue q -n 3 --exec 'exit "$(cat)"'"#);
+    for (to, says) in [
+        ("start", " 3 replayed\n"),
+        ("2", " 2 replayed, 1 skipped\n"),
+        ("end", " 1 skipped\n"),
+    ] {
+        let said = live.ok(&format!("group reset q t --to {to} --dry-run"));
+        assert!(said.ends_with(says), "{said}");
+    }
+    assert_eq!(live.json("group reset q t --to start -y")[0]["replayed"], 3);
+}

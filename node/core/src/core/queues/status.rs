@@ -2,7 +2,7 @@
 
 use super::Queues;
 use crate::queues::{Blockage, Outlook, Phase, Queue, Span};
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 /// How much a description asks of the partitions' leaders.
 #[derive(Debug, Clone, Copy)]
@@ -22,6 +22,8 @@ pub struct QueueStatus {
     pub partition: u32,
     /// The first offset that is neither finished nor trimmed.
     pub start_offset: u64,
+    /// The finished offsets after it.
+    pub finished: Vec<Range<u64>>,
     /// The partition's Raft term when the queue last grew; 0 if that is not known.
     pub term: u64,
     /// The high watermark; `None` if the partition's leader did not answer.
@@ -82,7 +84,9 @@ impl QueueStatus {
         };
         let is_released = |span: &Span| span.phase == Phase::Available && span.deliveries > 0;
         let dead_letters_pending = queue.count(0..u64::MAX, Span::is_dead_letter);
+        let finished = queue.ranges().filter(|(_, span)| span.phase == Phase::Done);
         Self {
+            finished: finished.map(|(offsets, _)| offsets).collect(),
             topic: queue.topic.clone(),
             partition: queue.partition,
             start_offset,
@@ -128,6 +132,19 @@ impl QueueStatus {
             }));
         self.warnings
             .extend(blockage.stall(queue).or_else(|| blockage.full_window()));
+    }
+
+    /// How many finished offsets a reset to `offset` replays, and how many unfinished ones it skips.
+    pub(super) fn effect_of_reset(&self, offset: u64) -> (u64, u64) {
+        let finished_in = |from: u64, to: u64| -> u64 {
+            let overlap = |own: &Range<u64>| own.end.min(to).saturating_sub(own.start.max(from));
+            self.finished.iter().map(overlap).sum()
+        };
+        let start = self.start_offset;
+        (
+            start.saturating_sub(offset) + finished_in(start.max(offset), u64::MAX),
+            offset.saturating_sub(start) - finished_in(start, offset),
+        )
     }
 
     /// The backlog without the waiting, the delayed and the blocked messages.

@@ -71,18 +71,22 @@ impl Queues {
             .await?
             .into_iter();
         let before = before.filter(|one| one.topic == *topic);
-        let before = btree::map(before.map(|one| (one.partition, one.start_offset)));
+        let before = btree::map(before.map(|one| (one.partition, one)));
         let (mut results, mut offsets) = (Vec::new(), Vec::new());
         for (found, place) in partitions.into_iter().zip(places) {
             let mut result = v1::SeekResult {
                 topic: topic.clone(),
                 partition: found.index,
-                previous_offset: before.get(&found.index).copied(),
+                previous_offset: before.get(&found.index).map(|one| one.start_offset),
                 ..Default::default()
             };
             match place {
                 Ok(place) => {
                     place.fill(&mut result);
+                    let effect = before
+                        .get(&found.index)
+                        .map(|one| one.effect_of_reset(place.offset));
+                    (result.replayed, result.skipped) = effect.unzip();
                     offsets.push((found, place.offset));
                 }
                 Err(failure) => {

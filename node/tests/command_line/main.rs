@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "these tests use real sockets")]
 
+mod audit_log;
 mod groups;
 mod live;
 mod local;

@@ -1,10 +1,11 @@
 //! The calls of the gRPC API, one row each. [`Core::call`] serves them for every listener.
 //!
-//! A row is `method(Request) -> Response { handler, needs RIGHTS, audit LINES, repeats KEY, writes BYTES, waits DURATION, lasts DURATION }`,
-//! where `r` is the request and the last five parts are optional:
+//! A row is `method(Request) -> Response { handler, needs RIGHTS, audit LINES, parts FIELD, repeats KEY, writes BYTES, waits DURATION, lasts DURATION }`,
+//! where `r` is the request and the last six parts are optional:
 //!
 //! * `handler` is a path from [`Core`] to an `async fn(Request, &CallContext) -> Result<Response, Failure>`.
 //! * `needs`, `audit`, `repeats` and `writes` are the request's [`Rule`], which is applied before the handler runs.
+//! * `parts` is the response's list of results that fail by themselves, each with a `reason`. They decide the audited outcome.
 //! * `waits` is added to the default deadline.
 //! * `lasts` is how long the call may take if its client asks for that, whatever the node's limits. It must stop with its client.
 //!
@@ -71,7 +72,8 @@ macro_rules! with_calls {
                 trim_partition(TrimPartitionRequest) -> TrimPartitionResponse
                     { admin.trim_partition, needs [(Delete, Topic(&r.topic))], audit whole(r),
                       repeats (r.topic.ends_with("-repartition") && !r.dry_run).then_some(r.topic.as_str()) }
-                trim_topic(TrimTopicRequest) -> TrimTopicResponse { admin.trim_topic, needs [(Delete, Topic(&r.topic))], audit whole(r) }
+                trim_topic(TrimTopicRequest) -> TrimTopicResponse
+                    { admin.trim_topic, needs [(Delete, Topic(&r.topic))], audit whole(r), parts partitions }
                 compact_topic(CompactTopicRequest) -> CompactTopicResponse
                     { admin.compact_topic, needs [(Alter, Topic(&r.topic))],
                       audit whole(r).into_iter().filter(|_| r.target_offsets.is_empty()) }
@@ -105,7 +107,7 @@ macro_rules! with_calls {
                 seek(SeekGroupRequest) -> SeekGroupResponse
                     { coordinator.seek_group,
                       needs group_and_topics(Read, &r.group, r.partitions.iter().map(|p| &p.topic).chain([&r.topic])),
-                      audit whole(r) }
+                      audit whole(r), parts results }
                 delete(DeleteGroupRequest) -> DeleteGroupResponse
                     { queues.delete_any_group, needs [(Delete, Group(&r.group))], audit whole(r) }
             }
@@ -121,7 +123,8 @@ macro_rules! with_calls {
                 // The change of the group's configs is audited.
                 configure(ConfigureQueueRequest) -> QueueSettings { queues.configure_queue, needs to_configure_queue(r) }
                 reset(ResetQueueRequest) -> SeekGroupResponse
-                    { queues.reset_queue, needs [(Read, Group(&r.group)), (Read, Topic(&r.topic))], audit whole(r), waits LONG }
+                    { queues.reset_queue, needs [(Read, Group(&r.group)), (Read, Topic(&r.topic))], audit whole(r), parts results,
+                      waits LONG }
                 retry(RetryQueueRequest) -> RetryQueueResponse
                     { queues.retry_queue, needs group_and_topics(Read, &r.group, [&r.topic].into_iter()), audit whole(r) }
             }
@@ -325,7 +328,8 @@ macro_rules! implement {
         $service:ident {$(
             $method:ident($request:ident) -> $response:ident {
                 $($handler:ident $(($($argument:tt)*))?).+, needs $needs:expr
-                $(, audit $actions:expr)? $(, repeats $key:expr)? $(, writes $bytes:expr)? $(, waits $wait:expr)? $(, lasts $longest:expr)?
+                $(, audit $actions:expr)? $(, parts $parts:ident)?
+                $(, repeats $key:expr)? $(, writes $bytes:expr)? $(, waits $wait:expr)? $(, lasts $longest:expr)?
             }
         )*}
         $(+ streams $streams:tt + readers $readers:tt)?
@@ -368,6 +372,10 @@ macro_rules! implement {
                 Box::pin(async move {
                     let action = core.node.access.admit(&self, context)?;
                     let result = core$(.$handler $(($($argument)*))?)+(self, context).await;
+                    $(if let Ok(response) = &result {
+                        action.ended_in_parts(response.$parts.iter().map(|part| part.reason.as_str()));
+                        return result;
+                    })?
                     action.ended(result.as_ref().err());
                     result
                 })

@@ -16,7 +16,8 @@ use crate::{
 use imprint_proto::ids::NodeId;
 use parking_lot::Mutex;
 use std::{
-    collections::BTreeSet,
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
     hash::{Hash, Hasher},
     sync::Arc,
     time::Duration,
@@ -36,6 +37,9 @@ const REPEAT_WINDOW: Duration = Duration::from_secs(60);
 const MAX_REPEATABLE: usize = 1000;
 const OK: &str = "OK";
 const OUTCOME_UNKNOWN: &str = "OUTCOME_UNKNOWN";
+const PARTLY_FAILED: &str = "PARTLY_FAILED";
+/// The most series of actions that are remembered, and so logged, in one window.
+const MAX_SERIES: usize = 10_000;
 
 pub(super) struct AuditLog {
     node: NodeId,
@@ -44,6 +48,7 @@ pub(super) struct AuditLog {
     unauthenticated: Mutex<Lines>,
     denied: Mutex<Lines>,
     repeats: Arc<Mutex<Repeats>>,
+    series: Mutex<Series>,
 }
 
 /// Separate, so that failures cannot crowd out changes.
@@ -78,6 +83,33 @@ impl Window {
     }
 }
 
+/// Actions of which an application makes a steady series, and a tool makes one.
+#[derive(Default)]
+struct Series {
+    /// By the hash of a series, when its last action was.
+    last: BTreeMap<u64, Instant>,
+    next_sweep: Option<Instant>,
+}
+
+impl Series {
+    /// Whether the action begins a series, since the window before it had none.
+    fn begins(&mut self, action: impl Hash, now: Instant) -> bool {
+        let is_recent = |last: &Instant| now < *last + REPEAT_WINDOW;
+        if self.next_sweep.is_none_or(|due| due <= now) {
+            self.next_sweep = Some(now + REPEAT_WINDOW);
+            self.last.retain(|_, last| is_recent(last));
+        }
+        let mut hash = Xxh3::new();
+        action.hash(&mut hash);
+        let key = hash.finish();
+        (self.last.len() < MAX_SERIES || self.last.contains_key(&key))
+            && !self
+                .last
+                .insert(key, now)
+                .is_some_and(|last| is_recent(&last))
+    }
+}
+
 #[derive(Default)]
 struct Lines {
     written: Bucket,
@@ -104,6 +136,7 @@ impl AuditLog {
             unauthenticated: Mutex::default(),
             denied: Mutex::default(),
             repeats: Arc::default(),
+            series: Mutex::default(),
         }
     }
 
@@ -147,11 +180,31 @@ impl Access {
                 node: self.audit.node,
                 principal: principal.clone(),
                 details,
-                outcome: OUTCOME_UNKNOWN,
+                outcome: OUTCOME_UNKNOWN.into(),
                 repeat_key: repeats.as_ref().and_then(|_| request.repeat_key()),
                 repeats,
             })
         }))
+    }
+
+    /// Logs a finished action on `subject`, unless the same connection had one with the same outcome within the last minute.
+    /// `reasons` are those of its parts, and empty for a success.
+    pub fn audit_unless_steady<'a>(
+        &self,
+        subject: &str,
+        reasons: impl IntoIterator<Item = &'a str>,
+        detail: impl FnOnce() -> String,
+        context: &CallContext,
+    ) {
+        let Some(principal) = context.principal() else {
+            return;
+        };
+        let outcome = outcome_of(reasons);
+        let action = (principal.address(), subject, &outcome);
+        let begins = self.audit.series.lock().begins(action, Instant::now());
+        if begins {
+            write(self.audit.node, principal, &outcome, &detail(), 0);
+        }
     }
 
     /// Begins the line `detail` for a request that `Core::call` does not log, such as a write. A caller who lacks the rights is
@@ -179,7 +232,7 @@ struct Pending {
     node: NodeId,
     principal: Principal,
     details: Vec<String>,
-    outcome: &'static str,
+    outcome: Cow<'static, str>,
     /// `None` where authentication is required.
     repeats: Option<Arc<Mutex<Repeats>>>,
     repeat_key: Option<Vec<u8>>,
@@ -188,8 +241,26 @@ struct Pending {
 impl Action {
     pub fn ended(self, failure: Option<&Failure>) {
         if let Some(mut pending) = self.0 {
-            pending.outcome = failure.map_or(OK, Failure::reason_name);
+            pending.outcome = failure.map_or(OK, Failure::reason_name).into();
         }
+    }
+
+    /// For a request whose parts fail by themselves. Takes each part's reason, which is empty for a success.
+    pub(crate) fn ended_in_parts<'a>(self, reasons: impl IntoIterator<Item = &'a str>) {
+        if let Some(mut pending) = self.0 {
+            pending.outcome = outcome_of(reasons);
+        }
+    }
+}
+
+fn outcome_of<'a>(reasons: impl IntoIterator<Item = &'a str>) -> Cow<'static, str> {
+    let (done, failed): (Vec<&str>, Vec<&str>) =
+        reasons.into_iter().partition(|reason| reason.is_empty());
+    match failed.first() {
+        None => OK.into(),
+        Some(_) if failed.contains(&OUTCOME_UNKNOWN) => OUTCOME_UNKNOWN.into(),
+        Some(_) if !done.is_empty() => PARTLY_FAILED.into(),
+        Some(reason) => (*reason).to_owned().into(),
     }
 }
 
@@ -200,9 +271,12 @@ impl Pending {
             return Some(0);
         };
         let (mut repeats, now) = (repeats.lock(), Instant::now());
-        let client = (self.principal.address().map(|from| from.ip()), self.outcome);
-        match (&self.repeat_key, self.outcome) {
-            (None, OK | OUTCOME_UNKNOWN) => Some(0),
+        let client = (
+            self.principal.address().map(|from| from.ip()),
+            &*self.outcome,
+        );
+        match (&self.repeat_key, &*self.outcome) {
+            (None, OK | OUTCOME_UNKNOWN | PARTLY_FAILED) => Some(0),
             (None, _) => repeats.failed.take((client, &self.details), now),
             (Some(key), OK | OUTCOME_UNKNOWN) => repeats.routine.take((client, key), now),
             (Some(key), _) => repeats.failed.take((client, key), now),
@@ -217,7 +291,13 @@ impl Drop for Pending {
         };
         for detail in &self.details {
             let suppressed = std::mem::take(&mut suppressed);
-            write(self.node, &self.principal, self.outcome, detail, suppressed);
+            write(
+                self.node,
+                &self.principal,
+                &self.outcome,
+                detail,
+                suppressed,
+            );
         }
     }
 }

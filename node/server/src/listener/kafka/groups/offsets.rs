@@ -9,7 +9,7 @@ use crate::{
     },
     controller::ControllerState,
     core::coordinator::OffsetResults,
-    failure::{Failure, Reason},
+    failure::{Failure, Reason, Subreason},
     listener::kafka::{Call, admin::audit},
     request::context::CallContext,
     support::btree,
@@ -30,6 +30,9 @@ use kafka_protocol::{
     },
 };
 use std::collections::{BTreeMap, BTreeSet};
+
+/// More than fit into a line of the audit log.
+const MAX_AUDITED_OFFSETS: usize = 100;
 
 /// Partitions by topic. Repetitions are dropped, so that a small request cannot cause a huge response.
 type Partitions = BTreeMap<TopicName, BTreeSet<i32>>;
@@ -113,11 +116,57 @@ pub(crate) async fn commit_offsets(
             .await
     };
     let results = results.await;
+    if request.generation_id_or_member_epoch < 0 {
+        audit_reset(call, &request, &results);
+    }
     let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
     for (at, partition) in partitions.filter(|one| one.error_code == 0).enumerate() {
         partition.error_code = commit_code(&results, at, offsets_error);
     }
     OffsetCommitResponse::default().with_topics(topics)
+}
+
+/// A tool resets offsets by committing them without being a member. A consumer that assigns itself partitions sends the same
+/// request, but keeps doing so.
+fn audit_reset(
+    call: &Call,
+    request: &OffsetCommitRequest,
+    results: &Result<OffsetResults, Failure>,
+) {
+    let failures: Vec<Option<&Failure>> = match results {
+        Ok(results) => results.iter().map(|result| result.as_ref().err()).collect(),
+        Err(failure) => vec![Some(failure)],
+    };
+    // Refusals for lack of a right have their own lines.
+    let is_denied = |failure: &Failure| failure.subreason() == Some(Subreason::PermissionDenied);
+    if failures
+        .iter()
+        .all(|failure| failure.is_some_and(is_denied))
+    {
+        return;
+    }
+    let group = request.group_id.as_str();
+    let detail = || {
+        let offsets = request.topics.iter().flat_map(|topic| {
+            let partitions = topic.partitions.iter();
+            partitions.map(|one| {
+                (
+                    topic.name.as_str(),
+                    one.partition_index,
+                    one.committed_offset,
+                )
+            })
+        });
+        let offsets = Vec::from_iter(offsets.take(MAX_AUDITED_OFFSETS));
+        format!("OffsetCommit {{ group: {group:?}, offsets: {offsets:?} }}")
+    };
+    let reasons = failures
+        .iter()
+        .map(|failure| failure.map_or("", Failure::reason_name));
+    call.core
+        .node
+        .access
+        .audit_unless_steady(group, reasons, detail, &call.context());
 }
 
 pub(crate) async fn fetch_offsets(call: &Call, request: OffsetFetchRequest) -> OffsetFetchResponse {

@@ -1,0 +1,77 @@
+//! The outcomes in the audit log.
+
+use super::serve::{Served, loopback, until_logged};
+use super::*;
+use imprint_corpus::eventually;
+use imprint_node::dev;
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::{ApiKey, GroupId, OffsetCommitRequest, RequestHeader, TopicName};
+use kafka_protocol::protocol::Encodable;
+use std::net::TcpStream;
+
+/// Commits an offset of `t/0` for the group `g`, without being a member. Returns whether that succeeded.
+fn commit(kafka: &mut TcpStream, offset: i64) -> bool {
+    let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset);
+    let topic = OffsetCommitRequestTopic::default()
+        .with_name(TopicName("t".into()))
+        .with_partitions(vec![partition]);
+    let request = OffsetCommitRequest::default()
+        .with_group_id(GroupId("g".into()))
+        .with_topics(vec![topic]);
+    let header = RequestHeader::default()
+        .with_request_api_key(ApiKey::OffsetCommit as i16)
+        .with_request_api_version(2);
+    let mut bytes = Vec::new();
+    header.encode(&mut bytes, 1).unwrap();
+    request.encode(&mut bytes, 2).unwrap();
+    let mut length = u32::try_from(bytes.len()).unwrap().to_be_bytes();
+    kafka.write_all(&[&length[..], &bytes].concat()).unwrap();
+    kafka.read_exact(&mut length).unwrap();
+    bytes.resize(u32::from_be_bytes(length) as usize, 0);
+    kafka.read_exact(&mut bytes).unwrap();
+    bytes.ends_with(&[0, 0])
+}
+
+#[test]
+fn failed_partitions_and_resets_by_kafka_tools_are_audited() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let kafka = loopback(dev::ports(1, true).unwrap()[0].client);
+    let mut serve = imprint(&["serve", "--set", &format!("kafka.listeners={kafka}")]);
+    let node = Served::start(serve.stderr(log.reopen().unwrap()));
+    let input = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&input, "a\n").unwrap();
+    for line in [
+        "topic create t -p 2",
+        &format!("produce t -p 0 --file {}", input.path().display()),
+        "group seek g t --to 1 -y",
+        "group reset q t --to 9 -y",
+        "topic trim t --before 1 -y",
+    ] {
+        node.run(line);
+    }
+    let [mut consumer, mut tool] = [(); 2].map(|()| TcpStream::connect(&kafka).unwrap());
+    eventually!(blocking, "a commit", commit(&mut consumer, 71));
+    assert!(commit(&mut consumer, 72) && commit(&mut tool, 73));
+    until_logged(log.path(), "(\"t\", 0, 73)");
+
+    let log = std::fs::read_to_string(&log).unwrap();
+    for (action, outcome) in [
+        ("SeekGroup {", "PARTLY_FAILED"),
+        ("ResetQueue {", "OFFSET_OUT_OF_RANGE"),
+        ("TrimTopic {", "PARTLY_FAILED"),
+        (
+            "OffsetCommit { group: \"g\", offsets: [(\"t\", 0, 71)]",
+            "OK",
+        ),
+        ("(\"t\", 0, 73)", "OK"),
+    ] {
+        let last = log.lines().rfind(|line| line.contains(action));
+        assert!(
+            last.is_some_and(|line| line.contains(&format!("outcome={outcome:?}"))),
+            "{action}: {log}"
+        );
+    }
+    assert!(!log.contains("(\"t\", 0, 72)"), "{log}");
+}

@@ -154,6 +154,11 @@ pub async fn run_cluster(context: &Context, args: MovesArgs) -> Result<(), CliEr
 pub async fn rebalance(context: &Context, args: RebalanceArgs) -> Result<(), CliError> {
     let (admin, mut long) = (context.admin(), args.long);
     long.dry_run |= args.plan;
+    if let Some(joining) = super::cluster::ready::joining(&admin).await? {
+        output::say(&format!(
+            "warning: {joining}; `imprint cluster wait-ready` waits until it can get replicas"
+        ));
+    }
     let plan = admin.plan_rebalance().await?;
     for line in &plan.skipped {
         output::say(&format!("skipped: {line}"));

@@ -331,3 +331,16 @@ fn the_end_to_end_benchmark_times_only_its_own_messages() {
     assert_eq!(result["latency_us"]["count"], stored - 1);
     assert_eq!(result["acknowledgement_us"]["count"], stored - 1);
 }
+
+#[test]
+fn an_added_node_that_has_not_started_is_waited_for() {
+    let live = Live::start(1);
+    let (_reserved, closed) = closed_port();
+    live.ok(&format!("member add 2 {closed}"));
+    let absent = "node 2 has not joined, and waits for the node to start";
+    assert_reports(&live.run("cluster wait-ready --timeout 1s", ""), 4, absent);
+    assert_reports(&live.run("cluster rebalance --plan", ""), 0, absent);
+    live.ok("cluster wait-ready --local");
+    live.ok("member remove 2 --yes --wait");
+    live.ok("cluster wait-ready");
+}

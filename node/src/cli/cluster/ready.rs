@@ -7,7 +7,7 @@ use super::health::describe_all;
 use crate::cli::context::Context;
 use crate::cli::dial;
 use crate::cli::exit::CliError;
-use imprint_client::{Admin, ClientError, v1};
+use imprint_client::{Admin, ClientError, Code, v1};
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -48,7 +48,7 @@ pub(super) async fn node(context: &Context) -> Result<v1::GetStatusResponse, Cli
     .await
 }
 
-/// Waits until every node is up and every replica has caught up.
+/// Waits until every node is up, also one that was added and has yet to start, and every replica has caught up.
 pub(super) async fn cluster(context: &Context) -> Result<v1::GetStatusResponse, CliError> {
     let admin = context.admin();
     let mut progress = CatchUp::default();
@@ -57,10 +57,32 @@ pub(super) async fn cluster(context: &Context) -> Result<v1::GetStatusResponse, 
         if !status.ready {
             return Ok(Check::not_ready(&status));
         }
+        if let Some(joining) = joining(&admin).await? {
+            return Ok(Check::NotReady(joining));
+        }
         let problem = progress.check_all(&admin).await?;
         Ok(problem.map_or(Check::Ready(status), Check::NotReady))
     })
     .await
+}
+
+/// Names the nodes that were added and have not joined yet, which the status leaves out.
+pub(in crate::cli) async fn joining(admin: &Admin) -> Result<Option<String>, ClientError> {
+    let members = match admin.list_members().await {
+        // An old server adds no nodes, and a user who may not list them can still wait for the others.
+        Err(error) if matches!(error.code(), Code::Unimplemented | Code::PermissionDenied) => {
+            return Ok(None);
+        }
+        members => members?,
+    };
+    let joining = members.iter().filter(|member| member.state == "joining");
+    let joining = Vec::from_iter(joining.map(|member| {
+        format!(
+            "node {} has not joined, and waits for {}",
+            member.node_id, member.waiting_for
+        )
+    }));
+    Ok((!joining.is_empty()).then(|| joining.join("; ")))
 }
 
 async fn wait(

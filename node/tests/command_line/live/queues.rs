@@ -309,3 +309,19 @@ fn a_reset_counts_the_jobs_that_were_finished_out_of_order() {
     }
     assert_eq!(live.json("group reset q t --to start -y")[0]["replayed"], 3);
 }
+
+#[test]
+fn health_names_a_key_that_an_unwritable_dead_letter_blocks() {
+    let live = with_messages("");
+    live.pipe("produce t -K :", "k:1\nk:2\n");
+    live.ok("group configure q --order key --dead-letter dead");
+    live.ok("topic delete dead -y");
+    live.shell("imprint consume t --queue q -n 1 --exec 'exit 65'");
+    let warning =
+        "queue \"q\": in partition 0, dead letters cannot be written, and block their keys";
+    let warns =
+        || String::from_utf8_lossy(&live.run("cluster health", "").stdout).contains(warning);
+    imprint_corpus::eventually!(blocking, warning, warns());
+    live.ok("group configure q --dead-letter=");
+    imprint_corpus::eventually!(blocking, "the warning ends", !warns());
+}

@@ -1,4 +1,4 @@
-//! Warns of the queues that retention is about to overtake, and of ordered ones that stand still, among those that this node coordinates.
+//! Warns of the queues that retention is about to overtake, and of those that stand still, among those that this node coordinates.
 
 use super::{Health, mirrors::summarize};
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
         coordinator::place_in,
         queues::waits::{SHORT_RETENTION, named_topics},
     },
-    queues::QueuesState,
+    queues::{QueuesState, Span},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -23,7 +23,23 @@ impl Health {
             for ((group, _), outlook) in shard.outlooks.lock().iter() {
                 risks.extend(outlook.risk.map(|risk| (group.clone(), risk.to_owned())));
             }
+            let unwritten = shard.dead_letter_errors.lock().clone();
             shard.read(|state| {
+                for (group, id) in unwritten.keys() {
+                    if let Some(queue) = state.queue(group, *id)
+                        && queue.spans.iter().any(Span::is_dead_letter)
+                    {
+                        let effect = match queue.is_ordered {
+                            true => "block their keys",
+                            false => "count towards --max-in-flight",
+                        };
+                        let risk = format!(
+                            "in partition {}, dead letters cannot be written, and {effect}; `imprint group describe` says why",
+                            queue.partition
+                        );
+                        risks.insert((group.clone(), risk));
+                    }
+                }
                 for ((group, id), report) in shard.blockages.lock().iter() {
                     if let Some(queue) = state.queue(group, *id)
                         && let Some(stall) = report.current(queue).stall(queue)

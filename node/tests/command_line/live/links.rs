@@ -141,3 +141,18 @@ fn a_topic_that_takes_a_name_from_a_link_is_warned_of() {
         here.json("mirror status")[0]["mirrors"][1]["topic"] == "new1"
     );
 }
+
+#[test]
+fn a_moved_group_that_begins_a_further_topic_at_the_source_is_named() {
+    let sites = Sites::start();
+    let Sites { source, here, .. } = &sites;
+    source.pipe("produce a", "1\n");
+    source.pipe("produce b", "1\n2\n3\n");
+    source.ok("consume a -g billing -e");
+    sites.link("a,b");
+    here.ok("mirror move-group billing");
+    here.ok("group seek billing b --to start -y");
+    assert!(!here.ok("mirror status").contains("billing"));
+    source.ok("group seek billing b --to end -y");
+    sites.until_says("mirror status", "would repeat 3 offset(s)");
+}

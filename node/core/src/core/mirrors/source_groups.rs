@@ -6,7 +6,7 @@
 use super::{
     Mirrors,
     checkpoint::EndOffsets,
-    groups::{CopiedGroup, LocalGroups},
+    groups::{CopiedGroup, GroupPositions, LocalGroups},
     node_context,
 };
 use crate::{
@@ -71,14 +71,16 @@ impl GroupsRead<'_> {
                 record.topics.insert(*id, positions.clone());
                 record.is_queue = before.is_queue;
             }
-            match self.unfollowed.contains_key(&group.name) {
-                true if self.has_read_on(before, &record) => {}
-                true => {
+            match self.unfollowed.get(&group.name) {
+                Some(own)
+                    if self.has_read_on(before, &record)
+                        || self.has_begun_topic(state, own, (before, &record)) => {}
+                Some(_) => {
                     record.is_moved = before.is_moved;
                     record.may_be_moved = before.may_be_moved
                         || before.topics.is_empty() && !record.topics.is_empty();
                 }
-                false => record.topics.values_mut().for_each(BTreeMap::clear),
+                None => record.topics.values_mut().for_each(BTreeMap::clear),
             }
             (group.problem.is_none() && record != *before).then(|| SourceGroupChange {
                 group: group.name.clone(),
@@ -87,6 +89,31 @@ impl GroupsRead<'_> {
             })
         };
         self.groups.iter().filter_map(change).collect()
+    }
+
+    /// Whether the group has made its first commit in a further topic at the source, beyond its `own` position here. The offsets in
+    /// a mirror that is still copying may be from before its move.
+    fn has_begun_topic(
+        &self,
+        state: &ControllerState,
+        own: &GroupPositions,
+        (before, now): (&SourceGroupRecord, &SourceGroupRecord),
+    ) -> bool {
+        let mut further = self.ends.values().filter_map(|(name, _)| {
+            let positions = now.topics.get(&name.topic_id)?;
+            let is_further =
+                !before.topics.contains_key(&name.topic_id) && !name.find(state).ok()?.is_copying;
+            is_further.then_some((name, positions))
+        });
+        !before.topics.is_empty()
+            && further.any(|(name, positions)| {
+                let here = own.all().filter(|(topic, ..)| *topic == name.name);
+                let here = btree::map(here.map(|(_, index, offset)| (index, offset)));
+                positions.iter().any(|(index, now)| {
+                    let start = self.starts.get(&(name.topic_id, *index));
+                    *now > here.get(index).copied().unwrap_or(0) && Some(now) > start
+                })
+            })
     }
 
     /// A first commit in a further partition counts too. A queue follows the log start without reading.

@@ -14,7 +14,7 @@ pub enum ConnectError {
     #[error("no server given")]
     NoServers,
     /// An address has none of the accepted forms.
-    #[error("server address {address:?} is not of the form host:port, host or http://host:port")]
+    #[error("server address {address:?} is not of the form host:port, host or http://host:port{}", bracket_hint(.address))]
     BadAddress {
         /// The rejected address.
         address: String,
@@ -22,6 +22,14 @@ pub enum ConnectError {
 }
 
 /// Parses a list whose items may themselves be comma-separated lists. Empty items are skipped.
+fn bracket_hint(address: &str) -> &'static str {
+    let authority = address.rsplit("//").next().unwrap_or(address);
+    match authority.matches(':').count() > 1 && !authority.contains('[') {
+        true => "; an IPv6 address needs brackets, as in [::1]:7460",
+        false => "",
+    }
+}
+
 pub(crate) fn parse_list<S: AsRef<str>>(given: &[S]) -> Result<Vec<Arc<str>>, ConnectError> {
     parse_with(given, &["http", "grpc"])
 }

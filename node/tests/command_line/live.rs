@@ -306,6 +306,15 @@ fn health_fails_when_a_node_is_down() {
     live.server = live.cluster.servers();
     assert!(health(&live, 4, "node 3 is down"));
     assert!(health(&live, 4, "partition t/0, replica on node 3: "));
+    let is_degraded = || {
+        live.ok("cluster status")
+            .contains("degraded: no heartbeat from node 3")
+    };
+    imprint_corpus::eventually!(
+        blocking,
+        "the status says that it still serves",
+        is_degraded()
+    );
 }
 
 #[test]
@@ -343,4 +352,43 @@ fn an_added_node_that_has_not_started_is_waited_for() {
     live.ok("cluster wait-ready --local");
     live.ok("member remove 2 --yes --wait");
     live.ok("cluster wait-ready");
+}
+
+#[test]
+fn the_listed_defaults_are_those_of_a_new_topic() {
+    let live = Live::start(1);
+    let settings = &live.json("topic create t")["settings"];
+    let options = live.json("topic options");
+    for name in ["transactions", "compression", "segment_ms"] {
+        let mut all = options.as_array().unwrap().iter();
+        assert_eq!(
+            all.find(|one| one["name"] == name).unwrap()["initial"],
+            settings[name]
+        );
+    }
+    assert!(
+        live.ok("topic options")
+            .contains("producer; if unset, uncompressed")
+    );
+}
+
+#[test]
+fn a_bad_flag_is_explained_in_its_own_terms() {
+    for (line, says) in [
+        ("group configure q --lock-time 2h", "allowed: 1s to 1h"),
+        ("group configure q --max-deliveries 1", "allowed: 2 to 25"),
+        (
+            "group configure q --max-in-flight 5",
+            "allowed: 100 to 10000",
+        ),
+        ("topic list --server ::1:7460", "as in [::1]:7460"),
+    ] {
+        let (_reserved, closed) = closed_port();
+        let mut command = imprint(&Vec::from_iter(line.split(' ')));
+        assert_reports(
+            &command.env("IMPRINT_SERVER", closed).output().unwrap(),
+            2,
+            says,
+        );
+    }
 }

@@ -77,6 +77,10 @@ fn described(status: &v1::GetStatusResponse) -> String {
     };
     let ready = match status.ready {
         true => "yes".to_owned(),
+        false if status.node_ready == Some(true) => format!(
+            "degraded: {}; node {} still serves clients",
+            status.not_ready_reason, status.answered_by
+        ),
         false => format!("no: {}", status.not_ready_reason),
     };
     let internal = match status.internal_partitions {

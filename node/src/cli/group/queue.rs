@@ -9,7 +9,9 @@ use crate::cli::time::{StartAt, TimeSpec};
 use crate::cli::{topic::warn, units};
 use clap::{Args, ValueEnum};
 use imprint_client::v1::{self, queue_settings::Start};
-use imprint_node_state::controller::configs::{MAX_DELAY_MS, items};
+use imprint_node_state::controller::configs::{
+    DELIVERY_LIMIT, Definition, LOCK_DURATION, MAX_DELAY_MS, MAX_IN_FLIGHT, Values, items,
+};
 use imprint_node_state::support::{escape, units::format_duration};
 use imprint_proto::limits::MAX_RETRY_PAUSE_MS;
 use serde_json::{Value, json};
@@ -27,7 +29,7 @@ pub struct ConfigureArgs {
     #[arg(long, value_name = "TIME", value_parser = lock_ms)]
     lock_time: Option<u32>,
     /// Give a message up after this many deliveries
-    #[arg(long, value_name = "N", value_parser = units::count::<{ u32::MAX }>)]
+    #[arg(long, value_name = "N", value_parser = max_deliveries)]
     max_deliveries: Option<u32>,
     /// Pauses after a message's first failed delivery, its second, and so on; the last one repeats, and '' sets none
     #[arg(long, value_name = "TIME,...", allow_hyphen_values = true, value_parser = backoff)]
@@ -39,7 +41,7 @@ pub struct ConfigureArgs {
     #[arg(long, value_name = "ORDER", value_enum, ignore_case = true)]
     order: Option<Order>,
     /// Most messages of one partition that are delivered and unfinished, including those that wait for a retry or for their key
-    #[arg(long, value_name = "N", value_parser = units::count::<{ u32::MAX }>)]
+    #[arg(long, value_name = "N", value_parser = max_in_flight)]
     max_in_flight: Option<u32>,
     /// Copy rejected messages and those that are given up to this topic; '' drops them
     #[arg(long, value_name = "TOPIC")]
@@ -85,8 +87,38 @@ struct Backoff {
 }
 
 fn lock_ms(text: &str) -> Result<u32, String> {
-    u32::try_from(units::timeout(text)?.as_millis())
-        .map_err(|_| "must be less than 49 days".to_owned())
+    within(&LOCK_DURATION, units::timeout(text)?.as_millis(), exact)
+}
+
+fn max_deliveries(text: &str) -> Result<u32, String> {
+    count_within(&DELIVERY_LIMIT, text)
+}
+
+fn max_in_flight(text: &str) -> Result<u32, String> {
+    count_within(&MAX_IN_FLIGHT, text)
+}
+
+fn count_within(config: &Definition, text: &str) -> Result<u32, String> {
+    let count = units::count::<{ u32::MAX }>(text)?;
+    within(config, count.into(), |count| count.to_string())
+}
+
+/// Refuses here what the server would refuse under Kafka's name for the flag, and without units.
+fn within(config: &Definition, number: u128, show: impl Fn(u64) -> String) -> Result<u32, String> {
+    let (min, max) = match config.values {
+        Values::Int(min, max) => (min.unsigned_abs(), max.unsigned_abs()),
+        _ => (0, u32::MAX),
+    };
+    let allowed = u32::try_from(number)
+        .ok()
+        .filter(|number| (min..=max).contains(number));
+    allowed.ok_or_else(|| {
+        format!(
+            "out of range; allowed: {} to {}",
+            show(min.into()),
+            show(max.into())
+        )
+    })
 }
 
 fn millis_up_to(text: &str, max_ms: u64) -> Result<u64, String> {

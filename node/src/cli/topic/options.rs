@@ -5,7 +5,7 @@ use crate::cli::exit::CliError;
 use crate::cli::output::{self, Table, table};
 use imprint_client::v1;
 use imprint_node_state::controller::settings::{
-    self, CLEANUP_POLICY, Kind, ROWS, Row, SETTINGS, TopicSettings, Unit,
+    self, CLEANUP_POLICY, Kind, ROWS, Row, SETTINGS, TRANSACTIONS, TopicSettings, Unit,
 };
 use imprint_node_state::support::btree;
 use imprint_node_state::support::suggest::suggest;
@@ -19,10 +19,26 @@ pub(super) fn run(context: &Context) -> Result<(), CliError> {
             for row in ROWS,
             "NAME" => row.name,
             "ALLOWED" => row.kind.allowed(),
-            "DEFAULT" => settings::show(row.name, row.default),
+            "DEFAULT" => default_text(row),
             "MEANING" => row.meaning,
         }
     })
+}
+
+/// What `imprint topic create` sets.
+fn initial(row: &Row) -> &'static str {
+    match row.name == TRANSACTIONS.name {
+        true => "true",
+        false => row.initial.unwrap_or(row.default),
+    }
+}
+
+fn default_text(row: &Row) -> String {
+    let [initial, unset] = [initial(row), row.default].map(|value| settings::show(row.name, value));
+    match initial == unset {
+        true => initial,
+        false => format!("{initial}; if unset, {unset}"),
+    }
 }
 
 fn described(row: &Row) -> Value {
@@ -37,6 +53,7 @@ fn described(row: &Row) -> Value {
     };
     value["may_be_none"] = matches!(row.kind, Kind::Number(range) if range.may_be_none).into();
     value["default"] = row.default.into();
+    value["initial"] = initial(row).into();
     value["meaning"] = row.meaning.into();
     value
 }
